@@ -230,6 +230,11 @@ impl CatalogueMap {
         })
     }
 
+    /// Returns whether `count` more publications fit a publisher's quota without evicting another.
+    pub fn has_room(&self, publisher: &PeerId, count: usize) -> bool {
+        body::public_key_bytes(publisher).is_ok_and(|publisher| self.quotas.fits(&publisher, count.cast_signed()))
+    }
+
     /// Returns an entry's current version number.
     pub fn current(&self, publisher: &PeerId, key: &EntryKey) -> Option<u64> {
         Some(self.versions(publisher, key)?.current()?.version)

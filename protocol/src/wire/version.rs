@@ -2,6 +2,8 @@
 
 /// Feature bit of a node that reads prefix-tree manifests.
 pub const PREFIX_TREES: u64 = 1;
+/// Feature bit of a node that obeys a timeline's setting of copies.
+pub const COPY_SETTINGS: u64 = 2;
 
 /// The versions of a protocol that a node accepts: the newest and its predecessor, if any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,7 +48,7 @@ impl Default for ProtocolSupport {
             transfer: VersionRange::up_to(1),
             catalogue: VersionRange::up_to(1),
             audit: VersionRange::up_to(1),
-            features: PREFIX_TREES,
+            features: PREFIX_TREES | COPY_SETTINGS,
         }
     }
 }

@@ -27,7 +27,7 @@ use p2p_protocol::{
         greeter::{GreetRequest, Greeter, GreeterInput},
     },
     replication::PeerFlags,
-    wire::version::PREFIX_TREES,
+    wire::version::{COPY_SETTINGS, PREFIX_TREES},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -59,6 +59,7 @@ const MAX_ABILITIES: usize = 4096;
 pub(crate) struct PeerAbilities {
     pub(crate) storing: bool,
     pub(crate) prefix_trees: bool,
+    pub(crate) copy_settings: bool,
 }
 
 /// The abilities of the peers that greeted in this run or an earlier one.
@@ -105,7 +106,11 @@ impl LocateInner {
     fn record_greeting(&self, peer: PeerId, epoch: u64, greeting: Greeting) {
         let connected = self.network.peers().borrow().peers.get(&peer).is_some_and(|row| row.connected);
         let Greeting { hello, storing, full, draining, label, .. } = greeting;
-        let abilities = PeerAbilities { storing, prefix_trees: hello.features & PREFIX_TREES != 0 };
+        let abilities = PeerAbilities {
+            storing,
+            prefix_trees: hello.features & PREFIX_TREES != 0,
+            copy_settings: hello.features & COPY_SETTINGS != 0,
+        };
         let mut table = self.table();
         let stored_before = self.abilities.borrow().get(&peer).is_some_and(|known| known.storing);
         self.abilities.send_if_modified(|known| {

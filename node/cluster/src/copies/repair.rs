@@ -197,7 +197,9 @@ impl RepairService {
     pub(crate) fn has_indexed(&self, publication: &Publication) -> bool {
         let (table, id) = (&self.deps.references, index_source::reference_id(publication));
         if !publication.has_prefix_tree() {
-            return table.is_covered(id).unwrap_or(false);
+            return [id, index_source::recounted_id(publication)]
+                .into_iter()
+                .any(|id| table.is_covered(id).unwrap_or(false));
         }
         matches!(table.indexed_history(id), Ok(Some((_, versions))) if versions.contains_key(&publication.version))
     }
@@ -263,7 +265,8 @@ async fn run_until_lost(
     let (check_tx, checks) = mpsc::channel(table_check::CHECK_QUEUE);
     *senders.lock().unwrap_or_else(PoisonError::into_inner) =
         Some(RepairSenders { repair_loop: inputs.clone(), indexer: check_tx });
-    let receivers = indexer_driver::IndexerReceivers { liveness, ranks, checks, pins: pins.subscribe() };
+    let copy_rules = catalogue.ledger().copy_rules.subscribe();
+    let receivers = indexer_driver::IndexerReceivers { liveness, copy_rules, ranks, checks, pins: pins.subscribe() };
     let indexer_driver = IndexerDriver::new(deps.clone(), inputs.clone(), receivers, previous)?;
     let channels = (inputs, incoming);
     let driver = RepairDriver::new(deps.clone(), settings, channels, rank, health.clone(), queries, work);

@@ -7,16 +7,21 @@
 mod buried;
 mod changes;
 mod conflicts;
+mod copy_rules;
+mod copy_settings;
+pub(crate) mod excluded;
 mod forget;
 pub(crate) mod ledger;
 mod list;
 mod load;
 mod lookup;
 pub mod migrate;
+mod notes;
 mod publish;
 mod rate_limit;
 mod records;
 mod recovery;
+mod rename;
 mod shared;
 mod snapshots;
 mod writer;
@@ -162,12 +167,12 @@ impl Catalogue {
 
     /// Returns all retained publications of a root, including removals, in no order.
     pub fn all_with_root(&self, root: &Cid) -> Vec<Publication> {
-        self.ledger.with_map(|map, stored| map.all_with_root(root, stored))
+        self.ledger.copy_rules.apply_all(self.ledger.with_map(|map, stored| map.all_with_root(root, stored)))
     }
 
     /// Returns each publisher's current version of a name, including removals, in no order.
     pub fn current_with_name(&self, name: &str) -> Vec<Publication> {
-        self.ledger.with_map(|map, stored| map.current_with_name(name, stored))
+        self.ledger.copy_rules.apply_all(self.ledger.with_map(|map, stored| map.current_with_name(name, stored)))
     }
 
     fn own_first(&self, mut entries: Vec<Publication>, keep: impl Fn(&Publication) -> bool) -> Vec<Publication> {
@@ -187,20 +192,22 @@ impl Catalogue {
 
     /// Returns an entry's current version, which may be a removal.
     pub fn current(&self, publisher: &PeerId, key: &EntryKey) -> Option<Publication> {
-        self.ledger.with_map(|map, stored| map.get(publisher, key, stored))
+        let signed = self.ledger.with_map(|map, stored| map.get(publisher, key, stored))?;
+        Some(self.ledger.copy_rules.apply(signed))
     }
 
     /// Returns the given version of an entry, if it is retained.
     pub fn version(&self, publisher: &PeerId, key: &EntryKey, version: u64) -> Option<Publication> {
-        self.ledger.with_map(|map, stored| map.version(publisher, key, version, stored))
+        let signed = self.ledger.with_map(|map, stored| map.version(publisher, key, version, stored))?;
+        Some(self.ledger.copy_rules.apply(signed))
     }
 
     /// Returns an entry's retained versions, newest first, including removals.
     pub fn history(&self, publisher: &PeerId, key: &EntryKey) -> Vec<Publication> {
-        self.ledger.with_map(|map, stored| map.history(publisher, key, stored))
+        self.ledger.copy_rules.apply_all(self.ledger.with_map(|map, stored| map.history(publisher, key, stored)))
     }
 
-    /// Like [`history`](Self::history), but returns `None` instead of leaving out a version that cannot be read.
+    /// Returns an entry's versions as they were signed, newest first, or `None` if one cannot be read.
     pub(crate) fn whole_history(&self, publisher: &PeerId, key: &EntryKey) -> Option<Vec<Publication>> {
         self.ledger.with_map(|map, stored| {
             Some(map.history(publisher, key, stored)).filter(|read| read.len() == map.version_count(publisher, key))

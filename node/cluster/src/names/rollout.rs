@@ -64,12 +64,19 @@ impl ManifestRollout {
         let (prefix, mut saved) = (rollout.prefix(), AbilitiesByPeer::new());
         for record in rollout.ledger.store().each_record(&prefix) {
             let (key, value) = record?;
-            if let (Ok(peer), [storing, trees, ..]) = (PeerId::from_bytes(&key[prefix.len()..]), &value[..]) {
-                saved.insert(peer, PeerAbilities { storing: *storing == 1, prefix_trees: *trees == 1 });
+            if let (Ok(peer), [storing, trees, rest @ ..]) = (PeerId::from_bytes(&key[prefix.len()..]), &value[..]) {
+                saved.insert(
+                    peer,
+                    PeerAbilities {
+                        storing: *storing == 1,
+                        prefix_trees: *trees == 1,
+                        copy_settings: rest.first() == Some(&1),
+                    },
+                );
             }
         }
         // Members expire and these records do not, so a founder that slept for a month does not believe itself alone.
-        let unheard = PeerAbilities { storing: true, prefix_trees: false };
+        let unheard = PeerAbilities { storing: true, prefix_trees: false, copy_settings: false };
         let members = rollout.catch_up.members_at_start().iter().map(|peer| (*peer, unheard));
         rollout.locate.restore_abilities(members.chain(saved.clone()).collect());
         if rollout.has_begun() {
@@ -100,6 +107,20 @@ impl ManifestRollout {
         }
         let is_about_to_greet = |peer: &PeerId| connected.contains(peer) && self.reads_trees(peer).is_none();
         self.awaited().into_iter().filter(|peer| !is_about_to_greet(peer)).collect()
+    }
+
+    /// Returns the storing machines that are not known to obey a setting of copies. They would not make theirs.
+    #[boxed]
+    pub async fn peers_without_copy_settings(&self) -> Vec<PeerId> {
+        self.catch_up.learn_members().await;
+        let mut peers = self.relevant_peers();
+        let mut abilities = self.locate.abilities();
+        let connected = self.locate.connected();
+        let greeted = abilities.wait_for(|known| connected.iter().all(|peer| known.contains_key(peer)));
+        let _ = timeout(GREETING_TIMEOUT, greeted).await;
+        let known = abilities.borrow();
+        peers.retain(|peer| known.get(peer).is_none_or(|peer| peer.storing && !peer.copy_settings));
+        peers.into_iter().collect()
     }
 
     /// Tells the catalogue whether all machines read prefix trees. A network of small folders never publishes one.
@@ -140,15 +161,20 @@ impl ManifestRollout {
         self.awaited().is_empty()
     }
 
-    /// Returns the peers that have yet to offer the feature: storing peers that any node saw within 30 days, and
-    /// connected readers. An absent reader holds no copies, so it delays nothing.
+    /// Returns the peers that have yet to offer prefix trees.
     fn awaited(&self) -> BTreeSet<PeerId> {
+        self.relevant_peers().into_iter().filter(|peer| self.reads_trees(peer) != Some(true)).collect()
+    }
+
+    /// Returns the storing peers that any node saw within 30 days, and connected readers. An absent reader holds no
+    /// copies, so it delays nothing.
+    fn relevant_peers(&self) -> BTreeSet<PeerId> {
         // The members include nearly all remembered peers, so an unreadable index changes little.
         let remembered = peer_cache::load(self.ledger.store(), self.ledger.network_name()).unwrap_or_default();
         let remembered = remembered.iter().filter(|known| known.last_storing_ago.is_some()).map(|known| known.peer);
         let greeted = self.locate.storing().into_iter().map(|(peer, ..)| peer);
         let all = remembered.chain(greeted).chain(self.catch_up.members()).chain(self.locate.connected());
-        all.filter(|peer| self.reads_trees(peer) != Some(true) && !self.ledger.is_excluded(peer)).collect()
+        all.filter(|peer| !self.ledger.is_excluded(peer)).collect()
     }
 
     fn reads_trees(&self, peer: &PeerId) -> Option<bool> {
@@ -174,7 +200,9 @@ impl ManifestRollout {
             let changed: BTreeSet<_> =
                 known.keys().chain(saved.keys()).filter(|peer| known.get(peer) != saved.get(peer)).collect();
             let record = |peer: &PeerId| {
-                let value = known.get(peer).map(|known| vec![u8::from(known.storing), u8::from(known.prefix_trees)]);
+                let value = known
+                    .get(peer)
+                    .map(|known| [known.storing, known.prefix_trees, known.copy_settings].map(u8::from).to_vec());
                 (Bytes::from([&prefix[..], &peer.to_bytes()].concat()), value.map(Bytes::from))
             };
             let changes = changed.into_iter().map(record).collect();

@@ -1,10 +1,11 @@
-//! Empties the trash: withdraws this node's versions of what was removed a trash period ago.
+//! Empties the trash: withdraws this node's versions of what was removed a trash period ago, and drops the versions of
+//! excluded machines that have been surplus for as long.
 //!
 //! The period begins when this node finds the mark, and the mark's own time is ignored. Neither a wrong date on the
 //! remover nor a long absence can therefore undo a restoration that this node has yet to hear of.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     time::Duration,
 };
 
@@ -13,11 +14,16 @@ use p2p_node_store::StoreError;
 use p2p_node_util::{boxed, worker::WorkerHandle};
 use p2p_protocol::{
     catalogue::{EntrySubject, Publication},
+    reconcile::Fingerprint,
     replication::LocalTime,
 };
+use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::rollout::ManifestRollout;
+use super::{
+    catalogue::{Catalogue, excluded::SurplusVersion},
+    rollout::ManifestRollout,
+};
 use crate::{
     copies::repair::{RepairDeps, RepairService},
     peers::clock_check::unix_seconds,
@@ -26,11 +32,15 @@ use crate::{
 /// How long removed content can be restored, unless configured otherwise.
 pub const DEFAULT_TRASH_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
-/// Key prefix of the timers, followed by the network tag, this node's entry key and the mark's time.
+/// Key prefix of the timers, followed by the network tag, this node's entry key and the mark's time. For a surplus
+/// version these are its entry key and number.
 const PREFIX: &[u8] = b"trash/";
 
 /// Running time that must pass whatever the date says.
 const MIN_RUNNING: Duration = Duration::from_secs(86_400);
+
+/// How long every edit stays.
+const DAY: Duration = Duration::from_secs(25 * 3600);
 
 /// The trash is checked this often per period, within the two bounds below.
 const CHECKS_PER_PERIOD: u32 = 24;
@@ -38,15 +48,24 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// A moment on both of this node's clocks, in seconds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct TrashClock {
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct TrashClock {
     date: u64,
     running: u64,
 }
 
 impl TrashClock {
+    pub(super) fn now(repair: &RepairService) -> Self {
+        Self { date: unix_seconds(), running: repair.local_time().0 }
+    }
+
+    /// Returns whether a period can have begun at this moment. The running clock goes back if the index is rebuilt.
+    pub(super) fn is_before(self, now: Self) -> bool {
+        self.running <= now.running.saturating_add(MIN_RUNNING.as_secs())
+    }
+
     /// Returns whether a period that began at this moment is over. The date serves machines that are mostly off.
-    fn has_passed(self, period: Duration, now: Self) -> bool {
+    pub(super) fn has_passed(self, period: Duration, now: Self) -> bool {
         // Both clocks count whole seconds, so a difference can be almost a second too long.
         let since = |now: u64, then: u64| Duration::from_secs(now.saturating_sub(then).saturating_sub(1));
         let (running, date) = (since(now.running, self.running), since(now.date, self.date));
@@ -63,73 +82,147 @@ impl TrashClock {
     }
 }
 
+/// Returns the time between two checks of a period.
+pub(super) fn check_interval(period: Duration) -> Duration {
+    (period / CHECKS_PER_PERIOD).clamp(MIN_INTERVAL, MAX_INTERVAL)
+}
+
+/// The surplus versions of excluded machines, by entry. Finding them reads the whole catalogue.
+#[derive(Default)]
+struct ExcludedSurplus {
+    /// The catalogue and the number of excluded machines that they were found in.
+    found_in: Option<(Fingerprint, usize)>,
+    entries: Vec<Vec<SurplusVersion>>,
+}
+
+impl ExcludedSurplus {
+    async fn update(&mut self, catalogue: &Catalogue) -> Result<(), StoreError> {
+        let excluded = catalogue.ledger().excluded_count();
+        let state = Some((catalogue.fingerprint(), excluded));
+        if excluded > 0 && self.found_in != state {
+            self.entries = catalogue.surplus_of_excluded().await?;
+            self.found_in = state;
+        }
+        Ok(())
+    }
+}
+
+struct TrashEmptier {
+    repair: RepairService,
+    period: Duration,
+    prefix: Vec<u8>,
+    surplus: ExcludedSurplus,
+    /// By the key of a timer, when its period was first found to be over.
+    overdue_since: HashMap<Bytes, LocalTime>,
+}
+
 /// Empties the trash until the node stops.
 #[boxed]
 pub async fn run(repair: RepairService, rollout: ManifestRollout, period: Duration, work: WorkerHandle) {
     repair.deps().locate.discovered().await;
     repair.deps().catalogue.caught_up().await;
-    let mut overdue_since = HashMap::new();
+    let prefix = [PREFIX, &repair.deps().catalogue.ledger().network_tag()].concat();
+    let mut emptier =
+        TrashEmptier { repair, period, prefix, surplus: ExcludedSurplus::default(), overdue_since: HashMap::new() };
     loop {
         rollout.check_readers();
-        match find_overdue(&repair, period).await {
-            Ok(overdue) => withdraw(&repair, overdue, &mut overdue_since).await,
-            Err(error) => tracing::debug!(%error, "cannot check the trash"),
+        if let Err(error) = emptier.check().await {
+            tracing::debug!(%error, "cannot check the trash");
         }
         work.idle();
-        sleep((period / CHECKS_PER_PERIOD).clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
+        sleep(check_interval(period)).await;
     }
 }
 
-/// Starts and ends timers, and returns the marks whose period is over, with the keys of their timers.
-async fn find_overdue(repair: &RepairService, period: Duration) -> Result<Vec<(Bytes, Publication)>, StoreError> {
-    let RepairDeps { store, catalogue, locate, .. } = repair.deps();
-    let prefix = [PREFIX, &catalogue.ledger().network_tag()].concat();
-    let timers: BTreeMap<Bytes, Bytes> = store.each_record(&prefix).collect::<Result<_, _>>()?;
-    let mut changes: BTreeMap<_, _> = timers.keys().map(|key| (key.clone(), None)).collect();
-    let (now, local) = (TrashClock { date: unix_seconds(), running: repair.local_time().0 }, locate.local());
-    let mut overdue = Vec::new();
-    for line in catalogue.trashed().await {
-        if !line.keepers().iter().any(|keeper| *keeper == local || catalogue.is_excluded(keeper)) {
-            continue;
+impl TrashEmptier {
+    async fn check(&mut self) -> Result<(), StoreError> {
+        let catalogue = self.repair.deps().catalogue.clone();
+        let local = catalogue.ledger().local();
+        let mut trashed = catalogue.trashed().await;
+        trashed.retain(|line| line.keepers().iter().any(|keeper| *keeper == local || catalogue.is_excluded(keeper)));
+        self.surplus.update(&catalogue).await?;
+
+        let mut timers: Vec<_> = trashed.iter().map(|line| (self.mark_key(line.current()), self.period)).collect();
+        for surplus in self.surplus.entries.iter().flatten() {
+            let period = if surplus.stays_a_day { self.period.max(DAY) } else { self.period };
+            timers.push((self.surplus_key(surplus), period));
         }
-        let mark = line.current();
-        let key = [&prefix[..], &mark.subject().key(&local).prefix(), &mark.time_milliseconds.to_be_bytes()].concat();
-        // The running clock goes back if the index is rebuilt.
-        match timers.get(&key[..]).and_then(|timer| TrashClock::decode(timer)) {
-            Some(found) if found.running <= now.running.saturating_add(MIN_RUNNING.as_secs()) => {
-                changes.remove(&key[..]);
-                overdue.extend(found.has_passed(period, now).then(|| (key.into(), mark.clone())));
+        let overdue = self.run_timers(timers).await?;
+        let ended = self.past_barrier(overdue).await;
+        if ended.is_empty() {
+            return Ok(());
+        }
+
+        // The catch-ups of the barrier may have brought a policy that retains more.
+        self.surplus.update(&catalogue).await?;
+        for entry in &self.surplus.entries {
+            let last = entry.iter().take_while(|surplus| ended.contains(&self.surplus_key(surplus))).last();
+            if let Some(last) = last
+                && let Err(error) = catalogue.drop_on_behalf(last.version.clone()).await
+            {
+                tracing::debug!(%error, "cannot drop the versions of an excluded machine");
             }
-            _ => drop(changes.insert(key.into(), Some(now.encode()))),
         }
+        let mut marks: HashMap<EntrySubject, Vec<Publication>> = HashMap::new();
+        for line in &trashed {
+            if ended.contains(&self.mark_key(line.current())) {
+                marks.entry(line.current().subject()).or_default().push(line.current().clone());
+            }
+        }
+        for (subject, marks) in marks {
+            if let Err(error) = catalogue.empty_trash(subject, marks).await {
+                tracing::debug!(%error, "cannot empty the trash");
+            }
+        }
+        Ok(())
     }
-    if !changes.is_empty() {
-        store.change_records(changes.into_iter().collect()).await?;
-    }
-    Ok(overdue)
-}
 
-/// Withdraws what has been overdue since before the catch-ups that also guard garbage collection.
-async fn withdraw(repair: &RepairService, overdue: Vec<(Bytes, Publication)>, since: &mut HashMap<Bytes, LocalTime>) {
-    let now = repair.local_time();
-    *since = overdue.iter().map(|(key, _)| (key.clone(), since.get(key).copied().unwrap_or(now))).collect();
-    // The barrier forgets peers after a week, so it would not stop a machine that is back but still offline.
-    let RepairDeps { catalogue, catch_up, .. } = repair.deps();
-    let has_members = catch_up.members_at_start().iter().any(|member| !catalogue.is_excluded(member));
-    if overdue.is_empty() || has_members && !catalogue.ledger().has_compared(Duration::ZERO).await {
-        return;
+    fn mark_key(&self, mark: &Publication) -> Bytes {
+        let entry = mark.subject().key(&self.repair.deps().locate.local());
+        [&self.prefix[..], &entry.prefix(), &mark.time_milliseconds.to_be_bytes()].concat().into()
     }
-    let Ok(Some(barrier)) = repair.barrier().await else { return };
-    let mut ended: HashMap<EntrySubject, Vec<Publication>> = HashMap::new();
-    for (key, mark) in overdue {
-        if since[&key] <= barrier {
-            ended.entry(mark.subject()).or_default().push(mark);
-        }
+
+    fn surplus_key(&self, SurplusVersion { version, .. }: &SurplusVersion) -> Bytes {
+        [&self.prefix[..], &version.key().prefix(), &version.version.to_be_bytes()].concat().into()
     }
-    for (subject, marks) in ended {
-        if let Err(error) = catalogue.empty_trash(subject, marks).await {
-            tracing::debug!(%error, "cannot empty the trash");
+
+    /// Starts the `wanted` timers, ends all others, and returns the keys of those whose period is over.
+    async fn run_timers(&self, wanted: Vec<(Bytes, Duration)>) -> Result<Vec<Bytes>, StoreError> {
+        let store = &self.repair.deps().store;
+        let timers: BTreeMap<Bytes, Bytes> = store.each_record(&self.prefix).collect::<Result<_, _>>()?;
+        let mut changes: BTreeMap<_, _> = timers.keys().map(|key| (key.clone(), None)).collect();
+        let now = TrashClock::now(&self.repair);
+        let mut overdue = Vec::new();
+        for (key, period) in wanted {
+            match timers.get(&key).and_then(|timer| TrashClock::decode(timer)) {
+                Some(found) if found.is_before(now) => {
+                    changes.remove(&key);
+                    if found.has_passed(period, now) {
+                        overdue.push(key);
+                    }
+                }
+                _ => drop(changes.insert(key, Some(now.encode()))),
+            }
         }
+        if !changes.is_empty() {
+            store.change_records(changes.into_iter().collect()).await?;
+        }
+        Ok(overdue)
+    }
+
+    /// Returns the timers that have been overdue since before the catch-ups that also guard garbage collection.
+    async fn past_barrier(&mut self, overdue: Vec<Bytes>) -> HashSet<Bytes> {
+        let now = self.repair.local_time();
+        let since = &mut self.overdue_since;
+        *since = overdue.iter().map(|key| (key.clone(), since.get(key).copied().unwrap_or(now))).collect();
+        // The barrier forgets peers after a week, so it would not stop a machine that is back but still offline.
+        let RepairDeps { catalogue, catch_up, .. } = self.repair.deps();
+        let has_members = catch_up.members_at_start().iter().any(|member| !catalogue.is_excluded(member));
+        if overdue.is_empty() || has_members && !catalogue.ledger().has_compared(Duration::ZERO).await {
+            return HashSet::new();
+        }
+        let Ok(Some(barrier)) = self.repair.barrier().await else { return HashSet::new() };
+        overdue.into_iter().filter(|key| since[key] <= barrier).collect()
     }
 }
 

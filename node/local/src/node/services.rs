@@ -307,6 +307,9 @@ impl Services {
         if catalogue.shares_names() {
             top_tasks.spawn("trash", |work| trash::run(repair.clone(), rollout.clone(), trash_period, work));
         }
+        top_tasks.spawn("numbers of copies", |work| {
+            catalogue.clone().obey_copy_settings(repair.clone(), trash_period, work)
+        });
         let (task_catalogue, task_locate) = (catalogue.clone(), locate.clone());
         top_tasks.spawn("known publishers", |work| track_known_publishers(task_catalogue, task_locate, work));
         Ok(Self {

@@ -136,7 +136,8 @@ impl SharedName {
                 None => own(),
             },
             VersionParent::Edit(edited) | VersionParent::Rebase { onto: edited, .. } => {
-                self.versions().find(|version| *version == &**edited)
+                // Its floor and its number of copies may have changed since it was read.
+                self.versions().find(|version| version.place() == edited.place() && version.root == edited.root)
             }
             VersionParent::Merge(merged) => self.timeline_of(merged.first()?).map(Timeline::current),
             VersionParent::Everything => self.timeline_by(local).or(self.active().next()).map(Timeline::current),

@@ -24,8 +24,32 @@ pub(super) fn short_hash(bytes: &[u8]) -> u64 {
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// Extracts the fields of a publication that the indexer needs.
-pub(super) fn index_source(publication: &Publication) -> IndexerSource {
+/// Returns the id of a publication whose number of copies is not the signed one. Rows record that number with the id.
+pub(super) fn recounted_id(publication: &Publication) -> u64 {
+    let id = reference_id(publication);
+    if publication.has_prefix_tree() {
+        id
+    } else {
+        short_hash(&[&id.to_be_bytes()[..], &[publication.replicas]].concat())
+    }
+}
+
+/// Returns the sources of a publication as it was signed. A raised number of copies only adds a source: without the
+/// signed one, the chunks under a part of the manifest that cannot be read now would lose their references.
+pub(super) fn index_sources(catalogue: &Catalogue, signed: &Publication) -> Vec<IndexerSource> {
+    let replicas = catalogue.ledger().copy_rules.copies_of(signed);
+    let mut sources = Vec::new();
+    if replicas >= signed.replicas {
+        sources.push(index_source(signed));
+    }
+    if replicas != signed.replicas {
+        let recounted = Publication { replicas, ..signed.clone() };
+        sources.push(IndexerSource { publication: recounted_id(&recounted), ..index_source(&recounted) });
+    }
+    sources
+}
+
+fn index_source(publication: &Publication) -> IndexerSource {
     IndexerSource {
         publication: reference_id(publication),
         listing: publication.listing.clone(),
@@ -43,7 +67,7 @@ pub(super) fn live_versions(catalogue: &Catalogue, source: &IndexerSource) -> Op
         return Some([(1, source.listing.prefix_tree(source.chunks)?)].into());
     };
     let retained = catalogue.whole_history(&publisher, &entry)?;
-    Some(retained.iter().filter_map(|publication| version_in(source, publication)).collect())
+    Some(retained.iter().filter_map(|publication| version_in(catalogue, source, publication)).collect())
 }
 
 /// Returns whether a live version may still have the id of a dropped publication, whose source is `source`.
@@ -52,15 +76,18 @@ pub(super) fn is_still_live(catalogue: &Catalogue, dropped: &Publication, source
     if !source.is_history() {
         // A restored data directory can sign the same root under the same number again.
         let rival = catalogue.version(&publisher, &entry, dropped.version);
-        return rival.is_some_and(|rival| !rival.removed && reference_id(&rival) == source.publication);
+        return rival.is_some_and(|rival| !rival.removed && rival.root == dropped.root);
     }
     // The current version nearly always decides, which saves reading the others.
-    catalogue.current(&publisher, &entry).is_some_and(|current| version_in(source, &current).is_some())
+    let current = catalogue.ledger().with_map(|map, stored| map.get(&publisher, &entry, stored));
+    current.is_some_and(|current| version_in(catalogue, source, &current).is_some())
         || live_versions(catalogue, source).is_none_or(|versions| !versions.is_empty())
 }
 
 /// Returns the number and manifest of a version of the history's entry, if it belongs to the history.
-fn version_in(history: &IndexerSource, publication: &Publication) -> Option<(u64, ManifestRef)> {
+fn version_in(catalogue: &Catalogue, history: &IndexerSource, publication: &Publication) -> Option<(u64, ManifestRef)> {
     let manifest = publication.listing.prefix_tree(publication.chunks)?;
-    (!publication.removed && publication.replicas == history.copies).then_some((publication.version, manifest))
+    let copies = catalogue.ledger().copy_rules.copies_of(publication);
+    let belongs = history.copies == copies || history.copies == copies.min(publication.replicas);
+    (!publication.removed && belongs).then_some((publication.version, manifest))
 }

@@ -37,7 +37,7 @@ use super::{
     arrivals::PeerArrivals,
     diff_cache::DiffCache,
     index_job::{IndexMode, IndexerJob, InlineJob, TouchedKeys},
-    index_source::{index_source, is_still_live, reference_id},
+    index_source::{index_sources, is_still_live, recounted_id, reference_id},
     index_tasks::{index_history, index_inline, notify_repair, purge, run_sweeps, warn_on_error},
     pins::{self, PinTracker},
     table_check::{self, TableCheck, TableDrift},
@@ -64,6 +64,8 @@ pub(super) struct IndexerReceivers {
     pub(super) checks: mpsc::Receiver<TableCheck>,
     /// Incremented whenever the pin records change.
     pub(super) pins: watch::Receiver<u64>,
+    /// Changes when a name gets another number of copies.
+    pub(super) copy_rules: watch::Receiver<()>,
 }
 
 /// State saved by an earlier run after it had indexed everything.
@@ -219,7 +221,8 @@ impl IndexerDriver {
     /// copy.
     fn verify_unpinned(&mut self, root: &Cid) {
         let listing = self.deps.catalogue.by_root(root);
-        self.inputs.push_back(IndexerInput::Verify(listing.iter().map(reference_id).collect()));
+        let ids = listing.iter().flat_map(|version| [reference_id(version), recounted_id(version)]);
+        self.inputs.push_back(IndexerInput::Verify(ids.collect()));
     }
 
     /// Handles a page of the replay. After the last page, indexed publications that were not replayed count as gone.
@@ -334,13 +337,15 @@ impl IndexerDriver {
         };
         self.replay_again = false;
         self.inputs.push_back(IndexerInput::ReplayStart);
-        let pages = self.deps.catalogue.live_pages();
+        let pages = self.deps.catalogue.signed_live_pages();
         self.replay_start = now() + pause;
         self.replay = Some(stream::once(sleep(pause)).map(|()| Ok(Vec::new())).chain(pages).boxed());
     }
 
     fn on_live(&mut self, publication: &Publication) {
-        self.queue_live(index_source(publication));
+        for source in index_sources(&self.deps.catalogue, publication) {
+            self.queue_live(source);
+        }
     }
 
     fn queue_live(&mut self, source: IndexerSource) {
@@ -375,13 +380,14 @@ impl IndexerDriver {
                 publication
             }
             LiveChange::Dropped(publication) => {
-                let source = index_source(&publication);
-                if is_still_live(&self.deps.catalogue, &publication, &source) {
-                    self.queue_live(source);
-                } else {
-                    let id = source.publication;
-                    self.inputs.push_back(IndexerInput::Gone { publication: id, source: Some(source) });
-                    self.on_ceased(id);
+                for source in index_sources(&self.deps.catalogue, &publication) {
+                    if is_still_live(&self.deps.catalogue, &publication, &source) {
+                        self.queue_live(source);
+                    } else {
+                        let id = source.publication;
+                        self.inputs.push_back(IndexerInput::Gone { publication: id, source: Some(source) });
+                        self.on_ceased(id);
+                    }
                 }
                 publication
             }
@@ -493,6 +499,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                         tracing::warn!(%error, "cannot read the pins");
                     }
                 }
+                Ok(()) = self.receivers.copy_rules.changed() => self.request_replay(),
                 Some(check) = self.receivers.checks.recv(), if replayed => {
                     self.check = Some(check);
                     return Some(IndexerInput::ListLive);

@@ -1,33 +1,28 @@
 //! Drops the old versions of a timeline at a user's request (`SPEC.md`, "Forgetting").
 //!
-//! Only its publisher can drop a version, so the request is published too. It is the removal of an entry of its own:
-//! that keeps no content, reaches machines that are away, and makes no version of the name.
+//! Only its publisher can drop a version, so the request is published too, as a [note](super::notes).
 
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName, Timeline, TimelineOrigin};
+use p2p_protocol::catalogue::{Lineage, Publication, SharedName, Timeline};
 
-use super::{
-    Catalogue, PublishError, ledger::PublishDecision, now_milliseconds, shared::unless_gone, snapshots::STEM_BYTES,
-};
-
-/// Returns the name of the requests for the timeline of `name` with this origin.
-fn request_name(name: &str, origin: &TimelineOrigin) -> String {
-    let hash = blake3::hash(&[&origin.founder.0[..], &origin.generation.to_be_bytes(), name.as_bytes()].concat());
-    format!("{}@forget-{}", &name[..name.floor_char_boundary(STEM_BYTES)], &hash.to_hex()[..16])
-}
+use super::{Catalogue, PublishError, ledger::PublishDecision, notes::NoteKind, shared::unless_gone};
 
 impl Catalogue {
     /// Returns whether anyone has asked to forget versions of the timeline of `current`. It reads no other version.
     pub fn has_request_to_forget(&self, current: &Publication) -> bool {
         let Some(name) = &current.name else { return false };
-        current.origins().iter().any(|origin| !self.current_with_name(&request_name(name, origin)).is_empty())
+        current
+            .origins()
+            .iter()
+            .any(|origin| !self.current_with_name(&NoteKind::Forget.entry_name(name, origin)).is_empty())
     }
 
     /// Returns the number under which a member has asked to forget the versions of a timeline, or else 0.
     pub fn forgotten_below(&self, line: &Timeline) -> u64 {
         let Some(name) = line.current().name.as_ref().filter(|_| self.shares_names()) else { return 0 };
         let origins = line.current().origins();
-        let requests = origins.iter().flat_map(|origin| self.current_with_name(&request_name(name, origin)));
+        let requests =
+            origins.iter().flat_map(|origin| self.current_with_name(&NoteKind::Forget.entry_name(name, origin)));
         let requests = requests.filter(|request| request.removed && !self.is_excluded(&request.publisher));
         // No request reaches versions that are yet to be made.
         let possible = requests.filter_map(|request| request.lineage.snapshot_of);
@@ -40,27 +35,9 @@ impl Catalogue {
     /// As [`publish`](Self::publish).
     #[boxed]
     pub async fn ask_to_forget(&self, line: &Timeline, below: u64) -> Result<Publication, PublishError> {
-        let current = line.current().clone();
-        let origins = current.origins();
-        let (name, origin) = current.name.as_ref().zip(origins.first()).ok_or(PublishError::NotFound)?;
-        let name = request_name(name, origin);
-        self.publish_derived(EntrySubject::Name(name.clone()), move |requests, local| {
-            let last = requests.versions().filter(|request| request.publisher == local).max_by_key(|own| own.version);
-            let version = last.map_or(0, |last| last.version).checked_add(1)?;
-            let snapshot_of = last.and_then(|last| last.lineage.snapshot_of).max(Some(below));
-            Some(PublishDecision::Publish(Publication {
-                publisher: local,
-                name: Some(name),
-                version,
-                floor: version,
-                time_milliseconds: now_milliseconds(),
-                removed: true,
-                wrapped_key: None,
-                lineage: Lineage { snapshot_of, ..Lineage::default() },
-                ..current
-            }))
-        })
-        .await
+        let below = below.max(self.forgotten_below(line));
+        let lineage = Lineage { snapshot_of: Some(below), ..Lineage::default() };
+        self.publish_note(NoteKind::Forget, line, line.current().label.clone(), lineage).await
     }
 
     /// Drops this node's versions and snapshots of a timeline with a number under `below`, except for heads. For

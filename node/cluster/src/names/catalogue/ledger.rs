@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::future::join_all;
 use libp2p::identity::Keypair;
 use p2p_node_net::{Keyring, Network};
 use p2p_node_store::{Store, StoreError};
@@ -23,10 +24,11 @@ use tokio::sync::{Notify, broadcast, oneshot, watch};
 use super::{
     CatalogueChange, ChangeKind, LiveChange, PublishError,
     conflicts::VersionConflicts,
+    copy_rules::CopyRules,
     gossip_payload,
     load::{LoadedLog, load_map},
     lookup::{self, PublicationLookup, UnwrittenPublications},
-    publish::removal_of,
+    publish::{name_or_label, removal_of},
     records::{self, NetworkTag, PublicationRecord},
     recovery::OwnPublications,
     writer,
@@ -60,6 +62,7 @@ pub struct Ledger {
     progress: watch::Receiver<CatalogueWriteProgress>,
     pub(super) own: OwnPublications,
     pub(super) conflicts: VersionConflicts,
+    pub(crate) copy_rules: CopyRules,
     changes: broadcast::Sender<CatalogueChange>,
     live: broadcast::Sender<LiveChange>,
     new_publications: Notify,
@@ -122,10 +125,11 @@ impl Ledger {
         let mut map = CatalogueMap::with_limits(limits);
         map.set_class(&local, PublisherClass::Own);
         let network_tag = records::network_tag(network_name);
-        let LoadedLog { position, last_own, prefix_trees, marked } =
+        let LoadedLog { position, last_own, prefix_trees, marked, with_copies } =
             load_map(&store, network_tag, (&local, &mut map)).await?;
         let own = OwnPublications::load(&store, network_tag, (position, last_own)).await?;
         let conflicts = VersionConflicts::load(&store, network_tag)?;
+        let copy_rules = CopyRules::load(&store, network_tag, with_copies)?;
         Ok(Self {
             network,
             store,
@@ -147,6 +151,7 @@ impl Ledger {
             progress,
             own,
             conflicts,
+            copy_rules,
             changes: broadcast::Sender::new(CHANGE_BUFFER_LEN),
             live: broadcast::Sender::new(CHANGE_BUFFER_LEN),
             new_publications: Notify::new(),
@@ -346,13 +351,19 @@ impl Ledger {
         if signed.publication().publisher == self.local {
             return self.receive_own(signed).await;
         }
-        self.save_conflict(signed.publication()).await;
+        if !signed.is_on_behalf() {
+            self.save_conflict(signed.publication()).await;
+        }
         self.merge(signed).0
     }
 
     /// Returns whether a publisher was excluded from the network, so that any member may remove its entries.
     pub(crate) fn is_excluded(&self, publisher: &PeerId) -> bool {
         self.keyring.as_ref().is_some_and(|keyring| keyring.current().is_excluded(publisher))
+    }
+
+    pub(crate) fn excluded_count(&self) -> usize {
+        self.keyring.as_ref().map_or(0, |keyring| keyring.current().excluded_peers().len())
     }
 
     /// Returns whether the network is private, so that every machine may change every name.
@@ -363,7 +374,11 @@ impl Ledger {
     /// Publishes the removal of the entry `key` of an [excluded](Self::is_excluded) publisher. Not cancel-safe.
     pub(super) async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication, PublishError> {
         let current = self.with_map(|map, stored| map.get(&publisher, &key, stored));
-        let removal = removal_of(current)?;
+        self.publish_on_behalf(removal_of(current)?).await
+    }
+
+    /// Signs and publishes a removal for its excluded publisher. Not cancel-safe.
+    pub(super) async fn publish_on_behalf(&self, removal: Publication) -> Result<Publication, PublishError> {
         let signed = SignedPublication::sign_on_behalf(&self.keypair, &self.network_name, removal.clone())
             .map_err(|why| PublishError::invalid(&removal, why.to_string()))?;
         if !self.receive(signed.clone()).await.is_accepted() {
@@ -389,10 +404,10 @@ impl Ledger {
         let current = self.with_map(|map, stored| map.get(&self.local, &key, stored));
         let publication = match next(current.clone())? {
             PublishDecision::Unchanged(publication) => {
-                self.record_repeated_add(&mut unconfirmed, &publication, keep).await;
+                self.record_repeated_add(&mut unconfirmed, &self.as_signed(publication.clone()), keep).await;
                 return Ok(publication);
             }
-            PublishDecision::Publish(publication) => publication,
+            PublishDecision::Publish(publication) => self.as_signed(publication),
         };
         if !self.map().fits_quota(&self.local, &key, publication.version, publication.floor) {
             return Err(PublishError::QuotaExceeded(self.map().limits().entries_per_publisher));
@@ -402,7 +417,45 @@ impl Ledger {
         }
         let published = self.sign_and_commit(publication).await?;
         unconfirmed.record(&published, keep, self.position());
-        Ok(published)
+        Ok(self.copy_rules.apply(published))
+    }
+
+    /// Gives a retained version its signed number of copies back. If it were signed again with another, peers would
+    /// take it for the work of a copied data directory.
+    fn as_signed(&self, version: Publication) -> Publication {
+        let signed =
+            self.with_map(|map, stored| map.version(&version.publisher, &version.key(), version.version, stored));
+        Publication { replicas: signed.map_or(version.replicas, |signed| signed.replicas), ..version }
+    }
+
+    /// Publishes `current`, and then in one write its `past`: lower versions and snapshots, those of each entry in
+    /// ascending order. All must lie above what their entries have. Not cancel-safe.
+    pub(super) async fn publish_with_past(
+        &self,
+        current: Publication,
+        past: Vec<Publication>,
+    ) -> Result<Publication, PublishError> {
+        let mut unconfirmed = self.own.publishing.lock().await;
+        if self.is_publishing_disabled() {
+            return Err(PublishError::DuplicateIdentity);
+        }
+        let is_taken = |new: &Publication| self.map().current(&self.local, &new.key()) >= Some(new.version);
+        if is_taken(&current) || past.iter().any(is_taken) {
+            return Err(PublishError::Outdated(name_or_label(&current)));
+        }
+        if !self.map().has_room(&self.local, past.len() + 1) {
+            return Err(PublishError::QuotaExceeded(self.map().limits().entries_per_publisher));
+        }
+        let current = self.sign_and_commit(current).await?;
+        let position = self.position();
+        let writes: Vec<_> = past.into_iter().map(|version| self.sign_and_commit(version)).collect();
+        let written = join_all(writes).await;
+        for version in written.iter().flatten() {
+            unconfirmed.record(version, 0, self.position());
+        }
+        // A position of its own keeps its confirmation from counting for the past too.
+        unconfirmed.record(&current, 0, position);
+        written.into_iter().find_map(Result::err).map_or(Ok(current), Err)
     }
 
     /// Signs, writes, merges and announces a publication. The caller must hold the `publishing` lock.
@@ -515,6 +568,13 @@ impl Ledger {
         if previous.into_iter().filter(|old| !old.removed).chain([new]).any(|of| of.lineage.snapshot_of.is_some()) {
             return None;
         }
+        if previous.is_some_and(|previous| previous.version > new.version) {
+            return None;
+        }
+        // Such a removal takes the place of the last version that an excluded machine is relieved of.
+        if new.removed && previous.is_some_and(|last| last.version == new.version) && self.is_excluded(&new.publisher) {
+            return None;
+        }
         if !self.shares_names() {
             return Some(ChangeKind::between(previous.is_some_and(|previous| !previous.removed), !new.removed));
         }
@@ -550,6 +610,9 @@ impl Ledger {
         }
         if outcome.is_accepted() && self.shares_names() && map.is_shared(publication) {
             maybe_trashed.insert(publication.subject());
+        }
+        if outcome.is_accepted() {
+            self.copy_rules.on_merged(publication);
         }
         // A record of the same version is overwritten, so it needs no deletion.
         let deleted = dropped.iter().map(|other| other.key).filter(|key| *key != publication.version_key()).collect();

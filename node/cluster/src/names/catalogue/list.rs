@@ -59,6 +59,12 @@ impl Catalogue {
     /// Streams all live publications in pages, in no order. A publication that becomes live after
     /// [`subscribe_live`](Self::subscribe_live) was called may appear in both.
     pub fn live_pages(&self) -> BoxStream<'static, Result<Vec<Publication>, StoreError>> {
+        let ledger = self.ledger.clone();
+        self.signed_live_pages().map(move |page| page.map(|page| ledger.copy_rules.apply_all(page))).boxed()
+    }
+
+    /// Like [`live_pages`](Self::live_pages), with the numbers of copies that were signed.
+    pub(crate) fn signed_live_pages(&self) -> BoxStream<'static, Result<Vec<Publication>, StoreError>> {
         let live = |page: Vec<PagedPublication>| {
             page.into_iter().map(|(entry, _)| entry).filter(|entry| !entry.removed).collect()
         };
@@ -69,7 +75,7 @@ impl Catalogue {
 /// Returns the versions of an entry that are current in their timelines, given its highest version.
 fn current_versions(ledger: &Ledger, highest: Publication) -> Vec<Publication> {
     if !ledger.shares_names() || !ledger.map().is_shared(&highest) {
-        return vec![highest];
+        return vec![ledger.copy_rules.apply(highest)];
     }
     let (name, _) = ledger.read_shared(&highest.subject());
     name.active().map(|line| line.current()).filter(|current| current.publisher == highest.publisher).cloned().collect()

@@ -1,6 +1,6 @@
 //! Fills the catalogue's map from the log at startup.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
 use p2p_node_store::{Store, StoreError};
@@ -10,6 +10,7 @@ use p2p_protocol::{
 };
 
 use super::{
+    copy_settings::name_of_setting,
     ledger::PAGE_RECORDS,
     lookup::{PublicationLookup, UnwrittenPublications},
     records::{self, NetworkTag, PublicationRecord},
@@ -25,6 +26,8 @@ pub(super) struct LoadedLog {
     pub(super) prefix_trees: bool,
     /// The subjects that have a mark.
     pub(super) marked: HashSet<EntrySubject>,
+    /// The names that have a setting of copies.
+    pub(super) with_copies: BTreeSet<String>,
 }
 
 /// Merges the records of `network` into `map`, and deletes the obsolete ones.
@@ -34,6 +37,7 @@ pub(super) async fn load_map(
     (local, map): (&PeerId, &mut CatalogueMap),
 ) -> Result<LoadedLog, StoreError> {
     let (mut last_own, mut prefix_trees, mut marked) = (0, false, HashSet::new());
+    let mut with_copies = BTreeSet::new();
     let last = store.record(records::POSITION)?;
     let mut position = last.and_then(|value| value[..].try_into().ok()).map_or(0, u64::from_be_bytes);
     let pending = UnwrittenPublications::default();
@@ -63,6 +67,7 @@ pub(super) async fn load_map(
                     }
                     prefix_trees |= signed.publication().has_prefix_tree();
                     marked.extend(signed.publication().lineage.trash.then(|| signed.publication().subject()));
+                    with_copies.extend(name_of_setting(signed.publication()));
                     let MergeReport { outcome, dropped } = map.merge(&signed, &lookup);
                     deleted.extend(dropped.iter().map(|other| records::key(&other.key)));
                     if !outcome.is_accepted() {
@@ -82,5 +87,5 @@ pub(super) async fn load_map(
         deleted.dedup();
         store.tidy_records(deleted.into_iter().map(|key| (key, None)).collect()).await?;
     }
-    Ok(LoadedLog { position, last_own, prefix_trees, marked })
+    Ok(LoadedLog { position, last_own, prefix_trees, marked, with_copies })
 }

@@ -23,7 +23,7 @@ impl Ledger {
     pub(super) fn read_shared(&self, subject: &EntrySubject) -> (SharedName, bool) {
         let read = self.with_map(|map, stored| map.all_of(subject, stored));
         let is_whole = read.iter().all(Option::is_some);
-        let mut versions: Vec<_> = read.into_iter().flatten().collect();
+        let mut versions = self.copy_rules.apply_all(read.into_iter().flatten().collect());
         if !self.shares_names() {
             versions.iter_mut().for_each(|version| version.lineage = version.lineage.own_part());
         }
@@ -33,7 +33,8 @@ impl Ledger {
     /// Reads this node's versions alone.
     pub(super) fn read_own(&self, subject: &EntrySubject) -> SharedName {
         let local = self.local();
-        SharedName::new(self.with_map(|map, stored| map.history(&local, &subject.key(&local), stored)), |_| false)
+        let versions = self.with_map(|map, stored| map.history(&local, &subject.key(&local), stored));
+        SharedName::new(self.copy_rules.apply_all(versions), |_| false)
     }
 
     /// Reads the versions that a new version of this node can continue.

@@ -19,7 +19,7 @@ use super::{
 pub(super) const STEM_BYTES: usize = 200;
 
 #[derive(Clone, Copy, Debug)]
-enum SnapshotSeries {
+pub(super) enum SnapshotSeries {
     Days,
     Months,
     /// The versions before deletions. Their publisher drops them after its trash period.
@@ -27,10 +27,10 @@ enum SnapshotSeries {
 }
 
 impl SnapshotSeries {
-    const ALL: [Self; 3] = [Self::Days, Self::Months, Self::Deleted];
+    pub(super) const ALL: [Self; 3] = [Self::Days, Self::Months, Self::Deleted];
 
     /// Returns the name of the entry. The hash tells long names apart, and keeps clear of names that people choose.
-    fn name(self, of: &str) -> String {
+    pub(super) fn name(self, of: &str) -> String {
         let (stem, hash) = (&of[..of.floor_char_boundary(STEM_BYTES)], blake3::hash(of.as_bytes()).to_hex());
         format!("{stem}@{}-{}", ["days", "months", "deleted"][self as usize], &hash[..16])
     }
@@ -83,7 +83,7 @@ impl Catalogue {
         (periodic, self.snapshots_in(line, &[SnapshotSeries::Deleted]))
     }
 
-    fn snapshots_in(&self, line: &Timeline, series: &[SnapshotSeries]) -> Vec<Publication> {
+    pub(super) fn snapshots_in(&self, line: &Timeline, series: &[SnapshotSeries]) -> Vec<Publication> {
         let Some(name) = &line.current().name else { return Vec::new() };
         let series: Vec<_> = series.iter().map(|series| self.named(&series.name(name))).collect();
         let as_version = |snapshot: &Publication| {

@@ -1,0 +1,257 @@
+//! Law 16: the number of copies that this node applies to a timeline, in place of those in its versions.
+//!
+//! The rules follow the [settings](super::copy_settings), but another machine's lowering waits for this node's trash
+//! period. Every version that leaves the catalogue's handle has passed [`CopyRules::apply`].
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Mutex,
+    time::Duration,
+};
+
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::lock;
+use p2p_protocol::catalogue::{Publication, ShortPublisher};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+
+use super::{copy_settings::name_of_setting, records::NetworkTag};
+use crate::names::trash::TrashClock;
+
+/// Key prefix of the records, followed by the network tag and the name's [tag](tag_of).
+const PREFIX: &[u8] = b"copies/";
+
+/// The copies of one timeline.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct CopyRule {
+    /// The latest setting, or 0 for the number in each version.
+    asked: u8,
+    /// The highest setting since the last that was obeyed.
+    at_least: u8,
+    /// Whether a version that was signed with more copies still gets them.
+    keeps_signed: bool,
+    /// When the wait for `asked` began.
+    since: Option<TrashClock>,
+    /// An excluded machine may have been stolen, so the wait for its setting never ends.
+    is_by_excluded: bool,
+}
+
+impl CopyRule {
+    pub(super) fn obeying(asked: u8) -> Self {
+        Self { asked, at_least: asked, keeps_signed: asked == 0, since: None, is_by_excluded: false }
+    }
+
+    /// Returns the rule after another machine has `asked` for a number. No version has fewer copies by it.
+    pub(super) fn asked_by_other(self, asked: u8, is_by_excluded: bool) -> Self {
+        Self {
+            asked,
+            at_least: self.at_least.max(asked),
+            keeps_signed: self.keeps_signed || asked == 0,
+            since: if asked == self.asked { self.since } else { None },
+            is_by_excluded,
+        }
+    }
+
+    fn at(self, now: TrashClock, period: Duration) -> Self {
+        let obeying = Self::obeying(self.asked);
+        if self == obeying || self.is_by_excluded {
+            return self;
+        }
+        let since = self.since.filter(|since| since.is_before(now)).unwrap_or(now);
+        if since.has_passed(period, now) { obeying } else { Self { since: Some(since), ..self } }
+    }
+
+    fn copies(self, signed: u8) -> u8 {
+        if self.keeps_signed { self.at_least.max(signed) } else { self.at_least }
+    }
+}
+
+/// A rule, and the versions that it is for.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct RuledTimeline {
+    /// Founders and generations.
+    pub(super) origins: BTreeSet<([u8; 8], u64)>,
+    /// The machines whose snapshots of the name belong to this timeline. A snapshot does not have its origins.
+    pub(super) publishers: BTreeSet<[u8; 8]>,
+    pub(super) rule: CopyRule,
+}
+
+impl RuledTimeline {
+    fn includes(&self, version: &Publication) -> bool {
+        if version.lineage.snapshot_of.is_some() {
+            return self.publishers.contains(&ShortPublisher::from(&version.publisher).0);
+        }
+        version.origins().iter().any(|origin| self.origins.contains(&(origin.founder.0, origin.generation)))
+    }
+}
+
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+struct RuledName {
+    name: String,
+    timelines: Vec<RuledTimeline>,
+}
+
+/// The catalogue's settings bound all three.
+#[derive(Default, Debug)]
+struct CopyRuleTable {
+    by_tag: HashMap<String, RuledName>,
+    /// The names whose settings or timelines have changed.
+    unreviewed: BTreeSet<String>,
+    /// The tags whose records are outdated.
+    unsaved: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct CopyRules {
+    /// Locked after the ledger's state where both are needed.
+    table: Mutex<CopyRuleTable>,
+    /// Held from reading a name's settings until its rules are replaced, so that no older reading wins.
+    pub(super) reviewing: Mutex<()>,
+    pub(super) has_work: Notify,
+    changes: watch::Sender<()>,
+    prefix: Vec<u8>,
+}
+
+/// Returns the digits with which the names of a name's snapshots end.
+fn tag_of(name: &str) -> String {
+    blake3::hash(name.as_bytes()).to_hex()[..16].to_owned()
+}
+
+impl CopyRuleTable {
+    fn name_of(&self, version: &Publication) -> Option<&RuledName> {
+        if self.by_tag.is_empty() {
+            return None;
+        }
+        let name = version.name.as_ref()?;
+        match version.lineage.snapshot_of {
+            Some(_) => self.by_tag.get(name.rsplit('-').next()?),
+            None => self.by_tag.get(&tag_of(name)),
+        }
+    }
+}
+
+impl CopyRules {
+    /// Loads the rules. A lost record only makes a lowering wait again.
+    pub(super) fn load(store: &Store, network: NetworkTag, unreviewed: BTreeSet<String>) -> Result<Self, StoreError> {
+        let prefix = [PREFIX, &network].concat();
+        let mut table = CopyRuleTable { unreviewed, ..CopyRuleTable::default() };
+        for record in store.each_record(&prefix) {
+            if let Ok(ruled) = serde_json::from_slice::<RuledName>(&record?.1) {
+                table.by_tag.insert(tag_of(&ruled.name), ruled);
+            }
+        }
+        Ok(Self {
+            table: Mutex::new(table),
+            reviewing: Mutex::default(),
+            has_work: Notify::new(),
+            changes: watch::Sender::new(()),
+            prefix,
+        })
+    }
+
+    /// Returns the number of copies that a version or snapshot gets.
+    pub(crate) fn copies_of(&self, version: &Publication) -> u8 {
+        let table = lock(&self.table);
+        let timelines = table.name_of(version).into_iter().flat_map(|ruled| &ruled.timelines);
+        let counts = timelines.filter(|line| line.includes(version)).map(|line| line.rule.copies(version.replicas));
+        counts.max().unwrap_or(version.replicas)
+    }
+
+    pub(super) fn apply(&self, version: Publication) -> Publication {
+        Publication { replicas: self.copies_of(&version), ..version }
+    }
+
+    pub(super) fn apply_all(&self, versions: Vec<Publication>) -> Vec<Publication> {
+        versions.into_iter().map(|version| self.apply(version)).collect()
+    }
+
+    /// Subscribes to changes that may give versions another number of copies.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Has a name reviewed if a newly merged publication may change its rules.
+    pub(super) fn on_merged(&self, new: &Publication) {
+        let mut table = lock(&self.table);
+        let name = match (name_of_setting(new), table.name_of(new)) {
+            (Some(name), _) => name,
+            (None, Some(ruled)) => {
+                // A version with several origins may join two timelines.
+                let is_routine = new.is_content() && new.lineage.origins.len() <= 1;
+                if is_routine && ruled.timelines.iter().any(|line| line.includes(new)) {
+                    return;
+                }
+                ruled.name.clone()
+            }
+            (None, None) => return,
+        };
+        table.unreviewed.insert(name);
+        self.has_work.notify_one();
+    }
+
+    pub(super) fn next_unreviewed(&self) -> Option<String> {
+        lock(&self.table).unreviewed.pop_first()
+    }
+
+    /// Returns the names with a rule whose wait would end `now`.
+    pub(super) fn ending_waits(&self, now: TrashClock, period: Duration) -> Vec<String> {
+        let ends = |line: &RuledTimeline| line.rule.since.is_some() && line.rule.at(now, period).since.is_none();
+        let table = lock(&self.table);
+        table.by_tag.values().filter(|ruled| ruled.timelines.iter().any(ends)).map(|ruled| ruled.name.clone()).collect()
+    }
+
+    pub(super) fn timelines_of(&self, name: &str) -> Vec<RuledTimeline> {
+        lock(&self.table).by_tag.get(&tag_of(name)).map(|ruled| ruled.timelines.clone()).unwrap_or_default()
+    }
+
+    /// Replaces the rules of a name. One without any stays in the table, because its versions may be on their way.
+    pub(super) fn replace(&self, name: &str, timelines: Vec<RuledTimeline>) {
+        let mut table = lock(&self.table);
+        let ruled = table.by_tag.entry(tag_of(name)).or_default();
+        name.clone_into(&mut ruled.name);
+        if ruled.timelines != timelines {
+            ruled.timelines = timelines;
+            table.unsaved.insert(tag_of(name));
+            self.changes.send_replace(());
+            self.has_work.notify_one();
+        }
+    }
+
+    /// Starts and ends the waits for other machines' settings.
+    pub(super) fn advance(&self, now: TrashClock, period: Duration) {
+        let CopyRuleTable { by_tag, unsaved, .. } = &mut *lock(&self.table);
+        for (tag, ruled) in by_tag {
+            for line in &mut ruled.timelines {
+                let rule = line.rule.at(now, period);
+                if rule == line.rule {
+                    continue;
+                }
+                line.rule = rule;
+                unsaved.insert(tag.clone());
+                if rule.since.is_none() {
+                    self.changes.send_replace(());
+                }
+            }
+        }
+    }
+
+    /// Writes the changed rules. After an error the next call tries again.
+    pub(super) async fn save(&self, store: &Store) -> Result<(), StoreError> {
+        let tags = std::mem::take(&mut lock(&self.table).unsaved);
+        if tags.is_empty() {
+            return Ok(());
+        }
+        let mut records = Vec::new();
+        for tag in &tags {
+            let table = lock(&self.table);
+            let ruled = table.by_tag.get(tag).filter(|ruled| !ruled.timelines.is_empty());
+            let value = ruled.and_then(|ruled| serde_json::to_vec(ruled).ok());
+            records.push(([&self.prefix, tag.as_bytes()].concat().into(), value.map(Into::into)));
+        }
+        let written = store.change_records(records).await;
+        if written.is_err() {
+            lock(&self.table).unsaved.extend(tags);
+        }
+        written
+    }
+}

@@ -1,0 +1,111 @@
+//! Publishes the number of copies that a user sets for a timeline, and turns the settings of all machines into
+//! [rules](super::copy_rules) (`SPEC.md`, "Notes").
+
+use std::{collections::BTreeSet, time::Duration};
+
+use p2p_node_util::{boxed, lock, worker::WorkerHandle};
+use p2p_protocol::{
+    PeerId,
+    catalogue::{EntrySubject, Lineage, MAX_REPLICAS, Publication, ShortPublisher, Timeline},
+};
+use tokio::time::timeout;
+
+use super::{
+    Catalogue, PublishError,
+    copy_rules::{CopyRule, RuledTimeline},
+    notes::NoteKind,
+};
+use crate::{
+    copies::repair::RepairService,
+    names::trash::{TrashClock, check_interval},
+};
+
+/// Returns the name that a publication may be a setting for.
+pub(super) fn name_of_setting(note: &Publication) -> Option<String> {
+    let is_setting = note.removed && note.lineage.snapshot_of.is_some() && note.name.as_ref()?.contains("@copies-");
+    is_setting.then(|| note.label.clone())
+}
+
+fn count_in(note: &Publication) -> u8 {
+    note.lineage.snapshot_of.unwrap_or(0).min(MAX_REPLICAS.into()) as u8
+}
+
+impl Catalogue {
+    /// Returns the number of copies that a user has last set for a timeline. This node may still keep more.
+    pub fn copy_setting(&self, line: &Timeline) -> Option<u8> {
+        self.latest_note(NoteKind::Copies, line).as_ref().map(count_in).filter(|count| *count > 0)
+    }
+
+    /// Returns the names of the entries that hold a timeline's setting, for a fresh read.
+    pub fn copy_setting_entries(&self, line: &Timeline) -> Vec<String> {
+        NoteKind::Copies.entry_names(line)
+    }
+
+    /// Sets the copies of all versions and snapshots of a timeline, or with `None` leaves that to each version again.
+    /// This node obeys at once. Returns the note.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    #[boxed]
+    pub async fn set_copies(&self, line: &Timeline, copies: Option<u8>) -> Result<Publication, PublishError> {
+        let name = line.current().name.clone().ok_or(PublishError::NotFound)?;
+        let lineage = Lineage { snapshot_of: Some(copies.unwrap_or(0).into()), ..Lineage::default() };
+        let note = self.publish_note(NoteKind::Copies, line, name.clone(), lineage).await?;
+        self.review_copies(&name);
+        Ok(note)
+    }
+
+    /// Keeps the rules in line with the settings until the node stops.
+    #[boxed]
+    pub async fn obey_copy_settings(self, repair: RepairService, trash_period: Duration, work: WorkerHandle) {
+        let rules = &self.ledger.copy_rules;
+        loop {
+            while let Some(name) = rules.next_unreviewed() {
+                self.review_copies(&name);
+                tokio::task::coop::consume_budget().await;
+            }
+            let now = TrashClock::now(&repair);
+            // The machine that asked may have been excluded during the wait, which merges nothing.
+            for name in rules.ending_waits(now, trash_period) {
+                self.review_copies(&name);
+            }
+            rules.advance(now, trash_period);
+            if let Err(error) = rules.save(self.ledger.store()).await {
+                tracing::debug!(%error, "cannot save the numbers of copies");
+            }
+            work.idle();
+            let _is_time = timeout(check_interval(trash_period), rules.has_work.notified()).await;
+        }
+    }
+
+    fn review_copies(&self, name: &str) {
+        let rules = &self.ledger.copy_rules;
+        let _reviewing = lock(&rules.reviewing);
+        let (shared, is_whole) = self.ledger.read_shared(&EntrySubject::Name(name.to_owned()));
+        let before = rules.timelines_of(name);
+        if !is_whole && !before.is_empty() {
+            return;
+        }
+        let mut timelines = Vec::new();
+        for line in shared.timelines().iter().filter(|line| line.is_active() || line.is_in_trash()) {
+            let origins = line.versions().iter().flat_map(Publication::origins);
+            let origins: BTreeSet<_> = origins.map(|origin| (origin.founder.0, origin.generation)).collect();
+            let earlier = before.iter().find(|ruled| !ruled.origins.is_disjoint(&origins)).map(|ruled| ruled.rule);
+            let rule = match (self.latest_note(NoteKind::Copies, line), earlier) {
+                (Some(note), _) if note.publisher == self.ledger.local() => CopyRule::obeying(count_in(&note)),
+                (Some(note), earlier) => {
+                    let earlier = earlier.unwrap_or(CopyRule::obeying(0));
+                    earlier.asked_by_other(count_in(&note), self.is_excluded(&note.publisher))
+                }
+                // A note that cannot be read lowers nothing.
+                (None, Some(earlier)) => earlier,
+                (None, None) => continue,
+            };
+            let has_snapshots_here = |peer: &PeerId| shared.timeline_by(peer).is_none_or(|own| own == line);
+            let publishers = line.keepers().into_iter().filter(has_snapshots_here);
+            let publishers = publishers.map(|peer| ShortPublisher::from(&peer).0).collect();
+            timelines.push(RuledTimeline { origins, publishers, rule });
+        }
+        rules.replace(name, timelines);
+    }
+}

@@ -1,0 +1,103 @@
+//! Law 16: finds the versions and snapshots that an excluded machine would have dropped, had it stayed.
+//!
+//! A removal on its behalf takes the number of the last version that goes. Its floor drops those below, and higher ones
+//! stay. So only the lowest versions of an entry can go.
+
+use std::collections::BTreeSet;
+
+use futures::TryStreamExt as _;
+use p2p_node_store::StoreError;
+use p2p_protocol::{
+    PeerId,
+    catalogue::{DEFAULT_KEEP, EntryKey, EntrySubject, NamePolicy, Publication, Timeline, WriterKind},
+};
+
+use super::{Catalogue, PublishError, snapshots::SnapshotSeries};
+
+/// A version or snapshot of an excluded machine that only a period still protects.
+#[derive(Clone, Debug)]
+pub(crate) struct SurplusVersion {
+    pub(crate) version: Publication,
+    /// Whether it is an edit that no user has asked to forget, which stays for a day whatever the trash period is.
+    pub(crate) stays_a_day: bool,
+}
+
+impl Catalogue {
+    /// Returns the surplus of each entry of the excluded machines, lowest version first.
+    pub(crate) async fn surplus_of_excluded(&self) -> Result<Vec<Vec<SurplusVersion>>, StoreError> {
+        let mut entries = BTreeSet::new();
+        let mut pages = self.signed_live_pages();
+        while let Some(page) = pages.try_next().await? {
+            let theirs = page.into_iter().filter(|version| self.is_excluded(&version.publisher));
+            let versions = theirs.filter(|version| version.lineage.snapshot_of.is_none());
+            entries.extend(versions.filter_map(|version| Some((version.name?, version.publisher))));
+        }
+        let mut surplus = Vec::new();
+        for (name, writer) in entries {
+            let (shared, is_whole) = self.ledger.read_shared(&EntrySubject::Name(name.clone()));
+            if is_whole && let Some(line) = shared.timeline_by(&writer) {
+                surplus.extend(self.surplus_in(line, &name, writer));
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(surplus)
+    }
+
+    fn surplus_in(&self, line: &Timeline, name: &str, writer: PeerId) -> Vec<Vec<SurplusVersion>> {
+        let forgotten_below = self.forgotten_below(line);
+        let live = |entry: &str| {
+            let versions = self.whole_history(&writer, &EntryKey::named(&writer, entry)).unwrap_or_default();
+            versions.into_iter().rev().filter(|version| !version.removed).collect::<Vec<_>>()
+        };
+        let mut surplus = Vec::new();
+        let mut has_snapshots = false;
+        for series in SnapshotSeries::ALL {
+            let is_periodic = matches!(series, SnapshotSeries::Days | SnapshotSeries::Months);
+            let mut going = Vec::new();
+            for version in live(&series.name(name)) {
+                if version.lineage.snapshot_of.is_none_or(|number| is_periodic && number >= forgotten_below) {
+                    has_snapshots = true;
+                    break;
+                }
+                going.push(SurplusVersion { version, stays_a_day: false });
+            }
+            surplus.push(going);
+        }
+
+        // Only its writer knew the count of a name from before policies were published.
+        let count = line.policy().map_or(u64::MAX, |policy| policy.versions());
+        let numbers: Vec<_> = line.versions().iter().filter(|old| old.is_content()).map(|old| old.version).collect();
+        let lowest_head = line.heads().map(|head| head.version).min().unwrap_or(0);
+        let newest = line.newest_by(&writer).map(|newest| newest.version);
+        let mut going = Vec::new();
+        for version in live(name) {
+            let is_repository = version.writer_kind() == Some(WriterKind::Restic);
+            let is_timed = !is_repository && (version.terms().is_edit || version.lineage.writer.is_some());
+            let is_forgotten = version.version < forgotten_below;
+            let later = numbers.partition_point(|number| *number > version.version) as u64;
+            let is_beyond_count = later >= if is_timed { count.max(DEFAULT_KEEP) } else { count };
+            if version.version >= lowest_head || !line.includes(&version) || !is_forgotten && !is_beyond_count {
+                break;
+            }
+            if Some(version.version) == newest {
+                // A head without terms has its policy from this version.
+                let has_policy = is_repository || version.terms().policy != NamePolicy::default();
+                let is_inherited = has_policy && line.heads().any(|head| head.lineage.terms.is_none());
+                // Snapshots count only below a version of their publisher, and its last day has got none.
+                if is_inherited || has_snapshots || is_timed && !is_forgotten {
+                    break;
+                }
+            }
+            going.push(SurplusVersion { version, stays_a_day: is_timed && !is_forgotten });
+        }
+        surplus.push(going);
+        surplus
+    }
+
+    /// Drops the version `last` of an excluded machine, and the lower ones of its entry.
+    pub(crate) async fn drop_on_behalf(&self, last: Publication) -> Result<Publication, PublishError> {
+        let removal = Publication { floor: last.version, removed: true, ..last };
+        let ledger = self.ledger.clone();
+        self.run_to_completion(async move { ledger.publish_on_behalf(removal).await }).await
+    }
+}

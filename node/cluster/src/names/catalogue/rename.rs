@@ -1,0 +1,163 @@
+//! Law 16: publishes the history of a timeline again under another name, and notes where it went.
+//!
+//! Versions keep their times, and their numbers unless the new name has used these. The current one comes first, so
+//! that neither another machine nor a crash ever finds an earlier version current.
+
+use std::collections::{BTreeMap, HashSet};
+
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Cid,
+    catalogue::{
+        ContentKind, EntrySubject, Lineage, MAX_VERSIONS, NamePolicy, NextVersion, Publication, Timeline,
+        VersionParent, VersionTerms,
+    },
+};
+
+use super::{Catalogue, PublishError, notes::NoteKind, snapshots::SnapshotSeries};
+
+/// The new numbers of earlier versions, by their old number and their root. Two machines may have used one number.
+type Renumbering = BTreeMap<(u64, Vec<u8>), u64>;
+
+fn place_of(number: u64, root: &Cid) -> (u64, Vec<u8>) {
+    (number, root.to_bytes().to_vec())
+}
+
+/// Returns `old` as the version `number` of the timeline that `first` would begin.
+fn renamed(old: &Publication, first: &Publication, number: u64, policy: NamePolicy) -> Publication {
+    // No claim moves along. The versions of a sole writer are thinned as edits are.
+    let is_edit = old.terms().is_edit || old.lineage.writer.is_some();
+    let terms = VersionTerms { policy, is_edit, is_provisional: false, ..old.terms() };
+    Publication {
+        publisher: first.publisher,
+        name: first.name.clone(),
+        label: first.label.clone(),
+        version: number,
+        floor: first.floor,
+        lineage: Lineage { terms: Some(terms), attributes: old.lineage.attributes, ..first.lineage.clone() },
+        ..old.clone()
+    }
+}
+
+impl Catalogue {
+    /// Publishes the versions and snapshots of `line`, from all machines, under the unused `name`. Returns the current
+    /// one. The caller keeps other writers of this node away from `name`.
+    ///
+    /// # Errors
+    /// [`PublishError::Outdated`] if the name is in use, or a version cannot be read; otherwise as
+    /// [`publish`](Self::publish).
+    #[boxed]
+    pub async fn publish_history(
+        &self,
+        line: &Timeline,
+        name: &str,
+        policy: NamePolicy,
+    ) -> Result<Publication, PublishError> {
+        let head = line.current();
+        if !self.ledger.read_shared(&head.subject()).1 {
+            return Err(PublishError::Outdated(head.name.clone().unwrap_or_default()));
+        }
+        let first = self.first_version(head, name).ok_or_else(|| PublishError::Outdated(name.to_owned()))?;
+        let earlier: Vec<_> = line.versions().iter().rev().filter(|old| old.is_content() && *old != head).collect();
+        let mut series = SnapshotSeries::ALL.map(|series| (series, self.snapshots_in(line, &[series])));
+
+        let all = earlier.iter().copied().chain(series.iter().flat_map(|(_, snapshots)| snapshots));
+        let mut numbers: Renumbering = all.map(|old| (place_of(old.version, &old.root), 0)).collect();
+        let mut next = first.version;
+        for ((old, _), new) in &mut numbers {
+            *new = next.max(head.version.min(*old));
+            next = *new + 1;
+        }
+        let current = renamed(head, &first, next.max(head.version), policy);
+
+        // Several machines together can retain more versions than one entry holds.
+        let room = MAX_VERSIONS.saturating_sub(1 + self.history(&first.publisher, &first.key()).len());
+        let (excess, earlier) = earlier.split_at(earlier.len().saturating_sub(room));
+        let number_of = |old: &Publication| numbers[&place_of(old.version, &old.root)];
+        let mut past: Vec<_> = earlier.iter().map(|old| renamed(old, &first, number_of(old), policy)).collect();
+        past.sort_by_key(|version| version.version);
+        past.dedup_by_key(|version| version.version);
+        for (series, snapshots) in &mut series {
+            if matches!(series, SnapshotSeries::Months) {
+                snapshots.extend(excess.iter().copied().cloned());
+            }
+            for snapshot in snapshots.iter_mut() {
+                snapshot.lineage.snapshot_of = Some(number_of(snapshot));
+            }
+            past.extend(self.appended(series.name(name), std::mem::take(snapshots)));
+        }
+        let ledger = self.ledger.clone();
+        self.run_to_completion(async move { ledger.publish_with_past(current, past).await }).await
+    }
+
+    /// Returns the version that an add of `head` under `name` would make, unless the name is in use.
+    fn first_version(&self, head: &Publication, name: &str) -> Option<Publication> {
+        let target = self.writable(name);
+        if target.active().next().is_some() {
+            return None;
+        }
+        // A file keeps its original name only for an extension that the new name lacks.
+        let keeps_label = head.kind == ContentKind::File && !name.contains('.');
+        let content = Publication {
+            publisher: self.ledger.local(),
+            name: Some(name.to_owned()),
+            label: if keeps_label { head.label.clone() } else { name.to_owned() },
+            lineage: Lineage::default(),
+            ..head.clone()
+        };
+        match target.add(content, &VersionParent::Unknown, 0)? {
+            NextVersion::New(first) => Some(first),
+            NextVersion::Unchanged(_) => None,
+        }
+    }
+
+    /// Returns `snapshots` as the next versions of this node's entry `series`.
+    fn appended(&self, series: String, mut snapshots: Vec<Publication>) -> Vec<Publication> {
+        let local = self.ledger.local();
+        let existing = self.history(&local, &EntrySubject::Name(series.clone()).key(&local));
+        // A folder that gets its former name back finds its snapshots there.
+        let identity = |snapshot: &Publication| (snapshot.root, snapshot.time_milliseconds);
+        let mut seen: HashSet<_> = existing.iter().filter(|old| !old.removed).map(identity).collect();
+        snapshots.retain(|snapshot| seen.insert(identity(snapshot)));
+        snapshots.sort_by_key(|snapshot| snapshot.lineage.snapshot_of);
+        let last = existing.first().map_or(0, |last| last.version);
+        let floor = existing.iter().map(|old| old.floor).fold(1, u64::max);
+        let append = |(snapshot, version): (Publication, u64)| Publication {
+            publisher: local,
+            name: Some(series.clone()),
+            version,
+            floor,
+            lineage: snapshot.lineage.own_part(),
+            ..snapshot
+        };
+        snapshots.into_iter().zip(last + 1..).map(append).collect()
+    }
+
+    /// Tells machines with unpublished changes of `line` that it goes on as `successor`. Returns the note.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    #[boxed]
+    pub async fn note_rename(&self, line: &Timeline, successor: &Publication) -> Result<Publication, PublishError> {
+        let lineage =
+            Lineage { snapshot_of: Some(line.current().version), origins: successor.origins(), ..Lineage::default() };
+        self.publish_note(NoteKind::Renamed, line, successor.name.clone().unwrap_or_default(), lineage).await
+    }
+
+    /// Returns the names of the entries that say where a timeline went, for a fresh read.
+    pub fn rename_entries(&self, line: &Timeline) -> Vec<String> {
+        NoteKind::Renamed.entry_names(line)
+    }
+
+    /// Returns the note of the rename that removed `line` last, if one did. It has the new name as its label, and the
+    /// origins of the new timeline.
+    pub fn rename_of(&self, line: &Timeline) -> Option<Publication> {
+        let removal = line.versions().iter().find(|version| version.lineage.trash).unwrap_or(line.current());
+        if removal.is_content() {
+            return None;
+        }
+        let note = self.latest_note(NoteKind::Renamed, line)?;
+        let is_restored = line.heads().any(|head| head.continues(removal));
+        (note.root == removal.root && !is_restored && !self.is_excluded(&note.publisher)).then_some(note)
+    }
+}
