@@ -26,6 +26,7 @@ mod cat;
 mod completions;
 mod conflicts;
 mod connect;
+mod copies;
 mod daemon;
 mod diff;
 mod drain;
@@ -149,6 +150,7 @@ fn run_client_command(mut command: CliCommand, global: &GlobalOptions) -> Result
             CliCommand::Add(arguments) => add::run(arguments, client, global, &mut output).await,
             CliCommand::Sync(arguments) => sync::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Conflicts(arguments) => conflicts::run(arguments, &client()?, global, &mut output).await,
+            CliCommand::Copies(arguments) => copies::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Release(arguments) => edit::release(arguments, &client()?, global, &mut output).await,
             CliCommand::Get(arguments) => get::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Cat(arguments) => cat::run(arguments, &client()?).await,

@@ -6,9 +6,19 @@
 use std::path::PathBuf;
 
 use p2p_node_content::{ingest::is_left_out, inspect::ReadError};
+use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
 
-use crate::{Fs, FsError, Result};
+use crate::{Fs, FsError, Result, side_effects::has_only_side_effects};
+
+/// The claim of a drive that has locked a file, and written none.
+pub(crate) const LOCK_CLAIM: SoleWriter = SoleWriter { kind: WriterKind::Drive, sequence: 0 };
+
+/// Returns whether a name is the folder into which file managers move what a user deletes in a drive.
+pub(crate) fn is_desktop_trash(name: &str) -> bool {
+    let is_of_user = name.strip_prefix(".Trash-").is_some_and(|user| user.parse::<u32>().is_ok());
+    is_of_user || name == ".Trash" || name == ".Trashes"
+}
 
 /// The way in of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,10 +105,29 @@ impl Fs {
         if is_local && (theirs == WriterKind::Drive || kind == Some(theirs)) {
             return Ok(());
         }
+        // Every machine's file manager needs it, and each writes files of its own there.
+        if theirs == WriterKind::Drive && is_desktop_trash(&name()) {
+            return Ok(());
+        }
         Err(match self.synced_source(head) {
             Some(source) => FsError::SyncedHere { name: name(), folder: source.path },
             None => FsError::OtherWriter { name: name(), kind: theirs, machine: machine(), is_local },
         })
+    }
+
+    /// Ends this machine's claim on a name whose last lock has ended, if its drive has changed nothing.
+    ///
+    /// # Errors
+    /// Fails if the name is unknown, or if the store fails.
+    #[boxed]
+    pub async fn release_unused_claim(&self, name: &str) -> Result<()> {
+        let is_idle =
+            self.volume(name).state.lock().await.journal.iter().all(|entry| has_only_side_effects(&entry.edits));
+        let head = self.view(name).await?.tree().head.clone();
+        if is_idle && self.own_claim(&head) == Some(LOCK_CLAIM) {
+            self.set_claim(&head, None).await?;
+        }
+        Ok(())
     }
 
     /// Returns whether `head` brings back a version that restic wrote. A restoration has neither writer nor terms.

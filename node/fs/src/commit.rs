@@ -98,6 +98,8 @@ pub(crate) struct NewVersion {
     pub(crate) keep: Option<u64>,
     /// Whether the user asks for modes and times, or for none.
     pub(crate) preserve: Option<bool>,
+    /// The number of copies that the user asks for.
+    pub(crate) copies: Option<u8>,
     /// The policy of the name that the tree was copied from.
     pub(crate) copied: Option<NamePolicy>,
     /// Unix milliseconds.
@@ -107,7 +109,17 @@ pub(crate) struct NewVersion {
 impl NewVersion {
     pub(crate) fn new(draft: PublicationDraft, writer: Option<SoleWriter>, terms: VersionTerms) -> Self {
         let rule = RetentionRule::of(writer.map(|writer| writer.kind), terms.is_edit);
-        Self { draft, writer, terms, rule, keep: None, preserve: None, copied: None, time: now_milliseconds() }
+        Self {
+            draft,
+            writer,
+            terms,
+            rule,
+            keep: None,
+            preserve: None,
+            copies: None,
+            copied: None,
+            time: now_milliseconds(),
+        }
     }
 }
 
@@ -127,12 +139,16 @@ impl Fs {
 
     /// Publishes a version. The caller holds the name's lock.
     pub(crate) async fn publish(&self, new: NewVersion) -> Result<Publication> {
-        let NewVersion { mut draft, writer, terms, rule, keep, preserve, copied, time } = new;
+        let NewVersion { mut draft, writer, terms, rule, keep, preserve, copies, copied, time } = new;
         let catalogue = &self.deps.catalogue;
         let Some(name) = draft.name.clone() else { return Ok(catalogue.publish(draft).await?) };
         // A data directory from a backup gets its later versions and their policy back first.
         catalogue.wait_for_first_catch_up().await;
         let shared = catalogue.writable(&name);
+        match self.continued(&shared, &draft.parent) {
+            Some(line) => self.update_copy_setting(line, copies).await?,
+            None => self.end_copy_settings(&shared).await?,
+        }
         let inherited = self.inherited(&shared, &draft.parent).or(copied).unwrap_or_default();
         let policy = NamePolicy { keep: keep.or(inherited.keep), preserve: preserve.unwrap_or(inherited.preserve) };
         let rule = keep.map_or(rule, RetentionRule::Exactly);

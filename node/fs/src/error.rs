@@ -48,6 +48,12 @@ pub enum FsError {
     MovesConflict(String),
     #[error("{0} cannot be moved: without a trash, its earlier versions would be lost")]
     MovesHistory(String),
+    #[error("{0} cannot be moved into another folder here: its earlier versions would go to the trash")]
+    EndsHistory(String),
+    #[error("{0} names one version, but all versions have the same number of copies")]
+    CopiesOfOneVersion(String),
+    #[error("the number of copies cannot be set until these machines have connected with this version: {}", .0.join(", "))]
+    CopiesNeedUpgrade(Vec<String>),
     #[error("Several files called {0} are in the trash")]
     SeveralInTrash(String),
     #[error("the backup would have no second copy{reasons}")]

@@ -7,6 +7,7 @@
 mod needs;
 mod publish;
 mod record;
+mod unsaved;
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -10,6 +10,7 @@ mod anchor;
 mod claim;
 mod commit;
 mod copies;
+mod copy_count;
 pub mod drive;
 mod error;
 mod file;
@@ -24,9 +25,11 @@ mod recent;
 mod records;
 mod reference;
 mod remove;
+mod rename;
 mod repository;
 mod retention;
 pub mod search;
+mod side_effects;
 mod transaction;
 pub mod tree;
 pub mod two_way;
@@ -71,6 +74,7 @@ pub use self::{
     anchor::PathAnchor,
     claim::{Author, SyncedSource},
     commit::{CopyWait, Receipt, VersionRemark},
+    copy_count::CopyCount,
     error::FsError,
     journal::{UnpublishedWrites, protect_unpublished},
     notices::FsNotice,

@@ -54,6 +54,10 @@ impl Fs {
         let mut versions = self.find_after_catch_up(reference, || self.deps.inspect.history(reference)).await?;
         // Such a removal only drops a machine's last version.
         versions.retain(|version| !version.removed || version.lineage.snapshot_of.is_none());
+        // So does one on behalf of an excluded machine, below a later version.
+        let highest = versions.iter().map(|version| version.version).max().unwrap_or(0);
+        versions
+            .retain(|old| !old.removed || old.version == highest || !self.deps.catalogue.is_excluded(&old.publisher));
         Ok(versions)
     }
 

@@ -4,17 +4,15 @@
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_store::StoreError;
 use p2p_node_util::boxed;
-use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
+use p2p_protocol::dag::ChildLink;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Fs, Result,
     records::{self, NOTICES},
-    tree::{DraftNodes, TreeEdit, TreePath, WhenTaken, join_path, numbered_name},
+    tree::{DraftNodes, join_path},
 };
 
-/// Bytes of a name that the name for its unsaved files repeats.
-const STEM_BYTES: usize = 200;
 /// Notices per name. Each is also in the log.
 const MAX_NOTICES: usize = 100;
 
@@ -114,32 +112,5 @@ impl Fs {
             }
             confirmed => confirmed.map(|()| true),
         }
-    }
-
-    /// Publishes `files` that no longer fit `name` under a new name, and names those whose content is lost.
-    pub(crate) async fn save_elsewhere(
-        &self,
-        name: &str,
-        files: Vec<(TreePath, ChildLink)>,
-        replicas: u8,
-        wrapped_key: Option<WrappedKey>,
-    ) -> Result<()> {
-        let key = wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped)).map(|root| root.key);
-        let (nodes, mut edits) = (self.new_nodes(name, replicas, key.clone()), Vec::new());
-        for (path, link) in files {
-            if self.is_stored(&nodes, &path, link, replicas).await? {
-                // Without the directories, no path can be in the way of another.
-                let path = path.last().into_iter().cloned().collect();
-                edits.push(TreeEdit::Put { path, link, taken: WhenTaken::KeepBoth });
-            }
-        }
-        if edits.is_empty() {
-            return Ok(());
-        }
-        let wanted = format!("{} unsaved", &name[..name.floor_char_boundary(STEM_BYTES)]);
-        let mut names = std::iter::once(wanted.clone()).chain((2..).map(|number| numbered_name(&wanted, number)));
-        let saved_as = names.find(|name| self.deps.catalogue.by_name(name).is_empty()).unwrap_or_default();
-        self.create_with_key(saved_as.clone(), replicas, key, edits).await?;
-        Ok(self.give_notice(FsNotice::Unsaved { name: name.to_owned(), saved_as }).await?)
     }
 }

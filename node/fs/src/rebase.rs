@@ -227,7 +227,7 @@ impl Volume {
                 self.rebase(publisher, line, own).await?;
             } else {
                 settled = publisher.unsettled.partition_point(|version| Some(version.sequence) <= confirmed);
-                if line.is_active() && settled > 0 {
+                if line.is_active() && settled > 0 && !self.follow_rename(&publisher.unsettled, line, own).await? {
                     self.check_revived(&publisher.unsettled, line, own).await?;
                 }
             }
@@ -279,6 +279,39 @@ impl Volume {
         let fs = self.fs.clone();
         drop(self.fs.deps.tasks.task(async move { fs.confirm(receipt, CopyWait::default()).await }));
         Ok(is_whole)
+    }
+
+    /// Takes the changes of `versions` to the new name, if they have cancelled the removal that ended a rename. Returns
+    /// whether all fitted, so that the old name is removed again. Otherwise both names stay.
+    async fn follow_rename(&self, versions: &[UnsettledVersion], line: &Timeline, own: &Publication) -> Result<bool> {
+        let fs = &self.fs;
+        let Some(mark) = line.versions().iter().find(|version| version.lineage.trash) else { return Ok(false) };
+        // The changes from the last version that the renaming machine knew must be all that the old name has more.
+        let first = versions.iter().rposition(|version| mark.contains(&version.base.0, version.base.1));
+        let Some(lacking) = first.map(|first| &versions[first..]) else { return Ok(false) };
+        let is_chain = lacking.windows(2).all(|pair| pair[1].base.2 == pair[0].root);
+        if !is_chain || own.continues(mark) || line.heads().any(|head| head != own) {
+            return Ok(false);
+        }
+        let renamed = fs.renamed_to(line).await;
+        let Some(renamed) = renamed.filter(|new| new.wrapped_key == own.wrapped_key && new.name != own.name) else {
+            return Ok(false);
+        };
+        let changes = self.changes_of(lacking, own).await?;
+        let groups: Vec<_> = changes.into_iter().map(|change| vec![TreeEdit::Swap(change)]).collect();
+        let receipt = match fs.forward_edits(&fs.open_version(renamed)?, &groups, EditSource::Rebase(own)).await {
+            Err(why) if fs.is_lost(&why) => return Ok(false),
+            forwarded => fs.confirm(forwarded?, CopyWait::default()).await,
+        };
+        if receipt.placed.iter().any(Result::is_err) {
+            let name = receipt.publication.name.unwrap_or_default();
+            fs.give_notice(FsNotice::Unsaved { name, saved_as: self.published_name() }).await?;
+            return Ok(false);
+        }
+        // Writes that are still in the journal follow by this note.
+        fs.deps.catalogue.note_rename(line, &receipt.publication).await?;
+        fs.withdraw(own.clone(), false).await?;
+        Ok(true)
     }
 
     /// An edit cancels a removal that its machine did not know of. If the content was freed meanwhile, the name

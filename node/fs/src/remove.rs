@@ -1,5 +1,5 @@
-//! Changes of a name as a whole: removing, restoring, releasing and renaming. The first three work on every machine,
-//! whatever claims the name.
+//! Changes of a name as a whole: removing, restoring and releasing. They work on every machine, whatever
+//! claims the name.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
 
 use crate::{
     CopyWait, Fs, FsError, Receipt, Result, VersionRemark,
+    claim::LOCK_CLAIM,
     records::DATES,
     tree::{EditableTree, TreePath},
 };
@@ -68,7 +69,7 @@ impl Fs {
         Ok(receipt)
     }
 
-    async fn withdraw(&self, current: Publication, now: bool) -> Result<Receipt> {
+    pub(crate) async fn withdraw(&self, current: Publication, now: bool) -> Result<Receipt> {
         let catalogue = &self.deps.catalogue;
         let removed = if !self.shares_names() {
             catalogue.remove(current.key()).await?
@@ -185,7 +186,7 @@ impl Fs {
         if self.own_claim(&head).is_some() || head.lineage.has_state {
             return self.check_claim(&head, Some(WriterKind::Drive));
         }
-        let claimed = self.set_claim(&head, Some(SoleWriter { kind: WriterKind::Drive, sequence: 0 })).await?;
+        let claimed = self.set_claim(&head, Some(LOCK_CLAIM)).await?;
         // Of two machines that claim at once, at least one sees the other now.
         self.deps.catch_up.refresh(&self.published_form(name)).await;
         let shared = self.named(&self.published_form(name));
@@ -193,29 +194,9 @@ impl Fs {
         line.map_or(Ok(()), |line| self.check_claim(line.current(), Some(WriterKind::Drive)))
     }
 
-    async fn set_claim(&self, head: &Publication, writer: Option<SoleWriter>) -> Result<Receipt> {
+    pub(crate) async fn set_claim(&self, head: &Publication, writer: Option<SoleWriter>) -> Result<Receipt> {
         let receipt = self.volume(head.name.as_deref().unwrap_or_default()).commit_claim(head, writer).await?;
         Ok(self.confirm(receipt, CopyWait::default()).await)
-    }
-
-    /// Checks that a whole name can be moved. Neither other heads nor earlier versions move along.
-    ///
-    /// # Errors
-    /// Fails if it has another writer or a conflict, or if its earlier versions have no trash to go to.
-    pub fn check_whole_move(&self, EditableTree { name, head, .. }: &EditableTree) -> Result<Option<VersionRemark>> {
-        self.check_claim(head, None)?;
-        if head.lineage.has_state {
-            return Err(FsError::MovesTwoWay(name.clone()));
-        }
-        if !self.others(head).is_empty() {
-            return Err(FsError::MovesConflict(name.clone()));
-        }
-        let shared = self.deps.catalogue.writable(name);
-        let has_history = shared.timeline_of(head).is_some_and(|line| line.versions().len() > 1);
-        if has_history && (!self.shares_names() || self.deps.trash_period.is_zero()) {
-            return Err(FsError::MovesHistory(name.clone()));
-        }
-        Ok(has_history.then(|| VersionRemark::HistoryStays(name.clone())))
     }
 
     /// Removes a name whose content `moved` has arrived elsewhere.

@@ -155,6 +155,15 @@ impl Fs {
         Ok(if keep == u64::MAX { 0 } else { keep })
     }
 
+    /// Starts all periods anew for a name that has got the history of another. The caller holds the name's lock.
+    pub(crate) async fn begin_retention(&self, name: &str) -> Result<()> {
+        let mut record = self.retention_record(name)?.unwrap_or_default();
+        record.hours = vec![(self.now(), 0)];
+        let last = self.deps.catalogue.snapshot_before_deletion(name);
+        record.deletions.extend(last.map(|snapshot| (self.now(), snapshot.version)));
+        Ok(self.save_retention(name, record).await?)
+    }
+
     /// Ends all periods of a name, whose user has chosen a count of versions. The caller holds the name's lock.
     pub(crate) async fn end_retention(&self, name: &str) -> Result<()> {
         self.deps.catalogue.drop_own_snapshots(name).await?;

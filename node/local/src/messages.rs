@@ -185,6 +185,10 @@ impl From<FsError> for Error {
                 Self::refused(message).hint("first choose a version with `p2p-node restore NAME@VERSION`")
             }
             FsError::MovesHistory(_) => Self::refused(message).hint("`p2p-node get` it, and add it under the new name"),
+            FsError::EndsHistory(_) => Self::refused(message).hint("copy it instead, or move it with `p2p-node mv`"),
+            FsError::CopiesOfOneVersion(_) => Self::usage(message).hint("give the name alone"),
+            FsError::CopiesNeedUpgrade(_) => Self::refused(message)
+                .hint("upgrade and start each, or lock out one that is gone with `p2p-node network rotate --without`"),
             FsError::SeveralInTrash(_) => {
                 Self::usage(message).hint("give the CID that `p2p-node ls --removed -l` shows")
             }

@@ -8,6 +8,7 @@ use super::{
     completions::{CompletionsArgs, ManArgs},
     conflicts::ConflictsArgs,
     connect::ConnectArgs,
+    copies::CopiesArgs,
     daemon::DaemonArgs,
     diff::DiffArgs,
     drain::DrainArgs,
@@ -124,6 +125,9 @@ pub enum CliCommand {
     /// Move or rename stored files and folders
     #[command(after_help = exit_codes(), after_long_help = MV, aliases = ["move", "rename"])]
     Mv(MvArgs),
+    /// Show or set how many machines store a name
+    #[command(after_help = exit_codes(), after_long_help = COPIES)]
+    Copies(CopiesArgs),
     /// Let any machine change a name that one machine has been writing
     #[command(after_help = exit_codes(), after_long_help = RELEASE)]
     Release(ReleaseArgs),
@@ -398,6 +402,19 @@ Examples:
 
 Exit codes: 0 done, with or without conflicts; 1 failed; 2 usage; 3 no daemon; 4 unknown name.";
 
+const COPIES: &str = "\
+Sets the copies of all versions of a name, and of those to come. It works on any machine and downloads nothing: the \
+storing machines make the missing copies among themselves. Another machine obeys a lower number after its trash \
+period, or when you repeat the command there. New names get the daemon's --replicas.
+
+Examples:
+  p2p-node copies Photos
+  p2p-node copies Photos 3
+  p2p-node copies --all 2
+
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 set, but too few machines know it yet; 6 a \
+storing machine is not upgraded, or another machine of an open network added the name.";
+
 const RELEASE: &str = "\
 A name that is synced, or written by restic or as a drive, can be changed only on that machine. Release it when that \
 machine is lost, or before you write on another. The content stays as it is. A machine that goes on writing takes the \
@@ -568,7 +585,7 @@ some copies were not confirmed; 6 another machine of an open network added the n
 
 const MV: &str = "\
 Makes one new version of each name, prints its CID, and returns once the copies are on disk. No file is read or sent \
-again. If a whole NAME moves, the old name goes to the trash with its earlier versions.
+again. A renamed NAME keeps its earlier versions. If a whole NAME moves into a folder, they go to the trash.
 
 Examples:
   p2p-node mv documents/draft.txt documents/letter.txt

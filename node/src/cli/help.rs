@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 3] = [
         ],
     ),
     ("Versions", &["history", "diff", "restore", "conflicts", "du", "forget"]),
-    ("Machines", &["daemon", "service", "stop", "network", "peers", "what-if", "verify", "drain"]),
+    ("Machines", &["daemon", "service", "stop", "network", "peers", "copies", "what-if", "verify", "drain"]),
 ];
 
 /// Help of `--fresh`.

@@ -69,6 +69,7 @@ fn references(command: &mut CliCommand) -> Vec<&mut String> {
         CliCommand::Conflicts(args) => args.reference.iter_mut().collect(),
         CliCommand::Share(args) => args.reference.iter_mut().collect(),
         CliCommand::Mount(args) => args.reference.iter_mut().collect(),
+        CliCommand::Copies(args) => args.reference.iter_mut().collect(),
         CliCommand::Du(args) => args.reference.iter_mut().collect(),
         CliCommand::Rm(args) => args.references.iter_mut().collect(),
         _ => Vec::new(),

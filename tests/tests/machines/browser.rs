@@ -148,6 +148,18 @@ fn browse_catalogue() {
     browser.wait_for_text("#copies .good", "Safe on 3 machines");
     browser.wait_for_text("#state", "Safe on 3 machines");
     browser.assert_accessible("details");
+    for copies in [4, 3] {
+        browser.click("#copies button", "Change the number");
+        browser.wait_for_text("dialog", "How many machines");
+        browser.assert_accessible("copies");
+        browser.run(&format!("document.querySelector('dialog input').value = {copies}"));
+        browser.click("dialog button", "Save");
+        browser.wait_for_text("#notice", &format!("is set to {copies} copies"));
+    }
+    for node in &cluster.nodes {
+        assert_eq!(node.json(["copies", "Documents", "3"])["copies"], 3);
+    }
+    browser.click("#notice button", "✕");
 
     browser.set_viewport(1100, 520);
     browser.click("nav a", "Machines");

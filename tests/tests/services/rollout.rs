@@ -263,3 +263,19 @@ async fn format_is_raised_before_the_first_prefix_tree_is_saved() {
         net.stop(number).await.close().await.expect("it closes");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn copies_are_set_only_once_every_storing_machine_would_obey() {
+    let all = ProtocolSupport::default().features;
+    let mut net = MixedNetwork::start(&[all, PREFIX_TREES]).await;
+    sleep(SETTLE).await;
+    let added = net.add(0, "docs", 20, Flat).await;
+    let refused = net.nodes[&0].fs.set_copy_count(&added, 2).await;
+    assert!(matches!(refused, Err(p2p_node::fs::FsError::CopiesNeedUpgrade(_))), "{refused:?}");
+
+    net.restart(1, all).await;
+    net.stop(1).await;
+    net.restart(0, all).await;
+    net.nodes[&0].fs.set_copy_count(&added, 2).await.expect("the upgrade of a sleeping machine is remembered");
+    assert_eq!(net.nodes[&0].catalogue.by_name("docs")[0].replicas, 2);
+}

@@ -71,9 +71,17 @@ async fn a_year_of_snapshots_adds_no_entry_and_only_the_rows_of_each_month() {
     let [publications, versions, snapshots, rows] = [0, 1, 2, 3].map(|at| seen[1][at] - seen[0][at]);
     assert_eq!((publications, versions), (8, 0), "each month adds one publication, and no day stays");
     assert!(snapshots <= 8 && rows <= 8 * 8, "a month costs the folders that changed and the nodes of their manifest");
+
+    // Snapshots follow a rename, and obey the name's number of copies.
+    let (tree, _) = node.fs.resolve_tree("docs").await.expect("the name exists");
+    node.fs.release_synced("docs").await.expect("the claim ends");
+    let tree = EditableTree { head: node.fs.current_of(&tree.head).expect("a head"), ..tree };
+    let [renamed, _] = node.fs.rename(&tree, "papers").await.expect("it is renamed");
+    node.fs.set_copy_count(&renamed.publication, 2).await.expect("it is set");
     for (date, day) in [("2030-02-28", "58"), ("2030-12-05", "338")] {
-        let (head, _) = node.inspect.find_version(&format!("docs@{date}")).expect("there is a snapshot");
-        let tree = EditableTree { name: "docs".into(), head, key: None };
+        let (head, _) = node.inspect.find_version(&format!("papers@{date}")).expect("there is a snapshot");
+        assert_eq!(head.replicas, 2);
+        let tree = EditableTree { name: "papers".into(), head, key: None };
         node.fs.locate_entry(&tree, &["today".into(), day.into()]).await.expect("it has that day's folder");
     }
 }

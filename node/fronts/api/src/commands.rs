@@ -9,6 +9,7 @@ pub mod add_into;
 pub mod cat;
 pub mod conflicts;
 pub mod connect;
+pub mod copies;
 pub mod diff;
 pub mod drain;
 pub mod edit;
@@ -181,6 +182,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<edit::MkdirRequest>();
     registry.register::<edit::MvRequest>();
     registry.register::<release::ReleaseRequest>();
+    registry.register::<copies::CopiesRequest>();
     registry.register::<conflicts::ConflictsRequest>();
     registry.register::<sync::SyncStartRequest>();
     registry.register::<sync::SyncListRequest>();

@@ -123,7 +123,7 @@ impl DavCall {
             "COPY" => self.transfer(false).await,
             "MOVE" => self.transfer(true).await,
             "LOCK" => self.lock().await,
-            "UNLOCK" => self.unlock(),
+            "UNLOCK" => self.unlock().await,
             _ => Ok((StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, METHODS)]).into_response()),
         }
     }

@@ -215,14 +215,19 @@ impl DavCall {
         made.await.inspect_err(|_| self.locks.live().retain(|other| other.token != lock.token))
     }
 
-    pub(super) fn unlock(&self) -> HttpResult {
+    pub(super) async fn unlock(&self) -> HttpResult {
         let token =
             self.header("lock-token").ok_or_else(|| failure(StatusCode::BAD_REQUEST, "the lock's token is missing"))?;
         let (token, path) = (token.trim_matches(['<', '>']), composed_path(&self.path));
-        match self.locks.live().extract_if(.., |lock| lock.token == token && lock.covers(&path)).count() {
-            0 => Err(failure(StatusCode::CONFLICT, "the lock has ended")),
-            _ => Ok(StatusCode::NO_CONTENT.into_response()),
+        if self.locks.live().extract_if(.., |lock| lock.token == token && lock.covers(&path)).count() == 0 {
+            return Err(failure(StatusCode::CONFLICT, "the lock has ended"));
         }
+        let is_last = self.locks.live().iter().all(|lock| lock.path.first() != path.first());
+        if is_last {
+            // The lock has ended whatever becomes of the claim.
+            let _still_claimed = self.fs().release_unused_claim(split_name(&self.path)?.0).await;
+        }
+        Ok(StatusCode::NO_CONTENT.into_response())
     }
 }
 

@@ -31,7 +31,7 @@ impl DavCall {
     }
 
     /// Returns `name` if it can be published exactly so.
-    fn exact_name(&self, name: &str) -> HttpResult<String> {
+    pub(super) fn exact_name(&self, name: &str) -> HttpResult<String> {
         if name.trim() != name {
             return Err(failure(StatusCode::FORBIDDEN, "a name cannot begin or end with a space"));
         }

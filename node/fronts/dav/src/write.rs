@@ -281,7 +281,12 @@ impl DavCall {
             View::of(fs, tree.clone()).check_path_lengths(from, target, inside).await?;
         }
         if moves && from.is_empty() {
-            fs.check_whole_move(&tree)?;
+            if inside.is_empty() {
+                self.check_overwrite(self.entry(to).await?.is_some())?;
+                fs.rename(&tree, &self.exact_name(target)?).await?;
+                return Ok(false);
+            }
+            fs.check_silent_move(&tree, target)?;
         }
         let is_shallow = is_folder && !moves && self.header("depth") == Some("0");
         let existed = if inside.is_empty() {

@@ -82,6 +82,7 @@ impl From<FsError> for MountFault {
             | FsError::NoKey(_)
             | FsError::MovesTwoWay(_)
             | FsError::MovesConflict(_)
+            | FsError::EndsHistory(_)
             | FsError::MovesHistory(_) => MountFaultKind::NotPermitted,
             FsError::InVersion(_)
             | FsError::OldVersion { .. }

@@ -7,12 +7,14 @@ use std::collections::HashSet;
 use p2p_node_cluster::names::catalogue::{PublicationDraft, PublishError};
 use p2p_node_content::inspect::ReadError;
 use p2p_node_util::lock;
-use p2p_protocol::catalogue::{Publication, SoleWriter, VersionParent, VersionTerms};
+use p2p_protocol::catalogue::{Publication, SoleWriter, VersionParent, VersionTerms, WriterKind};
 use tokio::sync::oneshot;
 
 use super::{CopyWait, NewVersion, Receipt, VersionRemark};
 use crate::{
     FsError, Result,
+    claim::LOCK_CLAIM,
+    side_effects::has_only_side_effects,
     tree::{EditableTree, PathChange, Placed, StoredTree, TreeEdit, TreeRoots, apply_groups, confirm_root, diff},
     volume::{Publisher, Volume},
 };
@@ -31,6 +33,19 @@ pub(crate) enum EditSource<'a> {
     Journal(SoleWriter),
     /// This version of this machine, which the head lacks.
     Rebase(&'a Publication),
+}
+
+impl EditSource<'_> {
+    /// Returns the source of the same edits in the name that theirs was renamed to.
+    pub(crate) fn forwarded(self) -> Self {
+        let writer = match self {
+            Self::Command => None,
+            Self::Journal(writer) => Some(writer),
+            Self::Rebase(own) => own.lineage.writer,
+        };
+        // The number of the write would count the other name's own journal as published. Those numbers are dates.
+        writer.map_or(Self::Command, |writer| Self::Journal(SoleWriter { sequence: writer.sequence.min(1), ..writer }))
+    }
 }
 
 /// The edits of a command that waits for its turn.
@@ -163,7 +178,14 @@ impl Volume {
         let head = Box::new(tree.head.clone());
         let (writer, parent) = match source {
             EditSource::Command => (fs.own_claim(&head), VersionParent::Edit(head)),
-            EditSource::Journal(writer) => (Some(writer), VersionParent::Edit(head)),
+            EditSource::Journal(writer) => {
+                let claim = fs.own_claim(&head);
+                let is_looking = writer.kind == WriterKind::Drive
+                    && claim.is_none_or(|claim| claim == LOCK_CLAIM)
+                    && groups.iter().all(|group| has_only_side_effects(group));
+                // Such a version does not name its last write. After a crash they are applied again, which does no harm.
+                (if is_looking { claim } else { Some(writer) }, VersionParent::Edit(head))
+            }
             // A version with a change that does not fit stays a head.
             EditSource::Rebase(own) if placed.iter().any(Result::is_err) => {
                 (own.lineage.writer.or(fs.own_claim(&head)), VersionParent::Edit(head))

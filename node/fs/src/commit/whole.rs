@@ -14,7 +14,9 @@ use p2p_protocol::{
 
 use super::{CopyWait, NewVersion, Receipt, VersionRemark};
 use crate::{
-    Author, Fs, FsError, Result, TreeParent, TreeRequest, folder_base,
+    Author, Fs, FsError, Result, TreeParent, TreeRequest,
+    claim::LOCK_CLAIM,
+    folder_base,
     tree::{EditableTree, StoredTree, TreeEdit, TreeRoots, apply_groups, confirm_root},
     two_way::is_two_way,
 };
@@ -79,7 +81,10 @@ impl Fs {
         }
         // A synced folder that has begun is saved beside another writer's version, and replaces nothing.
         let is_free = whole.parent == VersionParent::Everything || whole.request.is_resumed;
-        if let Some(current) = current.filter(|_| !is_free) {
+        // A laptop that has only opened a file may sleep for weeks with its lock.
+        let is_only_locked =
+            author == Author::Command && current.is_some_and(|current| current.lineage.writer == Some(LOCK_CLAIM));
+        if let Some(current) = current.filter(|_| !is_free && !is_only_locked) {
             self.check_claim(current, author.kind())?;
         }
         Ok(match author {
@@ -237,7 +242,7 @@ impl Fs {
         &self,
         name: &str,
         whole: &WholeTree,
-        (root, draft): (&NewRoot, PublicationDraft),
+        (root, mut draft): (&NewRoot, PublicationDraft),
         author: Author,
         wait: CopyWait,
     ) -> Result<Receipt> {
@@ -265,13 +270,20 @@ impl Fs {
             let root = key.map_or(draft.root, |key| Cid { codec: key.codec, ..draft.root });
             return volume.add_to_two_way(root, whole.key.clone(), &whole.request).await;
         }
+        if author == Author::Command
+            && !wait.local
+            && let Some(parent) = self.past_side_effects(&before, &draft.parent).await
+        {
+            draft.parent = parent;
+        }
+        let parent = draft.parent.clone();
         let terms = VersionTerms {
             is_edit: matches!(root, NewRoot::Empty),
             is_uncopied: wait.local,
             is_provisional: !is_fresh,
             ..VersionTerms::default()
         };
-        let new = NewVersion::new(draft, writer, terms);
+        let new = NewVersion { copies: whole.request.replicas, ..NewVersion::new(draft, writer, terms) };
         let TreeRequest { keep, preserve, .. } = whole.request;
         let time = whole.time.unwrap_or(new.time);
         let publication = self.publish(NewVersion { keep, preserve, copied: whole.copied, time, ..new }).await?;
@@ -279,7 +291,7 @@ impl Fs {
         if let Some(folder) = &whole.request.folder {
             folder_base::remember(catalogue, name, folder, &BaseVersion::of(&publication)).await;
         }
-        let remarks = self.remarks(&whole.parent, &before, &publication);
+        let remarks = self.remarks(&parent, &before, &publication);
         Ok(Receipt { remarks, ..Receipt::of(publication) })
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures::TryStreamExt as _;
 use p2p_node_content::inspect::ReadError;
 use p2p_protocol::{
+    Cid,
     catalogue::{ContentKind, Publication},
     dag::FileMetadata,
 };
@@ -82,6 +83,13 @@ impl Drive {
         self.fs.remove_moved(&tree).await.map(drop)
     }
 
+    /// Returns the mark with which this content went to the trash under the name `at`.
+    fn trashed_as(&self, at: &DrivePath, root: Cid) -> Option<Publication> {
+        let shared = self.fs.writable(&self.fs.published_form(&at.shown()));
+        let mut marks = shared.timelines().iter().filter(|line| line.is_in_trash()).map(|line| line.current());
+        marks.find(|mark| mark.root.hash == root.hash).cloned()
+    }
+
     /// Moves an entry in place of `old` without reading its content. It leaves only after a version of the other name
     /// has it.
     pub(super) async fn move_to_other_name(
@@ -94,8 +102,11 @@ impl Drive {
         let tree = self.fs.published(&from.path[0]).await?;
         let entry = self.fs.locate_entry(&tree, source).await?;
         View::of(&self.fs, tree.clone()).check_path_lengths(source, &to.path[0], &to.path[1..]).await?;
+        if from.is_name() && to.is_name() {
+            return self.fs.rename(&tree, &exact_name(to)?).await.map(drop);
+        }
         if from.is_name() {
-            self.fs.check_whole_move(&tree)?;
+            self.fs.check_silent_move(&tree, &to.path[0])?;
         }
         if !to.is_name() {
             let (mut arrival, target) = self.begin(to).await?;
@@ -108,7 +119,10 @@ impl Drive {
             arrival.commit(Durability::Copies).await?;
         } else if old.is_some() {
             return Err(FsError::Exists(to.shown()));
-        } else if entry.is_directory || from.is_name() {
+        } else if let Some(mark) = self.trashed_as(to, entry.link.cid) {
+            // A move that is undone, as from a file manager's trash, finds the history again.
+            self.fs.restore(mark).await?;
+        } else if entry.is_directory {
             self.fs.begin_copy(&exact_name(to)?, &tree, source).await?.commit(Durability::Copies).await?;
         } else {
             return Err(FsError::AtTop);

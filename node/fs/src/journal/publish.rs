@@ -3,15 +3,15 @@
 use std::{collections::HashSet, time::Duration};
 
 use p2p_node_content::inspect::ReadError;
-use p2p_node_util::lock;
+use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::catalogue::SoleWriter;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{JournalEntry, WriteStep};
+use super::{JournalEntry, WriteStep, unsaved::WrittenFiles};
 use crate::{
     CopyWait, FsError, Receipt, Result,
     commit::EditSource,
-    tree::{TreeEdit, TreePath, composed_path},
+    tree::{EditableTree, TreeEdit, TreePath, composed_path},
     two_way::continue_repositories,
     volume::{Publisher, Volume, VolumeState},
 };
@@ -114,7 +114,8 @@ impl Volume {
         let published = state.published;
         drop(state);
 
-        let (mut version, mut homeless) = (None, Vec::new());
+        let tree = if tree.is_none() && !batch.is_empty() { self.renamed_tree().await } else { tree };
+        let mut version = None;
         while let Some(last) = batch.last() {
             let source = EditSource::Journal(SoleWriter { kind: last.kind, sequence: last.sequence });
             let unpublished = batch.iter().filter(|entry| entry.sequence > published);
@@ -124,10 +125,23 @@ impl Volume {
             self.save_entries_elsewhere(&others).await?;
             let Some(tree) = tree.as_ref().filter(|_| !fitting.is_empty()) else { break };
             let groups: Vec<_> = fitting.iter().map(|entry| entry.checked_edits()).collect();
-            match self.commit_edits(publisher, tree, &groups, CopyWait::default(), source).await {
+            match self.commit_writes(publisher, tree, &groups, source).await {
                 Ok(mut receipt) => {
-                    let failed = fitting.iter().zip(receipt.placed.drain(..)).filter(|(_, placed)| placed.is_err());
-                    homeless.extend(failed.map(|(entry, _)| (*entry).clone()));
+                    if receipt.placed.iter().any(Result::is_err) {
+                        let mut written = WrittenFiles::default();
+                        for (entry, placed) in fitting.iter().zip(&receipt.placed) {
+                            written.follow(entry, placed.is_ok());
+                        }
+                        self.fs.save_elsewhere(fitting[0], &written).await?;
+                        if !written.leftovers.is_empty() {
+                            // They are only duplicates by now, and a failure must not have the batch saved again.
+                            receipt = self
+                                .commit_writes(publisher, tree, &written.leftovers, source)
+                                .await
+                                .unwrap_or(receipt);
+                        }
+                    }
+                    receipt.placed.clear();
                     version = Some(receipt);
                 }
                 // One write whose content is lost must not hold up all others.
@@ -135,12 +149,11 @@ impl Volume {
                     batch.truncate(batch.len() / 2);
                     continue;
                 }
-                Err(why) if self.fs.is_lost(&why) => homeless.clone_from(&batch),
+                Err(why) if self.fs.is_lost(&why) => self.save_entries_elsewhere(&fitting).await?,
                 Err(why) => return Err(why),
             }
             break;
         }
-        self.save_entries_elsewhere(&homeless.iter().collect::<Vec<_>>()).await?;
         self.fs.deps.store.change_records(batch.iter().map(|entry| (entry.key(), None)).collect()).await?;
         let mut state = self.state.lock().await;
         state.journal.drain(..batch.len());
@@ -157,6 +170,27 @@ impl Volume {
             }
         }
         Ok(batch.len())
+    }
+
+    /// Returns what the name has become, if a rename has removed it.
+    async fn renamed_tree(&self) -> Option<EditableTree> {
+        let shared = self.fs.writable(&self.published_name());
+        let current = self.fs.renamed_to(shared.timelines().first()?).await?;
+        self.fs.open_version(current).ok()
+    }
+
+    async fn commit_writes(
+        &self,
+        publisher: &mut Publisher,
+        tree: &EditableTree,
+        groups: &[Vec<TreeEdit>],
+        source: EditSource<'_>,
+    ) -> Result<Receipt> {
+        if composed(&tree.name) == self.name {
+            Box::pin(self.commit_edits(publisher, tree, groups, CopyWait::default(), source)).await
+        } else {
+            self.fs.forward_edits(tree, groups, source).await
+        }
     }
 
     /// Reads the new directories above `paths`, which a light machine has sent away, so that they open offline.
@@ -213,8 +247,11 @@ impl Volume {
 
     async fn save_entries_elsewhere(&self, entries: &[&JournalEntry]) -> Result<()> {
         for entries in entries.chunk_by(|a, b| a.wrapped_key == b.wrapped_key) {
-            let files = entries.iter().flat_map(|entry| entry.files()).collect();
-            self.fs.save_elsewhere(&self.name, files, entries[0].replicas, entries[0].wrapped_key).await?;
+            let mut written = WrittenFiles::default();
+            for entry in entries {
+                written.follow(entry, false);
+            }
+            self.fs.save_elsewhere(entries[0], &written).await?;
         }
         Ok(())
     }

@@ -229,8 +229,14 @@ impl Fs {
         let wrapped = heads.iter().find_map(|head| head.wrapped_key);
         let wrapped = wrapped.or_else(|| continued.into_iter().chain(known).find_map(last_key));
         let inherited = heads.iter().map(|head| head.replicas).max();
+        let line = self.continued(&shared, &parent);
+        let is_set = line.is_some_and(|line| catalogue.copy_setting(line).is_some());
+        if is_set && request.is_resumed {
+            // A synced folder repeats its option in every round, which must not undo `copies`.
+            request.replicas = None;
+        }
         // A synced folder keeps fewer copies too. An add has always been a way to ask for the default.
-        let least = if author == Author::Command || inherited.is_none() { self.deps.replicas } else { 0 };
+        let least = if author == Author::Command && !is_set || inherited.is_none() { self.deps.replicas } else { 0 };
         let whole = WholeTree {
             key: self.key_for(wrapped, request.key != KeyChoice::Inherited),
             is_sealed: wrapped.is_some(),

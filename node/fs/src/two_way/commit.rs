@@ -262,7 +262,9 @@ impl<'a> TwoWayCommit<'a> {
             VersionTerms { is_uncopied: wait.local, is_provisional: is_alone && !has_rival, ..VersionTerms::default() };
         // The mark of a synced folder makes older programs refuse to edit the version.
         let new = NewVersion::new(draft, Some(SoleWriter { kind: WriterKind::Sync, sequence: self.sequence }), terms);
-        let publication = fs.publish(NewVersion { keep: self.wishes.keep, preserve: Some(true), ..new }).await?;
+        let publication = fs
+            .publish(NewVersion { keep: self.wishes.keep, copies: self.wishes.replicas, preserve: Some(true), ..new })
+            .await?;
 
         let state = &mut self.publisher.two_way;
         state.layout = layout;

@@ -4,6 +4,21 @@ use serde::{Deserialize, Serialize};
 
 use super::{EntryKind, LabelledPeer};
 
+/// Output of `copies --json`: one line per name.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CopiesLine {
+    /// The name.
+    pub name: String,
+    /// Number of machines that should store it.
+    pub copies: u8,
+    /// Only in the HTTP API: a higher number that machines keep to for their trash period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lowered_from: Option<u8>,
+    /// Only in the HTTP API: why too few machines know the new number yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub short: Option<String>,
+}
+
 /// A version that was changed apart from the one that a name gives.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OtherVersion {

@@ -127,8 +127,12 @@ fn a_lock_claims_a_name_for_its_drive() {
     let cluster = machines(2, &[]);
     change(&cluster[0], &["mkdir", "team"]);
     put(&cluster[0], "team/doc", "base");
-    DriveClient::new(&cluster[0]).dav("LOCK team/doc", &[], LOCK, 200);
+    let locked = DriveClient::new(&cluster[0]).dav("LOCK team/doc", &[], LOCK, 200);
     assert!(DriveClient::new(&cluster[1]).dav("LOCK team/doc", &[], LOCK, 403).text().contains("laptop"));
+
+    // A drive that has changed nothing gives the name up with its last lock.
+    DriveClient::new(&cluster[0]).dav("UNLOCK team/doc", &[("Lock-Token", locked.header("lock-token"))], "", 204);
+    DriveClient::new(&cluster[1]).dav("LOCK team/doc", &[], LOCK, 200);
 }
 
 #[test]

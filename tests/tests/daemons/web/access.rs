@@ -69,7 +69,7 @@ fn phone_has_a_login_of_its_own() {
         let headers = [("Cookie", first.as_str()), ("Content-Type", "application/json")];
         request(client.address, "POST", &format!("/api/v1/{command}"), &headers, body.to_string().as_bytes()).status
     };
-    for command in ["drain", "role", "forget", "gc", "unpin", "release", "dismiss", "connect", "settings"] {
+    for command in ["drain", "role", "forget", "copies", "gc", "unpin", "release", "dismiss", "connect", "settings"] {
         assert_eq!(post(command, json!({})), 403, "{command}");
     }
     assert_eq!(post("mkdir", json!({ "references": ["Photos"] })), 200);

@@ -121,7 +121,7 @@ impl ApiCommand for MvRequest {
             let (arrived, plan, names) = match fs.resolve_tree(&self.destination).await {
                 Ok((tree, path)) => self.move_into(fs, &tree, path).await?,
                 Err(why) if why.is_unused_name() && !self.destination.contains('/') && self.sources.len() == 1 => {
-                    self.rename(fs).await?
+                    return Ok(item_stream(self.rename(fs).await?));
                 }
                 Err(why) => return Err(why.into()),
             };
@@ -141,16 +141,13 @@ impl ApiCommand for MvRequest {
 type HalfMove = (Changed, EditPlan, Vec<EditableTree>);
 
 impl MvRequest {
-    async fn rename(&self, fs: &Fs) -> Result<HalfMove> {
+    async fn rename(&self, fs: &Fs) -> Result<[Changed; 2]> {
         let ((tree, path), name) = (fs.resolve_tree(&self.sources[0]).await?, fs.valid_name(self.destination.trim())?);
         if let Some((_, above)) = path.split_last() {
             let hint = format!("to rename it in its folder, write {}/{name}", join_path(&tree.name, above));
             return Err(Error::from(FsError::NoFolder(name)).hint(hint));
         }
-        let remark = fs.check_whole_move(&tree)?;
-        let mut receipt = fs.begin_copy(&name, &tree, &[]).await?.commit(Durability::Copies).await?;
-        receipt.remarks.extend(remark);
-        Ok((receipt::plain(fs, &receipt), EditPlan::default(), vec![tree]))
+        Ok(fs.rename(&tree, &name).await?.map(|receipt| receipt::plain(fs, &receipt)))
     }
 
     async fn move_into(&self, fs: &Fs, target: &EditableTree, path: Vec<String>) -> Result<HalfMove> {

@@ -1,13 +1,34 @@
 // The facts about a file or folder, and where its copies are.
-import { actionButton } from './dialog.js';
-import { copiesText, errorText, formatSize, formatTime, get, h, machineName, publisherName, tableRow } from './node.js';
+import { actionButton, notify, openDialog } from './dialog.js';
+import {
+  copiesText, errorText, formatSize, formatTime, get, h, machineName, post, publisherName, tableRow,
+} from './node.js';
+import { session } from './permissions.js';
 import { contentReference } from './stored.js';
 
 /**
- * Counts copies only on request, because that asks the machines about every chunk.
+ * Asks how many machines should store a name.
  * @param {string} reference
  */
-function copiesSection(reference) {
+async function changeCopies(reference) {
+  const [{ name, copies }] = await post('copies', { reference });
+  const input = h('input', { type: 'number', min: 1, max: 16, value: copies, required: true, 'aria-label': 'Copies' });
+  const question = h('p', {}, `How many machines should store ${name}, with all its versions?`);
+  openDialog(`Copies of ${name}`, h('div', {}, question, input), 'Save', async () => {
+    const [line] = await post('copies', { reference, copies: Number(input.value) });
+    const next = line.lowered_from
+      ? 'The other machines obey that after their trash period.'
+      : 'Missing copies are made in the background.';
+    notify(`${name} is set to ${line.copies} ${line.copies === 1 ? 'copy' : 'copies'}. ${next}`, [line]);
+  });
+}
+
+/**
+ * Counts copies only on request, because that asks the machines about every chunk.
+ * @param {import('./stored.js').Stored} stored
+ */
+function copiesSection(stored) {
+  const reference = contentReference(stored);
   const result = h('div', { role: 'status' });
   const check = async () => {
     result.replaceChildren(h('p', {}, 'Asking the machines …'));
@@ -21,7 +42,11 @@ function copiesSection(reference) {
       result.replaceChildren(errorText(error));
     }
   };
-  return h('div', { id: 'copies' }, h('h3', {}, 'Copies'), result, actionButton('Check the copies', check));
+  const { name, publisher, target, changeable } = stored.entry;
+  const whole = target === name ? name : `${publisher}/${name}`;
+  const mayChange = session.owner && changeable && target && !stored.inside.length;
+  return h('div', { id: 'copies' }, h('h3', {}, 'Copies'), result, actionButton('Check the copies', check), ' ',
+    mayChange ? actionButton('Change the number', () => changeCopies(whole)) : null);
 }
 
 /**
@@ -37,6 +62,5 @@ export function detailsSection(stored) {
     'Read-only': refusal,
     CID: h('code', {}, item.cid),
   }).flatMap(([term, value]) => (value ? [h('dt', {}, term), h('dd', {}, value)] : []));
-  return h('div', { class: 'particulars' }, h('h3', {}, 'Details'), h('dl', {}, facts),
-    copiesSection(contentReference(stored)));
+  return h('div', { class: 'particulars' }, h('h3', {}, 'Details'), h('dl', {}, facts), copiesSection(stored));
 }

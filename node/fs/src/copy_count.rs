@@ -1,0 +1,117 @@
+//! Law 16: shows and sets the number of copies of all versions of a name. No file is read: repair makes the copies.
+
+use futures::TryStreamExt as _;
+use p2p_node_content::inspect::{ContentPathForm, ReadError};
+use p2p_node_util::{boxed, plain_text::composed};
+use p2p_protocol::catalogue::{Publication, SharedName, Timeline};
+
+use crate::{CopyWait, Fs, FsError, Receipt, Result};
+
+/// The copies of a name.
+#[derive(Clone, Debug)]
+pub struct CopyCount {
+    /// The name.
+    pub name: String,
+    /// The number that was asked for last.
+    pub copies: u8,
+    /// A higher number that machines keep to for their trash period: this one, or after a change the others.
+    pub lowered_from: Option<u8>,
+    /// The copies of the setting, if it was changed.
+    pub receipt: Option<Receipt>,
+}
+
+impl Fs {
+    /// Returns the current version of the name `reference`, or of every name that this machine may change.
+    ///
+    /// # Errors
+    /// Fails if the reference is not a whole name.
+    #[boxed]
+    pub async fn find_whole_names(&self, reference: Option<String>) -> Result<Vec<Publication>> {
+        let Some(reference) = reference else {
+            let mut all: Vec<_> = self.all_names().await.try_collect().await?;
+            all.retain(|current| current.name.is_some() && self.may_change(current));
+            return Ok(all);
+        };
+        self.refresh(std::slice::from_ref(&reference)).await;
+        let plain = self.deps.inspect.disambiguate(&reference).await?;
+        let (version, path) = match self.find_after_catch_up(&plain, || self.find_version(&plain)).await {
+            Err(ReadError::FreshRoot(_) | ReadError::OnlyLabel { .. }) => return Err(FsError::Unnamed(reference)),
+            found => found?,
+        };
+        if !path.is_empty() {
+            return Err(ReadError::PathNotAllowed(reference).into());
+        }
+        let name = composed(version.name.as_deref().unwrap_or_default());
+        if !matches!(self.deps.inspect.reference_form(&plain), Ok(ContentPathForm::Name(_, text)) if composed(&text) == name)
+        {
+            return Err(FsError::CopiesOfOneVersion(reference));
+        }
+        Ok(vec![version])
+    }
+
+    /// Returns the copies of the timeline of `version`.
+    ///
+    /// # Errors
+    /// Fails if it was removed.
+    #[boxed]
+    pub async fn copy_count(&self, version: &Publication) -> Result<CopyCount> {
+        let line = self.with_latest_setting(version).await?;
+        let applied = line.current().replicas;
+        let copies = self.deps.catalogue.copy_setting(&line).unwrap_or(applied);
+        let name = version.name.clone().unwrap_or_default();
+        Ok(CopyCount { name, copies, lowered_from: (applied > copies).then_some(applied), receipt: None })
+    }
+
+    /// Sets the copies of the timeline of `version`, whatever claims it.
+    ///
+    /// # Errors
+    /// Fails if this machine may not change it, or if a storing machine's program would not obey.
+    #[boxed]
+    pub async fn set_copy_count(&self, version: &Publication, copies: u8) -> Result<CopyCount> {
+        if !self.may_change(version) {
+            self.check_claim(version, None)?;
+        }
+        let older = self.deps.rollout.peers_without_copy_settings().await;
+        if !older.is_empty() {
+            return Err(FsError::CopiesNeedUpgrade(older.iter().map(|peer| self.machine_name(peer)).collect()));
+        }
+        let line = self.with_latest_setting(version).await?;
+        let before = line.versions().iter().filter(|old| old.is_content()).map(|old| old.replicas).max();
+        let note = self.deps.catalogue.set_copies(&line, Some(copies)).await?;
+        Ok(CopyCount {
+            name: note.label.clone(),
+            copies,
+            lowered_from: before.filter(|before| *before > copies),
+            receipt: Some(self.confirm(Receipt::of(note), CopyWait::default()).await),
+        })
+    }
+
+    /// Returns the timeline of `version`, after asking the peers for its setting.
+    async fn with_latest_setting(&self, version: &Publication) -> Result<Timeline> {
+        let name = version.name.clone().unwrap_or_default();
+        let line = self.named(&name).timeline_of(version).filter(|line| line.is_active()).cloned();
+        let line = line.ok_or(FsError::Changed(name))?;
+        for entry in self.deps.catalogue.copy_setting_entries(&line) {
+            self.deps.catch_up.refresh(&entry).await;
+        }
+        Ok(line)
+    }
+
+    /// Ends the settings of timelines that have left the trash. Other content of their name takes over their origins.
+    pub(crate) async fn end_copy_settings(&self, shared: &SharedName) -> Result<()> {
+        for line in shared.timelines() {
+            if !line.is_active() && !line.is_in_trash() && self.deps.catalogue.copy_setting(line).is_some() {
+                self.deps.catalogue.set_copies(line, None).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes a timeline's setting, if it has one, to the number that a user has given with a new version.
+    pub(crate) async fn update_copy_setting(&self, line: &Timeline, asked: Option<u8>) -> Result<()> {
+        if asked.is_some() && self.deps.catalogue.copy_setting(line).is_some_and(|set| Some(set) != asked) {
+            self.deps.catalogue.set_copies(line, asked).await?;
+        }
+        Ok(())
+    }
+}

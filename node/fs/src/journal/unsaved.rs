@@ -1,0 +1,102 @@
+//! Saves the files of writes that no longer fit their name under a new one, at the paths where the user last saw them.
+
+use std::collections::{BTreeMap, HashSet};
+
+use p2p_protocol::dag::ChildLink;
+
+use super::JournalEntry;
+use crate::{
+    Fs, FsError, FsNotice, Result,
+    side_effects::is_side_effect,
+    tree::{TreeEdit, TreePath, WhenTaken, composed_path, numbered_name},
+};
+
+/// Bytes of a name that the name for its unsaved files repeats.
+const STEM_BYTES: usize = 200;
+
+struct WrittenFile {
+    link: ChildLink,
+    /// Whether the name has it at this path.
+    is_placed: bool,
+}
+
+/// The files that a series of writes leaves, after their own moves and removals.
+#[derive(Default)]
+pub(super) struct WrittenFiles {
+    files: BTreeMap<TreePath, WrittenFile>,
+    /// The paths at which a write found a file, and which are thus no temporary ones.
+    replaced: HashSet<TreePath>,
+    /// Removals of the files that got into the name under a temporary path, but not from there to their own.
+    pub(super) leftovers: Vec<Vec<TreeEdit>>,
+}
+
+impl WrittenFiles {
+    /// Follows the next write. `is_placed` says that it was applied to the name.
+    pub(super) fn follow(&mut self, entry: &JournalEntry, is_placed: bool) {
+        for edit in &entry.edits {
+            match edit {
+                TreeEdit::Put { path, link, .. } => {
+                    self.files.insert(composed_path(path), WrittenFile { link: *link, is_placed });
+                }
+                TreeEdit::Remove { path } => drop(self.take(path)),
+                TreeEdit::Move { from, to, .. } => {
+                    for (path, mut file) in self.take(from) {
+                        let was_new = !self.replaced.contains(&path);
+                        if file.is_placed && !is_placed && was_new {
+                            let expect = TreeEdit::Expect { path: path.clone(), cid: Some(file.link.cid) };
+                            self.leftovers.push(vec![expect, TreeEdit::Remove { path: path.clone() }]);
+                        }
+                        file.is_placed &= is_placed;
+                        self.files.insert([&composed_path(to), &path[from.len()..]].concat(), file);
+                    }
+                }
+                _ => {}
+            }
+        }
+        let replaced = entry.expects.iter().filter(|(_, before)| before.is_some());
+        self.replaced.extend(replaced.map(|(path, _)| composed_path(path)));
+    }
+
+    fn take(&mut self, top: &[String]) -> Vec<(TreePath, WrittenFile)> {
+        let top = composed_path(top);
+        let below = self.files.range(top.clone()..).map(|(path, _)| path).take_while(|path| path.starts_with(&top));
+        let paths: Vec<_> = below.cloned().collect();
+        paths.iter().filter_map(|path| self.files.remove_entry(path)).collect()
+    }
+}
+
+impl Fs {
+    /// Publishes the `written` files that are not in their name, and names those whose content is lost. `sample` is
+    /// one of their writes, which all have the same key.
+    pub(super) async fn save_elsewhere(&self, sample: &JournalEntry, written: &WrittenFiles) -> Result<()> {
+        let JournalEntry { name, replicas, wrapped_key, .. } = sample;
+        let key = wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped)).map(|root| root.key);
+        let nodes = self.new_nodes(name, *replicas, key.clone());
+        let mut in_folders = Vec::new();
+        let mut flat = Vec::new();
+        for (path, file) in &written.files {
+            if file.is_placed || is_side_effect(path) || !self.is_stored(&nodes, path, file.link, *replicas).await? {
+                continue;
+            }
+            let (above, file_name) = path.split_at(path.len().saturating_sub(1));
+            let put =
+                |path: &[String]| TreeEdit::Put { path: path.to_vec(), link: file.link, taken: WhenTaken::KeepBoth };
+            in_folders.extend([TreeEdit::MakeDirectory { path: above.to_vec(), parents: true }, put(path)]);
+            flat.push(put(file_name));
+        }
+        if flat.is_empty() {
+            return Ok(());
+        }
+        let wanted = format!("{} unsaved", &name[..name.floor_char_boundary(STEM_BYTES)]);
+        let mut names = std::iter::once(wanted.clone()).chain((2..).map(|number| numbered_name(&wanted, number)));
+        let saved_as = names.find(|name| self.deps.catalogue.by_name(name).is_empty()).unwrap_or_default();
+        match self.create_with_key(saved_as.clone(), *replicas, key.clone(), in_folders).await {
+            // Without the folders, no path is too long or in the way of another.
+            Err(FsError::NotFolder(_) | FsError::BadPath { .. }) => {
+                self.create_with_key(saved_as.clone(), *replicas, key, flat).await?
+            }
+            created => created?,
+        };
+        Ok(self.give_notice(FsNotice::Unsaved { name: name.clone(), saved_as }).await?)
+    }
+}

@@ -1,0 +1,145 @@
+//! Law 16: history belongs to the name.
+//!
+//! A rename publishes the retained versions under the new name, and removes the old name last. Changes that a machine
+//! made without knowing of it follow. A name that moves into a folder has no such place for its history.
+
+use std::{collections::HashSet, time::Duration};
+
+use p2p_node_util::boxed;
+use p2p_protocol::catalogue::{Publication, Timeline};
+use tokio::time::timeout;
+
+use crate::{
+    CopyWait, Fs, FsError, Receipt, Result, VersionRemark,
+    claim::is_desktop_trash,
+    commit::EditSource,
+    tree::{EditableTree, TreeEdit, confirm_root},
+};
+
+/// How long the holder of one name's lock waits for another's. Two names may have been given each other's places.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Fs {
+    /// Gives a name's versions, snapshots and policy to the unused `name`. Returns the receipts of the new name and of
+    /// the old one's removal.
+    ///
+    /// # Errors
+    /// Fails if the old name has another writer or a conflict. After [`FsError::Changed`] both names may exist.
+    #[boxed]
+    pub async fn rename(&self, tree: &EditableTree, name: &str) -> Result<[Receipt; 2]> {
+        self.check_movable(tree)?;
+        let name = self.valid_name(name)?;
+        let catalogue = &self.deps.catalogue;
+        self.refresh(&[tree.name.clone(), name.clone()]).await;
+        // A fresh read brings no snapshots.
+        catalogue.caught_up().await;
+        let job = self.begin_job(CopyWait::default().replication(tree.head.replicas)).await?;
+        confirm_root(&self.nodes(tree), tree.root(), &job).await?;
+        let report = job.finish().await?;
+
+        let volume = self.volume(&name);
+        let mut publisher = volume.publisher.lock().await;
+        volume.publish_earlier_writes(&mut publisher).await?;
+        let target = catalogue.writable(&name);
+        if target.active().next().is_some() {
+            return Err(FsError::Exists(name));
+        }
+        let shared = catalogue.writable(&tree.name);
+        let line = shared.timeline_of(&tree.head).filter(|line| line.is_active());
+        let line = line.ok_or_else(|| FsError::Changed(tree.name.clone()))?;
+        let moved = self.open_version(line.current().clone())?;
+        self.check_movable(&moved)?;
+        self.end_copy_settings(&target).await?;
+        let current = catalogue.publish_history(line, &name, self.policy_of(line)).await?;
+        self.begin_retention(&name).await?;
+        if let Some(renamed) = catalogue.writable(&name).timeline_of(&current)
+            && catalogue.copy_setting(line).is_some()
+        {
+            catalogue.set_copies(renamed, Some(current.replicas)).await?;
+        }
+        drop(publisher);
+
+        // Whoever learns of the removal must be able to find both.
+        let note = catalogue.note_rename(line, &current).await?;
+        let arrival = self.confirm(Receipt { report: Some(report), ..Receipt::of(current) }, CopyWait::default()).await;
+        self.confirm(Receipt::of(note), CopyWait::default()).await;
+        Ok([arrival, self.remove_moved(&moved).await?])
+    }
+
+    fn check_movable(&self, EditableTree { name, head, .. }: &EditableTree) -> Result<()> {
+        self.check_claim(head, None)?;
+        if head.lineage.has_state {
+            return Err(FsError::MovesTwoWay(name.clone()));
+        }
+        if !self.others(head).is_empty() {
+            return Err(FsError::MovesConflict(name.clone()));
+        }
+        Ok(())
+    }
+
+    /// Checks that a command can move a whole name into a folder, which leaves its earlier versions behind.
+    ///
+    /// # Errors
+    /// Fails if it has another writer or a conflict, or if its earlier versions have no trash to go to.
+    pub fn check_whole_move(&self, tree: &EditableTree) -> Result<Option<VersionRemark>> {
+        self.check_movable(tree)?;
+        let shared = self.writable(&tree.name);
+        let has_history = shared.timeline_of(&tree.head).is_some_and(|line| line.versions().len() > 1);
+        if has_history && (!self.shares_names() || self.deps.trash_period.is_zero()) {
+            return Err(FsError::MovesHistory(tree.name.clone()));
+        }
+        Ok(has_history.then(|| VersionRemark::HistoryStays(tree.name.clone())))
+    }
+
+    /// Like [`check_whole_move`](Self::check_whole_move), for a drive's move into the name `target`. A drive cannot
+    /// warn, so it ends no history beyond a day's edits, unless the user is deleting the folder.
+    ///
+    /// # Errors
+    /// Also [`FsError::EndsHistory`].
+    pub fn check_silent_move(&self, tree: &EditableTree, target: &str) -> Result<()> {
+        self.check_whole_move(tree)?;
+        let shared = self.writable(&tree.name);
+        let Some(line) = shared.timeline_of(&tree.head).filter(|_| !is_desktop_trash(target)) else { return Ok(()) };
+        let is_count_chosen = self.policy_of(line).keep.is_some();
+        let lasting = line.versions().iter().filter(|old| is_count_chosen || !old.terms().is_edit);
+        let (periodic, _) = self.deps.catalogue.snapshots_by_purpose(line);
+        if lasting.chain(&periodic).any(|old| old.is_content() && old.size > 0 && old.root != tree.head.root) {
+            return Err(FsError::EndsHistory(tree.name.clone()));
+        }
+        Ok(())
+    }
+
+    /// Returns the current version of what a timeline was renamed to, perhaps several times, unless that is removed too.
+    pub(crate) async fn renamed_to(&self, line: &Timeline) -> Option<Publication> {
+        let catalogue = &self.deps.catalogue;
+        let mut line = line.clone();
+        let mut followed = HashSet::new();
+        loop {
+            // A catch-up may bring the removal first.
+            for entry in catalogue.rename_entries(&line) {
+                self.deps.catch_up.refresh(&entry).await;
+            }
+            let note = catalogue.rename_of(&line)?;
+            if !followed.insert(note.version_key()) {
+                return None;
+            }
+            self.deps.catch_up.refresh(&note.label).await;
+            line = catalogue.writable(&note.label).timeline_of(&note)?.clone();
+            if line.is_active() {
+                return Some(line.current().clone());
+            }
+        }
+    }
+
+    /// Applies changes that were made under an earlier name to `tree`. The caller holds the lock of that other name.
+    pub(crate) async fn forward_edits(
+        &self,
+        tree: &EditableTree,
+        groups: &[Vec<TreeEdit>],
+        source: EditSource<'_>,
+    ) -> Result<Receipt> {
+        let volume = self.volume(&tree.name);
+        let mut publisher = timeout(LOCK_TIMEOUT, volume.publisher.lock()).await.map_err(|_| FsError::Busy)?;
+        Box::pin(volume.commit_edits(&mut publisher, tree, groups, CopyWait::default(), source.forwarded())).await
+    }
+}

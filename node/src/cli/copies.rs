@@ -1,0 +1,69 @@
+//! `copies NAME [K]` and `copies --all [K]`.
+
+use clap::Args;
+use p2p_node_api::{client::ApiClient, commands::copies::CopiesRequest};
+use p2p_node_local::{
+    error::{Error, Kind},
+    report::CopiesLine,
+};
+
+use super::{
+    global::GlobalOptions,
+    output::{self, CliFailure, Printer, warn_version_mismatch},
+    text,
+};
+
+/// Arguments of `copies`.
+#[derive(Args, Clone, Debug)]
+pub struct CopiesArgs {
+    /// Stored folder or file
+    #[arg(value_name = "NAME", required_unless_present = "all")]
+    pub reference: Option<String>,
+    /// Number of machines that should store it, 1 to 16 [default: show the number]
+    #[arg(value_name = "K")]
+    pub copies: Option<u8>,
+    /// Show the copies of every name, or set them to K
+    #[arg(long, value_name = "K", conflicts_with = "reference")]
+    pub all: Option<Option<u8>>,
+}
+
+/// Prints one line per name.
+pub(super) async fn run(
+    args: CopiesArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let request =
+        CopiesRequest { reference: args.reference, all: args.all.is_some(), copies: args.all.unwrap_or(args.copies) };
+    let mut lines = client.call(&request).await?;
+    warn_version_mismatch(lines.version_difference());
+    let mut is_lowered = false;
+    let mut short = None;
+    while let Some(line) = lines.next(|_| {}).await? {
+        is_lowered |= line.lowered_from.is_some();
+        short = short.or(line.short);
+        if output.is_json() {
+            output.json(&CopiesLine { lowered_from: None, short: None, ..line })?;
+        } else {
+            let unit = if line.copies == 1 { "copy" } else { "copies" };
+            output.line(&format!("{}: {} {unit}", text::escape(&line.name), line.copies))?;
+        }
+    }
+    output.flush()?;
+    if !output.is_json() && global.quiet == 0 {
+        match (request.copies, is_lowered) {
+            (Some(_), true) => output::note(
+                "each other machine keeps to the higher number for its trash period, or until you repeat this there",
+            ),
+            (Some(_), false) => {
+                output::note("missing copies are made in the background; `p2p-node status` shows how far that is")
+            }
+            (None, true) => output::note(
+                "another machine has lowered the number; this one obeys after its trash period, or when you set it here",
+            ),
+            (None, false) => {}
+        }
+    }
+    short.map_or(Ok(()), |why| Err(Error::new(Kind::UnderReplicated, why).into()))
+}

@@ -1,0 +1,143 @@
+//! Law 16: a renamed folder keeps its history, and the changes of a machine that was away follow it.
+
+use p2p_node::{api::commands::edit::MvRequest, settings::MachineRole};
+use p2p_node_mount::MountFaultKind;
+use serde_json::json;
+
+use crate::{
+    client::{Client, Login, Tree},
+    household::{DESK, Household, NAS, until},
+    mounted::Mounted,
+};
+
+async fn mv(client: &Client, from: &str, to: &str) {
+    client.command::<MvRequest>(json!({ "sources": [from], "destination": to })).await.expect("it is moved");
+}
+
+async fn history(client: &Client, name: &str) -> Vec<(u64, String, String)> {
+    let lines = client.history(name).await.unwrap_or_default();
+    lines.into_iter().map(|line| (line.version, line.cid, line.time)).collect()
+}
+
+async fn names(client: &Client) -> Vec<String> {
+    client.ls().await.into_iter().map(|line| line.name).collect()
+}
+
+/// Waits until a name has these files, apart from those in `old`.
+async fn wait_for_tree(client: &Client, name: &str, files: &[(&str, &str)]) {
+    let tree: Tree = files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect();
+    let is_it = |found: Tree| found.iter().filter(|(path, _)| !path.starts_with("old/")).eq(&tree);
+    until(&format!("{name} is {tree:?}"), async || client.tree(name).await.is_ok_and(is_it)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_front_renames_with_all_versions_and_the_policy() {
+    let home = Household::found(2).await;
+    let nas = home.on(NAS);
+    for draft in 1..=12 {
+        home.write(NAS, "a/text", &draft.to_string());
+        home.add(NAS, "a", json!({ "name": "a", "keep": 0, "encrypt": "random" })).await;
+    }
+    home.put(DESK, "a/other", "desk").await;
+    let before = history(&nas, "a").await;
+    assert_eq!(before.len(), 13);
+
+    mv(&nas, "a", "b").await;
+    nas.http(Login::Drive, "MOVE /dav/b /dav/c", "").await.unwrap();
+    Mounted::on(&home.on(DESK)).await.rename("c", "d").await.unwrap();
+    home.wait_for_empty_trash().await;
+    home.wait_for_gc_cycle().await;
+    assert_eq!(names(&nas).await, ["d"]);
+    assert_eq!(history(&nas, "d").await, before);
+
+    home.check_out(DESK, "d").await;
+    home.save(DESK, "d", "14").await;
+    home.wait_for_file("d@1/text", "1").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_folder_that_gets_its_name_back_has_its_history_once() {
+    let home = Household::found(1).await;
+    let nas = home.on(NAS);
+    let cids = [home.save(NAS, "a", "1").await, home.save(NAS, "a", "2").await];
+    mv(&nas, "a", "b").await;
+    mv(&nas, "b", "a").await;
+    home.wait_for_empty_trash().await;
+    assert_eq!(Vec::from_iter(history(&nas, "a").await.into_iter().rev().map(|line| line.1)), cids);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drive_ends_no_history_by_moving_a_name_into_a_folder() {
+    let home = Household::found(1).await;
+    let mounted = Mounted::on(&home.on(NAS)).await;
+    home.save(NAS, "thesis", "1").await;
+    home.save(NAS, "thesis", "2").await;
+    mounted.mkdir("archive").await.unwrap();
+    assert_eq!(mounted.rename("thesis", "archive/thesis").await.unwrap_err().kind, MountFaultKind::NotPermitted);
+    let refusal = home.on(NAS).http(Login::Drive, "MOVE /dav/thesis /dav/archive/thesis", "").await.unwrap_err();
+    assert_eq!(refusal.status, Some(403));
+
+    mounted.mkdir(".Trash-1000").await.unwrap();
+    mounted.rename("thesis", ".Trash-1000/thesis").await.unwrap();
+    mounted.rename(".Trash-1000/thesis", "thesis").await.unwrap();
+    home.wait_for_empty_trash().await;
+    home.wait_for_file("thesis@1/text", "1").await;
+}
+
+const TRIP: [(&str, &str); 3] = [("monday/photo", "monday"), ("friday/photo", "friday"), ("text", "friday")];
+
+/// Returns a household whose second machine is away, and has left [`TRIP`] in its mount of `photos`.
+async fn on_a_trip(role: MachineRole) -> Household {
+    let mut home = Household::found(2).await;
+    home.restart_with(DESK, |settings| settings.role = role).await;
+    // A light machine lacks the manifest of so many, so its writes stay in the journal.
+    for number in 0..20 {
+        home.write(NAS, &format!("photos/old/{number}"), &number.to_string());
+    }
+    home.save(NAS, "photos", "home").await;
+    home.wait_for_file("photos/text", "home").await;
+    let mounted = Mounted::on(&home.on(DESK)).await;
+    mounted.read("photos/text").await.unwrap();
+    home.machines.move_to(DESK, 1);
+    for day in ["monday", "friday"] {
+        mounted.mkdir(&format!("photos/{day}")).await.unwrap();
+        mounted.write(&format!("photos/{day}/photo"), day).await.unwrap();
+        mounted.write("photos/text.new", day).await.unwrap();
+        mounted.rename("photos/text.new", "photos/text").await.unwrap();
+    }
+    mounted.write("photos/blurred", "blurred").await.unwrap();
+    mounted.remove("photos/blurred", false).await.unwrap();
+    // A full machine makes versions of them meanwhile.
+    tokio::time::sleep(std::time::Duration::from_secs(15)).await;
+    home
+}
+
+#[tokio::test(start_paused = true)]
+async fn offline_work_follows_a_folder_through_its_renames() {
+    for role in [MachineRole::Light, MachineRole::Full] {
+        let mut home = on_a_trip(role).await;
+        let nas = home.on(NAS);
+        mv(&nas, "photos", "images").await;
+        mv(&nas, "images", "pictures").await;
+        home.machines.move_to(DESK, 0);
+        wait_for_tree(&nas, "pictures", &TRIP).await;
+        until("only the new name is left", async || names(&nas).await == ["pictures"]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn offline_work_in_a_removed_folder_keeps_its_paths() {
+    let mut home = on_a_trip(MachineRole::Light).await;
+    home.rm(NAS, "photos").await;
+    home.machines.move_to(DESK, 0);
+    wait_for_tree(&home.on(NAS), "photos unsaved", &TRIP).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_offline_save_that_meets_another_keeps_its_file_name() {
+    let mut home = on_a_trip(MachineRole::Light).await;
+    home.save(NAS, "photos", "changed").await;
+    home.machines.move_to(DESK, 0);
+    wait_for_tree(&home.on(NAS), "photos unsaved", &TRIP[2..]).await;
+    wait_for_tree(&home.on(NAS), "photos", &[TRIP[0], TRIP[1], ("text", "changed")]).await;
+}

@@ -1,0 +1,43 @@
+//! What programs write by themselves in a drive holds up no other machine.
+
+use crate::{
+    client::Login,
+    household::{DESK, Household, NAS},
+    mounted::Mounted,
+};
+
+#[tokio::test(start_paused = true)]
+async fn looking_at_a_file_stops_no_add_and_a_save_still_claims() {
+    let home = Household::found(2).await;
+    let desk = Mounted::on(&home.on(DESK)).await;
+    home.save(NAS, "scans", "first").await;
+    for file in ["scans/.~lock.text#", "scans/~$text", "scans/.text.swp", "scans/.DS_Store"] {
+        desk.write(file, "desk").await.unwrap();
+        home.wait_for_file(file, "desk").await;
+        home.save(NAS, "scans", file).await;
+        home.wait_for_file("scans/text", file).await;
+    }
+    home.on(DESK).lock("scans/text").await.unwrap();
+    home.save(NAS, "scans", "past a lock").await;
+    home.wait_for_file("scans/text", "past a lock").await;
+    assert!(home.on(NAS).ls().await[0].others.is_empty());
+
+    desk.write("scans/text", "edited").await.unwrap();
+    desk.write("scans/.DS_Store", "again").await.unwrap();
+    home.wait_for_file("scans/.DS_Store", "again").await;
+    let refusal = home.on(NAS).http(Login::Drive, "PUT /dav/scans/new", "new").await.unwrap_err();
+    assert!(refusal.message.contains("desk"), "{refusal:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_trash_of_file_managers_works_on_every_machine() {
+    let home = Household::found(2).await;
+    Mounted::on(&home.on(NAS)).await.mkdir(".Trash-1000").await.unwrap();
+    for (machine, name) in [(NAS, "hers"), (DESK, "his")] {
+        home.save(machine, name, name).await;
+        let mounted = Mounted::on(&home.on(machine)).await;
+        mounted.write(&format!(".Trash-1000/{name}.trashinfo"), "info").await.unwrap();
+        mounted.rename(&format!("{name}/text"), &format!(".Trash-1000/{name}")).await.unwrap();
+        home.wait_for_file(&format!(".Trash-1000/{name}"), name).await;
+    }
+}
