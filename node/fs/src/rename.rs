@@ -109,7 +109,7 @@ impl Fs {
         Ok(())
     }
 
-    /// Returns the current version of what a timeline was renamed to, perhaps several times, unless that is removed too.
+    /// Returns the current version of what a timeline was renamed to, perhaps several times, unless that is removed.
     pub(crate) async fn renamed_to(&self, line: &Timeline) -> Option<Publication> {
         let catalogue = &self.deps.catalogue;
         let mut line = line.clone();

@@ -183,7 +183,7 @@ impl Volume {
                 let is_looking = writer.kind == WriterKind::Drive
                     && claim.is_none_or(|claim| claim == LOCK_CLAIM)
                     && groups.iter().all(|group| has_only_side_effects(group));
-                // Such a version does not name its last write. After a crash they are applied again, which does no harm.
+                // Such a version does not name its last write. Repeating these after a crash does no harm.
                 (if is_looking { claim } else { Some(writer) }, VersionParent::Edit(head))
             }
             // A version with a change that does not fit stays a head.
