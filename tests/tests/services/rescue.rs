@@ -185,3 +185,19 @@ async fn a_synced_folder_sends_lost_files_again() {
         until("all is back without a command", async || home.stored(NAS).await.is_superset(&all)).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_only_machine_mends_its_store_from_its_folder() {
+    for two_way in [true, false] {
+        let mut home = Household::found(1).await;
+        write_photos(&home, NAS);
+        let path = home.machines.home(NAS, "photos");
+        let request = json!({ "path": path, "options": {}, "confirm": false, "replace": false, "two_way": two_way });
+        home.on(NAS).command::<SyncStartRequest>(request.clone()).await.expect("it is synced");
+        sleep(REPAIR_DELAY).await;
+        lose(&home, [root_of(&home, "photos/0", "3").await]).await;
+        home.restart_with(NAS, |_| ()).await;
+        home.on(NAS).command::<SyncStartRequest>(request).await.expect("it is synced");
+        assert!(lost_files(&home).await.is_empty(), "two-way: {two_way}");
+    }
+}

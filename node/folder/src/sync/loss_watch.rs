@@ -27,6 +27,12 @@ impl LossSigns {
         Self { peer_changes, damaged: deps.store.damaged(None, MAX_DAMAGED).unwrap_or_default(), at: Instant::now() }
     }
 
+    /// Returns whether looking is of use. Offline, all that the other machines have would seem lost.
+    pub(super) fn can_be_checked(&self, deps: &SyncDeps) -> bool {
+        let is_own_loss = deps.fs.is_all_connected() || !self.damaged.is_empty();
+        deps.locate.reachable() > 0 || (deps.store.takes_copies() && is_own_loss)
+    }
+
     /// Returns whether something may have been lost since the folder `looked` last.
     pub(super) fn are_new_since(&self, looked: Option<&Self>) -> bool {
         let Some(looked) = looked else { return true };

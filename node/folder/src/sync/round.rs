@@ -184,7 +184,7 @@ impl SyncWorker {
         let signs = LossSigns::now(&self.deps);
         let is_due = order.decision.is_some()
             || order.changed.is_everything() && signs.are_new_since(self.copies_checked.as_ref());
-        if is_due && self.deps.locate.reachable() > 0 {
+        if is_due && signs.can_be_checked(&self.deps) {
             if !fs.has_copies(&tree.head).await? {
                 return Err(FsError::Unavailable(tree.name).into());
             }

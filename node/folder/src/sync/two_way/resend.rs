@@ -20,14 +20,11 @@ impl TwoWayRound<'_> {
     /// Looks for losses if that is due, and mends them with the files of a whole `scan`. A failure stops no other work.
     pub(super) async fn resend_lost(&mut self, scan: &FolderScan) {
         let deps = &self.worker.deps;
-        // Offline, all that the other machines have would look lost.
-        let is_offline = deps.locate.reachable() == 0
-            || (deps.locate.connected().is_empty() && !self.order.is_command && !deps.fs.is_all_connected());
-        if !self.order.changed.is_everything() || is_offline || !lock(&self.folder.0).record.is_joined {
+        if !self.order.changed.is_everything() || !lock(&self.folder.0).record.is_joined {
             return;
         }
         let signs = LossSigns::now(deps);
-        if !signs.are_new_since(self.worker.losses_checked.as_ref()) {
+        if !signs.are_new_since(self.worker.losses_checked.as_ref()) || !signs.can_be_checked(deps) {
             return;
         }
         let Some(versions) = deps.fs.two_way_versions(&self.worker.record.name) else { return };

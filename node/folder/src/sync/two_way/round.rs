@@ -62,8 +62,6 @@ pub(super) struct TwoWayOrder {
     pub(super) closed: HashSet<TreePath>,
     /// Whether programs were still writing when the round was due.
     pub(super) is_hurried: bool,
-    /// Whether a user has asked for the round.
-    pub(super) is_command: bool,
     pub(super) wishes: TwoWayWishes,
     pub(super) answer: Option<UserAnswer>,
     /// Whether a folder without a record gets one, and whether it may then differ from the name.

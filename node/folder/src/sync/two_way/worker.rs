@@ -217,7 +217,6 @@ impl TwoWayWorker {
             changed: ChangedPaths::everything(),
             wishes: TwoWayWishes { replicas: command.options.replicas, ..TwoWayWishes::default() },
             may_begin: !self.record.is_saved(),
-            is_command: true,
             has_consent: command.yes,
             answer: (command.decision == SyncDecision::Undo).then_some(UserAnswer::Undo),
             ..TwoWayOrder::default()
