@@ -116,21 +116,11 @@ pub fn test() -> Result<Completion, Failed> {
     tree::assert_same(&private, &copy);
     assert_eq!(fs::metadata(copy.join("exact")).expect("metadata").uid(), GUEST);
 
-    // The guest keeps its own folder record, and reads its files again if their chunks are gone.
-    assert!(home.join(".cache/p2p-node-scans").is_dir());
-    let add_again =
-        || run_as(guest, &program, &data_dir, ["add", "--json", "--name", "film", utf8(&private)]).ok().json();
-    assert_eq!(add_again()["chunks"], added["chunks"]);
-    node.run(["rm", "--now", "film"]).ok();
-    wait_until("the tree is freed", TIMEOUT, || check(node.status()["chunks"] == 0, "chunks are left"));
-    assert_eq!(add_again()["chunks_new"], added["chunks"]);
-    node.run(["verify", "film"]).ok();
-
     // A lost file is named, and stops no other.
     let photos = work.join("photos");
     fs::create_dir(&photos).expect("create dir");
-    tree::write_random(&photos.join("lost"), 78, 5000);
-    tree::write_random(&photos.join("whole"), 79, 5000);
+    tree::write_random(&photos.join("lost"), 900_001, 5000);
+    tree::write_random(&photos.join("whole"), 900_002, 5000);
     node.run(["add", "--name", "photos", utf8(&photos)]).ok();
     segments::corrupt(&node, &photos.join("lost"), &[100]);
     let rescued = home.join("rescued");
@@ -142,6 +132,17 @@ pub fn test() -> Result<Completion, Failed> {
     fs::remove_file(photos.join("lost")).expect("remove file");
     tree::assert_same(&photos, &rescued);
     assert!(node.run(["verify", "photos"]).expect_code(1).text().contains("photos/lost"));
+    node.run(["rm", "--now", "photos"]).ok();
+
+    // The guest keeps its own folder record, and reads its files again if their chunks are gone.
+    assert!(home.join(".cache/p2p-node-scans").is_dir());
+    let add_again =
+        || run_as(guest, &program, &data_dir, ["add", "--json", "--name", "film", utf8(&private)]).ok().json();
+    assert_eq!(add_again()["chunks"], added["chunks"]);
+    node.run(["rm", "--now", "film"]).ok();
+    wait_until("the tree is freed", TIMEOUT, || check(node.status()["chunks"] == 0, "chunks are left"));
+    assert_eq!(add_again()["chunks_new"], added["chunks"]);
+    node.run(["verify", "film"]).ok();
 
     // Encrypted content works too.
     let file = private.join("over");
