@@ -57,10 +57,11 @@ impl Moment {
     pub fn parse(text: &str, now: &ZonedDateTime) -> Result<Self, MomentError> {
         let unknown = || MomentError::Unknown(text.to_owned());
         let plain = Some(text.trim_matches([' ', '"', '\'', '“', '”'])).filter(|plain| plain.len() <= MAX_BYTES);
-        let plain = plain.ok_or_else(unknown)?.to_lowercase();
-        if let Some(instant) = age(&plain).and_then(|age| now.checked_sub(age).ok()) {
+        let plain = plain.ok_or_else(unknown)?;
+        if let Some(instant) = age(plain).and_then(|age| now.checked_sub(age).ok()) {
             return Ok(Self { first: instant.timestamp(), last: instant.timestamp(), zone: now.time_zone().clone() });
         }
+        let plain = plain.to_lowercase();
         let (day, clock) = split_clock(&plain);
         if let Some((one, other)) = slashed(day).filter(|_| day.contains('/') || day.contains('-'))
             && let (Some(one), Some(other)) = (one, other)
@@ -130,12 +131,19 @@ impl fmt::Display for Moment {
     }
 }
 
-/// Reads `3d`, `1h30m`, `2 weeks ago` or `now`.
-fn age(text: &str) -> Option<Span> {
+/// Reads `3d`, `1h30m`, `2 weeks ago` or `now`. Case counts only in `6M`, which is months, and `6m`, minutes.
+fn age(typed: &str) -> Option<Span> {
+    let mut text = String::new();
+    for word in typed.split_inclusive(|c: char| !c.is_alphabetic()) {
+        match word.strip_prefix('M') {
+            Some(rest) if !rest.starts_with(char::is_alphabetic) => text += &format!("mo{rest}"),
+            _ => text += &word.to_lowercase(),
+        }
+    }
     if text == "now" {
         return Some(Span::new());
     }
-    let text = text.strip_suffix("ago").unwrap_or(text).trim_end();
+    let text = text.strip_suffix("ago").unwrap_or(&text).trim_end();
     let has_unit = text.starts_with(|c: char| c.is_ascii_digit()) && text.ends_with(char::is_alphabetic);
     text.parse().ok().filter(|_| has_unit && !text.contains(':'))
 }
@@ -271,6 +279,11 @@ mod tests {
             ("yesterday at 5 pm", "2026-05-09T17:00:59.999+02:00"),
             ("9:05", "2026-05-10T09:05:59.999+02:00"),
             ("3d", "2026-05-07T12:30:00.000+02:00"),
+            ("6M", "2025-11-10T12:30:00.000+01:00"),
+            ("6m", "2026-05-10T12:24:00.000+02:00"),
+            ("6 Minutes ago", "2026-05-10T12:24:00.000+02:00"),
+            ("1y", "2025-05-10T12:30:00.000+02:00"),
+            ("1Y1M2d", "2025-04-08T12:30:00.000+02:00"),
             ("1h30m", "2026-05-10T11:00:00.000+02:00"),
             ("2 weeks ago", "2026-04-26T12:30:00.000+02:00"),
         ]) {

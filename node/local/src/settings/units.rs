@@ -6,16 +6,18 @@ use std::time::Duration;
 const MAX_DURATION_MILLISECONDS: u64 = 100 * 366 * 86_400_000;
 
 /// Names of the time units, with their length in milliseconds.
-const TIME_UNITS: [(&[&str], u64); 6] = [
+const TIME_UNITS: [(&[&str], u64); 8] = [
     (&["ms"], 1),
     (&["s", "sec", "second", "seconds"], 1000),
     (&["m", "min", "minute", "minutes"], 60_000),
     (&["h", "hour", "hours"], 3_600_000),
     (&["d", "day", "days"], 86_400_000),
     (&["w", "week", "weeks"], 7 * 86_400_000),
+    (&["mo", "month", "months"], 30 * 86_400_000),
+    (&["y", "year", "years"], 365 * 86_400_000),
 ];
 
-/// Parses a duration such as `250ms`, `5m` or `1h30m`.
+/// Parses a duration such as `250ms`, `5m` or `1h30m`. Case counts only in `6M`, which is months.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let malformed = || format!("\"{}\" is not a duration; examples: 250ms, 30s, 5m, 1h30m, 7d", text.escape_debug());
     let (mut rest, mut total) = (text.trim(), 0_u64);
@@ -27,6 +29,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         refuse_ambiguous(number)?;
         let end = behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len());
         let (unit, after) = behind.split_at(end);
+        let unit = if unit == "M" { "months" } else { unit };
         let known = TIME_UNITS.iter().find(|(names, _)| names.contains(&&*unit.to_lowercase()));
         let (_, milliseconds) = known.filter(|_| !number.is_empty()).ok_or_else(malformed)?;
         let part = scale(number, (*milliseconds).into()).and_then(|part| u64::try_from(part).ok());
@@ -172,6 +175,9 @@ mod tests {
             ("1h30m", 5_400_000),
             ("1 h 30 min", 5_400_000),
             ("1.5h", 5_400_000),
+            ("6M", 180 * 86_400_000),
+            ("6 Min", 360_000),
+            ("1y", 365 * 86_400_000),
             ("2 Weeks", 14 * 86_400_000),
         ] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(milliseconds)), "{text}");
