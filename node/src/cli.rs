@@ -17,6 +17,7 @@ mod output;
 mod panic;
 mod progress;
 mod qr_code;
+mod question;
 mod text;
 mod typed;
 

@@ -59,7 +59,7 @@ pub use self::{
     placement::{ChunkCopies, DagStat},
     resolve::ResolvedNode,
     resolve::file_name,
-    select::RestoreChoice,
+    select::{NumberedPath, RestoreChoice},
 };
 
 /// Concurrent chunk fetches during inspection. Inner nodes are small (at most 256 KiB in this program's layout), and

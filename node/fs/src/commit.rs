@@ -152,14 +152,20 @@ impl Fs {
         let inherited = self.inherited(&shared, &draft.parent).or(copied).unwrap_or_default();
         let policy = NamePolicy { keep: keep.or(inherited.keep), preserve: preserve.unwrap_or(inherited.preserve) };
         let rule = keep.map_or(rule, RetentionRule::Exactly);
-        draft.keep = self.retain(&name, self.continued(&shared, &draft.parent), rule, policy, time).await?;
+        let wait = CopyWait { copies: None, local: terms.is_uncopied };
+        draft.keep = self.retain(&name, self.continued(&shared, &draft.parent), rule, policy, time, wait).await?;
         let lineage = Lineage { writer, terms: Some(VersionTerms { policy, ..terms }), ..Lineage::default() };
-        let publication = catalogue.publish_marked(draft, lineage, time).await?;
         // A user who asks for all versions does not mean to lose the oldest.
-        if keep.is_some_and(|keep| keep > 0) {
-            self.end_retention(&name).await?;
-        }
-        Ok(publication)
+        let has_count = keep.is_some_and(|keep| keep > 0);
+        let publish = async {
+            let publication = catalogue.publish_marked(draft, lineage, time).await?;
+            if has_count {
+                self.end_retention(&name).await?;
+            }
+            Ok(publication)
+        };
+        // A nightly add that repeats its count only thins.
+        if has_count && keep != inherited.keep { self.with_way_back(&name, publish).await } else { publish.await }
     }
 
     /// Stores a receipt's publication on the storing peers nearest to its entry. A named entry also goes to enough

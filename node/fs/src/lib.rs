@@ -78,7 +78,10 @@ pub use self::{
     error::FsError,
     journal::{UnpublishedWrites, protect_unpublished},
     notices::FsNotice,
-    past::{ChangeCounts, FileChange, FileChangeKind, Forgotten, NameUsage, PathVersion, RemovedPath},
+    past::{
+        ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, PathVersion,
+        RemovedPath,
+    },
     reference::TypedReference,
     remove::RemovalTarget,
     repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
@@ -166,6 +169,7 @@ impl Fs {
         drop(fs.deps.tasks.task(fs.clone().run_retention()));
         if fs.shares_names() {
             drop(fs.deps.tasks.task(fs.clone().run_merger()));
+            drop(fs.deps.tasks.task(fs.clone().watch_drops()));
         }
         Ok(fs)
     }

@@ -1,5 +1,5 @@
-//! What became of acknowledged writes that could not go where they were meant to: `status` says it until a person has
-//! seen it.
+//! What became of acknowledged writes that could not go where they were meant to, or that a user has dropped elsewhere:
+//! `status` says it until a person has seen it.
 
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_store::StoreError;
@@ -29,13 +29,18 @@ pub enum FsNotice {
     Revived { name: String },
     /// The content that was written to `path`, which starts with `name`, is on no machine.
     Lost { name: String, path: String },
+    /// A user has made another `machine` drop versions of `name`.
+    Dropped { name: String, machine: String },
 }
 
 impl FsNotice {
     /// Returns the name that was written.
     pub fn name(&self) -> &str {
-        let (Self::Conflict { name } | Self::Unsaved { name, .. } | Self::Revived { name } | Self::Lost { name, .. }) =
-            self;
+        let (Self::Conflict { name }
+        | Self::Unsaved { name, .. }
+        | Self::Revived { name }
+        | Self::Lost { name, .. }
+        | Self::Dropped { name, .. }) = self;
         name
     }
 }
@@ -51,6 +56,7 @@ impl std::fmt::Display for FsNotice {
                 write!(f, "{name} was removed on another machine: it has only what was added here")
             }
             Self::Lost { path, .. } => write!(f, "{path} was written, and its content is lost"),
+            Self::Dropped { name, machine } => write!(f, "{machine} dropped versions of {name}"),
         }
     }
 }

@@ -1,11 +1,17 @@
 //! What became of the files of a name over its versions.
 //!
-//! [`changes`] compares two versions, [`removed`] finds deleted paths and brings them back, [`usage`] says what the
-//! versions take, and [`forget`] drops them.
+//! [`changes`] compares two versions, [`removed`] finds deleted paths, [`restore`] brings one back, [`usage`] says what
+//! the versions take, and [`forget`] drops them. The [`trash`] keeps the [`deletions`] of versions that are thinned,
+//! and [`dropped`] lists the versions that a user has dropped.
 
 mod changes;
+mod deletions;
+mod dropped;
 mod forget;
 mod removed;
+mod restore;
+mod trash;
+mod trash_tree;
 mod usage;
 
 use std::cmp::Reverse;
@@ -18,7 +24,8 @@ use p2p_protocol::{catalogue::Publication, dag::ChildLink};
 pub(crate) use self::usage::{ChunkTally, ChunkVisitor, short_id};
 pub use self::{
     changes::{ChangeCounts, FileChange, FileChangeKind},
-    forget::Forgotten,
+    dropped::DroppedVersion,
+    forget::{ForgetMode, Forgotten},
     removed::RemovedPath,
     usage::NameUsage,
 };

@@ -109,21 +109,21 @@ impl Fs {
     #[boxed]
     pub async fn resolve(&self, reference: &str, fresh: bool) -> Result<ResolvedNode> {
         self.prepare_read(reference, fresh).await?;
-        self.deps.inspect.resolve(reference).await
+        self.deps.inspect.resolve(&self.readable_reference(reference).await).await
     }
 
     /// Lists a directory sorted by name, or a single file. Fails as [`resolve`](Self::resolve) does.
     #[boxed]
     pub async fn list(&self, reference: &str, fresh: bool) -> Result<Vec<DirectoryItem>> {
         self.prepare_read(reference, fresh).await?;
-        self.deps.inspect.list_path(reference).await
+        self.deps.inspect.list_path(&self.readable_reference(reference).await).await
     }
 
     /// Returns the size and the copies of content. Fails as [`resolve`](Self::resolve) does.
     #[boxed]
     pub async fn stat(&self, reference: &str, fresh: bool, placement: bool) -> Result<DagStat> {
         self.prepare_read(reference, fresh).await?;
-        self.deps.inspect.stat(reference, placement).await
+        self.deps.inspect.stat(&self.readable_reference(reference).await, placement).await
     }
 
     /// Checks that content is complete. Fails as [`resolve`](Self::resolve) does.
@@ -145,6 +145,7 @@ impl Fs {
         progress: &Sender<JobProgress>,
     ) -> Result<ExportOutcome, ExportError> {
         self.prepare_read(&options.reference, fresh).await?;
+        options.reference = self.readable_reference(&options.reference).await;
         let synced = self.shared.synced.get().into_iter().flat_map(|folders| folders());
         options.synced = synced.map(|folder| (folder.path, folder.exclude)).collect();
         let written = self.deps.export.get(options, progress).await?;

@@ -12,6 +12,8 @@ pub(crate) struct RecordTable(&'static str);
 pub(crate) const JOURNAL: RecordTable = RecordTable("journal/");
 pub(crate) const UNSETTLED: RecordTable = RecordTable("unsettled/");
 pub(crate) const RETENTION: RecordTable = RecordTable("retention/");
+pub(crate) const DELETED: RecordTable = RecordTable("deleted/");
+pub(crate) const DROPPED: RecordTable = RecordTable("dropped/");
 pub(crate) const NOTICES: RecordTable = RecordTable("notice/");
 pub(crate) const LOCKS: RecordTable = RecordTable("lock/");
 pub(crate) const DATES: RecordTable = RecordTable("date/");

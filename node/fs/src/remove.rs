@@ -64,7 +64,8 @@ impl Fs {
         let mut publisher = volume.publisher.lock().await;
         // A journal that cannot be published must not keep a name from being removed. Its files are saved elsewhere.
         let _stuck = volume.publish_earlier_writes(&mut publisher).await;
-        let receipt = self.withdraw(current, now).await?;
+        let withdraw = self.withdraw(current, now);
+        let receipt = if now { self.with_way_back(&name, withdraw).await? } else { withdraw.await? };
         self.deps.store.remove_records(&DATES.key(&name, &[])).await?;
         Ok(receipt)
     }
@@ -97,8 +98,25 @@ impl Fs {
     pub async fn find_to_restore(&self, reference: &str) -> Result<Vec<Publication>> {
         self.prepare_read(reference, false).await?;
         self.refresh_whole(reference).await;
-        let why = match self.find_after_catch_up(reference, || self.deps.inspect.entries_to_restore(reference)).await {
-            Ok(RestoreChoice::Versions(versions)) => return Ok(versions),
+        let found = self.find_after_catch_up(reference, || self.deps.inspect.entries_to_restore(reference)).await;
+        if matches!(found, Err(ReadError::NoVersion { .. }))
+            && let Some((dropped, _)) = self.find_dropped(reference)?
+        {
+            return Ok(vec![dropped]);
+        }
+        let why = match found {
+            Ok(RestoreChoice::Versions(mut versions)) => {
+                for version in &mut versions {
+                    let shared = self.deps.catalogue.shared(&version.subject());
+                    if let Some(line) = shared.timeline_of(version)
+                        && !line.is_active()
+                        && line.current() == version
+                    {
+                        *version = self.content_in_trash(line).await;
+                    }
+                }
+                return Ok(versions);
+            }
             Ok(RestoreChoice::NotRemoved(name)) => return Err(PublishError::NotRemoved(name).into()),
             Err(why @ (ReadError::UnknownName(_) | ReadError::InTrash(_) | ReadError::OnlyLabel { .. })) => why,
             Err(why) => return Err(why.into()),

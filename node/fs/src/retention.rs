@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::{
-    Fs, Result, View,
+    CopyWait, Fs, Result, View,
     records::{self, EARLIER_KEEP, RETENTION},
     tree::{EditableTree, TreePath},
 };
@@ -51,7 +51,7 @@ impl RetentionRule {
     }
 }
 
-fn is_timed(version: &Publication) -> bool {
+pub(crate) fn is_timed(version: &Publication) -> bool {
     RetentionRule::of(version.writer_kind(), version.terms().is_edit) == RetentionRule::Timed
 }
 
@@ -112,6 +112,7 @@ impl Fs {
         rule: RetentionRule,
         policy: NamePolicy,
         time: u64,
+        wait: CopyWait,
     ) -> Result<u64> {
         let line = match (rule, line) {
             (RetentionRule::Exactly(keep), _) => return Ok(keep),
@@ -152,6 +153,8 @@ impl Fs {
         if self.has_snapshots().await {
             self.deps.catalogue.take_snapshots(name, &timed[first..], time).await?;
         }
+        // The new version is one of them.
+        let keep = self.keep_deleted(line, keep - 1, wait).await? + 1;
         Ok(if keep == u64::MAX { 0 } else { keep })
     }
 
@@ -211,7 +214,7 @@ impl Fs {
         loop {
             sleep(Duration::from_secs(self.check_interval())).await;
             let fingerprint = Some(self.deps.catalogue.fingerprint());
-            if examined != fingerprint && self.shares_names() && self.note_requests().await.is_ok() {
+            if examined != fingerprint && self.shares_names() && self.start_periods().await.is_ok() {
                 examined = fingerprint;
             }
             let records = RETENTION.load::<RetentionRecord>(&self.deps.store, None).unwrap_or_default();
@@ -220,14 +223,21 @@ impl Fs {
                     tracing::debug!(%error, "cannot thin the versions of a name");
                 }
             }
+            self.expire_deleted().await;
+            if let Err(error) = self.expire_dropped().await {
+                tracing::debug!(%error, "cannot shorten the list of dropped versions");
+            }
         }
     }
 
-    /// Starts the trash period of each request to forget versions that this machine has.
-    async fn note_requests(&self) -> Result<()> {
+    /// Starts the trash period of each request to forget versions that this machine has, and of its trash trees.
+    async fn start_periods(&self) -> Result<()> {
         let catalogue = &self.deps.catalogue;
         let mut names = catalogue.list();
         while let Some(current) = names.try_next().await? {
+            if let Err(error) = self.watch_trash(&current).await {
+                tracing::debug!(%error, "cannot read the deleted files of a name");
+            }
             let Some(name) = current.name.as_ref().filter(|_| catalogue.has_request_to_forget(&current)) else {
                 continue;
             };
@@ -271,7 +281,7 @@ impl Fs {
             for line in self.deps.catalogue.writable(name).active() {
                 let below = asked.min(self.deps.catalogue.forgotten_below(line));
                 // Snapshots from before deletions end with their own period.
-                self.deps.catalogue.forget(line, below, 0).await?;
+                self.with_way_back(name, async { Ok(self.deps.catalogue.forget(line, below, 0).await?) }).await?;
             }
         }
         let shared = self.deps.catalogue.writable(name);
@@ -284,7 +294,12 @@ impl Fs {
             let keep = record.keeps(line, record.hours.first().map_or(u64::MAX, |(_, current)| *current), count);
             if keep < u64::MAX {
                 self.deps.catalogue.take_snapshots(name, &older, newest.time_milliseconds).await?;
-                self.deps.catalogue.thin(name, keep).await?;
+                let needed = self.keep_deleted(line, keep, CopyWait::default()).await?;
+                self.deps.catalogue.thin(name, needed).await?;
+                if needed > keep && record.hours.is_empty() {
+                    // Without a period that ends, nothing would try again.
+                    record.hours.push((self.now(), newest.version));
+                }
             }
         }
         Ok(self.save_retention(name, record).await?)
@@ -296,12 +311,12 @@ impl Fs {
     }
 
     /// Returns the seconds between two checks of the periods.
-    fn check_interval(&self) -> u64 {
+    pub(crate) fn check_interval(&self) -> u64 {
         let trash_seconds = self.deps.trash_period.as_secs();
         if trash_seconds == 0 { HOUR } else { (trash_seconds / CHECKS_PER_PERIOD).clamp(1, HOUR) }
     }
 
-    fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         self.deps.references.local_time().0
     }
 

@@ -26,7 +26,7 @@ pub(crate) use self::time::rfc3339_ago;
 pub use self::{
     access::{LoginCode, LoginLine, MountReport, ShareLine},
     household::{Alert, AlertChange, AlertEvent, AlertReceiverLine, DrillReport, MachineFolder, WhatIfReport},
-    names::{CopiesLine, OtherVersion, RemovedLine},
+    names::{CopiesLine, OtherVersion, RemovalScope, RemovedLine},
     network::{
         DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,
         NetworkMember, NetworkReport, NewIdentity, RotatedKey,

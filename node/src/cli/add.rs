@@ -8,6 +8,7 @@ use p2p_node_api::{
     commands::{
         add::{AddRequest, AddStreamRequest, read_options},
         add_into::PutStagedRequest,
+        space::DropPreviewRequest,
     },
     wire::WirePath,
 };
@@ -26,7 +27,7 @@ use super::{
     global::{GlobalOptions, absolute, daemon_dir},
     output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
-    remote, text,
+    question, remote, text,
 };
 
 /// Size of the pieces in which standard input is sent.
@@ -160,6 +161,9 @@ pub struct PublishArgs {
     /// Number of versions to keep, including this one; 0 keeps all [default: 10]
     #[arg(long, value_name = "N", requires = "name")]
     pub keep: Option<u64>,
+    /// Do not ask before a lower --keep drops versions
+    #[arg(short, long)]
+    pub yes: bool,
     /// Make this the next version of NAME, even if other machines have changed it or use it for something else
     #[arg(long, requires = "name")]
     pub replace: bool,
@@ -175,8 +179,15 @@ pub struct PublishArgs {
 }
 
 impl PublishArgs {
+    /// Says what a lower `--keep` drops, and asks on a terminal.
+    pub(super) async fn confirm_keep(&self, client: &ApiClient, global: &GlobalOptions) -> Result<()> {
+        let (Some(name), Some(1..)) = (&self.name, self.keep) else { return Ok(()) };
+        let preview = DropPreviewRequest { reference: name.clone(), keep: self.keep };
+        question::confirm_drop(preview, self.yes, client, global).await
+    }
+
     pub(super) fn options(self) -> AddOptions {
-        let Self { name, keep, replace, replicas, local, wait } = self;
+        let Self { name, keep, replace, replicas, local, wait, yes: _ } = self;
         AddOptions { name, keep, replace, replicas, local, wait, ..AddOptions::default() }
     }
 }
@@ -238,6 +249,9 @@ pub(super) async fn run(
         Some(client) => client.is_remote().await?,
         None => false,
     };
+    if let Some(client) = &client {
+        args.publish.confirm_keep(client, global).await?;
+    }
     let (mut first_error, mut staged, mut unmatched) = (None, Vec::new(), Vec::new());
     for path in &args.paths {
         let shown = path.to_string_lossy();

@@ -662,8 +662,8 @@ Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name.";
 
 const FORGET: &str = "\
 Drops the versions and snapshots that were made before DATE, and the files that were removed before it. The current \
-version always stays. This cannot be undone. The space is free after --gc-grace. Versions that another machine wrote \
-go after that machine's --trash-period.
+version always stays. On a terminal it asks first. Until --gc-grace is over, `restore NAME@VERSION` brings a version \
+back on any machine; then the space is free. Versions that another machine wrote go after that machine's --trash-period.
 
 Examples:
   p2p-node forget laptop --before 2026-01-01

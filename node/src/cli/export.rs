@@ -116,6 +116,7 @@ pub(super) async fn import(
         let opened = tokio::fs::File::open(&args.file).await;
         Box::new(opened.map_err(|why| Error::failed(format!("cannot read {shown}: {why}")))?)
     };
+    args.publish.confirm_keep(client, global).await?;
     let request = ImportRequest { shown: shown.clone(), options: args.publish.options() };
     let content = ReaderStream::with_capacity(content, PIECE_BYTES);
     let mut answer = client.call_with(&request, content).await?;

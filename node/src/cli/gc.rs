@@ -22,7 +22,7 @@ pub(super) async fn run(client: &ApiClient, global: &GlobalOptions, output: &mut
     meter.finish();
     let freed = freed?;
     if global.quiet == 0
-        && let Ok(mut trash) = client.call(&LsRemovedRequest {}).await
+        && let Ok(mut trash) = client.call(&LsRemovedRequest::default()).await
         && let Ok(Some(_)) = trash.next(|_| {}).await
     {
         note("the trash is not freed: `p2p-node ls --removed` lists it, and `p2p-node rm --now NAME` ends the wait");

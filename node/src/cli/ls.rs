@@ -12,7 +12,7 @@ use p2p_node_api::{
     },
 };
 use p2p_node_local::{
-    report::{CatalogueLine, EntryKind},
+    report::{CatalogueLine, EntryKind, RemovalScope},
     settings::units::human_size,
 };
 
@@ -36,7 +36,8 @@ pub struct LsArgs {
     /// List the content pinned on this machine
     #[arg(long, conflicts_with_all = ["reference", "fresh"])]
     pub pinned: bool,
-    /// List the trash; with a REF, the files and folders that were deleted inside it
+    /// List what can be restored, and until when: removed names, deleted files and dropped versions; with a REF, only
+    /// those inside it
     #[arg(long, conflicts_with_all = ["fresh", "pinned"])]
     pub removed: bool,
     /// Show size, kind, CID, version, UTC time, machine with its id, and the full name
@@ -111,20 +112,26 @@ where
 }
 
 async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> Result<Columns, CliFailure> {
-    let mut lines = client.call(&LsRemovedRequest {}).await?;
+    let mut lines = client.call(&LsRemovedRequest { versions: true, paths: true }).await?;
     warn_version_mismatch(lines.version_difference());
     let mut columns = Columns::new(if long { &['<', '>', '<', '<', '<'] } else { &['~', '>', '<', '<'] });
-    while let Some(line) = lines.next(|_| {}).await? {
+    // What was found is printed even if a folder cannot be read.
+    while let Some(line) = lines.next(|_| {}).await.inspect_err(|_| drop(columns.finish(output)))? {
         if output.is_json() {
             output.json(&line)?;
             continue;
         }
         let machines: Vec<_> =
             line.waits_for.iter().map(|machine| text::machine(&machine.peer_id, machine.label.as_deref())).collect();
-        let state = if line.until.parse().is_ok_and(|until: jiff::Timestamp| until > jiff::Timestamp::now()) {
-            format!("kept until {} by {}", local_time::format(&line.until), machines.join(", "))
-        } else {
-            format!("waits for {}", machines.join(", "))
+        let until = local_time::format(&line.until);
+        let state = match line.scope {
+            RemovalScope::Name if is_ahead(&line.until) => format!("kept until {until} by {}", machines.join(", ")),
+            RemovalScope::Name => format!("waits for {}", machines.join(", ")),
+            RemovalScope::Version => {
+                let machine = text::machine(&line.publisher, line.publisher_label.as_deref());
+                format!("kept until {until}; dropped by {machine}")
+            }
+            RemovalScope::Path => fate(&line.until),
         };
         let mut row =
             vec![marked_name(&line.name, line.kind), human_size(line.size), local_time::format(&line.updated), state];
@@ -134,23 +141,53 @@ async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> R
     Ok(columns)
 }
 
+fn is_ahead(time: &str) -> bool {
+    time.parse().is_ok_and(|time: jiff::Timestamp| time > jiff::Timestamp::now())
+}
+
+/// Says how long a deleted path stays.
+fn fate(until: &str) -> String {
+    if is_ahead(until) {
+        format!("kept until {}", local_time::format(until))
+    } else {
+        "goes with its version".to_owned()
+    }
+}
+
 async fn list_removed_inside(
     reference: String,
     client: &ApiClient,
     global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<Columns, CliFailure> {
+    let mut columns = Columns::new(&['>', '>', '<', '<']);
+    let mut is_empty = true;
+    // The JSON lines are paths alone.
+    if !output.is_json() {
+        let mut lines = client.call(&LsRemovedRequest { versions: true, paths: false }).await?;
+        while let Some(line) = lines.next(|_| {}).await? {
+            if line.scope == RemovalScope::Version && line.name == format!("{reference}@{}", line.version) {
+                is_empty = false;
+                let name = marked_name(&line.name, line.kind);
+                let row = vec![local_time::format(&line.updated), human_size(line.size), fate(&line.until), name];
+                columns.row(row, output)?;
+            }
+        }
+    }
     let mut lines = client.call(&LsRemovedInsideRequest { reference }).await?;
     warn_version_mismatch(lines.version_difference());
-    let (mut columns, mut is_empty) = (Columns::new(&['>', '>', '<']), true);
     // What was found is printed even if a version cannot be read.
     while let Some(line) = lines.next(|_| {}).await.inspect_err(|_| drop(columns.finish(output)))? {
         is_empty = false;
         if output.is_json() {
             output.json(&line)?;
         } else {
-            let row =
-                vec![local_time::format(&line.updated), human_size(line.size), marked_name(&line.reference, line.kind)];
+            let row = vec![
+                local_time::format(&line.updated),
+                human_size(line.size),
+                fate(&line.until),
+                marked_name(&line.reference, line.kind),
+            ];
             columns.row(row, output)?;
         }
     }

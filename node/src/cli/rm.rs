@@ -7,6 +7,7 @@ use p2p_node_api::{
         ApiCommand,
         restore::RestoreRequest,
         rm::{RmRequest, RmResponse, UndoHint},
+        space::DropPreviewRequest,
     },
 };
 use p2p_node_local::{
@@ -19,7 +20,7 @@ use super::{
     global::GlobalOptions,
     local_time,
     output::{self, CliFailure, Printer, warn_version_mismatch},
-    text,
+    question, text,
 };
 
 /// Arguments of `rm`.
@@ -31,10 +32,13 @@ pub struct RmArgs {
     /// Skip the trash for the versions that this machine added, and end its pin of the name
     #[arg(long)]
     pub now: bool,
+    /// Do not ask before --now drops versions
+    #[arg(short, long)]
+    pub yes: bool,
     /// Ignored: folders are always removed recursively
     #[arg(short, long, hide = true)]
     pub recursive: bool,
-    /// Ignored: rm never asks for confirmation
+    /// The same as --yes
     #[arg(short, long, hide = true)]
     pub force: bool,
 }
@@ -54,6 +58,12 @@ pub(super) async fn run(
     global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
+    if args.now {
+        for reference in &args.references {
+            let preview = DropPreviewRequest { reference: reference.clone(), keep: None };
+            question::confirm_drop(preview, args.yes || args.force, client, global).await?;
+        }
+    }
     let describe = |removed: RmResponse| (removal_note(&removed), removed.changed);
     apply_change(&RmRequest { references: args.references, now: args.now }, describe, client, global, output).await
 }

@@ -3,7 +3,7 @@
 use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
-    commands::space::{ForgetRequest, UsageRequest},
+    commands::space::{ForgetPreviewRequest, ForgetRequest, UsageRequest},
 };
 use p2p_node_local::{
     error::{Error, Kind},
@@ -16,7 +16,7 @@ use super::{
     global::GlobalOptions,
     local_time,
     output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
-    text, typed,
+    question, text, typed,
 };
 
 /// Arguments of `du`.
@@ -33,9 +33,15 @@ pub struct ForgetArgs {
     /// Name whose old versions are dropped
     #[arg(value_name = "NAME")]
     pub reference: String,
-    /// Drop what is older than this, such as 2026-05-03, yesterday, 90d or now
+    /// Drop what is older than this, such as 2026-05-03, yesterday, 90d, 6M (months), 1y or now
     #[arg(long, value_name = "DATE")]
     pub before: String,
+    /// Print the date as it is understood and what would go, and change nothing
+    #[arg(short = 'n', long)]
+    pub dry_run: bool,
+    /// Do not ask on a terminal
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 /// Prints one line per name, and their sum.
@@ -88,25 +94,38 @@ pub(super) async fn du(
 /// Drops old versions, and says what that frees.
 pub(super) async fn forget(args: ForgetArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let before = typed::moment(&args.before)?.first_millisecond();
-    let answer = client.call(&ForgetRequest { reference: args.reference, before }).await?;
+    let date = local_time::in_full(before);
+    let preview = ForgetPreviewRequest { request: ForgetRequest { reference: args.reference, before } };
+    if !args.dry_run && !args.yes && !output.is_json() && question::is_possible() {
+        let report = single_result(client.call(&preview).await?, |_| {}).await?;
+        if report.versions > 0 || report.bytes > 0 {
+            question::confirm(&describe(&report, &date)).await?;
+        }
+    }
+    let answer = if args.dry_run { client.call(&preview).await? } else { client.call(&preview.request).await? };
     warn_version_mismatch(answer.version_difference());
     let report = single_result(answer, |_| {}).await?;
     if output.is_json() {
         output.json(&report)?;
     } else {
-        output.line(&text::escape(&describe(&report)))?;
+        output.line(&text::escape(&describe(&report, &date)))?;
     }
     report.short.map_or(Ok(()), |why| Err(Error::new(Kind::UnderReplicated, why).into()))
 }
 
-fn describe(ForgetReport { name, versions, bytes, freed, waits_for, .. }: &ForgetReport) -> String {
+fn describe(
+    ForgetReport { name, versions, bytes, freed, waits_for, dry_run, .. }: &ForgetReport,
+    date: &str,
+) -> String {
     if (*versions, *bytes) == (0, 0) {
-        return format!("{name} has no earlier version from before that date, so nothing is freed.");
+        return format!("{name} has no earlier version from before {date}, so nothing is freed.");
     }
-    let versions = if *versions == 1 { "1 version".to_owned() } else { format!("{versions} versions") };
+    let verb = if *dry_run { "Would forget" } else { "Forgot" };
+    let versions = text::versions(*versions);
     let (size, freed) = (human_size(*bytes), local_time::format(freed));
     let mut text = format!(
-        "Forgot {versions} of {name}. That frees {size} of each copy, from {freed} on, unless a pin or another name has it."
+        "{verb} {versions} of {name} from before {date}. That frees {size} of each copy, from {freed} on, unless a pin \
+         or another name has it. `p2p-node ls --removed` lists what can still be restored."
     );
     if !waits_for.is_empty() {
         let machines: Vec<_> = waits_for.iter().map(|of| text::machine(&of.peer_id, of.label.as_deref())).collect();

@@ -1,9 +1,6 @@
 //! `sync`, `sync DIR` and `sync --stop DIR`.
 
-use std::{
-    io::{self, IsTerminal as _},
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use p2p_node_api::{
@@ -24,7 +21,7 @@ use super::{
     local_time,
     output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
     progress::ProgressMeter,
-    text,
+    question, text,
 };
 
 /// Arguments of `sync`.
@@ -188,16 +185,13 @@ fn path_inside(folder: &Path, typed: &str) -> Result<Vec<String>, Error> {
 
 /// Returns whether a refusal is that of a first contact, and there is a terminal on which to ask.
 fn is_question(refusal: &Error) -> bool {
-    refusal.hint.as_deref() == Some(FIRST_CONTACT_HINT) && io::stdin().is_terminal() && io::stderr().is_terminal()
+    refusal.hint.as_deref() == Some(FIRST_CONTACT_HINT) && question::is_possible()
 }
 
 async fn consents(refusal: &Error) -> bool {
     eprintln!("{}.", text::escape(refusal.message.trim_end_matches('.')));
-    eprint!("Nothing is deleted, and a file of the folder that differs becomes a conflict copy. Merge them? [y/N] ");
-    // A thread of the runtime would keep the process from ending after Ctrl-C.
-    let (reply, answer) = tokio::sync::oneshot::channel();
-    std::thread::spawn(move || reply.send(io::stdin().lines().next()));
-    matches!(answer.await, Ok(Some(Ok(line))) if matches!(&*line.trim().to_lowercase(), "y" | "yes"))
+    question::ask("Nothing is deleted, and a file of the folder that differs becomes a conflict copy. Merge them?")
+        .await
 }
 
 fn print(line: &SyncLine, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {

@@ -60,6 +60,11 @@ pub(super) fn chunks(count: u64) -> String {
     if count == 1 { "1 chunk".to_owned() } else { format!("{count} chunks") }
 }
 
+/// Returns "1 version" or "3 versions".
+pub(super) fn versions(count: u64) -> String {
+    if count == 1 { "1 version".to_owned() } else { format!("{count} versions") }
+}
+
 /// Escapes a path for display.
 pub(super) fn path(path: &Path) -> String {
     escape(&path.to_string_lossy())

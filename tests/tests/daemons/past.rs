@@ -1,13 +1,21 @@
 //! One file's past from the command line: `history`, `diff`, `restore`, deleted paths, dates and paths on disk.
 
-use p2p_tests::process::{CommandOutput, UserHome, utf8};
+use p2p_tests::process::{CommandOutput, Daemon, UserHome, utf8};
 
 use super::{NODE, sync::alone};
 
 /// Saves three versions of `docs` with `save`: the second changes and deletes, and the third moves and adds.
 fn three_versions(save: &str) -> UserHome {
-    let home =
-        UserHome::new(alone(), "mkdir -p docs/old docs/a; cd docs; printf good >note; echo x >old/x; echo y >a/y");
+    three_versions_on(alone(), save)
+}
+
+/// Starts a machine that knows that there is no older program in its network.
+fn founder() -> Daemon {
+    NODE.daemon().environment("P2P_NODE_JOIN", "").arguments(["--replicas", "1"]).start()
+}
+
+fn three_versions_on(node: Daemon, save: &str) -> UserHome {
+    let home = UserHome::new(node, "mkdir -p docs/old docs/a; cd docs; printf good >note; echo x >old/x; echo y >a/y");
     for change in ["true", "printf bad >note; rm -r old", "mv a b; echo new >new"] {
         home.shell(&format!("cd docs; {change}"));
         home.text(save);
@@ -118,4 +126,37 @@ fn a_pinned_version_outlasts_forget() {
     home.run(&format!("get {cid} copy")).expect_code(6);
     home.text("unpin docs@1");
     home.run("cat docs@1/note").expect_code(4);
+}
+
+#[test]
+fn commands_that_remove_files_or_versions_say_how_many() {
+    let home = three_versions_on(founder(), "add --name docs docs");
+    home.shell("rm -r docs/b docs/new; mkdir docs/c; mv docs/note docs/c");
+    let said = home.run("add --name docs docs").ok().stderr;
+    assert!(said.contains("removes 2 files from docs"), "{said}");
+    assert!(home.text("forget docs --before 2020-02-03").contains("before 2020-02-03 00:00"));
+    assert!(home.text("forget docs --before now --dry-run").starts_with("Would forget 3 versions of docs"));
+    assert!(home.run("add --name docs --keep 3 docs").ok().stderr.contains("--keep 3 drops 2 versions of docs"));
+    for listing in ["ls --removed", "ls --removed docs"] {
+        let trash = home.text(listing);
+        assert!(trash.contains("docs@1/") && trash.contains("/new"), "{trash}");
+        assert!(trash.lines().all(|line| line.contains("kept until")), "{trash}");
+    }
+    assert!(home.run("rm --now docs").ok().stderr.contains("--now drops 3 versions of docs"));
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
+fn a_terminal_is_asked_before_versions_are_dropped() {
+    let home = three_versions_on(founder(), "add --name docs docs");
+    let on_terminal = |command: &str, answer: &str| {
+        let line = format!("'{}' --data-dir '{}' {command}", NODE.0, utf8(home.node.data_dir()));
+        home.shell(&format!("echo {answer} | SHELL=/bin/sh script -qefc \"{line}\" /dev/null || echo exit $?"))
+    };
+    for command in ["forget docs --before now", "rm --now docs", "add --name docs --keep 1 docs"] {
+        let screen = on_terminal(command, "n");
+        assert!(screen.contains("[y/N]") && screen.ends_with("exit 6"), "{screen}");
+    }
+    assert!(on_terminal("forget docs --before now", "y").contains("Forgot 2 versions"));
+    assert!(on_terminal("rm --now --yes docs", "n").contains("Removed docs"));
 }

@@ -265,5 +265,5 @@ fn names_and_removals_outlast_the_exclusion_of_their_last_writer() {
     assert_eq!(nas.run(["cat", "documents/text"]).ok().text(), "second");
     assert_eq!(nas.json(["ls", "--removed"])["name"], "old");
     change(&nas, &["rm", "--now", "documents", "old"]);
-    assert_eq!(nas.run(["ls", "--removed"]).ok().text(), "");
+    assert!(nas.json_lines(["ls", "--removed"]).iter().all(|line| line["scope"] == "version"));
 }

@@ -79,6 +79,10 @@ fn machine_that_joins_after_a_removal_of_more_copies_can_be_checked() {
     cluster[0].json(["add", "--name", "many", "--replicas", "5", utf8(&file)]);
     wait_for_summary(&cluster[0], "Kept on 2 machines: 5 copies are wanted");
     cluster[0].json(["rm", "--now", "many"]);
+    wait_until("the other machine reports the drop", TIMEOUT, || {
+        let dismissed = cluster[1].json_lines(["status", "--dismiss"]);
+        check(dismissed.iter().any(|notice| notice["kind"] == "dropped"), "not yet")
+    });
     cluster.join(NODE.daemon());
     for node in &cluster.nodes {
         wait_for_summary(node, "Safe on 3 machines");

@@ -61,7 +61,7 @@ fn story(page: &str) -> (&'static str, &'static str) {
         }
         "names" => (
             "versions documents 1 Documents; versions thesis 2 scans",
-            "test -z \"$(p2p-node ls --removed -q --json)\"",
+            "p2p-node ls --removed | grep thesis@1; ! p2p-node ls --removed | grep ^thesis/",
         ),
         "one-way" => ("", "diff -r Documents old"),
         "sync" => ("", "p2p-node cat Documents/taxes/2025.ods"),

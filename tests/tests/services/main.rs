@@ -37,6 +37,7 @@ mod throttle;
 mod trash;
 mod two_way;
 mod versions;
+mod way_back;
 
 /// As in the program. It is also quicker than the system's.
 #[global_allocator]

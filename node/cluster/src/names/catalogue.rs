@@ -9,6 +9,7 @@ mod changes;
 mod conflicts;
 mod copy_rules;
 mod copy_settings;
+mod dropped;
 pub(crate) mod excluded;
 mod forget;
 pub(crate) mod ledger;
@@ -24,6 +25,7 @@ mod recovery;
 mod rename;
 mod shared;
 mod snapshots;
+mod trash_trees;
 mod writer;
 
 #[cfg(test)]
@@ -64,6 +66,7 @@ pub use self::{
     publish::{PublicationDraft, PublishError, now_milliseconds},
     recovery::retire_identity,
     snapshots::{local_date, local_offset_minutes},
+    trash_trees::trash_tree_name,
 };
 
 /// Capacity of the gossip queue. A message is under a kilobyte and takes about 50 µs to verify. Catch-up recovers any

@@ -26,7 +26,28 @@ pub enum RestoreChoice {
     NotRemoved(String),
 }
 
+/// The parts of `MACHINE/NAME@VERSION/path`, whether or not that version is retained.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs)] // The names document the fields.
+pub struct NumberedPath {
+    pub machine: Option<PeerId>,
+    pub name: String,
+    pub version: u64,
+    pub path: Vec<String>,
+}
+
 impl Inspect {
+    /// Splits a reference that has a version number.
+    pub fn numbered_path(&self, reference: &str) -> Option<NumberedPath> {
+        if !reference.contains('@') {
+            return None;
+        }
+        let ContentPath { base, path } = self.parse(reference).ok()?;
+        let ContentPathBase::Name { peer, text } = base else { return None };
+        let (name, version) = split_version(&text)?;
+        Some(NumberedPath { machine: peer, name: name.to_owned(), version, path })
+    }
+
     /// Returns the version that a reference to a name reads from, and the path inside it.
     ///
     /// # Errors

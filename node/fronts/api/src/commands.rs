@@ -195,6 +195,8 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<removed::LsRemovedInsideRequest>();
     registry.register::<space::UsageRequest>();
     registry.register::<space::ForgetRequest>();
+    registry.register::<space::ForgetPreviewRequest>();
+    registry.register::<space::DropPreviewRequest>();
     registry.register::<interpret::InterpretRequest>();
     registry.register::<pin::PinRequest>();
     registry.register::<pin::UnpinRequest>();

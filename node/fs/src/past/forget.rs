@@ -6,8 +6,17 @@ use p2p_node_content::inspect::{ContentPathForm, ReadError};
 use p2p_node_util::boxed;
 use p2p_protocol::{PeerId, catalogue::Publication};
 
-use super::usage::ChunkTally;
+use super::{trash_tree::BatchName, usage::ChunkTally};
 use crate::{CopyWait, Fs, FsError, Receipt, Result};
+
+/// Whether `forget` changes anything.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ForgetMode {
+    /// It only says what would go.
+    DryRun,
+    /// It drops that.
+    Drop,
+}
 
 /// What `forget` has dropped, or has asked others to.
 #[derive(Clone, Debug)]
@@ -33,7 +42,7 @@ impl Fs {
     /// # Errors
     /// Fails if the reference is no whole name that this machine may change, or if a machine's program is too old.
     #[boxed]
-    pub async fn forget(&self, reference: &str, milliseconds: u64) -> Result<Forgotten> {
+    pub async fn forget(&self, reference: &str, milliseconds: u64, mode: ForgetMode) -> Result<Forgotten> {
         self.refresh(&[reference.to_owned()]).await;
         let (asked, path, _) = self.find_past(reference).await.map_err(|why| match why {
             FsError::Read(ReadError::FreshRoot(cid)) => FsError::Unnamed(cid),
@@ -72,14 +81,43 @@ impl Fs {
 
         let others: BTreeSet<_> =
             dropped.iter().map(|version| version.publisher).filter(|peer| *peer != self.local()).collect();
-        let request = if others.is_empty() { None } else { Some(catalogue.ask_to_forget(line, below).await?) };
-        catalogue.forget(line, below, deleted_below).await?;
+        let trash_trees = self.trash_trees_of(line.current());
+        let mut request = None;
+        if mode == ForgetMode::Drop {
+            if !others.is_empty() {
+                request = Some(catalogue.ask_to_forget(line, below).await?);
+            }
+            // A trash tree needs room, and this command is how a full store gets some.
+            if !dropped.is_empty()
+                && let Err(error) = self.keep_deleted_since(line, milliseconds).await
+            {
+                tracing::warn!(%error, "cannot keep the files that were deleted from the forgotten versions");
+            }
+            let forget = async {
+                catalogue.forget(line, below, deleted_below).await?;
+                let is_over = |batch: &BatchName| batch.removed_milliseconds < milliseconds;
+                if let Err(error) = self.change_trash(line.current(), Vec::new(), &is_over, CopyWait::default()).await {
+                    tracing::warn!(%error, "cannot forget the deleted files, which stay for the trash period");
+                }
+                Ok(())
+            };
+            self.with_way_back(&name, forget).await?;
+        }
         drop(publisher);
 
         // The grace period keeps the lists of chunks for now.
         let mut tally = ChunkTally::default();
         tally.add_versions(self, &staying).await;
-        let bytes = tally.add_versions(self, &dropped).await;
+        let mut emptied = Vec::new();
+        for tree in trash_trees {
+            // What cannot be read is not counted.
+            if tree.publisher != self.local() {
+                tally.add_versions(self, &[tree]).await;
+            } else if self.tally_deleted_since(&tree, milliseconds, &mut tally).await.unwrap_or(false) {
+                emptied.push(tree);
+            }
+        }
+        let bytes = tally.add_versions(self, &dropped).await + tally.add_versions(self, &emptied).await;
         let numbers: BTreeSet<_> = dropped.iter().map(|version| version.version).collect();
         let versions =
             numbers.iter().filter(|number| staying.iter().all(|other| other.version != **number)).count() as u64;
@@ -89,5 +127,18 @@ impl Fs {
             None => None,
         };
         Ok(Forgotten { name, versions, bytes, delay, others, receipt })
+    }
+
+    /// Adds to `tally` what a trash tree has of the deletions from a Unix time on. Returns whether it has earlier ones.
+    async fn tally_deleted_since(&self, tree: &Publication, milliseconds: u64, tally: &mut ChunkTally) -> Result<bool> {
+        let mut has_earlier = false;
+        for batch in self.batches_in(tree).await? {
+            if batch.name.removed_milliseconds < milliseconds {
+                has_earlier = true;
+            } else if let Some(link) = batch.view.link(&batch.name.locate(&[])).await? {
+                tally.add_links(&self.nodes(batch.view.tree()), vec![link]).await?;
+            }
+        }
+        Ok(has_earlier)
     }
 }

@@ -1,37 +1,82 @@
-//! Finds the paths that were deleted inside a name, and brings one back.
+//! Finds the paths that were deleted inside a name, in its versions and in its trash.
 
-use std::collections::{BTreeSet, HashSet};
-
-use futures::{StreamExt as _, stream};
-use p2p_node_content::{attributes::AttributePlace, ingest::DATABASE_MAGIC, inspect::ContentPathForm};
-use p2p_node_util::boxed;
-use p2p_protocol::{
-    catalogue::{ContentKind, Publication, WriterKind},
-    dag::{DiffDepth, PathChange},
-    two_way::DatabaseLog,
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, HashSet},
 };
 
-use super::CONCURRENT_VERSIONS;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    catalogue::{ContentKind, Publication},
+    dag::{ChildLink, DiffDepth, PathChange},
+};
+
+use super::{
+    CONCURRENT_VERSIONS,
+    deletions::{deletes_into_trash, is_scratch},
+    trash_tree::TrashBatch,
+};
 use crate::{
-    Durability, Fs, FsEntry, FsError, Receipt, Result, View,
+    Fs, FsEntry, FsError, Result, View,
     search::fold,
-    tree::{TreeComparer, TreePath, WhenTaken, join_path, take_moves},
+    tree::{TreeComparer, TreePath, join_path, take_moves},
 };
 
 /// A path that the current version lacks.
 #[derive(Clone, Debug)]
 pub struct RemovedPath {
+    /// The name that had it.
+    pub name: String,
     /// Its path in the name.
     pub path: TreePath,
     /// What it was.
     pub entry: FsEntry,
-    /// The last kept version that has it.
-    pub version: Publication,
-    /// The time of the next kept version, in Unix milliseconds.
+    /// The number of the version that it comes back from.
+    pub version: u64,
+    /// The reference that reads and restores it.
+    pub reference: String,
+    /// The time of the next known version, in Unix milliseconds.
     pub removed_milliseconds: u64,
+    /// The end of its trash period. It stays longer if a version has it, and what the trash leaves out only so.
+    pub until_milliseconds: u64,
+}
+
+/// An earlier version, or what the trash has of one.
+pub(super) struct FormerTree {
+    pub(super) view: View,
+    /// Where the view has the root of the name.
+    root: TreePath,
+    version: u64,
+    /// The reference to that root.
+    pub(super) reference: String,
+}
+
+impl FormerTree {
+    /// Returns the path in the view for a path in the name.
+    pub(super) fn locate(&self, path: &[String]) -> TreePath {
+        [&self.root[..], path].concat()
+    }
 }
 
 impl Fs {
+    pub(super) fn former_version(&self, version: &Publication) -> Result<FormerTree> {
+        let reference = self.numbered_reference(version);
+        Ok(FormerTree { view: self.view_of(version)?, root: Vec::new(), version: version.version, reference })
+    }
+
+    pub(super) fn former_batch(&self, current: &Publication, batch: &TrashBatch) -> FormerTree {
+        let name = current.name.as_deref().unwrap_or_default();
+        let version = batch.name.version;
+        let writer = batch.view.tree().head.publisher;
+        let mut reference = format!("{name}@{version}");
+        // Machines that were apart can have used the same number.
+        if self.deps.catalogue.current_with_name(name).iter().any(|newest| newest.publisher != writer) {
+            reference = format!("{}/{reference}", self.machine_in_reference(&writer));
+        }
+        FormerTree { view: batch.view.clone(), root: batch.name.locate(&[]), version, reference }
+    }
+
     /// Returns the deleted files and folders at or below a reference, the latest deletion first. What has only moved is
     /// not deleted. A deleted folder stands for what was in it, unless there is a `text`: then up to `limit` entries at
     /// any depth are found whose names contain it. Also returns why some versions could not be read. Cancel-safe.
@@ -50,9 +95,25 @@ impl Fs {
         let text = text.as_deref().map(fold);
         let search =
             RemovalSearch { fs: self, current: self.view_of(current)?, top: &top, text: text.as_deref(), limit };
-        let steps: Vec<_> = versions.windows(2).map(|pair| search.between(&pair[1], &pair[0])).collect();
+        let (batches, mut failure) = match self.trash_batches(current).await {
+            Ok(batches) => (batches, None),
+            Err(why) => (Vec::new(), Some(why)),
+        };
+        let mut steps = Vec::new();
+        let mut waiting = batches.iter().peekable();
+        for at in 1..versions.len() {
+            // The trash knows the time of a deletion, where the next snapshot may be a month later.
+            while let Some(batch) = waiting.next_if(|batch| batch.name.version >= versions[at].version) {
+                steps.push(search.in_batch(batch).boxed());
+            }
+            steps.push(search.between(&versions[at..], &versions[at - 1]).boxed());
+        }
+        for batch in waiting {
+            steps.push(search.in_batch(batch).boxed());
+        }
         let mut steps = stream::iter(steps).buffered(CONCURRENT_VERSIONS);
-        let (mut found, mut seen, mut failure) = (Vec::new(), HashSet::new(), None);
+        let mut found = Vec::new();
+        let mut seen = HashSet::new();
         while found.len() < limit
             && let Some(step) = steps.next().await
         {
@@ -61,79 +122,9 @@ impl Fs {
                 Err(why) => failure = failure.or(Some(why)),
             }
         }
+        found.sort_by_key(|removed| Reverse(removed.removed_milliseconds));
         found.truncate(limit);
         Ok((found, failure))
-    }
-
-    /// Returns whether a reference is a path inside a name, and not a whole name or a machine's.
-    pub fn is_path(&self, reference: &str) -> bool {
-        let inspect = &self.deps.inspect;
-        matches!(inspect.reference_form(reference), Ok(ContentPathForm::Inside))
-            && inspect.machine_reading(reference).is_none()
-            && !matches!(self.find_version(reference), Err(p2p_node_content::inspect::ReadError::FreshRoot(_)))
-    }
-
-    /// Makes a new version in which one path is as the version of the reference has it. A reference to the current
-    /// version stands for the last one that had the path. Returns the receipt, and the reference that was restored.
-    ///
-    /// # Errors
-    /// Fails if that version lacks the path or has another key, or if the name has a writer.
-    #[boxed]
-    pub async fn restore_path(&self, reference: &str) -> Result<(Receipt, String)> {
-        self.refresh(&[reference.to_owned()]).await;
-        let (asked, path, versions) = self.find_past(reference).await?;
-        let head = self.open_version(self.follow(&asked)?)?;
-        let shown = join_path(&head.name, &path);
-        let is_current = asked.version_key() == head.head.version_key();
-        let candidates = if is_current { versions } else { vec![asked] };
-        let mut found = None;
-        for version in candidates {
-            let view = self.view_of(&version)?;
-            if let Some(entry) = view.lookup(&path).await? {
-                found = Some((view, entry));
-                break;
-            }
-        }
-        let absent =
-            || if is_current { FsError::NeverHad(shown.clone()) } else { FsError::NotFound(reference.to_owned()) };
-        let (then, entry) = found.ok_or_else(absent)?;
-        let source = then.tree();
-        let restored = join_path(&self.numbered_reference(&source.head), &path);
-        if head.head.writer_kind() == Some(WriterKind::Sync) && self.check_claim(&head.head, None).is_err() {
-            let above = path[..path.len() - 1].iter().collect::<std::path::PathBuf>();
-            let folder = self.synced_source(&head.head).map(|source| source.path.join(&above));
-            let machine = self.machine_name(&head.head.publisher);
-            return Err(FsError::RestoreIntoFolder { name: head.name, reference: restored, folder, machine });
-        }
-        let now = self.view_of(&head.head)?;
-        if is_current && now.link(&path).await?.is_some() {
-            return Err(FsError::NotRemoved(shown));
-        }
-        if source.content_key() != head.content_key() {
-            return Err(FsError::OtherKey(restored));
-        }
-        let mut transaction = self.begin(head)?;
-        transaction.mkdir(&path[..path.len() - 1], true);
-        for path in self.with_logs(&path, &entry).await {
-            if now.link(&path).await?.is_some() {
-                transaction.remove(&path);
-            }
-            let Some(link) = then.link(&path).await? else { continue };
-            transaction.put(&path, link, WhenTaken::Refuse);
-            if let Some(root) = source.head.lineage.attributes {
-                let place = AttributePlace::find(&self.nodes(source).source, root, &path, &restored).await?;
-                place.link.into_iter().for_each(|link| transaction.put_attributes(&path, link));
-            }
-        }
-        Ok((transaction.commit(Durability::Copies).await?, restored))
-    }
-
-    /// Returns `path`, after those of its logs if it is a database. SQLite would apply a later log to the earlier file.
-    async fn with_logs(&self, path: &[String], entry: &FsEntry) -> Vec<TreePath> {
-        let start = async { self.open(entry, 0, DATABASE_MAGIC.len() as u64).await.ok()?.next().await?.ok() };
-        let is_database = entry.kind == ContentKind::File && start.await.is_some_and(|start| start == DATABASE_MAGIC);
-        let logs = DatabaseLog::ALL.into_iter().filter(|_| is_database);
-        logs.map(|log| [&path[..path.len() - 1], &[log.beside(&entry.name)]].concat()).chain([path.to_vec()]).collect()
     }
 }
 
@@ -147,21 +138,67 @@ struct RemovalSearch<'a> {
 }
 
 impl RemovalSearch<'_> {
-    /// Returns what `new` deleted of `old`, as far as the current version lacks it too.
-    async fn between(&self, old: &Publication, new: &Publication) -> Result<Vec<RemovedPath>> {
+    /// Returns what `new` deleted of the first of `versions`, which the earlier ones follow.
+    async fn between(&self, versions: &[Publication], new: &Publication) -> Result<Vec<RemovedPath>> {
         let Self { fs, top, .. } = *self;
-        let (before, after) = (fs.view_of(old)?, fs.view_of(new)?);
-        let [old_nodes, new_nodes, current_nodes] = [&before, &after, &self.current].map(|view| fs.nodes(view.tree()));
+        let before = fs.view_of(&versions[0])?;
+        let after = fs.view_of(new)?;
+        let [old_nodes, new_nodes] = [&before, &after].map(|view| fs.nodes(view.tree()));
         let start = PathChange { path: top.to_vec(), old: before.link(top).await?, new: after.link(top).await? };
         let mut gone = TreeComparer::new(&old_nodes, &new_nodes).list(vec![start], DiffDepth::Topmost).await?;
         take_moves(&mut gone);
-        let mut starts = Vec::new();
-        for change in gone {
-            let Some(link) = change.old else { continue };
+        let time = new.time_milliseconds;
+        let mut removed = Vec::new();
+        let mut entries = Vec::new();
+        for PathChange { path, old, new } in gone {
+            let Some(link) = old else { continue };
             // A file or link in the place of a folder has deleted what was in that.
-            if change.new.is_none() || old_nodes.is_directory(link.cid).await? {
-                starts.push(PathChange { new: self.current.link(&change.path).await?, ..change });
+            if old_nodes.is_directory(link.cid).await? {
+                let full = fs.before_emptying(versions, &path, time).await;
+                if *full != versions[0]
+                    && let Some(link) = fs.link_in(full, &path).await?
+                {
+                    removed.extend(self.still_absent(&fs.former_version(full)?, vec![(path, link)], time).await?);
+                } else {
+                    entries.push((path, link));
+                }
+            } else if new.is_none() {
+                entries.push((path, link));
             }
+        }
+        if !entries.is_empty() {
+            removed.extend(self.still_absent(&fs.former_version(&versions[0])?, entries, time).await?);
+        }
+        for found in &mut removed {
+            if !deletes_into_trash(new) || is_scratch(&found.path, found.entry.kind == ContentKind::Directory) {
+                found.until_milliseconds = time;
+            }
+        }
+        Ok(removed)
+    }
+
+    async fn in_batch(&self, batch: &TrashBatch) -> Result<Vec<RemovedPath>> {
+        let source = self.fs.former_batch(&self.current.tree().head, batch);
+        let entries = batch.entries(self.top).await?;
+        let mut removed = self.still_absent(&source, entries, batch.name.removed_milliseconds).await?;
+        for found in &mut removed {
+            found.until_milliseconds = batch.dropped_until.unwrap_or(found.until_milliseconds);
+        }
+        Ok(removed)
+    }
+
+    /// Returns what the current version lacks of these deleted `entries` of `source`.
+    async fn still_absent(
+        &self,
+        source: &FormerTree,
+        entries: Vec<(TreePath, ChildLink)>,
+        removed_milliseconds: u64,
+    ) -> Result<Vec<RemovedPath>> {
+        let Self { fs, top, .. } = *self;
+        let [old_nodes, current_nodes] = [&source.view, &self.current].map(|view| fs.nodes(view.tree()));
+        let mut starts = Vec::new();
+        for (path, link) in entries {
+            starts.push(PathChange { new: self.current.link(&path).await?, old: Some(link), path });
         }
         let mut comparer = TreeComparer::new(&old_nodes, &current_nodes);
         let mut paths = BTreeSet::new();
@@ -186,17 +223,21 @@ impl RemovalSearch<'_> {
                 paths.insert(change.path);
             }
         }
+        let period = u64::try_from(fs.trash_period().as_millis()).unwrap_or(u64::MAX);
         let mut removed = Vec::new();
         for path in paths {
-            if let Some(mut entry) = before.lookup(&path).await? {
+            if let Some(mut entry) = source.view.lookup(&source.locate(&path)).await? {
                 // The size of a folder is that of its chunks, which needs no walk.
                 entry.content.size =
                     if entry.kind == ContentKind::Directory { entry.link.tsize } else { entry.content.size };
                 removed.push(RemovedPath {
+                    name: self.current.tree().name.clone(),
+                    reference: join_path(&source.reference, &path),
                     path,
                     entry,
-                    version: old.clone(),
-                    removed_milliseconds: new.time_milliseconds,
+                    version: source.version,
+                    removed_milliseconds,
+                    until_milliseconds: removed_milliseconds.saturating_add(period),
                 });
             }
         }

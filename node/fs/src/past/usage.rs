@@ -3,19 +3,20 @@
 use std::collections::HashSet;
 
 use futures::future::join_all;
+use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::inspect::{PublicationChunks, ReadError, measure_dag};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     ChunkRef, Cid, Codec,
     catalogue::{Publication, Timeline},
-    dag::DiffDepth,
+    dag::{ChildLink, DiffDepth},
     manifest::{ManifestDiff, ManifestRef},
     replication::KeyRangeSet,
 };
 
 use crate::{
     Fs, Result,
-    tree::{TreeComparer, roots, take_moves},
+    tree::{DraftNodes, TreeComparer, roots, take_moves},
 };
 
 /// Chunks of a flat manifest that are read per step.
@@ -28,7 +29,7 @@ pub struct NameUsage {
     pub version: Publication,
     /// Of the current version.
     pub current: u64,
-    /// Of the files that commands have deleted within the trash period, or of the whole name if that was removed.
+    /// Of the files that the trash keeps, or of the whole name if that was removed.
     pub trash: u64,
     /// Of earlier versions and snapshots.
     pub versions: u64,
@@ -111,22 +112,28 @@ impl ChunkTally {
     /// Returns the bytes not counted before of the entries that `snapshot` has and `current` lacks.
     async fn add_deleted(&mut self, fs: &Fs, snapshot: &Publication, current: &Publication) -> Result<u64> {
         let (old, new) = (fs.open_version(snapshot.clone())?, fs.open_version(current.clone())?);
-        let (before, after, mut bytes) = (fs.nodes(&old), fs.nodes(&new), 0);
+        let [before, after] = [&old, &new].map(|tree| fs.nodes(tree));
         let mut changes =
             TreeComparer::new(&before, &after).list(roots(old.root(), new.root()), DiffDepth::Topmost).await?;
         take_moves(&mut changes);
         let deleted: Vec<_> =
             changes.iter().filter(|change| change.new.is_none()).filter_map(|change| change.old).collect();
-        for link in deleted {
+        self.add_links(&before, deleted).await
+    }
+
+    /// Returns the bytes not counted before of these files and folders.
+    pub(super) async fn add_links(&mut self, nodes: &DraftNodes<FetchJob>, links: Vec<ChildLink>) -> Result<u64> {
+        let mut bytes = 0;
+        for link in links {
             let mut count = |cid, length| {
-                let (cid, length) = before.stored(cid, length);
+                let (cid, length) = nodes.stored(cid, length);
                 bytes += self.add(cid, length);
                 Ok(())
             };
             if link.cid.codec == Codec::Raw {
                 count(link.cid, link.tsize)?;
             } else {
-                measure_dag(&before.source, link.cid, &old.name, count).await?;
+                measure_dag(&nodes.source, link.cid, &nodes.name, count).await?;
             }
         }
         Ok(bytes)
@@ -159,15 +166,17 @@ impl Fs {
         let (periodic, deletions) = line.map(|line| self.deps.catalogue.snapshots_by_purpose(line)).unwrap_or_default();
         let earlier = [line.map_or(&[][..], Timeline::versions), &periodic].concat();
         let mut usage = NameUsage { version, current: 0, trash: 0, versions: 0, is_incomplete: false };
+        let trash_trees = self.trash_trees_of(&usage.version);
         if usage.version.is_content() {
             usage.current = tally.add_versions(self, std::slice::from_ref(&usage.version)).await;
+            usage.trash = tally.add_versions(self, &trash_trees).await;
             for snapshot in &deletions {
                 // What cannot be told apart counts with the versions.
                 usage.trash += tally.add_deleted(self, snapshot, &usage.version).await.unwrap_or(0);
             }
             usage.versions = tally.add_versions(self, &[earlier, deletions].concat()).await;
         } else {
-            usage.trash = tally.add_versions(self, &[earlier, deletions].concat()).await;
+            usage.trash = tally.add_versions(self, &[earlier, deletions, trash_trees].concat()).await;
         }
         NameUsage { is_incomplete: tally.is_incomplete, ..usage }
     }

@@ -34,10 +34,26 @@ pub struct OtherVersion {
     pub reference: String,
 }
 
-/// Output of `ls --removed --json`: one line per file or folder in the trash, the latest removal first.
+/// What was removed.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RemovalScope {
+    /// A stored file or folder with all its versions.
+    #[default]
+    Name,
+    /// One version, by `forget`, `rm --now` or a lower `--keep`.
+    Version,
+    /// A file or folder inside a name.
+    Path,
+}
+
+/// Output of `ls --removed --json`: one line per thing that `restore` can bring back, the latest removal first.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RemovedLine {
-    /// The entry's name, or its label if it is unnamed.
+    /// What was removed.
+    #[serde(default)]
+    pub scope: RemovalScope,
+    /// The entry's name, or its label if it is unnamed; `NAME@VERSION` for a version, and `NAME/path` for a path.
     pub name: String,
     /// CID of the content.
     pub cid: String,
@@ -45,16 +61,16 @@ pub struct RemovedLine {
     pub kind: EntryKind,
     /// Content size in bytes.
     pub size: u64,
-    /// Peer id of the machine that recorded the removal last.
+    /// Peer id of the machine that recorded the removal last. For a path, that of the name's current version.
     pub publisher: String,
     /// Label of that machine. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publisher_label: Option<String>,
-    /// Number of the version that records the removal.
+    /// Number of the version that records the removal of a name, or else of the one that comes back.
     pub version: u64,
     /// Time of the removal.
     pub updated: String,
-    /// End of the trash period, as set on this machine.
+    /// End of the trash period, or for a version of `--gc-grace`, as set on this machine.
     pub until: String,
     /// Number of versions that a restoration brings back.
     pub versions: u64,

@@ -59,6 +59,9 @@ pub struct RemovedPathLine {
     pub version: u64,
     /// Time of the next version that is kept.
     pub updated: String,
+    /// End of the trash period, as set on this machine. After it, it stays only as long as its version.
+    #[serde(default)]
+    pub until: String,
     /// The argument for `get` or `restore`.
     pub reference: String,
 }
@@ -72,7 +75,7 @@ pub struct UsageLine {
     pub current: u64,
     /// Further bytes of earlier versions and snapshots.
     pub versions: u64,
-    /// Further bytes of what commands have removed within the trash period.
+    /// Further bytes of what the trash keeps.
     pub trash: u64,
     /// Number of copies that it should have.
     pub replicas: u8,
@@ -86,6 +89,12 @@ pub struct UsageLine {
 pub struct ForgetReport {
     /// The name.
     pub name: String,
+    /// The date as it was understood.
+    #[serde(default)]
+    pub before: String,
+    /// True if nothing was changed. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
     /// Number of versions and snapshots that are dropped.
     pub versions: u64,
     /// Bytes of one copy that no other version of the name has.

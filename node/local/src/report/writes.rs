@@ -30,7 +30,7 @@ impl From<UnpublishedWrites> for UnpublishedReport {
 /// Output of `status --dismiss --json`, one line for each notice that has ended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NoticeLine {
-    /// `conflict`, `unsaved`, `revived` or `lost`.
+    /// `conflict`, `unsaved`, `revived`, `lost` or `dropped`.
     pub kind: String,
     /// The name that was written.
     pub name: String,
@@ -45,7 +45,12 @@ impl From<&FsNotice> for NoticeLine {
             FsNotice::Unsaved { .. } => "unsaved",
             FsNotice::Revived { .. } => "revived",
             FsNotice::Lost { .. } => "lost",
+            FsNotice::Dropped { .. } => "dropped",
         };
-        Self { kind: kind.to_owned(), name: notice.name().to_owned(), message: notice.to_string() }
+        let mut message = notice.to_string();
+        if matches!(notice, FsNotice::Dropped { .. }) {
+            message += ": `p2p-node ls --removed` lists those that can still be restored";
+        }
+        Self { kind: kind.to_owned(), name: notice.name().to_owned(), message }
     }
 }

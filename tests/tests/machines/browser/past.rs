@@ -296,6 +296,8 @@ fn deleted_paths(home: &NasDashboard) {
     for name in ["Grüße", "taxes", "thesis"] {
         browser.wait_for_text("#removed li", name);
     }
+    let rows = "[...document.querySelectorAll('#removed li')]";
+    browser.wait("each has its end date", &format!("{rows}.every((row) => row.textContent.includes('Kept until'))"));
     home.assert_usable("trash");
     home.undo("Removed <b>Grüße", "Restored <b>Grüße");
     assert_eq!(home.read(LETTER), "second draft");

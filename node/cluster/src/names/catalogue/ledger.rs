@@ -25,6 +25,7 @@ use super::{
     CatalogueChange, ChangeKind, LiveChange, PublishError,
     conflicts::VersionConflicts,
     copy_rules::CopyRules,
+    dropped::RecentDrops,
     gossip_payload,
     load::{LoadedLog, load_map},
     lookup::{self, PublicationLookup, UnwrittenPublications},
@@ -63,6 +64,7 @@ pub struct Ledger {
     pub(super) own: OwnPublications,
     pub(super) conflicts: VersionConflicts,
     pub(crate) copy_rules: CopyRules,
+    pub(super) recent_drops: RecentDrops,
     changes: broadcast::Sender<CatalogueChange>,
     live: broadcast::Sender<LiveChange>,
     new_publications: Notify,
@@ -152,6 +154,7 @@ impl Ledger {
             own,
             conflicts,
             copy_rules,
+            recent_drops: RecentDrops::default(),
             changes: broadcast::Sender::new(CHANGE_BUFFER_LEN),
             live: broadcast::Sender::new(CHANGE_BUFFER_LEN),
             new_publications: Notify::new(),
@@ -619,7 +622,10 @@ impl Ledger {
         let ceased = dropped.into_iter().filter_map(|other| other.publication).filter(|other| !other.removed);
         let added = (outcome.is_accepted() && !publication.removed).then(|| LiveChange::Added(publication.clone()));
         // The addition is sent first, so that shared chunks stay referenced throughout.
-        let live = added.into_iter().chain(ceased.map(LiveChange::Dropped)).collect();
+        let live: Vec<_> = added.into_iter().chain(ceased.map(LiveChange::Dropped)).collect();
+        if publication.publisher != self.local && self.shares_names() {
+            self.recent_drops.observe(map, publication, &live);
+        }
         MergeEffects { outcome, deleted, live }
     }
 }

@@ -59,7 +59,7 @@ impl Catalogue {
         }
         let first = self.first_version(head, name).ok_or_else(|| PublishError::Outdated(name.to_owned()))?;
         let earlier: Vec<_> = line.versions().iter().rev().filter(|old| old.is_content() && *old != head).collect();
-        let mut series = SnapshotSeries::ALL.map(|series| (series, self.snapshots_in(line, &[series])));
+        let mut series = SnapshotSeries::OF_VERSIONS.map(|series| (series, self.snapshots_in(line, &[series])));
 
         let all = earlier.iter().copied().chain(series.iter().flat_map(|(_, snapshots)| snapshots));
         let mut numbers: Renumbering = all.map(|old| (place_of(old.version, &old.root), 0)).collect();

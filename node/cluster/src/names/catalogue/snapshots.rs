@@ -24,20 +24,21 @@ pub(super) enum SnapshotSeries {
     Months,
     /// The versions before deletions. Their publisher drops them after its trash period.
     Deleted,
+    /// The [trash trees](super::trash_trees). They repeat no version, but end with the snapshots.
+    Trash,
 }
 
 impl SnapshotSeries {
-    pub(super) const ALL: [Self; 3] = [Self::Days, Self::Months, Self::Deleted];
+    pub(super) const OF_VERSIONS: [Self; 3] = [Self::Days, Self::Months, Self::Deleted];
+    pub(super) const ALL: [Self; 4] = [Self::Days, Self::Months, Self::Deleted, Self::Trash];
 
-    /// Returns the name of the entry. The hash tells long names apart, and keeps clear of names that people choose.
     pub(super) fn name(self, of: &str) -> String {
-        let (stem, hash) = (&of[..of.floor_char_boundary(STEM_BYTES)], blake3::hash(of.as_bytes()).to_hex());
-        format!("{stem}@{}-{}", ["days", "months", "deleted"][self as usize], &hash[..16])
+        hidden_name(of, ["days", "months", "deleted", "trash"][self as usize])
     }
 
     /// Returns the number of snapshots that stay (0: all).
     fn keep(self) -> u64 {
-        [31, 0, 0][self as usize]
+        [31, 0, 0, 0][self as usize]
     }
 
     /// Returns the first day of the period that a time falls in.
@@ -55,6 +56,13 @@ impl SnapshotSeries {
     }
 }
 
+/// Returns the name of an entry that belongs to the name `of`. The hash tells long names apart, and keeps clear of
+/// names that people choose.
+pub(super) fn hidden_name(of: &str, kind: &str) -> String {
+    let stem = &of[..of.floor_char_boundary(STEM_BYTES)];
+    format!("{stem}@{kind}-{}", &blake3::hash(of.as_bytes()).to_hex()[..16])
+}
+
 /// Returns the date of a publication's time in this machine's time zone.
 pub fn local_date(time_milliseconds: u64) -> Date {
     let time = i64::try_from(time_milliseconds).ok().and_then(|time| Timestamp::from_millisecond(time).ok());
@@ -70,7 +78,8 @@ pub fn local_offset_minutes(time_milliseconds: u64) -> i16 {
 impl Catalogue {
     /// Returns the versions of a timeline that only snapshots keep, newest first, each under its own name and number.
     pub fn snapshots(&self, line: &Timeline) -> Vec<Publication> {
-        let mut versions = if line.is_active() { self.snapshots_in(line, &SnapshotSeries::ALL) } else { Vec::new() };
+        let mut versions =
+            if line.is_active() { self.snapshots_in(line, &SnapshotSeries::OF_VERSIONS) } else { Vec::new() };
         let mut seen: HashSet<_> = line.versions().iter().map(|version| (version.version, version.root)).collect();
         versions.retain(|version| seen.insert((version.version, version.root)));
         versions
@@ -153,7 +162,7 @@ impl Catalogue {
         below: u64,
         deleted_below: u64,
     ) -> Result<(), PublishError> {
-        for (series, below) in SnapshotSeries::ALL.into_iter().zip([below, below, deleted_below]) {
+        for (series, below) in SnapshotSeries::OF_VERSIONS.into_iter().zip([below, below, deleted_below]) {
             let own = self.ledger.read_own(&EntrySubject::Name(series.name(name)));
             let staying = own.versions().filter(|of| of.is_content() && of.lineage.snapshot_of >= Some(below));
             let first = staying.map(|snapshot| snapshot.version).min();
@@ -221,7 +230,7 @@ impl Catalogue {
         self.publish_marked(draft, lineage, version.time_milliseconds).await.map(Some)
     }
 
-    async fn remove_series(&self, newest: Publication) -> Result<(), PublishError> {
+    pub(super) async fn remove_series(&self, newest: Publication) -> Result<(), PublishError> {
         let subject = newest.subject();
         let removal = |_: &_, _| removal_of(Some(newest)).ok().map(PublishDecision::Publish);
         unless_gone(self.publish_derived(subject, removal).await)

@@ -156,6 +156,7 @@ impl Adding<'_> {
         let mut added = describe(content, &transaction, shown, began);
         let receipt = transaction.commit(Durability::Copies).await?;
         let changed = receipt::changed(fs, &receipt, options);
+        added.notes.extend(receipt::removal_note(fs, &receipt).await);
         added.notes.extend(receipt::notes(fs, &receipt));
         Ok(Added { seconds: began.elapsed().as_secs_f64(), warnings: changed.warnings, short: changed.short, ..added })
     }

@@ -5,6 +5,7 @@ use p2p_node_local::{
     messages::machines,
     report::{AddOptions, Changed},
 };
+use p2p_protocol::catalogue::ContentKind;
 
 use super::ls::display_name;
 
@@ -79,6 +80,24 @@ pub fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
         _ => None,
     };
     receipt.remarks.iter().filter_map(note).collect()
+}
+
+/// Says how many files a whole tree lacks of the version that it replaces.
+pub(super) async fn removal_note(fs: &Fs, receipt: &Receipt) -> Option<String> {
+    let new = &receipt.publication;
+    let old = receipt.before.as_ref().filter(|old| old.root != new.root && old.kind != ContentKind::File)?;
+    // The add has succeeded, even if the earlier version cannot be read.
+    let files = match fs.count_deleted(old, new).await.ok()? {
+        0 => return None,
+        1 => "1 file".to_owned(),
+        count => format!("{count} files"),
+    };
+    let name = display_name(new);
+    let quoted = p2p_node_platform::shell::quote(name.as_ref());
+    Some(format!(
+        "this version removes {files} from {name}; see `p2p-node ls --removed {quoted}`. `add --into {quoted}` adds \
+         files and removes none"
+    ))
 }
 
 /// Warns if too few peers have the version for every fresh read to find it. `away` counts the unreachable peers.

@@ -10,10 +10,7 @@ use p2p_node_local::{
 use p2p_protocol::catalogue::ContentKind;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ApiCommand, CommandContext, ResponseFuture,
-    ls::{display_name, entry_kind},
-};
+use super::{ApiCommand, CommandContext, ResponseFuture, ls::entry_kind};
 
 /// `ls --removed NAME`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -30,23 +27,25 @@ impl ApiCommand for LsRemovedInsideRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RemovedPathLine> {
         async move {
             let (removed, failure) = node.fs().removed_paths(&self.reference, None, usize::MAX).await?;
-            let lines: Vec<_> = removed.iter().map(|removed| Ok(removed_line(node.fs(), removed))).collect();
+            let lines: Vec<_> = removed.iter().map(|removed| Ok(removed_line(removed))).collect();
             Ok(stream::iter(lines).chain(stream::iter(failure.map(|why| Err(why.into())))).boxed())
         }
         .boxed()
     }
 }
 
-fn removed_line(fs: &Fs, RemovedPath { path, entry, version, removed_milliseconds }: &RemovedPath) -> RemovedPathLine {
+fn removed_line(removed: &RemovedPath) -> RemovedPathLine {
+    let RemovedPath { path, entry, .. } = removed;
     RemovedPathLine {
         path: path.join("/"),
         name: entry.name.clone(),
         cid: entry.link.cid.to_string(),
         kind: entry_kind(entry.kind),
         size: entry.content.size,
-        version: version.version,
-        updated: rfc3339(*removed_milliseconds),
-        reference: join_path(&fs.numbered_reference(version), path),
+        version: removed.version,
+        updated: rfc3339(removed.removed_milliseconds),
+        until: rfc3339(removed.until_milliseconds),
+        reference: removed.reference.clone(),
     }
 }
 
@@ -69,8 +68,8 @@ pub(super) async fn find(fs: &Fs, text: &str, reference: Option<String>, limit: 
         };
         left -= removed.len();
         lines.extend(removed.iter().map(|removed| {
-            let RemovedPathLine { name, cid, kind, size, reference, .. } = removed_line(fs, removed);
-            let path = join_path(&display_name(&removed.version), &removed.path);
+            let RemovedPathLine { name, cid, kind, size, reference, .. } = removed_line(removed);
+            let path = join_path(&removed.name, &removed.path);
             FoundLine { path, reference, name, cid: Some(cid), kind: Some(kind), size, skipped: None }
         }));
         lines.extend(failure.map(|why| FoundLine {

@@ -1,11 +1,10 @@
 //! `du` and `forget`: where the space went, and how to get it back.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
-use p2p_node_fs::{Forgotten, NameUsage};
+use p2p_node_fs::{ForgetMode, Forgotten, NameUsage, RemovalTarget};
 use p2p_node_local::{
-    error::Error,
     node::LocalNode,
-    report::{ForgetReport, LabelledPeer, UsageLine, rfc3339_in},
+    report::{ForgetReport, LabelledPeer, UsageLine, rfc3339, rfc3339_in},
 };
 use serde::{Deserialize, Serialize};
 
@@ -54,15 +53,84 @@ impl ApiCommand for ForgetRequest {
     type Answer = ForgetReport;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ForgetReport> {
+        self.run(node, ForgetMode::Drop)
+    }
+}
+
+impl ForgetRequest {
+    fn run(self, node: LocalNode, mode: ForgetMode) -> ResponseFuture<ForgetReport> {
         async move {
             let fs = node.fs();
-            let forgotten =
-                fs.forget(&self.reference, self.before.try_into().unwrap_or(0)).await.map_err(Error::from)?;
-            let Forgotten { name, versions, bytes, delay, others, receipt } = forgotten;
+            let before = self.before.try_into().unwrap_or(0);
+            let Forgotten { name, versions, bytes, delay, others, receipt } =
+                fs.forget(&self.reference, before, mode).await?;
             let waits_for = others.iter().map(|peer| LabelledPeer { peer_id: peer.to_base58(), label: fs.label(peer) });
-            let short = receipt.and_then(|receipt| receipt::plain(fs, &receipt).short);
-            let (freed, waits_for) = (rfc3339_in(delay), waits_for.collect());
-            Ok(single_item(ForgetReport { name, versions, bytes, freed, waits_for, short }))
+            Ok(single_item(ForgetReport {
+                name,
+                before: rfc3339(before),
+                dry_run: mode == ForgetMode::DryRun,
+                versions,
+                bytes,
+                freed: rfc3339_in(delay),
+                waits_for: waits_for.collect(),
+                short: receipt.and_then(|receipt| receipt::plain(fs, &receipt).short),
+            }))
+        }
+        .boxed()
+    }
+}
+
+/// `forget --dry-run`. It has a path of its own, because an older daemon would ignore a field and drop the versions.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ForgetPreviewRequest {
+    /// The request that is tried.
+    pub request: ForgetRequest,
+}
+
+impl ApiCommand for ForgetPreviewRequest {
+    const PATH: &'static str = "forget-preview";
+    const READ_ONLY: bool = true;
+    type Answer = ForgetReport;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ForgetReport> {
+        self.request.run(node, ForgetMode::DryRun)
+    }
+}
+
+/// Counts the versions that `rm --now` or `add --keep` would drop.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DropPreviewRequest {
+    /// The argument of `rm`, or the name of the add.
+    pub reference: String,
+    /// The `--keep` of the add.
+    #[serde(default)]
+    pub keep: Option<u64>,
+}
+
+/// What a command would drop.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DropPreview {
+    /// Number of versions and snapshots.
+    pub versions: u64,
+}
+
+impl ApiCommand for DropPreviewRequest {
+    const PATH: &'static str = "drop-preview";
+    const READ_ONLY: bool = true;
+    type Answer = DropPreview;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DropPreview> {
+        async move {
+            let fs = node.fs();
+            let versions = match self.keep {
+                Some(keep) => fs.count_dropped_by_keep(&self.reference, keep),
+                None => match fs.find_to_remove(&self.reference, true).await? {
+                    RemovalTarget::Whole(all) => all.iter().map(|current| fs.count_dropped_by_removal(current)).sum(),
+                    RemovalTarget::Path(..) => 0,
+                },
+            };
+            Ok(single_item(DropPreview { versions }))
         }
         .boxed()
     }

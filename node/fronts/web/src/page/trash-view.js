@@ -1,4 +1,4 @@
-// The trash: removed names, and the paths that were deleted inside folders, the latest first.
+// The trash: removed names, dropped versions, and the paths that were deleted inside folders, the latest first.
 import { actionButton } from './dialog.js';
 import { typeIcon } from './file-types.js';
 import { byId, contentUrl, formatSize, formatTime, get, h, plural, post } from './node.js';
@@ -9,8 +9,8 @@ import { entryAddress } from './versions.js';
 
 /** @import { CatalogueLine, Peer } from './reports.js' */
 /** @typedef {{ name: string, kind: string, cid: string, size: number, updated: string, reference: string }} Removed */
-/** @typedef {Removed & { until: string, versions: number, waits_for: Peer[] }} RemovedName */
-/** @typedef {Removed & { path: string, folder: CatalogueLine, refusal: string | null }} RemovedPath */
+/** @typedef {Removed & { scope: string, until: string, versions: number, waits_for: Peer[] }} RemovedName */
+/** @typedef {Removed & { path: string, until: string, folder: CatalogueLine, refusal: string | null }} RemovedPath */
 
 /** Folders searched at a time, the last changed first. Each search compares all versions of a folder. */
 const FOLDER_STEP = 50;
@@ -21,7 +21,7 @@ const extent = { shown: 100 };
 let folderLimit = FOLDER_STEP;
 /** @type {(RemovedName | RemovedPath)[]} */
 let removed = [];
-/** @type {Map<string, RemovedPath[]>} By the reference of the version that lacks them. */
+/** @type {Map<string, RemovedPath[]>} By the reference of the version that lacks them, and its dropped ones. */
 let deletedPaths = new Map();
 
 const filter = h('input', { type: 'search', placeholder: 'Search the trash', 'aria-label': 'Search the trash' });
@@ -46,6 +46,22 @@ function nameRow(line) {
       h('strong', {}, line.name),
       note(`Removed ${formatTime(line.updated)} · ${formatSize(line.size)} · ${plural(line.versions, 'version')}`),
       note(`Kept until ${formatTime(line.until)}${fate} ${peerNames(line.waits_for)}`),
+    ],
+    actions: [actionButton('Restore', onRestore, { 'aria-label': `Restore ${line.name}` })],
+  });
+}
+
+/** @param {RemovedName} line A version that `forget`, `rm --now` or a lower `--keep` has dropped. */
+function versionRow(line) {
+  const caveat = 'It becomes the current version. The present one, if there is any, stays under Versions.';
+  const onRestore = () => restore(line.reference, line.name, caveat);
+  return record({
+    key: line.reference,
+    symbol: typeIcon(line),
+    text: [
+      h('strong', {}, line.name),
+      note(`Version dropped ${formatTime(line.updated)} · ${formatSize(line.size)}`),
+      note(`Kept until ${formatTime(line.until)}`),
     ],
     actions: [actionButton('Restore', onRestore, { 'aria-label': `Restore ${line.name}` })],
   });
@@ -76,6 +92,7 @@ function pathRow(line) {
     text: [
       h('strong', {}, name),
       note(`Deleted ${formatTime(line.updated)} · ${formatSize(line.size)} · from `, place),
+      note(Date.parse(line.until) > Date.now() ? `Kept until ${formatTime(line.until)}` : 'Goes with its version'),
       refusal && note(`Download it to get it back. ${refusal}`),
     ],
     actions: [
@@ -83,6 +100,12 @@ function pathRow(line) {
       refusal ? null : actionButton('Restore', onRestore, { 'aria-label': `Restore ${name}` }),
     ],
   });
+}
+
+/** @param {RemovedName | RemovedPath} line */
+function row(line) {
+  if ('folder' in line) return pathRow(line);
+  return line.scope === 'version' ? versionRow(line) : nameRow(line);
 }
 
 function draw() {
@@ -93,7 +116,7 @@ function draw() {
     .sort((a, b) => Date.parse(b.updated) - Date.parse(a.updated));
   filter.hidden = !removed.length;
   list.hidden = !removed.length;
-  const rows = longList(matches, (line) => ('folder' in line ? pathRow(line) : nameRow(line)), extent);
+  const rows = longList(matches, row, extent);
   redraw(list, [matches.length ? rows : note('Nothing in the trash has that name.')]);
 }
 
@@ -115,7 +138,7 @@ function searchMoreFolders() {
 }
 
 export const reloadTrash = reloader(remarks, async () => {
-  const [names, catalogue] = await Promise.all([get('ls-removed'), get('ls')]);
+  const [names, catalogue] = await Promise.all([get('ls-removed', { versions: true }), get('ls')]);
   const folders = catalogue
     .filter(({ kind, version }) => version > 1 && ['directory', 'encrypted'].includes(kind))
     .sort((a, b) => Date.parse(b.updated) - Date.parse(a.updated));
@@ -128,7 +151,9 @@ export const reloadTrash = reloader(remarks, async () => {
   const progress = removed.length ? undefined : setInterval(showFound, PROGRESS_MS);
   const gaps = [];
   for (const folder of folders.slice(0, folderLimit)) {
-    const key = exactReference(folder);
+    // `forget` takes deleted paths away without a new version.
+    const dropped = names.filter(({ name }) => name.startsWith(`${folder.name}@`));
+    const key = `${exactReference(folder)} ${dropped.length}`;
     try {
       deletedPaths.set(key, known.get(key) ?? await deletedIn(folder));
     } catch (error) {

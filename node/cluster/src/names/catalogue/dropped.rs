@@ -1,0 +1,192 @@
+//! Tells the versions that a user has dropped from those that were thinned (`SPEC.md`, "Dropped versions").
+//!
+//! Both only raise a floor, so after a user's command the publisher *announces* the numbers that went. The announcement
+//! and the new floors arrive in any order. Every node therefore remembers for a while what other publishers dropped.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    ops::Range,
+    sync::Mutex,
+    time::Duration,
+};
+
+use p2p_node_util::{boxed, lock};
+use p2p_protocol::catalogue::{CatalogueMap, EntryKey, EntrySubject, Lineage, MAX_VERSIONS, Publication};
+use tokio::{sync::Notify, time::Instant};
+
+use super::{Catalogue, LiveChange, PublishError, ledger::PublishDecision, now_milliseconds, snapshots::hidden_name};
+
+const ANNOUNCEMENT: &str = "dropped";
+/// The entries whose numbers an announcement lists, in its order. The first is the name's own.
+const ENTRY_KINDS: [&str; 5] = ["", "days", "months", "deleted", "trash"];
+/// How long a drop waits for its announcement. If gossip loses that, the next catch-up brings it.
+const PATIENCE: Duration = Duration::from_secs(900);
+/// Drops that wait, in about 1 MiB: the longest history, and as many snapshots.
+const MAX_WAITING: usize = 2 * MAX_VERSIONS;
+
+/// Where the drop of a publication would be announced.
+struct AnnouncedAt {
+    name: String,
+    /// Index into [`ENTRY_KINDS`].
+    kind: usize,
+}
+
+impl AnnouncedAt {
+    fn of(publication: &Publication) -> Option<Self> {
+        let name = publication.name.as_ref()?;
+        if publication.lineage.snapshot_of.is_none() {
+            return Some(Self { name: hidden_name(name, ANNOUNCEMENT), kind: 0 });
+        }
+        let (stem, ending) = name.rsplit_once('@')?;
+        let (kind, hash) = ending.split_once('-')?;
+        let kind = ENTRY_KINDS.iter().position(|known| *known == kind)?;
+        Some(Self { name: format!("{stem}@{ANNOUNCEMENT}-{hash}"), kind })
+    }
+}
+
+/// Reads the dropped numbers of one entry from an announcement's label.
+fn announced_numbers(announcement: &Publication, kind: usize) -> Option<Range<u64>> {
+    let (start, end) = announcement.label.split(' ').nth(kind)?.split_once('-')?;
+    Some(start.parse().ok()?..end.parse().ok()?)
+}
+
+struct WaitingDrop {
+    publication: Publication,
+    at: AnnouncedAt,
+    since: Instant,
+}
+
+/// What other publishers have dropped lately.
+#[derive(Default)]
+pub(super) struct RecentDrops {
+    waiting: Mutex<VecDeque<WaitingDrop>>,
+    may_be_announced: Notify,
+}
+
+impl RecentDrops {
+    /// Notes the `changes` that merging another publisher's `merged` into `map` has made.
+    pub(super) fn observe(&self, map: &CatalogueMap, merged: &Publication, changes: &[LiveChange]) {
+        let mut waiting = lock(&self.waiting);
+        for change in changes {
+            if let LiveChange::Dropped(old) = change
+                && old.is_content()
+                && old.version < merged.floor
+                && let Some(at) = AnnouncedAt::of(old)
+            {
+                if map.current(&old.publisher, &EntryKey::named(&old.publisher, &at.name)).is_some() {
+                    self.may_be_announced.notify_one();
+                }
+                waiting.push_back(WaitingDrop { publication: old.clone(), at, since: Instant::now() });
+            }
+        }
+        while waiting.len() > MAX_WAITING || waiting.front().is_some_and(|first| first.since.elapsed() > PATIENCE) {
+            waiting.pop_front();
+        }
+        if merged.removed && merged.lineage.snapshot_of.is_some() {
+            self.may_be_announced.notify_one();
+        }
+    }
+}
+
+impl Catalogue {
+    /// Returns the publications that keep content of a name, as they were signed: versions, snapshots and trash trees.
+    pub fn kept_for(&self, name: &str) -> Vec<Publication> {
+        let mut kept: Vec<_> = self.writable(name).versions().cloned().collect();
+        for kind in &ENTRY_KINDS[1..] {
+            let series = self.writable(&hidden_name(name, kind));
+            kept.extend(series.versions().filter(|of| of.lineage.snapshot_of.is_some()).cloned());
+        }
+        kept.retain(Publication::is_content);
+        kept
+    }
+
+    /// Tells the other machines that a user has made this node drop these publications of a name.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    #[boxed]
+    pub async fn announce_drop(&self, name: &str, dropped: &[Publication]) -> Result<(), PublishError> {
+        let mut numbers: [Vec<u64>; ENTRY_KINDS.len()] = Default::default();
+        for own in dropped.iter().filter(|of| of.publisher == self.ledger.local()) {
+            if let Some(at) = AnnouncedAt::of(own) {
+                numbers[at.kind].push(own.version);
+            }
+        }
+        // Its root leads the receivers to a name that is too long for the announcement's own.
+        let Some(newest) = self.writable(name).versions().next().cloned() else { return Ok(()) };
+        let name = hidden_name(name, ANNOUNCEMENT);
+        let announcing = self.publish_derived(EntrySubject::Name(name.clone()), move |earlier, local| {
+            let last = earlier.versions().filter(|of| of.publisher == local).max_by_key(|own| own.version);
+            // A user may have chosen that name.
+            if last.is_some_and(|last| !last.removed) {
+                return None;
+            }
+            let mut ranges = Vec::new();
+            for (kind, mut numbers) in numbers.into_iter().enumerate() {
+                // A machine that is away sees only the last announcement.
+                if let Some(before) = last.and_then(|last| announced_numbers(last, kind))
+                    && !before.is_empty()
+                {
+                    numbers.extend([before.start, before.end - 1]);
+                }
+                let start = numbers.iter().min().unwrap_or(&0);
+                let end = numbers.iter().max().map_or(0, |highest| highest.saturating_add(1));
+                ranges.push(format!("{start}-{end}"));
+            }
+            let version = last.map_or(0, |last| last.version).checked_add(1)?;
+            Some(PublishDecision::Publish(Publication {
+                publisher: local,
+                name: Some(name),
+                label: ranges.join(" "),
+                version,
+                floor: version,
+                time_milliseconds: now_milliseconds(),
+                removed: true,
+                wrapped_key: None,
+                lineage: Lineage { snapshot_of: Some(newest.version), ..Lineage::default() },
+                ..newest
+            }))
+        });
+        announcing.await.map(drop)
+    }
+
+    /// Waits for publications that the users of other machines have dropped, and returns them by name, possibly none.
+    /// Cancel-safe; supports one waiter.
+    #[boxed]
+    pub async fn next_announced_drops(&self) -> HashMap<String, Vec<Publication>> {
+        let recent = &self.ledger.recent_drops;
+        recent.may_be_announced.notified().await;
+        // A merge locks the map first, so the map is not read under this lock.
+        let mut announcements: HashMap<_, _> =
+            lock(&recent.waiting).iter().map(|old| ((old.publication.publisher, old.at.name.clone()), None)).collect();
+        for ((publisher, name), found) in &mut announcements {
+            if let Some(announcement) = self.current(publisher, &EntryKey::named(publisher, name))
+                && let Some(subject) = self.subject_of(&announcement)
+            {
+                *found = Some((announcement, subject));
+            }
+        }
+        let mut dropped: HashMap<_, Vec<_>> = HashMap::new();
+        lock(&recent.waiting).retain(|WaitingDrop { publication, at, .. }| {
+            if let Some(Some((announcement, name))) = announcements.get(&(publication.publisher, at.name.clone()))
+                && announced_numbers(announcement, at.kind).is_some_and(|all| all.contains(&publication.version))
+            {
+                dropped.entry(name.clone()).or_default().push(publication.clone());
+                return false;
+            }
+            true
+        });
+        dropped
+    }
+
+    /// Returns the name that an announcement is about.
+    fn subject_of(&self, announcement: &Publication) -> Option<String> {
+        let own_name = announcement.name.as_ref().filter(|_| announcement.removed)?;
+        let is_subject = |name: &str| hidden_name(name, ANNOUNCEMENT) == *own_name;
+        let (stem, _) = own_name.rsplit_once('@')?;
+        if is_subject(stem) {
+            return Some(stem.to_owned());
+        }
+        self.all_with_root(&announcement.root).into_iter().filter_map(|of| of.name).find(|name| is_subject(name))
+    }
+}

@@ -1,0 +1,55 @@
+//! Publishes the *trash trees* of a name, which keep its deleted files (`SPEC.md`, "Trash trees").
+//!
+//! A tree has one key, so a publisher has one tree for each key that the name has had within its trash period.
+
+use p2p_node_util::boxed;
+use p2p_protocol::catalogue::{EntryKey, Lineage, Publication, VersionParent};
+
+use super::{Catalogue, PublicationDraft, PublishError, now_milliseconds, snapshots::hidden_name};
+
+/// Returns the name of the entry whose versions are the trash trees of `name`.
+pub fn trash_tree_name(name: &str) -> String {
+    hidden_name(name, "trash")
+}
+
+impl Catalogue {
+    /// Returns the trash trees of a name from all publishers.
+    pub fn trash_trees(&self, name: &str) -> Vec<Publication> {
+        let mut trees: Vec<Publication> = Vec::new();
+        for tree in self.named(&trash_tree_name(name)).versions() {
+            // A crash can leave a tree beside its successor, which comes first.
+            let replaces = |new: &Publication| new.publisher == tree.publisher && new.wrapped_key == tree.wrapped_key;
+            if tree.is_content() && tree.lineage.snapshot_of.is_some() && !trees.iter().any(replaces) {
+                trees.push(tree.clone());
+            }
+        }
+        trees
+    }
+
+    /// Replaces this node's trash trees of a name. The old ones go with the last publication.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    #[boxed]
+    pub async fn set_trash_trees(&self, name: &str, trees: Vec<PublicationDraft>) -> Result<(), PublishError> {
+        let local = self.ledger.local();
+        let name = trash_tree_name(name);
+        if let Some(newest) = self.current(&local, &EntryKey::named(&local, &name)).filter(|newest| !newest.removed) {
+            if newest.lineage.snapshot_of.is_none() {
+                return Err(PublishError::invalid(&newest, "a stored folder has that name".to_owned()));
+            }
+            if trees.is_empty() {
+                return self.remove_series(newest).await;
+            }
+        }
+        let count = trees.len() as u64;
+        for (number, tree) in (1..).zip(trees) {
+            let keep = if number == count { count } else { 0 };
+            let draft = PublicationDraft { name: Some(name.clone()), keep, parent: VersionParent::Unknown, ..tree };
+            // The flag hides the entry from listings, also those of older programs. No version has the number 0.
+            let lineage = Lineage { snapshot_of: Some(0), ..Lineage::default() };
+            self.publish_marked(draft, lineage, now_milliseconds()).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,159 @@
+//! Decides what a version has deleted, and which of that the trash keeps.
+
+use std::collections::HashSet;
+
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    catalogue::{Publication, Timeline, WriterKind},
+    dag::{ChildLink, DiffDepth, PathChange},
+};
+
+use super::short_id;
+use crate::{
+    Fs, Result,
+    retention::is_timed,
+    tree::{TreeComparer, TreePath, roots, take_moves},
+};
+
+/// A program removes a folder file by file, and a drive or a synced folder makes a version of that every few seconds.
+/// Deletions with a longer pause between them are separate acts.
+const MAX_PAUSE_MILLISECONDS: u64 = 60_000;
+
+/// How the names of editors' lock and temporary files begin and end.
+const SCRATCH_NAMES: [(&str, &str); 12] = [
+    ("~$", ""),
+    (".~lock.", "#"),
+    (".#", ""),
+    ("#", "#"),
+    (".", ".swp"),
+    (".", ".swo"),
+    (".", ".swx"),
+    (".", ".kate-swp"),
+    (".goutputstream-", ""),
+    ("", "___jb_tmp___"),
+    ("", ".tmp"),
+    ("", "~"),
+];
+
+/// A file or a whole folder that a version lacks.
+pub(super) struct Deletion {
+    pub(super) path: TreePath,
+    pub(super) link: ChildLink,
+    /// The files in it that have not just moved.
+    pub(super) files: u64,
+}
+
+/// Returns whether the trash leaves out a deleted entry, because programs make and delete such ones all day.
+pub(super) fn is_scratch(path: &[String], is_directory: bool) -> bool {
+    let Some((name, above)) = path.split_last() else { return false };
+    let is_temporary = SCRATCH_NAMES.iter().any(|(start, end)| name.starts_with(start) && name.ends_with(end));
+    above.iter().any(|folder| folder == ".git") || is_temporary && !is_directory
+}
+
+/// Returns whether the trash keeps what `version` deletes. restic's `prune` and an add with `--keep` mean to free it.
+pub(super) fn deletes_into_trash(version: &Publication) -> bool {
+    let has_count = version.terms().policy.keep.is_some_and(|keep| keep > 0);
+    version.writer_kind() != Some(WriterKind::Restic) && (is_timed(version) || !has_count)
+}
+
+impl Fs {
+    /// Returns what `new` lacks of `old`, sorted by path.
+    #[boxed]
+    pub(super) async fn deletions(&self, old: &Publication, new: &Publication) -> Result<Vec<Deletion>> {
+        let old = self.open_version(old.clone())?;
+        let new = self.open_version(new.clone())?;
+        let [before, after] = [&old, &new].map(|tree| self.nodes(tree));
+        let mut comparer = TreeComparer::new(&before, &after);
+        let mut changes = comparer.list(roots(old.root(), new.root()), DiffDepth::Topmost).await?;
+        if changes.first().is_some_and(|change| change.path.is_empty()) {
+            // One of the two is a single file. In the place of a folder, it has deleted all that was in that.
+            let entries = before.entries(old.root()).await?.into_iter().flatten();
+            changes = entries.map(|(name, link)| PathChange { path: vec![name], old: Some(link), new: None }).collect();
+        }
+        take_moves(&mut changes);
+        let (changed, added): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| change.old.is_some());
+
+        // 16 bytes for each file, so that a million fit.
+        let mut gone = Vec::new();
+        let mut arrived = HashSet::new();
+        let note = |file: PathChange| match (file.old, file.new) {
+            (_, Some(new)) => _ = arrived.insert(short_id(new.cid)),
+            (Some(old), None) => gone.push((changed.partition_point(|of| of.path <= file.path) - 1, short_id(old.cid))),
+            (None, None) => {}
+        };
+        comparer.visit(changed.clone(), DiffDepth::Files, note).await?;
+        if !gone.is_empty() {
+            let note = |file: PathChange| arrived.extend(file.new.map(|new| short_id(new.cid)));
+            comparer.visit(added, DiffDepth::Files, note).await?;
+        }
+        let mut counts = vec![0; changed.len()];
+        for (at, content) in gone {
+            counts[at] += u64::from(!arrived.contains(&content));
+        }
+        let deleted = changed.into_iter().zip(counts).filter(|(change, files)| *files > 0 || change.new.is_none());
+        Ok(deleted
+            .filter_map(|(change, files)| Some(Deletion { path: change.path, link: change.old?, files }))
+            .collect())
+    }
+
+    /// Returns the number of files that `new` lacks of `old`. A moved file does not count. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if a directory that differs cannot be read.
+    #[boxed]
+    pub async fn count_deleted(&self, old: &Publication, new: &Publication) -> Result<u64> {
+        Ok(self.deletions(old, new).await?.iter().map(|deletion| deletion.files).sum())
+    }
+
+    /// Returns the version that has the folder `path` as it was before a program began to empty it. `versions` has the
+    /// last one with that folder first, and then the earlier ones. The folder itself went at `removed_milliseconds`.
+    pub(super) async fn before_emptying<'a>(
+        &self,
+        versions: &'a [Publication],
+        path: &[String],
+        removed_milliseconds: u64,
+    ) -> &'a Publication {
+        let mut found = &versions[0];
+        let mut next_deletion = removed_milliseconds;
+        for earlier in &versions[1..] {
+            // A command deletes a folder in one step, and has no writer.
+            let may_belong = found.writer_kind().is_some()
+                && next_deletion.abs_diff(found.time_milliseconds) <= MAX_PAUSE_MILLISECONDS;
+            if !may_belong || !matches!(self.only_deletes(earlier, found, path).await, Ok(true)) {
+                break;
+            }
+            next_deletion = found.time_milliseconds;
+            found = earlier;
+        }
+        found
+    }
+
+    /// Returns whether `new` lacks something of the folder `path` in `old`, and has changed nothing else in it.
+    #[boxed]
+    async fn only_deletes(&self, old: &Publication, new: &Publication, path: &[String]) -> Result<bool> {
+        let before = self.view_of(old)?;
+        let after = self.view_of(new)?;
+        let start = PathChange { path: path.to_vec(), old: before.link(path).await?, new: after.link(path).await? };
+        let [old_nodes, new_nodes] = [&before, &after].map(|view| self.nodes(view.tree()));
+        let changes = TreeComparer::new(&old_nodes, &new_nodes).list(vec![start], DiffDepth::Topmost).await?;
+        Ok(!changes.is_empty() && changes.iter().all(|change| change.new.is_none()))
+    }
+
+    /// Returns the version that restoring a removed name brings back. That is its mark, unless a drive has emptied the
+    /// folder first, as `rm -r` and file managers do.
+    #[boxed]
+    pub async fn content_in_trash(&self, line: &Timeline) -> Publication {
+        let mark = line.current();
+        if mark.size == 0 {
+            let versions: Vec<_> = line.versions().iter().filter(|of| of.is_content()).cloned().collect();
+            let empty = versions.iter().take_while(|version| version.root == mark.root).count();
+            if let Some(at) = empty.checked_sub(1) {
+                let full = self.before_emptying(&versions[at..], &[], versions[at].time_milliseconds).await;
+                if full.root != mark.root {
+                    return full.clone();
+                }
+            }
+        }
+        mark.clone()
+    }
+}

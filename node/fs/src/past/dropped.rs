@@ -1,0 +1,222 @@
+//! Law 15: what `forget`, `rm --now` or a lower `--keep` drops can be restored for the grace period.
+//!
+//! The chunks stay that long anyway. Each machine keeps the dropped publications in a list of its own, which no
+//! catch-up or merge sees, so the machine that gave the command cannot erase it.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, HashSet},
+};
+
+use p2p_node_cluster::names::catalogue::{now_milliseconds, trash_tree_name};
+use p2p_node_content::inspect::ReadError;
+use p2p_node_store::StoreError;
+use p2p_node_util::boxed;
+use p2p_protocol::catalogue::{Lineage, Publication};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Fs, FsNotice, Result,
+    records::{self, DROPPED},
+};
+
+#[derive(Serialize, Deserialize)]
+struct DropRecord {
+    name: String,
+    /// Seconds of this machine's running time, as for the grace period of the chunks.
+    since: u64,
+    dropped_milliseconds: u64,
+    /// A version, snapshot or trash tree, without its signature.
+    publication: Vec<u8>,
+}
+
+/// A version that a user has dropped, and that can still be restored.
+#[derive(Clone, Debug)]
+pub struct DroppedVersion {
+    /// The version.
+    pub version: Publication,
+    /// When this machine learnt of the drop, in Unix milliseconds.
+    pub dropped_milliseconds: u64,
+    /// The end of its grace period, if this machine runs until then.
+    pub until_milliseconds: u64,
+}
+
+/// Returns the number of different versions among versions, snapshots and trash trees.
+fn count_versions<'a>(kept: impl Iterator<Item = &'a Publication>) -> u64 {
+    let numbers = kept.map(|of| of.lineage.snapshot_of.unwrap_or(of.version)).filter(|number| *number > 0);
+    numbers.collect::<HashSet<_>>().len() as u64
+}
+
+impl Fs {
+    /// Runs a user's `command`, which drops versions of `name`. What goes is listed here and announced to the other
+    /// machines, also if the command fails halfway. The caller holds the name's lock.
+    pub(crate) async fn with_way_back<T>(&self, name: &str, command: impl Future<Output = Result<T>>) -> Result<T> {
+        let before = self.deps.catalogue.kept_for(name);
+        let outcome = command.await;
+        // The command may be what empties a full disk.
+        if let Err(error) = self.note_own_drop(name, before).await {
+            tracing::warn!(%error, "cannot list the dropped versions, so they may not be restorable");
+        }
+        outcome
+    }
+
+    #[boxed]
+    async fn note_own_drop(&self, name: &str, mut dropped: Vec<Publication>) -> Result<()> {
+        let catalogue = &self.deps.catalogue;
+        let staying: BTreeSet<_> = catalogue.kept_for(name).iter().map(Publication::version_key).collect();
+        dropped.retain(|old| !staying.contains(&old.version_key()));
+        // Another machine may have thinned its own meanwhile.
+        dropped.retain(|old| old.publisher == self.local() || catalogue.is_excluded(&old.publisher));
+        if dropped.is_empty() {
+            return Ok(());
+        }
+        let listed = self.list_as_dropped(name, &dropped).await;
+        if self.shares_names() && self.has_snapshots().await {
+            catalogue.announce_drop(name, &dropped).await?;
+        }
+        Ok(listed?)
+    }
+
+    /// Lists and reports what the users of other machines drop, until the node stops.
+    pub(crate) async fn watch_drops(self) {
+        loop {
+            for (name, dropped) in self.deps.catalogue.next_announced_drops().await {
+                if let Err(error) = self.note_foreign_drop(&name, &dropped).await {
+                    tracing::warn!(%error, "cannot list the versions that another machine has dropped");
+                }
+            }
+        }
+    }
+
+    async fn note_foreign_drop(&self, name: &str, dropped: &[Publication]) -> Result<(), StoreError> {
+        self.list_as_dropped(name, dropped).await?;
+        for publisher in dropped.iter().map(|old| old.publisher).collect::<BTreeSet<_>>() {
+            let machine = self.machine_name(&publisher);
+            self.give_notice(FsNotice::Dropped { name: name.to_owned(), machine }).await?;
+        }
+        Ok(())
+    }
+
+    async fn list_as_dropped(&self, name: &str, dropped: &[Publication]) -> Result<(), StoreError> {
+        let since = self.now();
+        let dropped_milliseconds = now_milliseconds();
+        let mut changes = Vec::new();
+        // What was signed can be encoded.
+        for publication in dropped.iter().filter_map(|old| old.to_unsigned_bytes().ok()) {
+            let key = DROPPED.key(name, &blake3::hash(&publication).as_bytes()[..16]);
+            let record = DropRecord { name: name.to_owned(), since, dropped_milliseconds, publication };
+            changes.push((key, Some(records::encode(&record))));
+        }
+        self.deps.store.change_records(changes).await
+    }
+
+    /// Returns the seconds that are left of a record's grace period.
+    fn grace_left(&self, record: &DropRecord) -> Option<u64> {
+        self.deps.grace_period.as_secs().checked_sub(self.now().saturating_sub(record.since))
+    }
+
+    /// Removes the records whose grace period is over.
+    pub(crate) async fn expire_dropped(&self) -> Result<(), StoreError> {
+        let mut changes = Vec::new();
+        for (key, record) in DROPPED.load::<DropRecord>(&self.deps.store, None)? {
+            if self.grace_left(&record).is_none() {
+                changes.push((key, None));
+            } else if record.since > self.now() {
+                // The clock goes back if the index is rebuilt.
+                changes.push((key, Some(records::encode(&DropRecord { since: self.now(), ..record }))));
+            }
+        }
+        if changes.is_empty() { Ok(()) } else { self.deps.store.change_records(changes).await }
+    }
+
+    /// Returns the listed publications of one name or of all, by name.
+    fn load_dropped(&self, name: Option<&str>) -> Result<BTreeMap<String, Vec<DroppedVersion>>> {
+        let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (_, record) in DROPPED.load::<DropRecord>(&self.deps.store, name)? {
+            if let Some(left) = self.grace_left(&record)
+                && let Ok(version) = Publication::from_unsigned_bytes(&record.publication)
+            {
+                found.entry(record.name).or_default().push(DroppedVersion {
+                    version,
+                    dropped_milliseconds: record.dropped_milliseconds,
+                    until_milliseconds: now_milliseconds().saturating_add(left.saturating_mul(1000)),
+                });
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the listed trash trees of the name of `version`.
+    pub(super) fn dropped_trash_trees(&self, version: &Publication) -> Result<Vec<DroppedVersion>> {
+        let name = version.name.as_deref().unwrap_or_default();
+        let entry = Some(trash_tree_name(name));
+        Ok(self.load_dropped(Some(name))?.into_values().flatten().filter(|of| of.version.name == entry).collect())
+    }
+
+    /// Returns the dropped versions of one name or of all, by name and then newest first. A snapshot has the name and
+    /// number of its version.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub fn dropped_versions(&self, name: Option<&str>) -> Result<Vec<DroppedVersion>> {
+        let mut found = Vec::new();
+        for (name, mut listed) in self.load_dropped(name)? {
+            let number = |of: &Publication| of.lineage.snapshot_of.unwrap_or(of.version);
+            // A snapshot can outlast its version, and the reverse.
+            let mut seen: HashSet<_> =
+                self.deps.catalogue.kept_for(&name).iter().map(|kept| (number(kept), kept.root)).collect();
+            listed.sort_by_key(|of| (Reverse(number(&of.version)), of.version.lineage.snapshot_of));
+            listed.retain(|of| number(&of.version) > 0 && seen.insert((number(&of.version), of.version.root)));
+            let shared = self.writable(&name);
+            for dropped in listed {
+                let old = dropped.version;
+                let own_line = shared.timeline_of(&old).filter(|_| old.lineage.snapshot_of.is_none());
+                let of_publisher = || shared.timelines().iter().find(|line| line.by(old.publisher).next().is_some());
+                let Some(line) = own_line.or_else(of_publisher) else { continue };
+                let version = number(&old);
+                // Like a snapshot, it is restored although its timeline lacks it.
+                let lineage =
+                    Lineage { origins: line.current().origins(), snapshot_of: Some(version), ..old.lineage.own_part() };
+                let version = Publication { name: Some(name.clone()), version, floor: version, lineage, ..old };
+                found.push(DroppedVersion { version, ..dropped });
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the dropped version in `NAME@VERSION/path`, and the path, which may be empty.
+    pub(crate) fn find_dropped(&self, reference: &str) -> Result<Option<(Publication, Vec<String>)>> {
+        let Some(asked) = self.deps.inspect.numbered_path(reference) else { return Ok(None) };
+        let mut found: Vec<_> = self.dropped_versions(Some(&asked.name))?.into_iter().map(|of| of.version).collect();
+        found.retain(|old| old.version == asked.version && asked.machine.is_none_or(|peer| old.publisher == peer));
+        if found.len() > 1 {
+            let choices = found.iter().map(|old| self.exact_reference(old)).collect();
+            return Err(ReadError::Ambiguous { name: asked.name, choices }.into());
+        }
+        Ok(found.pop().map(|version| (version, asked.path)))
+    }
+
+    /// Returns how many versions this machine would drop at once if the name of `current` were removed past the trash.
+    pub fn count_dropped_by_removal(&self, current: &Publication) -> u64 {
+        let Some(name) = &current.name else { return u64::from(current.publisher == self.local()) };
+        let catalogue = &self.deps.catalogue;
+        let goes = |old: &&Publication| old.publisher == self.local() || catalogue.is_excluded(&old.publisher);
+        count_versions(catalogue.kept_for(name).iter().filter(goes))
+    }
+
+    /// Returns how many versions an add under `name` would drop by changing their count to `keep`.
+    pub fn count_dropped_by_keep(&self, name: &str, keep: u64) -> u64 {
+        let name = self.published_form(name);
+        let shared = self.writable(&name);
+        let Some(line) = shared.timeline_by(&self.local()) else { return 0 };
+        if keep == 0 || self.policy_of(line).keep == Some(keep) {
+            return 0;
+        }
+        let staying = line.versions().iter().filter(|old| old.is_content()).zip(1..keep);
+        let lowest = staying.last().map_or(u64::MAX, |(old, _)| old.version);
+        let goes = |old: &&Publication| {
+            old.publisher == self.local() && old.lineage.snapshot_of.unwrap_or(old.version) < lowest
+        };
+        count_versions(self.deps.catalogue.kept_for(&name).iter().filter(goes))
+    }
+}

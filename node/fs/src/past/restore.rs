@@ -1,0 +1,140 @@
+//! Brings one path back: from a version, from the trash, or from a version that a user has dropped.
+
+use futures::StreamExt as _;
+use p2p_node_content::{attributes::AttributePlace, ingest::DATABASE_MAGIC, inspect::ContentPathForm};
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    catalogue::{ContentKind, Publication, WriterKind},
+    two_way::DatabaseLog,
+};
+
+use super::removed::FormerTree;
+use crate::{
+    Durability, Fs, FsEntry, FsError, Receipt, Result,
+    tree::{TreePath, WhenTaken, join_path},
+};
+
+/// What a reference asks to restore.
+struct PathToRestore {
+    /// The head that gets it.
+    head: Publication,
+    path: TreePath,
+    source: FormerTree,
+    /// Whether the reference names an earlier version, so that it replaces what is there now.
+    replaces: bool,
+}
+
+impl Fs {
+    /// Returns whether a reference is a path inside a name, and not a whole name or a machine's.
+    pub fn is_path(&self, reference: &str) -> bool {
+        let inspect = &self.deps.inspect;
+        matches!(inspect.reference_form(reference), Ok(ContentPathForm::Inside))
+            && inspect.machine_reading(reference).is_none()
+            && !matches!(self.find_version(reference), Err(p2p_node_content::inspect::ReadError::FreshRoot(_)))
+    }
+
+    /// Makes a new version in which one path is as the version of the reference has it. A reference to the current
+    /// version stands for the last one that had the path. Returns the receipt, and the reference that was restored.
+    ///
+    /// # Errors
+    /// Fails if that version lacks the path or has another key, or if the name has a writer.
+    #[boxed]
+    pub async fn restore_path(&self, reference: &str) -> Result<(Receipt, String)> {
+        self.refresh(&[reference.to_owned()]).await;
+        let PathToRestore { head, path, source: then, replaces } = self.find_path_to_restore(reference).await?;
+        let head = self.open_version(head)?;
+        let shown = join_path(&head.name, &path);
+        let entry = then.view.lookup(&then.locate(&path)).await?;
+        let entry = entry.ok_or_else(|| FsError::NotFound(reference.to_owned()))?;
+        let source = then.view.tree();
+        let restored = join_path(&then.reference, &path);
+        if head.head.writer_kind() == Some(WriterKind::Sync) && self.check_claim(&head.head, None).is_err() {
+            let above = path[..path.len() - 1].iter().collect::<std::path::PathBuf>();
+            let folder = self.synced_source(&head.head).map(|source| source.path.join(&above));
+            let machine = self.machine_name(&head.head.publisher);
+            return Err(FsError::RestoreIntoFolder { name: head.name, reference: restored, folder, machine });
+        }
+        let now = self.view_of(&head.head)?;
+        if !replaces && now.link(&path).await?.is_some() {
+            return Err(FsError::NotRemoved(shown));
+        }
+        if source.content_key() != head.content_key() {
+            return Err(FsError::OtherKey(restored));
+        }
+        let mut transaction = self.begin(head)?;
+        transaction.mkdir(&path[..path.len() - 1], true);
+        for path in self.with_logs(&path, &entry).await {
+            if now.link(&path).await?.is_some() {
+                transaction.remove(&path);
+            }
+            let kept_at = then.locate(&path);
+            let Some(link) = then.view.link(&kept_at).await? else { continue };
+            transaction.put(&path, link, WhenTaken::Refuse);
+            if let Some(root) = source.head.lineage.attributes {
+                let place = AttributePlace::find(&self.nodes(source).source, root, &kept_at, &restored).await?;
+                place.link.into_iter().for_each(|link| transaction.put_attributes(&path, link));
+            }
+        }
+        Ok((transaction.commit(Durability::Copies).await?, restored))
+    }
+
+    async fn find_path_to_restore(&self, reference: &str) -> Result<PathToRestore> {
+        if let Some((head, batch, path)) = self.find_in_trash(reference).await {
+            let source = self.former_batch(&head, &batch);
+            return Ok(PathToRestore { head, path, source, replaces: true });
+        }
+        if self.find_version(reference).is_err()
+            && let Some((dropped, path)) = self.find_dropped(reference)?
+            && let Ok(head) = self.follow(&dropped)
+            // For a one-way folder the advice is `get`, which reads no dropped version.
+            && self.check_claim(&head, None).is_ok()
+        {
+            return Ok(PathToRestore { head, path, source: self.former_version(&dropped)?, replaces: true });
+        }
+        let (asked, path, versions) = self.find_past(reference).await?;
+        let head = self.follow(&asked)?;
+        let replaces = asked.version_key() != head.version_key();
+        let source =
+            if replaces { self.former_version(&asked)? } else { self.last_with(&head, &versions, &path).await? };
+        Ok(PathToRestore { head, path, source, replaces })
+    }
+
+    /// Returns the tree with the last content of `path`. The `versions` are given newest first.
+    async fn last_with(&self, head: &Publication, versions: &[Publication], path: &[String]) -> Result<FormerTree> {
+        let mut last = None;
+        for (at, version) in versions.iter().enumerate() {
+            if self.link_in(version, path).await?.is_some() {
+                let removed_milliseconds = versions[at.saturating_sub(1)].time_milliseconds;
+                last = Some((at, self.before_emptying(&versions[at..], path, removed_milliseconds).await));
+                break;
+            }
+        }
+        let batches = match self.trash_batches(head).await {
+            // No version is missing in which the path could have had a later content.
+            Err(_) if last.is_some_and(|(at, _)| versions[at].version + at as u64 >= head.version) => Vec::new(),
+            batches => batches?,
+        };
+        for batch in batches {
+            // A snapshot can have an earlier content than the trash, and a version only the rest of an emptied folder.
+            let is_better = last.is_none_or(|(at, _)| {
+                batch.name.version > versions[at].version
+                    || at > 0 && batch.name.removed_milliseconds == versions[at - 1].time_milliseconds
+            });
+            if is_better && batch.has(path).await? {
+                return Ok(self.former_batch(head, &batch));
+            }
+        }
+        match last {
+            Some((_, version)) => self.former_version(version),
+            None => Err(FsError::NeverHad(join_path(head.name.as_deref().unwrap_or_default(), path))),
+        }
+    }
+
+    /// Returns `path`, after those of its logs if it is a database. SQLite would apply a later log to the earlier file.
+    async fn with_logs(&self, path: &[String], entry: &FsEntry) -> Vec<TreePath> {
+        let start = async { self.open(entry, 0, DATABASE_MAGIC.len() as u64).await.ok()?.next().await?.ok() };
+        let is_database = entry.kind == ContentKind::File && start.await.is_some_and(|start| start == DATABASE_MAGIC);
+        let logs = DatabaseLog::ALL.into_iter().filter(|_| is_database);
+        logs.map(|log| [&path[..path.len() - 1], &[log.beside(&entry.name)]].concat()).chain([path.to_vec()]).collect()
+    }
+}

@@ -1,0 +1,246 @@
+//! Law 15: no version is thinned before the files that were deleted from it are in a [trash tree](super::trash_tree).
+//!
+//! When the first such version is due, its writer examines all its later ones too. A name that keeps every version for
+//! a day therefore changes its tree once a day, and one that keeps ten at every tenth add.
+
+use std::time::Duration;
+
+use p2p_node_store::StoreError;
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    catalogue::{MAX_VERSIONS, Publication, Timeline},
+    dag::attribute_path,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    deletions::{deletes_into_trash, is_scratch},
+    trash_tree::{BatchName, TrashEntry},
+};
+use crate::{
+    CopyWait, Fs, FsError, Result, View,
+    records::{self, DELETED},
+};
+
+/// An entry loses its oldest version at [`MAX_VERSIONS`], whatever the name keeps. This leaves room for a second try.
+const CROWDED_VERSIONS: u64 = MAX_VERSIONS as u64 * 3 / 4;
+/// The longest pause after a failure. Without one, each write would wait for a machine that is away.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
+
+/// How far this machine has come with the deleted files of a name. Times are seconds of its running time. Losing the
+/// record only repeats work.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+struct TrashRecord {
+    name: String,
+    /// This machine's versions up to this number may go.
+    examined: u64,
+    /// When the period of the oldest batch began.
+    oldest: Option<u64>,
+    failure: Option<TrashFailure>,
+}
+
+/// Versions that stay whole, because their deleted files cannot be linked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct TrashFailure {
+    first_try: u64,
+    last_try: u64,
+    /// The highest version that had been replaced at the first try.
+    version: u64,
+}
+
+/// Returns the versions with content, newest first.
+fn contents(line: &Timeline) -> impl DoubleEndedIterator<Item = &Publication> {
+    line.versions().iter().filter(|version| version.is_content())
+}
+
+impl Fs {
+    /// Prepares for dropping all but `keep` versions of `line`, and returns how many must stay. That is more if deleted
+    /// files cannot be linked now. The caller holds the name's lock.
+    #[boxed]
+    pub(crate) async fn keep_deleted(&self, line: &Timeline, keep: u64, wait: CopyWait) -> Result<u64> {
+        let trash_seconds = self.deps.trash_period.as_secs();
+        let safe = keep.min(CROWDED_VERSIONS);
+        if trash_seconds == 0 || line.versions().len() as u64 <= safe {
+            return Ok(keep);
+        }
+        let mut record = self.trash_record(line.current())?;
+        if self.versions_needed(line, record.examined) <= safe {
+            return Ok(keep);
+        }
+        let now = self.now();
+        let retry_delay = self.check_interval().min(MAX_RETRY_DELAY.as_secs());
+        if record.failure.is_none_or(|failure| now.abs_diff(failure.last_try) >= retry_delay) {
+            // These versions have served as the trash themselves.
+            if let Some(served) = record.failure.take_if(|of| now.saturating_sub(of.first_try) > trash_seconds) {
+                record.examined = record.examined.max(served.version);
+            }
+            if let Err(error) = self.link_deleted(line, &mut record, 0, wait).await {
+                tracing::debug!(%error, "cannot put deleted files into the trash, so their versions stay");
+                let version = line.heads().map(|head| head.version - 1).min().unwrap_or(0);
+                let first = record.failure.unwrap_or(TrashFailure { first_try: now, last_try: now, version });
+                record.failure = Some(TrashFailure { first_try: first.first_try.min(now), last_try: now, ..first });
+            }
+            self.save_trash_record(&record).await?;
+        }
+        Ok(keep.max(self.versions_needed(line, record.examined)))
+    }
+
+    /// Returns how many versions reach back to this machine's oldest one that may have files for the trash.
+    fn versions_needed(&self, line: &Timeline, examined: u64) -> u64 {
+        let mut needed = 0;
+        let mut is_protected = false;
+        for (count, version) in (1..).zip(contents(line)) {
+            if is_protected && version.publisher == self.local() && version.version > examined {
+                needed = count;
+            }
+            is_protected |= deletes_into_trash(version);
+        }
+        needed
+    }
+
+    /// Links what was deleted from this machine's unexamined versions, from the Unix time `from_milliseconds` on.
+    #[boxed]
+    async fn link_deleted(
+        &self,
+        line: &Timeline,
+        record: &mut TrashRecord,
+        from_milliseconds: u64,
+        wait: CopyWait,
+    ) -> Result<()> {
+        let versions: Vec<_> = contents(line).cloned().collect();
+        let mut examined = record.examined;
+        let mut entries = Vec::new();
+        for (at, old) in versions.iter().enumerate().rev() {
+            if old.publisher != self.local() || old.version <= examined {
+                continue;
+            }
+            // No floor passes a head, so the versions above it can wait too.
+            let Some(next) = versions[..at].iter().rfind(|next| next.continues(old)) else { break };
+            if deletes_into_trash(next) && next.time_milliseconds >= from_milliseconds {
+                entries.extend(self.entries_for_trash(&versions[at..], next).await?);
+            }
+            examined = old.version;
+        }
+        if !entries.is_empty() {
+            if !self.has_snapshots().await {
+                return Err(FsError::NotUpgraded(record.name.clone()));
+            }
+            record.oldest = self.change_trash(line.current(), entries, &|_| false, wait).await?;
+        }
+        record.examined = examined;
+        record.failure = None;
+        Ok(())
+    }
+
+    /// Returns what `next` has deleted of the first of `versions`, which the earlier ones follow.
+    async fn entries_for_trash(&self, versions: &[Publication], next: &Publication) -> Result<Vec<TrashEntry>> {
+        let last = self.open_version(versions[0].clone())?;
+        let nodes = self.nodes(&last);
+        let last_attributes = View::of_attributes(self, last);
+        let removed_milliseconds = next.time_milliseconds;
+        let since = self.now();
+        let mut entries = Vec::new();
+        for deletion in self.deletions(&versions[0], next).await? {
+            let path = deletion.path;
+            let is_directory = nodes.is_directory(deletion.link.cid).await?;
+            if is_scratch(&path, is_directory) {
+                continue;
+            }
+            let mut source = &versions[0];
+            if is_directory {
+                source = self.before_emptying(versions, &path, removed_milliseconds).await;
+            }
+            let mut link = deletion.link;
+            let mut attribute_view = last_attributes.clone();
+            if *source != versions[0] {
+                link = self.link_in(source, &path).await?.unwrap_or(link);
+                attribute_view = View::of_attributes(self, self.open_version(source.clone())?);
+            } else if deletion.files == 0 {
+                continue;
+            }
+            let attributes = match attribute_view {
+                Some(view) if !source.lineage.has_state => view.link(&attribute_path(&path)).await?,
+                _ => None,
+            };
+            let batch = BatchName { version: source.version, removed_milliseconds, since, depth: path.len() };
+            entries.push(TrashEntry { batch, path, link, attributes, wrapped_key: source.wrapped_key });
+        }
+        Ok(entries)
+    }
+
+    /// Links what was deleted from the Unix time `milliseconds` on, because a user is about to drop the versions from
+    /// before it. The caller holds the name's lock.
+    pub(super) async fn keep_deleted_since(&self, line: &Timeline, milliseconds: u64) -> Result<()> {
+        if self.deps.trash_period.is_zero() || contents(line).all(|of| of.time_milliseconds < milliseconds) {
+            return Ok(());
+        }
+        let mut record = self.trash_record(line.current())?;
+        self.link_deleted(line, &mut record, milliseconds, CopyWait::default()).await?;
+        Ok(self.save_trash_record(&record).await?)
+    }
+
+    /// Makes sure that the periods in this machine's trash trees of a name are watched, even if its record was lost.
+    pub(crate) async fn watch_trash(&self, current: &Publication) -> Result<()> {
+        let name = current.name.as_deref().unwrap_or_default();
+        if self.deps.catalogue.trash_trees(name).iter().all(|tree| tree.publisher != self.local()) {
+            return Ok(());
+        }
+        let volume = self.volume(name);
+        let _publisher = volume.publisher.lock().await;
+        let record = self.trash_record(current)?;
+        if record.oldest.is_none() {
+            self.expire_batches(current, record).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes the files whose period is over out of this machine's trash trees.
+    #[boxed]
+    pub(crate) async fn expire_deleted(&self) {
+        for (_, record) in DELETED.load::<TrashRecord>(&self.deps.store, None).unwrap_or_default() {
+            if let Err(error) = self.expire_deleted_of(&record).await {
+                tracing::debug!(%error, "cannot free the deleted files of a name");
+            }
+        }
+    }
+
+    async fn expire_deleted_of(&self, seen: &TrashRecord) -> Result<()> {
+        let name = &seen.name;
+        let Some(start) = seen.oldest else {
+            if self.deps.catalogue.current_with_name(name).iter().all(|newest| newest.removed) {
+                self.deps.store.remove_record(DELETED.key(name, &[])).await?;
+            }
+            return Ok(());
+        };
+        let is_running = self.now().checked_sub(start).is_some_and(|age| age <= self.deps.trash_period.as_secs());
+        // A data directory from a backup would replace a newer tree.
+        if is_running || !self.deps.catch_up.refresh(name).await {
+            return Ok(());
+        }
+        let volume = self.volume(name);
+        let _publisher = volume.publisher.lock().await;
+        let shared = self.writable(name);
+        match shared.timeline_by(&self.local()).or(shared.timelines().first()).map(Timeline::current) {
+            Some(current) => self.expire_batches(current, self.trash_record(current)?).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn expire_batches(&self, current: &Publication, mut record: TrashRecord) -> Result<()> {
+        let ended_before = self.now().saturating_sub(self.deps.trash_period.as_secs());
+        let is_over = move |batch: &BatchName| batch.since < ended_before;
+        record.oldest = self.change_trash(current, Vec::new(), &is_over, CopyWait::default()).await?;
+        Ok(self.save_trash_record(&record).await?)
+    }
+
+    fn trash_record(&self, version: &Publication) -> Result<TrashRecord, StoreError> {
+        let name = version.name.clone().unwrap_or_default();
+        let saved = DELETED.load(&self.deps.store, Some(&name))?.pop();
+        Ok(saved.map_or_else(|| TrashRecord { name, ..TrashRecord::default() }, |(_, record)| record))
+    }
+
+    async fn save_trash_record(&self, record: &TrashRecord) -> Result<(), StoreError> {
+        self.deps.store.put_record(DELETED.key(&record.name, &[]), records::encode(record)).await
+    }
+}

@@ -1,0 +1,61 @@
+//! Asks the person at a terminal before a command does what is hard to undo.
+
+use std::io::{self, IsTerminal as _};
+
+use p2p_node_api::{client::ApiClient, commands::space::DropPreviewRequest};
+use p2p_node_local::error::{Error, Result};
+
+use super::{
+    global::GlobalOptions,
+    output::{self, single_result},
+    text,
+};
+
+/// Returns whether there is a terminal on which to ask.
+pub(super) fn is_possible() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// Returns whether the answer to `question` is yes.
+pub(super) async fn ask(question: &str) -> bool {
+    eprint!("{} [y/N] ", text::escape(question));
+    // A thread of the runtime would keep the process from ending after Ctrl-C.
+    let (reply, answer) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || reply.send(io::stdin().lines().next()));
+    matches!(answer.await, Ok(Some(Ok(line))) if matches!(&*line.trim().to_lowercase(), "y" | "yes"))
+}
+
+/// Says what a command is about to do, and fails unless the user agrees.
+pub(super) async fn confirm(effect: &str) -> Result<()> {
+    if ask(&format!("{effect} Go ahead?")).await { Ok(()) } else { Err(Error::refused("Nothing was changed")) }
+}
+
+/// Says how many versions `rm --now` or `--keep` is about to drop. On a terminal it asks, unless `yes` has answered.
+pub(super) async fn confirm_drop(
+    request: DropPreviewRequest,
+    yes: bool,
+    client: &ApiClient,
+    global: &GlobalOptions,
+) -> Result<()> {
+    let asks = !yes && is_possible();
+    if global.json || !asks && global.quiet > 0 {
+        return Ok(());
+    }
+    // The command itself reports a wrong reference, and works with an older daemon.
+    let preview = async { single_result(client.call(&request).await?, |_| {}).await }.await;
+    let count = preview.map_or(0, |preview| preview.versions);
+    if count == 0 {
+        return Ok(());
+    }
+    let option = request.keep.map_or_else(|| "--now".to_owned(), |keep| format!("--keep {keep}"));
+    let effect = format!(
+        "{option} drops {} of {}, which can then be restored only until --gc-grace is over.",
+        text::versions(count),
+        request.reference
+    );
+    if asks {
+        return confirm(&effect).await;
+    }
+    output::note(&text::escape(&effect));
+    Ok(())
+}
