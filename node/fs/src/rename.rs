@@ -57,6 +57,9 @@ impl Fs {
         {
             catalogue.set_copies(renamed, Some(current.replicas)).await?;
         }
+        if let Err(error) = self.carry_trash(line.current(), &current).await {
+            tracing::warn!(%error, "cannot move the deleted files along, so they stay with the former name");
+        }
         drop(publisher);
 
         // Whoever learns of the removal must be able to find both.

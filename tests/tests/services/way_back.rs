@@ -6,8 +6,8 @@ use std::{
 };
 
 use p2p_node::api::commands::{
-    names::LsRemovedRequest, removed::LsRemovedInsideRequest, restore::RestoreRequest, space::ForgetRequest,
-    sync::SyncStartRequest,
+    copies::CopiesRequest, edit::MvRequest, names::LsRemovedRequest, removed::LsRemovedInsideRequest,
+    restore::RestoreRequest, space::ForgetRequest, stat::StatLocalRequest, sync::SyncStartRequest,
 };
 use serde_json::{Value, json};
 use tokio::time::{advance, sleep};
@@ -89,6 +89,37 @@ async fn what_an_add_deletes_outlasts_its_versions_until_the_trash_period_ends()
     home.wait_until_freed(&films).await;
     assert!(trash(&home, DESK).await.is_empty());
     assert!(notices(&home, DESK).await.is_empty(), "thinning is not reported");
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_files_follow_a_rename_and_get_the_copies_of_their_name() {
+    let mut home = Household::found(2).await;
+    home.restart_with(DESK, |settings| settings.trash_period = HOUR).await;
+    add_and_delete(&home, "docs/old", json!({ "name": "docs", "replicas": 1, "preserve": true })).await;
+    outdate(&home).await;
+    until("it is in the trash", async || trash(&home, DESK).await == ["docs/old"]).await;
+    let request = json!({ "sources": ["docs"], "destination": "papers" });
+    home.on(DESK).command::<MvRequest>(request).await.expect("it is renamed");
+    until("the first tree is gone", async || {
+        home.on(NAS).library.fs().named("docs").timelines()[0].keepers().len() == 1
+    })
+    .await;
+    home.wait_for_gc_cycle().await;
+    let (chunks, _) = home.stat(NAS, "papers@1/old").await;
+    home.on(NAS).command::<CopiesRequest>(json!({ "reference": "papers", "copies": 2 })).await.expect("it is set");
+    // The writer may have a surplus copy, so counting copies would prove nothing.
+    for client in home.all() {
+        until("both machines want their copy", async || {
+            let stored = client.command::<StatLocalRequest>(json!({})).await.expect("the store is readable");
+            chunks.iter().all(|cid| stored.iter().any(|chunk| chunk.cid == *cid && chunk.wanted == 2))
+        })
+        .await;
+    }
+    home.restore(NAS, "papers/old").await;
+    home.wait_for_file("papers/old", "content of docs/old").await;
+    for machine in [NAS, DESK] {
+        assert!(notices(&home, machine).await.is_empty(), "a rename drops nothing");
+    }
 }
 
 #[tokio::test(start_paused = true)]

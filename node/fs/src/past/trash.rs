@@ -180,6 +180,35 @@ impl Fs {
         Ok(self.save_trash_record(&record).await?)
     }
 
+    /// Links the deleted files of the timeline of `old` into the trash of the name that it has as `renamed`. The caller
+    /// holds the lock of the new name.
+    #[boxed]
+    pub(crate) async fn carry_trash(&self, old: &Publication, renamed: &Publication) -> Result<()> {
+        let now = self.now();
+        let mut entries = Vec::new();
+        for tree in self.trash_trees_of(old) {
+            let attribute_view = View::of_attributes(self, self.open_version(tree.clone())?);
+            for batch in self.batches_in(&tree).await? {
+                let directory = batch.name.locate(&[]);
+                let Some(link) = batch.view.link(&directory).await? else { continue };
+                let attributes = match &attribute_view {
+                    Some(view) => view.link(&attribute_path(&directory)).await?,
+                    None => None,
+                };
+                // Another machine's running time means nothing here.
+                let since = if tree.publisher == self.local() { batch.name.since } else { now };
+                let batch = BatchName { since, ..batch.name };
+                entries.push(TrashEntry { batch, path: Vec::new(), link, attributes, wrapped_key: tree.wrapped_key });
+            }
+        }
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let mut record = self.trash_record(renamed)?;
+        record.oldest = self.change_trash(renamed, entries, &|_| false, CopyWait::default()).await?;
+        Ok(self.save_trash_record(&record).await?)
+    }
+
     /// Makes sure that the periods in this machine's trash trees of a name are watched, even if its record was lost.
     pub(crate) async fn watch_trash(&self, current: &Publication) -> Result<()> {
         let name = current.name.as_deref().unwrap_or_default();
