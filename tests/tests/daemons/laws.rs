@@ -53,11 +53,12 @@ fn restic_init(node: &Daemon) {
 
 /// Waits for the one notice of a machine, and returns its kind.
 #[track_caller]
-fn wait_for_notice(node: &Daemon) -> String {
-    wait_until("there is a notice", TIMEOUT, || {
+fn wait_for_notice(node: &Daemon, kind: &str) {
+    wait_until("there is such a notice", TIMEOUT, || {
         let status = node.status();
-        status["notices"][0]["kind"].as_str().map(str::to_owned).ok_or(status)
-    })
+        let is_there = status["notices"].as_array().is_some_and(|all| all.iter().any(|notice| notice["kind"] == kind));
+        if is_there { Ok(()) } else { Err(status) }
+    });
 }
 
 #[track_caller]

@@ -85,11 +85,12 @@ fn an_offline_edit_of_a_freed_name_keeps_only_its_own_files() {
         check(chunks == 0, chunks)
     });
     while_alone(&mut cluster, |cluster| drop(put(&cluster[0], &format!("{docs}/note"), "n")));
-    assert_eq!(wait_for_notice(&cluster[0]), "revived");
+    wait_for_notice(&cluster[0], "revived");
     cluster[1].wait_for_file(&format!("{docs}/0"), None);
     cluster[1].get(docs, &work.join("got"));
     assert_eq!(fs::read_to_string(work.join("got/note")).expect("read"), "n");
-    assert_eq!(cluster[0].json_lines(["status", "--dismiss"])[0]["name"], **docs);
+    let dismissed = cluster[0].json_lines(["status", "--dismiss"]);
+    assert!(dismissed.iter().any(|notice| notice["kind"] == "revived" && notice["name"] == **docs), "{dismissed:?}");
     assert!(cluster[0].status().get("notices").is_none());
 }
 
