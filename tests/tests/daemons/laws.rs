@@ -51,7 +51,7 @@ fn restic_init(node: &Daemon) {
     restic_save(node, "keys", "key");
 }
 
-/// Waits for the one notice of a machine, and returns its kind.
+/// Waits until a machine has a notice of this kind.
 #[track_caller]
 fn wait_for_notice(node: &Daemon, kind: &str) {
     wait_until("there is such a notice", TIMEOUT, || {
