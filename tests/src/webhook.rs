@@ -8,12 +8,12 @@ use std::{
 use axum::{
     Json, Router,
     http::{HeaderMap, StatusCode},
-    routing::post,
+    routing::{get, post},
 };
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 
-/// Takes JSON at `/topic` until it is dropped.
+/// Takes JSON at `/topic` until it is dropped. A GET of `/alive` counts as the message "alive".
 pub struct Webhook {
     /// Where it listens.
     pub address: SocketAddr,
@@ -32,13 +32,15 @@ impl Webhook {
         let inbox = taken.clone();
         let take = async move |headers: HeaderMap, Json(message): Json<Value>| {
             if headers.get("authorization").and_then(|value| value.to_str().ok()) != authorization {
-                return StatusCode::UNAUTHORIZED;
+                return (StatusCode::UNAUTHORIZED, "");
             }
             let taken = inbox.lock().expect("no panic").as_mut().map(|inbox| inbox.push(message));
-            taken.map_or(StatusCode::SERVICE_UNAVAILABLE, |()| StatusCode::OK)
+            taken.map_or((StatusCode::SERVICE_UNAVAILABLE, "/topic is closed"), |()| (StatusCode::OK, ""))
         };
+        let inbox = taken.clone();
+        let beat = async move || inbox.lock().expect("no panic").get_or_insert_default().push("alive".into());
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-        let routes = Router::new().route("/topic", post(take));
+        let routes = Router::new().route("/topic", post(take)).route("/alive", get(beat));
         runtime.spawn(async { axum::serve(tokio::net::TcpListener::from_std(listener)?, routes).await });
         Self { address, taken, _runtime: runtime }
     }

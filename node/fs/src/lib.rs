@@ -7,6 +7,7 @@
 //! versions are merged. The [`drive`] offers all names with the operations of POSIX.
 
 mod anchor;
+mod census;
 mod claim;
 mod commit;
 mod copies;
@@ -72,6 +73,7 @@ use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
 
 pub use self::{
     anchor::PathAnchor,
+    census::{AilingName, CensusOutcome, CopyCensus, NameHealth},
     claim::{Author, SyncedSource},
     commit::{CopyWait, Receipt, VersionRemark},
     copy_count::CopyCount,

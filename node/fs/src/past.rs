@@ -21,7 +21,7 @@ use p2p_node_content::inspect::ReadError;
 use p2p_node_util::boxed;
 use p2p_protocol::{catalogue::Publication, dag::ChildLink};
 
-pub(crate) use self::usage::{ChunkTally, ChunkVisitor, short_id};
+pub(crate) use self::usage::short_id;
 pub use self::{
     changes::{ChangeCounts, FileChange, FileChangeKind},
     dropped::DroppedVersion,

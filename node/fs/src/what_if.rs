@@ -1,32 +1,33 @@
 //! What the loss of machines would cost: computed from the holders of every chunk, or tried in a drill.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
-    mem,
-};
+mod files;
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use futures::TryStreamExt as _;
 use p2p_node_cluster::copies::holders::HolderFinder;
 use p2p_node_content::inspect::{DRILL_FILES, DrillOutcome};
 use p2p_node_util::{boxed, progress::JobProgress};
-use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication, replicate::max_candidates};
+use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication, manifest::ManifestRef, replicate::max_candidates};
 use rand::seq::SliceRandom as _;
 use tokio::sync::watch::Sender;
 
 use crate::{
     Fs, Result,
-    past::{ChunkTally, ChunkVisitor, short_id},
+    census::{ListedChunks, LiveName},
+    past::short_id,
 };
-
-/// Chunks per question to a peer.
-const BATCH: usize = 1024;
 
 /// What would happen if some machines died now.
 #[derive(Clone, Default, Debug)]
 pub struct LossForecast {
-    /// The bytes that no other machine has.
+    /// The number of files, in current versions, with a chunk that no other machine has.
+    pub lost_files: u64,
+    /// Their whole size.
     pub lost_bytes: u64,
-    /// References to the names whose current version has some of them.
+    /// The paths of the first of them.
+    pub lost_paths: Vec<String>,
+    /// References to the names whose current version has such chunks.
     pub lost: Vec<String>,
     /// The other names that have some of them, in earlier versions or in the trash.
     pub lost_history: Vec<String>,
@@ -43,59 +44,79 @@ struct SurvivorCensus {
     full: BTreeSet<PeerId>,
     finder: HolderFinder,
     progress: Sender<JobProgress>,
-    /// The copies that the name at hand wants.
-    replicas: u8,
-    waiting: Vec<ChunkRef>,
-    has_found_loss: bool,
-    counted: HashSet<[u8; 8]>,
+    lost: HashSet<[u8; 8]>,
+    copied: HashSet<[u8; 8]>,
     forecast: LossForecast,
 }
 
-impl ChunkVisitor for SurvivorCensus {
-    async fn visit(&mut self, chunk: ChunkRef) {
-        self.waiting.push(chunk);
-        if self.waiting.len() == BATCH {
-            self.ask().await;
-        }
-    }
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum VersionFate {
+    Survives,
+    LosesChunks,
+    /// Its manifest is out of reach already, so there is no telling which files survive.
+    Unlisted,
 }
 
 impl SurvivorCensus {
-    /// Returns whether the `versions` would lose a chunk that `tally` has not seen before.
-    async fn loses(&mut self, tally: &mut ChunkTally, versions: &[Publication]) -> bool {
-        tally.visit_versions(&self.fs.clone(), versions, self).await;
-        self.ask().await;
-        let lacks_manifest = mem::take(&mut tally.is_incomplete);
-        mem::take(&mut self.has_found_loss) || lacks_manifest
-    }
-
-    async fn ask(&mut self) {
-        let chunks = mem::take(&mut self.waiting);
-        let hashes: Vec<_> = chunks.iter().map(|chunk| chunk.cid.hash).collect();
-        let local = self.fs.local();
-        for (chunk, mut holders) in chunks.iter().zip(self.finder.find(&hashes, self.replicas).await) {
-            if !self.dead.contains(&local) && self.fs.deps.references.holds(chunk).unwrap_or(false) {
-                holders.push(local);
+    async fn add_name(&mut self, live: LiveName) {
+        let mut base = None;
+        let mut is_lost = false;
+        let mut roots = HashSet::new();
+        for head in &live.heads {
+            // Two heads may lack the same chunk, which their difference would not show.
+            base = None;
+            let fate = self.fate(head, &mut base).await;
+            if fate == VersionFate::Survives || !roots.insert(head.root) {
+                continue;
             }
-            self.count(chunk, &holders);
+            is_lost = true;
+            self.forecast.lost.push(self.fs.short_reference(head));
+            if fate == VersionFate::Unlisted {
+                self.forecast.add_file(live.name.clone(), head.size);
+            } else {
+                self.forecast.add_files(&self.fs, head, &self.lost).await;
+            }
         }
-        self.progress.send_modify(|now| now.bytes += chunks.iter().map(|chunk| u64::from(chunk.length)).sum::<u64>());
+        let mut loses_history = false;
+        for version in &live.earlier {
+            loses_history |= self.fate(version, &mut base).await != VersionFate::Survives;
+        }
+        if loses_history && !is_lost {
+            self.forecast.lost_history.push(live.name);
+        }
     }
 
-    fn count(&mut self, chunk: &ChunkRef, holders: &[PeerId]) {
-        let bytes = u64::from(chunk.length);
-        if holders.is_empty() {
-            self.has_found_loss = true;
-            self.forecast.lost_bytes += if self.counted.insert(short_id(chunk.cid)) { bytes } else { 0 };
-            return;
+    /// Asks for the chunks that `version` has beyond `base`, and makes it the next base.
+    async fn fate(&mut self, version: &Publication, base: &mut Option<ManifestRef>) -> VersionFate {
+        let job = self.fs.listing_job(version);
+        let mut listed = ListedChunks::new(version, *base, &job);
+        let mut fate = VersionFate::Survives;
+        while let Some(chunks) = listed.next().await {
+            let found = self.fs.holders_of(&mut self.finder, &chunks, version.replicas).await;
+            for (chunk, mut holders) in chunks.iter().zip(found) {
+                holders.retain(|holder| !self.dead.contains(holder));
+                if holders.is_empty() {
+                    self.lost.insert(short_id(chunk.cid));
+                    fate = VersionFate::LosesChunks;
+                } else {
+                    self.count_repair(chunk, &holders, version.replicas);
+                }
+            }
+            let bytes: u64 = chunks.iter().map(|chunk| u64::from(chunk.length)).sum();
+            self.progress.send_modify(|now| now.bytes += bytes);
         }
+        *base = listed.as_base();
+        if listed.is_unreadable { VersionFate::Unlisted } else { fate }
+    }
+
+    fn count_repair(&mut self, chunk: &ChunkRef, holders: &[PeerId], replicas: u8) {
+        let bytes = u64::from(chunk.length);
         // As in repair, the nearest machines that have the chunk or room for it become its replica set.
-        let mut heirs =
-            self.fs.deps.locate.ranked_cached(&chunk.key(), max_candidates(self.replicas) + self.dead.len());
+        let mut heirs = self.fs.deps.locate.ranked_cached(&chunk.key(), max_candidates(replicas) + self.dead.len());
         heirs.retain(|peer| !self.dead.contains(peer) && (holders.contains(peer) || !self.full.contains(peer)));
-        heirs.truncate(self.replicas.into());
+        heirs.truncate(replicas.into());
         heirs.retain(|peer| !holders.contains(peer));
-        if !heirs.is_empty() && self.counted.insert(short_id(chunk.cid)) {
+        if !heirs.is_empty() && self.copied.insert(short_id(chunk.cid)) {
             heirs.into_iter().for_each(|peer| *self.forecast.copied.entry(peer).or_default() += bytes);
         }
     }
@@ -121,31 +142,16 @@ impl Fs {
             full: full.chain(self.deps.store.usage().full.then(|| self.local())).collect(),
             finder: finder.without(dead.clone()),
             progress: progress.clone(),
-            replicas: 0,
-            waiting: Vec::new(),
-            has_found_loss: false,
-            counted: HashSet::new(),
+            lost: HashSet::new(),
+            copied: HashSet::new(),
             forecast: LossForecast::default(),
         };
-        let mut names = self.space_takers(None).await?;
+        self.prepare_listing().await;
+        let mut names = self.live_names(|_| true).await?;
         // A chunk counts once, for the name that wants the most copies of it.
-        names.sort_by_key(|version| std::cmp::Reverse(version.replicas));
-        for version in names {
-            census.replicas = version.replicas;
-            let mut tally = ChunkTally::default();
-            let shared = self.deps.catalogue.shared(&version.subject());
-            let mut earlier = Vec::new();
-            if let Some(line) = shared.timeline_of(&version) {
-                let (periodic, deletions) = self.deps.catalogue.snapshots_by_purpose(line);
-                earlier = [line.versions(), &periodic, &deletions].concat();
-            }
-            earlier.retain(Publication::is_content);
-            let is_lost = version.is_content() && census.loses(&mut tally, std::slice::from_ref(&version)).await;
-            match (is_lost, census.loses(&mut tally, &earlier).await) {
-                (true, _) => census.forecast.lost.push(self.short_reference(&version)),
-                (false, true) => census.forecast.lost_history.push(version.name.unwrap_or(version.label)),
-                (false, false) => {}
-            }
+        names.sort_by_cached_key(|live| std::cmp::Reverse(live.versions().map(|version| version.replicas).max()));
+        for live in names {
+            census.add_name(live).await;
         }
 
         let connected = self.deps.locate.connected();
@@ -153,6 +159,7 @@ impl Fs {
         silent.extend(self.deps.catch_up.members().into_iter().filter(|member| !connected.contains(member)));
         silent.retain(|peer| !dead.contains(peer) && !self.deps.catalogue.is_excluded(peer));
         census.forecast.lost.sort();
+        census.forecast.lost_paths.sort();
         Ok(LossForecast { silent, ..census.forecast })
     }
 

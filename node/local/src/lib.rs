@@ -11,3 +11,4 @@ pub mod settings;
 pub mod shares;
 pub mod status;
 pub mod system_service;
+mod verdict;

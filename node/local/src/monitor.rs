@@ -1,18 +1,21 @@
 //! Watches over the network in the background (`docs/dev/monitor.md`).
 //!
-//! A [`review`] writes this machine's status on its [card](cards), which the [`exchange`] spreads. It then takes the
-//! verdict of `status` over all cards, and opens or closes [`alerts`], whose messages wait for their [`delivery`]. A
-//! weekly [`drill`] adds to the status.
+//! A [`review`] takes the [verdict](crate::verdict), and writes this machine's part on its [card](cards), which the
+//! [`exchange`] spreads. It opens or closes [`alerts`], whose messages wait for their [`delivery`], and allows the
+//! [`heartbeat`]. The [`census`], the [`dates`] and a weekly [`drill`] add to the facts.
 
 mod alerts;
 mod cards;
+mod census;
+mod dates;
 mod delivery;
 mod drill;
 mod exchange;
+mod heartbeat;
 mod review;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
@@ -20,21 +23,23 @@ use std::{
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
 use p2p_node_net::{NetError, protocol_name};
-use p2p_node_util::lock;
+use p2p_node_util::{boxed, lock};
 use p2p_protocol::{PeerId, admission::Membership};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
 
-pub use self::delivery::AlertSender;
-use self::{alerts::AlertLedger, cards::CardBoard, review::FolderLag};
+use self::{alerts::AlertLedger, cards::CardBoard, census::CensusState, dates::FolderLag, review::ReviewOutcome};
 pub(crate) use self::{
     cards::MachineCard,
+    census::take_census,
+    dates::CardDates,
     exchange::{ask_any, ask_for_verdict, tell_all},
 };
+pub use self::{delivery::AlertSender, heartbeat::HeartbeatSender};
 use crate::{
     identity::write_secret,
     node::{LocalNode, Services},
-    report::{Alert, DrillReport},
+    report::{Alert, DrillReport, NoticeLine, SafetyLevel},
     settings::{HttpOrigin, Settings},
 };
 
@@ -57,6 +62,8 @@ struct MonitorRecord {
     others: CardBoard,
     /// The folders that are not up to date, by name.
     lags: BTreeMap<String, FolderLag>,
+    /// All pins by name, the incomplete ones with the time since which they are.
+    pins: BTreeMap<String, Option<u64>>,
     alerts: AlertLedger,
     drill: Option<DrillReport>,
     /// The time of that drill, or of the first start.
@@ -80,6 +87,8 @@ pub struct Monitor {
     queues_changed: watch::Sender<()>,
     /// Signals that the verdict may have changed.
     news: watch::Sender<()>,
+    census: watch::Sender<CensusState>,
+    reviewed: watch::Sender<ReviewOutcome>,
 }
 
 impl Monitor {
@@ -103,6 +112,8 @@ impl Monitor {
             card_changed: watch::Sender::default(),
             queues_changed: watch::Sender::default(),
             news: watch::Sender::default(),
+            census: watch::Sender::default(),
+            reviewed: watch::Sender::default(),
         })
     }
 
@@ -159,10 +170,42 @@ impl Monitor {
         self.record().drill.clone()
     }
 
-    /// Returns the folders that have had unsaved changes, or a pause, for a week.
-    pub(crate) fn stale_folders(&self) -> Vec<String> {
-        let now = self.now();
-        self.record().lags.iter().filter(|(_, lag)| lag.since + WEEK <= now).map(|(name, _)| name.clone()).collect()
+    pub(crate) fn own_card(&self) -> Arc<MachineCard> {
+        Arc::new(self.record().own.clone())
+    }
+
+    pub(crate) fn dates(&self) -> CardDates {
+        self.record().dates()
+    }
+
+    pub(crate) fn dismissed(&self) -> BTreeSet<String> {
+        self.record().alerts.dismissed.clone()
+    }
+
+    /// Counts the findings of the last review that have this level.
+    pub(crate) fn count_findings(&self, level: SafetyLevel) -> usize {
+        self.reviewed.borrow().levels.values().filter(|found| **found == level).count()
+    }
+}
+
+impl LocalNode {
+    /// Ends the notices, and the alerts about machines that are not connected, which cannot end them. Returns both.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    #[boxed]
+    pub async fn dismiss(&self) -> crate::error::Result<Vec<NoticeLine>> {
+        let mut lines: Vec<_> = self.fs().dismiss_notices().await?.iter().map(NoticeLine::from).collect();
+        let monitor = self.monitor();
+        for machine in self.status().facts(None).status.machines.iter().filter(|machine| !machine.connected) {
+            for Alert { kind, label, message } in monitor.record().alerts.dismiss(&machine.peer_id) {
+                lines.push(NoticeLine { kind, name: label, message });
+            }
+        }
+        monitor.save().await;
+        monitor.queues_changed.send_replace(());
+        monitor.news.send_replace(());
+        Ok(lines)
     }
 }
 

@@ -25,7 +25,9 @@ pub use self::ConfirmedCopies as Copies;
 pub(crate) use self::time::rfc3339_ago;
 pub use self::{
     access::{LoginCode, LoginLine, MountReport, ShareLine},
-    household::{Alert, AlertChange, AlertEvent, AlertReceiverLine, DrillReport, MachineFolder, WhatIfReport},
+    household::{
+        Alert, AlertChange, AlertEvent, AlertReceiverLine, DrillReport, MachineFolder, MachinePin, WhatIfReport,
+    },
     names::{CopiesLine, OtherVersion, RemovalScope, RemovedLine},
     network::{
         DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,

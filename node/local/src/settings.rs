@@ -129,6 +129,8 @@ pub struct Settings {
     pub on_alert: Option<AlertCommand>,
     /// The address to which the daemon posts each alert.
     pub alert_url: Option<AlertUrl>,
+    /// The address that the daemon requests every five minutes while all is well.
+    pub heartbeat_url: Option<AlertUrl>,
     /// Whether the daemon shows alerts on a desktop, if there is one.
     pub desktop_alerts: bool,
     /// The settings file that decides the role, unless an option or the environment does.
@@ -266,6 +268,8 @@ pub struct PartialSettings {
     pub on_alert: Option<AlertCommand>,
     /// As [`Settings::alert_url`].
     pub alert_url: Option<AlertUrl>,
+    /// As [`Settings::heartbeat_url`].
+    pub heartbeat_url: Option<AlertUrl>,
     /// As [`Settings::desktop_alerts`].
     pub desktop_alerts: Option<bool>,
 }
@@ -308,6 +312,7 @@ impl PartialSettings {
             download_rate: self.download_rate.or(other.download_rate),
             on_alert: self.on_alert.or(other.on_alert),
             alert_url: self.alert_url.or(other.alert_url),
+            heartbeat_url: self.heartbeat_url.or(other.heartbeat_url),
             desktop_alerts: self.desktop_alerts.or(other.desktop_alerts),
         }
     }
@@ -392,6 +397,7 @@ impl Settings {
             download_rate: partial.download_rate.unwrap_or(0),
             on_alert: partial.on_alert,
             alert_url: partial.alert_url,
+            heartbeat_url: partial.heartbeat_url,
             desktop_alerts: partial.desktop_alerts.unwrap_or(true),
             role_file: None,
         };

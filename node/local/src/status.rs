@@ -5,42 +5,37 @@
 
 mod chunks;
 mod counters;
-mod faults;
-mod finding;
+mod facts;
 mod folders;
 mod isolation;
 mod machines;
 mod members;
 mod peers;
 mod space;
-mod verdict;
 mod what_if;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_node_util::worker::{WorkerActivity, WorkerSnapshot};
+use tokio::time::Instant;
 
 pub use self::{chunks::GcResponse, counters::NodeCounters, folders::sync_line, peers::peer_label};
-pub(crate) use self::{
-    faults::Voice,
-    finding::{Finding, Patience},
-    verdict::sentence,
-};
 use crate::{
     monitor,
     node::{LocalNode, Services},
     report::{
-        DiskStatus, IdentityFault, MachineState, NoticeLine, ReplicationStatus, SafetyLevel, SafetyReport,
-        StatusReport, TaskReport, TransferTotals,
+        DiskStatus, IdentityFault, NoticeLine, ReplicationStatus, SafetyReport, StatusReport, TaskReport,
+        TransferTotals,
     },
-    settings::MachineRole,
+    verdict::{Facts, Voice, judge},
 };
 
 /// Cap on the count of damaged chunks. More than this means a failing disk anyway.
 const MAX_DAMAGED_COUNT: usize = 10_000;
 /// Unreadable files that are listed for each synced folder.
 const MAX_SKIPPED: usize = 20;
+/// How long after a request for the status a census is still waited for. The answer is due in two seconds.
+const CENSUS_DEADLINE: Duration = Duration::from_millis(1500);
 
 /// The status facade of a running node.
 #[derive(Clone, Copy, Debug)]
@@ -130,57 +125,23 @@ impl NodeStatus<'_> {
 
     /// Returns the status with the machines and the verdict.
     pub async fn checked_report(self) -> StatusReport {
-        let findings = self.services.copy_check.findings().await;
-        let status = self.report_with_machines(findings.as_ref());
-        let mut copies = verdict::copies(&status, findings.as_ref());
-        // A light machine has no copies to compare. Nor can a newcomer, while the others count on a machine that it
-        // has never met.
-        let lacks_machine = status.machines.iter().any(|machine| machine.state == MachineState::Away);
-        let cannot_tell = match status.role {
-            MachineRole::Light => copies.level != SafetyLevel::Empty,
-            MachineRole::Full => copies.level == SafetyLevel::Unknown && lacks_machine,
-        };
-        if cannot_tell && let Some(theirs) = monitor::ask_for_verdict(self.node).await {
-            copies = theirs;
+        let mut facts = self.checked_facts().await;
+        if facts.needs_second_opinion() {
+            facts.borrowed = monitor::ask_for_verdict(self.node).await;
         }
-        let faults = [self.own_faults(&status, findings.as_ref(), Voice::ThisMachine), self.others_faults(&status)];
-        let mut safety = verdict::combine(faults.concat(), copies);
+        let mut safety = judge(&facts, Voice::ThisMachine).summary();
         safety.notes.extend(upgrade_note(self.services));
-        StatusReport { safety: Some(safety), ..status }
-    }
-
-    pub(crate) fn report_with_machines(self, findings: Option<&CopyFindings>) -> StatusReport {
-        let status = self.report();
-        StatusReport { machines: machines::list(self.node, &status, findings), ..status }
+        StatusReport { safety: Some(safety), ..facts.status }
     }
 
     /// Checks the copies, and leaves all other trouble out.
     pub(crate) async fn verdict_on_copies(self) -> SafetyReport {
-        let findings = self.services.copy_check.findings().await;
-        verdict::copies(&self.report_with_machines(findings.as_ref()), findings.as_ref())
+        judge(&self.checked_facts().await, Voice::Label).summary_of_copies()
     }
 
-    pub(crate) fn own_faults(
-        self,
-        status: &StatusReport,
-        findings: Option<&CopyFindings>,
-        voice: Voice,
-    ) -> Vec<Finding> {
-        let mut found = faults::own(status, &self.node.monitor().stale_folders(), voice);
-        found.extend(verdict::loss(status, findings));
-        found
-    }
-
-    fn others_faults(self, status: &StatusReport) -> Vec<Finding> {
-        let monitor = self.node.monitor();
-        verdict::others(status, |machine| {
-            monitor.card(&machine.peer_id).map(|card| card.problems.clone()).unwrap_or_default()
-        })
-    }
-
-    /// Returns all that can raise an alert, beside the [own faults](Self::own_faults).
-    pub(crate) fn network_faults(self, status: &StatusReport, findings: Option<&CopyFindings>) -> Vec<Finding> {
-        [self.others_faults(status), verdict::copy_alarms(status, findings)].concat()
+    async fn checked_facts(self) -> Facts {
+        let deadline = Instant::now() + CENSUS_DEADLINE;
+        self.counted_facts(self.services.copy_check.findings().await, deadline).await
     }
 
     /// Returns the state of the disk.

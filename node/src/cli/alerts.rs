@@ -1,4 +1,4 @@
-//! The daemon's receivers of alerts: a program, an address and the desktop.
+//! The daemon's receivers of alerts: a program, an address and the desktop. And that of its heartbeat.
 
 mod webhook;
 
@@ -7,13 +7,21 @@ use std::collections::BTreeMap;
 use futures::FutureExt as _;
 use p2p_node_local::{
     monitor::AlertSender,
+    node::LocalNode,
     report::AlertEvent,
     settings::{AlertCommand, Settings},
 };
 use p2p_node_platform::{desktop, process::run_helper};
 
-/// Returns the receivers that the settings ask for.
-pub(super) fn receivers(settings: &Settings) -> BTreeMap<&'static str, AlertSender> {
+/// Gives the node the receivers that the settings ask for.
+pub(super) fn start(node: &LocalNode, settings: &Settings) {
+    node.send_alerts(receivers(settings));
+    if let Some(url) = settings.heartbeat_url.clone() {
+        node.send_heartbeats(Box::new(move || webhook::get(url.clone()).boxed()));
+    }
+}
+
+fn receivers(settings: &Settings) -> BTreeMap<&'static str, AlertSender> {
     let mut receivers = BTreeMap::<_, AlertSender>::new();
     if let Some(AlertCommand { program, arguments }) = settings.on_alert.clone() {
         receivers.insert(
@@ -22,7 +30,7 @@ pub(super) fn receivers(settings: &Settings) -> BTreeMap<&'static str, AlertSend
         );
     }
     if let Some(url) = settings.alert_url.clone() {
-        receivers.insert("alert-url", Box::new(move |event| webhook::post(url.clone(), json_line(&event)).boxed()));
+        receivers.insert("alert-url", Box::new(move |event| webhook::post(url.clone(), event).boxed()));
     }
     if settings.desktop_alerts && desktop::can_notify() {
         receivers.insert("desktop", Box::new(|event| desktop::notify(event.alert.message).boxed()));

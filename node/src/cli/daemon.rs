@@ -101,9 +101,12 @@ pub struct DaemonArgs {
     /// Run this program, without a shell, when trouble begins or ends; it gets one line of JSON on standard input
     #[arg(long, value_name = "COMMAND")]
     pub on_alert: Option<AlertCommand>,
-    /// Post that JSON to this address, such as a topic of ntfy or a webhook
+    /// Post that JSON to this address, such as a topic of ntfy or a webhook of Slack or Discord
     #[arg(long, value_name = "URL")]
     pub alert_url: Option<AlertUrl>,
+    /// Request this address every five minutes while all is well, so that a service outside notices silence
+    #[arg(long, value_name = "URL")]
+    pub heartbeat_url: Option<AlertUrl>,
     /// Show alerts as notifications, if there is a desktop [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub desktop_alerts: Option<bool>,
@@ -227,6 +230,7 @@ impl DaemonArgs {
             download_rate: self.download_rate,
             on_alert: self.on_alert.clone(),
             alert_url: self.alert_url.clone(),
+            heartbeat_url: self.heartbeat_url.clone(),
             desktop_alerts: self.desktop_alerts,
         })
     }
@@ -404,7 +408,7 @@ async fn serve_node(
     }
     let outcome = match DaemonListeners::open(settings, interactive).await {
         Ok(listeners) => {
-            node.send_alerts(super::alerts::receivers(settings));
+            super::alerts::start(&node, settings);
             let ready = node.ready();
             print_network_notes(&node, &ready);
             let _announcement = if !json && output::is_interactive() {

@@ -1,6 +1,6 @@
 //! `status`: whether the files are safe, then the machines, then details.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use p2p_node_api::{
@@ -43,7 +43,7 @@ pub struct StatusArgs {
     /// Exit with code 5 unless everything is safe and no alert is open; implies --check
     #[arg(long)]
     pub exit_code: bool,
-    /// End the notices about lost or unsaved writes, which you have seen, and print them
+    /// End the notices that you have seen, and the alerts about machines that are off, and print them
     #[arg(long, conflicts_with_all = ["check", "exit_code"])]
     pub dismiss: bool,
     /// Send a test message to each receiver of alerts, and say whether it arrived
@@ -150,7 +150,7 @@ fn format_status(status: &StatusReport) -> String {
         machines.truncate(MAX_MACHINES);
     }
     let mut page = verdict(status, &machines);
-    page.extend(status.alerts.iter().map(|alert| wrap("Alert: ", &text::escape(&alert.message))));
+    page.extend(alert_lines(status).iter().map(|line| wrap("Alert: ", &text::escape(line))));
     page.extend(status.drill.iter().map(|drill| wrap("", &super::verify::describe_drill(drill))));
     if let Some(file) = &status.recovery_file {
         let reminder = "The recovery code would be lost with this machine. Keep it elsewhere, and delete";
@@ -170,12 +170,34 @@ fn format_status(status: &StatusReport) -> String {
         page += &format!("\nFolders on {}\n", text::escape(&machine.name()));
         for folder in &machine.folders {
             let saved = folder.last_save.as_deref().map_or_else(|| "never".to_owned(), local_time::format);
-            page += &wrap("", &text::escape(&format!("{} (last saved {saved}): {}", folder.name, folder.summary)));
+            let mut line = format!("{} (last saved {saved}): {}", folder.name, folder.summary);
+            if !machine.connected {
+                line += &format!(" ({})", local_time::format(&machine.last_seen));
+            }
+            page += &wrap("", &text::escape(&line));
         }
     }
     page += "\nDetails\n";
     page.extend(details(status).iter().map(|(key, value)| wrap(&format!("{key:<12}"), value)));
     page
+}
+
+/// Returns the open alerts, without repeating those that the verdict has.
+fn alert_lines(status: &StatusReport) -> Vec<String> {
+    let said: Vec<_> = status.safety.iter().flat_map(|safety| safety.notes.iter().chain([&safety.summary])).collect();
+    let mut lines = Vec::new();
+    let mut kinds = BTreeSet::new();
+    for alert in &status.alerts {
+        if said.iter().any(|sentence| alert.message.starts_with(*sentence)) {
+            kinds.insert(&*alert.kind);
+        } else {
+            lines.push(alert.message.clone());
+        }
+    }
+    if !kinds.is_empty() {
+        lines.insert(0, format!("raised for the above ({}).", Vec::from_iter(kinds).join(", ")));
+    }
+    lines
 }
 
 /// Formats the daemon's verdict, the times of absences and the advice.
@@ -213,7 +235,13 @@ fn machine_table(machines: &[&MachineReport]) -> String {
             MachineState::Unreliable => "unreliable",
             MachineState::Draining => "draining",
             MachineState::Away => "away",
-            MachineState::NotStoring if machine.role == Some(MachineRole::Light) => "light",
+            MachineState::NotStoring if machine.role == Some(MachineRole::Light) => {
+                if machine.connected {
+                    "light"
+                } else {
+                    "light, off"
+                }
+            }
             MachineState::NotStoring => "not storing",
             MachineState::Excluded => "excluded",
         };
@@ -249,7 +277,7 @@ fn details(status: &StatusReport) -> Vec<(&'static str, String)> {
     rows.extend(status.receivers.iter().map(|receiver| ("Alerts", receiver_line(receiver, "nothing to send"))));
     rows.extend(status.disk.as_ref().map(|disk| ("Disk", disk_line(disk, status.capacity))));
     let replication = &status.replication;
-    rows.push(("Copies", format!("{} of each file added here", replication.factor)));
+    rows.push(("Copies", format!("{} of each new folder or file added here", replication.factor)));
     if replication.missing > 0 {
         let time = human_duration(replication.eta_seconds.unwrap_or_default().ceil());
         rows.push(("To fetch", format!("{}, which takes at least {time}", text::chunks(replication.missing))));

@@ -15,6 +15,9 @@ use super::{
     text,
 };
 
+/// Lost files that the text names. The JSON has more.
+const MAX_PATHS: usize = 20;
+
 /// Arguments of `what-if`.
 #[derive(Args, Clone, Debug)]
 pub struct WhatIfArgs {
@@ -38,19 +41,29 @@ pub(super) async fn run(
 }
 
 fn describe(report: &WhatIfReport) -> Vec<String> {
-    let is_safe = report.lost.is_empty() && report.lost_history.is_empty();
-    let lost = if is_safe {
-        "Nothing would be lost.".into()
-    } else {
-        // The list of a file's chunks may be out of reach too.
+    let mut lines = Vec::new();
+    if !report.lost.is_empty() {
+        // The list of a folder's files may be out of reach too.
         let bound = if report.away.is_empty() { "" } else { " or more" };
-        format!("{}{bound} would be lost, of:", human_size(report.lost_bytes))
-    };
-    let mut lines = vec![lost];
-    lines.extend(report.lost.iter().map(|name| format!("  {}", text::escape(name))));
-    lines.extend(
-        report.lost_history.iter().map(|name| format!("  {} (earlier or removed versions)", text::escape(name))),
-    );
+        let size = human_size(report.lost_bytes);
+        let names = text::escape(&report.lost.join(", "));
+        lines.push(match report.lost_files {
+            0 => format!("The list of chunks or the attributes would be lost, of {names}."),
+            1 => format!("1 file ({size}){bound} would be lost, of {names}:"),
+            files => format!("{files} files ({size}){bound} would be lost, of {names}:"),
+        });
+        lines.extend(report.lost_paths.iter().take(MAX_PATHS).map(|path| format!("  {}", text::escape(path))));
+        if report.lost_files > MAX_PATHS as u64 {
+            lines.push(format!("  and {} more; --json lists up to 1,000", report.lost_files - MAX_PATHS as u64));
+        }
+    }
+    if !report.lost_history.is_empty() {
+        let names = text::escape(&report.lost_history.join(", "));
+        lines.push(format!("Earlier or removed versions would be lost, of {names}."));
+    }
+    if lines.is_empty() {
+        lines.push("Nothing would be lost.".into());
+    }
     lines.push(match (report.remaining, report.copied_bytes) {
         (0, _) => "No machine that stores copies would be left.".into(),
         (left, 0) => format!("{} with copies would be left, and nothing would be copied.", machines(left)),

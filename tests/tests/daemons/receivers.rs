@@ -49,10 +49,24 @@ fn receiver_that_hangs_or_is_down_delays_nothing_and_gets_all_after_a_restart() 
     assert!(lines("notify-send.log", 2)[0].contains("&lt;b&gt;$(id) `id` {{.kind}} \"ü\" &amp;"));
     let status = node.status_text();
     assert!(status.contains("alert-url: 2 not sent yet") && !status.contains("topic"), "{status}");
+    assert!(status.contains("closed"), "the receiver's reason is shown: {status}");
 
     node.run(["stop"]).ok();
     node.run(["stop"]).expect_code(3);
     *webhook.taken.lock().expect("no panic") = Some(Vec::new());
     node.restart();
-    wait_until("the address has both", TIMEOUT, || check(webhook.messages() == sent, "not yet"));
+    wait_until("the address has both", TIMEOUT, || check(webhook.messages().len() == 2, "not yet"));
+    for (posted, sent) in webhook.messages().iter().zip(&sent) {
+        assert!(["event", "kind", "label", "message"].iter().all(|field| posted[field] == sent[field]), "{posted}");
+        assert_eq!(posted["content"], sent["message"], "for Discord");
+        assert!(text(&posted["text"]).contains("&lt;b&gt;$(id)"), "for Slack: {posted}");
+    }
+}
+
+#[test]
+fn heartbeat_reaches_its_address() {
+    let webhook = Webhook::start(None);
+    let _node =
+        NODE.daemon().environment("P2P_NODE_HEARTBEAT_URL", &format!("http://{}/alive", webhook.address)).start();
+    wait_until("the first beat", TIMEOUT, || check(webhook.messages() == ["alive"], "not yet"));
 }

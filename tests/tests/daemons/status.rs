@@ -28,7 +28,7 @@ fn verdict_follows_joins_absence_and_restart() {
     cluster.join(member("server").capacity("1GiB"));
     wait_for_summary(&cluster[0], "Kept on 2 machines: 3 copies are wanted");
     cluster.join(member("laptop"));
-    wait_for_summary(&cluster[0], "Safe on 3 machines");
+    assert!(wait_for_summary(&cluster[0], "Safe on 3 machines").contains("On the same computer"));
     assert_eq!(cluster[0].json(["status", "--check"])["machines"][2]["capacity"], 1 << 30);
     assert!(cluster[0].status().get("safety").is_none(), "the plain JSON asks no peer");
 

@@ -1,14 +1,20 @@
 //! Each kind of trouble raises one alert on the NAS, and clears it once.
 
 use std::{
+    ffi::OsStr,
     fs,
-    sync::{Arc, Mutex},
+    os::unix::ffi::OsStrExt as _,
+    path::Path,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
 use futures::{FutureExt as _, future::ready};
 use p2p_node::{
-    api::commands::{sync::SyncStartRequest, verify::DrillRequest},
+    api::commands::{pin::PinRequest, status::DismissRequest, sync::SyncStartRequest, verify::DrillRequest},
     local::monitor::AlertSender,
     report::AlertEvent,
     settings::MachineRole,
@@ -30,10 +36,17 @@ struct Inbox(Arc<Mutex<Vec<String>>>);
 
 impl Inbox {
     fn of(home: &Household, machine: Machine) -> Self {
+        Self::without(home, machine, &[])
+    }
+
+    /// Leaves some kinds of alerts out.
+    fn without(home: &Household, machine: Machine, kinds: &'static [&str]) -> Self {
         let inbox = Self::default();
         let messages = inbox.0.clone();
         let send: AlertSender = Box::new(move |AlertEvent { event, alert }| {
-            messages.lock().expect("no panic").push(format!("{event:?} {} {}", alert.kind, alert.label));
+            if !kinds.contains(&&*alert.kind) {
+                messages.lock().expect("no panic").push(format!("{event:?} {} {}", alert.kind, alert.label));
+            }
             ready(Ok(())).boxed()
         });
         home.on(machine).library.send_alerts([("test", send)].into());
@@ -55,6 +68,19 @@ async fn watched() -> (Household, Inbox) {
     (home, inbox)
 }
 
+async fn summary(home: &Household) -> String {
+    home.on(NAS).status().await.safety.expect("a verdict").summary
+}
+
+/// Adds a folder with enough files to have a manifest.
+async fn add_photos(home: &Household, replicas: u8) {
+    for number in 0..100 {
+        home.write(NAS, &format!("photos/{number}"), &format!("{number:01000}"));
+    }
+    home.add(NAS, "photos", json!({ "name": "photos", "replicas": replicas })).await;
+    sleep(Duration::from_secs(10)).await;
+}
+
 async fn sync(home: &Household, paused: Option<bool>) {
     let path = home.machines.home(PI, "mail");
     let request = json!({ "path": path, "options": {}, "confirm": false, "replace": false, "paused": paused });
@@ -63,13 +89,18 @@ async fn sync(home: &Household, paused: Option<bool>) {
 
 /// Restarts a machine with one time in its record moved back, since a simulated week takes minutes.
 async fn backdate(home: &mut Household, machine: Machine, pointer: &str, days: u64) {
-    let file = home.on(machine).library.data_dir().join("monitor.json");
+    let data_dir = home.on(machine).library.data_dir().to_owned();
     home.machines.kill(machine).await;
+    backdate_record(&data_dir, pointer, days);
+    home.machines.start(machine).await;
+}
+
+fn backdate_record(data_dir: &Path, pointer: &str, days: u64) {
+    let file = data_dir.join("monitor.json");
     let mut record: Value = serde_json::from_slice(&fs::read(&file).expect("a record")).expect("JSON");
     let time = record.pointer_mut(pointer).expect("the field");
     *time = (time.as_u64().expect("a time") - days * DAY).into();
     fs::write(file, record.to_string()).expect("a writable directory");
-    home.machines.start(machine).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,15 +131,18 @@ async fn laptops_sleep_and_travel_without_an_alert() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn too_few_copies_for_a_day() {
+async fn too_few_copies_for_a_day_despite_a_restart_and_a_scratch_file() {
     let mut home = Household::found(2).await;
     home.restart_with(DESK, |settings| settings.capacity_bytes = Some(0)).await;
     home.write(NAS, "film", "film");
     home.add(NAS, "film", json!({ "replicas": 2 })).await;
+    home.write(NAS, "scratch", "scratch");
+    home.add(NAS, "scratch", json!({ "replicas": 1 })).await;
     let inbox = Inbox::of(&home, NAS);
     inbox.gets(&[]).await;
     home.machines.kill(DESK).await;
-    sleep(Duration::from_secs(DAY)).await;
+    backdate(&mut home, NAS, "/alerts/begun/~1copies~1", 1).await;
+    let inbox = Inbox::of(&home, NAS);
     inbox.gets(&["Raised copies nas"]).await;
     home.restart_with(DESK, |settings| settings.capacity_bytes = Some(1 << 30)).await;
     inbox.gets(&["Cleared copies nas"]).await;
@@ -126,6 +160,7 @@ async fn file_that_no_machine_has() {
     store.remove(leaves.map(|chunk| chunk.cid.hash).collect()).await.expect("a store");
     home.restart_with(PI, |_| ()).await;
     inbox.gets(&["Raised lost nas"]).await;
+    assert!(summary(&home).await.starts_with("Some files of films cannot be read"));
     home.add(PI, "films", options).await;
     inbox.gets(&["Cleared lost nas"]).await;
 }
@@ -183,7 +218,7 @@ async fn weekly_drill_finds_what_only_this_machine_has() {
         home.restart_with(other, |settings| settings.capacity_bytes = Some(1)).await;
     }
     backdate(&mut home, NAS, "/drilled", 7).await;
-    let inbox = Inbox::of(&home, NAS);
+    let inbox = Inbox::without(&home, NAS, &["disk"]);
     inbox.gets(&["Raised drill nas"]).await;
     assert_eq!(home.on(NAS).status().await.drill.expect("a drill").failed, ["docs"]);
     home.restart_with(DESK, |settings| settings.capacity_bytes = Some(1 << 30)).await;
@@ -203,4 +238,122 @@ async fn full_catalogue() {
     inbox.gets(&["Raised setup pi"]).await;
     home.restart_with(PI, |settings| settings.catalogue_entries = None).await;
     inbox.gets(&["Cleared setup pi"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_whose_manifest_is_nowhere_never_becomes_safe() {
+    let mut home = Household::found(3).await;
+    home.restart_with(PI, |settings| settings.role = MachineRole::Light).await;
+    add_photos(&home, 2).await;
+    let disk = home.machines.image(DESK);
+    for machine in [NAS, DESK] {
+        home.machines.replace_disk(machine, DiskImage::default()).await;
+    }
+    for machine in [NAS, DESK] {
+        home.machines.start(machine).await;
+    }
+    let inbox = Inbox::of(&home, NAS);
+    // This outlasts the seven grace periods for which garbage collection waits for a manifest.
+    inbox.gets(&["Raised lost nas"]).await;
+    for client in home.all() {
+        let safety = client.status().await.safety.expect("a verdict");
+        assert!(safety.summary.starts_with("Some files of photos cannot be read"), "{safety:?}");
+    }
+    home.machines.replace_disk(DESK, disk).await;
+    home.machines.start(DESK).await;
+    inbox.gets(&["Cleared lost nas"]).await;
+    until("it is safe", async || home.on(NAS).is_safe().await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_machine_matters_only_if_copies_are_missing() {
+    let mut home = Household::found(3).await;
+    home.restart_with(PI, |settings| settings.capacity_bytes = Some(30_000)).await;
+    let inbox = Inbox::of(&home, NAS);
+    add_photos(&home, 2).await;
+    inbox.gets(&[]).await;
+    home.put(NAS, "photos/new", "new").await;
+    for client in home.all() {
+        until("it is safe", async || client.is_safe().await).await;
+    }
+    home.restart_with(DESK, |settings| settings.role = MachineRole::Light).await;
+    inbox.gets(&["Raised disk pi"]).await;
+    let is_named = async || summary(&home).await == "Some files of photos have fewer copies than wanted";
+    until("the folder is named", is_named).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_laptop_is_missed_until_a_person_dismisses_it() {
+    let mut home = Household::found(2).await;
+    home.restart_with(DESK, |settings| settings.role = MachineRole::Light).await;
+    home.write(DESK, "mail/a", "a");
+    let request =
+        json!({ "path": home.machines.home(DESK, "mail"), "options": {}, "confirm": false, "replace": false });
+    home.on(DESK).command::<SyncStartRequest>(request).await.expect("it is synced");
+    home.on(DESK).command::<PinRequest>(json!({ "reference": "mail" })).await.expect("it is pinned");
+    sleep(REPAIR_DELAY).await;
+    let laptop = home.on(DESK).status().await.peer_id;
+    home.machines.kill(DESK).await;
+    sleep(REPAIR_DELAY).await;
+    let folder = home.on(NAS).status().await.machines.remove(1).folders.remove(0);
+    assert_eq!(folder.summary, "not connected; was up to date when last seen");
+
+    // As after 30 days, only the card remembers the laptop.
+    let data_dir = home.on(NAS).library.data_dir().to_owned();
+    home.machines.replace_disk(NAS, DiskImage::default()).await;
+    backdate_record(&data_dir, &format!("/others/{laptop}/seen"), 40);
+    home.machines.start(NAS).await;
+    let inbox = Inbox::of(&home, NAS);
+    inbox.gets(&["Raised folder desk", "Raised pin desk"]).await;
+    assert_eq!(home.on(NAS).command::<DismissRequest>(json!({})).await.expect("it runs").len(), 2);
+    inbox.gets(&["Cleared folder desk", "Cleared pin desk"]).await;
+    home.restart_with(NAS, |_| ()).await;
+    Inbox::of(&home, NAS).gets(&[]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_that_leaves_a_file_out() {
+    let (home, inbox) = watched().await;
+    let unnameable = home.write(PI, "mail/a", "a").with_file_name(OsStr::from_bytes(b"caf\xe9"));
+    fs::write(&unnameable, "b").expect("a writable directory");
+    sync(&home, None).await;
+    inbox.gets(&["Raised folder pi"]).await;
+    assert_eq!(summary(&home).await, "Some files of mail on pi are not saved");
+    fs::remove_file(unnameable).expect("it is there");
+    sync(&home, None).await;
+    inbox.gets(&["Cleared folder pi"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nightly_add_that_does_not_become_current() {
+    let (home, inbox) = watched().await;
+    home.wait_for_file("docs/text", "1").await;
+    home.put(DESK, "docs/text", "edited").await;
+    home.wait_for_file("docs/text", "edited").await;
+    home.save(NAS, "docs", "2").await;
+    inbox.gets(&["Raised unsaved nas"]).await;
+    home.save(NAS, "docs", "3").await;
+    inbox.gets(&[]).await;
+    let advice = home.on(DESK).status().await.safety.expect("a verdict").advice.remove(0);
+    let command = advice.split('`').nth(1).expect("a command");
+    home.restore(DESK, command.trim_start_matches("p2p-node restore ").trim_matches('\'')).await;
+    home.wait_for_file("docs/text", "3").await;
+    inbox.gets(&["Cleared unsaved nas"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_stops_while_an_alert_is_open() {
+    let (mut home, inbox) = watched().await;
+    let beats = Arc::new(AtomicUsize::new(0));
+    let counter = beats.clone();
+    home.on(NAS).library.send_heartbeats(Box::new(move || {
+        counter.fetch_add(1, Ordering::Relaxed);
+        ready(Ok(())).boxed()
+    }));
+    until("it beats twice", async || beats.load(Ordering::Relaxed) == 2).await;
+    home.machines.kill(PI).await;
+    inbox.gets(&["Raised away pi"]).await;
+    assert_eq!(beats.load(Ordering::Relaxed), 2);
+    home.machines.start(PI).await;
+    until("it beats again", async || beats.load(Ordering::Relaxed) == 3).await;
 }

@@ -236,6 +236,33 @@ async fn what_if_foretells_what_killing_the_machines_does() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_if_names_whole_files_also_of_an_encrypted_name() {
+    let mut home = Household::found(3).await;
+    let mut sizes = std::collections::BTreeMap::new();
+    for (name, key) in [("plain", None), ("secret", Some("random"))] {
+        for number in 0..8 {
+            let path = format!("{name}/{}/{number}", number % 3);
+            let pieces = if number == 0 { 200_000 } else { 1 };
+            let text: String = (0..pieces).map(|piece| format!("{path}{piece}")).collect();
+            home.write(NAS, &path, &text);
+            sizes.insert(path, text.len() as u64);
+        }
+        home.add(NAS, name, json!({ "name": name, "replicas": 2, "encrypt": key })).await;
+    }
+    sleep(SETTLE).await;
+    let request = json!({ "machines": ["nas", "desk"] });
+    let forecast = home.on(NAS).command::<WhatIfRequest>(request).await.expect("an answer").remove(0);
+    home.machines.kill(NAS).await;
+    home.machines.kill(DESK).await;
+    sleep(SETTLE).await;
+    for path in sizes.keys() {
+        assert_eq!(home.on(PI).cat(path).await.is_err(), forecast.lost_paths.contains(path), "{path}: {forecast:?}");
+    }
+    assert!(forecast.lost_files > 0 && forecast.lost_files == forecast.lost_paths.len() as u64, "{forecast:?}");
+    assert_eq!(forecast.lost_bytes, forecast.lost_paths.iter().map(|path| sizes[path]).sum::<u64>());
+}
+
+#[tokio::test(start_paused = true)]
 async fn drill_draws_300_files_also_of_an_encrypted_name() {
     let home = Household::found(2).await;
     (0..400)

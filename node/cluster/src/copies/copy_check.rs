@@ -12,7 +12,7 @@ use std::{
 
 use futures::{TryStreamExt as _, future::join_all};
 use p2p_node_util::{boxed, worker::TaskGroup};
-use p2p_protocol::{Key, PeerId, reconcile::Fingerprint};
+use p2p_protocol::{Key, PeerId, catalogue::Publication, reconcile::Fingerprint};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout, timeout_at},
@@ -26,7 +26,9 @@ use super::{
 /// Number of nearest machines that are asked.
 const MAX_ASKED: usize = 20;
 /// Number of publications read for their wanted copies. Bounds the work after each change of a huge catalogue.
-const MAX_PUBLICATIONS: usize = 65_536;
+pub const MAX_PUBLICATIONS: usize = 65_536;
+/// Names that are remembered for each kind of finding.
+const MAX_NAMES: usize = 32;
 /// How long after the start of a check callers wait for it. The check continues afterwards.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 /// Timeout of each request to a peer.
@@ -39,16 +41,56 @@ const MAX_AGE: Duration = Duration::from_secs(60);
 /// Delay before an inconclusive check is repeated once. Right after an add, the machines are still indexing it.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// The catalogue's fingerprint and the count of peer changes. A result is valid for one revision.
-type NetworkRevision = (Fingerprint, u64);
+/// Changes whenever the live publications or their wanted copies may have.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WantedRevision {
+    catalogue: Fingerprint,
+    /// A name's number of copies can change without a new publication. The indexer then replays the catalogue.
+    replays: u64,
+}
+
+/// That revision and the count of peer changes. A result is valid for one revision.
+type NetworkRevision = (WantedRevision, u64);
 
 /// The numbers of copies that live publications want.
 #[derive(Clone, Default, Debug)]
 pub struct WantedCopies {
     /// The distinct numbers. Empty if nothing is published.
     pub counts: BTreeSet<u8>,
+    /// For each number, some names that want it.
+    pub names: BTreeMap<u8, BTreeSet<String>>,
+    /// The same for the labels of unnamed content.
+    pub labels: BTreeMap<u8, BTreeSet<String>>,
+    /// The names of which this node has published a version that yielded to another.
+    pub yielded: BTreeSet<String>,
     /// Whether only a part of the catalogue was read.
     pub partial: bool,
+}
+
+impl WantedCopies {
+    fn add(&mut self, publication: &Publication, local: PeerId) {
+        self.counts.insert(publication.replicas);
+        let (examples, name) = match owner_name(publication) {
+            Some(name) => (&mut self.names, name),
+            None => (&mut self.labels, &*publication.label),
+        };
+        let examples = examples.entry(publication.replicas).or_default();
+        if examples.len() < MAX_NAMES && !examples.contains(name) {
+            examples.insert(name.to_owned());
+        }
+        if publication.lineage.yields && publication.publisher == local {
+            self.yielded.extend(publication.name.clone());
+        }
+    }
+}
+
+/// Returns the name by which a user knows a publication. That of a snapshot is `NAME@SERIES`.
+pub fn owner_name(publication: &Publication) -> Option<&str> {
+    let name = publication.name.as_deref()?;
+    match name.rsplit_once('@') {
+        Some((owner, _series)) if publication.lineage.snapshot_of.is_some() => Some(owner),
+        _ => Some(name),
+    }
 }
 
 /// The result of a check.
@@ -103,7 +145,7 @@ impl CopyCheck {
     /// Returns current findings, starting a check if one is due. Returns `None` if there are none within two seconds.
     #[boxed]
     pub async fn findings(&self) -> Option<CopyFindings> {
-        let revision = (self.deps.catalogue.fingerprint(), *self.deps.locate.changes().borrow());
+        let revision = (self.wanted_revision(), *self.deps.locate.changes().borrow());
         let start = self.state.send_if_modified(|state| {
             let due =
                 state.last.as_ref().is_none_or(|last| last.revision != revision || last.at.elapsed() >= last.pause);
@@ -151,6 +193,11 @@ impl CopyCheck {
         Some(FinishedCheck { revision, findings, at: Instant::now(), pause: (20 * took).clamp(MIN_PAUSE, MAX_PAUSE) })
     }
 
+    /// Returns the revision for which a reading of the catalogue that begins now is valid.
+    pub fn wanted_revision(&self) -> WantedRevision {
+        WantedRevision { catalogue: self.deps.catalogue.fingerprint(), replays: self.repair.replays() }
+    }
+
     /// Reads from the catalogue how many copies are wanted.
     #[boxed]
     pub async fn wanted_copies(&self) -> Option<WantedCopies> {
@@ -158,7 +205,9 @@ impl CopyCheck {
         while !wanted.partial
             && let Some(page) = pages.try_next().await.ok()?
         {
-            wanted.counts.extend(page.iter().map(|publication| publication.replicas));
+            for publication in &page {
+                wanted.add(publication, self.deps.locate.local());
+            }
             read += page.len();
             wanted.partial = read > MAX_PUBLICATIONS;
         }

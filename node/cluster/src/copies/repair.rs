@@ -11,6 +11,7 @@ mod driver;
 pub mod gc;
 mod history_job;
 mod index_job;
+mod index_progress;
 mod index_source;
 mod index_tasks;
 mod indexer_driver;
@@ -42,7 +43,10 @@ use tokio::{
     time::Duration,
 };
 
-use self::{driver::RepairDriver, indexer_driver::IndexerDriver, query::RepairQuery, table_check::RepairSenders};
+use self::{
+    driver::RepairDriver, index_progress::SharedIndexProgress, indexer_driver::IndexerDriver, query::RepairQuery,
+    table_check::RepairSenders,
+};
 pub use self::{
     query::{CopyKind, RepairOverview},
     table_check::{MissingReplicas, TableDrift},
@@ -82,6 +86,8 @@ pub struct RepairHealth {
     pub under_replicated: u64,
     /// Whether over a third of the storing peers are away, which makes the repair delay eight times as long.
     pub cautious: bool,
+    /// Whether repair has stopped for lack of room. A chunk may not fit although the greeting does not say "full".
+    pub is_full: bool,
     /// Bytes of missing chunks fetched since the node started, excluding pinned chunks.
     pub repaired_bytes: u64,
 }
@@ -97,6 +103,7 @@ pub struct RepairService {
     senders: Arc<Mutex<Option<RepairSenders>>>,
     /// Incremented whenever the pin records change.
     pins: Arc<watch::Sender<u64>>,
+    index_progress: SharedIndexProgress,
 }
 
 /// Errors of the repair service.
@@ -174,10 +181,17 @@ impl RepairService {
         let task_senders = senders.clone();
         let pins = Arc::new(watch::Sender::new(0));
         let task_pins = pins.clone();
+        let index_progress = SharedIndexProgress::default();
+        let task_progress = index_progress.clone();
         workers.spawn("upkeep", |work| async move {
             let (deps, mut rng) = (task_deps, SeededRng::new(seed));
             loop {
-                let channels = (&task_health, &*task_senders, &*task_pins);
+                let channels = RepairShared {
+                    health: &task_health,
+                    senders: &task_senders,
+                    pins: &task_pins,
+                    index_progress: &task_progress,
+                };
                 let ended = run_until_lost(&deps, settings, storing, &mut rng, channels, &mut query_rx, &work).await;
                 if let Err(error) = ended {
                     tracing::warn!(%error, "cannot check which copies this machine should hold; trying again");
@@ -185,7 +199,7 @@ impl RepairService {
                 }
             }
         });
-        Self { health, deps, settings, queries, senders, pins }
+        Self { health, deps, settings, queries, senders, pins, index_progress }
     }
 
     /// Returns how long fetching `bytes` takes at the repair rate limit.
@@ -224,13 +238,21 @@ impl RepairService {
     }
 }
 
+/// What the service shares with each run of the state machines.
+struct RepairShared<'a> {
+    health: &'a Arc<Mutex<RepairHealth>>,
+    senders: &'a Mutex<Option<RepairSenders>>,
+    pins: &'a watch::Sender<u64>,
+    index_progress: &'a SharedIndexProgress,
+}
+
 /// Runs both state machines until the reference table is lost, or their clock has left that of the table.
 async fn run_until_lost(
     deps: &RepairDeps,
     settings: RepairConfig,
     storing: bool,
     rng: &mut SeededRng,
-    (health, senders, pins): (&Arc<Mutex<RepairHealth>>, &Mutex<Option<RepairSenders>>, &watch::Sender<u64>),
+    RepairShared { health, senders, pins, index_progress }: RepairShared<'_>,
     queries: &mut mpsc::Receiver<RepairQuery>,
     work: &WorkerHandle,
 ) -> Result<(), StoreError> {
@@ -267,7 +289,7 @@ async fn run_until_lost(
         Some(RepairSenders { repair_loop: inputs.clone(), indexer: check_tx });
     let copy_rules = catalogue.ledger().copy_rules.subscribe();
     let receivers = indexer_driver::IndexerReceivers { liveness, copy_rules, ranks, checks, pins: pins.subscribe() };
-    let indexer_driver = IndexerDriver::new(deps.clone(), inputs.clone(), receivers, previous)?;
+    let indexer_driver = IndexerDriver::new(deps.clone(), inputs.clone(), receivers, previous, index_progress.clone())?;
     let channels = (inputs, incoming);
     let driver = RepairDriver::new(deps.clone(), settings, channels, rank, health.clone(), queries, work);
     // Both state machines are dropped together, so the repair loop's channel is open while the indexer runs.

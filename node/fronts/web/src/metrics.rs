@@ -171,6 +171,10 @@ impl Collector for MetricsSnapshot {
         )?;
         let unpublished = status.unpublished.stuck.len() as u64;
         writer.gauge("unpublished_names", "Names whose acknowledged writes cannot be published", unpublished)?;
+        writer.gauge("alerts", "Open alerts, about any machine", status.alerts.len() as u64)?;
+        let [warning, critical] = counters.findings.map(|count| ConstGauge::new(count as i64));
+        let levels: [(&str, &dyn EncodeMetric); 2] = [("warning", &warning), ("critical", &critical)];
+        writer.labelled("findings", "Findings of the last verdict", None, "level", &levels)?;
         let gossip = counters.gossip.map(ConstCounter::new);
         let verdicts: [(&str, &dyn EncodeMetric); 3] =
             [("accepted", &gossip[0]), ("ignored", &gossip[1]), ("rejected", &gossip[2])];

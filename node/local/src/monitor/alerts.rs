@@ -1,12 +1,8 @@
 //! Turns the findings of successive verdicts into one message when trouble begins, and one when it ends. No I/O.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use crate::report::{Alert, AlertChange, AlertEvent};
 
@@ -18,14 +14,40 @@ pub(super) struct Trouble {
     pub(super) alert: Alert,
     /// What was the matter, for the message at its end.
     pub(super) summary: String,
-    /// How long it must last before it is raised.
-    pub(super) patience: Duration,
+    /// The seconds that it must last before it is raised; `None` if it only keeps an alert open.
+    pub(super) patience: Option<u64>,
+}
+
+/// Unix seconds.
+#[derive(Clone, Copy)]
+pub(super) struct AlertTimes {
+    pub(super) now: u64,
+    /// Nothing is raised or cleared before. After a start or a sleep, a machine must first find the others.
+    pub(super) settled: u64,
+    /// How long trouble must be gone before its alert is cleared.
+    pub(super) calm: u64,
+}
+
+#[derive(Default)]
+pub(super) struct AlertUpdate {
+    pub(super) events: Vec<AlertEvent>,
+    /// When the next message may be due.
+    pub(super) due: Option<u64>,
+    /// Whether something has changed that must outlast a restart.
+    pub(super) is_unsaved: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct OpenAlert {
     alert: Alert,
     summary: String,
+}
+
+impl OpenAlert {
+    fn ending(&self, how: &str) -> AlertEvent {
+        let alert = Alert { message: format!("{how}: {}", self.summary), ..self.alert.clone() };
+        AlertEvent { event: AlertChange::Cleared, alert }
+    }
 }
 
 #[derive(Default, Debug, Serialize, Deserialize)]
@@ -40,9 +62,15 @@ pub(super) struct ReceiverQueue {
 pub(super) struct AlertLedger {
     open: BTreeMap<String, OpenAlert>,
     pub(super) queues: BTreeMap<String, ReceiverQueue>,
-    /// Since when trouble that is not open has been there, or open trouble gone.
+    /// Since when trouble that is not open yet has been there. A machine that restarts daily must reach a day's wait.
+    #[serde(default)]
+    begun: BTreeMap<String, u64>,
+    /// Since when open trouble has been gone.
     #[serde(skip)]
-    turning: BTreeMap<String, Instant>,
+    gone: BTreeMap<String, u64>,
+    /// What a person has ended, until its machine is back.
+    #[serde(default)]
+    pub(super) dismissed: BTreeSet<String>,
 }
 
 impl AlertLedger {
@@ -50,38 +78,66 @@ impl AlertLedger {
         self.open.values().map(|open| &open.alert)
     }
 
-    /// Takes the `troubles` of a verdict. An alert is cleared after it has been gone for `calm`, unless the verdict
-    /// `is_silent` on its kind. Returns the new messages, and when the next one may be due.
+    /// Takes the `troubles` of a verdict. Where that `is_undecided`, an alert stays open, and a wait goes on.
     pub(super) fn update(
         &mut self,
-        mut troubles: BTreeMap<String, Trouble>,
-        is_silent: impl Fn(&str) -> bool,
-        calm: Duration,
-        now: Instant,
-    ) -> (Vec<AlertEvent>, Option<Instant>) {
-        let begun = troubles.iter().filter(|(key, _)| !self.open.contains_key(*key));
-        let gone = self.open.iter().filter(|(key, open)| !troubles.contains_key(*key) && !is_silent(&open.alert.kind));
-        let mut waits: Vec<_> = gone.map(|(key, _)| (key.clone(), calm)).collect();
-        waits.extend(begun.map(|(key, trouble)| (key.clone(), trouble.patience)));
-
-        let before = std::mem::take(&mut self.turning);
-        let mut events = Vec::new();
-        let mut deadlines = Vec::new();
-        for (key, wait) in waits {
-            let since = before.get(&key).copied().unwrap_or(now);
-            if now - since < wait {
-                deadlines.extend(since.checked_add(wait));
-                self.turning.insert(key, since);
-            } else if let Some(OpenAlert { alert, summary }) = self.open.remove(&key) {
-                let alert = Alert { message: format!("No longer the case: {summary}"), ..alert };
-                events.push(AlertEvent { event: AlertChange::Cleared, alert });
-            } else if let Some(Trouble { alert, summary, .. }) = troubles.remove(&key) {
-                events.push(AlertEvent { event: AlertChange::Raised, alert: alert.clone() });
-                self.open.insert(key, OpenAlert { alert, summary });
+        troubles: BTreeMap<String, Trouble>,
+        is_undecided: impl Fn(&str) -> bool,
+        AlertTimes { now, settled, calm }: AlertTimes,
+    ) -> AlertUpdate {
+        let mut update = AlertUpdate::default();
+        let mut is_over = |since: u64, wait: u64| {
+            let due = since.saturating_add(wait).max(settled);
+            if now < due {
+                update.due = Some(due.min(update.due.unwrap_or(due)));
+            }
+            now >= due
+        };
+        let gone = self.open.keys().filter(|key| !troubles.contains_key(*key) && !is_undecided(key));
+        self.gone = gone.map(|key| (key.clone(), self.gone.get(key).copied().unwrap_or(now))).collect();
+        for (key, since) in &self.gone {
+            if is_over(*since, calm)
+                && let Some(open) = self.open.remove(key)
+            {
+                update.events.push(open.ending("No longer the case"));
             }
         }
-        events.iter().for_each(|event| self.queue(event));
-        (events, deadlines.into_iter().min())
+
+        let before = self.begun.clone();
+        self.begun.retain(|key, _| !troubles.contains_key(key) && (now < settled || is_undecided(key)));
+        for (key, Trouble { alert, summary, patience }) in troubles {
+            if !self.open.contains_key(&key) {
+                let Some(patience) = patience else { continue };
+                // A clock that was set back must not prolong the wait.
+                let since = before.get(&key).map_or(now, |since| now.min(*since));
+                if !is_over(since, patience) {
+                    self.begun.insert(key, since);
+                    continue;
+                }
+                update.events.push(AlertEvent { event: AlertChange::Raised, alert: alert.clone() });
+            }
+            self.open.insert(key, OpenAlert { alert, summary });
+        }
+        if now < settled && !self.begun.is_empty() {
+            update.due = Some(settled);
+        }
+        for event in &update.events {
+            self.queue(event);
+        }
+        update.is_unsaved = !update.events.is_empty() || self.begun != before;
+        update
+    }
+
+    /// Ends the open alerts about a machine, and returns them.
+    pub(super) fn dismiss(&mut self, peer: &str) -> Vec<Alert> {
+        let ended: Vec<_> = self.open.extract_if(.., |key, _| key.starts_with(peer)).collect();
+        let mut alerts = Vec::new();
+        for (key, open) in ended {
+            self.queue(&open.ending("Dismissed"));
+            self.dismissed.insert(key);
+            alerts.push(open.alert);
+        }
+        alerts
     }
 
     pub(super) fn queue(&mut self, event: &AlertEvent) {
@@ -110,22 +166,20 @@ mod tests {
     /// A letter a second: `x` is trouble, `.` is none, and `?` is a verdict that cannot tell.
     #[test]
     fn brief_trouble_is_not_raised_and_a_brief_calm_clears_nothing() {
-        let start = Instant::now();
-        let wait = Duration::from_secs(2);
         let mut ledger = AlertLedger::default();
         let step = |(second, seen)| {
             let alert = Alert { kind: "disk".into(), label: "nas".into(), message: format!("{second}") };
             let trouble =
-                (seen == 'x').then(|| ("key".into(), Trouble { alert, summary: String::new(), patience: wait }));
-            let now = start + Duration::from_secs(second);
-            match ledger.update(trouble.into_iter().collect(), |_| seen == '?', wait, now).0.pop().map(|of| of.event) {
+                (seen == 'x').then(|| ("key".into(), Trouble { alert, summary: String::new(), patience: Some(2) }));
+            let times = AlertTimes { now: second, settled: 0, calm: 2 };
+            match ledger.update(trouble.into_iter().collect(), |_| seen == '?', times).events.pop().map(|of| of.event) {
                 Some(AlertChange::Raised) => 'R',
                 Some(AlertChange::Cleared) => 'C',
                 None => ' ',
             }
         };
-        let seen = "xx.xxxx..x????....";
-        let sent = "     R          C ";
+        let seen = "xx.xxxx..x????....x?x";
+        let sent = "     R          C   R";
         assert_eq!((0..).zip(seen.chars()).map(step).collect::<String>(), sent);
     }
 }

@@ -5,16 +5,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use p2p_protocol::{Label, PeerId};
 use serde::{Deserialize, Serialize};
 
-use super::DAY;
+use super::{CardDates, DAY};
 use crate::{
-    report::{DiskStatus, MachineFolder},
+    report::{DiskStatus, MachineFolder, SyncState},
     settings::MachineRole,
-    status::Finding,
+    verdict::Finding,
 };
 
 /// Four times the machines that stay connected to each other.
 const MAX_CARDS: usize = 256;
-/// As long as the machine counts as a member.
+/// For the card of a machine that no one would miss: as long as it counts as a member.
 const RETENTION: u64 = 30 * DAY;
 /// A card has at most so many folders, and as many problems.
 pub(super) const MAX_CARD_ROWS: usize = 32;
@@ -31,6 +31,8 @@ pub(crate) struct MachineCard {
     pub(crate) role: MachineRole,
     /// Whether it is full and not draining.
     pub(crate) stores: bool,
+    /// Whether its repair has stopped for lack of room.
+    pub(crate) lacks_room: bool,
     pub(crate) sleeps: bool,
     pub(crate) capacity: u64,
     pub(crate) free_bytes: u64,
@@ -39,6 +41,12 @@ pub(crate) struct MachineCard {
     pub(crate) problems: Vec<Finding>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) share_origin: Option<String>,
+    /// `None` if an older program has written the card or passed it on. The same goes for the next field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) dates: Option<CardDates>,
+    /// Equal for the daemons of one computer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) computer: Option<String>,
 }
 
 impl MachineCard {
@@ -48,7 +56,36 @@ impl MachineCard {
 
     /// Drops folders, and then problems, until the peers accept it.
     pub(super) fn shorten(&mut self) {
-        while !self.fits() && (self.folders.pop().is_some() || self.problems.pop().is_some()) {}
+        loop {
+            if let Some(dates) = &mut self.dates {
+                dates.folders.retain(|name, _| self.folders.iter().any(|folder| folder.name == *name));
+            }
+            if self.fits() || self.folders.pop().is_none() && self.problems.pop().is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether an alert can rest on this card, which must then not end by age.
+    fn is_watched(&self) -> bool {
+        let has_pins = self.dates.as_ref().is_some_and(|dates| !dates.pins.is_empty());
+        self.stores || has_pins || !self.folders.is_empty() || !self.problems.is_empty()
+    }
+
+    /// Fills in what an older program has left out, from the card before.
+    fn inherit(&mut self, earlier: &KnownCard) {
+        let Some(before) = &earlier.card.dates else { return };
+        let mut dates = CardDates { pins: before.pins.clone(), ..CardDates::default() };
+        for folder in &self.folders {
+            let is_unchanged = earlier.card.folders.contains(folder);
+            match before.folders.get(&folder.name) {
+                Some(since) if is_unchanged => dates.folders.insert(folder.name.clone(), *since),
+                _ if folder.state == SyncState::InStep => continue,
+                since => dates.folders.insert(folder.name.clone(), since.copied().unwrap_or(earlier.seen)),
+            };
+        }
+        self.dates = Some(dates);
+        self.computer.clone_from(&earlier.card.computer);
     }
 }
 
@@ -101,7 +138,10 @@ impl CardBoard {
     /// numbers go back when it is restored.
     pub(super) fn merge(&mut self, sender: &str, digest: &CardDigest, cards: CardsByPeer, now: u64) -> bool {
         let mut has_news = false;
-        for (peer, card) in cards {
+        for (peer, mut card) in cards {
+            if let Some(known) = self.0.get(&peer).filter(|_| card.dates.is_none() && peer != sender) {
+                Arc::make_mut(&mut card).inherit(known);
+            }
             let is_new = match self.0.get(&peer) {
                 Some(known) if peer == sender => card != known.card,
                 Some(known) => card.sequence > known.card.sequence,
@@ -113,7 +153,7 @@ impl CardBoard {
             }
         }
         digest.iter().for_each(|(peer, (_, ago))| self.see(peer, now.saturating_sub(*ago)));
-        self.expire(now);
+        self.expire(now, |_| false);
         has_news
     }
 
@@ -123,8 +163,13 @@ impl CardBoard {
         }
     }
 
-    pub(super) fn expire(&mut self, now: u64) {
-        self.0.retain(|_, known| now.abs_diff(known.seen) < RETENTION);
+    pub(super) fn expire(&mut self, now: u64, is_given_up: impl Fn(&PeerId) -> bool) {
+        self.0.retain(|peer, known| {
+            // A time from a clock that ran ahead would hide a silence.
+            known.seen = known.seen.min(now);
+            now - known.seen < RETENTION
+                || known.card.is_watched() && !peer.parse().is_ok_and(|peer| is_given_up(&peer))
+        });
     }
 }
 
@@ -147,7 +192,24 @@ mod tests {
         };
         assert_eq!([tell("nas", 5), tell("nas", 4), tell(&laptop, 3), tell(&laptop, 3)], [true, false, true, false]);
         assert_eq!(board.digest(101 * DAY)[&laptop], (3, 2 * DAY + 1));
-        board.expire(129 * DAY);
+        board.expire(129 * DAY, |_| false);
+        assert_eq!(board.card(&laptop), None);
+    }
+
+    #[test]
+    fn card_with_a_folder_outlasts_an_older_program_and_any_silence() {
+        let laptop = PeerId::random().to_string();
+        let folder = serde_json::json!({ "name": "mail", "state": "paused", "summary": "paused" });
+        let folders = vec![serde_json::from_value(folder).expect("a folder")];
+        let dates = CardDates { folders: [("mail".into(), 5)].into(), pins: [("films".into(), Some(7))].into() };
+        let mut board = CardBoard::default();
+        for (sequence, dates) in [(1, Some(dates.clone())), (2, None)] {
+            let card = Arc::new(MachineCard { sequence, dates, folders: folders.clone(), ..MachineCard::default() });
+            assert!(board.merge("nas", &CardDigest::new(), [(laptop.clone(), card)].into(), DAY));
+        }
+        board.expire(1000 * DAY, |_| false);
+        assert_eq!(board.card(&laptop).expect("it stays").dates, Some(dates));
+        board.expire(1000 * DAY, |_| true);
         assert_eq!(board.card(&laptop), None);
     }
 }

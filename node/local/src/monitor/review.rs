@@ -1,49 +1,62 @@
-//! Takes the verdict whenever something has changed, and updates the own card and the alerts. It causes no traffic.
+//! Takes the verdict whenever something has changed, and updates the own card and the alerts.
+//! It causes traffic only if the facts ask for a census.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
-use p2p_node_cluster::copies::copy_check::{CopyFindings, WantedCopies};
-use p2p_node_platform::machine::has_battery;
-use p2p_protocol::{reconcile::Fingerprint, token_bucket::TokenBucket};
-use serde::{Deserialize, Serialize};
+use p2p_node_cluster::copies::copy_check::{CopyFindings, WantedCopies, WantedRevision};
+use p2p_node_platform::machine::{self, has_battery};
+use p2p_protocol::token_bucket::TokenBucket;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{DAY, HOUR, MachineCard, Monitor, WEEK, alerts::Trouble, cards::MAX_CARD_ROWS};
+use super::{
+    DAY, HOUR, MachineCard, Monitor, WEEK,
+    alerts::{AlertTimes, Trouble},
+    cards::MAX_CARD_ROWS,
+};
 use crate::{
     node::{LocalNode, WeakNode},
-    report::{Alert, DiskState, StatusReport, SyncLine, SyncState},
-    status::{Finding, Patience, Voice, sentence},
+    report::{Alert, DiskState, MachineFolder, SafetyLevel},
+    verdict::{Facts, Finding, Patience, Verdict, Voice, judge, report, sentence},
 };
 
 /// How often the [`VitalSigns`] are read, and the longest time between two reviews.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(600);
+/// Even a tiny catalogue can take this long to read, if a write is being synced.
+const FREE_READING: Duration = Duration::from_millis(20);
 /// Outlasts the first retries of a failed write. A shorter repair delay shortens it.
 const BRIEF: Duration = Duration::from_secs(15);
+/// The time for finding the other machines after a start or a sleep. A shorter repair delay shortens it.
+const SETTLE: Duration = Duration::from_secs(10);
+/// The machine has slept if the date has gained so many seconds on the monotonic clock.
+const MIN_SLEEP: u64 = 60;
 /// A machine that was off for this long twice in two weeks counts as one that sleeps. A crash hides up to an hour.
 const LONG_ABSENCE: u64 = 3 * HOUR;
 /// Cards without a new problem are sent in a burst of so many, and then one in so many seconds.
 const ROUTINE_BURST: u32 = 20;
 const ROUTINE_SECONDS: u32 = 60;
 
-/// A folder that is not up to date, and has made no version since then.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct FolderLag {
-    pub(super) since: u64,
-    version: Option<u64>,
+/// What the heartbeat and the metrics show of the last review.
+#[derive(Default, Debug)]
+pub(super) struct ReviewOutcome {
+    pub(super) is_well: bool,
+    /// The level of each finding, by its summary.
+    pub(super) levels: BTreeMap<String, SafetyLevel>,
 }
 
 /// What takes microseconds to read, and changes when the verdict is likely to.
 #[derive(PartialEq)]
 struct VitalSigns {
     folders: u64,
-    catalogue: Fingerprint,
+    catalogue: WantedRevision,
     disk: DiskState,
     is_full: bool,
     is_draining: bool,
     has_duplicate: bool,
     stuck_names: usize,
     missing_chunks: usize,
+    notices: usize,
+    pins: u64,
 }
 
 impl VitalSigns {
@@ -51,23 +64,30 @@ impl VitalSigns {
         let services = node.services();
         Self {
             folders: services.sync.revision(),
-            catalogue: services.catalogue.fingerprint(),
+            catalogue: services.copy_check.wanted_revision(),
             disk: services.store.disk().state,
-            is_full: services.store.usage().full,
+            is_full: services.store.usage().full || services.repair.health().is_full,
             is_draining: services.repair.is_draining(),
             has_duplicate: node.copies().has_duplicate(),
             stuck_names: services.fs.unpublished().stuck.len(),
             missing_chunks: services.repair.health().missing,
+            notices: services.fs.notices().len(),
+            pins: services.repair.pin_changes(),
         }
     }
 }
 
 struct Reviewer {
     has_battery: bool,
+    computer: Option<String>,
+    polled_at: Instant,
+    /// The date of the poll before that one.
+    last_look: u64,
+    woke_at: Instant,
     /// The peer ids that were connected at the last review.
     connected: Vec<String>,
-    /// The last reading of the catalogue, its fingerprint then, and the earliest time for the next.
-    wanted: Option<(WantedCopies, Fingerprint, Instant)>,
+    /// The last reading of the catalogue, its revision then, and the earliest time for the next.
+    wanted: Option<(WantedCopies, WantedRevision, Instant)>,
     routine: TokenBucket,
     review_at: Instant,
     saved_at: Option<Instant>,
@@ -79,6 +99,10 @@ pub(super) fn start(node: &LocalNode) {
     let routine = TokenBucket::new(now.into_std(), ROUTINE_BURST * ROUTINE_SECONDS, 1);
     let mut reviewer = Reviewer {
         has_battery: has_battery(),
+        computer: computer(node.network_id()),
+        polled_at: now,
+        last_look: 0,
+        woke_at: now,
         connected: Vec::new(),
         wanted: None,
         routine,
@@ -86,8 +110,16 @@ pub(super) fn start(node: &LocalNode) {
         saved_at: None,
     };
     reviewer.note_time(node.monitor());
-    reviewer.update_card(node, &node.status().report_with_machines(None), None);
+    let facts = node.status().facts(None);
+    reviewer.update_dates(node, &facts);
+    reviewer.update_card(node, &facts, &judge(&facts, Voice::Label));
     drop(node.tasks().task(reviewer.run(node.downgrade())));
+}
+
+/// Identifies this computer within the network. Machines that were set up from one image differ only in their names.
+fn computer(network: &str) -> Option<String> {
+    let parts = [network.as_bytes(), &machine::id().ok()?, machine::host_name().as_bytes()].join(&0);
+    Some(blake3::hash(&parts).to_hex()[..16].to_owned())
 }
 
 impl Reviewer {
@@ -116,6 +148,12 @@ impl Reviewer {
         let mut record = monitor.record();
         let before = std::mem::replace(&mut record.awake, now);
         self.connected.iter().for_each(|peer| record.others.see(peer, before));
+        if now > before + self.polled_at.elapsed().as_secs() + MIN_SLEEP {
+            self.woke_at = Instant::now();
+            self.review_at = Instant::now();
+        }
+        self.polled_at = Instant::now();
+        self.last_look = before;
         if now > before + LONG_ABSENCE {
             record.wakings = record.wakings.pop().into_iter().chain([now]).collect();
             self.review_at = Instant::now();
@@ -129,57 +167,85 @@ impl Reviewer {
     /// Returns whether the record has changed.
     async fn review(&mut self, node: &LocalNode) -> bool {
         self.review_at = Instant::now() + REVIEW_INTERVAL;
-        node.monitor().record().others.expire(node.monitor().now());
-        let copies = self.local_findings(node).await;
-        let status = node.status().report_with_machines(copies.as_ref());
-        let connected = status.machines.iter().filter(|machine| machine.connected && !machine.this);
+        let monitor = node.monitor();
+        let membership = node.membership();
+        let dismissed = monitor.dismissed();
+        monitor.record().others.expire(monitor.now(), |peer| {
+            membership.is_excluded(peer) || dismissed.iter().any(|key| key.starts_with(&peer.to_string()))
+        });
+        let check = self.local_findings(node).await;
+        let facts = node.status().counted_facts(check, Instant::now() + POLL_INTERVAL).await;
+        let connected = facts.status.machines.iter().filter(|machine| machine.connected && !machine.this);
         self.connected = connected.map(|machine| machine.peer_id.clone()).collect();
-        self.update_card(node, &status, copies.as_ref()) | self.update_alerts(node, &status, copies.as_ref())
+        monitor.record().alerts.dismissed.retain(|key| !self.connected.iter().any(|peer| key.starts_with(peer)));
+
+        let verdict = judge(&facts, Voice::Label);
+        let mut is_unsaved = self.update_dates(node, &facts);
+        is_unsaved |= self.update_card(node, &facts, &verdict);
+        is_unsaved |= self.update_alerts(monitor, &facts, &verdict);
+        let levels: BTreeMap<_, _> =
+            verdict.findings().map(|of| (of.report.summary.clone(), of.report.level)).collect();
+        let is_critical = levels.values().any(|level| *level == SafetyLevel::Critical);
+        let is_well = facts.check.is_some() && !is_critical && monitor.open_alerts().is_empty();
+        monitor.reviewed.send_replace(ReviewOutcome { is_well, levels });
+
+        // These can change while the vital signs do not.
+        let is_checked = facts.check.as_ref().is_some_and(CopyFindings::is_conclusive);
+        let has_problems = !monitor.record().own.problems.is_empty();
+        if !is_checked || has_problems || facts.status.replication.missing > 0 {
+            self.review_within((2 * BRIEF).min(monitor.repair_delay));
+        }
+        is_unsaved
+    }
+
+    /// Returns whether the record has changed in a way that the card may not show.
+    fn update_dates(&self, node: &LocalNode, facts: &Facts) -> bool {
+        // A failing disk erases no date.
+        let Ok(pins) = node.services().pin.list_all() else { return false };
+        let now = node.monitor().now();
+        node.monitor().record().update_dates(facts, &pins, self.last_look, now)
     }
 
     async fn local_findings(&mut self, node: &LocalNode) -> Option<CopyFindings> {
         let services = node.services();
         let began = Instant::now();
-        let catalogue = services.catalogue.fingerprint();
+        let catalogue = services.copy_check.wanted_revision();
         if self.wanted.as_ref().is_none_or(|(_, read, not_before)| *read != catalogue && *not_before <= began) {
             let wanted = services.copy_check.wanted_copies().await?;
-            // Reading a large catalogue takes at most a thousandth of the time.
-            self.wanted = Some((wanted, catalogue, began + 1000 * began.elapsed()));
+            // Reading a large catalogue takes about a thousandth of the time.
+            self.wanted = Some((wanted, catalogue, began + 1000 * began.elapsed().saturating_sub(FREE_READING)));
+        }
+        if let Some((_, read, not_before)) = &self.wanted
+            && *read != catalogue
+        {
+            self.review_at = self.review_at.min(*not_before);
         }
         timeout(POLL_INTERVAL, services.copy_check.local_findings(self.wanted.clone()?.0)).await.ok()?
     }
 
     /// Returns whether there is a new card.
-    fn update_card(&mut self, node: &LocalNode, status: &StatusReport, copies: Option<&CopyFindings>) -> bool {
+    fn update_card(&mut self, node: &LocalNode, facts: &Facts, verdict: &Verdict) -> bool {
         let monitor = node.monitor();
         let now = monitor.now();
-        update_lags(&mut monitor.record().lags, &status.folders, now);
-        let own = &status.machines[0];
-        let mut problems = node.status().own_faults(status, copies, Voice::Label);
-        problems.retain(|problem| problem.alarm.is_some());
-        // They name files, which may be encrypted.
-        problems.iter_mut().for_each(|problem| problem.report.notes.clear());
-
+        let status = &facts.status;
+        // The date of a complete folder moves all the time, and would make each card a new one.
+        let undated = |folder: &MachineFolder| MachineFolder { complete_as_of: None, ..folder.clone() };
         let mut record = monitor.record();
-        // A folder that is tried again is not mended yet.
-        for folder in status.folders.iter().filter(|folder| folder.state == SyncState::Saving || folder.offline) {
-            if !problems.iter().any(|problem| problem.is_about("folder", &folder.name)) {
-                problems.extend(record.own.problems.iter().find(|old| old.is_about("folder", &folder.name)).cloned());
-            }
-        }
-        problems.truncate(MAX_CARD_ROWS);
         let mut card = MachineCard {
             sequence: record.own.sequence.saturating_add(1).max(now),
             label: status.label.clone().unwrap_or_default(),
             version: status.version.clone(),
             role: status.role,
             stores: node.services().store.takes_copies() && !status.draining,
+            lacks_room: node.services().repair.health().is_full,
             sleeps: self.has_battery || matches!(record.wakings[..], [first, _] if now < first + 2 * WEEK),
             capacity: status.capacity,
             free_bytes: node.services().store.usage().free_bytes,
             disk: status.disk.clone().unwrap_or_default(),
-            folders: own.folders.iter().take(MAX_CARD_ROWS).cloned().collect(),
-            problems,
+            folders: status.machines[0].folders.iter().take(MAX_CARD_ROWS).map(undated).collect(),
+            problems: card_problems(facts, verdict, &record.own.problems),
+            dates: Some(record.dates()),
+            computer: self.computer.clone(),
             share_origin: node.shares().origin(),
         };
         card.shorten();
@@ -195,38 +261,44 @@ impl Reviewer {
         true
     }
 
-    /// Returns whether there are new messages.
-    fn update_alerts(&mut self, node: &LocalNode, status: &StatusReport, copies: Option<&CopyFindings>) -> bool {
-        let monitor = node.monitor();
-        let mut findings = monitor.record().own.problems.clone();
-        let has_problems = !findings.is_empty();
-        findings.extend(node.status().network_faults(status, copies));
-        let is_checked = copies.is_some_and(CopyFindings::is_conclusive);
-        let lacks_machine = findings.iter().any(|finding| finding.is_about("away", ""));
-        // An absence hides the other findings on copies.
-        let is_silent = |kind: &str| matches!(kind, "copies" | "lost") && (!is_checked || lacks_machine);
-        let troubles = troubles(&findings, &status.machines[0].name(), monitor.repair_delay);
-        let calm = BRIEF.min(monitor.repair_delay);
-        let (events, due) = monitor.record().alerts.update(troubles, is_silent, calm, Instant::now());
-        self.review_at = self.review_at.min(due.unwrap_or(self.review_at));
-        // These can end without a change of the vital signs.
-        if !is_checked || has_problems || status.replication.missing > 0 {
-            self.review_within(2 * BRIEF);
+    /// Returns whether the record has changed.
+    fn update_alerts(&mut self, monitor: &Monitor, facts: &Facts, verdict: &Verdict) -> bool {
+        let now = monitor.now();
+        let settling = SETTLE.min(monitor.repair_delay).saturating_sub(self.woke_at.elapsed());
+        let times =
+            AlertTimes { now, settled: now + settling.as_secs(), calm: BRIEF.min(monitor.repair_delay).as_secs() };
+        let troubles = troubles(verdict, &facts.status.machines[0].name(), monitor.repair_delay);
+        let update = monitor.record().alerts.update(troubles, |key| verdict.is_undecided(key), times);
+        if let Some(due) = update.due {
+            self.review_within(Duration::from_secs(due - now).min(REVIEW_INTERVAL));
         }
-        for event in &events {
+        for event in &update.events {
             tracing::debug!(?event, "an alert has changed");
             monitor.queues_changed.send_replace(());
         }
-        !events.is_empty()
+        update.is_unsaved
     }
 }
 
-fn update_lags(lags: &mut BTreeMap<String, FolderLag>, folders: &[SyncLine], now: u64) {
-    let lag = |folder: &SyncLine| {
-        let old = lags.get(&folder.name).filter(|lag| lag.version == folder.version && lag.since <= now);
-        (folder.name.clone(), old.copied().unwrap_or(FolderLag { since: now, version: folder.version }))
-    };
-    *lags = folders.iter().filter(|folder| folder.state != SyncState::InStep).map(lag).collect();
+/// Returns one problem for each alert, the most serious first. The `earlier` ones stay where the verdict is undecided.
+fn card_problems(facts: &Facts, verdict: &Verdict, earlier: &[Finding]) -> Vec<Finding> {
+    let undecided = earlier.iter().filter(|problem| problem.key().is_some_and(|key| verdict.is_undecided(&key)));
+    let mut by_key = BTreeMap::new();
+    for problem in verdict.for_card().chain(undecided) {
+        let problem = by_key.entry(problem.key()).or_insert_with(|| problem.clone());
+        // They name files, which may be encrypted.
+        problem.report.notes.clear();
+    }
+    let mut problems = Vec::from_iter(by_key.into_values());
+    problems.sort_by_key(|problem| Reverse(problem.report.level));
+    if problems.len() > MAX_CARD_ROWS {
+        let this = &facts.status.machines[0];
+        let more = problems.split_off(MAX_CARD_ROWS - 1).len();
+        let rest = report(SafetyLevel::Warning, format!("{} has {more} more problems", this.name()))
+            .advise(format!("Run `p2p-node status` on {}.", this.name()));
+        problems.push(rest.alarm(Some(this), "setup", "more", Patience::RepairDelay));
+    }
+    problems
 }
 
 /// Free space changes all the time, so it counts from a hundredth on.
@@ -240,22 +312,26 @@ fn differs(old: &MachineCard, new: &MachineCard) -> bool {
     *old != new
 }
 
-/// Returns the trouble in `findings` by key. Of findings with the same key, the first counts.
-fn troubles(findings: &[Finding], own_label: &str, repair_delay: Duration) -> BTreeMap<String, Trouble> {
+/// Returns the trouble in a verdict by key. Of findings with the same key, the first counts.
+fn troubles(verdict: &Verdict, own_label: &str, repair_delay: Duration) -> BTreeMap<String, Trouble> {
     let mut troubles = BTreeMap::new();
-    for finding in findings {
-        if let Some(alarm) = &finding.alarm {
+    for finding in verdict.findings() {
+        if let Some(alarm) = &finding.alarm
+            && let Some(key) = finding.key()
+        {
             let patience = match alarm.patience {
-                Patience::Brief => BRIEF.min(repair_delay),
-                Patience::RepairDelay => repair_delay,
-                Patience::Day => Duration::from_secs(DAY),
-                Patience::Endless => Duration::MAX,
+                Patience::Brief => Some(BRIEF.min(repair_delay).as_secs()),
+                Patience::RepairDelay => Some(repair_delay.as_secs()),
+                Patience::Day => Some(DAY),
+                Patience::Endless => None,
             };
             let label = if alarm.peer.is_empty() { own_label } else { &alarm.label };
             let summary = sentence(&plain(&finding.report.summary));
-            let message = format!("{summary} {}", plain(&finding.report.advice.join(" "))).trim_end().to_owned();
+            // A machine's notes name files, which may be encrypted. Those of the network name only folders.
+            let notes = if alarm.peer.is_empty() { &finding.report.notes[..] } else { &[] };
+            let details = [notes, &finding.report.advice].concat().join(" ");
+            let message = format!("{summary} {}", plain(&details)).trim_end().to_owned();
             let alert = Alert { kind: plain(&alarm.kind), label: plain(label), message };
-            let key = format!("{}/{}/{}", alarm.peer, alarm.kind, alarm.subject);
             troubles.entry(key).or_insert(Trouble { alert, summary, patience });
         }
     }

@@ -17,7 +17,7 @@ impl LocalNode {
     /// Says what a role for this machine does to the number of copies.
     pub async fn role_effect(&self, role: MachineRole) -> String {
         self.status().discovered().await;
-        let mut others = self.status().report_with_machines(None).machines;
+        let mut others = self.status().facts(None).status.machines;
         others.retain(|machine| !machine.this && !matches!(machine.state, Draining | Excluded | NotStoring));
         let wanted = usize::from(self.services().replicas);
         let copies = match others.len() + usize::from(role == MachineRole::Full) {

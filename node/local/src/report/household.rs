@@ -18,14 +18,27 @@ pub struct MachineFolder {
     /// Number of conflict copies in it.
     #[serde(default)]
     pub conflicts: u64,
+    /// When all of it was last known to be saved, or else when it was begun. Omitted if unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_as_of: Option<String>,
+}
+
+/// A pin, as its machine last reported it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MachinePin {
+    /// The pinned name, or the label of unnamed content.
+    pub name: String,
+    /// When that machine was last known to have all of it, or else when it was pinned.
+    pub complete_as_of: String,
 }
 
 /// Trouble that has lasted long enough to tell a person.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alert {
-    /// `away`, `copies`, `lost`, `disk`, `folder`, `unsaved`, `drill`, `setup` or `test`. More may be added.
+    /// `away`, `copies`, `lost`, `disk`, `folder`, `pin`, `unsaved`, `dropped`, `drill`, `setup` or `test`.
+    /// More may be added.
     pub kind: String,
-    /// The machine that has the trouble. For `copies` and `lost`, the one that sends the alert.
+    /// The machine that has the trouble. For `copies`, `lost` and `dropped`, the one that sends the alert.
     pub label: String,
     /// What happened and what to do, in words.
     pub message: String,
@@ -80,8 +93,14 @@ pub struct DrillReport {
 /// Output of `what-if --json`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct WhatIfReport {
-    /// Bytes that no other machine has.
+    /// The whole size of the files that would be lost.
     pub lost_bytes: u64,
+    /// Number of files in current versions that could no longer be read. A folder that cannot be listed counts as one.
+    #[serde(default)]
+    pub lost_files: u64,
+    /// The paths of up to 1,000 of them.
+    #[serde(default)]
+    pub lost_paths: Vec<String>,
     /// The names whose current version would be incomplete.
     pub lost: Vec<String>,
     /// The other names that would lose earlier versions, or their place in the trash.

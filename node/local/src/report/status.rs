@@ -6,7 +6,8 @@ use p2p_node_store::DiskStatus;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Alert, AlertReceiverLine, DrillReport, IdentityFault, MachineFolder, NoticeLine, SyncLine, UnpublishedReport,
+    Alert, AlertReceiverLine, DrillReport, IdentityFault, MachineFolder, MachinePin, NoticeLine, SyncLine,
+    UnpublishedReport,
 };
 use crate::settings::MachineRole;
 
@@ -105,7 +106,8 @@ pub struct StatusReport {
     /// Whether the files are safe, and what to do. Present with `--check`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub safety: Option<SafetyReport>,
-    /// This machine, then all machines seen within 30 days. Present with `--check`.
+    /// This machine, then the others. One without copies, folders or pins leaves after 30 days.
+    /// Present with `--check`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub machines: Vec<MachineReport>,
 }
@@ -173,6 +175,9 @@ pub struct MachineReport {
     /// The first 32 folders that it syncs.
     #[serde(default)]
     pub folders: Vec<MachineFolder>,
+    /// Up to 32 of its pins, the incomplete ones first.
+    #[serde(default)]
+    pub pins: Vec<MachinePin>,
 }
 
 impl MachineReport {

@@ -42,6 +42,7 @@ impl Settings {
             ("download-rate", text(write_size(self.download_rate))),
             ("on-alert", self.on_alert.as_ref().map_or_else(|| text("none"), text)),
             ("alert-url", self.alert_url.as_ref().map_or_else(|| text("none"), text)),
+            ("heartbeat-url", self.heartbeat_url.as_ref().map_or_else(|| text("none"), text)),
             ("desktop-alerts", text(self.desktop_alerts)),
             ("audit-interval", text(write_duration(self.duty.audit_interval))),
             ("gc-grace", text(write_duration(self.duty.grace))),

@@ -60,6 +60,7 @@ pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Parti
         download_rate: value(variable, "P2P_NODE_DOWNLOAD_RATE", parse_rate)?,
         on_alert: value(variable, "P2P_NODE_ON_ALERT", str::parse)?,
         alert_url: value(variable, "P2P_NODE_ALERT_URL", str::parse)?,
+        heartbeat_url: value(variable, "P2P_NODE_HEARTBEAT_URL", str::parse)?,
         desktop_alerts: value(variable, "P2P_NODE_DESKTOP_ALERTS", parse_bool)?,
     })
 }

@@ -83,6 +83,8 @@ struct SettingsFile {
     on_alert: Option<String>,
     #[serde(alias = "alert_url")]
     alert_url: Option<String>,
+    #[serde(alias = "heartbeat_url")]
+    heartbeat_url: Option<String>,
     #[serde(alias = "desktop_alerts")]
     desktop_alerts: Option<bool>,
 }
@@ -223,6 +225,7 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
         download_rate: rate("download-rate", file.download_rate)?,
         on_alert: parsed("on-alert", file.on_alert)?,
         alert_url: parsed("alert-url", file.alert_url)?,
+        heartbeat_url: parsed("heartbeat-url", file.heartbeat_url)?,
         desktop_alerts: file.desktop_alerts,
     })
 }

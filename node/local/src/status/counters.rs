@@ -6,6 +6,7 @@ use p2p_node_cluster::copies::audit::AuditStats;
 use p2p_node_util::timing::DurationHistogram;
 
 use super::NodeStatus;
+use crate::report::SafetyLevel;
 
 /// Counts and timings. The totals begin at the node's start.
 #[derive(Debug)]
@@ -30,6 +31,8 @@ pub struct NodeCounters {
     pub transferred: [(u64, u64); 2],
     /// Bytes fetched by repair.
     pub repaired_bytes: u64,
+    /// The findings of the monitor's last verdict: warnings, then critical ones.
+    pub findings: [usize; 2],
 }
 
 impl NodeStatus<'_> {
@@ -50,6 +53,8 @@ impl NodeStatus<'_> {
             sessions: services.catch_up.timing().clone(),
             transferred: services.transfer.transferred_by_path(),
             repaired_bytes: services.repair.health().repaired_bytes,
+            findings: [SafetyLevel::Warning, SafetyLevel::Critical]
+                .map(|level| self.node.monitor().count_findings(level)),
             lookups: services.network.lookups().clone(),
             gossip: [&verdicts.accepted, &verdicts.ignored, &verdicts.rejected]
                 .map(|count| count.load(Ordering::Relaxed)),

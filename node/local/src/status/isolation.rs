@@ -17,7 +17,7 @@ const START_GRACE: Duration = Duration::from_secs(3);
 pub(super) fn isolation_reason(node: &LocalNode) -> Option<String> {
     let (services, expected) = (node.services(), node.expected_peers()?);
     let table = services.network.peers().borrow().clone();
-    if table.ever_connected {
+    if table.ever_connected || table.peers.values().any(|peer| peer.connected) {
         return None;
     }
     let check = "check that a machine of the network runs and that no firewall blocks it, or give its address to \

@@ -9,8 +9,9 @@ use tokio::time::Instant;
 
 use super::peer_label;
 use crate::{
+    monitor::CardDates,
     node::LocalNode,
-    report::{MachineFolder, MachineReport, MachineState, StatusReport, SyncLine, SyncState},
+    report::{MachineFolder, MachinePin, MachineReport, MachineState, StatusReport, SyncLine, SyncState, rfc3339_ago},
 };
 
 /// Returns this machine, then the others by label.
@@ -47,13 +48,18 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     let report = |(peer, ago): (PeerId, Duration)| {
         let card = node.monitor().card(&peer.to_string());
         let was_storing = cached.iter().any(|known| known.peer == peer && known.last_storing_ago.is_some());
+        let lacks_room = if peer == local {
+            services.repair.health().is_full
+        } else {
+            card.as_ref().is_some_and(|card| card.lacks_room)
+        };
         let state = match storing.get(&peer) {
             _ if membership.is_excluded(&peer) => MachineState::Excluded,
             Some((true, flags)) if flags.draining => MachineState::Draining,
             Some((false, flags)) if flags.draining => MachineState::NotStoring,
             Some((false, _)) => MachineState::Away,
             Some(_) if findings.is_some_and(|found| found.local.distrusted.contains(&peer)) => MachineState::Unreliable,
-            Some((_, flags)) if flags.full => MachineState::Full,
+            Some((_, flags)) if flags.full || lacks_room => MachineState::Full,
             Some(_) if is_copying(peer) => MachineState::Copying,
             Some(_) => MachineState::Online,
             None if card.as_ref().map_or(was_storing, |card| card.stores) => MachineState::Away,
@@ -66,7 +72,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         let repair_in = repair_at.map(|at| Instant::from_std(*at).saturating_duration_since(Instant::now()));
         let space = greeting.map(|greeting| (greeting.capacity_bytes, greeting.free_bytes));
         let space = space.or(card.as_ref().filter(|card| card.stores).map(|card| (card.capacity, card.free_bytes)));
-        MachineReport {
+        let mut machine = MachineReport {
             peer_id: peer.to_string(),
             label: peer_label(&services.locate, &peer)
                 .or_else(|| cached.iter().find(|known| known.peer == peer)?.label.clone()),
@@ -81,8 +87,11 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             version: card.as_ref().map(|card| card.version.clone()),
             disk: card.as_ref().map(|card| card.disk.clone()),
             sleeps: card.as_ref().is_some_and(|card| card.sleeps),
-            folders: card.map(|card| card.folders.clone()).unwrap_or_default(),
-        }
+            folders: card.as_ref().map(|card| card.folders.clone()).unwrap_or_default(),
+            pins: Vec::new(),
+        };
+        add_dates(&mut machine, card.as_ref().and_then(|card| card.dates.as_ref()), ago, node.monitor().now());
+        machine
     };
     let mut machines: Vec<_> = seen.into_iter().map(report).collect();
     machines.sort_by_cached_key(|machine| (!machine.this, machine.name()));
@@ -92,10 +101,35 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     own.disk = status.disk.clone();
     own.sleeps = node.monitor().sleeps();
     own.folders = status.folders.iter().cloned().map(folder).collect();
+    add_dates(own, Some(&node.monitor().dates()), Duration::ZERO, node.monitor().now());
     machines
 }
 
-fn folder(SyncLine { name, state, summary, last_save, conflicts, .. }: SyncLine) -> MachineFolder {
-    let summary = if state == SyncState::InStep { "up to date".to_owned() } else { summary };
-    MachineFolder { name, state, summary, last_save, conflicts }
+/// Dates a machine's folders and pins. Nothing is known of them for the time that it has been `silent`.
+fn add_dates(machine: &mut MachineReport, dates: Option<&CardDates>, silent: Duration, now: u64) {
+    let date = |since: Option<u64>| {
+        let behind = Duration::from_secs(now.saturating_sub(since.unwrap_or(now)));
+        rfc3339_ago(behind.max(silent))
+    };
+    for folder in &mut machine.folders {
+        let since = dates.and_then(|dates| dates.folders.get(&folder.name)).copied();
+        if since.is_some() || folder.state == SyncState::InStep {
+            folder.complete_as_of = Some(date(since));
+        }
+        if !machine.connected && matches!(folder.state, SyncState::InStep | SyncState::Saving) {
+            folder.summary = format!("not connected; was {} when last seen", folder.summary);
+        }
+    }
+    let pins = dates.iter().flat_map(|dates| &dates.pins);
+    machine.pins = pins.map(|(name, since)| MachinePin { name: name.clone(), complete_as_of: date(*since) }).collect();
+    machine.pins.sort_by(|a, b| a.complete_as_of.cmp(&b.complete_as_of));
+}
+
+fn folder(SyncLine { name, state, summary, last_save, conflicts, skipped, .. }: SyncLine) -> MachineFolder {
+    let summary = match state {
+        SyncState::InStep if skipped.is_empty() => "up to date".to_owned(),
+        SyncState::InStep => "leaving some files out".to_owned(),
+        _ => summary,
+    };
+    MachineFolder { name, state, summary, last_save, conflicts, complete_as_of: None }
 }

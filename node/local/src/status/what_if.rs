@@ -23,6 +23,8 @@ impl NodeStatus<'_> {
         let time = services.repair.fetch_time(forecast.copied.values().copied().max().unwrap_or(0));
         Ok(WhatIfReport {
             lost_bytes: forecast.lost_bytes,
+            lost_files: forecast.lost_files,
+            lost_paths: forecast.lost_paths,
             lost: forecast.lost,
             lost_history: forecast.lost_history,
             copied_bytes: forecast.copied.values().sum(),

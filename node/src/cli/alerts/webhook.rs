@@ -1,41 +1,66 @@
-//! Posts an alert to an address.
+//! Posts an alert to an address, or requests that of the heartbeat.
 
-use std::{error::Error, time::Duration};
+use std::{error::Error, future::poll_fn, pin::Pin, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures_rustls::rustls::crypto::aws_lc_rs;
-use hyper::{Request, header};
+use hyper::{
+    Request,
+    body::{Body as _, Incoming},
+    header,
+    http::request::Builder,
+};
 use hyper_rustls::HttpsConnectorBuilder;
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioExecutor,
 };
-use p2p_node_local::settings::AlertUrl;
+use p2p_node_local::{report::AlertEvent, settings::AlertUrl};
+use serde_json::json;
+use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the reason for a refusal is waited for, and how many of its characters are shown.
+const REASON_TIMEOUT: Duration = Duration::from_secs(2);
+const REASON_CHARS: usize = 200;
+
+pub(super) async fn post(url: AlertUrl, event: AlertEvent) -> Result<(), String> {
+    let message = &event.alert.message;
+    let mut json = json!(event);
+    // Slack shows `text`, and Discord `content`. A folder's name must not become a link or a mention there.
+    json["text"] = message.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").into();
+    json["content"] = message.as_str().into();
+    json["allowed_mentions"] = json!({ "parse": [] });
+    // With these templates, ntfy 2.10 and later shows the message in place of the JSON. Others ignore them.
+    let request = Request::post(url.0.as_str())
+        .header(header::CONTENT_TYPE, "application/json")
+        .header("X-Template", "yes")
+        .header("X-Title", "p2p-node")
+        .header("X-Message", "{{.message}}");
+    send(&url, request, format!("{json}\n")).await
+}
+
+pub(super) async fn get(url: AlertUrl) -> Result<(), String> {
+    send(&url, Request::get(url.0.as_str()), String::new()).await
+}
 
 /// Makes one attempt. An error names the host, and no secret part of the address.
-pub(super) async fn post(url: AlertUrl, json: String) -> Result<(), String> {
-    try_post(&url, json).await.map_err(|why| {
+async fn send(url: &AlertUrl, request: Builder, body: String) -> Result<(), String> {
+    try_send(url, request, body).await.map_err(|why| {
         let cause = std::iter::successors(Some(&*why as &dyn Error), |why| (*why).source()).last().unwrap_or(&*why);
         format!("{url}: {cause}")
     })
 }
 
-async fn try_post(AlertUrl(url): &AlertUrl, json: String) -> Result<(), Box<dyn Error + Send + Sync>> {
-    // With these templates, ntfy 2.10 and later shows the message in place of the JSON. Others ignore them.
-    let mut request = Request::post(url.as_str())
-        .header(header::CONTENT_TYPE, "application/json")
-        .header(header::USER_AGENT, concat!("p2p-node/", env!("CARGO_PKG_VERSION")))
-        .header("X-Template", "yes")
-        .header("X-Title", "p2p-node")
-        .header("X-Message", "{{.message}}");
+async fn try_send(address: &AlertUrl, request: Builder, body: String) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let url = &address.0;
+    let mut request = request.header(header::USER_AGENT, concat!("p2p-node/", env!("CARGO_PKG_VERSION")));
     if !url.username().is_empty() || url.password().is_some() {
         let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
         let login: Vec<u8> = percent_encoding::percent_decode_str(&login).collect();
         request = request.header(header::AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(login)));
     }
-    let request = request.body(json)?;
+    let request = request.body(body)?;
 
     let mut tcp = HttpConnector::new();
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -48,6 +73,26 @@ async fn try_post(AlertUrl(url): &AlertUrl, json: String) -> Result<(), Box<dyn 
     } else {
         client.build(tcp).request(request)
     };
-    let status = response.await?.status();
-    if status.is_success() { Ok(()) } else { Err(format!("it answered {status}").into()) }
+    let response = response.await?;
+    let status = response.status();
+    if status.is_success() {
+        return Ok(());
+    }
+    match reason(address, response.into_body()).await {
+        Some(reason) => Err(format!("it answered {status}: {reason}").into()),
+        None => Err(format!("it answered {status}").into()),
+    }
+}
+
+/// Returns the beginning of a refusal, on one line.
+async fn reason(AlertUrl(url): &AlertUrl, mut body: Incoming) -> Option<String> {
+    let first = poll_fn(|context| Pin::new(&mut body).poll_frame(context));
+    let frame = timeout(REASON_TIMEOUT, first).await.ok()??.ok()?;
+    let mut text = String::from_utf8_lossy(frame.data_ref()?).into_owned();
+    // Many servers repeat the address. Its shortest parts are no secrets, and would match inside any word.
+    let query = url.query().unwrap_or_default().split(['&', '=']);
+    for secret in url.path().split('/').chain(query).chain(url.password()).filter(|part| part.len() > 4) {
+        text = text.replace(secret, "…");
+    }
+    Some(text.trim().replace(char::is_control, " ").chars().take(REASON_CHARS).collect())
 }

@@ -306,6 +306,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
             copies,
             under_replicated,
             cautious,
+            is_full: machine.is_full(),
             repaired_bytes,
         };
         self.deps.audit.set_missing(missing);

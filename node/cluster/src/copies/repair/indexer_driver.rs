@@ -37,6 +37,7 @@ use super::{
     arrivals::PeerArrivals,
     diff_cache::DiffCache,
     index_job::{IndexMode, IndexerJob, InlineJob, TouchedKeys},
+    index_progress::SharedIndexProgress,
     index_source::{index_sources, is_still_live, recounted_id, reference_id},
     index_tasks::{index_history, index_inline, notify_repair, purge, run_sweeps, warn_on_error},
     pins::{self, PinTracker},
@@ -127,6 +128,7 @@ pub(super) struct IndexerDriver {
     sweeper: BoxFuture<'static, ()>,
     sweep_due: Arc<Notify>,
     diffs: Arc<DiffCache>,
+    progress: SharedIndexProgress,
     max_copies: u8,
     /// Assigned key ranges as last saved, by wanted copies.
     ranges: BTreeMap<u8, Arc<KeyRangeSet>>,
@@ -139,6 +141,7 @@ impl IndexerDriver {
         repair_tx: mpsc::Sender<replication::RepairInput>,
         receivers: IndexerReceivers,
         previous: Option<PreviousIndex>,
+        progress: SharedIndexProgress,
     ) -> Result<Self, StoreError> {
         let covered = deps.references.covered()?;
         // Without a checkpoint, any reference may be stale.
@@ -175,6 +178,7 @@ impl IndexerDriver {
             sweeper,
             sweep_due,
             diffs: Arc::default(),
+            progress,
             max_copies: 0,
             ranges: BTreeMap::new(),
         };
@@ -325,6 +329,7 @@ impl IndexerDriver {
 
     /// Starts a replay, or queues it behind the running replay.
     fn request_replay(&mut self) {
+        self.progress.note_replay();
         if self.replay.is_some() { self.replay_again = true } else { self.start_replay() }
     }
 
@@ -512,6 +517,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                 }
                 page = next_page(&mut self.replay), if self.replay.is_some() && more => self.on_replay_page(page),
                 Some(done) = self.running.next(), if replayed => if let Some(input) = done {
+                    self.progress.note_input(&input);
                     // A full batch means that more stale ids may remain.
                     self.drifted |= matches!(&input, IndexerInput::Stale(stale) if stale.len() >= table_check::MAX_STALE);
                     return Some(input);
@@ -530,6 +536,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
 
     fn on_idle(&mut self, indexer: &ManifestIndexer) {
         self.pending = indexer.pending();
+        self.progress.note_state(indexer, self.replay.is_some());
         if self.batch.is_none() && !self.inline.is_empty() {
             let inline = std::mem::take(&mut self.inline);
             self.batch = Some(index_inline(self.deps.clone(), self.repair_tx.clone(), inline).boxed());

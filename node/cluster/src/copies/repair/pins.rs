@@ -159,6 +159,11 @@ impl RepairService {
         Ok(())
     }
 
+    /// Returns a number that rises with each pin and unpin.
+    pub fn pin_changes(&self) -> u64 {
+        *self.pins.borrow()
+    }
+
     /// Returns all pins.
     pub fn pinned(&self) -> Result<Vec<PinTarget>, StoreError> {
         load_pins(&self.deps.store)

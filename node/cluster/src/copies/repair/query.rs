@@ -49,6 +49,10 @@ pub struct RepairOverview {
     pub storing: bool,
     /// Whether manifests or rows are still being read, so that more chunks may turn out to be missing.
     pub indexing: bool,
+    /// Whether a manifest could not be read. Its chunks have no rows, and are not counted as missing.
+    pub lacks_manifest: bool,
+    /// Whether this node has no room. It then fetches nothing, and counts nothing as missing.
+    pub is_full: bool,
     /// Assigned chunks that this node lacks.
     pub missing: usize,
     /// Assigned chunks that no connected peer has either.
@@ -67,6 +71,8 @@ impl RepairOverview {
             storing: view.is_storing(),
             // Garbage collection is paused while a publication is not indexed.
             indexing: repair_loop.freeable_before(now).is_none() || missing == 0 && !repair_loop.is_idle(),
+            lacks_manifest: false,
+            is_full: repair_loop.is_full(),
             missing,
             unavailable: if missing == 0 { 0 } else { repair_loop.copies()[0] },
             distrusted: repair_at.keys().copied().filter(|peer| view.is_liar(peer)).collect(),
@@ -122,7 +128,16 @@ impl RepairService {
 
     /// Returns the repair loop's current state, once the first discovery round is over.
     pub(crate) async fn overview(&self) -> Result<RepairOverview, RepairError> {
-        self.query(RepairQuery::Overview).await
+        let mut overview = self.query(RepairQuery::Overview).await?;
+        let progress = self.index_progress.get();
+        overview.indexing |= progress.is_reading;
+        overview.lacks_manifest = progress.is_stuck;
+        Ok(overview)
+    }
+
+    /// Returns how often the indexer was asked to read the catalogue anew.
+    pub(crate) fn replays(&self) -> u64 {
+        self.index_progress.get().replays
     }
 
     /// Returns the role of each row, in order.

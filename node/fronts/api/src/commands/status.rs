@@ -40,8 +40,7 @@ impl ApiCommand for DismissRequest {
     type Answer = NoticeLine;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<NoticeLine> {
-        async move { Ok(item_stream(node.fs().dismiss_notices().await?.into_iter().map(|of| NoticeLine::from(&of)))) }
-            .boxed()
+        async move { Ok(item_stream(node.dismiss().await?)) }.boxed()
     }
 }
 

@@ -28,7 +28,9 @@ function receiverText({ receiver, waiting, error }) {
 }
 
 /** @param {Status} status */
-export function showAlerts({ alerts = [], notices = [], receivers = [] }) {
+export function showAlerts({ alerts = [], notices = [], receivers = [], machines }) {
+  const hasSilentMachine = machines.some((of) => !of.connected && alerts.some(({ label }) => label === of.label));
+  const dismissal = hasSilentMachine ? 'Dismiss notices, and alerts about absent machines' : 'Dismiss the notices';
   const unannounced = notices.filter((notice) => !alerts.some(({ message }) => message.includes(notice.message)));
   const rows = [...alerts, ...unannounced].map(({ message }) => record({ text: withCode(message), attention: true }));
   testButton.hidden = !receivers.length;
@@ -36,6 +38,6 @@ export function showAlerts({ alerts = [], notices = [], receivers = [] }) {
     rows.length ? h('ul', { class: 'records' }, rows) : h('p', {}, 'No alerts.'),
     ...receivers.map((line) => note(h('span', { class: line.error && 'bad' }, receiverText(line)))),
     receivers.length ? null : note(withCode('Set `alert-url` on this machine to hear of trouble on your phone.')),
-    notices.length ? actionButton('Dismiss the notices about writes', () => post('dismiss')) : null,
+    notices.length || hasSilentMachine ? actionButton(dismissal, () => post('dismiss')) : null,
   ]);
 }

@@ -2,14 +2,14 @@
 
 use p2p_node_store::DiskState;
 
-use super::finding::{
-    Finding,
+use super::{
+    Facts, Finding, OverruledVersion,
     Patience::{self, Brief, Endless, RepairDelay},
-    report,
+    report, typed,
 };
 use crate::{
     report::{
-        IdentityFault, MachineState,
+        IdentityFault,
         SafetyLevel::{Critical, Warning},
         SafetyReport, StatusReport, SyncLine, SyncState,
     },
@@ -24,6 +24,7 @@ pub(crate) enum Voice {
 }
 
 struct FaultList<'a> {
+    facts: &'a Facts,
     status: &'a StatusReport,
     /// The machine at the start of a sentence, and within one.
     subject: String,
@@ -33,19 +34,26 @@ struct FaultList<'a> {
     found: Vec<Finding>,
 }
 
-/// Returns the problems that do not depend on other machines. The `stale` folders have been behind for a week.
-pub(super) fn own(status: &StatusReport, stale: &[String], voice: Voice) -> Vec<Finding> {
+/// Returns the problems that do not depend on other machines.
+pub(super) fn findings(facts: &Facts, voice: Voice) -> Vec<Finding> {
+    let status = &facts.status;
     let label = status.machines[0].name();
     let [subject, machine, place] = match voice {
         Voice::ThisMachine => ["This machine", "this machine", ""].map(str::to_owned),
         Voice::Label => [label.clone(), label.clone(), format!(" on {label}")],
     };
-    let mut list = FaultList { status, subject, machine, place, found: Vec::new() };
+    let mut list = FaultList { facts, status, subject, machine, place, found: Vec::new() };
     list.setup();
     list.disk();
     list.space();
-    status.folders.iter().for_each(|folder| list.folder(folder, stale.contains(&folder.name)));
+    for folder in &status.folders {
+        list.folder(folder);
+        list.skipped_files(folder);
+    }
+    list.pins();
     list.writes();
+    list.notices();
+    list.overruled_versions();
     list.drill();
     list.found
 }
@@ -103,26 +111,34 @@ impl FaultList<'_> {
         let Self { status, subject, place, .. } = &*self;
         // Without capacity, there is still room for the outbox.
         let allowed = if status.capacity == 0 { p2p_node_store::OUTBOX_BYTES } else { status.capacity };
-        let finding = if status.disk.as_ref().is_some_and(|disk| disk.state != DiskState::Ok) {
-            return;
-        } else if status.bytes > allowed {
+        if status.bytes > allowed {
             let [bytes, capacity] = [status.bytes, status.capacity].map(human_size);
             let over = report(Warning, format!("{subject} holds {bytes}, more than its capacity of {capacity}"))
                 .note("A copy leaves when enough other machines have it.")
                 .advise(format!("Run `p2p-node gc`{place} to see what holds the space."));
-            self.alarm(over, "disk", "full", if status.role == MachineRole::Light { Patience::Day } else { Brief })
-        } else if status.machines[0].state == MachineState::Full {
-            super::verdict::is_full(&status.machines[0])
-        } else {
-            return;
-        };
-        self.found.push(finding);
+            let patience = if status.role == MachineRole::Light { Patience::Day } else { Brief };
+            self.found.push(self.alarm(over, "disk", "full", patience));
+        }
     }
 
-    fn folder(&mut self, folder: &SyncLine, is_stale: bool) {
+    fn folder(&mut self, folder: &SyncLine) {
         let SyncLine { name, summary, .. } = folder;
         let place = &self.place;
-        let advice = format!("The dashboard{place}, or `p2p-node sync` there, shows what to do.");
+        let dated = self.facts.this().folders.iter().find(|dated| dated.name == *name);
+        let is_old =
+            dated.and_then(|dated| dated.complete_as_of.as_ref()).is_some_and(|time| self.facts.is_week_old(time));
+        // Files that are left out keep the date old, and have a finding of their own.
+        let is_running = matches!(folder.state, SyncState::InStep | SyncState::Saving);
+        let is_stale = is_old && folder.state != SyncState::InStep && (!is_running || folder.skipped.is_empty());
+        let advice = match &folder.confirm {
+            Some(answer) => format!(
+                "To agree, choose \"{answer}\" on the dashboard{place}, or run `p2p-node sync FOLDER --confirm`."
+            ),
+            None if folder.state == SyncState::Paused => {
+                format!("Resume it on the dashboard{place}, or run `p2p-node sync FOLDER --resume`.")
+            }
+            None => format!("Check the folder and the connection{place}. The daemon tries again by itself."),
+        };
         let trouble = report(Warning, format!("The folder {name}{place} needs attention: {summary}"));
         let finding = if folder.needs_attention() && !folder.offline && folder.state != SyncState::Waiting {
             self.alarm(trouble.advise(advice), "folder", name, Brief)
@@ -133,22 +149,55 @@ impl FaultList<'_> {
             self.alarm(stale.advise(advice), "folder", name, patience)
         } else if folder.needs_attention() {
             trouble.silent()
-        } else if let Some(file) = folder.skipped.first().filter(|_| folder.two_way) {
-            let skipped = report(Warning, format!("Some files of {name}{place} are not synced"));
-            self.alarm(
-                skipped.note(format!("{}: {}.", file.path, file.reason)).advise(advice),
-                "folder",
-                name,
-                RepairDelay,
-            )
         } else {
             return;
         };
         self.found.push(finding);
     }
 
+    fn skipped_files(&mut self, folder: &SyncLine) {
+        let Some(file) = folder.skipped.first() else { return };
+        let SyncLine { name, .. } = folder;
+        let place = &self.place;
+        let verb = if folder.two_way { "synced" } else { "saved" };
+        let skipped = report(Warning, format!("Some files of {name}{place} are not {verb}"))
+            .note(format!("{}: {}.", file.path, file.reason))
+            .advise(format!("The dashboard{place} lists them. Mend them, or leave them out in .p2pignore."));
+        self.found.push(self.alarm(skipped, "folder", &format!("{name}/skipped"), RepairDelay));
+    }
+
+    fn pins(&mut self) {
+        let facts = self.facts;
+        for pin in &facts.this().pins {
+            if facts.is_week_old(&pin.complete_as_of) && facts.is_pin_complete(&pin.name) != Some(true) {
+                let Self { machine, place, .. } = &*self;
+                let stale = report(Warning, format!("The pin {}{place} has not been complete for a week", pin.name))
+                    .advise(format!("Check the room and the connection of {machine}, or unpin it."));
+                self.found.push(self.alarm(stale, "pin", &pin.name, RepairDelay));
+            }
+        }
+    }
+
+    fn overruled_versions(&mut self) {
+        for OverruledVersion { name, own, current } in &self.facts.overruled {
+            if self.status.notices.iter().any(|notice| notice.kind == "conflict" && notice.name == *name) {
+                continue;
+            }
+            let summary =
+                format!("What {} adds to {name} does not become current: it conflicts with {current}", self.machine);
+            let [own, current] = [own, current].map(|reference| typed(reference));
+            let advice = format!("Choose one: `p2p-node restore {own}` or `p2p-node restore {current}`.");
+            self.found.push(self.alarm(
+                report(Warning, summary).advise(advice),
+                "unsaved",
+                &format!("{name}/conflict"),
+                Brief,
+            ));
+        }
+    }
+
     fn writes(&mut self) {
-        let StatusReport { unpublished, notices, known_peers, .. } = self.status;
+        let StatusReport { unpublished, known_peers, .. } = self.status;
         for (name, why) in &unpublished.stuck {
             let stuck = report(Warning, format!("The latest changes to {name} are only on {}", self.machine));
             // Offline, writes are meant to wait.
@@ -159,17 +208,33 @@ impl FaultList<'_> {
             let waiting = report(Warning, format!("The latest changes are only on {}", self.machine));
             self.found.push(waiting.note("They are being copied.").silent());
         }
-        for notice in notices {
+    }
+
+    fn notices(&mut self) {
+        for notice in &self.status.notices {
             let level = if notice.kind == "lost" { Critical } else { Warning };
             let advice = match &*notice.kind {
                 "conflict" => "`p2p-node ls` names both versions, and `p2p-node restore` chooses one.".to_owned(),
                 _ => format!("Run `p2p-node status --dismiss`{} once you have seen to that.", self.place),
             };
+            if notice.kind == "dropped" {
+                // Every machine notices the same drop, which is one alert until each has dismissed it.
+                self.found.push(report(level, &notice.message).advise(advice).alarm(
+                    None,
+                    "dropped",
+                    &notice.name,
+                    Brief,
+                ));
+                continue;
+            }
             let summary = match &*self.place {
                 "" => notice.message.clone(),
-                place => format!("A change to {}{place} was not saved as it was made", notice.name),
+                // Its message names a file, which may be encrypted.
+                place if notice.kind == "lost" => format!("A file that was written to {}{place} is lost", notice.name),
+                _ => format!("{} reports: {}", self.machine, notice.message),
             };
-            self.found.push(self.alarm(report(level, summary).advise(advice), "unsaved", &notice.name, Brief));
+            let subject = format!("{}/{}", notice.name, notice.kind);
+            self.found.push(self.alarm(report(level, summary).advise(advice), "unsaved", &subject, Brief));
         }
     }
 

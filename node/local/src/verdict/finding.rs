@@ -23,7 +23,7 @@ pub(crate) struct Alarm {
     pub(crate) patience: Patience,
 }
 
-/// How long trouble must last before a person is told.
+/// How long trouble must last before a person is told. Older programs reject a card with any other value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Patience {
@@ -34,7 +34,7 @@ pub(crate) enum Patience {
     Endless,
 }
 
-pub(super) fn report(level: SafetyLevel, summary: impl Into<String>) -> SafetyReport {
+pub(crate) fn report(level: SafetyLevel, summary: impl Into<String>) -> SafetyReport {
     SafetyReport { level, summary: summary.into(), notes: Vec::new(), advice: Vec::new() }
 }
 
@@ -43,7 +43,7 @@ impl SafetyReport {
         Finding { report: self, alarm: None }
     }
 
-    pub(super) fn alarm(
+    pub(crate) fn alarm(
         self,
         machine: Option<&MachineReport>,
         kind: &str,
@@ -59,6 +59,16 @@ impl SafetyReport {
 }
 
 impl Finding {
+    /// Returns what identifies its alert, while the words change.
+    pub(crate) fn key(&self) -> Option<String> {
+        self.alarm.as_ref().map(|alarm| format!("{}/{}/{}", alarm.peer, alarm.kind, alarm.subject))
+    }
+
+    /// Returns whether it is about chunks that the network lacks, which any machine can find or mend.
+    pub(crate) fn is_about_chunks(&self) -> bool {
+        self.alarm.as_ref().is_some_and(|alarm| matches!(&*alarm.kind, "lost" | "copies"))
+    }
+
     pub(crate) fn is_about(&self, kind: &str, subject: &str) -> bool {
         self.alarm.as_ref().is_some_and(|alarm| alarm.kind == kind && alarm.subject == subject)
     }

@@ -1,0 +1,57 @@
+//! Gathers the facts for a verdict. It decides nothing.
+
+use jiff::Timestamp;
+use p2p_node_cluster::copies::copy_check::CopyFindings;
+use p2p_protocol::catalogue::WriterKind;
+use tokio::time::Instant;
+
+use super::{NodeStatus, machines};
+use crate::{
+    monitor::take_census,
+    verdict::{Facts, OverruledVersion},
+};
+
+impl NodeStatus<'_> {
+    /// Returns the facts that are at hand.
+    pub(crate) fn facts(self, check: Option<CopyFindings>) -> Facts {
+        let mut status = self.report();
+        status.machines = machines::list(self.node, &status, check.as_ref());
+        let yielded = check.iter().flat_map(|check| &check.wanted.yielded);
+        let overruled = yielded.filter_map(|name| self.overruled(name)).collect();
+        let monitor = self.node.monitor();
+        let dismissed = monitor.dismissed();
+        let mut facts = Facts { now: Timestamp::now(), status, check, overruled, dismissed, ..Facts::default() };
+        for machine in &facts.status.machines {
+            let card = if machine.this { Some(monitor.own_card()) } else { monitor.card(&machine.peer_id) };
+            let Some(card) = card else { continue };
+            facts.reported.insert(machine.peer_id.clone(), card.problems.clone());
+            if let Some(computer) = &card.computer {
+                facts.computers.insert(machine.peer_id.clone(), computer.clone());
+            }
+        }
+        facts
+    }
+
+    /// Returns the facts with the census that they ask for, if that is there by the `deadline`.
+    pub(crate) async fn counted_facts(self, check: Option<CopyFindings>, deadline: Instant) -> Facts {
+        let mut facts = self.facts(check);
+        facts.census = take_census(self.node, &facts, deadline).await;
+        facts
+    }
+
+    fn overruled(self, name: &str) -> Option<OverruledVersion> {
+        let fs = &self.services.fs;
+        let shared = fs.writable(name);
+        let line = shared.timeline_by(&fs.local())?;
+        let own = line.others().find(|head| head.publisher == fs.local() && head.lineage.yields)?;
+        // A synced folder asks its own question.
+        if own.writer_kind() == Some(WriterKind::Sync) || own.lineage.has_state {
+            return None;
+        }
+        Some(OverruledVersion {
+            name: name.to_owned(),
+            own: fs.exact_reference(own),
+            current: fs.exact_reference(line.current()),
+        })
+    }
+}

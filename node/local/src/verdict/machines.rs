@@ -1,0 +1,94 @@
+//! Findings about machines: what they have reported, what shows from outside, and their silence.
+
+use std::collections::BTreeMap;
+
+use super::{Facts, Finding, Patience, labels, report, typed};
+use crate::report::{
+    DiskState, MachineReport, MachineState,
+    SafetyLevel::{Safe, Warning},
+};
+
+pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let has_counted = facts.whole_census().is_some();
+    for machine in facts.status.machines.iter().filter(|machine| machine.state != MachineState::Excluded) {
+        if !machine.connected && !machine.this {
+            found.extend(silence(facts, machine));
+        }
+        if !machine.this {
+            let reported = facts.reported.get(&machine.peer_id).into_iter().flatten();
+            // What it said about the network may have changed since it left, or since it counted.
+            let is_witness = machine.connected && !has_counted;
+            found.extend(reported.filter(|problem| is_witness || !problem.is_about_chunks()).cloned());
+        }
+        // A greeting also says "full" for a disk that cannot be written, which the machine reports itself.
+        let has_sound_disk = machine.disk.as_ref().is_none_or(|disk| disk.state == DiskState::Ok);
+        if machine.state == MachineState::Full && has_sound_disk {
+            found.push(without_room(facts, machine));
+        }
+        if machine.state == MachineState::Unreliable {
+            let unreliable =
+                report(Warning, format!("The copies on {} failed a check and do not count", machine.name()))
+                    .advise(format!("Run `p2p-node verify` on {}.", machine.name()));
+            found.push(unreliable.alarm(Some(machine), "disk", "damaged", Patience::RepairDelay));
+        }
+    }
+    if facts.check.as_ref().is_some_and(|check| !check.wanted.counts.is_empty()) {
+        found.extend(shared_computers(facts));
+    }
+    found
+}
+
+/// Speaks for a machine that cannot say that its folders and pins have fallen behind.
+fn silence(facts: &Facts, machine: &MachineReport) -> Vec<Finding> {
+    let label = machine.name();
+    let folders = machine
+        .folders
+        .iter()
+        .map(|folder| ("folder", &folder.name, folder.complete_as_of.as_ref().unwrap_or(&machine.last_seen)));
+    let pins = machine.pins.iter().map(|pin| ("pin", &pin.name, &pin.complete_as_of));
+    let mut found = Vec::new();
+    for (kind, name, complete) in folders.chain(pins) {
+        if facts.is_week_old(complete) {
+            let day = complete.split('T').next().unwrap_or_default();
+            let stale = report(Warning, format!("The {kind} {name} on {label} was last up to date on {day}"))
+                .note(format!("{label} is not connected."))
+                .advise(format!("Check that p2p-node runs on {label}."))
+                .advise(if_gone(machine));
+            found.push(stale.alarm(Some(machine), kind, name, facts.patience_with_others()));
+        }
+    }
+    found
+}
+
+pub(super) fn if_gone(machine: &MachineReport) -> String {
+    let argument = typed(machine.label.as_ref().unwrap_or(&machine.peer_id));
+    format!("If {} is gone for good, run `p2p-node network rotate --without {argument}`.", machine.name())
+}
+
+/// A full machine needs a person only if the others cannot take its share.
+fn without_room(facts: &Facts, machine: &MachineReport) -> Finding {
+    let label = machine.name();
+    let with_room = facts.in_state(&[MachineState::Online, MachineState::Copying, MachineState::Away]).len();
+    let most = facts.check.as_ref().and_then(|check| check.wanted.counts.last().copied());
+    let wanted = usize::from(most.unwrap_or(facts.status.replication.factor));
+    if with_room >= wanted {
+        return report(Safe, format!("{label} is full: the other machines take its share")).silent();
+    }
+    report(Warning, format!("{label} is full: new files get too few copies"))
+        .advise(format!("Check the disk and --capacity on {label}, or remove files."))
+        .alarm(Some(machine), "disk", "full", Patience::Brief)
+}
+
+fn shared_computers(facts: &Facts) -> Vec<Finding> {
+    let mut by_computer = BTreeMap::<_, Vec<_>>::new();
+    for machine in facts.keepers() {
+        if let Some(computer) = facts.computers.get(&machine.peer_id) {
+            by_computer.entry(computer).or_default().push(machine);
+        }
+    }
+    let note = |together: Vec<_>| {
+        report(Safe, format!("On the same computer, and lost together if it fails: {}", labels(&together))).silent()
+    };
+    by_computer.into_values().filter(|together| together.len() > 1).map(note).collect()
+}
