@@ -16,6 +16,8 @@ use p2p_tests::process::{
 use super::NODE;
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(400);
+/// The members of a private network have no quotas.
+const OPEN_NETWORK: &str = "open-quotas";
 const MIB: u64 = 1 << 20;
 const OFFER: u8 = 0x30;
 const PUT: u8 = 0x31;
@@ -50,10 +52,11 @@ fn fill(stranger: &EvilPeer, node: &Daemon, seed: u64, count: u32) -> u64 {
 #[test]
 fn unknown_peers_share_one_quota_and_do_not_block_honest_adds() {
     // Storing peers pass probation immediately. Peers that only put never pass it.
-    let mut cluster =
-        Cluster::start_with(NODE, 3, |_, options| options.capacity("32MiB").environment("P2P_NODE_PROBATION", "1ms"));
+    let mut cluster = Cluster::start_with(NODE, 3, |_, options| {
+        options.network(OPEN_NETWORK).capacity("32MiB").environment("P2P_NODE_PROBATION", "1ms")
+    });
     let honest: Vec<&Daemon> = cluster.nodes.iter().collect();
-    let start = |_| EvilPeer::start("main", &honest, Tactic::RequestOnly, Chunks::new());
+    let start = |_| EvilPeer::start(OPEN_NETWORK, &honest, Tactic::RequestOnly, Chunks::new());
     let strangers: Vec<EvilPeer> = (0..4).map(start).collect();
     strangers.iter().for_each(|stranger| stranger.wait_until_connected_to(honest[0]));
     let kept = fill(&strangers[0], honest[0], 1, 80) * CHUNK_BYTES as u64;
@@ -85,7 +88,7 @@ fn unknown_peers_share_one_quota_and_do_not_block_honest_adds() {
     drop(strangers);
     cluster[0].kill();
     cluster[0].restart();
-    let another = EvilPeer::start("main", &[&cluster[0]], Tactic::RequestOnly, Chunks::new());
+    let another = EvilPeer::start(OPEN_NETWORK, &[&cluster[0]], Tactic::RequestOnly, Chunks::new());
     another.wait_until_connected_to(&cluster[0]);
     assert!(fill(&another, &cluster[0], 7, 8) < 2);
     for node in &cluster.nodes {

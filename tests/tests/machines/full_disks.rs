@@ -100,7 +100,7 @@ fn full_machine() {
     assert_eq!(added["replicas"]["min"], 3, "{added}");
     let root = text(&added["cid"]);
     let bytes = |node: &Daemon| node.status()["bytes"].as_u64().expect("a number");
-    // Puts of unreferenced chunks fill only a quota. The node fetches the rest of its assignment itself.
+    // The node fetches what still fits of its assignment itself.
     wait_until("the small node is full", LONG_TIMEOUT, || {
         let used = bytes(&cluster[FULL]);
         check(used > 7 * MIB, format!("{used} bytes"))

@@ -78,9 +78,7 @@ impl QuotaUsage {
     }
 
     fn is_established(&self, uploader: &UploaderId, at: Instant) -> bool {
-        self.are_all_members
-            || self.restored.contains(uploader)
-            || self.established_at.get(uploader).is_some_and(|from| *from <= at)
+        self.restored.contains(uploader) || self.established_at.get(uploader).is_some_and(|from| *from <= at)
     }
 
     /// Returns how many more bytes `uploader` may upload, given `free` bytes in the store.
@@ -284,12 +282,12 @@ impl ReferenceTable {
         Ok(renewed)
     }
 
-    /// Says that the network is private, so that no peer is a stranger.
+    /// Says that the network is private, so that no peer has a quota.
     pub fn trust_members(&self) {
         self.inner.quotas.usage().are_all_members = true;
     }
 
-    fn are_all_members(&self) -> bool {
+    pub(crate) fn are_all_members(&self) -> bool {
         self.inner.quotas.usage().are_all_members
     }
 
@@ -305,7 +303,7 @@ impl ReferenceTable {
             peers.into_iter().take(MAX_ESTABLISHED).map(|peer| UploaderId::from(&peer)).collect();
     }
 
-    /// Returns whether `peer` is a long-standing storing peer, or a member of a private network.
+    /// Returns whether `peer` is a long-standing storing peer.
     pub fn is_established(&self, peer: &PeerId) -> bool {
         self.inner.quotas.usage().is_established(&UploaderId::from(peer), now())
     }

@@ -26,7 +26,8 @@ impl PeerArrivals {
             sleep_until(self.next_check).await;
             self.next_check = Instant::now() + CHECK_INTERVAL;
             let before = std::mem::replace(&mut self.connected, deps.locate.connected().into_iter().collect());
-            if self.connected.difference(&before).any(|peer| deps.references.is_established(peer)) {
+            let is_known = |peer| deps.references.are_all_members() || deps.references.is_established(peer);
+            if self.connected.difference(&before).any(is_known) {
                 return;
             }
         }
