@@ -250,6 +250,8 @@ impl Fs {
         placed[0].clone()?;
         let (nodes, attributes) = self.edit_attributes(nodes, start.attributes, &groups, &placed).await?;
         let job = self.begin_job(wait.replication(current.replicas)).await?;
+        // No version is dropped without this tree, so a full store could otherwise never be emptied.
+        job.allow_reserve();
         // The files are still in live versions, so only the new directories need copies.
         let StoredTree { listing, chunks, size } =
             self.store_tree(&nodes, old.as_ref(), TreeRoots { content, attributes }, (&job, true)).await?;
