@@ -41,6 +41,23 @@ const HOME: &str = r#"
         p2p-node() { if [ $1 = get ]; then (cd other; P2P_NODE_DATA_DIR=$OTHER command p2p-node "$@"); else command p2p-node "$@"; fi; }
     }"#;
 
+/// Leaves a disk with a damaged photo and an empty network file. This page starts its own daemon.
+const LAST_DISK: &str = r#"
+    start_daemon() {
+        rm -f ready
+        timeout 300 p2p-node daemon --listen /ip4/127.0.0.1/tcp/0 --no-mdns --http off >ready 2>>daemon.log &
+        until [ -s ready ]; do kill -0 $!; sleep 0.1; done
+    }
+    trap 'kill $!; wait' EXIT
+    export P2P_NODE_DATA_DIR=~/disk/p2p-node
+    start_daemon
+    mkdir Photos; echo good >Photos/good.jpg; echo sector-is-fine >Photos/bad.jpg
+    p2p-node add -q --name Photos Photos
+    kill $!; wait; rm -r Photos
+    mv disk/p2p-node/recovery.txt .
+    : >disk/p2p-node/network.toml
+    LC_ALL=C sed -i s/sector-is-fine/sector-is-gone/ disk/p2p-node/segments/*.seg"#;
+
 /// Returns what a page takes for granted, and a check of what it has done. A new page needs neither.
 fn story(page: &str) -> (&'static str, &'static str) {
     match page {
@@ -63,6 +80,7 @@ fn story(page: &str) -> (&'static str, &'static str) {
             "versions documents 1 Documents; versions thesis 2 scans",
             "p2p-node ls --removed | grep thesis@1; ! p2p-node ls --removed | grep ^thesis/",
         ),
+        "last-disk" => (LAST_DISK, "test ! -e Photos/bad.jpg; grep -x good Photos/good.jpg"),
         "one-way" => ("", "diff -r Documents old"),
         "sync" => ("", "p2p-node cat Documents/taxes/2025.ods"),
         _ => ("", ""),
@@ -74,8 +92,12 @@ pub fn trials() -> Vec<Trial> {
     let in_docs = fs::read_dir(root.join("docs")).expect("read dir").map(|entry| entry.expect("an entry").path());
     let pages = in_docs.filter(|path| path.extension().is_some_and(|of| of == "md")).chain([root.join("README.md")]);
     let trial = |path: &Path| {
-        let (page, script) =
-            (path.file_stem()?.to_str()?.to_owned(), script_of(&fs::read_to_string(path).expect("read")));
+        let page = path.file_stem()?.to_str()?.to_owned();
+        let mut text = fs::read_to_string(path).expect("read");
+        if story(&page).0.contains("start_daemon") {
+            text = text.replace("p2p-node daemon &", "start_daemon");
+        }
+        let script = script_of(&text);
         let programs: &[_] = match (script.contains("restic "), script.contains("rclone ")) {
             (true, true) => &["bash", "restic", "rclone"],
             (true, false) => &["bash", "restic"],
