@@ -283,6 +283,7 @@ async fn oversized_leaf_is_rejected_before_it_is_queued() {
     fs::write(fixture.path("file"), noise(20_000, 3)).expect("a file");
     let cid = fixture.add("file", ReadOptions::default());
     let job = ExportJob {
+        keep_going: false,
         keeps_private: false,
         extras: None,
         unrestored: Arc::default(),
@@ -295,6 +296,7 @@ async fn oversized_leaf_is_rejected_before_it_is_queued() {
             distinct: DistinctChunks::new(&fixture.path("tmp")),
             from: BTreeMap::new(),
             skipped: SkippedList::default(),
+            lost: 0,
         }),
         modes: ModePolicy::default(),
         progress: watch::channel(JobProgress::default()).0,
