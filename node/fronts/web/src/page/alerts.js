@@ -2,6 +2,7 @@
 import { actionButton, notify } from './dialog.js';
 import { h, plural, post } from './node.js';
 import { note, record, redraw, withCode } from './parts.js';
+import { session } from './permissions.js';
 
 /** @import { Receiver, Status } from './reports.js' */
 
@@ -38,6 +39,6 @@ export function showAlerts({ alerts = [], notices = [], receivers = [], machines
     rows.length ? h('ul', { class: 'records' }, rows) : h('p', {}, 'No alerts.'),
     ...receivers.map((line) => note(h('span', { class: line.error && 'bad' }, receiverText(line)))),
     receivers.length ? null : note(withCode('Set `alert-url` on this machine to hear of trouble on your phone.')),
-    notices.length || hasSilentMachine ? actionButton(dismissal, () => post('dismiss')) : null,
+    session.owner && (notices.length || hasSilentMachine) ? actionButton(dismissal, () => post('dismiss')) : null,
   ]);
 }
