@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 // Version 0.1.0 used this name in the signatures of the library.
 #[doc(hidden)]
 pub use self::ConfirmedCopies as Copies;
-pub(crate) use self::time::rfc3339_ago;
+pub(crate) use self::time::{rfc3339_ago, timestamp_now};
 pub use self::{
     access::{LoginCode, LoginLine, MountReport, ShareLine},
     household::{

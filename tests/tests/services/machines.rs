@@ -102,16 +102,21 @@ impl Machines {
         self.hosts[machine].running.as_ref().expect("the machine runs").0.clone()
     }
 
-    pub fn store(&self, machine: Machine) -> &Store {
-        &self.hosts[machine].running.as_ref().expect("the machine runs").1
-    }
-
     pub fn is_running(&self, machine: Machine) -> bool {
         self.hosts[machine].running.is_some()
     }
 
     pub fn is_full(&self, machine: Machine) -> bool {
         self.hosts[machine].is_full
+    }
+
+    /// Returns what is on a machine's disk, whether or not it runs.
+    pub fn store(&self, machine: Machine) -> Store {
+        let host = &self.hosts[machine];
+        match &host.running {
+            Some((_, store)) => store.clone(),
+            None => Store::from_image(host.stopped.clone(), CAPACITY_BYTES),
+        }
     }
 
     /// Returns the running machines, in groups that reach each other.

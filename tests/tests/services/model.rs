@@ -6,6 +6,7 @@
 //! fronts.rs    the operations             events.rs    what happens to machines
 //! record.rs    what was acknowledged      laws.rs      the checks, one for each law
 //! two_way.rs   the operations and checks of a two-way name
+//! mishaps.rs   slips and disasters        truth.rs     the verdict against the disks
 //! ```
 //!
 //! A seed determines the trace, but not the order in which threads finish. So the record demands an exact tree only
@@ -14,13 +15,16 @@
 mod events;
 mod fronts;
 mod laws;
+mod mishaps;
 mod record;
 mod steps;
 mod stories;
+mod truth;
 mod two_way;
 
 use std::{env, time::Duration};
 
+use p2p_node::cluster::date::simulated::SimulatedDate;
 use tokio::time::sleep;
 
 use self::{
@@ -28,7 +32,7 @@ use self::{
     record::Record,
     steps::{Pace, Step},
 };
-use crate::machines::Machines;
+use crate::machines::{LABELS, Machines};
 
 /// Seeds of a run without `P2P_TEST_RUNS`.
 const DEFAULT_RUNS: u64 = 3;
@@ -38,6 +42,7 @@ const SETTLE: Duration = Duration::from_secs(30);
 /// The machines, and what they have promised.
 struct World {
     machines: Machines,
+    date: SimulatedDate,
     record: Record,
     two_way: two_way::TwoWayLedger,
 }
@@ -49,7 +54,13 @@ impl World {
         }
         self.take_once(step).await?;
         if step.pace == Pace::Settled {
+            // A stale verdict is most likely just after an event, on a machine that it has not hit.
+            if !step.row.is_operation() {
+                sleep(Duration::from_secs(1)).await;
+                truth::safe_has_evidence(self, (step.machine + 1) % LABELS.len()).await?;
+            }
             self.wait(SETTLE).await;
+            truth::safe_has_evidence(self, step.machine).await?;
             laws::after_step(self, step).await?;
         }
         Ok(())
@@ -73,6 +84,12 @@ impl World {
     }
 }
 
+/// Returns a time shortly before the next midnight in UTC. It is near the real date, which the users' files have.
+fn first_date(seed: u64) -> Duration {
+    let today = std::time::UNIX_EPOCH.elapsed().expect("a date").as_secs() / record::DAY.as_secs();
+    Duration::from_secs((today + 1) * record::DAY.as_secs() - seed % 60 * 60)
+}
+
 /// Runs a trace on new machines. A violation comes with the number of steps that led to it.
 fn run(seed: u64, trace: &[Step]) -> Result<(), (usize, Violation)> {
     if let Ok(filter) = env::var("P2P_TEST_LOG") {
@@ -80,10 +97,16 @@ fn run(seed: u64, trace: &[Step]) -> Result<(), (usize, Violation)> {
     }
     // The directory outlasts the runtime, whose threads write to it.
     let directory = tempfile::tempdir().expect("a directory");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-    runtime.expect("a runtime").block_on(async {
+    let date = SimulatedDate::default();
+    date.install();
+    let on_thread = date.clone();
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().start_paused(true).on_thread_start(move || on_thread.install());
+    runtime.build().expect("a runtime").block_on(async {
+        date.set(first_date(seed));
         let mut world = World {
             machines: Machines::found(directory.path(), seed).await,
+            date,
             record: Record::default(),
             two_way: Default::default(),
         };

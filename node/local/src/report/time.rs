@@ -4,6 +4,11 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+/// Returns the node's date.
+pub(crate) fn timestamp_now() -> Timestamp {
+    Timestamp::UNIX_EPOCH.checked_add(p2p_node_cluster::date::since_epoch()).unwrap_or(Timestamp::MAX)
+}
+
 /// Formats Unix milliseconds as RFC 3339 in UTC. An out-of-range time, which a publisher may claim, becomes the epoch.
 pub fn rfc3339(milliseconds: u64) -> String {
     let timestamp = i64::try_from(milliseconds).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
@@ -12,12 +17,12 @@ pub fn rfc3339(milliseconds: u64) -> String {
 
 /// Formats the time `delay` from now as RFC 3339 in UTC, saturating at the year 9999.
 pub fn rfc3339_in(delay: Duration) -> String {
-    format!("{:.0}", Timestamp::now().checked_add(delay).unwrap_or(Timestamp::MAX))
+    format!("{:.0}", timestamp_now().checked_add(delay).unwrap_or(Timestamp::MAX))
 }
 
 /// Formats the time `ago` before now as RFC 3339 in UTC, saturating at the epoch.
 pub(crate) fn rfc3339_ago(ago: Duration) -> String {
-    format!("{:.0}", Timestamp::now().checked_sub(ago).unwrap_or_default().max(Timestamp::UNIX_EPOCH))
+    format!("{:.0}", timestamp_now().checked_sub(ago).unwrap_or_default().max(Timestamp::UNIX_EPOCH))
 }
 
 #[cfg(test)]

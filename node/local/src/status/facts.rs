@@ -1,6 +1,5 @@
 //! Gathers the facts for a verdict. It decides nothing.
 
-use jiff::Timestamp;
 use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_protocol::catalogue::WriterKind;
 use tokio::time::Instant;
@@ -20,7 +19,8 @@ impl NodeStatus<'_> {
         let overruled = yielded.filter_map(|name| self.overruled(name)).collect();
         let monitor = self.node.monitor();
         let dismissed = monitor.dismissed();
-        let mut facts = Facts { now: Timestamp::now(), status, check, overruled, dismissed, ..Facts::default() };
+        let mut facts =
+            Facts { now: crate::report::timestamp_now(), status, check, overruled, dismissed, ..Facts::default() };
         for machine in &facts.status.machines {
             let card = if machine.this { Some(monitor.own_card()) } else { monitor.card(&machine.peer_id) };
             let Some(card) = card else { continue };

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use jiff::Timestamp;
 use p2p_node_cluster::{copies::copy_check::CopyFindings, peers::peer_cache};
 use p2p_protocol::{PeerId, replication::PeerFlags};
 use tokio::time::Instant;
@@ -44,7 +43,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         let holders = found.local.repair_at.len() + usize::from(own.storing && !own.draining);
         has_space && found.wanted.counts.first().is_some_and(|copies| holders > usize::from(*copies))
     });
-    let now = Timestamp::now();
+    let now = crate::report::timestamp_now();
     let report = |(peer, ago): (PeerId, Duration)| {
         let card = node.monitor().card(&peer.to_string());
         let was_storing = cached.iter().any(|known| known.peer == peer && known.last_storing_ago.is_some());

@@ -1,5 +1,8 @@
 //! The events: what happens to machines, their disks and the clock.
 
+use std::time::Duration;
+
+use p2p_node::cluster::date;
 use p2p_protocol::replication::GC_WAIT_GRACES;
 
 use super::{
@@ -39,6 +42,20 @@ pub async fn online(world: &mut World, step: &Step) -> Verdict {
     world.machines.move_to(step.machine, 0);
     world.machines.start(step.machine).await;
     Ok(())
+}
+
+/// The machine's lid is closed for a night: it loses its connections, and keeps what it has in memory.
+pub async fn sleep(world: &mut World, step: &Step) -> Verdict {
+    offline(world, step).await?;
+    world.wait(SETTLE).await;
+    skip_date(world, DAY / 2);
+    wait_repair(world, step).await?;
+    online(world, step).await
+}
+
+/// Moves the date on, while no machine's running time passes.
+pub fn skip_date(world: &World, duration: Duration) {
+    world.date.set(date::since_epoch() + duration);
 }
 
 /// The disk stays full until a restart or `heal`.
@@ -100,8 +117,7 @@ pub async fn lose_others(world: &mut World, step: &Step) -> Verdict {
     for other in others {
         world.machines.start(other).await;
     }
-    world.record.has_lost_copies = true;
-    world.record.names.values_mut().for_each(|name| name.dispute());
+    world.record.lose_copies();
     Ok(())
 }
 

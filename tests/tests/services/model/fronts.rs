@@ -114,7 +114,7 @@ fn change<const N: usize>(way: Way, writes: [(&str, Option<&str>); N], is_valid:
     Intent { way, writes: writes.collect(), is_valid }
 }
 
-fn whole(way: Way, tree: Tree) -> Intent {
+pub fn whole(way: Way, tree: Tree) -> Intent {
     Intent { way, writes: tree.into_iter().map(|(path, content)| (path, Some(content))).collect(), is_valid: true }
 }
 
@@ -128,7 +128,7 @@ fn undecided(failure: Failure) -> Failure {
     Failure { is_refusal: false, ..failure }
 }
 
-async fn add_path(client: &Client, path: &Path, options: Value) -> Answer {
+pub async fn add_path(client: &Client, path: &Path, options: Value) -> Answer {
     client.command::<AddRequest>(json!({ "path": path, "shown": "it", "options": options })).await.map(drop)
 }
 

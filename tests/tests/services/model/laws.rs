@@ -9,6 +9,7 @@ use std::{
 use p2p_node::{
     api::commands::{
         names::LsRemovedRequest,
+        removed::LsRemovedInsideRequest,
         rm::RmRequest,
         stat::{StatLocalRequest, StatPart, StatRequest},
         sync::SyncStopRequest,
@@ -21,7 +22,7 @@ use tokio::time::sleep;
 use super::{
     World, events,
     record::{Claim, Intent, NameRecord},
-    steps::{Pace, Step},
+    steps::{self, Pace, Step},
     two_way,
 };
 use crate::{
@@ -65,7 +66,7 @@ macro_rules! require {
 pub(super) use require;
 
 /// Turns a failed read into a violation.
-fn readable<T>(law: &'static str, what: &str, answer: Answer<T>) -> Verdict<T> {
+pub fn readable<T>(law: &'static str, what: &str, answer: Answer<T>) -> Verdict<T> {
     answer.map_err(|failure| Violation { law, detail: format!("{what} cannot be read: {failure:?}") })
 }
 
@@ -196,7 +197,7 @@ async fn a_write_is_a_change(client: &Client, name: &str, record: &NameRecord) -
 }
 
 /// Returns references to all heads of a name.
-fn heads(listed: &[CatalogueLine], name: &str) -> Vec<String> {
+pub fn heads(listed: &[CatalogueLine], name: &str) -> Vec<String> {
     let lines = listed.iter().filter(|line| line.name == name);
     let of_line = |line: &CatalogueLine| {
         let others = line.others.iter().map(|other| (&other.publisher, other.version));
@@ -315,6 +316,21 @@ async fn can_be_had_back(
             contents.extend(readable(VERSIONS_ARE_WHOLE, &version_reference(version), tree)?.into_values());
         }
     }
+    // Law 15: a deleted file may outlast its versions.
+    for line in listed.iter().filter(|line| line.name.starts_with(name)) {
+        let request = json!({ "reference": format!("{}/{}", line.publisher, line.name) });
+        for deleted in readable(CAN_BE_HAD_BACK, "the trash", client.command::<LsRemovedInsideRequest>(request).await)?
+        {
+            let reference = &deleted.reference;
+            if deleted.kind == EntryKind::Directory {
+                contents.extend(
+                    readable(CAN_BE_HAD_BACK, reference, client.tree_with(reference, read).await)?.into_values(),
+                );
+            } else {
+                contents.insert(readable(CAN_BE_HAD_BACK, reference, client.cat(reference).await)?);
+            }
+        }
+    }
     for file in record.former.iter().filter(|file| is_all_read && file.is_retained()) {
         let law = if file.is_kept_for_ever { POLICY_BELONGS_TO_THE_NAME } else { CAN_BE_HAD_BACK };
         require!(law, contents.contains(&file.content), "no version of {name} has {}", file.content);
@@ -337,15 +353,15 @@ async fn policy_belongs_to_the_name(client: &Client, listed: &[CatalogueLine], n
 /// waits for the disks to become empty.
 pub async fn at_the_end(world: &mut World, seed: u64) -> Verdict {
     two_way::at_the_end(world).await?;
+    if world.record.has_lost_copies {
+        return Ok(());
+    }
     if world.two_way.is_used() && world.record.names.is_empty() && !two_way::has_long_waits(seed) {
         return Ok(());
     }
     events::reunite(world).await;
     world.wait(GRACE * 2).await;
     after_healing(world, 1).await?;
-    if world.record.has_lost_copies {
-        return Ok(());
-    }
     for (name, record) in &world.record.names {
         for machine in &record.syncing {
             let request = json!({ "path": world.machines.home(*machine, name) });
@@ -355,7 +371,7 @@ pub async fn at_the_end(world: &mut World, seed: u64) -> Verdict {
     world.wait(super::SETTLE).await;
     let client = world.machines.client(0);
     for line in client.ls().await {
-        let is_named = world.record.names.keys().chain([&two_way::NAME]).any(|name| line.name.starts_with(name));
+        let is_named = steps::is_name(&line.name);
         let reference = if is_named { format!("{}/{}", line.publisher, line.name) } else { line.cid };
         // Whatever stays shows below.
         let _removed = client.command::<RmRequest>(json!({ "references": [reference] })).await;

@@ -94,6 +94,8 @@ pub struct OwedFile {
 
 /// A file that has left the current version.
 pub struct FormerFile {
+    /// Its path, while it is the last content of a deleted file, and the end of its trash period.
+    deleted: Option<(String, Instant)>,
     pub content: String,
     /// End of the day for which every version stays.
     in_versions_until: Instant,
@@ -105,7 +107,8 @@ pub struct FormerFile {
 
 impl FormerFile {
     pub fn is_retained(&self) -> bool {
-        self.is_kept_for_ever || Instant::now() < self.in_versions_until.max(self.in_trash_until)
+        let is_in_trash = self.deleted.as_ref().is_some_and(|(_, until)| Instant::now() < *until);
+        is_in_trash || self.is_kept_for_ever || Instant::now() < self.in_versions_until.max(self.in_trash_until)
     }
 }
 
@@ -200,6 +203,12 @@ pub struct Record {
 impl Record {
     pub fn name(&mut self, name: &'static str) -> &mut NameRecord {
         self.names.entry(name).or_default()
+    }
+
+    /// Notes that more copies were destroyed than the laws cover.
+    pub fn lose_copies(&mut self) {
+        self.has_lost_copies = true;
+        self.names.values_mut().for_each(NameRecord::dispute);
     }
 
     /// Returns a number that no other call returns.
@@ -313,7 +322,7 @@ impl Record {
             owe(name, id, machine, intent, &mut replaced);
         }
         replaced.retain(|file| file.is_published || is_shared(&self.knowledge, file.change));
-        retain(name, way, replaced);
+        retain(name, intent, replaced);
         update_tree(name, intent, ending);
         name.claim = match way {
             _ if name.is_disputed && (way.claims() || name.claim != Claim::Free) => Claim::Open,
@@ -370,7 +379,8 @@ fn owe(name: &mut NameRecord, change: usize, writer: Machine, intent: &Intent, r
 }
 
 /// Notes for how long the files that a change replaces can be had back, and what it takes from earlier promises.
-fn retain(name: &mut NameRecord, way: Way, replaced: Vec<OwedFile>) {
+fn retain(name: &mut NameRecord, intent: &Intent, replaced: Vec<OwedFile>) {
+    let way = intent.way;
     let now = Instant::now();
     let (in_versions, in_trash) = match way {
         Way::Edit => (DAY, TRASH_PERIOD),
@@ -379,12 +389,16 @@ fn retain(name: &mut NameRecord, way: Way, replaced: Vec<OwedFile>) {
         Way::Add | Way::Replace | Way::Restic | Way::Release => (Duration::ZERO, Duration::ZERO),
     };
     name.former.extend(replaced.into_iter().map(|file| FormerFile {
+        deleted:
+            (way != Way::Restic && !name.undecided.contains(&file.path)).then_some((file.path, now + TRASH_PERIOD)),
         content: file.content,
         in_versions_until: now + in_versions,
         in_trash_until: now + in_trash,
         is_kept_for_ever: name.has_policy,
     }));
     for file in &mut name.former {
+        // In a dispute, the other side may have given the path a later content.
+        file.deleted.take_if(|(path, _)| name.is_disputed || intent.writes.get(path).is_some_and(Option::is_some));
         match way {
             Way::Remove => {
                 file.in_versions_until = file.in_versions_until.min(now + TRASH_PERIOD);

@@ -7,14 +7,20 @@ use std::fmt;
 use futures::future::LocalBoxFuture;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use super::{World, events, fronts, laws::Verdict, two_way};
+use super::{World, events, fronts, laws::Verdict, mishaps, two_way};
 use crate::machines::{LABELS, Machine};
 
 /// Few names and paths, so that the steps meet.
 pub const FOLDERS: [&str; 2] = ["docs", "photos"];
 pub const REPOSITORY: &str = "backup";
+pub const SCRATCH: &str = "scratch";
 pub const PATHS: [&str; 4] = ["a", "b", "c", "sub/d"];
 const STEPS_PER_SEED: usize = 40;
+
+/// Returns whether `ls` has listed a name, and not the label of unnamed content.
+pub fn is_name(listed: &str) -> bool {
+    FOLDERS.iter().chain(&[REPOSITORY, SCRATCH, two_way::NAME]).any(|name| listed.starts_with(name))
+}
 
 /// What a row acts on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,6 +86,12 @@ static TABLE: &[Row] = table![
     "add-unnamed"     Folder      2  fronts::add_unnamed,
     "add-slowly"      Folder      1  fronts::add_slowly,
     "wrong-password"  Folder      1  fronts::wrong_password,
+    "rename"          Folder      3  mishaps::rename,
+    "copies"          Folder      1  mishaps::copies,
+    "unforget"        Folder      3  mishaps::forget_and_restore,
+    "look"            Folder      2  mishaps::look,
+    "scratch"         Folder      1  mishaps::scratch,
+    "pin-survives"    Folder      0  mishaps::only_a_pin_survives,
 
     "join"            TwoWay      2  two_way::join,
     "encrypt"         TwoWay      1  two_way::encrypt,
@@ -110,6 +122,10 @@ static TABLE: &[Row] = table![
     "put-back"        Machine     2  events::put_back,
     "wipe"            Machine     1  events::wipe,
     "lose-others"     Machine     0  events::lose_others,
+    "burglary"        Machine     0  mishaps::burglary,
+    "sleep"           Machine     3  events::sleep,
+    "holiday"         Machine     1  mishaps::holiday,
+    "watch"           Machine     2  mishaps::watch,
     "wait-repair"     Machine     1  events::wait_repair,
     "wait-grace"      Machine     1  events::wait_grace,
     "wait-trash"      Machine     1  events::wait_trash,
@@ -189,9 +205,19 @@ fn parse_step(text: &str) -> Option<Step> {
     Some(step)
 }
 
-/// Returns the trace of a seed.
+/// Returns the trace of a seed. Every third ends in a disaster.
 pub fn draw(seed: u64) -> Vec<Step> {
-    draw_from(seed, "nas add docs/a; desk add photos/b", |row| row.target != Target::TwoWay)
+    let mut trace = draw_from(seed, "nas add docs/a; desk add photos/b", |row| row.target != Target::TwoWay);
+    if seed.is_multiple_of(3) {
+        let survivor = LABELS[(seed / 9 % 4) as usize];
+        let disaster = match seed / 3 % 3 {
+            0 => "burglary",
+            1 => "lose-others; nas watch",
+            _ => "pin-survives photos; nas watch",
+        };
+        trace.extend(parse(&format!("nas heal; {survivor} {disaster}; {survivor} watch")));
+    }
+    trace
 }
 
 /// Returns the trace of a seed for the two-way name, with the same events.

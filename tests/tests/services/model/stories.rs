@@ -59,6 +59,18 @@ stories! {
     forgetting_leaves_the_heads_whole:
         "nas add docs/a; desk add-into docs/b; pi offline; pi add-into docs/c; nas restore-path docs/a; desk rm docs/a;
          nas forget docs; pi online; desk wait-trash; desk add-into docs/a",
+    new_machines_that_have_nothing_are_not_safe:
+        "laptop no-capacity; nas add docs/a; nas upload docs x12; laptop lose-others; nas watch; nas wait-grace",
+    lost_scratch_folder_is_reported:
+        "nas add docs/a; nas scratch docs; desk wipe; nas watch; pi burglary; pi watch",
+    stopped_backup_is_reported:
+        "laptop light; laptop sync docs/a; laptop sleep; laptop holiday",
+    light_machines_pin_refills_new_disks:
+        "laptop light; nas add photos/a; laptop pin-survives photos; nas watch",
+    deleted_file_outlasts_adds_and_a_rename:
+        "nas add docs/a; nas add-replace docs/b; nas add docs/b x12; desk rename docs; pi copies docs; nas heal",
+    forgotten_version_comes_back_and_a_look_claims_nothing:
+        "nas add docs/a x3; nas unforget docs; laptop look docs; nas add docs/b",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }

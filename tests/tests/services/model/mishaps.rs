@@ -1,0 +1,178 @@
+//! A household's slips and disasters, each with the way back that the laws promise.
+
+use std::{collections::BTreeSet, fs};
+
+use p2p_node::{
+    api::commands::{
+        copies::CopiesRequest,
+        edit::MvRequest,
+        network::RotateRequest,
+        pin::{PinRequest, UnpinRequest},
+        restore::RestoreRequest,
+    },
+    report::VersionLine,
+};
+use serde_json::json;
+
+use super::{
+    SETTLE, World, events, fronts,
+    laws::{self, Verdict, Violation, readable, require},
+    record::{Claim, DAY, Ending, Way},
+    steps::{Pace, SCRATCH, Step},
+    truth,
+};
+use crate::{
+    client::Tree,
+    machines::{LABELS, Machine},
+    mounted::Mounted,
+};
+
+const A_WAY_BACK: &str = "law 15, every loss has a way back";
+const HISTORY_BELONGS_TO_THE_NAME: &str = "law 16, history belongs to the name";
+const SURVIVORS_CAN_BE_READ: &str = "law 18, what survives can be got out";
+
+fn neighbour(step: &Step) -> Machine {
+    (step.machine + 1) % LABELS.len()
+}
+
+/// Returns the name's files, if all machines are well and agree on them, and no writer has claimed it.
+async fn undisturbed(world: &mut World, step: &Step) -> Option<Tree> {
+    world.wait(SETTLE).await;
+    let is_calm = world.machines.quorum().len() == LABELS.len() && world.record.is_quiet(step.name);
+    let record = world.record.name(step.name);
+    let is_free = record.claim == Claim::Free && record.syncing.is_empty() && record.undecided.is_empty();
+    if is_calm && is_free { record.files.clone() } else { None }
+}
+
+/// Renames the name, and gives it its old name again on another machine.
+pub async fn rename(world: &mut World, step: &Step) -> Verdict {
+    let Some(files) = undisturbed(world, step).await else { return Ok(()) };
+    let law = HISTORY_BELONGS_TO_THE_NAME;
+    let roots = |versions: Vec<VersionLine>| -> BTreeSet<_> {
+        versions.into_iter().filter(|version| !version.removed).map(|version| version.cid).collect()
+    };
+    let other = format!("{}-{}", step.name, world.record.next_number());
+    for (machine, from, to) in [(step.machine, step.name, &*other), (neighbour(step), &other, step.name)] {
+        let client = world.machines.client(machine);
+        let before = roots(readable(law, from, client.history(from).await)?);
+        let moved = client.command::<MvRequest>(json!({ "sources": [from], "destination": to })).await;
+        require!(law, moved.is_ok(), "{from} cannot become {to}: {moved:?}");
+        let after = roots(readable(law, to, client.history(to).await)?);
+        require!(law, after.is_superset(&before), "{to} has the versions {after:?}, and {from} had {before:?}");
+        world.wait(SETTLE).await;
+    }
+    world.record.apply(neighbour(step), step.name, &fronts::whole(Way::Replace, files), Ending::Acknowledged, true);
+    world.record.name(step.name).has_part_of_trash.extend(0..LABELS.len());
+    Ok(())
+}
+
+/// Raises the copies to four, which another machine must learn.
+pub async fn copies(world: &mut World, step: &Step) -> Verdict {
+    let is_calm = undisturbed(world, step).await.is_some();
+    let request = json!({ "reference": step.name, "copies": 4 });
+    let answer = world.at_pace(step, world.machines.client(step.machine).command::<CopiesRequest>(request)).await;
+    if is_calm && step.pace == Pace::Settled {
+        world.wait(SETTLE).await;
+        let other = world.machines.client(neighbour(step));
+        let shown = other.command::<CopiesRequest>(json!({ "reference": step.name })).await;
+        let is_known = shown.as_ref().is_ok_and(|lines| lines[0].copies == 4);
+        require!(HISTORY_BELONGS_TO_THE_NAME, is_known, "after {answer:?}, another machine has {shown:?}");
+    }
+    Ok(())
+}
+
+/// Forgets the earlier versions by mistake, and restores the last of them on another machine.
+pub async fn forget_and_restore(world: &mut World, step: &Step) -> Verdict {
+    if undisturbed(world, step).await.is_none() {
+        return Ok(());
+    }
+    let other = world.machines.client(neighbour(step));
+    let versions = other.history(step.name).await.unwrap_or_default();
+    let Some(version) = versions.iter().filter(|version| !version.removed).nth(1) else { return Ok(()) };
+    let reference = laws::version_reference(version);
+    let files = readable(A_WAY_BACK, &reference, other.tree(&reference).await)?;
+    fronts::forget(world, step).await?;
+    world.wait(SETTLE).await;
+    let restored = other.command::<RestoreRequest>(json!({ "reference": reference })).await;
+    require!(A_WAY_BACK, restored.is_ok(), "{reference} cannot be restored: {restored:?}");
+    world.record.name(step.name).has_policy = false;
+    world.record.apply(neighbour(step), step.name, &fronts::whole(Way::Replace, files), Ending::Acknowledged, true);
+    Ok(())
+}
+
+/// An office program opens and closes a file in the mount. The record notes nothing, so it must claim nothing.
+pub async fn look(world: &mut World, step: &Step) -> Verdict {
+    if undisturbed(world, step).await.is_none() {
+        return Ok(());
+    }
+    let mounted = Mounted::on(&world.machines.client(step.machine)).await;
+    let lock = format!("{}/.~lock.a#", step.name);
+    mounted.write(&lock, "me").await.expect("the name is free");
+    world.wait(SETTLE).await;
+    mounted.remove(&lock, false).await.expect("it was just written");
+    world.wait(SETTLE).await;
+    Ok(())
+}
+
+/// Adds a folder with one copy. Nothing is owed for it, but its loss must be reported.
+pub async fn scratch(world: &mut World, step: &Step) -> Verdict {
+    let name = format!("{SCRATCH}-{}", world.record.next_number());
+    let folder = world.machines.home(step.machine, &name);
+    fs::create_dir_all(&folder).expect("a writable directory");
+    // Twelve files need a manifest, which can be lost too.
+    for file in 0..12 {
+        fs::write(folder.join(file.to_string()), world.record.new_content()).expect("a writable directory");
+    }
+    let client = world.machines.client(step.machine);
+    let _may_fail =
+        world.at_pace(step, fronts::add_path(&client, &folder, json!({ "name": name, "replicas": 1 }))).await;
+    Ok(())
+}
+
+/// Waits for an alert, if the machine cannot read some name.
+pub async fn watch(world: &mut World, step: &Step) -> Verdict {
+    world.machines.start(step.machine).await;
+    world.wait(SETTLE).await;
+    truth::loss_raises_an_alert(world, step.machine).await
+}
+
+/// The machine stays off for ten days. If it syncs a folder, another machine must say that this has stopped.
+pub async fn holiday(world: &mut World, step: &Step) -> Verdict {
+    events::reunite(world).await;
+    let has_folders = !world.machines.client(step.machine).status().await.folders.is_empty();
+    world.machines.kill(step.machine).await;
+    world.wait(SETTLE).await;
+    events::skip_date(world, 10 * DAY);
+    if has_folders { truth::alert_comes(world, neighbour(step), "folder", step.machine).await } else { Ok(()) }
+}
+
+/// All other machines are stolen, and locked out.
+pub async fn burglary(world: &mut World, step: &Step) -> Verdict {
+    events::reunite(world).await;
+    let recovery = fs::read_to_string(world.machines.settings(0).data_dir.join("recovery.txt")).expect("a code");
+    let mut stolen = Vec::new();
+    for machine in (0..LABELS.len()).filter(|other| *other != step.machine) {
+        world.machines.kill(machine).await;
+        stolen.push(LABELS[machine]);
+    }
+    let request = json!({ "recovery": recovery.trim(), "without": stolen });
+    world.machines.client(step.machine).command::<RotateRequest>(request).await.expect("the key is rotated");
+    world.record.lose_copies();
+    Ok(())
+}
+
+/// The machine pins the name, and all other disks die. The new ones must get the name from that pin.
+pub async fn only_a_pin_survives(world: &mut World, step: &Step) -> Verdict {
+    let client = world.machines.client(step.machine);
+    let request = json!({ "reference": step.name });
+    let files = undisturbed(world, step).await;
+    let is_pinned = files.is_some() && client.command::<PinRequest>(request.clone()).await.is_ok();
+    events::lose_others(world, step).await?;
+    if is_pinned {
+        events::reunite(world).await;
+        let read = world.machines.client(neighbour(step)).tree(step.name).await;
+        require!(SURVIVORS_CAN_BE_READ, read.as_ref().ok() == files.as_ref(), "{read:?} instead of {files:?}");
+        client.command::<UnpinRequest>(request).await.expect("it was pinned");
+    }
+    Ok(())
+}

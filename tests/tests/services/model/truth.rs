@@ -1,0 +1,106 @@
+//! Checks the verdict against the truth, in both directions: "Safe" against the disks, and losses against the alerts.
+
+use p2p_node::{
+    api::commands::stat::{StatPart, StatRequest},
+    report::SafetyLevel,
+};
+use p2p_protocol::Cid;
+use serde_json::json;
+
+use super::{
+    World, events,
+    laws::{self, Verdict, Violation, readable, require},
+    record::DAY,
+};
+use crate::{
+    client::Client,
+    machines::{LABELS, Machine, REPAIR_DELAY},
+};
+
+const SAFE_NEEDS_EVIDENCE: &str = "law 12, \"safe\" needs evidence";
+const SILENCE_IS_TROUBLE: &str = "law 13, silence is trouble";
+
+/// Repair delays within which an alert is due: eight while many machines are away, a review and the alert's own wait.
+const ALERT_DELAYS: u32 = 16;
+
+/// Law 12: with "Safe on N", each chunk of each head is on N disks, so it outlasts any N - 1 machines.
+pub async fn safe_has_evidence(world: &World, machine: Machine) -> Verdict {
+    if !world.machines.is_running(machine) {
+        return Ok(());
+    }
+    let client = world.machines.client(machine);
+    // The verdict does not speak of a version that arrives after it.
+    let heads = all_heads(&client).await;
+    let safety = client.status().await.safety.expect("a verdict");
+    if safety.level != SafetyLevel::Safe {
+        return Ok(());
+    }
+    let claim = format!("{} says {:?}", LABELS[machine], safety.summary);
+    let number = safety.summary.strip_prefix("Safe on ").and_then(|rest| rest.split(' ').next()?.parse().ok());
+    let promised: usize = number.unwrap_or_else(|| panic!("{claim}"));
+    let disks: Vec<_> = (0..LABELS.len()).map(|machine| world.machines.store(machine)).collect();
+    for head in heads {
+        let parts = client.command::<StatRequest>(json!({ "reference": head, "placement": true })).await;
+        for part in readable(SAFE_NEEDS_EVIDENCE, &format!("{claim}, and {head}"), parts)? {
+            let StatPart::Placement(chunk) = part else { continue };
+            let cid: Cid = chunk.cid.parse().expect("a CID");
+            let copies = disks.iter().filter(|disk| disk.lookup(&cid.hash).expect("an open store").is_some()).count();
+            require!(SAFE_NEEDS_EVIDENCE, copies >= promised, "{claim}, and {copies} have {cid} of {head}");
+        }
+    }
+    Ok(())
+}
+
+/// Returns references to the heads of all that has a name.
+async fn all_heads(client: &Client) -> Vec<String> {
+    let listed = client.ls().await;
+    let named = listed.iter().filter(|line| super::steps::is_name(&line.name));
+    named.flat_map(|line| laws::heads(std::slice::from_ref(line), &line.name)).collect()
+}
+
+/// Law 13: while a machine that stores copies cannot read a name, it is not safe, and a `lost` alert comes.
+pub async fn loss_raises_an_alert(world: &mut World, machine: Machine) -> Verdict {
+    let client = world.machines.client(machine);
+    if !world.machines.store(machine).takes_copies() {
+        return Ok(());
+    }
+    for head in all_heads(&client).await {
+        for round in 0.. {
+            let Err(failure) = client.tree(&head).await else { break };
+            safe_has_evidence(world, machine).await?;
+            let status = client.status().await;
+            if status.alerts.iter().any(|alert| alert.kind == "lost") {
+                break;
+            }
+            // What sleeping machines may have is missed only after a day.
+            let is_patient = status.machines.iter().any(|machine| machine.sleeps);
+            if is_patient && round == ALERT_DELAYS {
+                events::skip_date(world, DAY);
+            }
+            let limit = if is_patient { 2 * ALERT_DELAYS } else { ALERT_DELAYS };
+            let label = LABELS[machine];
+            require!(
+                SILENCE_IS_TROUBLE,
+                round < limit,
+                "{label} cannot read {head} ({failure:?}), with {:?} and {:?}",
+                status.alerts,
+                status.safety
+            );
+            world.wait(REPAIR_DELAY).await;
+        }
+    }
+    Ok(())
+}
+
+/// Law 13: `witness` raises an alert of this `kind` about the machine `about`.
+pub async fn alert_comes(world: &mut World, witness: Machine, kind: &str, about: Machine) -> Verdict {
+    for round in 0.. {
+        let alerts = world.machines.client(witness).status().await.alerts;
+        if alerts.iter().any(|alert| alert.kind == kind && alert.message.contains(LABELS[about])) {
+            break;
+        }
+        require!(SILENCE_IS_TROUBLE, round < ALERT_DELAYS, "{} has no {kind} alert: {alerts:?}", LABELS[witness]);
+        world.wait(REPAIR_DELAY).await;
+    }
+    Ok(())
+}
