@@ -1,5 +1,7 @@
 //! Law 16: shows and sets the number of copies of all versions of a name. No file is read: repair makes the copies.
 
+use std::collections::HashSet;
+
 use futures::TryStreamExt as _;
 use p2p_node_content::inspect::{ContentPathForm, ReadError};
 use p2p_node_util::{boxed, plain_text::composed};
@@ -21,7 +23,8 @@ pub struct CopyCount {
 }
 
 impl Fs {
-    /// Returns the current version of the name `reference`, or of every name that this machine may change.
+    /// Returns the current version of the name `reference`, or of every name that this machine may change. Names in the
+    /// trash count, because they take room and `status` misses their copies too.
     ///
     /// # Errors
     /// Fails if the reference is not a whole name.
@@ -29,10 +32,22 @@ impl Fs {
     pub async fn find_whole_names(&self, reference: Option<String>) -> Result<Vec<Publication>> {
         let Some(reference) = reference else {
             let mut all: Vec<_> = self.all_names().await.try_collect().await?;
+            let mut listed: HashSet<_> = all.iter().map(|current| current.name.clone()).collect();
+            for line in self.trashed().await {
+                if listed.insert(line.current().name.clone()) {
+                    all.push(line.current().clone());
+                }
+            }
             all.retain(|current| current.name.is_some() && self.may_change(current));
             return Ok(all);
         };
         self.refresh(std::slice::from_ref(&reference)).await;
+        let shared = self.writable(&composed(&reference));
+        if shared.active().next().is_none()
+            && let Some(trashed) = shared.timelines().iter().find(|line| line.is_in_trash())
+        {
+            return Ok(vec![trashed.current().clone()]);
+        }
         let plain = self.deps.inspect.disambiguate(&reference).await?;
         let (version, path) = match self.find_after_catch_up(&plain, || self.find_version(&plain)).await {
             Err(ReadError::FreshRoot(_) | ReadError::OnlyLabel { .. }) => return Err(FsError::Unnamed(reference)),
@@ -52,7 +67,7 @@ impl Fs {
     /// Returns the copies of the timeline of `version`.
     ///
     /// # Errors
-    /// Fails if it was removed.
+    /// Fails if it has left the trash.
     #[boxed]
     pub async fn copy_count(&self, version: &Publication) -> Result<CopyCount> {
         let line = self.with_latest_setting(version).await?;
@@ -78,6 +93,11 @@ impl Fs {
         let line = self.with_latest_setting(version).await?;
         let before = line.versions().iter().filter(|old| old.is_content()).map(|old| old.replicas).max();
         let note = self.deps.catalogue.set_copies(&line, Some(copies)).await?;
+        // No reference reaches an earlier folder of this name that is in the trash.
+        let shared = self.writable(&note.label);
+        for trashed in shared.timelines().iter().filter(|other| other.is_in_trash() && **other != line) {
+            self.deps.catalogue.set_copies(trashed, Some(copies)).await?;
+        }
         Ok(CopyCount {
             name: note.label.clone(),
             copies,
@@ -89,7 +109,8 @@ impl Fs {
     /// Returns the timeline of `version`, after asking the peers for its setting.
     async fn with_latest_setting(&self, version: &Publication) -> Result<Timeline> {
         let name = version.name.clone().unwrap_or_default();
-        let line = self.named(&name).timeline_of(version).filter(|line| line.is_active()).cloned();
+        let line =
+            self.named(&name).timeline_of(version).filter(|line| line.is_active() || line.is_in_trash()).cloned();
         let line = line.ok_or(FsError::Changed(name))?;
         for entry in self.deps.catalogue.copy_setting_entries(&line) {
             self.deps.catch_up.refresh(&entry).await;

@@ -107,3 +107,19 @@ async fn the_option_of_a_synced_folder_does_not_undo_the_setting() {
         assert_eq!(applied(&home, NAS, name).await, 2);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_number_reaches_the_trash_whose_copies_status_misses() {
+    let home = Household::found(2).await;
+    for name in ["removed", "reused", "moved"] {
+        home.save(NAS, name, name).await;
+    }
+    home.rm(NAS, "removed").await;
+    home.rm(NAS, "reused").await;
+    home.on(NAS).command::<MvRequest>(json!({ "sources": ["moved"], "destination": "reused" })).await.unwrap();
+    set(&home, NAS, "removed", 2).await;
+    home.on(NAS).command::<CopiesRequest>(json!({ "all": true, "copies": 2 })).await.unwrap();
+    until("two machines are enough", async || home.on(NAS).is_safe().await).await;
+    // The trash has not simply run out.
+    home.restore(NAS, "removed").await;
+}
