@@ -29,7 +29,12 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     let mut seen: BTreeMap<_, _> = cached.iter().map(|known| (known.peer, known.last_seen_ago)).collect();
     node.monitor().add_sightings(&mut seen);
     seen.extend(table.peers.iter().filter(|(_, row)| row.connected).map(|(peer, _)| (*peer, Duration::ZERO)));
-    seen.extend(services.locate.last_seen());
+    for (peer, running) in services.locate.last_seen() {
+        // Running time leaves out this machine's own sleep, and would make a week's silence look like minutes.
+        if seen.get(&peer).is_none_or(|by_date| *by_date <= p2p_protocol::locate::SEEN_WINDOW) {
+            seen.insert(peer, running);
+        }
+    }
     seen.insert(local, Duration::ZERO);
 
     let is_copying = |peer: PeerId| {

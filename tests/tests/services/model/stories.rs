@@ -65,6 +65,8 @@ stories! {
         "nas add docs/a; nas scratch docs; desk wipe; nas watch; pi burglary; pi watch",
     stopped_backup_is_reported:
         "laptop light; laptop sync docs/a; laptop sleep; laptop holiday",
+    silence_counts_while_its_witness_sleeps:
+        "desk sync docs/a; desk holiday",
     light_machines_pin_refills_new_disks:
         "laptop light; nas add photos/a; laptop pin-survives photos; nas watch",
     deleted_file_outlasts_adds_and_a_rename:
