@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::Daemon;
+use super::{Daemon, TIMEOUT, wait_until};
 
 /// Bytes of a random file that identify a position in it.
 const NEEDLE_BYTES: usize = 64;
@@ -39,8 +39,11 @@ pub fn corrupt(node: &Daemon, file: &Path, positions: &[u64]) {
     let bytes = fs::read(file).expect("read");
     for position in positions {
         let needle = &bytes[*position as usize..][..NEEDLE_BYTES];
-        let (path, offset) = find(node, needle).expect("a segment has these bytes");
-        let segment = File::options().write(true).open(path).expect("open");
+        // Earlier damage starts a compaction, which may move these bytes and remove their segment.
+        let (segment, offset) = wait_until("a segment has these bytes", TIMEOUT, || {
+            let (path, offset) = find(node, needle).ok_or(ErrorKind::NotFound)?;
+            File::options().write(true).open(path).map(|segment| (segment, offset))
+        });
         segment.write_all_at(&[needle[20] ^ 0x10], offset + 20).expect("write");
     }
 }

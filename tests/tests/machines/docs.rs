@@ -49,14 +49,14 @@ const LAST_DISK: &str = r#"
         until [ -s ready ]; do kill -0 $!; sleep 0.1; done
     }
     trap 'kill $!; wait' EXIT
-    export P2P_NODE_DATA_DIR=~/disk/p2p-node
+    export P2P_NODE_DATA_DIR=~/disk/data
     start_daemon
     mkdir Photos; echo good >Photos/good.jpg; echo sector-is-fine >Photos/bad.jpg
     p2p-node add -q --name Photos Photos
     kill $!; wait; rm -r Photos
-    mv disk/p2p-node/recovery.txt .
-    : >disk/p2p-node/network.toml
-    LC_ALL=C sed -i s/sector-is-fine/sector-is-gone/ disk/p2p-node/segments/*.seg"#;
+    mv disk/data/recovery.txt .
+    : >disk/data/network.toml
+    LC_ALL=C sed -i s/sector-is-fine/sector-is-gone/ disk/data/segments/*.seg"#;
 
 /// Returns what a page takes for granted, and a check of what it has done. A new page needs neither.
 fn story(page: &str) -> (&'static str, &'static str) {

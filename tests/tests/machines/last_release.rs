@@ -35,8 +35,17 @@ fn opens_whole() -> Result<(), String> {
 
     let nas = machine("nas").start();
     for (command, lines) in answers {
-        let recorded: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-        let answered = nas.json_lines(command.split(' '));
+        let mut recorded: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+        let mut answered = nas.json_lines(command.split(' '));
+        // Unpacking has given the hard link another inode, which the backup stores as a version with the same files.
+        if command == "history Backup" {
+            answered.retain(|line| line["version"] == 1);
+        }
+        for line in recorded.iter_mut().filter(|line| line["name"] == "Backup") {
+            line.as_object_mut()
+                .expect("an object")
+                .retain(|field, _| !["version", "updated", "current"].contains(&&**field));
+        }
         if command == "share" {
             // The link's port differs, and it ends on 2027-12-30.
             let has_ended = std::time::UNIX_EPOCH.elapsed().expect("a date").as_secs() > 1_830_124_800;

@@ -25,7 +25,7 @@ async fn every_route_is_listed_and_opens_only_to_its_credentials() {
             // No route has this method, so a request that passes the guard does nothing.
             let line = format!("TRACE {}", route.replace(['{', '*', '}'], ""));
             let failure = client.http(login, &line, "").await.expect_err("there is no such method");
-            let is_refused = matches!(failure.status, Some(401 | 403));
+            let is_refused = failure.status == Some(401) || failure.message.contains(r#""kind":"refused""#);
             assert_eq!(is_refused, !accepted.contains(&credential), "{credential:?}: {failure:?}");
         }
     }

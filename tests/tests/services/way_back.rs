@@ -95,7 +95,8 @@ async fn what_an_add_deletes_outlasts_its_versions_until_the_trash_period_ends()
 async fn deleted_files_follow_a_rename_and_get_the_copies_of_their_name() {
     let mut home = Household::found(2).await;
     home.restart_with(DESK, |settings| settings.trash_period = HOUR).await;
-    add_and_delete(&home, "docs/old", json!({ "name": "docs", "replicas": 1, "preserve": true })).await;
+    home.restart_with(NAS, |settings| settings.replicas = 1).await;
+    add_and_delete(&home, "docs/old", json!({ "name": "docs", "preserve": true })).await;
     outdate(&home).await;
     until("it is in the trash", async || trash(&home, DESK).await == ["docs/old"]).await;
     let request = json!({ "sources": ["docs"], "destination": "papers" });
