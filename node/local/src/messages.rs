@@ -171,7 +171,7 @@ impl From<FsError> for Error {
                     "first run `p2p-node sync --two-way {name}` on {machine}, or if that is gone `p2p-node release {name}`"
                 ))
             }
-            FsError::MovesTwoWay(_) => Self::refused(message).hint("stop each folder, and sync it again with --name"),
+            FsError::MovesTwoWay(_) => Self::refused(message).hint("stop each folder, and sync it again with --name; its history stays under the old name"),
             FsError::TwoWayInOpenNetwork => Self::refused(message).hint("leave --two-way out"),
             FsError::BadState(_) => Self::failed(message),
             FsError::BadName { .. } => Self::usage(message),

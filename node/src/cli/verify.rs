@@ -104,7 +104,8 @@ fn format_summary(found: &VerifyReport) -> String {
         some => format!("{}, of which {repaired} repaired", text::chunks(*some)),
     };
     let damage = ("Damaged", damage);
-    let missing = ("Missing", if *missing == 0 { "nothing".to_owned() } else { text::chunks(*missing) });
+    let has_missing = *missing > 0;
+    let missing = ("Missing", if has_missing { text::chunks(*missing) } else { "nothing".to_owned() });
     let Some(dag) = dag else {
         return text::table(&[("Read", format!("{bytes} in {time}, {rate}/s")), damage, missing]);
     };
@@ -115,6 +116,7 @@ fn format_summary(found: &VerifyReport) -> String {
         ManifestCheck::Differs => format!("{} too few, {} too many", text::chunks(dag.unlisted), dag.surplus),
     };
     let copies = match dag.under_replicated {
+        0 if has_missing => format!("{} wanted; some data has none", dag.wanted),
         0 => format!("{} wanted, all present", dag.wanted),
         1 => format!("{} wanted; 1 chunk has fewer", dag.wanted),
         few => format!("{} wanted; {few} chunks have fewer", dag.wanted),
