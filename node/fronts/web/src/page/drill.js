@@ -48,7 +48,9 @@ async function forecast(machine) {
   const [report] = await post('what-if', { machines: [machine.peer_id] });
   const { lost, lost_history: lostHistory, remaining, away } = report;
   const isSafe = !report.lost_bytes && !lost.length && !lostHistory.length;
-  const amount = report.lost_files ? `${plural(report.lost_files, 'file')} (${formatSize(report.lost_bytes)})` : 'Some data';
+  const amount = report.lost_files
+    ? `${plural(report.lost_files, 'file')} (${formatSize(report.lost_bytes)})`
+    : 'Some data';
   const time = formatDuration(Math.max(1, report.seconds));
   const repair = report.copied_bytes ? `, and would copy ${formatSize(report.copied_bytes)} in ${time} or more` : '';
   return [

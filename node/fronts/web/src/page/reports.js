@@ -74,7 +74,7 @@
  * @property {boolean} private
  * @property {Machine[]} machines
  * @property {LocalFolder[]} [folders]
- * @property {{ message: string }[]} [alerts]
+ * @property {{ message: string, label: string }[]} [alerts]
  * @property {{ message: string }[]} [notices]
  * @property {Receiver[]} [receivers]
  * @property {Drill} [drill]
