@@ -62,7 +62,7 @@ impl Fs {
         }
         drop(publisher);
 
-        // Whoever learns of the removal must be able to find both.
+        // A machine that learns of the removal must be able to find both.
         let note = catalogue.note_rename(line, &current).await?;
         let arrival = self.confirm(Receipt { report: Some(report), ..Receipt::of(current) }, CopyWait::default()).await;
         self.confirm(Receipt::of(note), CopyWait::default()).await;

@@ -34,7 +34,7 @@ pub(super) const THIS_MACHINE: UploaderId = UploaderId(0);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ChunkOrigin {
-    /// Its put has begun. It may turn out to be here already, with promises that nobody has counted.
+    /// Its put has begun. It may turn out to be here already, with promises that are in no count.
     Expected,
     /// It is new, and all its promises are counted.
     Arrived,
