@@ -71,9 +71,10 @@ fn deleted_data_files_end_the_safe_verdict_of_another_machine() {
     let level = || cluster[0].json(["status", "--check"])["safety"]["level"].clone();
     wait_until("it is safe", TIMEOUT, || check(level() == "safe", level()));
     fs::remove_dir_all(cluster[1].data_dir().join("segments")).expect("remove dir");
-    wait_until("the other machine knows why", TIMEOUT, || {
+    wait_until("the other machine knows", TIMEOUT, || {
         let status = cluster[0].status_text();
-        check(status.contains("was deleted"), status)
+        check(status.contains("disk is failing"), status)
     });
     assert_ne!(level(), "safe");
+    assert!(text(&cluster[1].status()["disk"]["reason"]).contains("was deleted"));
 }

@@ -92,16 +92,13 @@ impl FaultList<'_> {
         let fault = self.status.disk.as_ref().and_then(|disk| match disk.state {
             DiskState::Ok => None,
             DiskState::Failing => {
-                Some((Critical, "failing", "Replace the disk soon, unless the cause lies elsewhere."))
+                Some((Critical, "failing", "Its own status shows the cause. After I/O errors, replace the disk soon."))
             }
             DiskState::ReadOnly => Some((Warning, "read-only", "Check the disk and make it writable again.")),
             DiskState::Full => Some((Warning, "full", "Free some space on the disk, 100 MiB or more.")),
         });
         if let Some((level, state, advice)) = fault {
-            let mut fault = report(level, format!("{}'s disk is {state}", self.subject)).advise(advice);
-            if let Some(reason) = self.status.disk.as_ref().and_then(|disk| disk.reason.as_ref()) {
-                fault = fault.note(format!("The cause: {reason}."));
-            }
+            let fault = report(level, format!("{}'s disk is {state}", self.subject)).advise(advice);
             self.found.push(self.alarm(fault, "disk", state, Brief));
         }
         if self.status.damaged > 0 {
