@@ -221,7 +221,8 @@ start_user_service() {
 }
 
 # own COMMAND...: runs a p2p-node command of cy, whose data directory has an awkward name
-own() { as cy env XDG_RUNTIME_DIR="/run/user/$cy" P2P_NODE_DATA_DIR='/home/cy/my "node" 5%h $HOME' p2p-node "$@"; }
+own_data='/home/cy/my "node" 5%h $HOME'
+own() { as cy env XDG_RUNTIME_DIR="/run/user/$cy" P2P_NODE_DATA_DIR="$own_data" p2p-node "$@"; }
 log_in_again() { nas systemctl restart "user@$cy"; }
 login_service() {
     nas adduser --quiet --disabled-password --gecos '' cy
@@ -236,9 +237,9 @@ login_service() {
     check "with its options" prints '"label":"air".*"factor":2.*"role":"light"' own status --json
     check "stop ends it" own stop
     check "until the next login" exits_with 3 '' own status
-    nas mv /home/cy/.local/share/p2p-node /home/cy/unmounted
+    nas mv "$own_data" /home/cy/unmounted
     check "it founds no network on an unmounted disk" exits_with 2 'not mounted' own service install
-    nas mv /home/cy/unmounted /home/cy/.local/share/p2p-node
+    nas mv /home/cy/unmounted "$own_data"
     log_in_again
     eventually "which starts it" own status
     check "service uninstall ends that" own service uninstall
