@@ -152,6 +152,16 @@ fn two_way_traces_lose_no_save() {
     check_seeds(steps::draw_two_way);
 }
 
+/// A machine that had slept took another's silence for minutes: in its status, and in its list of known peers.
+#[test]
+fn seeds_that_found_a_fault() {
+    for seed in [1004, 1024] {
+        if let Err(report) = check(seed, steps::draw_two_way(seed)) {
+            panic!("\n{report}");
+        }
+    }
+}
+
 fn check_seeds(draw: fn(u64) -> Vec<Step>) {
     let number = |name| env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let (seed, given) = (number("P2P_TEST_SEED"), env::var("P2P_TEST_TRACE").ok());

@@ -10,7 +10,7 @@ use libp2p::{Multiaddr, PeerId};
 use p2p_node_net::{Network, PeerInfo, PeerTable, address};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{boxed, worker::WorkerHandle};
-use p2p_protocol::addresses::PEER_CACHE_BUDGET;
+use p2p_protocol::{addresses::PEER_CACHE_BUDGET, locate::SEEN_WINDOW};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,
@@ -198,12 +198,16 @@ fn write(
         tracing::warn!(%error, "cannot read the list of known machines");
         Vec::new()
     });
-    let since = |(peer, value): (Bytes, Bytes)| {
-        Some((peer, serde_json::from_slice::<PeerCacheRow>(&value).ok()?.storing_since(name)?))
-    };
-    let since: BTreeMap<Bytes, u64> = before.into_iter().filter_map(since).collect();
+    let parse = |(peer, value): (Bytes, Bytes)| Some((peer, serde_json::from_slice(&value).ok()?));
+    let before: BTreeMap<Bytes, PeerCacheRow> = before.into_iter().filter_map(parse).collect();
     let is_present = |(peer, state): &(&PeerId, &Arc<PeerInfo>)| state.connected || storing.contains_key(peer);
     for (peer, state) in table.peers.iter().filter(is_present).take(MAX_PEERS) {
+        let saved = before.get(&peer.to_bytes()[..]);
+        // By running time a peer is still recent after this machine has slept for days. Its saved date is the true one.
+        let silent_seconds = saved.map_or(0, |saved| unix_seconds().saturating_sub(saved.met_unix_seconds));
+        if !state.connected && silent_seconds > SEEN_WINDOW.as_secs() {
+            continue;
+        }
         let mut addresses: Vec<Multiaddr> = address::within_budget(state.addresses.iter().cloned(), PEER_CACHE_BUDGET);
         // Sorting keeps a reordering from counting as a change.
         addresses.sort_by_key(ToString::to_string);
@@ -218,7 +222,7 @@ fn write(
             stores_in: now.1.then(|| name.to_owned()),
             stores_since_unix_seconds: now
                 .1
-                .then(|| since.get(&peer.to_bytes()[..]).copied().unwrap_or_else(unix_seconds)),
+                .then(|| saved.and_then(|saved| saved.storing_since(name)).unwrap_or_else(unix_seconds)),
             label: now.2.clone(),
         };
         let Ok(value) = serde_json::to_vec(&remembered) else { continue };
