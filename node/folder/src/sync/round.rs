@@ -63,6 +63,9 @@ impl SyncWorker {
         let folder = folder_base::identify_async(&path).await;
         let recalled = folder.and_then(|id| folder_base::recall(&self.deps.catalogue, &name, &id));
         let mut standing = FolderStanding::of(&fs, &self.record, recalled);
+        if is_first && order.decision.is_none() {
+            standing.spare_own_adds(&fs);
+        }
         let heads_before = FolderStanding::of(&fs, &self.record, None).heads;
 
         let RoundRights { takes_over, deletes, accepts_mounts } =

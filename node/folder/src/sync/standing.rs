@@ -33,6 +33,17 @@ pub(super) struct FolderStanding {
 }
 
 impl FolderStanding {
+    /// Keeps the next version from replacing what this machine has added since the folder's base. Only a user's command
+    /// may do that, and a first round that is resumed after a restart has none.
+    pub(super) fn spare_own_adds(&mut self, fs: &Fs) {
+        let VersionParent::Folder(base) = &mut self.parent else { return };
+        for head in &self.heads {
+            if head.publisher == fs.local() && head.root != base.root && head.writer_kind() != Some(WriterKind::Sync) {
+                base.spare(head);
+            }
+        }
+    }
+
     /// `recalled` is the version that an `add`, a `get` or a round last left the folder in step with.
     pub(super) fn of(fs: &Fs, record: &SyncRecord, recalled: Option<BaseVersion>) -> Self {
         let local = fs.local();

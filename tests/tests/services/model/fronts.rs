@@ -407,6 +407,10 @@ pub async fn sync(world: &mut World, step: &Step) -> Verdict {
         return Ok(());
     }
     world.write(step, &folder);
+    if is_new {
+        // A first `sync` is like an add.
+        world.record.recall_own(step.machine, step.name);
+    }
     world.record.name(step.name).syncing.insert(step.machine);
     let ending = run_sync(world, step, false).await?;
     if is_new && ending == Ending::Refused && world.machines.is_running(step.machine) {

@@ -246,6 +246,12 @@ impl Record {
         }
     }
 
+    /// Notes that the machine's next whole tree may replace its own files, even those that a restored disk has forgotten.
+    pub fn recall_own(&mut self, machine: Machine, name: &'static str) {
+        let own = self.names.entry(name).or_default().owed.iter().filter(|file| file.writer == machine);
+        self.knowledge[machine].possibly.extend(own.map(|file| file.change));
+    }
+
     pub fn take_image(&mut self, machine: Machine, disk: DiskImage) {
         let syncing = self.names.iter().filter(|(_, name)| name.syncing.contains(&machine)).map(|(name, _)| *name);
         let is_unpublished =
