@@ -41,9 +41,14 @@ pub struct DroppedVersion {
     pub until_milliseconds: u64,
 }
 
+/// Returns the number by which a user knows a version or snapshot, or 0 for a trash tree.
+fn number(kept: &Publication) -> u64 {
+    kept.lineage.snapshot_of.unwrap_or(kept.version)
+}
+
 /// Returns the number of different versions among versions, snapshots and trash trees.
 fn count_versions<'a>(kept: impl Iterator<Item = &'a Publication>) -> u64 {
-    let numbers = kept.map(|of| of.lineage.snapshot_of.unwrap_or(of.version)).filter(|number| *number > 0);
+    let numbers = kept.map(number).filter(|number| *number > 0);
     numbers.collect::<HashSet<_>>().len() as u64
 }
 
@@ -160,17 +165,25 @@ impl Fs {
     /// Fails if the store does.
     pub fn dropped_versions(&self, name: Option<&str>) -> Result<Vec<DroppedVersion>> {
         let mut found = Vec::new();
-        for (name, mut listed) in self.load_dropped(name)? {
-            let number = |of: &Publication| of.lineage.snapshot_of.unwrap_or(of.version);
+        for listed in self.all_dropped(name)?.chunk_by(|a, b| a.version.name == b.version.name) {
             // A snapshot can outlast its version, and the reverse.
-            let mut seen: HashSet<_> =
-                self.deps.catalogue.kept_for(&name).iter().map(|kept| (number(kept), kept.root)).collect();
+            let kept = self.deps.catalogue.kept_for(listed[0].version.name.as_deref().unwrap_or_default());
+            let mut seen: HashSet<_> = kept.iter().map(|kept| (number(kept), kept.root)).collect();
+            found.extend(listed.iter().filter(|of| seen.insert((of.version.version, of.version.root))).cloned());
+        }
+        Ok(found)
+    }
+
+    /// Like [`dropped_versions`](Self::dropped_versions), with those that were dropped twice or live on elsewhere.
+    fn all_dropped(&self, name: Option<&str>) -> Result<Vec<DroppedVersion>> {
+        let mut found = Vec::new();
+        for (name, mut listed) in self.load_dropped(name)? {
             listed.sort_by_key(|of| (Reverse(number(&of.version)), of.version.lineage.snapshot_of));
-            listed.retain(|of| number(&of.version) > 0 && seen.insert((number(&of.version), of.version.root)));
+            listed.retain(|of| number(&of.version) > 0);
             let shared = self.writable(&name);
             for dropped in listed {
                 let old = dropped.version;
-                let own_line = shared.timeline_of(&old).filter(|_| old.lineage.snapshot_of.is_none());
+                let own_line = if old.lineage.snapshot_of.is_none() { shared.timeline_of(&old) } else { None };
                 let of_publisher = || shared.timelines().iter().find(|line| line.by(old.publisher).next().is_some());
                 let Some(line) = own_line.or_else(of_publisher) else { continue };
                 let version = number(&old);
@@ -187,8 +200,9 @@ impl Fs {
     /// Returns the dropped version in `NAME@VERSION/path`, and the path, which may be empty.
     pub(crate) fn find_dropped(&self, reference: &str) -> Result<Option<(Publication, Vec<String>)>> {
         let Some(asked) = self.deps.inspect.numbered_path(reference) else { return Ok(None) };
-        let mut found: Vec<_> = self.dropped_versions(Some(&asked.name))?.into_iter().map(|of| of.version).collect();
+        let mut found: Vec<_> = self.all_dropped(Some(&asked.name))?.into_iter().map(|of| of.version).collect();
         found.retain(|old| old.version == asked.version && asked.machine.is_none_or(|peer| old.publisher == peer));
+        found.dedup_by_key(|old| old.root);
         if found.len() > 1 {
             let choices = found.iter().map(|old| self.exact_reference(old)).collect();
             return Err(ReadError::Ambiguous { name: asked.name, choices }.into());
@@ -214,9 +228,7 @@ impl Fs {
         }
         let staying = line.versions().iter().filter(|old| old.is_content()).zip(1..keep);
         let lowest = staying.last().map_or(u64::MAX, |(old, _)| old.version);
-        let goes = |old: &&Publication| {
-            old.publisher == self.local() && old.lineage.snapshot_of.unwrap_or(old.version) < lowest
-        };
+        let goes = |old: &&Publication| old.publisher == self.local() && number(old) < lowest;
         count_versions(self.deps.catalogue.kept_for(&name).iter().filter(goes))
     }
 }

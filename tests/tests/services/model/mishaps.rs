@@ -93,10 +93,6 @@ pub async fn forget_and_restore(world: &mut World, step: &Step) -> Verdict {
     let files = readable(A_WAY_BACK, &reference, other.tree(&reference).await)?;
     fronts::forget(world, step).await?;
     world.wait(SETTLE).await;
-    // A version that lives on as another machine's snapshot is listed under that machine.
-    let kept = other.history(step.name).await.unwrap_or_default();
-    let snapshot = kept.iter().find(|kept| kept.version == version.version && kept.cid == version.cid);
-    let reference = snapshot.map_or(reference, laws::version_reference);
     let restored = other.command::<RestoreRequest>(json!({ "reference": reference })).await;
     require!(A_WAY_BACK, restored.is_ok(), "{reference} cannot be restored: {restored:?}");
     world.record.name(step.name).has_policy = false;
