@@ -184,6 +184,7 @@ async fn versions_stay_while_their_deleted_files_cannot_be_linked() {
     home.machines.remove_capacity(NAS);
     home.restart_with(NAS, |settings| settings.trash_period = HOUR).await;
     add_and_delete(&home, "docs/old", json!({ "name": "docs" })).await;
+    let date = moment();
     home.save(NAS, "docs", "without it").await;
     home.machines.kill(DESK).await;
     home.restart_with(NAS, |settings| settings.capacity_bytes = capacity).await;
@@ -191,6 +192,7 @@ async fn versions_stay_while_their_deleted_files_cannot_be_linked() {
         home.write(NAS, "docs/text", &format!("offline {number}"));
         home.add(NAS, "docs", json!({ "name": "docs", "local": true })).await;
     }
+    forget(&home, "docs", date).await;
     assert_eq!(home.on(NAS).history("docs").await.expect("it exists").len(), 12);
     home.machines.start(DESK).await;
     sleep(HOUR / 12).await;

@@ -71,7 +71,17 @@ impl Fs {
         // Numbers bound the request, so that no clock decides it again. A path was deleted by the version after its last.
         let later = versions.iter().filter(|version| version.time_milliseconds >= milliseconds);
         let first_later = later.map(|version| version.version).fold(line.versions()[0].version + 1, u64::min);
-        let below = line.heads().map(|head| head.version).fold(first_later, u64::min);
+        let mut below = line.heads().map(|head| head.version).fold(first_later, u64::min);
+        let earlier = versions.iter().filter(|version| version.is_content() && version.version < below);
+        if mode == ForgetMode::Drop
+            && let Some(last) = earlier.map(|version| version.version).max()
+            && let Err(error) = self.keep_deleted_since(line, milliseconds).await
+            && !self.is_lost(&error)
+        {
+            // That version has all that was deleted since. The others go, because this is how a full store gets room.
+            tracing::warn!(%error, "cannot put the deleted files of {name} into the trash, so version {last} stays");
+            below = last;
+        }
         let deleted_below = below.min(first_later.saturating_sub(1));
         let (mut dropped, mut staying): (Vec<_>, Vec<_>) =
             versions.into_iter().filter(Publication::is_content).partition(|version| version.version < below);
@@ -86,12 +96,6 @@ impl Fs {
         if mode == ForgetMode::Drop {
             if !others.is_empty() {
                 request = Some(catalogue.ask_to_forget(line, below).await?);
-            }
-            // A trash tree needs room, and this command is how a full store gets some.
-            if !dropped.is_empty()
-                && let Err(error) = self.keep_deleted_since(line, milliseconds).await
-            {
-                tracing::warn!(%error, "cannot keep the files that were deleted from the forgotten versions");
             }
             let forget = async {
                 catalogue.forget(line, below, deleted_below).await?;
