@@ -285,3 +285,16 @@ async fn forget_frees_the_files_that_were_deleted_before_its_date_and_no_later_o
     until("only the later file is left", async || trash(&home, NAS).await == ["docs/late"]).await;
     home.restore(NAS, "docs/late").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_file_is_in_the_history_of_the_file_that_took_its_path() {
+    let home = Household::found(1).await;
+    add_and_delete(&home, "docs/contacts", json!({ "name": "docs" })).await;
+    home.save(NAS, "docs", "without it").await;
+    home.write(NAS, "docs/contacts", "none yet");
+    outdate(&home).await;
+    let history = home.on(NAS).history("docs/contacts").await.expect("it exists");
+    assert_eq!(Vec::from_iter(history.iter().map(|line| line.version)), [4, 1]);
+    home.restore(NAS, "nas/docs@1/contacts").await;
+    home.wait_for_file("docs/contacts", "content of docs/contacts").await;
+}
