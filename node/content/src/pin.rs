@@ -222,6 +222,21 @@ impl PinService {
         Ok(())
     }
 
+    /// Moves the pins by name from the timeline of `old` to that of `renamed`. The repair loop fetches what is new.
+    ///
+    /// # Errors
+    /// Fails if the store fails, or if there are too many pins.
+    #[boxed]
+    pub async fn follow_rename(&self, old: &Publication, renamed: Publication) -> Result<(), PinError> {
+        // The pin of a folder that has got its name back may need the same record.
+        if old.name == renamed.name {
+            self.unpin_timeline(old).await?;
+        }
+        let (target, _) = self.target_of_name(renamed)?;
+        self.repair.pin(&target).await?;
+        self.unpin_timeline(old).await
+    }
+
     fn pins_on(&self, version: &Publication) -> Result<Vec<PinTarget>, StoreError> {
         let name = self.repair.deps().catalogue.shared(&version.subject());
         let mut pins = self.repair.pinned()?;

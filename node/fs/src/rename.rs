@@ -101,8 +101,11 @@ impl Fs {
     /// Also [`FsError::EndsHistory`].
     pub fn check_silent_move(&self, tree: &EditableTree, target: &str) -> Result<()> {
         self.check_whole_move(tree)?;
+        if is_desktop_trash(target) {
+            return Ok(());
+        }
         let shared = self.writable(&tree.name);
-        let Some(line) = shared.timeline_of(&tree.head).filter(|_| !is_desktop_trash(target)) else { return Ok(()) };
+        let Some(line) = shared.timeline_of(&tree.head) else { return Ok(()) };
         let is_count_chosen = self.policy_of(line).keep.is_some();
         let lasting = line.versions().iter().filter(|old| is_count_chosen || !old.terms().is_edit);
         let (periodic, _) = self.deps.catalogue.snapshots_by_purpose(line);
@@ -132,6 +135,22 @@ impl Fs {
                 return Some(line.current().clone());
             }
         }
+    }
+
+    /// Moves this machine's pins to the new names of their folders. They would get no further version otherwise.
+    pub(crate) async fn move_renamed_pins(&self) -> Result<()> {
+        for pin in self.deps.pin.list_all()? {
+            let shared = self.deps.catalogue.shared(&pin.content.subject());
+            if pin.by_name
+                && let Some(line) = shared.timeline_of(&pin.content)
+                && !line.is_active()
+                && let Some(renamed) = self.renamed_to(line).await
+                && let Err(error) = self.deps.pin.follow_rename(&pin.content, renamed).await
+            {
+                tracing::warn!(%error, "cannot move the pin of {} to its new name", pin.content.label);
+            }
+        }
+        Ok(())
     }
 
     /// Applies changes that were made under an earlier name to `tree`. The caller holds the lock of that other name.

@@ -223,6 +223,9 @@ impl Fs {
                     tracing::debug!(%error, "cannot thin the versions of a name");
                 }
             }
+            if let Err(error) = self.move_renamed_pins().await {
+                tracing::debug!(%error, "cannot read the pins");
+            }
             self.expire_deleted().await;
             if let Err(error) = self.expire_dropped().await {
                 tracing::debug!(%error, "cannot shorten the list of dropped versions");

@@ -1,6 +1,9 @@
 //! Law 16: a renamed folder keeps its history, and the changes of a machine that was away follow it.
 
-use p2p_node::{api::commands::edit::MvRequest, settings::MachineRole};
+use p2p_node::{
+    api::commands::{edit::MvRequest, pin::PinRequest},
+    settings::MachineRole,
+};
 use p2p_node_mount::MountFaultKind;
 use serde_json::json;
 
@@ -140,4 +143,25 @@ async fn an_offline_save_that_meets_another_keeps_its_file_name() {
     home.machines.move_to(DESK, 0);
     wait_for_tree(&home.on(NAS), "photos unsaved", &TRIP[2..]).await;
     wait_for_tree(&home.on(NAS), "photos", &[TRIP[0], TRIP[1], ("text", "changed")]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pin_follows_a_rename_that_it_slept_through() {
+    for (moves, name) in [(&[("a", "b")][..], "b"), (&[("a", "b"), ("b", "a")], "a")] {
+        let mut home = Household::found(2).await;
+        home.restart_with(DESK, |settings| settings.role = MachineRole::Light).await;
+        home.save(NAS, "a", "old").await;
+        home.on(DESK).command::<PinRequest>(json!({ "reference": "a" })).await.expect("it fits");
+        home.machines.kill(DESK).await;
+        for (from, to) in moves {
+            mv(&home.on(NAS), from, to).await;
+        }
+        home.machines.start(DESK).await;
+        home.wait_for_gc_cycle().await;
+        home.put(NAS, &format!("{name}/new"), "new").await;
+        let (chunks, _) = home.stat(NAS, &format!("{name}/new")).await;
+        until("the pin has the new file", async || home.stored(DESK).await.contains(&chunks[0])).await;
+        let pins = home.on(DESK).library.services().pin.list_all().expect("the store works");
+        assert_eq!(Vec::from_iter(pins.iter().map(|pin| pin.content.name.as_deref())), [Some(name)]);
+    }
 }
