@@ -9,6 +9,7 @@ mod names;
 mod own;
 #[cfg(test)]
 mod tests;
+mod what_if;
 
 use std::{
     cmp::Reverse,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LabelledPeer, SyncState};
+use super::{LabelledPeer, SafetyReport, SyncState};
 
 /// A synced folder, as its machine last reported it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -113,4 +113,7 @@ pub struct WhatIfReport {
     pub remaining: usize,
     /// The other machines that store copies and did not answer. Their copies are not counted.
     pub away: Vec<LabelledPeer>,
+    /// All this in words: `safe` if nothing would be lost, `warning` if only history, and else `critical`.
+    #[serde(default)]
+    pub safety: Option<SafetyReport>,
 }

@@ -21,7 +21,7 @@ impl NodeStatus<'_> {
         let forecast = services.fs.what_if(dead, finder, progress).await?;
         // The machines fetch side by side.
         let time = services.repair.fetch_time(forecast.copied.values().copied().max().unwrap_or(0));
-        Ok(WhatIfReport {
+        let report = WhatIfReport {
             lost_bytes: forecast.lost_bytes,
             lost_files: forecast.lost_files,
             lost_paths: forecast.lost_paths,
@@ -31,6 +31,8 @@ impl NodeStatus<'_> {
             seconds: time.as_secs_f64(),
             remaining,
             away: with_labels(node, &forecast.silent),
-        })
+            safety: None,
+        };
+        Ok(WhatIfReport { safety: Some(report.judge()), ..report })
     }
 }

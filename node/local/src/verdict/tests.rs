@@ -252,3 +252,29 @@ fn daemons_on_one_computer_get_a_note() {
     assert_eq!(summary.summary, "Safe on 2 machines");
     assert_eq!(summary.notes[1], "On the same computer, and lost together if it fails: a and c.");
 }
+
+#[test]
+fn a_foretold_loss_has_the_level_of_a_real_one() {
+    let cases = [
+        (json!([]), json!([]), None, "Nothing would be lost"),
+        (
+            json!([]),
+            json!(["k2"]),
+            Some(NameHealth::HistoryUnreadable),
+            "Earlier or removed versions would be lost, of k2",
+        ),
+        (json!(["k2"]), json!(["k3"]), Some(NameHealth::Unreadable), "2 files (9 B) would be lost, of k2"),
+    ];
+    for (lost, history, health, summary) in cases {
+        let counts = json!({
+            "lost": lost, "lost_history": history, "lost_files": 2, "lost_bytes": 9,
+            "copied_bytes": 0, "seconds": 0, "remaining": 2, "away": [],
+        });
+        let foretold = serde_json::from_value::<crate::report::WhatIfReport>(counts).expect("a report").judge();
+        let mut facts = network(&[Online; 2], &[2]);
+        if let Some(health) = health {
+            facts.ail(2, health);
+        }
+        assert_eq!((foretold.level, &*foretold.summary), (facts.summary().level, summary));
+    }
+}

@@ -1,6 +1,6 @@
 // Two checks of the copies: the drill, and what would be lost if a machine died.
 import { actionButton } from './dialog.js';
-import { formatDuration, formatSize, formatTime, h, plural, post } from './node.js';
+import { formatSize, formatTime, h, plural, post } from './node.js';
 import { awaited, longList, note, peerNames, redraw, showDialog } from './parts.js';
 
 /** @import { Drill, Machine, Status } from './reports.js' */
@@ -45,21 +45,12 @@ export function showDrill({ drill, machines }) {
 
 /** @param {Machine} machine */
 async function forecast(machine) {
-  const [report] = await post('what-if', { machines: [machine.peer_id] });
-  const { lost, lost_history: lostHistory, remaining, away } = report;
-  const isSafe = !report.lost_bytes && !lost.length && !lostHistory.length;
-  const amount = report.lost_files
-    ? `${plural(report.lost_files, 'file')} (${formatSize(report.lost_bytes)})`
-    : 'Some data';
-  const time = formatDuration(Math.max(1, report.seconds));
-  const repair = report.copied_bytes ? `, and would copy ${formatSize(report.copied_bytes)} in ${time} or more` : '';
+  const [{ safety, lost_paths: paths }] = await post('what-if', { machines: [machine.peer_id] });
+  if (!safety) return [];
   return [
-    h('p', { class: isSafe ? 'good' : 'bad' }, h('strong', {}, `${isSafe ? 'Nothing' : amount} would be lost.`)),
-    lost.length ? h('div', {}, 'These would be incomplete:', nameList(lost)) : null,
-    report.lost_files ? h('div', {}, 'These could no longer be read:', nameList(report.lost_paths)) : null,
-    lostHistory.length ? h('div', {}, 'These would lose earlier versions:', nameList(lostHistory)) : null,
-    h('p', {}, `${remaining ? plural(remaining, 'machine') : 'No machine'} with copies would be left${repair}.`),
-    away.length ? h('p', { class: 'warning' }, `${peerNames(away)} did not answer, and counted as lost too.`) : null,
+    h('p', { class: safety.level === 'safe' ? 'good' : 'bad' }, h('strong', {}, `${safety.summary}.`)),
+    paths.length ? h('div', {}, 'These could no longer be read:', nameList(paths)) : null,
+    ...safety.notes.map((text) => h('p', {}, text)),
   ];
 }
 
