@@ -50,6 +50,8 @@ pub(crate) struct Facts {
     /// By peer id, what identifies the computer that a machine runs on.
     pub(crate) computers: BTreeMap<String, String>,
     pub(crate) overruled: Vec<OverruledVersion>,
+    /// By name, the number of copies that another machine has set, while this one keeps to a higher one.
+    pub(crate) lowered: BTreeMap<String, u8>,
     /// The keys of the alarms that a person has dismissed.
     pub(crate) dismissed: BTreeSet<String>,
 }

@@ -21,6 +21,10 @@ impl NodeStatus<'_> {
         let dismissed = monitor.dismissed();
         let mut facts =
             Facts { now: crate::report::timestamp_now(), status, check, overruled, dismissed, ..Facts::default() };
+        facts.lowered = self.services.catalogue.awaited_copy_settings();
+        facts.lowered.retain(|name, asked| {
+            self.services.fs.writable(name).versions().any(|version| version.is_content() && version.replicas > *asked)
+        });
         for machine in &facts.status.machines {
             let card = if machine.this { Some(monitor.own_card()) } else { monitor.card(&machine.peer_id) };
             let Some(card) = card else { continue };

@@ -41,6 +41,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     found.extend(rules.copying());
     found.extend(rules.too_few_machines());
     found.extend(rules.few_wanted());
+    found.extend(facts.lowered.iter().map(|(name, copies)| lowering(name, *copies)));
     if found.iter().all(|finding| finding.report.level == Safe) {
         found.insert(0, rules.evidence().silent());
     }
@@ -50,6 +51,13 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 fn never_connected(facts: &Facts) -> Option<Finding> {
     let is_alone = facts.status.alone.is_some() && facts.in_state(&[Away]).is_empty();
     is_alone.then(|| report(Warning, "No other machine was reached: copies cannot be checked").silent())
+}
+
+fn lowering(name: &str, copies: u8) -> Finding {
+    report(Safe, format!("Another machine has lowered the copies of {name} to {copies}"))
+        .note("This machine keeps to the higher number for its trash period.")
+        .advise(format!("To agree now, run `p2p-node copies {} {copies}` here.", typed(name)))
+        .silent()
 }
 
 fn without_files(facts: &Facts) -> Vec<Finding> {
@@ -187,7 +195,12 @@ impl<'a> CopyFacts<'a> {
         } else {
             return None;
         };
-        let copying = report(Warning, summary).advise("Leave the machines running until that is done.");
+        let copying = if self.facts.lowered.is_empty() {
+            report(Warning, summary).advise("Leave the machines running until that is done.")
+        } else {
+            // A machine that obeys the lower number will never fetch the others.
+            report(Warning, "Some files have fewer copies than this machine expects")
+        };
         Some(copying.alarm(None, "copies", "/repair", Patience::Day))
     }
 

@@ -4,7 +4,7 @@
 //! period. Every version that leaves the catalogue's handle has passed [`CopyRules::apply`].
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Mutex,
     time::Duration,
 };
@@ -198,6 +198,20 @@ impl CopyRules {
         let ends = |line: &RuledTimeline| line.rule.since.is_some() && line.rule.at(now, period).since.is_none();
         let table = lock(&self.table);
         table.by_tag.values().filter(|ruled| ruled.timelines.iter().any(ends)).map(|ruled| ruled.name.clone()).collect()
+    }
+
+    /// Returns the names for which another machine has asked for a number that this one does not apply yet, with that
+    /// number. It may be no lower than those in their versions.
+    pub(super) fn awaited_settings(&self) -> BTreeMap<String, u8> {
+        let mut found = BTreeMap::new();
+        for ruled in lock(&self.table).by_tag.values() {
+            for RuledTimeline { rule, .. } in &ruled.timelines {
+                if rule.asked > 0 && !rule.is_by_excluded && *rule != CopyRule::obeying(rule.asked) {
+                    found.insert(ruled.name.clone(), rule.asked);
+                }
+            }
+        }
+        found
     }
 
     pub(super) fn timelines_of(&self, name: &str) -> Vec<RuledTimeline> {

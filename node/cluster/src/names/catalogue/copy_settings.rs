@@ -1,7 +1,10 @@
 //! Publishes the number of copies that a user sets for a timeline, and turns the settings of all machines into
 //! [rules](super::copy_rules) (`SPEC.md`, "Notes").
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use p2p_node_util::{boxed, lock, worker::WorkerHandle};
 use p2p_protocol::{
@@ -34,6 +37,11 @@ impl Catalogue {
     /// Returns the number of copies that a user has last set for a timeline. This node may still keep more.
     pub fn copy_setting(&self, line: &Timeline) -> Option<u8> {
         self.latest_note(NoteKind::Copies, line).as_ref().map(count_in).filter(|count| *count > 0)
+    }
+
+    /// Returns, by name, the settings of other machines that wait for this one's trash period.
+    pub fn awaited_copy_settings(&self) -> BTreeMap<String, u8> {
+        self.ledger.copy_rules.awaited_settings()
     }
 
     /// Returns the names of the entries that hold a timeline's setting, for a fresh read.
