@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use p2p_node::{
-    api::commands::{add::AddRequest, gc::GcRequest, sync::SyncStartRequest},
+    api::commands::{add::AddRequest, gc::GcRequest, space::ForgetRequest, sync::SyncStartRequest},
     cluster::copies::replicate::ReplicationOptions,
     settings::MachineRole,
 };
@@ -177,5 +177,30 @@ async fn a_chunk_that_another_write_was_promised_stays() {
         home.wait_until_freed(&[own.cid().to_string()]).await;
         home.on(NAS).command::<GcRequest>(json!({})).await.expect("it runs");
         assert!(home.stored(NAS).await.contains(&shared.cid().to_string()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_advice_for_a_synced_folder_without_room_works() {
+    for (machine, two_way) in [(NAS, false), (NAS, true), (DESK, false), (DESK, true)] {
+        let home = small_nas(SHORT_GRACE).await;
+        let client = home.on(machine);
+        let save = async |file: &str, seed| {
+            let path = home.write(machine, file, "");
+            fs::write(&path, seeded_bytes(seed, 6 * MIB)).expect("a writable directory");
+            let request =
+                json!({ "path": path.parent(), "options": {}, "confirm": false, "replace": false, "two_way": two_way });
+            client.command::<SyncStartRequest>(request).await
+        };
+        home.write(machine, "films/list", "list");
+        save("films/old", 1).await.expect("it fits");
+        save("films/new", 2).await.expect_err("there is no room");
+        fs::remove_file(home.machines.home(machine, "films/old")).expect("it exists");
+        let advice = client.status().await.safety.expect("a verdict").advice.concat();
+        assert!(advice.contains("`p2p-node rm films/PATH`"), "{advice}");
+
+        home.rm(machine, "films/old").await;
+        client.command::<ForgetRequest>(json!({ "reference": "films", "before": i64::MAX })).await.expect("it runs");
+        until("the new film is saved", async || home.on(NAS).cat("films/new").await.is_ok()).await;
     }
 }

@@ -23,6 +23,9 @@ pub struct SyncLine {
     /// True if it is not saved only because no other machine is reachable. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offline: bool,
+    /// True if it is not saved because its new files do not fit. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_room: bool,
     /// Whether changes of other machines are written into it.
     #[serde(default)]
     pub two_way: bool,

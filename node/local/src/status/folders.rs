@@ -11,6 +11,8 @@ use crate::{
 /// Puts a folder's state into words, and lists up to `max_skipped` unreadable files.
 pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine {
     let offline = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Offline));
+    let lacks_room =
+        matches!(&folder.condition, FolderCondition::Failed(FolderSyncError::Tree(why)) if why.is_out_of_space());
     let (state, summary, confirm) = match folder.condition {
         FolderCondition::Saving if folder.is_two_way => (SyncState::Saving, "syncing".to_owned(), None),
         FolderCondition::InStep if folder.is_two_way => (SyncState::InStep, "up to date".to_owned(), None),
@@ -59,6 +61,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         version: folder.version,
         last_save: folder.version.map(|_| rfc3339(folder.saved_milliseconds)),
         offline,
+        lacks_room,
         two_way: folder.is_two_way,
         only: folder.only,
         conflicts: folder.conflicts,

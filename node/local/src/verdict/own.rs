@@ -139,6 +139,12 @@ impl FaultList<'_> {
             None if folder.state == SyncState::Paused => {
                 format!("Resume it on the dashboard{place}, or run `p2p-node sync FOLDER --resume`.")
             }
+            // A deleted file may live on in one that is not stored yet, so deletions wait for the new files.
+            None if folder.lacks_room => format!(
+                "Deletions in the folder wait too. To make room, run `p2p-node rm {0}/PATH`{place} for what you have \
+                 deleted, and then `p2p-node forget {0} --before now`, which drops all earlier versions.",
+                typed(name)
+            ),
             None => format!("Check the folder and the connection{place}. The daemon tries again by itself."),
         };
         let trouble = report(Warning, format!("The folder {name}{place} needs attention: {summary}"));
