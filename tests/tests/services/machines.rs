@@ -30,7 +30,7 @@ pub const LAPTOP: Machine = 3;
 pub const REPAIR_DELAY: Duration = Duration::from_secs(120);
 pub const GRACE: Duration = Duration::from_secs(300);
 pub const TRASH_PERIOD: Duration = Duration::from_secs(3600);
-const CAPACITY_BYTES: u64 = 1 << 30;
+pub const CAPACITY_BYTES: u64 = 1 << 30;
 
 /// A machine's disk, apart from its identity.
 #[derive(Clone, Default)]
@@ -134,17 +134,23 @@ impl Machines {
 
     /// Starts a machine, unless it runs.
     pub async fn start(&mut self, machine: Machine) {
+        self.try_start(machine).await.expect("the node starts");
+    }
+
+    /// Like [`start`](Self::start), but returns why the node refuses.
+    pub async fn try_start(&mut self, machine: Machine) -> Result<(), String> {
         let host = &mut self.hosts[machine];
         if host.running.is_some() {
-            return;
+            return Ok(());
         }
         fs::create_dir_all(host.settings.data_dir.join("tmp")).expect("a data directory");
         let store = Store::from_image(host.stopped.clone(), host.settings.capacity_bytes.unwrap_or_default());
         self.seed = self.seed.wrapping_mul(31).wrapping_add(1);
         let node = LocalNode::start_simulated(host.settings.clone(), store.clone(), &self.network, self.seed).await;
-        let node = node.expect("the node starts");
+        let node = node.map_err(|why| why.to_string())?;
         assert_eq!(node.ready().peer_id, host.peer.to_string());
         host.running = Some((Client::new(node), store));
+        Ok(())
     }
 
     /// Kills a machine, if it runs. What its node writes while it stops is thrown away.

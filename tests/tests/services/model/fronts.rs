@@ -553,6 +553,9 @@ pub async fn wrong_password(world: &mut World, step: &Step) -> Verdict {
         (Login::Restic, format!("POST /restic/{name}/{}", restic_paths("locks", "").0)),
         (Login::Restic, format!("GET /dav/{name}/{}", step.path)),
         (Login::Drive, "GET /api/v1/ls".to_owned()),
+        (Login::Drive, format!("GET /content/{name}/{}", step.path)),
+        (Login::Friend, format!("GET /content/{name}/{}", step.path)),
+        (Login::Friend, format!("DELETE /dav/{name}")),
     ];
     for (login, line) in requests {
         laws::a_password_opens_one_front(&line, &client.http(login, &line, "").await)?;

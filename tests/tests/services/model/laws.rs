@@ -168,7 +168,7 @@ pub async fn reading_makes_no_version(world: &mut World, step: &Step, before: &[
     Ok(())
 }
 
-/// Law 9.
+/// Laws 9 and 19.
 pub fn a_password_opens_one_front(request: &str, answer: &Answer<String>) -> Verdict {
     require!(A_PASSWORD_OPENS_ONE_FRONT, answer.is_err(), "another front's password opens {request}");
     Ok(())

@@ -11,24 +11,28 @@ use p2p_node::{
         restore::RestoreRequest,
     },
     report::VersionLine,
+    store::StoreUsage,
 };
+use p2p_protocol::admission::Admission;
 use serde_json::json;
 
 use super::{
     SETTLE, World, events, fronts,
     laws::{self, Verdict, Violation, readable, require},
     record::{Claim, DAY, Ending, Way},
-    steps::{Pace, SCRATCH, Step},
+    steps::{PATHS, Pace, SCRATCH, Step},
     truth,
 };
 use crate::{
     client::Tree,
-    machines::{LABELS, Machine},
+    machines::{CAPACITY_BYTES, LABELS, Machine},
     mounted::Mounted,
 };
 
+const NOT_KNOWING_OPENS_NOTHING: &str = "law 14, not knowing frees nothing, and opens nothing";
 const A_WAY_BACK: &str = "law 15, every loss has a way back";
 const HISTORY_BELONGS_TO_THE_NAME: &str = "law 16, history belongs to the name";
+const FULL_STORE_CAN_BE_EMPTIED: &str = "law 17, a full store can always be emptied";
 const SURVIVORS_CAN_BE_READ: &str = "law 18, what survives can be got out";
 
 fn neighbour(step: &Step) -> Machine {
@@ -127,6 +131,49 @@ pub async fn scratch(world: &mut World, step: &Step) -> Verdict {
     let _may_fail =
         world.at_pace(step, fronts::add_path(&client, &folder, json!({ "name": name, "replicas": 1 }))).await;
     Ok(())
+}
+
+/// The network's file is cut short or lost. The machine must not start until it gets the join code again.
+pub async fn lose_network_file(world: &mut World, step: &Step) -> Verdict {
+    let code = world.machines.client(step.machine).library.join_code().map(Admission::Invited);
+    world.machines.kill(step.machine).await;
+    let settings = world.machines.settings(step.machine);
+    let file = settings.data_dir.join("network.toml");
+    let damaged = if step.path == PATHS[0] { fs::write(file, "key = ") } else { fs::remove_file(file) };
+    damaged.expect("it exists");
+    settings.network = None;
+    let started = world.machines.try_start(step.machine).await;
+    require!(NOT_KNOWING_OPENS_NOTHING, started.is_err(), "{} starts without its network", LABELS[step.machine]);
+
+    world.machines.settings(step.machine).network = code;
+    let started = world.machines.try_start(step.machine).await;
+    require!(NOT_KNOWING_OPENS_NOTHING, started.is_ok(), "the join code does not help: {started:?}");
+    Ok(())
+}
+
+/// Removes a file while every machine is at its capacity.
+pub async fn remove_when_full(world: &mut World, step: &Step) -> Verdict {
+    if undisturbed(world, step).await.is_none() {
+        return Ok(());
+    }
+    set_capacities(world, |usage| (usage.capacity_bytes - usage.free_bytes).max(1)).await;
+    let removed = fronts::rm(world, &Step { pace: Pace::Settled, ..*step }).await;
+    removed.map_err(|violation| Violation { law: FULL_STORE_CAN_BE_EMPTIED, ..violation })?;
+    set_capacities(world, |_| CAPACITY_BYTES).await;
+    Ok(())
+}
+
+/// Restarts the machines that have a capacity with another.
+async fn set_capacities(world: &mut World, capacity: fn(StoreUsage) -> u64) {
+    for machine in 0..LABELS.len() {
+        if world.machines.settings(machine).capacity_bytes != Some(0) {
+            let usage = world.machines.store(machine).usage();
+            world.machines.kill(machine).await;
+            world.machines.settings(machine).capacity_bytes = Some(capacity(usage));
+            world.machines.start(machine).await;
+        }
+    }
+    world.wait(SETTLE).await;
 }
 
 /// Waits for an alert, if the machine cannot read some name.

@@ -7,7 +7,7 @@ use std::fmt;
 use futures::future::LocalBoxFuture;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use super::{World, events, fronts, laws::Verdict, mishaps, two_way};
+use super::{World, events, fronts, laws::Verdict, mishaps, truth, two_way};
 use crate::machines::{LABELS, Machine};
 
 /// Few names and paths, so that the steps meet.
@@ -91,6 +91,9 @@ static TABLE: &[Row] = table![
     "unforget"        Folder      3  mishaps::forget_and_restore,
     "look"            Folder      2  mishaps::look,
     "scratch"         Folder      1  mishaps::scratch,
+    "lose-network"    Folder      1  mishaps::lose_network_file,
+    "rm-when-full"    Folder      2  mishaps::remove_when_full,
+    "what-if"         Folder      2  truth::forecast_matches_the_disks,
     "pin-survives"    Folder      0  mishaps::only_a_pin_survives,
 
     "join"            TwoWay      2  two_way::join,

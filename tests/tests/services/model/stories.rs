@@ -73,6 +73,11 @@ stories! {
         "nas add docs/a; nas add-replace docs/b; nas add docs/b x12; desk rename docs; pi copies docs; nas heal",
     forgotten_version_comes_back_and_a_look_claims_nothing:
         "nas add docs/a x3; nas unforget docs; laptop look docs; nas add docs/b",
+    resumed_first_sync_replaces_no_later_add:
+        "nas add docs/a; desk sync docs/sub/d killed-8; desk add-with-policy docs/c",
+    machines_without_their_network_or_room_lose_nothing:
+        "nas add docs/a; desk add docs/b; nas lose-network docs/a; pi lose-network docs/b; desk rm-when-full docs/a;
+         nas add-with-policy photos/a; pi copies docs; laptop what-if docs; pi wrong-password docs/b",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }

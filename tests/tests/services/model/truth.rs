@@ -1,8 +1,12 @@
 //! Checks the verdict against the truth, in both directions: "Safe" against the disks, and losses against the alerts.
 
 use p2p_node::{
-    api::commands::stat::{StatPart, StatRequest},
+    api::commands::{
+        stat::{StatPart, StatRequest},
+        what_if::WhatIfRequest,
+    },
     report::SafetyLevel,
+    store::Store,
 };
 use p2p_protocol::Cid;
 use serde_json::json;
@@ -11,6 +15,7 @@ use super::{
     World, events,
     laws::{self, Verdict, Violation, readable, require},
     record::DAY,
+    steps::Step,
 };
 use crate::{
     client::Client,
@@ -39,6 +44,25 @@ pub async fn safe_has_evidence(world: &World, machine: Machine) -> Verdict {
     let number = safety.summary.strip_prefix("Safe on ").and_then(|rest| rest.split(' ').next()?.parse().ok());
     let promised: usize = number.unwrap_or_else(|| panic!("{claim}"));
     let disks: Vec<_> = (0..LABELS.len()).map(|machine| world.machines.store(machine)).collect();
+    require_copies(&client, heads, &disks, promised, &claim).await
+}
+
+/// Law 12: if `what-if` foresees no loss without all other machines, this one's disk has every chunk of every head.
+pub async fn forecast_matches_the_disks(world: &mut World, step: &Step) -> Verdict {
+    let client = world.machines.client(step.machine);
+    let heads = all_heads(&client).await;
+    let others: Vec<_> = LABELS.into_iter().filter(|label| *label != LABELS[step.machine]).collect();
+    // A wiped machine may not know the others yet.
+    let Ok(reports) = client.command::<WhatIfRequest>(json!({ "machines": others })).await else { return Ok(()) };
+    if reports[0].judge().level != SafetyLevel::Safe {
+        return Ok(());
+    }
+    // The check's own reads fill the cache, so it looks at the disk as it was before them.
+    let disk = Store::from_image(world.machines.store(step.machine).image().expect("an open store"), u64::MAX);
+    require_copies(&client, heads, &[disk], 1, &format!("`{step}` foresees no loss")).await
+}
+
+async fn require_copies(client: &Client, heads: Vec<String>, disks: &[Store], promised: usize, claim: &str) -> Verdict {
     for head in heads {
         let parts = client.command::<StatRequest>(json!({ "reference": head, "placement": true })).await;
         for part in readable(SAFE_NEEDS_EVIDENCE, &format!("{claim}, and {head}"), parts)? {
