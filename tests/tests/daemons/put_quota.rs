@@ -98,8 +98,9 @@ fn unknown_peers_share_one_quota_and_do_not_block_honest_adds() {
 
 #[test]
 fn passed_probation_survives_a_restart() {
-    let mut node = NODE.daemon().capacity("32MiB").environment("P2P_NODE_PROBATION", "10s").start();
-    let machine = EvilPeer::start("main", &[&node], Tactic::Acknowledge, Chunks::new());
+    let mut node =
+        NODE.daemon().network(OPEN_NETWORK).capacity("32MiB").environment("P2P_NODE_PROBATION", "10s").start();
+    let machine = EvilPeer::start(OPEN_NETWORK, &[&node], Tactic::Acknowledge, Chunks::new());
     machine.wait_until_known_by(&node, 0);
     let uptime = || node.status()["uptime"].as_f64().expect("a number");
     let met = uptime();

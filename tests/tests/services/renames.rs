@@ -151,6 +151,7 @@ async fn a_pin_follows_a_rename_that_it_slept_through() {
         let mut home = Household::found(2).await;
         home.restart_with(DESK, |settings| settings.role = MachineRole::Light).await;
         home.save(NAS, "a", "old").await;
+        home.wait_for_file("a/text", "old").await;
         home.on(DESK).command::<PinRequest>(json!({ "reference": "a" })).await.expect("it fits");
         home.machines.kill(DESK).await;
         for (from, to) in moves {

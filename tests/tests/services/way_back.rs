@@ -179,6 +179,11 @@ async fn a_synced_folder_keeps_the_last_content_of_a_deleted_file_for_weeks() {
 #[tokio::test(start_paused = true)]
 async fn versions_stay_while_their_deleted_files_cannot_be_linked() {
     let mut home = Household::found(2).await;
+    // A first manifest shows for good that all machines know snapshots.
+    for number in 0..20 {
+        home.write(NAS, &format!("large/{number}"), &number.to_string());
+    }
+    home.save(NAS, "large", "text").await;
     // The first versions are only on the other machine.
     let capacity = home.machines.settings(NAS).capacity_bytes;
     home.machines.remove_capacity(NAS);

@@ -72,7 +72,9 @@ impl Fs {
             transaction.put(&path, link, WhenTaken::Refuse);
             if let Some(root) = source.head.lineage.attributes {
                 let place = AttributePlace::find(&self.nodes(source).source, root, &kept_at, &restored).await?;
-                place.link.into_iter().for_each(|link| transaction.put_attributes(&path, link));
+                if let Some(link) = place.link {
+                    transaction.put_attributes(&path, link);
+                }
             }
         }
         Ok((transaction.commit(Durability::Copies).await?, restored))
