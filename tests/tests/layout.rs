@@ -130,14 +130,6 @@ fn fronts_see_only_the_file_system_the_folders_and_the_status() {
     }
 }
 
-#[test]
-fn only_the_file_system_makes_versions() {
-    let calls = ["catalogue.publish(", ".publish_marked(", ".move_to_trash(", ".remove_now(", "catalogue.restore("];
-    for folder in ["node/src", "node/fronts", "node/local", "node/folder", "node/content"] {
-        assert_none(&matching_lines(folder, |code| calls.iter().any(|call| code.contains(call))));
-    }
-}
-
 fn uses_io_or_entropy(code: &str) -> bool {
     ["tokio", "std::fs", "std::net", "std::thread", "SystemTime", "rand::", "getrandom", "async fn"]
         .iter()

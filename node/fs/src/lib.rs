@@ -52,7 +52,7 @@ use p2p_node_cluster::{
         baseline::Baselines, fetch::FetchService, locate::LocateService, references::ReferenceTable,
         replicate::ReplicateService,
     },
-    names::{catalogue::Catalogue, catch_up::CatchUpService, rollout::ManifestRollout},
+    names::{catalogue::CataloguePublisher, catch_up::CatchUpService, rollout::ManifestRollout},
 };
 pub use p2p_node_cluster::{
     copies::{
@@ -106,7 +106,7 @@ pub struct FsDeps {
     pub fetch: FetchService,
     pub replicate: ReplicateService,
     pub baselines: Baselines,
-    pub catalogue: Catalogue,
+    pub catalogue: CataloguePublisher,
     pub catch_up: CatchUpService,
     pub rollout: ManifestRollout,
     pub inspect: Inspect,
@@ -156,8 +156,12 @@ impl Fs {
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn start(deps: FsDeps) -> Result<Self, StoreError> {
-        let search =
-            SearchService::new(deps.catalogue.clone(), deps.fetch.clone(), deps.keyring.clone(), deps.blocking.clone());
+        let search = SearchService::new(
+            (*deps.catalogue).clone(),
+            deps.fetch.clone(),
+            deps.keyring.clone(),
+            deps.blocking.clone(),
+        );
         let shared = FsShared {
             volumes: Mutex::default(),
             journals: Mutex::default(),

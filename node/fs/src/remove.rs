@@ -6,7 +6,10 @@ use std::time::Duration;
 use p2p_node_cluster::names::catalogue::PublishError;
 use p2p_node_content::inspect::{ContentPathForm, ReadError, RestoreChoice};
 use p2p_node_util::{boxed, plain_text::unicode_forms};
-use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
+use p2p_protocol::{
+    PeerId,
+    catalogue::{Publication, SoleWriter, WriterKind},
+};
 
 use crate::{
     CopyWait, Fs, FsError, Receipt, Result, VersionRemark,
@@ -231,6 +234,14 @@ impl Fs {
             return Err(FsError::Changed(moved.name.clone()));
         }
         self.withdraw(head, false).await
+    }
+
+    /// Publishes again what `leaving` machines have changed last, which their exclusion would undo.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn adopt_heads(&self, leaving: impl Fn(&PeerId) -> bool) -> Result<()> {
+        Ok(self.deps.catalogue.adopt_heads(leaving).await?)
     }
 
     /// Asks the peers for the newest versions of the name in `reference`, so that a change applies to them.

@@ -352,7 +352,7 @@ async fn publish_content(node: &Services) -> Vec<ChunkRef> {
         wrapped_key: None,
         parent: Default::default(),
     };
-    node.catalogue.publish(draft).await.expect("it is published");
+    node.publisher.publish(draft).await.expect("it is published");
     // The publication is indexed within this time.
     sleep(2 * MINUTE).await;
     entries

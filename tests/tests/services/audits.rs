@@ -149,7 +149,7 @@ async fn add(node: &Services, content: Vec<u8>) {
         wrapped_key: None,
         parent: Default::default(),
     };
-    node.catalogue.publish(draft).await.expect("it is published");
+    node.publisher.publish(draft).await.expect("it is published");
 }
 
 #[tokio::test(start_paused = true)]

@@ -92,7 +92,7 @@ async fn start_with_chunks(seed: u64, chunks: u32) -> DriftFixture {
         wrapped_key: None,
         parent: Default::default(),
     };
-    let publication_id = services.catalogue.publish(draft).await.expect("it is published");
+    let publication_id = services.publisher.publish(draft).await.expect("it is published");
     assert!(matches!(publication_id.listing, ChunkListing::Manifest(_)));
     let (root, published) = (publication_id.root, publication_id);
     let held = services.store.usage().chunks as usize;
@@ -137,7 +137,7 @@ async fn publish_again(node: &DriftFixture, referenced: Vec<ChunkRef>) {
         wrapped_key: None,
         parent: Default::default(),
     };
-    node.services.catalogue.publish(draft).await.expect("it is published");
+    node.services.publisher.publish(draft).await.expect("it is published");
 }
 
 async fn compare(node: &DriftFixture) -> TableDrift {
@@ -196,7 +196,7 @@ async fn half_indexed_publication_removed_before_reindexing_is_cleaned_up() {
     let named = || rows(&node.references).iter().any(|row| row.has_reference(node.publication_id));
     assert!(named(), "precondition: the references exist");
     // Indexing has not resumed, because discovery is still running.
-    node.services.catalogue.remove(node.published.key()).await.expect("it is removed");
+    node.services.publisher.remove(node.published.key()).await.expect("it is removed");
     eventually("the references are gone", TIMEOUT, || !named()).await;
 }
 
@@ -220,7 +220,7 @@ async fn publish_small(node: &DriftFixture, number: u64) -> (ChunkRef, u64) {
         wrapped_key: None,
         parent: Default::default(),
     };
-    node.services.catalogue.publish(draft).await.expect("it is published");
+    node.services.publisher.publish(draft).await.expect("it is published");
     let named = || row(node, &entry.key()).and_then(|row| row.publications().next());
     eventually("the chunk is referenced", TIMEOUT, || named().is_some()).await;
     (entry, named().expect("the chunk is referenced"))

@@ -430,7 +430,7 @@ async fn publish(services: &Services, name: &str, content: usize, versions: &mut
         wrapped_key: None,
         parent: got.map(VersionParent::Folder).unwrap_or_default(),
     };
-    let Ok(published) = services.catalogue.publish(draft).await else { return Outcome::NoQuorum };
+    let Ok(published) = services.publisher.publish(draft).await else { return Outcome::NoQuorum };
     versions.push(published.clone());
     let candidates = services.locate.ranked(&published.key().address(), usize::from(K) + 4).await;
     let expected = K.min(u8::try_from(services.locate.seen()).expect("few"));

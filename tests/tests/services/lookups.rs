@@ -70,7 +70,7 @@ async fn count_lookups(chunk_bytes: u32) -> [u64; 2] {
         wrapped_key: None,
         parent: Default::default(),
     };
-    nodes[0].catalogue.publish(draft).await.expect("it is published");
+    nodes[0].publisher.publish(draft).await.expect("it is published");
     eventually("every chunk is referenced", TIMEOUT, || nodes.iter().all(is_indexed)).await;
     // The paused clock advances only once the repair loops are idle.
     sleep(Duration::from_secs(1)).await;

@@ -188,7 +188,7 @@ async fn publish(node: &Services, root: Cid, chunks: u64, listing: ChunkListing,
         wrapped_key: None,
         parent: Default::default(),
     };
-    node.catalogue.publish(draft).await.expect("it is published")
+    node.publisher.publish(draft).await.expect("it is published")
 }
 
 /// This also holds when a user runs `gc`. The wait ends after seven grace periods.
@@ -199,7 +199,7 @@ async fn nothing_is_freed_while_an_offline_peer_may_reference_it() {
     sleep(MINUTE).await;
     net.kill(3);
     sleep(MINUTE).await;
-    net.node(0).catalogue.remove(removed.key()).await.expect("it is withdrawn");
+    net.node(0).publisher.remove(removed.key()).await.expect("it is withdrawn");
     sleep(2 * GRACE).await;
     let held = net.count_copies(&hashes);
     assert!(held >= 3 * hashes.len() - 40, "{held} copies");
@@ -252,7 +252,7 @@ async fn unreadable_manifest_blocks_gc_for_seven_grace_periods() {
     let listing = ChunkListing::Manifest(missing_cid(b"a manifest that nobody has"));
     let seen = tokio::time::Instant::now();
     publish(net.node(1), missing_cid(b"a root that nobody has"), 100, listing, 3).await;
-    net.node(0).catalogue.remove(removed.key()).await.expect("it is withdrawn");
+    net.node(0).publisher.remove(removed.key()).await.expect("it is withdrawn");
     sleep(3 * GRACE).await;
     let held = net.count_copies(&hashes);
     assert!(held >= 3 * hashes.len(), "{held} copies");
@@ -293,7 +293,7 @@ async fn unpin_distant_chunks(killed: bool) {
     let gc = net.gc(7).await;
     assert_eq!((gc.chunks, gc.kept), (0, 0));
     // The rows now reference the publication, so removing it frees the chunks.
-    net.node(0).catalogue.remove(publication.key()).await.expect("it is withdrawn");
+    net.node(0).publisher.remove(publication.key()).await.expect("it is withdrawn");
     eventually("it is gone everywhere", 3 * grace, || net.count_copies(&hashes) == 0).await;
 }
 
@@ -374,7 +374,7 @@ async fn drain_skips_content_removed_meanwhile() {
     let repair = &net.node(4).repair;
     let progress_tx = progress();
     let draining = start_drain(repair, &progress_tx, 0).await;
-    net.node(4).catalogue.remove(removed.key()).await.expect("it is withdrawn");
+    net.node(4).publisher.remove(removed.key()).await.expect("it is withdrawn");
     let drained = tokio::time::timeout(TIMEOUT, draining).await.expect("it ends").expect("the drain succeeds");
     assert!((drained.chunks as usize) < hashes.len(), "{drained:?}");
     assert!(net.misplaced(&hashes, &net.order[..4]) > 0, "removed chunks are no longer fetched");

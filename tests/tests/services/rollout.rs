@@ -105,7 +105,7 @@ impl MixedNetwork {
             wrapped_key: None,
             parent: Default::default(),
         };
-        node.catalogue.publish(draft).await.expect("it is published")
+        node.publisher.publish(draft).await.expect("it is published")
     }
 
     fn has(&self, number: u64, publication: &Publication) -> bool {
@@ -201,7 +201,7 @@ async fn sleeper_keeps_its_chunks_costs_no_sessions_and_returns_after_its_upgrad
     let offline = net.add(2, "offline", 10, Flat).await;
     // Only the prefix tree lists the sleeper's chunks after these changes.
     let tree = net.add(0, "tree", 30, PrefixTree).await;
-    net.nodes[&0].catalogue.remove(removed.key()).await.expect("it is removed");
+    net.nodes[&0].publisher.remove(removed.key()).await.expect("it is removed");
     net.add(0, "replaced", 1, Flat).await;
     sleep(SETTLE).await;
     net.restart(1, NEW).await;

@@ -319,7 +319,7 @@ async fn catalogues_converge_after_a_partition(seed: u64) {
     for round in 0..4 {
         for root in chunks(&mut rng, 5) {
             let number = rng.random_range(0..30);
-            net.node(number).catalogue.publish(draft(&root, &format!("round-{round}"))).await.expect("published");
+            net.node(number).publisher.publish(draft(&root, &format!("round-{round}"))).await.expect("published");
             published += 1;
         }
     }
@@ -338,7 +338,7 @@ async fn catalogues_converge_after_a_partition(seed: u64) {
     // A new node catches up, and its publication reaches every node.
     net.join(1).await;
     let root = chunks(&mut rng, 1).remove(0);
-    net.node(30).catalogue.publish(draft(&root, "last")).await.expect("published");
+    net.node(30).publisher.publish(draft(&root, "last")).await.expect("published");
     let all_have_it = || net.nodes.values().all(|node| !node.catalogue.by_root(root.cid()).is_empty());
     eventually("every node receives the last publication", TIMEOUT, all_have_it).await;
     let equal = || {
@@ -433,13 +433,13 @@ async fn services_stop_and_restart_on_the_same_network_and_store(seed: u64) {
             job.submit(chunk.clone()).await.expect("kept");
         }
         assert_eq!(job.finish().await.expect("finished").min, K);
-        services.catalogue.publish(draft(&added[0], &format!("round {round}"))).await.expect("published");
+        services.publisher.publish(draft(&added[0], &format!("round {round}"))).await.expect("published");
 
         let start = Instant::now();
         services.stop(Duration::from_secs(2)).await;
         assert!(start.elapsed() < Duration::from_secs(2), "no task had to be aborted");
         assert!(services.workers.list().is_empty());
-        let late = services.catalogue.publish(draft(&added[1], "late")).await;
+        let late = services.publisher.publish(draft(&added[1], "late")).await;
         assert!(late.is_err(), "stopped services accept no work");
 
         let again = Services::build(services.network.clone(), services.store.clone(), keypair(0), net.config());
@@ -531,7 +531,7 @@ async fn add(
         wrapped_key: None,
         parent: Default::default(),
     };
-    let publication = node.catalogue.publish(draft).await.expect("it is published");
+    let publication = node.publisher.publish(draft).await.expect("it is published");
     let hashes =
         node.store.scan(None, 10_000).expect("the store is readable").iter().map(|entry| entry.cid.hash).collect();
     (publication, hashes, added.report.min)
@@ -574,7 +574,7 @@ async fn removed_content_is_freed_after_the_grace_period(seed: u64) {
     net.wait_for_greetings(5).await;
     let (kept, kept_hashes) = add_file(&net, 1, &mut rng, 20 * 1024).await;
     let (removed, _) = add_file(&net, 2, &mut rng, 300 * 1024).await;
-    net.node(2).catalogue.remove(removed.key()).await.expect("it is withdrawn");
+    net.node(2).publisher.remove(removed.key()).await.expect("it is withdrawn");
     tokio::time::sleep(Duration::from_secs(110 * 60)).await;
     let held = |net: &Simulation| net.nodes.values().map(|node| node.store.usage().chunks).sum::<u64>();
     assert!(held(&net) > 3 * 300, "the grace period has not expired");

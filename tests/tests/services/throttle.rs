@@ -47,7 +47,7 @@ async fn add_file(node: &Services) {
         wrapped_key: None,
         parent: Default::default(),
     };
-    node.catalogue.publish(draft).await.expect("publish");
+    node.publisher.publish(draft).await.expect("publish");
 }
 
 /// Returns the round trips of simulated time in which a new node fetches its replicas.

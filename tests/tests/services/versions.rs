@@ -84,7 +84,7 @@ impl VersionedNode {
         job.submit(chunk.clone()).await.expect("it is kept");
         let report = job.finish().await.expect("it is kept");
         assert_eq!((report.min, &report.failures), (2, &Vec::new()), "{content}");
-        let published = self.services.catalogue.publish(draft(content, &chunk)).await.expect("it is published");
+        let published = self.services.publisher.publish(draft(content, &chunk)).await.expect("it is published");
         (chunk, published)
     }
 

@@ -33,6 +33,7 @@ mod tests;
 
 use std::{
     cmp::Reverse,
+    ops::Deref,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -100,6 +101,19 @@ pub struct Catalogue {
     unnamed_skips_trash: Arc<AtomicBool>,
 }
 
+/// The catalogue, with the right to make and drop versions. Law 1: only [`Catalogue::start`] hands one out, and the node
+/// gives it to the file system alone. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct CataloguePublisher(Catalogue);
+
+impl Deref for CataloguePublisher {
+    type Target = Catalogue;
+
+    fn deref(&self) -> &Catalogue {
+        &self.0
+    }
+}
+
 /// Number of gossip messages received since startup, by verdict.
 #[derive(Default, Debug)]
 pub struct GossipCounts {
@@ -124,7 +138,7 @@ impl Catalogue {
         (network_name, keyring): (&str, Option<Keyring>),
         limits: CatalogueLimits,
         workers: &Workers,
-    ) -> Result<Self, CatalogueStartError> {
+    ) -> Result<CataloguePublisher, CatalogueStartError> {
         let name = protocol_name(network_name, "catalogue", 1);
         let (done, progress) = watch::channel(writer::CatalogueWriteProgress::default());
         let ledger = Arc::new(
@@ -139,7 +153,11 @@ impl Catalogue {
         let (gossip_ledger, gossip_counts) = (ledger.clone(), Arc::<GossipCounts>::default());
         let task_counts = gossip_counts.clone();
         workers.spawn("gossip", |work| receive_gossip(gossip_ledger, task_counts, messages, work));
-        Ok(Self { ledger, workers, gossip_counts, unnamed_skips_trash: Arc::default() })
+        Ok(CataloguePublisher(Self { ledger, workers, gossip_counts, unnamed_skips_trash: Arc::default() }))
+    }
+
+    fn publisher(&self) -> CataloguePublisher {
+        CataloguePublisher(self.clone())
     }
 
     /// Returns the gossip counters.

@@ -62,7 +62,7 @@ impl LocalNode {
         // A failure must not keep a stolen machine in the network.
         let is_leaving = |peer: &PeerId| without.contains(peer) && !before.is_excluded(peer);
         if !without.is_empty()
-            && let Err(error) = self.services().catalogue.adopt_heads(is_leaving).await
+            && let Err(error) = self.fs().adopt_heads(is_leaving).await
         {
             tracing::warn!(%error, "some names may show an earlier version, because an excluded machine changed them last");
         }

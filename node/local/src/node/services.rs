@@ -116,6 +116,9 @@ pub struct Services {
     pub fetch: FetchService,
     /// Stores and gossips publications.
     pub catalogue: Catalogue,
+    /// Lets tests of the lower layers publish without the file system.
+    #[cfg(feature = "simulated")]
+    pub publisher: p2p_node_cluster::names::catalogue::CataloguePublisher,
     /// Reconciles the catalogue with peers and confirms publications.
     pub catch_up: CatchUpService,
     /// Decides when manifests become prefix trees.
@@ -202,7 +205,7 @@ impl Services {
         let import = ImportService::new(network.local(), scratch.clone(), blocking.clone());
         let ingest = IngestService::new(replicate.clone(), data_dir.map(Path::to_owned), blocking.clone())
             .with_scan_records(scrub_period);
-        let catalogue = Catalogue::start(
+        let publisher = Catalogue::start(
             network.clone(),
             store.clone(),
             keypair,
@@ -211,6 +214,7 @@ impl Services {
             &workers,
         )
         .await?;
+        let catalogue = Catalogue::clone(&publisher);
         let catch_up =
             catch_up::start(network.clone(), &catalogue, references.clone(), blocking.clone(), seed, &workers.group())
                 .await?;
@@ -278,7 +282,7 @@ impl Services {
             fetch: fetch.clone(),
             replicate: replicate.clone(),
             baselines: baselines.clone(),
-            catalogue: catalogue.clone(),
+            catalogue: publisher.clone(),
             catch_up: catch_up.clone(),
             rollout: rollout.clone(),
             inspect: inspect.clone(),
@@ -323,6 +327,8 @@ impl Services {
             import,
             fetch,
             catalogue,
+            #[cfg(feature = "simulated")]
+            publisher,
             catch_up,
             rollout,
             audit,

@@ -14,7 +14,7 @@ use p2p_protocol::{
 use tokio::time::timeout;
 
 use super::{
-    Catalogue, PublishError,
+    Catalogue, CataloguePublisher, PublishError,
     copy_rules::{CopyRule, RuledTimeline},
     notes::NoteKind,
 };
@@ -47,20 +47,6 @@ impl Catalogue {
     /// Returns the names of the entries that hold a timeline's setting, for a fresh read.
     pub fn copy_setting_entries(&self, line: &Timeline) -> Vec<String> {
         NoteKind::Copies.entry_names(line)
-    }
-
-    /// Sets the copies of all versions and snapshots of a timeline, or with `None` leaves that to each version again.
-    /// This node obeys at once. Returns the note.
-    ///
-    /// # Errors
-    /// As [`publish`](Self::publish).
-    #[boxed]
-    pub async fn set_copies(&self, line: &Timeline, copies: Option<u8>) -> Result<Publication, PublishError> {
-        let name = line.current().name.clone().ok_or(PublishError::NotFound)?;
-        let lineage = Lineage { snapshot_of: Some(copies.unwrap_or(0).into()), ..Lineage::default() };
-        let note = self.publish_note(NoteKind::Copies, line, name.clone(), lineage).await?;
-        self.review_copies(&name);
-        Ok(note)
     }
 
     /// Keeps the rules in line with the settings until the node stops.
@@ -115,5 +101,21 @@ impl Catalogue {
             timelines.push(RuledTimeline { origins, publishers, rule });
         }
         rules.replace(name, timelines);
+    }
+}
+
+impl CataloguePublisher {
+    /// Sets the copies of all versions and snapshots of a timeline, or with `None` leaves that to each version again.
+    /// This node obeys at once. Returns the note.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    #[boxed]
+    pub async fn set_copies(&self, line: &Timeline, copies: Option<u8>) -> Result<Publication, PublishError> {
+        let name = line.current().name.clone().ok_or(PublishError::NotFound)?;
+        let lineage = Lineage { snapshot_of: Some(copies.unwrap_or(0).into()), ..Lineage::default() };
+        let note = self.publish_note(NoteKind::Copies, line, name.clone(), lineage).await?;
+        self.review_copies(&name);
+        Ok(note)
     }
 }

@@ -14,7 +14,10 @@ use p2p_node_util::{boxed, lock};
 use p2p_protocol::catalogue::{CatalogueMap, EntryKey, EntrySubject, Lineage, MAX_VERSIONS, Publication};
 use tokio::{sync::Notify, time::Instant};
 
-use super::{Catalogue, LiveChange, PublishError, ledger::PublishDecision, now_milliseconds, snapshots::hidden_name};
+use super::{
+    Catalogue, CataloguePublisher, LiveChange, PublishError, ledger::PublishDecision, now_milliseconds,
+    snapshots::hidden_name,
+};
 
 const ANNOUNCEMENT: &str = "dropped";
 /// The entries whose numbers an announcement lists, in its order. The first is the name's own.
@@ -100,6 +103,48 @@ impl Catalogue {
         kept
     }
 
+    /// Waits for publications that the users of other machines have dropped, and returns them by name, possibly none.
+    /// Cancel-safe; supports one waiter.
+    #[boxed]
+    pub async fn next_announced_drops(&self) -> HashMap<String, Vec<Publication>> {
+        let recent = &self.ledger.recent_drops;
+        recent.may_be_announced.notified().await;
+        // A merge locks the map first, so the map is not read under this lock.
+        let mut announcements: HashMap<_, _> =
+            lock(&recent.waiting).iter().map(|old| ((old.publication.publisher, old.at.name.clone()), None)).collect();
+        for ((publisher, name), found) in &mut announcements {
+            if let Some(announcement) = self.current(publisher, &EntryKey::named(publisher, name))
+                && let Some(subject) = self.subject_of(&announcement)
+            {
+                *found = Some((announcement, subject));
+            }
+        }
+        let mut dropped: HashMap<_, Vec<_>> = HashMap::new();
+        lock(&recent.waiting).retain(|WaitingDrop { publication, at, .. }| {
+            if let Some(Some((announcement, name))) = announcements.get(&(publication.publisher, at.name.clone()))
+                && announced_numbers(announcement, at.kind).is_some_and(|all| all.contains(&publication.version))
+            {
+                dropped.entry(name.clone()).or_default().push(publication.clone());
+                return false;
+            }
+            true
+        });
+        dropped
+    }
+
+    /// Returns the name that an announcement is about.
+    fn subject_of(&self, announcement: &Publication) -> Option<String> {
+        let own_name = announcement.name.as_ref().filter(|_| announcement.removed)?;
+        let is_subject = |name: &str| hidden_name(name, ANNOUNCEMENT) == *own_name;
+        let (stem, _) = own_name.rsplit_once('@')?;
+        if is_subject(stem) {
+            return Some(stem.to_owned());
+        }
+        self.all_with_root(&announcement.root).into_iter().filter_map(|of| of.name).find(|name| is_subject(name))
+    }
+}
+
+impl CataloguePublisher {
     /// Tells the other machines that a user has made this node drop these publications of a name.
     ///
     /// # Errors
@@ -148,45 +193,5 @@ impl Catalogue {
             }))
         });
         announcing.await.map(drop)
-    }
-
-    /// Waits for publications that the users of other machines have dropped, and returns them by name, possibly none.
-    /// Cancel-safe; supports one waiter.
-    #[boxed]
-    pub async fn next_announced_drops(&self) -> HashMap<String, Vec<Publication>> {
-        let recent = &self.ledger.recent_drops;
-        recent.may_be_announced.notified().await;
-        // A merge locks the map first, so the map is not read under this lock.
-        let mut announcements: HashMap<_, _> =
-            lock(&recent.waiting).iter().map(|old| ((old.publication.publisher, old.at.name.clone()), None)).collect();
-        for ((publisher, name), found) in &mut announcements {
-            if let Some(announcement) = self.current(publisher, &EntryKey::named(publisher, name))
-                && let Some(subject) = self.subject_of(&announcement)
-            {
-                *found = Some((announcement, subject));
-            }
-        }
-        let mut dropped: HashMap<_, Vec<_>> = HashMap::new();
-        lock(&recent.waiting).retain(|WaitingDrop { publication, at, .. }| {
-            if let Some(Some((announcement, name))) = announcements.get(&(publication.publisher, at.name.clone()))
-                && announced_numbers(announcement, at.kind).is_some_and(|all| all.contains(&publication.version))
-            {
-                dropped.entry(name.clone()).or_default().push(publication.clone());
-                return false;
-            }
-            true
-        });
-        dropped
-    }
-
-    /// Returns the name that an announcement is about.
-    fn subject_of(&self, announcement: &Publication) -> Option<String> {
-        let own_name = announcement.name.as_ref().filter(|_| announcement.removed)?;
-        let is_subject = |name: &str| hidden_name(name, ANNOUNCEMENT) == *own_name;
-        let (stem, _) = own_name.rsplit_once('@')?;
-        if is_subject(stem) {
-            return Some(stem.to_owned());
-        }
-        self.all_with_root(&announcement.root).into_iter().filter_map(|of| of.name).find(|name| is_subject(name))
     }
 }

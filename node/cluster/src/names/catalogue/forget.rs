@@ -5,7 +5,9 @@
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{Lineage, Publication, SharedName, Timeline};
 
-use super::{Catalogue, PublishError, ledger::PublishDecision, notes::NoteKind, shared::unless_gone};
+use super::{
+    Catalogue, CataloguePublisher, PublishError, ledger::PublishDecision, notes::NoteKind, shared::unless_gone,
+};
 
 impl Catalogue {
     /// Returns whether anyone has asked to forget versions of the timeline of `current`. It reads no other version.
@@ -28,7 +30,9 @@ impl Catalogue {
         let possible = requests.filter_map(|request| request.lineage.snapshot_of);
         possible.filter(|below| *below <= line.versions()[0].version).max().unwrap_or(0)
     }
+}
 
+impl CataloguePublisher {
     /// Asks the other machines to forget the versions of a timeline with a number under `below`. Returns the request.
     ///
     /// # Errors

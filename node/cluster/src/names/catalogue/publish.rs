@@ -15,7 +15,7 @@ use p2p_protocol::{
 };
 
 use super::{
-    Catalogue,
+    Catalogue, CataloguePublisher,
     ledger::{Ledger, PublishDecision},
 };
 
@@ -114,6 +114,36 @@ impl Catalogue {
         }
     }
 
+    /// Removes the entry `key` of an excluded machine. Any member may do so.
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError::NotFound`] if the entry does not exist or its publisher is not excluded; otherwise as
+    /// [`publish`](CataloguePublisher::publish).
+    #[boxed]
+    pub(crate) async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication> {
+        let ledger = self.ledger.clone();
+        self.run_to_completion(async move { ledger.remove_on_behalf(publisher, key).await }).await
+    }
+
+    /// Waits for connected peers to return this node's publications, because the data directory may be an older copy.
+    pub async fn wait_for_first_catch_up(&self) {
+        if !self.ledger.has_compared(Duration::ZERO).await {
+            self.caught_up().await;
+        }
+    }
+
+    /// Runs `publishing` in its own task, because it must not be cancelled between the log write and the merge.
+    pub(super) async fn run_to_completion(
+        &self,
+        publishing: impl Future<Output = Result<Publication>> + Send + 'static,
+    ) -> Result<Publication> {
+        let published = self.workers.graceful_task(publishing).await;
+        published.ok().flatten().unwrap_or(Err(StoreError::Closed.into()))
+    }
+}
+
+impl CataloguePublisher {
     /// Signs, durably stores and gossips a publication. Unchanged content creates no new version, unless `keep` drops
     /// an earlier version.
     ///
@@ -161,34 +191,6 @@ impl Catalogue {
         let removal = self.run_to_completion(async move { ledger.publish((key, 0), next).await }).await?;
         self.drop_snapshots(&removal.subject()).await?;
         Ok(removal)
-    }
-
-    /// Removes the entry `key` of an excluded machine. Any member may do so.
-    ///
-    /// # Errors
-    ///
-    /// [`PublishError::NotFound`] if the entry does not exist or its publisher is not excluded; otherwise as
-    /// [`publish`](Self::publish).
-    #[boxed]
-    pub async fn remove_on_behalf(&self, publisher: PeerId, key: EntryKey) -> Result<Publication> {
-        let ledger = self.ledger.clone();
-        self.run_to_completion(async move { ledger.remove_on_behalf(publisher, key).await }).await
-    }
-
-    /// Waits for connected peers to return this node's publications, because the data directory may be an older copy.
-    pub async fn wait_for_first_catch_up(&self) {
-        if !self.ledger.has_compared(Duration::ZERO).await {
-            self.caught_up().await;
-        }
-    }
-
-    /// Runs `publishing` in its own task, because it must not be cancelled between the log write and the merge.
-    pub(super) async fn run_to_completion(
-        &self,
-        publishing: impl Future<Output = Result<Publication>> + Send + 'static,
-    ) -> Result<Publication> {
-        let published = self.workers.graceful_task(publishing).await;
-        published.ok().flatten().unwrap_or(Err(StoreError::Closed.into()))
     }
 }
 

@@ -14,7 +14,7 @@ use p2p_protocol::{
     },
 };
 
-use super::{Catalogue, PublishError, notes::NoteKind, snapshots::SnapshotSeries};
+use super::{Catalogue, CataloguePublisher, PublishError, notes::NoteKind, snapshots::SnapshotSeries};
 
 /// The new numbers of earlier versions, by their old number and their root. Two machines may have used one number.
 type Renumbering = BTreeMap<(u64, Vec<u8>), u64>;
@@ -40,6 +40,68 @@ fn renamed(old: &Publication, first: &Publication, number: u64, policy: NamePoli
 }
 
 impl Catalogue {
+    /// Returns the version that an add of `head` under `name` would make, unless the name is in use.
+    fn first_version(&self, head: &Publication, name: &str) -> Option<Publication> {
+        let target = self.writable(name);
+        if target.active().next().is_some() {
+            return None;
+        }
+        // A file keeps its original name only for an extension that the new name lacks.
+        let keeps_label = head.kind == ContentKind::File && !name.contains('.');
+        let content = Publication {
+            publisher: self.ledger.local(),
+            name: Some(name.to_owned()),
+            label: if keeps_label { head.label.clone() } else { name.to_owned() },
+            lineage: Lineage::default(),
+            ..head.clone()
+        };
+        match target.add(content, &VersionParent::Unknown, 0)? {
+            NextVersion::New(first) => Some(first),
+            NextVersion::Unchanged(_) => None,
+        }
+    }
+
+    /// Returns `snapshots` as the next versions of this node's entry `series`.
+    fn appended(&self, series: String, mut snapshots: Vec<Publication>) -> Vec<Publication> {
+        let local = self.ledger.local();
+        let existing = self.history(&local, &EntrySubject::Name(series.clone()).key(&local));
+        // A folder that gets its former name back finds its snapshots there.
+        let identity = |snapshot: &Publication| (snapshot.root, snapshot.time_milliseconds);
+        let mut seen: HashSet<_> = existing.iter().filter(|old| !old.removed).map(identity).collect();
+        snapshots.retain(|snapshot| seen.insert(identity(snapshot)));
+        snapshots.sort_by_key(|snapshot| snapshot.lineage.snapshot_of);
+        let last = existing.first().map_or(0, |last| last.version);
+        let floor = existing.iter().map(|old| old.floor).fold(1, u64::max);
+        let append = |(snapshot, version): (Publication, u64)| Publication {
+            publisher: local,
+            name: Some(series.clone()),
+            version,
+            floor,
+            lineage: snapshot.lineage.own_part(),
+            ..snapshot
+        };
+        snapshots.into_iter().zip(last + 1..).map(append).collect()
+    }
+
+    /// Returns the names of the entries that say where a timeline went, for a fresh read.
+    pub fn rename_entries(&self, line: &Timeline) -> Vec<String> {
+        NoteKind::Renamed.entry_names(line)
+    }
+
+    /// Returns the note of the rename that removed `line` last, if one did. It has the new name as its label, and the
+    /// origins of the new timeline.
+    pub fn rename_of(&self, line: &Timeline) -> Option<Publication> {
+        let removal = line.versions().iter().find(|version| version.lineage.trash).unwrap_or(line.current());
+        if removal.is_content() {
+            return None;
+        }
+        let note = self.latest_note(NoteKind::Renamed, line)?;
+        let is_restored = line.heads().any(|head| head.continues(removal));
+        (note.root == removal.root && !is_restored && !self.is_excluded(&note.publisher)).then_some(note)
+    }
+}
+
+impl CataloguePublisher {
     /// Publishes the versions and snapshots of `line`, from all machines, under the unused `name`. Returns the current
     /// one. The caller keeps other writers of this node away from `name`.
     ///
@@ -90,49 +152,6 @@ impl Catalogue {
         self.run_to_completion(async move { ledger.publish_with_past(current, past).await }).await
     }
 
-    /// Returns the version that an add of `head` under `name` would make, unless the name is in use.
-    fn first_version(&self, head: &Publication, name: &str) -> Option<Publication> {
-        let target = self.writable(name);
-        if target.active().next().is_some() {
-            return None;
-        }
-        // A file keeps its original name only for an extension that the new name lacks.
-        let keeps_label = head.kind == ContentKind::File && !name.contains('.');
-        let content = Publication {
-            publisher: self.ledger.local(),
-            name: Some(name.to_owned()),
-            label: if keeps_label { head.label.clone() } else { name.to_owned() },
-            lineage: Lineage::default(),
-            ..head.clone()
-        };
-        match target.add(content, &VersionParent::Unknown, 0)? {
-            NextVersion::New(first) => Some(first),
-            NextVersion::Unchanged(_) => None,
-        }
-    }
-
-    /// Returns `snapshots` as the next versions of this node's entry `series`.
-    fn appended(&self, series: String, mut snapshots: Vec<Publication>) -> Vec<Publication> {
-        let local = self.ledger.local();
-        let existing = self.history(&local, &EntrySubject::Name(series.clone()).key(&local));
-        // A folder that gets its former name back finds its snapshots there.
-        let identity = |snapshot: &Publication| (snapshot.root, snapshot.time_milliseconds);
-        let mut seen: HashSet<_> = existing.iter().filter(|old| !old.removed).map(identity).collect();
-        snapshots.retain(|snapshot| seen.insert(identity(snapshot)));
-        snapshots.sort_by_key(|snapshot| snapshot.lineage.snapshot_of);
-        let last = existing.first().map_or(0, |last| last.version);
-        let floor = existing.iter().map(|old| old.floor).fold(1, u64::max);
-        let append = |(snapshot, version): (Publication, u64)| Publication {
-            publisher: local,
-            name: Some(series.clone()),
-            version,
-            floor,
-            lineage: snapshot.lineage.own_part(),
-            ..snapshot
-        };
-        snapshots.into_iter().zip(last + 1..).map(append).collect()
-    }
-
     /// Tells machines with unpublished changes of `line` that it goes on as `successor`. Returns the note.
     ///
     /// # Errors
@@ -142,22 +161,5 @@ impl Catalogue {
         let lineage =
             Lineage { snapshot_of: Some(line.current().version), origins: successor.origins(), ..Lineage::default() };
         self.publish_note(NoteKind::Renamed, line, successor.name.clone().unwrap_or_default(), lineage).await
-    }
-
-    /// Returns the names of the entries that say where a timeline went, for a fresh read.
-    pub fn rename_entries(&self, line: &Timeline) -> Vec<String> {
-        NoteKind::Renamed.entry_names(line)
-    }
-
-    /// Returns the note of the rename that removed `line` last, if one did. It has the new name as its label, and the
-    /// origins of the new timeline.
-    pub fn rename_of(&self, line: &Timeline) -> Option<Publication> {
-        let removal = line.versions().iter().find(|version| version.lineage.trash).unwrap_or(line.current());
-        if removal.is_content() {
-            return None;
-        }
-        let note = self.latest_note(NoteKind::Renamed, line)?;
-        let is_restored = line.heads().any(|head| head.continues(removal));
-        (note.root == removal.root && !is_restored && !self.is_excluded(&note.publisher)).then_some(note)
     }
 }

@@ -11,7 +11,7 @@ use p2p_protocol::{
 };
 
 use super::{
-    Catalogue, PublishError,
+    Catalogue, CataloguePublisher, PublishError,
     ledger::{Ledger, PublishDecision},
     publish::now_milliseconds,
 };
@@ -99,6 +99,55 @@ impl Catalogue {
         self.unnamed_skips_trash.store(true, Ordering::Relaxed);
     }
 
+    /// Withdraws what this node and excluded machines have of the timelines that are still in the trash by `marks`.
+    pub(crate) async fn empty_trash(&self, subject: EntrySubject, marks: Vec<Publication>) -> Result<()> {
+        // A removal repeats the time of its mark, whereas a mark after a restoration has another.
+        let is_ended = move |line: &Timeline| {
+            let time = line.current().time_milliseconds;
+            line.is_in_trash() && marks.iter().any(|mark| line.includes(mark) && mark.time_milliseconds == time)
+        };
+        let (name, is_whole) = self.ledger.read_shared(&subject);
+        if !is_whole {
+            // The version that cannot be read may be a restoration.
+            return Ok(());
+        }
+        for keeper in name.timelines().iter().filter(|line| is_ended(line)).flat_map(Timeline::keepers) {
+            if self.is_excluded(&keeper) && name.lowest_needed(keeper, &is_ended).is_none() {
+                unless_gone(self.remove_on_behalf(keeper, subject.key(&keeper)).await)?;
+            }
+        }
+        // Releases without prefix trees unlist a version's chunks if it is signed again with a higher floor.
+        let may_trim = *self.ledger.prefix_trees.borrow() || *self.ledger.all_read_trees.borrow();
+        let saved = if may_trim { self.save_buried(&subject, is_ended.clone()).await? } else { HashSet::new() };
+        let withdrawing = self.publish_derived(subject.clone(), move |name, local| {
+            let unburied = name.without_buried(local, &is_ended, |root| saved.contains(root));
+            let name = unburied.as_ref().unwrap_or(name);
+            let is_own = |line: &Timeline| is_ended(line) && line.by(local).next().is_some();
+            let line = name.timelines().iter().find(|line| is_own(line) && line.keepers().contains(&local))?;
+            let removal = name.withdraw(Publication { publisher: local, ..line.current().clone() }, is_own);
+            removal.or_else(|| name.trim(local, is_own).filter(|_| may_trim)).map(PublishDecision::Publish)
+        });
+        unless_gone(withdrawing.await)?;
+        self.drop_snapshots(&subject).await
+    }
+
+    /// Publishes what `next` derives while no other publication of this node is under way. `None` means not found.
+    pub(super) async fn publish_derived(
+        &self,
+        subject: EntrySubject,
+        next: impl FnOnce(&SharedName, PeerId) -> Option<PublishDecision> + Send + 'static,
+    ) -> Result<Publication> {
+        self.wait_for_first_catch_up().await;
+        let (ledger, local) = (self.ledger.clone(), self.ledger.local());
+        self.run_to_completion(async move {
+            let next = |_| next(&ledger.read_writable(&subject), local).ok_or(PublishError::NotFound);
+            ledger.publish((subject.key(&local), 0), next).await
+        })
+        .await
+    }
+}
+
+impl CataloguePublisher {
     /// Puts the timeline of `version` into the trash, and returns the mark.
     ///
     /// # Errors
@@ -137,38 +186,6 @@ impl Catalogue {
         let removal = removing.await?;
         self.empty_trash(subject, vec![removal.clone()]).await?;
         Ok(removal)
-    }
-
-    /// Withdraws what this node and excluded machines have of the timelines that are still in the trash by `marks`.
-    pub(crate) async fn empty_trash(&self, subject: EntrySubject, marks: Vec<Publication>) -> Result<()> {
-        // A removal repeats the time of its mark, whereas a mark after a restoration has another.
-        let is_ended = move |line: &Timeline| {
-            let time = line.current().time_milliseconds;
-            line.is_in_trash() && marks.iter().any(|mark| line.includes(mark) && mark.time_milliseconds == time)
-        };
-        let (name, is_whole) = self.ledger.read_shared(&subject);
-        if !is_whole {
-            // The version that cannot be read may be a restoration.
-            return Ok(());
-        }
-        for keeper in name.timelines().iter().filter(|line| is_ended(line)).flat_map(Timeline::keepers) {
-            if self.is_excluded(&keeper) && name.lowest_needed(keeper, &is_ended).is_none() {
-                unless_gone(self.remove_on_behalf(keeper, subject.key(&keeper)).await)?;
-            }
-        }
-        // Releases without prefix trees unlist a version's chunks if it is signed again with a higher floor.
-        let may_trim = *self.ledger.prefix_trees.borrow() || *self.ledger.all_read_trees.borrow();
-        let saved = if may_trim { self.save_buried(&subject, is_ended.clone()).await? } else { HashSet::new() };
-        let withdrawing = self.publish_derived(subject.clone(), move |name, local| {
-            let unburied = name.without_buried(local, &is_ended, |root| saved.contains(root));
-            let name = unburied.as_ref().unwrap_or(name);
-            let is_own = |line: &Timeline| is_ended(line) && line.by(local).next().is_some();
-            let line = name.timelines().iter().find(|line| is_own(line) && line.keepers().contains(&local))?;
-            let removal = name.withdraw(Publication { publisher: local, ..line.current().clone() }, is_own);
-            removal.or_else(|| name.trim(local, is_own).filter(|_| may_trim)).map(PublishDecision::Publish)
-        });
-        unless_gone(withdrawing.await)?;
-        self.drop_snapshots(&subject).await
     }
 
     /// Makes the content of `version`, which may be a mark or removal, the only head of its timeline.
@@ -218,21 +235,6 @@ impl Catalogue {
             unless_gone(adopting.await)?;
         }
         Ok(())
-    }
-
-    /// Publishes what `next` derives while no other publication of this node is under way. `None` means not found.
-    pub(super) async fn publish_derived(
-        &self,
-        subject: EntrySubject,
-        next: impl FnOnce(&SharedName, PeerId) -> Option<PublishDecision> + Send + 'static,
-    ) -> Result<Publication> {
-        self.wait_for_first_catch_up().await;
-        let (ledger, local) = (self.ledger.clone(), self.ledger.local());
-        self.run_to_completion(async move {
-            let next = |_| next(&ledger.read_writable(&subject), local).ok_or(PublishError::NotFound);
-            ledger.publish((subject.key(&local), 0), next).await
-        })
-        .await
     }
 }
 

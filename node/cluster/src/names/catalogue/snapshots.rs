@@ -12,7 +12,8 @@ use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication, SharedName, Timeline};
 
 use super::{
-    Catalogue, PublicationDraft, PublishError, ledger::PublishDecision, publish::removal_of, shared::unless_gone,
+    Catalogue, CataloguePublisher, PublicationDraft, PublishError, ledger::PublishDecision, publish::removal_of,
+    shared::unless_gone,
 };
 
 /// Bytes of a name that the name of its series repeats.
@@ -106,52 +107,9 @@ impl Catalogue {
         versions
     }
 
-    /// Makes a snapshot of each of this node's `versions` of a name, given oldest first, that is the last of a period.
-    /// `now` is the time of the version that follows them.
-    ///
-    /// # Errors
-    /// As [`publish`](Self::publish).
-    #[boxed]
-    pub async fn take_snapshots(&self, name: &str, versions: &[&Publication], now: u64) -> Result<(), PublishError> {
-        for series in [SnapshotSeries::Days, SnapshotSeries::Months] {
-            let mut newest = self.newest_of(series, name);
-            let next_times = versions.iter().skip(1).map(|next| next.time_milliseconds).chain([now]);
-            for (version, next_time) in versions.iter().zip(next_times) {
-                let is_later = newest.as_ref().is_none_or(|of| of.lineage.snapshot_of < Some(version.version));
-                let newest_time = newest.as_ref().map(|newest| newest.time_milliseconds);
-                if is_later && series.is_due(version.time_milliseconds, next_time, newest_time) {
-                    newest = self.take_snapshot(series, name, version).await?;
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Returns this node's newest snapshot from before a deletion.
     pub fn snapshot_before_deletion(&self, name: &str) -> Option<Publication> {
         self.newest_of(SnapshotSeries::Deleted, name).filter(|newest| newest.lineage.snapshot_of.is_some())
-    }
-
-    /// Keeps `version`, of any publisher, because a path of it is about to be deleted. Returns the snapshot, if any.
-    ///
-    /// # Errors
-    /// As [`publish`](Self::publish).
-    #[boxed]
-    pub async fn keep_before_deletion(
-        &self,
-        name: &str,
-        version: &Publication,
-    ) -> Result<Option<Publication>, PublishError> {
-        self.take_snapshot(SnapshotSeries::Deleted, name, version).await
-    }
-
-    /// Drops this node's snapshots from before deletions, up to the number `last` of their series.
-    ///
-    /// # Errors
-    /// As [`publish`](Self::publish).
-    #[boxed]
-    pub async fn drop_before_deletion(&self, name: &str, last: u64) -> Result<(), PublishError> {
-        self.drop_until(SnapshotSeries::Deleted, name, last).await
     }
 
     /// Drops this node's snapshots of the versions with a number under `below`. For those from before deletions the
@@ -184,30 +142,6 @@ impl Catalogue {
         unless_gone(self.publish_derived(EntrySubject::Name(series.name(name)), trim).await)
     }
 
-    /// Drops this node's versions of a name but for `keep`, without a new version.
-    ///
-    /// # Errors
-    /// As [`publish`](Self::publish).
-    #[boxed]
-    pub async fn thin(&self, name: &str, keep: u64) -> Result<(), PublishError> {
-        let thin = move |name: &SharedName, local| name.thin(local, keep).map(PublishDecision::Publish);
-        unless_gone(self.publish_derived(EntrySubject::Name(name.to_owned()), thin).await)
-    }
-
-    /// Removes all of this node's snapshots of a name.
-    ///
-    /// # Errors
-    /// As [`publish`](Self::publish).
-    #[boxed]
-    pub async fn drop_own_snapshots(&self, name: &str) -> Result<(), PublishError> {
-        for series in SnapshotSeries::ALL {
-            if let Some(newest) = self.newest_of(series, name).filter(|of| of.lineage.snapshot_of.is_some()) {
-                self.remove_series(newest).await?;
-            }
-        }
-        Ok(())
-    }
-
     /// Returns this node's newest version of a series. It is no snapshot if a user has chosen that name.
     fn newest_of(&self, series: SnapshotSeries, name: &str) -> Option<Publication> {
         let local = self.ledger.local();
@@ -227,7 +161,7 @@ impl Catalogue {
         let draft =
             PublicationDraft { name: Some(series.name(name)), ..PublicationDraft::repeating(version, series.keep()) };
         let lineage = Lineage { snapshot_of: Some(version.version), ..Lineage::default() };
-        self.publish_marked(draft, lineage, version.time_milliseconds).await.map(Some)
+        self.publisher().publish_marked(draft, lineage, version.time_milliseconds).await.map(Some)
     }
 
     pub(super) async fn remove_series(&self, newest: Publication) -> Result<(), PublishError> {
@@ -268,9 +202,78 @@ impl Catalogue {
         if !kept.contains(&Some(version.version)) {
             let draft = PublicationDraft { name: Some(name), ..PublicationDraft::repeating(version, 0) };
             let lineage = Lineage { snapshot_of: Some(version.version), ..Lineage::default() };
-            self.publish_marked(draft, lineage, version.time_milliseconds).await?;
+            self.publisher().publish_marked(draft, lineage, version.time_milliseconds).await?;
         }
         Ok(true)
+    }
+}
+
+impl CataloguePublisher {
+    /// Makes a snapshot of each of this node's `versions` of a name, given oldest first, that is the last of a period.
+    /// `now` is the time of the version that follows them.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    #[boxed]
+    pub async fn take_snapshots(&self, name: &str, versions: &[&Publication], now: u64) -> Result<(), PublishError> {
+        for series in [SnapshotSeries::Days, SnapshotSeries::Months] {
+            let mut newest = self.newest_of(series, name);
+            let next_times = versions.iter().skip(1).map(|next| next.time_milliseconds).chain([now]);
+            for (version, next_time) in versions.iter().zip(next_times) {
+                let is_later = newest.as_ref().is_none_or(|of| of.lineage.snapshot_of < Some(version.version));
+                let newest_time = newest.as_ref().map(|newest| newest.time_milliseconds);
+                if is_later && series.is_due(version.time_milliseconds, next_time, newest_time) {
+                    newest = self.take_snapshot(series, name, version).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps `version`, of any publisher, because a path of it is about to be deleted. Returns the snapshot, if any.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    #[boxed]
+    pub async fn keep_before_deletion(
+        &self,
+        name: &str,
+        version: &Publication,
+    ) -> Result<Option<Publication>, PublishError> {
+        self.take_snapshot(SnapshotSeries::Deleted, name, version).await
+    }
+
+    /// Drops this node's snapshots from before deletions, up to the number `last` of their series.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    #[boxed]
+    pub async fn drop_before_deletion(&self, name: &str, last: u64) -> Result<(), PublishError> {
+        self.drop_until(SnapshotSeries::Deleted, name, last).await
+    }
+
+    /// Drops this node's versions of a name but for `keep`, without a new version.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    #[boxed]
+    pub async fn thin(&self, name: &str, keep: u64) -> Result<(), PublishError> {
+        let thin = move |name: &SharedName, local| name.thin(local, keep).map(PublishDecision::Publish);
+        unless_gone(self.publish_derived(EntrySubject::Name(name.to_owned()), thin).await)
+    }
+
+    /// Removes all of this node's snapshots of a name.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    #[boxed]
+    pub async fn drop_own_snapshots(&self, name: &str) -> Result<(), PublishError> {
+        for series in SnapshotSeries::ALL {
+            if let Some(newest) = self.newest_of(series, name).filter(|of| of.lineage.snapshot_of.is_some()) {
+                self.remove_series(newest).await?;
+            }
+        }
+        Ok(())
     }
 }
 

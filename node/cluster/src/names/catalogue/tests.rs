@@ -35,7 +35,7 @@ struct CatalogueFixture {
     peer: PeerId,
     keypair: Keypair,
     store: Store,
-    catalogue: Catalogue,
+    catalogue: CataloguePublisher,
     catch_up: CatchUpService,
     workers: Workers,
 }

@@ -5,7 +5,7 @@
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{EntryKey, Lineage, Publication, VersionParent};
 
-use super::{Catalogue, PublicationDraft, PublishError, now_milliseconds, snapshots::hidden_name};
+use super::{Catalogue, CataloguePublisher, PublicationDraft, PublishError, now_milliseconds, snapshots::hidden_name};
 
 /// Returns the name of the entry whose versions are the trash trees of `name`.
 pub fn trash_tree_name(name: &str) -> String {
@@ -25,7 +25,9 @@ impl Catalogue {
         }
         trees
     }
+}
 
+impl CataloguePublisher {
     /// Replaces this node's trash trees of a name. The old ones go with the last publication.
     ///
     /// # Errors
