@@ -1,6 +1,6 @@
 //! A stored file that is read at any offset, whatever has become of its path.
 
-mod patch;
+pub mod patch;
 
 use std::{ops::Range, sync::Arc};
 
@@ -184,6 +184,6 @@ impl StoredFile {
 }
 
 /// Returns the part of `range` that lies in the `length` bytes from `start`, counted from there.
-fn within(range: &Range<u64>, start: u64, length: u64) -> Range<u64> {
+pub fn within(range: &Range<u64>, start: u64, length: u64) -> Range<u64> {
     range.start.saturating_sub(start).min(length)..range.end.saturating_sub(start).min(length)
 }

@@ -6,7 +6,7 @@
 
 mod needs;
 mod publish;
-mod record;
+pub mod record;
 mod unsaved;
 
 use std::{

@@ -14,10 +14,13 @@ mod copies;
 mod copy_count;
 pub mod drive;
 mod error;
-mod file;
+#[doc(hidden)]
+pub mod file;
 pub mod folder_base;
-mod journal;
-mod names;
+#[doc(hidden)]
+pub mod journal;
+#[doc(hidden)]
+pub mod names;
 mod notices;
 mod past;
 mod read;

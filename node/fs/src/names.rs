@@ -226,7 +226,7 @@ pub(crate) fn leads_to(old: &Publication, new: &Publication) -> bool {
     old == new || new.continues(old) && !new.origins().is_disjoint(&old.origins())
 }
 
-fn format_failures(failures: &[(PeerId, String)], away: &[PeerId], name: impl Fn(&PeerId) -> String) -> String {
+pub fn format_failures(failures: &[(PeerId, String)], away: &[PeerId], name: impl Fn(&PeerId) -> String) -> String {
     let failed = failures.iter().map(|(peer, reason)| {
         let id = peer.to_string();
         // Many reasons already contain the peer id.
@@ -236,18 +236,4 @@ fn format_failures(failures: &[(PeerId, String)], away: &[PeerId], name: impl Fn
     let away = away.take(MAX_NAMED).map(|peer| format!("{} is away", name(peer)));
     let reasons: Vec<String> = failed.chain(away).collect();
     if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join("; ")) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failed_machines_are_named_once() {
-        let (peer, away) = (PeerId::random(), PeerId::random());
-        let name = |of: &PeerId| if *of == peer { "nas" } else { "laptop" }.to_owned();
-        assert_eq!(format_failures(&[(peer, format!("{peer} has no room"))], &[], name), " (nas has no room)");
-        let failures = [(peer, "no room".to_owned())];
-        assert_eq!(format_failures(&failures, &[away, peer], name), " (nas: no room; laptop is away)");
-    }
 }

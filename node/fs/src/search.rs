@@ -3,10 +3,10 @@
 //! A search walks each tree through the [`index`], and reads only the directories that it lacks. The index is keyed by
 //! CID, so a new version costs its changed directories. It is in memory only, and so can hold encrypted names.
 
-mod index;
-#[cfg(test)]
-mod tests;
-mod walk;
+#[doc(hidden)]
+pub mod index;
+#[doc(hidden)]
+pub mod walk;
 
 use std::{collections::HashSet, future::ready, sync::Arc};
 
@@ -25,7 +25,7 @@ use tokio::sync::Semaphore;
 use self::{index::NameIndex, walk::search_tree};
 
 /// Memory for directories: about two million names of usual length. Further directories are read for each search.
-const INDEX_BYTES: usize = 64 << 20;
+pub const INDEX_BYTES: usize = 64 << 20;
 /// Concurrent searches. Each holds its results and some hundred chunks.
 const CONCURRENT_SEARCHES: usize = 4;
 /// Trees that one search reads at once, so that many small ones do not each cost a round trip.
@@ -124,7 +124,7 @@ fn shown_name(version: &Publication) -> &str {
 }
 
 /// Maps texts that differ only in case or Unicode form to the same text.
-pub(crate) fn fold(text: &str) -> String {
+pub fn fold(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
     }

@@ -5,13 +5,14 @@
 //! follow the edits. No file content is read.
 
 mod attributes;
-mod diff;
-mod draft;
+#[doc(hidden)]
+pub mod diff;
+#[doc(hidden)]
+pub mod draft;
 mod losses;
 mod store;
-#[cfg(test)]
-mod tests;
-mod uses;
+#[doc(hidden)]
+pub mod uses;
 
 use std::collections::HashSet;
 
@@ -40,7 +41,8 @@ pub type TreePath = Vec<String>;
 
 /// One change to a tree. Paths match in any Unicode form.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum TreeEdit {
+#[doc(hidden)]
+pub enum TreeEdit {
     /// Links stored content, which has the tree's key, at `path`.
     Put { path: TreePath, link: ChildLink, taken: WhenTaken },
     /// Removes an entry with all that is in it.
@@ -65,7 +67,7 @@ pub(crate) enum TreeEdit {
 
 impl TreeEdit {
     /// Returns the paths at which it puts or removes an entry.
-    pub(crate) fn paths(&self) -> impl Iterator<Item = &TreePath> {
+    pub fn paths(&self) -> impl Iterator<Item = &TreePath> {
         let paths = match self {
             Self::Move { from, to, .. } => [Some(from), Some(to)],
             Self::Put { path, .. }

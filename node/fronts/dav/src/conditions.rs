@@ -10,15 +10,15 @@ const MAX_LISTS: usize = 64;
 
 /// One list of an `If` header. It holds if all its conditions do.
 #[derive(PartialEq, Eq, Debug)]
-struct IfList<'a> {
+pub struct IfList<'a> {
     /// The address of the resource, if it is not that of the request.
-    tag: Option<&'a str>,
+    pub tag: Option<&'a str>,
     /// Whether each must be true, and a lock token or an entity tag in quotes.
-    conditions: Vec<(bool, &'a str)>,
+    pub conditions: Vec<(bool, &'a str)>,
 }
 
 /// Parses an `If` header, which holds if any of its lists does.
-fn parse_if(mut text: &str) -> Option<Vec<IfList<'_>>> {
+pub fn parse_if(mut text: &str) -> Option<Vec<IfList<'_>>> {
     let (mut lists, mut tag) = (Vec::new(), None);
     while !text.is_empty() && lists.len() < MAX_LISTS {
         if let Some((address, rest)) = text.strip_prefix('<').and_then(|rest| rest.split_once('>')) {
@@ -82,26 +82,6 @@ impl DavCall {
             (_, Some(true)) if is_read => Err(failure(StatusCode::NOT_MODIFIED, "")),
             (_, Some(true)) => Err(failure(StatusCode::PRECONDITION_FAILED, "the file exists")),
             _ => Ok(()),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn if_header_is_parsed_or_refused() {
-        let lists =
-            parse_if(r#"</dav/a> (<urn:1> [W/"x"]) (Not <DAV:no-lock>) <http://h/dav/b>(["y"])"#).expect("valid");
-        let lists: Vec<_> = lists.into_iter().map(|list| (list.tag, list.conditions)).collect();
-        assert_eq!(lists[0], (Some("/dav/a"), vec![(true, "urn:1"), (true, "\"x\"")]));
-        assert_eq!(
-            lists[1..],
-            [(Some("/dav/a"), vec![(false, "DAV:no-lock")]), (Some("http://h/dav/b"), vec![(true, "\"y\"")])]
-        );
-        for bad in ["", "(", "(<a>", "<a>", "(a)", "(Noé)", "(<a>) x"] {
-            assert_eq!(parse_if(bad), None, "{bad}");
         }
     }
 }

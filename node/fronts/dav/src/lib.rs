@@ -5,12 +5,15 @@
 //! length, and never lets a lock expire.
 
 mod address;
-mod conditions;
-mod locks;
+#[doc(hidden)]
+pub mod conditions;
+#[doc(hidden)]
+pub mod locks;
 mod names;
 mod properties;
 mod write;
-mod xml;
+#[doc(hidden)]
+pub mod xml;
 
 use axum::{
     Router,

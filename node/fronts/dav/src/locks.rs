@@ -17,24 +17,24 @@ use super::{
 
 const MAX_LOCKS: usize = 4096;
 /// The longest life of a lock that is not refreshed. A program that crashed blocks its file for so long.
-const MAX_LIFETIME: Duration = Duration::from_secs(3600);
+pub const MAX_LIFETIME: Duration = Duration::from_secs(3600);
 const MAX_OWNER_BYTES: usize = 2048;
 /// Maximum size of the locks that a listing shows for one entry. The longest lock takes 18 KiB, a usual one 500 bytes.
 const MAX_SHOWN_BYTES: usize = 32 << 10;
 
 #[derive(Clone, Debug)]
-struct DavLock {
-    token: String,
+pub struct DavLock {
+    pub token: String,
     /// In composed Unicode form.
-    path: Vec<String>,
+    pub path: Vec<String>,
     /// Whether it covers all that is below its path.
-    is_deep: bool,
-    is_shared: bool,
+    pub is_deep: bool,
+    pub is_shared: bool,
     /// XML that the client sent.
-    owner: String,
-    expires: Instant,
+    pub owner: String,
+    pub expires: Instant,
     /// The file as its holder found or last saved it.
-    read: Option<Cid>,
+    pub read: Option<Cid>,
 }
 
 impl DavLock {
@@ -59,7 +59,7 @@ impl DavLock {
 
 /// The locks of the whole drive. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct DavLocks(Arc<Mutex<Vec<DavLock>>>);
+pub struct DavLocks(Arc<Mutex<Vec<DavLock>>>);
 
 impl DavLocks {
     fn live(&self) -> MutexGuard<'_, Vec<DavLock>> {
@@ -80,7 +80,7 @@ impl DavLocks {
 
     /// Checks that `tokens` allow a change of `path`. One that `adds_or_removes` it changes its folder too, and all
     /// that is below it.
-    pub(super) fn check(&self, path: &[String], adds_or_removes: bool, tokens: &[&str]) -> HttpResult<()> {
+    pub fn check(&self, path: &[String], adds_or_removes: bool, tokens: &[&str]) -> HttpResult<()> {
         let (locks, path) = (self.live(), composed_path(path));
         let is_around = |lock: &DavLock| {
             lock.path.starts_with(&path) || path.split_last().is_some_and(|(_, above)| lock.path == above)
@@ -140,7 +140,7 @@ impl DavLocks {
         shown
     }
 
-    fn insert(&self, new: &DavLock) -> HttpResult<()> {
+    pub fn insert(&self, new: &DavLock) -> HttpResult<()> {
         let mut locks = self.live();
         if locks.iter().any(|old| (old.covers(&new.path) || new.covers(&old.path)) && !(old.is_shared && new.is_shared))
         {
@@ -228,30 +228,5 @@ impl DavCall {
             let _still_claimed = self.fs().release_unused_claim(split_name(&self.path)?.0).await;
         }
         Ok(StatusCode::NO_CONTENT.into_response())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_lock_holds_in_any_unicode_form_until_it_expires() {
-        let (locks, path) = (DavLocks::default(), |text: &str| Vec::from_iter(text.split('/').map(str::to_owned)));
-        let (token, expires) = ("token".to_owned(), Instant::now() + MAX_LIFETIME);
-        let lock = DavLock {
-            token,
-            path: path("a/\u{fc}"),
-            is_deep: false,
-            is_shared: false,
-            owner: String::new(),
-            expires,
-            read: None,
-        };
-        locks.insert(&lock).expect("it is the first");
-        assert!(locks.check(&path("a/u\u{308}"), false, &[]).is_err() && locks.check(&path("a"), true, &[]).is_err());
-        assert!(locks.check(&path("a"), true, &["token"]).is_ok() && locks.check(&path("a/b"), true, &[]).is_ok());
-        tokio::time::advance(MAX_LIFETIME).await;
-        assert!(locks.check(&path("a"), true, &[]).is_ok());
     }
 }

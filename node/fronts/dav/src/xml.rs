@@ -29,7 +29,7 @@ impl DavCall {
 }
 
 /// Parses a document whose root must be the WebDAV element `root`. Document types, and so entities, are refused.
-pub(super) fn parse<'a>(text: &'a str, root: &str) -> HttpResult<Document<'a>> {
+pub fn parse<'a>(text: &'a str, root: &str) -> HttpResult<Document<'a>> {
     let invalid = |why: String| failure(StatusCode::BAD_REQUEST, format!("the request is not a valid {root}: {why}"));
     let options = ParsingOptions { nodes_limit: MAX_NODES, ..ParsingOptions::default() };
     let document = Document::parse_with_options(text, options).map_err(|why| invalid(why.to_string()))?;
@@ -83,7 +83,7 @@ pub(super) fn element(namespace: &str, name: &str, inner: &str) -> String {
 }
 
 /// Writes the content of an element so that it means the same in any other place.
-pub(super) fn inner_xml(parent: Node<'_, '_>) -> String {
+pub fn inner_xml(parent: Node<'_, '_>) -> String {
     let write = |node: Node<'_, '_>| {
         if !node.is_element() {
             return escape(node.text().filter(|_| node.is_text()).unwrap_or_default());
@@ -103,21 +103,4 @@ pub(super) fn inner_xml(parent: Node<'_, '_>) -> String {
 
 pub(super) fn response(status: StatusCode, body: impl Into<Body>) -> Response {
     (status, [(header::CONTENT_TYPE, "application/xml; charset=utf-8")], body.into()).into_response()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stored_xml_keeps_its_meaning_and_stays_inside_its_element() {
-        let text =
-            r#"<prop xmlns="DAV:" xmlns:x="urn:x"><x:a x:b="&quot;">&lt;/prop&gt;<!-- c --><d xmlns=""/></x:a></prop>"#;
-        let inner = inner_xml(parse(text, "prop").expect("valid").root_element());
-        assert_eq!(inner, r#"<a xmlns="urn:x" xmlns:a0="urn:x" a0:b="&quot;">&lt;/prop&gt;<d xmlns=""></d></a>"#);
-        let deep = format!(r#"<prop xmlns="DAV:">{}"#, "<a>".repeat(20_000));
-        for bad in [&*deep, r#"<!DOCTYPE prop [<!ENTITY a "b">]><prop xmlns="DAV:">&a;</prop>"#, "<prop/>"] {
-            assert!(parse(bad, "prop").is_err());
-        }
-    }
 }

@@ -22,7 +22,7 @@ pub const ROOT_INODE: InodeId = 1;
 
 /// Whether an inode's path still leads to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum InodeStanding {
+pub enum InodeStanding {
     Linked,
     /// A change from outside this mount has taken its path. What is written to it is saved there all the same.
     Superseded,
@@ -31,7 +31,7 @@ pub(crate) enum InodeStanding {
 
 /// There may be millions, so rare fields are in [`InodeTable`].
 #[derive(Debug)]
-pub(crate) struct MountedInode {
+pub struct MountedInode {
     pub(crate) parent: InodeId,
     pub(crate) name: Box<str>,
     pub(crate) kind: DriveKind,
@@ -55,12 +55,12 @@ pub(crate) struct UnstoredTimes {
 
 /// The maps are trees, because a hash table takes three times its size while it grows.
 #[derive(Debug)]
-pub(crate) struct InodeTable {
-    inodes: BTreeMap<InodeId, MountedInode>,
+pub struct InodeTable {
+    pub inodes: BTreeMap<InodeId, MountedInode>,
     /// The linked inodes whose id is not their slot, by their slot. Each has a reference for that.
-    displaced: BTreeMap<u64, InodeId>,
+    pub displaced: BTreeMap<u64, InodeId>,
     /// The files that show the number of one that they have superseded. That has a reference for each.
-    numbers: BTreeMap<InodeId, InodeId>,
+    pub numbers: BTreeMap<InodeId, InodeId>,
     pub(crate) times: BTreeMap<InodeId, UnstoredTimes>,
 }
 
@@ -101,7 +101,7 @@ impl InodeTable {
     }
 
     /// Returns the number that `stat` shows.
-    pub(crate) fn number(&self, id: InodeId) -> u64 {
+    pub fn number(&self, id: InodeId) -> u64 {
         self.numbers.get(&id).copied().unwrap_or(id)
     }
 
@@ -110,7 +110,7 @@ impl InodeTable {
         std::iter::successors(Some(id), |id| Some(self.inodes.get(id)?.parent)).take_while(|id| *id != ROOT_INODE)
     }
 
-    pub(crate) fn child(&self, parent: InodeId, name: &str) -> Option<InodeId> {
+    pub fn child(&self, parent: InodeId, name: &str) -> Option<InodeId> {
         let slot = slot(parent, name);
         let id = self.displaced.get(&slot).copied().unwrap_or(slot);
         let inode = self.inodes.get(&id).filter(|inode| inode.standing == InodeStanding::Linked)?;
@@ -118,7 +118,7 @@ impl InodeTable {
     }
 
     /// Makes an inode with one reference. One that has its path is superseded, and passes its number on.
-    pub(crate) fn add(&mut self, parent: InodeId, name: &str, kind: DriveKind) -> InodeId {
+    pub fn add(&mut self, parent: InodeId, name: &str, kind: DriveKind) -> InodeId {
         let old = self.child(parent, name);
         let mut id = slot(parent, name);
         while self.inodes.contains_key(&id) {
@@ -145,7 +145,7 @@ impl InodeTable {
     }
 
     /// Takes an inode out of its directory, or keeps it there under another `standing` for a move.
-    pub(crate) fn unlink(&mut self, id: InodeId, standing: InodeStanding) {
+    pub fn unlink(&mut self, id: InodeId, standing: InodeStanding) {
         let Some(inode) = self.inodes.get_mut(&id) else { return };
         inode.standing = standing;
         let slot = slot(inode.parent, &inode.name);
@@ -156,7 +156,7 @@ impl InodeTable {
     }
 
     /// Moves an inode that the kernel holds, and deletes the one in its way.
-    pub(crate) fn rename(&mut self, id: InodeId, parent: InodeId, name: &str) -> Result<()> {
+    pub fn rename(&mut self, id: InodeId, parent: InodeId, name: &str) -> Result<()> {
         if let Some(old) = self.child(parent, name).filter(|old| *old != id) {
             self.unlink(old, InodeStanding::Deleted);
         }
@@ -174,7 +174,7 @@ impl InodeTable {
         self.inodes.entry(id).and_modify(|inode| inode.references += 1);
     }
 
-    pub(crate) fn release(&mut self, id: InodeId, count: u64) {
+    pub fn release(&mut self, id: InodeId, count: u64) {
         let mut released = vec![(id, count)];
         while let Some((id, count)) = released.pop() {
             let Some(inode) = self.inodes.get_mut(&id).filter(|_| id != ROOT_INODE) else { continue };
@@ -186,35 +186,5 @@ impl InodeTable {
                 self.times.remove(&id);
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn number_outlasts_forgetting_moving_and_superseding() {
-        let mut table = InodeTable::default();
-        let folder = table.add(ROOT_INODE, "folder", DriveKind::Directory);
-        let file = table.add(folder, "café", DriveKind::File);
-        table.release(file, 1);
-        assert_eq!(table.child(folder, "café"), None);
-        assert_eq!(table.add(folder, "cafe\u{301}", DriveKind::File), file);
-
-        table.rename(file, ROOT_INODE, "moved").unwrap();
-        table.release(file, 1);
-        assert_eq!(table.child(ROOT_INODE, "moved"), Some(file));
-        let newer = table.add(ROOT_INODE, "moved", DriveKind::File);
-        assert_ne!(newer, file);
-        assert_eq!(table.number(newer), file);
-        let namesake = table.add(folder, "café", DriveKind::File);
-        assert_ne!(table.number(namesake), file);
-
-        for id in [folder, newer, namesake] {
-            table.unlink(id, InodeStanding::Deleted);
-            table.release(id, 1);
-        }
-        assert_eq!((table.inodes.len(), table.displaced.len(), table.numbers.len()), (1, 0, 0));
     }
 }

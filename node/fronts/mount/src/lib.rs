@@ -7,13 +7,15 @@ mod blocks;
 mod fault;
 #[cfg(target_os = "linux")]
 mod fuse;
-mod inodes;
+#[doc(hidden)]
+pub mod inodes;
 mod link;
 pub mod server;
 #[cfg(target_os = "linux")]
 mod session;
 #[cfg(target_os = "linux")]
-mod signals;
+#[doc(hidden)]
+pub mod signals;
 mod tree;
 mod wire;
 

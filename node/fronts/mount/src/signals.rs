@@ -20,24 +20,11 @@ pub(crate) async fn told_to_stop(thread: u32) {
     }
 }
 
-fn has_stop_pending(status: &str) -> bool {
+pub fn has_stop_pending(status: &str) -> bool {
     let mask = |field: &str| {
         let digits = status.lines().find_map(|line| line.strip_prefix(field));
         digits.and_then(|digits| u128::from_str_radix(digits.trim(), 16).ok()).unwrap_or(0)
     };
     let pending = (mask("SigPnd:") | mask("ShdPnd:")) & !mask("SigBlk:");
     [SIGHUP, SIGINT, SIGQUIT, SIGKILL, SIGTERM].iter().any(|signal| pending & (1 << (signal - 1)) != 0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_stopping_signal_that_is_not_blocked_counts() {
-        assert!(has_stop_pending("SigPnd:\t0000\nShdPnd:\t0002\nSigBlk:\t0000\n"));
-        assert!(!has_stop_pending("SigPnd:\t0000\nShdPnd:\t0002\nSigBlk:\t0002\n"));
-        assert!(!has_stop_pending("SigPnd:\t2000\nShdPnd:\t0000\nSigBlk:\t0000\n"), "SIGALRM");
-        assert!(!has_stop_pending(""));
-    }
 }

@@ -103,7 +103,7 @@ impl TarStreamer {
 
 /// Encodes an entry's header, preceded by GNU's extension headers for a long path or link target. `tar::Builder` would
 /// read both as this system's paths, and so split a name at a backslash on Windows.
-fn header_bytes(mut header: Header, path: &str, target: &[u8]) -> Bytes {
+pub fn header_bytes(mut header: Header, path: &str, target: &[u8]) -> Bytes {
     let mut bytes = Vec::new();
     let fields = header.as_old_mut();
     for (field, text, kind) in [
@@ -126,25 +126,4 @@ fn header_bytes(mut header: Header, path: &str, target: &[u8]) -> Bytes {
     header.set_cksum();
     bytes.extend(header.as_bytes());
     bytes.into()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_of_any_length_keep_their_bytes() {
-        for length in [10, 100, 101, 511, 512] {
-            let path = format!("{:x<length$}", r"a:b/..\c");
-            let target = "t".repeat(length);
-            let mut header = Header::new_gnu();
-            header.set_entry_type(EntryType::Symlink);
-            header.set_size(0);
-            let bytes = header_bytes(header, &path, target.as_bytes());
-            let mut archive = tar::Archive::new(&bytes[..]);
-            let entry = archive.entries().unwrap().next().unwrap().unwrap();
-            assert_eq!(entry.path_bytes(), path.as_bytes());
-            assert_eq!(entry.link_name_bytes().unwrap(), target.as_bytes());
-        }
-    }
 }

@@ -1,6 +1,6 @@
 //! `/api/v1/browse`: a file, or one page of a folder's rows, sorted and searched.
 
-mod listing;
+pub mod listing;
 mod taken;
 
 use axum::{Router, extract::State, routing::get};

@@ -56,10 +56,10 @@ struct LiveSnapshot {
 }
 
 #[derive(Clone, Serialize)]
-struct KeyspaceShare {
+pub struct KeyspaceShare {
     peer_id: String,
-    at: f64,
-    share: f64,
+    pub at: f64,
+    pub share: f64,
 }
 
 async fn live(State((api, jobs)): State<(ApiState<LocalNode>, UploadJobs)>) -> Response {
@@ -93,7 +93,7 @@ async fn live(State((api, jobs)): State<(ApiState<LocalNode>, UploadJobs)>) -> R
     (StatusCode::OK, [(header::CONTENT_TYPE, "text/event-stream")], body).into_response()
 }
 
-fn event(name: &str, data: &impl Serialize) -> Bytes {
+pub fn event(name: &str, data: &impl Serialize) -> Bytes {
     // Compact JSON has no line breaks, so it fits one `data` line.
     let data = serde_json::to_string(data).unwrap_or_default();
     format!("event: {name}\ndata: {data}\n\n").into()
@@ -134,7 +134,7 @@ impl KeyspaceShareCache {
 }
 
 /// Computes each peer's keyspace position and the fraction of sampled keys assigned to it.
-fn keyspace_shares(peers: &[PeerId], copies: u8) -> Vec<KeyspaceShare> {
+pub fn keyspace_shares(peers: &[PeerId], copies: u8) -> Vec<KeyspaceShare> {
     let ranking = Ranking::new(peers.iter().copied().map(KeyedPeer::from));
     let mut held: BTreeMap<PeerId, u32> = BTreeMap::new();
     for place in 0..SAMPLE_KEYS {
@@ -152,27 +152,4 @@ fn keyspace_shares(peers: &[PeerId], copies: u8) -> Vec<KeyspaceShare> {
         share: f64::from(held.get(peer).copied().unwrap_or_default()) / f64::from(SAMPLE_KEYS),
     };
     peers.iter().map(place).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn shares_sum_to_the_number_of_copies() {
-        let peers: Vec<PeerId> = (0..8).map(|_| PeerId::random()).collect();
-        let shares = keyspace_shares(&peers, 3);
-        let all: f64 = shares.iter().map(|place| place.share).sum();
-        assert!((all - 3.0).abs() < 1e-9 && shares.iter().all(|place| (0.0..1.0).contains(&place.at)));
-        assert!(
-            super::keyspace_shares(&peers[..2], 3).iter().all(|place| place.share == 1.0),
-            "with fewer peers than copies, each holds everything"
-        );
-    }
-
-    #[test]
-    fn event_uses_server_sent_event_format() {
-        let event = event("update", &"a\nb");
-        assert_eq!(event, "event: update\ndata: \"a\\nb\"\n\n");
-    }
 }

@@ -7,7 +7,7 @@
 //! any reference that the command line does.
 
 mod directory_page;
-mod negotiation;
+pub mod negotiation;
 mod probe;
 
 use std::time::Duration;

@@ -74,7 +74,7 @@ impl DashboardNames {
 
 /// A front whose clients know only a user name and a password.
 #[derive(Clone, Copy)]
-enum PasswordFront {
+pub enum PasswordFront {
     Drive,
     Restic,
 }
@@ -90,7 +90,7 @@ impl PasswordFront {
 }
 
 /// Checks the token, Host and Origin of dashboard requests.
-pub(super) struct DashboardGuard {
+pub struct DashboardGuard {
     /// The token at the start, which counts until `replaced` has another.
     first: DashboardAccess,
     replaced: ReplacedAccess,
@@ -104,12 +104,7 @@ pub(super) struct DashboardGuard {
 }
 
 impl DashboardGuard {
-    pub(super) fn new(
-        first: DashboardAccess,
-        replaced: ReplacedAccess,
-        address: SocketAddr,
-        names: DashboardNames,
-    ) -> Self {
+    pub fn new(first: DashboardAccess, replaced: ReplacedAccess, address: SocketAddr, names: DashboardNames) -> Self {
         Self {
             first,
             replaced,
@@ -142,7 +137,7 @@ impl DashboardGuard {
 
     /// Looks for a secret in `Authorization` and in the cookie. Browsers send a Basic password (RFC 7617) by
     /// themselves, so it opens neither the page nor the commands. Any user name goes with it.
-    fn authenticate(&self, headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Credential> {
+    pub fn authenticate(&self, headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Credential> {
         let authorisation = || {
             let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
             if scheme.eq_ignore_ascii_case("bearer") {
@@ -187,7 +182,7 @@ impl DashboardGuard {
 
     /// Whether `host` is this machine's address or a name that cannot resolve elsewhere. A listener on all addresses
     /// accepts any IP address.
-    fn is_own_host(&self, host: &str) -> bool {
+    pub fn is_own_host(&self, host: &str) -> bool {
         let Ok(host) = host.parse::<Authority>() else { return false };
         let name = host.host().to_ascii_lowercase();
         if name == "localhost" {
@@ -202,19 +197,19 @@ impl DashboardGuard {
     }
 
     /// Whether `host` belongs to a configured origin.
-    fn is_configured_host(&self, host: &str) -> bool {
+    pub fn is_configured_host(&self, host: &str) -> bool {
         self.names.origins.iter().any(|origin| origin.host().eq_ignore_ascii_case(host))
     }
 
     /// Whether `origin` is the dashboard's own. A proxy may forward the browser's Host or replace it with this
     /// machine's.
-    fn is_own_origin(&self, origin: &[u8], host: &str) -> bool {
+    pub fn is_own_origin(&self, origin: &[u8], host: &str) -> bool {
         self.names.origins.iter().any(|own| own.to_string().as_bytes() == origin)
             || self.is_own_host(host) && origin == format!("http://{host}").as_bytes()
     }
 
     /// Whether `host` is reached only over TLS, so that the cookie can be marked `Secure`.
-    fn is_secure(&self, host: &str) -> bool {
+    pub fn is_secure(&self, host: &str) -> bool {
         let mut named = self.names.origins.iter().filter(|origin| origin.host().eq_ignore_ascii_case(host)).peekable();
         named.peek().is_some() && named.all(HttpOrigin::is_secure) && !self.is_own_host(host)
     }
@@ -394,103 +389,4 @@ pub(super) async fn login(
     let cookie =
         format!("{}={secret}; HttpOnly; SameSite=Strict; Path=/; Max-Age={LOGIN_SECONDS}{secure}", guard.cookie);
     (StatusCode::SEE_OTHER, [(header::SET_COOKIE, cookie.as_str()), (header::LOCATION, "/")]).into_response()
-}
-
-#[cfg(test)]
-mod tests {
-    use zeroize::Zeroizing;
-
-    use super::*;
-
-    fn guard(address: &str) -> DashboardGuard {
-        let address = address.parse().expect("an address");
-        let web = DashboardAccess {
-            token: Zeroizing::new("secret".to_owned()),
-            address: Some(address),
-            served: true,
-            origins: Vec::new(),
-        };
-        let origins = ["https://home.example.org", "http://nas.example.org:4280"];
-        let origins = origins.map(|origin| origin.parse().expect("an origin")).to_vec();
-        DashboardGuard::new(
-            web,
-            ReplacedAccess::default(),
-            address,
-            DashboardNames::new(["Tower.evil.example", "nas", "anna's machine", ""], origins),
-        )
-    }
-
-    #[test]
-    fn non_loopback_listener_accepts_machine_names_but_no_domains() {
-        for listens in ["0.0.0.0:4280", "192.0.2.1:4280", "[::]:4280"] {
-            let guard = guard(listens);
-            for host in ["nas:4280", "NAS", "nas.local:4280", "tower", "tower.local"] {
-                assert!(guard.is_own_host(host), "{host} on {listens}");
-            }
-            for host in [
-                "tower.evil.example",
-                "nas.evil.example",
-                "nas.local.evil.example",
-                "evil",
-                ".local",
-                "local",
-                "machine",
-            ] {
-                assert!(!guard.is_own_host(host), "{host} on {listens}");
-            }
-        }
-        assert!(!guard("127.0.0.1:4280").is_own_host("nas:4280"));
-    }
-
-    #[test]
-    fn configured_proxy_origin_is_accepted() {
-        let guard = guard("127.0.0.1:4280");
-        assert!(guard.is_configured_host("home.example.org") && guard.is_configured_host("NAS.example.org:4280"));
-        assert!(!guard.is_configured_host("nas.example.org") && !guard.is_configured_host("example.org"));
-        let own = |origin: &str, host: &str| guard.is_own_origin(origin.as_bytes(), host);
-        // A proxy may forward the browser's Host or use the upstream address.
-        assert!(
-            own("https://home.example.org", "home.example.org") && own("https://home.example.org", "127.0.0.1:4280")
-        );
-        assert!(
-            !own("http://home.example.org", "home.example.org") && !own("https://evil.example", "home.example.org")
-        );
-        assert!(own("http://127.0.0.1:4280", "127.0.0.1:4280") && !own("http://evil.example", "evil.example"));
-        assert!(guard.is_secure("home.example.org") && !guard.is_secure("nas.example.org:4280"));
-        assert!(!guard.is_secure("127.0.0.1:4280"));
-    }
-
-    #[test]
-    fn foreign_hosts_are_rejected() {
-        let own = |listens: &str, host: &str| guard(listens).is_own_host(host);
-        for host in ["localhost", "LOCALHOST:4280", "127.0.0.1:4280", "localhost:8080"] {
-            assert!(own("127.0.0.1:4280", host), "{host}");
-        }
-        for host in
-            ["", "evil.example", "evil.example:4280", "192.0.2.1:4280", "127.0.0.1.evil.example", "a b", "localhost."]
-        {
-            assert!(!own("127.0.0.1:4280", host), "{host}");
-        }
-        assert!(own("0.0.0.0:4280", "192.0.2.1:4280") && !own("0.0.0.0:4280", "nas.example"));
-        assert!(own("[::1]:4280", "[::1]:4280") && !own("[::1]:4280", "[::2]:4280"));
-    }
-
-    #[test]
-    fn the_token_is_taken_from_a_header_or_the_cookie_of_this_port() {
-        let guard = guard("127.0.0.1:4280");
-        let knows = |name: HeaderName, value: &'static str| {
-            guard.authenticate(&[(name, HeaderValue::from_static(value))].into_iter().collect(), None).is_some()
-        };
-        assert!(knows(header::AUTHORIZATION, "Bearer secret"));
-        assert!(knows(header::COOKIE, "a=b; p2p-node-4280=secret"));
-        for (name, value) in [
-            (header::AUTHORIZATION, "Bearer Secret"),
-            (header::AUTHORIZATION, "secret"),
-            (header::COOKIE, "p2p-node-4281=secret"),
-            (header::COOKIE, "p2p-node-4280=; secret"),
-            (header::REFERER, "secret"),
-        ] {
-            assert!(!knows(name, value), "{value}");
-        }
-    }
 }

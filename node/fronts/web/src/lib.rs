@@ -7,19 +7,27 @@
 //! listener.
 
 mod answer;
-mod archive;
-mod browse;
+#[doc(hidden)]
+pub mod archive;
+#[doc(hidden)]
+pub mod browse;
 mod diagnostics;
 mod entry;
-mod events;
+#[doc(hidden)]
+pub mod events;
 mod folders;
-mod gateway;
-mod guard;
+#[doc(hidden)]
+pub mod gateway;
+#[doc(hidden)]
+pub mod guard;
 mod html;
-mod listen;
+#[doc(hidden)]
+pub mod listen;
 mod metrics;
-mod page;
-mod preview_cache;
+#[doc(hidden)]
+pub mod page;
+#[doc(hidden)]
+pub mod preview_cache;
 mod qr_code;
 pub mod rights;
 mod session;

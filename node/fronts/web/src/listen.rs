@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 /// Default port of the dashboard.
 const PORT: u16 = 4280;
 /// How long a client may go without reading before it is disconnected.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Interval between attempts to bind an unavailable address.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -122,7 +122,7 @@ pub async fn listen_at(address: SocketAddr, option: &str, interactive: bool) -> 
     }
 }
 
-async fn bind(address: SocketAddr) -> io::Result<BoundHttpListener> {
+pub async fn bind(address: SocketAddr) -> io::Result<BoundHttpListener> {
     let listener = TcpListener::bind(address).await?;
     let address = listener.local_addr()?;
     Ok(BoundHttpListener { listener, address })
@@ -140,46 +140,5 @@ impl HttpListener for BoundHttpListener {
         // The guard middleware handles authorisation.
         let caller = if from.ip().to_canonical().is_loopback() { Caller::Owner } else { Caller::Guest };
         Ok((Box::pin(stream), caller))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::{io::AsyncWriteExt as _, time::Instant};
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn busy_address_is_retried_unless_given_interactively() -> Result<()> {
-        let failed = |why: io::Error| Error::failed(why.to_string());
-        let other = bind((Ipv4Addr::LOCALHOST, 0).into()).await.map_err(failed)?;
-        let address = other.address();
-        let refused = listen_at(address, "metrics", true).await;
-        assert!(refused.is_err_and(|error| error.to_string().contains("--metrics")));
-        let awaited = listen_at(address, "metrics", false).await?;
-        assert_eq!(awaited.address(), None);
-        drop(other);
-        let opened = awaited.wait_until_bound(&CancellationToken::new()).await;
-        assert_eq!(opened.map(|listening| listening.address()), Some(address));
-        let stopped = CancellationToken::new();
-        stopped.cancel();
-        assert!(HttpBinding::Pending(address).wait_until_bound(&stopped).await.is_none());
-        Ok(())
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn stalled_client_is_disconnected() -> io::Result<()> {
-        let listening = bind((Ipv4Addr::LOCALHOST, 0).into()).await?;
-        let (silent, taken) = tokio::join!(TcpStream::connect(listening.address()), listening.accept());
-        let (_silent, (mut taken, _)) = (silent?, taken?);
-        let began = Instant::now();
-        let piece = vec![0; 1 << 20];
-        let outcome = loop {
-            if let Err(why) = taken.write_all(&piece).await {
-                break why.kind();
-            }
-        };
-        assert_eq!((outcome, began.elapsed() >= WRITE_TIMEOUT), (io::ErrorKind::TimedOut, true));
-        Ok(())
     }
 }

@@ -13,9 +13,9 @@ use sha2::{Digest as _, Sha256};
 use super::guard::POLICY;
 
 /// The name and the content of each file.
-const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/page_files.rs"));
+pub const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/page_files.rs"));
 const HTML: &str = include_str!("page/index.html");
-const ICON: &str = include_str!("page/icon.svg");
+pub const ICON: &str = include_str!("page/icon.svg");
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Returns whether `route` is that of one of these files.
@@ -26,7 +26,7 @@ pub(super) fn is_file(route: &str) -> bool {
 
 /// Returns the page and its content security policy. Its style sheets and icon are inlined, which saves a fifth of the
 /// time to first paint, and its scripts are those in the folder `scripts`.
-fn html(scripts: &str) -> (String, String) {
+pub fn html(scripts: &str) -> (String, String) {
     let mut page = HTML.replace("<img src=\"/icon.svg\" alt=\"\">", ICON);
     let mut styles = "style-src 'self'".to_owned();
     for (name, content) in FILES {
@@ -80,22 +80,4 @@ fn static_route(kind: &'static str, text: Bytes, policy: Option<String>) -> Meth
         }
         (policy, caching, [(header::CONTENT_TYPE, kind)], text).into_response()
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn dashboard_is_small_and_self_contained() {
-        let bytes: usize = FILES.iter().map(|(_, content)| content.len()).sum();
-        assert!(bytes < 300_000, "{bytes}");
-        let (page, policy) = html("/scripts");
-        assert!(!page.contains("rel=\"stylesheet\"") && page.contains(ICON) && policy.contains("sha256-"), "{page}");
-        assert!(!page.contains(" style=") && !page.contains(" onclick="), "the policy forbids it");
-        for (name, content) in FILES {
-            let elsewhere = String::from_utf8_lossy(content).replace("http://www.w3.org/2000/svg", "");
-            assert!(!elsewhere.contains("http://") && !elsewhere.contains("https://"), "{name}");
-        }
-    }
 }

@@ -20,7 +20,7 @@ const BUCKETS: u8 = 64;
 /// About 15,000 small thumbnails.
 const MAX_BYTES: u64 = 512 << 20;
 /// What a file takes at least.
-const BLOCK_BYTES: u64 = 4096;
+pub const BLOCK_BYTES: u64 = 4096;
 /// On a fuller disk the space is left to the store.
 const MIN_FREE_BYTES: u64 = 1 << 30;
 
@@ -60,7 +60,7 @@ impl PreviewSlot {
 }
 
 /// Writes a file, and removes the oldest beside it until all have `max_bytes` at most.
-fn insert(path: &Path, bytes: &[u8], max_bytes: u64) -> io::Result<()> {
+pub fn insert(path: &Path, bytes: &[u8], max_bytes: u64) -> io::Result<()> {
     let bucket = path.parent().ok_or(io::ErrorKind::NotFound)?;
     p2p_node_platform::create_private_directory(bucket)?;
     fs::write(path, bytes)?;
@@ -78,18 +78,4 @@ fn insert(path: &Path, bytes: &[u8], max_bytes: u64) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn oldest_items_make_room() -> io::Result<()> {
-        let directory = tempfile::tempdir()?;
-        let paths = [0, 1, 2, 3, 4].map(|item| directory.path().join(format!("cache/7/{item}")));
-        paths.iter().try_for_each(|path| insert(path, &[0; 5000], 5 * BLOCK_BYTES))?;
-        assert_eq!(paths.map(|path| path.exists()), [false, false, false, true, true]);
-        Ok(())
-    }
 }

@@ -136,39 +136,3 @@ impl FilePatch {
         bytes.into()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
-
-    use super::*;
-
-    #[test]
-    fn patch_reads_like_a_vector_with_the_same_writes() {
-        let base = Bytes::from_iter(1..=60);
-        for seed in 0..300 {
-            let mut random = StdRng::seed_from_u64(seed);
-            let mut patch = FilePatch::new(60);
-            let mut model = base.to_vec();
-            for step in 100..120 {
-                let offset = random.random_range(0..90);
-                let end = offset + random.random_range(1..30);
-                if random.random_ratio(1, 6) {
-                    patch.truncate(offset as u64);
-                    model.resize(offset, 0);
-                } else {
-                    patch.write_at(offset as u64, vec![step; end - offset].into());
-                    model.resize(model.len().max(end), 0);
-                    model[offset..end].fill(step);
-                }
-                let start = random.random_range(0..100);
-                let range = start..start + random.random_range(0..70);
-                let part = patch.only(range.clone());
-                let needed = within(&part.base_range(&range), 0, 60);
-                let read = part.read(range.clone(), &[base.slice(needed.start as usize..needed.end as usize)]);
-                let expected = within(&range, 0, model.len() as u64);
-                assert_eq!(read, model[expected.start as usize..expected.end as usize], "seed {seed}");
-            }
-        }
-    }
-}

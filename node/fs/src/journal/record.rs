@@ -23,10 +23,10 @@ use crate::{
 
 /// One write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct JournalEntry {
+pub struct JournalEntry {
     pub(crate) name: String,
     pub(crate) sequence: u64,
-    pub(crate) kind: WriterKind,
+    pub kind: WriterKind,
     /// The key with which its content is sealed.
     pub(crate) wrapped_key: Option<WrappedKey>,
     pub(crate) replicas: u8,
@@ -34,7 +34,7 @@ pub(crate) struct JournalEntry {
     /// What was at the paths that it overwrites. Other content there is not this write's to drop.
     pub(crate) expects: Vec<(TreePath, Option<Cid>)>,
     /// A put replaces a file, and nothing else does.
-    pub(crate) edits: Vec<TreeEdit>,
+    pub edits: Vec<TreeEdit>,
     /// When this run made or loaded it.
     pub(crate) at: Instant,
     /// This is not saved.
@@ -42,7 +42,7 @@ pub(crate) struct JournalEntry {
 }
 
 #[derive(Serialize, Deserialize)]
-struct JournalRecord {
+pub struct JournalRecord {
     name: String,
     sequence: u64,
     kind: u8,
@@ -97,7 +97,7 @@ impl JournalEntry {
         JOURNAL.key(&self.name, &self.sequence.to_be_bytes())
     }
 
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let mut empty = Vec::new();
         let mut directories = Vec::new();
         let recorded = |edit| match edit {
@@ -131,7 +131,7 @@ impl JournalEntry {
         records::encode(&record)
     }
 
-    fn decode(record: JournalRecord) -> Option<Self> {
+    pub fn decode(record: JournalRecord) -> Option<Self> {
         let JournalRecord { name, sequence, kind, key, replicas, time, edits, expects, empty, directories } = record;
         let before = empty.into_iter().map(|path| Some(TreeEdit::ExpectEmpty { path }));
         let set = |(path, mode, mtime)| Some(TreeEdit::SetDirectory { path, metadata: FileMetadata { mode, mtime } });
@@ -167,17 +167,4 @@ impl JournalEntry {
 /// Returns all entries, those of each name in order.
 pub(crate) fn load(store: &Store) -> Result<Vec<JournalEntry>, StoreError> {
     Ok(JOURNAL.load(store, None)?.into_iter().filter_map(|(_, record)| JournalEntry::decode(record)).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_record_of_a_write_is_stable() {
-        let record = r#"{"name":"docs","sequence":7,"kind":3,"key":null,"replicas":3,"time":60,"edits":[{"directory":[["a"],true]},{"put":[["a","b"],"bafkr4ig4ljhnxasawambeqcsymycobuw7ftxdjr3iusquxax2maa5artku",4]},{"move":[["a"],["c"]]},{"remove":["d"]}]}"#;
-        let entry = JournalEntry::decode(serde_json::from_str(record).expect("JSON")).expect("a valid record");
-        assert_eq!((entry.kind, entry.edits.iter().flat_map(TreeEdit::paths).count()), (WriterKind::Drive, 5));
-        assert_eq!(entry.encode(), record);
-    }
 }

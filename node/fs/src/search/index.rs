@@ -28,7 +28,7 @@ const LINK_OVERHEAD: usize = 64;
 
 /// A directory or one of its shards. A file has no names.
 #[derive(Debug)]
-pub(super) struct IndexedNode {
+pub struct IndexedNode {
     /// The folded names in the order of [`entries_of`], each followed by a slash.
     pub(super) names: Box<str>,
     /// The children that are not known to be files. A shard has an empty name.
@@ -45,7 +45,7 @@ impl IndexedNode {
 
 /// A bounded cache of [`IndexedNode`]s.
 #[derive(Debug)]
-pub(super) struct NameIndex {
+pub struct NameIndex {
     max_bytes: usize,
     hasher: RandomState,
     state: Mutex<NameIndexState>,
@@ -71,23 +71,23 @@ impl NameIndexState {
 }
 
 impl NameIndex {
-    pub(super) fn new(max_bytes: usize) -> Self {
+    pub fn new(max_bytes: usize) -> Self {
         Self { max_bytes, hasher: RandomState::new(), state: Mutex::default() }
     }
 
     /// Returns the number of a new search.
-    pub(super) fn begin_search(&self) -> u64 {
+    pub fn begin_search(&self) -> u64 {
         let mut state = self.state();
         state.search += 1;
         state.search
     }
 
     /// Drops the nodes that neither this search nor a later one has used.
-    pub(super) fn drop_unused_since(&self, search: u64) {
+    pub fn drop_unused_since(&self, search: u64) {
         self.state().drop_unused_since(search);
     }
 
-    pub(super) fn get(&self, source: &impl ChunkSource, cid: Cid) -> Option<Arc<IndexedNode>> {
+    pub fn get(&self, source: &impl ChunkSource, cid: Cid) -> Option<Arc<IndexedNode>> {
         let state = &mut *self.state();
         let (node, used) = state.nodes.get_mut(&(cid, source.decrypts()))?;
         *used = state.search;

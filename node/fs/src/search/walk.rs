@@ -43,7 +43,7 @@ struct NodePlace {
 }
 
 /// Returns up to `limit` entries below `root` whose folded names contain `text`.
-pub(super) async fn search_tree<S: ChunkSource>(
+pub async fn search_tree<S: ChunkSource>(
     index: &NameIndex,
     source: &S,
     root: Cid,

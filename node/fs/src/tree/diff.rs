@@ -69,7 +69,7 @@ pub(crate) fn roots(old: Cid, new: Cid) -> Vec<PathChange> {
 
 /// Returns the changes from the directory `old` to `new`. No path is below another. Removals come first, because
 /// a name that only gets another Unicode form would remove itself otherwise. Cancel-safe.
-pub(crate) async fn diff<S: ChunkSource>(nodes: &DraftNodes<S>, old: Cid, new: Cid) -> Result<Vec<PathChange>> {
+pub async fn diff<S: ChunkSource>(nodes: &DraftNodes<S>, old: Cid, new: Cid) -> Result<Vec<PathChange>> {
     let mut changes = TreeComparer::new(nodes, nodes).list(roots(old, new), DiffDepth::Topmost).await?;
     changes.sort_by_key(|change| change.new.is_some());
     Ok(changes)

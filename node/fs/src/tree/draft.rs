@@ -40,19 +40,19 @@ struct NodeSupply {
 
 /// The nodes of a tree, including new ones that are not stored yet.
 #[derive(Clone)]
-pub(crate) struct DraftNodes<S> {
+pub struct DraftNodes<S> {
     pub(crate) source: S,
     /// The tree's name, for errors.
     pub(crate) name: String,
     /// The new nodes, as they are stored. Some may not be in the final tree.
-    pub(crate) made: HashMap<Multihash, Chunk>,
+    pub made: HashMap<Multihash, Chunk>,
     supply: Option<Arc<Mutex<NodeSupply>>>,
     profile: DagProfile,
     key: Option<ContentKey>,
 }
 
 impl<S: ChunkSource> DraftNodes<S> {
-    pub(crate) fn new(source: S, name: &str, profile: DagProfile, key: Option<ContentKey>) -> Self {
+    pub fn new(source: S, name: &str, profile: DagProfile, key: Option<ContentKey>) -> Self {
         let profile = key.iter().cloned().fold(profile, DagProfile::with_key);
         Self { source, name: name.to_owned(), made: HashMap::new(), supply: None, profile, key }
     }
@@ -184,7 +184,7 @@ pub(crate) struct TreeDraft<S> {
 
 /// Applies each group wholly or not at all, unless its entry in `results` is an error already. Returns the nodes, the
 /// new root, and the outcome of each group.
-pub(crate) async fn apply_groups<S: ChunkSource>(
+pub async fn apply_groups<S: ChunkSource>(
     nodes: &DraftNodes<S>,
     root: Cid,
     groups: &[Vec<TreeEdit>],

@@ -23,7 +23,7 @@ const CONCURRENT_READS: usize = 64;
 
 /// The roots of all chunks that a version lists, as CIDs of their plaintext.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct TreeRoots {
+pub struct TreeRoots {
     pub(crate) content: Cid,
     pub(crate) attributes: Option<Cid>,
 }

@@ -60,7 +60,7 @@ impl UseCache {
 
 /// Adds the uses of the tree `new` to `uses`, and subtracts those of `old`. Also returns the growth in content bytes.
 /// A node that cannot be read counts as a leaf if `is_lost` says so of its error and its change in uses.
-pub(super) async fn add_difference<S: ChunkSource>(
+pub async fn add_difference<S: ChunkSource>(
     nodes: &DraftNodes<S>,
     (old, new): (Option<TreeRoots>, TreeRoots),
     uses: DistinctChunks,

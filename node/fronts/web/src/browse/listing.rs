@@ -194,7 +194,7 @@ async fn describe(folder: &ViewedEntry, rows: &mut [FolderRow], wanted: &[usize]
 }
 
 /// Returns a key that ignores case and accents, and puts `2` before `10`.
-fn natural_key(name: &str) -> Vec<u8> {
+pub fn natural_key(name: &str) -> Vec<u8> {
     let mut name = name.to_lowercase();
     if !name.is_ascii() {
         let decomposed = p2p_node_util::plain_text::unicode_forms(&name).into_iter().max_by_key(String::len);
@@ -209,15 +209,4 @@ fn natural_key(name: &str) -> Vec<u8> {
         key.extend(run);
     }
     key
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_sort_as_people_expect() {
-        let names = ["0", "9", "010", "a", "A2.jpg", "a10.jpg", "Äpfel", "a\u{308}rger", "azur", "b", "写真"];
-        assert!(names.map(natural_key).is_sorted());
-    }
 }

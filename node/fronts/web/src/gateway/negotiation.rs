@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 /// Query parameters of a gateway request.
 #[derive(Clone, Deserialize, Debug, Default)]
-pub(super) struct GatewayQuery {
+pub struct GatewayQuery {
     format: Option<String>,
     #[serde(rename = "dag-scope")]
     scope: Option<String>,
@@ -42,7 +42,7 @@ fn switch<'de, D: Deserializer<'de>>(value: D) -> Result<bool, D::Error> {
 
 /// The format of a gateway response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum GatewayFormat {
+pub enum GatewayFormat {
     /// The file's bytes or a directory page.
     Content,
     /// A single raw block.
@@ -77,7 +77,7 @@ pub(super) fn is_unsupported(query: &GatewayQuery, accept: Option<&str>) -> bool
 
 impl GatewayFormat {
     /// Returns the format in the query, or else the first supported type in `accept`.
-    pub(super) fn negotiate(query: &GatewayQuery, accept: Option<&str>) -> Result<Self> {
+    pub fn negotiate(query: &GatewayQuery, accept: Option<&str>) -> Result<Self> {
         let accepted = accept.unwrap_or_default().split(',').map(|one| {
             let mut parts = one.split(';').map(str::trim);
             (parts.next().unwrap_or_default(), parts.filter_map(|part| part.split_once('=')).collect::<Vec<_>>())
@@ -108,7 +108,7 @@ impl GatewayFormat {
     }
 
     /// Returns the entity tag of `cid` in this format. Archives get weak tags, because their bytes may vary.
-    pub(super) fn etag(self, cid: &impl Display) -> String {
+    pub fn etag(self, cid: &impl Display) -> String {
         match self {
             Self::Content => format!("\"{cid}\""),
             Self::Raw => format!("\"{cid}.raw\""),
@@ -183,50 +183,4 @@ fn parse_entity_bytes(text: &str) -> Option<EntityRange> {
     let (first, last) = text.split_once(':')?;
     let last = if last == "*" { None } else { Some(last.parse().ok()?) };
     Some(EntityRange { first: first.parse().ok()?, last })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn format(query: &str, accept: &str) -> Result<GatewayFormat> {
-        let query = axum::extract::Query::try_from_uri(&format!("/?{query}").parse().expect("a URI")).expect("a query");
-        GatewayFormat::negotiate(&query, Some(accept))
-    }
-
-    #[test]
-    fn query_overrides_accept_header() {
-        let car = |scope, repeats| GatewayFormat::Car(CarOptions { scope, include_path: true, repeats });
-        for (query, accept, expected) in [
-            ("", "text/html,*/*", GatewayFormat::Content),
-            ("", "application/vnd.ipld.raw", GatewayFormat::Raw),
-            ("format=tar", "application/vnd.ipld.raw", GatewayFormat::Tar),
-            ("format=car", "", car(DagScope::All, false)),
-            ("", "application/vnd.ipld.car; version=1; order=dfs; dups=y", car(DagScope::All, true)),
-            ("car-dups=n", "application/vnd.ipld.car;dups=y", car(DagScope::All, false)),
-            ("format=car&dag-scope=block", "", car(DagScope::Block, false)),
-            ("format=car&dag-scope=entity", "", car(DagScope::Entity(EntityRange::WHOLE), false)),
-            ("format=car&entity-bytes=-5:*", "", car(DagScope::Entity(EntityRange { first: -5, last: None }), false)),
-            (
-                "format=car&dag-scope=entity&entity-bytes=0:9",
-                "",
-                car(DagScope::Entity(EntityRange { first: 0, last: Some(9) }), false),
-            ),
-        ] {
-            assert_eq!(format(query, accept).expect("it is understood"), expected, "{query} {accept}");
-        }
-        for wrong in ["format=zip", "format=car&dag-scope=x", "format=car&entity-bytes=5", "format=car&car-dups=x"] {
-            assert!(format(wrong, "").is_err(), "{wrong}");
-        }
-        assert!(format("", "application/vnd.ipld.car;version=2").is_err());
-    }
-
-    #[test]
-    fn each_format_has_a_distinct_etag() {
-        let cid = p2p_protocol::Cid::of(p2p_protocol::Codec::Raw, b"x");
-        let forms =
-            ["", "format=raw", "format=tar", "format=car", "format=car&car-dups=y", "format=car&entity-bytes=0:1"];
-        let tags = forms.map(|query| format(query, "").expect("it is understood").etag(&cid));
-        assert_eq!(tags.iter().collect::<std::collections::BTreeSet<_>>().len(), forms.len());
-    }
 }

@@ -1,17 +1,24 @@
 //! Compares edited trees, their use counts and their manifests with those built afresh from a model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
+use p2p_node::{
+    fs::tree::{
+        Placed, TreeEdit, TreePath, WhenTaken,
+        diff::diff,
+        draft::{DraftNodes, apply_groups},
+        numbered_name,
+        uses::add_difference,
+    },
+    util::{blocking::BlockingPool, worker::TaskGroup},
+};
 use p2p_node_content::{distinct_chunks::DistinctChunks, memory_source::MemorySource};
-use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
 use p2p_protocol::{
-    Chunk, ChunkRef, Codec, Key,
-    dag::{DagLink, DirectoryBuilder, FileBuilder, FileMetadata},
+    Chunk, ChunkRef, Cid, Codec, Key,
+    dag::{ChildLink, DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata},
     manifest::{ManifestEditStep, ManifestEditor, ManifestForm, ManifestWriter},
     rng::SeededRng,
 };
-
-use super::{uses::add_difference, *};
 
 /// Each path with the number of its content, or `None` for a directory.
 type TreeModel = BTreeMap<TreePath, Option<usize>>;

@@ -1,13 +1,12 @@
 //! Compares searches with a plain list of paths, and counts their reads.
 
+use p2p_node::fs::search::{INDEX_BYTES, TreeMatches, fold, index::NameIndex, walk::search_tree};
 use p2p_node_content::memory_source::MemorySource;
 use p2p_protocol::{
     Chunk, Codec,
     dag::{DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata},
     rng::SeededRng,
 };
-
-use super::*;
 
 fn directory(source: &MemorySource, entries: Vec<(String, DagLink)>) -> DagLink {
     let profile = DagProfile::STANDARD.with_shard_threshold(600);

@@ -1,0 +1,12 @@
+//! The unit tests of `fs`, `web`, `dav` and `mount`. Inside those crates, they would have each compiled a second time.
+//! The modules that they use are public for that, and `#[doc(hidden)]`.
+
+mod dav;
+mod fs;
+mod gateway;
+mod guard;
+mod listen;
+mod mount;
+mod search;
+mod tree;
+mod web;
