@@ -8,6 +8,7 @@ pub mod contract;
 pub mod drive;
 pub mod http;
 pub mod mount;
+pub mod nodes;
 pub mod photos;
 pub mod process;
 pub mod sessions;

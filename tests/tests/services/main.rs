@@ -5,7 +5,6 @@
 mod alerts;
 mod audit_budgets;
 mod audits;
-mod client;
 mod contract;
 mod copy_counts;
 mod drift;
@@ -17,9 +16,6 @@ mod introductions;
 mod laptops;
 mod laws;
 mod lookups;
-mod machines;
-mod model;
-mod mounted;
 mod mounts;
 mod renames;
 mod rescue;
@@ -38,6 +34,8 @@ mod trash;
 mod two_way;
 mod versions;
 mod way_back;
+
+use p2p_tests::nodes::{client, machines, mounted};
 
 /// As in the program. It is also quicker than the system's.
 #[global_allocator]

@@ -8,7 +8,7 @@ use p2p_node_mount::{
     DaemonLink, InodeId, MountFault, MountFaultKind, MountedTree, OpenMode, ROOT_INODE, server::MountServer,
 };
 
-use crate::client::{Client, Failure};
+use super::client::{Client, Failure};
 
 type MountResult<T = ()> = Result<T, MountFault>;
 

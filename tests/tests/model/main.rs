@@ -25,6 +25,7 @@ mod two_way;
 use std::{env, time::Duration};
 
 use p2p_node::cluster::date::simulated::SimulatedDate;
+use p2p_tests::nodes::{client, machines, mounted};
 use tokio::time::sleep;
 
 use self::{
@@ -33,6 +34,10 @@ use self::{
     steps::{Pace, Step},
 };
 use crate::machines::{LABELS, Machines};
+
+/// As in the program. It is also quicker than the system's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Seeds of a run without `P2P_TEST_RUNS`.
 const DEFAULT_RUNS: u64 = 3;
@@ -143,17 +148,20 @@ fn check(seed: u64, mut trace: Vec<Step>) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn random_traces_obey_the_laws() {
     check_seeds(steps::draw);
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn two_way_traces_lose_no_save() {
     check_seeds(steps::draw_two_way);
 }
 
 /// A machine that had slept took another's silence for minutes: in its status, and in its list of known peers.
 #[test]
+#[ignore = "run by .ci/run"]
 fn seeds_that_found_a_fault() {
     for seed in [1004, 1024] {
         if let Err(report) = check(seed, steps::draw_two_way(seed)) {

@@ -31,7 +31,7 @@ use p2p_node::{
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::mounted::Mounted;
+use super::mounted::Mounted;
 
 /// The address in the requests. Nothing listens on it.
 const HOST: &str = "127.0.0.1:4280";

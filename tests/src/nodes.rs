@@ -1,0 +1,7 @@
+//! Whole nodes in one process, on the simulated network, and clients of their fronts.
+
+#![allow(missing_docs)] // Most items are named after the command or event that they stand for.
+
+pub mod client;
+pub mod machines;
+pub mod mounted;

@@ -1,0 +1,24 @@
+//! A few stories with real daemons for each front. They need neither root nor another program. The library's story is
+//! `node/examples/embed.rs`, and the suites `daemons` and `machines` have all the rest.
+
+use p2p_tests::process::{Cluster, Program, UserHome};
+
+mod cli;
+mod dashboard;
+mod folders;
+mod gateway;
+#[cfg(target_os = "linux")]
+mod mount;
+mod restic;
+mod tutorial;
+mod webdav;
+
+const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));
+
+/// Starts two machines that each store everything. The first one's user has `docs/letter` and `docs/taxes/2025`.
+fn laptop_and_nas() -> (UserHome, UserHome) {
+    let mut cluster = Cluster::start_with(NODE, 2, |_, options| options.arguments(["--replicas", "2"]));
+    let files = "mkdir -p docs/taxes; printf draft >docs/letter; printf paid >docs/taxes/2025";
+    let laptop = UserHome::new(cluster.nodes.remove(0), files);
+    (laptop, UserHome::new(cluster.nodes.remove(0), "true"))
+}
