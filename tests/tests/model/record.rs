@@ -304,7 +304,9 @@ impl Record {
             let overlaps = earlier.paths.as_ref().zip(change.paths.as_ref()).is_none_or(|(a, b)| !a.is_disjoint(b));
             // A claim that was made out of reach is the one that yields.
             let is_first = has_quorum && !way.claims() && !knowledge.possibly.contains(&earlier.id);
-            overlaps || earlier.claimant.is_some_and(|claimant| claimant != machine && !is_first)
+            // An edit that arrives after a claim is refused by it, and stays beside it.
+            let may_come_late = way.claims() && earlier.claimant.is_none() && !is_shared(&self.knowledge, earlier.id);
+            overlaps || may_come_late || earlier.claimant.is_some_and(|claimant| claimant != machine && !is_first)
         };
         let is_apart = name.changes.iter().filter(|earlier| !knowledge.surely.contains(&earlier.id)).any(meets);
         let is_open = ending == Ending::Undecided && (way.publishes_a_tree() || change.paths.is_none());

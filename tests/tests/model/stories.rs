@@ -78,6 +78,8 @@ stories! {
     machines_without_their_network_or_room_lose_nothing:
         "nas add docs/a; desk add docs/b; nas lose-network docs/a; pi lose-network docs/b; desk rm-when-full docs/a;
          nas add-with-policy photos/a; pi copies docs; laptop what-if docs; pi wrong-password docs/b",
+    offline_edit_stays_beside_a_later_claim:
+        "laptop no-capacity; nas add docs/a; nas offline; nas add-into docs/b; pi add-into docs/a; desk mount-write docs/c",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }
