@@ -222,19 +222,29 @@ impl PinService {
         Ok(())
     }
 
-    /// Moves the pins by name from the timeline of `old` to that of `renamed`. The repair loop fetches what is new.
+    /// Returns, for each pin by name, the version at which it was made.
+    pub fn pinned_names(&self) -> Result<Vec<Publication>, StoreError> {
+        let pins = self.repair.pinned()?;
+        Ok(pins.iter().filter(|pin| pin.name().is_some()).map(|pin| pin.pinned().clone()).collect())
+    }
+
+    /// Moves the pin that was made at `pinned` to the timeline of `renamed`. The repair loop fetches what is new.
     ///
     /// # Errors
     /// Fails if the store fails, or if there are too many pins.
     #[boxed]
-    pub async fn follow_rename(&self, old: &Publication, renamed: Publication) -> Result<(), PinError> {
-        // The pin of a folder that has got its name back may need the same record.
-        if old.name == renamed.name {
-            self.unpin_timeline(old).await?;
+    pub async fn follow_rename(&self, pinned: &Publication, renamed: Publication) -> Result<(), PinError> {
+        // The old pin protects the chunks meanwhile, unless the new one needs its record.
+        let has_name_back = pinned.name == renamed.name;
+        if has_name_back {
+            self.repair.unpin(&by_name(pinned)).await?;
         }
         let (target, _) = self.target_of_name(renamed)?;
         self.repair.pin(&target).await?;
-        self.unpin_timeline(old).await
+        if !has_name_back {
+            self.repair.unpin(&by_name(pinned)).await?;
+        }
+        Ok(())
     }
 
     fn pins_on(&self, version: &Publication) -> Result<Vec<PinTarget>, StoreError> {

@@ -139,15 +139,19 @@ impl Fs {
 
     /// Moves this machine's pins to the new names of their folders. They would get no further version otherwise.
     pub(crate) async fn move_renamed_pins(&self) -> Result<()> {
-        for pin in self.deps.pin.list_all()? {
-            let shared = self.deps.catalogue.shared(&pin.content.subject());
-            if pin.by_name
-                && let Some(line) = shared.timeline_of(&pin.content)
-                && !line.is_active()
-                && let Some(renamed) = self.renamed_to(line).await
-                && let Err(error) = self.deps.pin.follow_rename(&pin.content, renamed).await
-            {
-                tracing::warn!(%error, "cannot move the pin of {} to its new name", pin.content.label);
+        for pinned in self.deps.pin.pinned_names()? {
+            let shared = self.deps.catalogue.shared(&pinned.subject());
+            // A pin passes to a folder that takes the place of a removed one. Either of them may have been renamed.
+            for version in [Some(&pinned), shared.follow(&pinned)] {
+                if let Some(line) = version.and_then(|version| shared.timeline_of(version))
+                    && !line.is_active()
+                    && let Some(renamed) = self.renamed_to(line).await
+                {
+                    if let Err(error) = self.deps.pin.follow_rename(&pinned, renamed).await {
+                        tracing::warn!(%error, "cannot move the pin of {} to its new name", pinned.label);
+                    }
+                    break;
+                }
             }
         }
         Ok(())

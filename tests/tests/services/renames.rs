@@ -147,7 +147,8 @@ async fn an_offline_save_that_meets_another_keeps_its_file_name() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pin_follows_a_rename_that_it_slept_through() {
-    for (moves, name) in [(&[("a", "b")][..], "b"), (&[("a", "b"), ("b", "a")], "a")] {
+    for (moves, name) in [(&[("a", "b")][..], "b"), (&[("a", "b"), ("b", "a")], "a"), (&[("a", "b"), ("b", "c")], "c")]
+    {
         let mut home = Household::found(2).await;
         home.restart_with(DESK, |settings| settings.role = MachineRole::Light).await;
         home.save(NAS, "a", "old").await;
@@ -156,6 +157,10 @@ async fn a_pin_follows_a_rename_that_it_slept_through() {
         home.machines.kill(DESK).await;
         for (from, to) in moves {
             mv(&home.on(NAS), from, to).await;
+        }
+        if name == "c" {
+            home.write(NAS, "unrelated/text", "unrelated");
+            home.add(NAS, "unrelated", json!({ "name": "a" })).await;
         }
         home.machines.start(DESK).await;
         home.wait_for_gc_cycle().await;
