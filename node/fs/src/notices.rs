@@ -31,6 +31,8 @@ pub enum FsNotice {
     Lost { name: String, path: String },
     /// A user has made another `machine` drop versions of `name`.
     Dropped { name: String, machine: String },
+    /// A user of another machine has asked to forget versions of `name`. This `machine` obeys after its trash period.
+    Forgetting { name: String, machine: String },
 }
 
 impl FsNotice {
@@ -40,6 +42,7 @@ impl FsNotice {
         | Self::Unsaved { name, .. }
         | Self::Revived { name }
         | Self::Lost { name, .. }
+        | Self::Forgetting { name, .. }
         | Self::Dropped { name, .. }) = self;
         name
     }
@@ -56,6 +59,12 @@ impl std::fmt::Display for FsNotice {
                 write!(f, "{name} was removed on another machine: it has only what was added here")
             }
             Self::Lost { path, .. } => write!(f, "{path} was written, and its content is lost"),
+            Self::Forgetting { name, machine } => {
+                write!(
+                    f,
+                    "Another machine has asked to forget versions of {name}, which {machine} drops after its trash period"
+                )
+            }
             Self::Dropped { name, machine } => write!(f, "{machine} dropped versions of {name}"),
         }
     }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::{
-    CopyWait, Fs, Result, View,
+    CopyWait, Fs, FsNotice, Result, View,
     records::{self, EARLIER_KEEP, RETENTION},
     tree::{EditableTree, TreePath},
 };
@@ -254,6 +254,8 @@ impl Fs {
                 let unknown_ages = || RetentionRecord { hours: vec![(self.now(), 0)], ..RetentionRecord::default() };
                 let mut record = self.retention_record(name)?.unwrap_or_else(unknown_ages);
                 if record.requests.iter().all(|(_, known)| *known < below) {
+                    let machine = self.machine_name(&self.local());
+                    self.give_notice(FsNotice::Forgetting { name: name.clone(), machine }).await?;
                     record.requests.push((self.now(), below));
                     self.save_retention(name, record).await?;
                 }

@@ -129,7 +129,10 @@ fn describe(
     );
     if !waits_for.is_empty() {
         let machines: Vec<_> = waits_for.iter().map(|of| text::machine(&of.peer_id, of.label.as_deref())).collect();
-        text += &format!(" What {} wrote is listed until its trash period is over.", machines.join(" and "));
+        text += &format!(
+            " What {} wrote stays in the history for its trash period, unless you repeat this there.",
+            machines.join(" and ")
+        );
     }
     text
 }

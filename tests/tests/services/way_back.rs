@@ -303,3 +303,14 @@ async fn a_deleted_file_is_in_the_history_of_the_file_that_took_its_path() {
     home.restore(NAS, "nas/docs@1/contacts").await;
     home.wait_for_file("docs/contacts", "content of docs/contacts").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_reports_a_request_to_forget_while_it_still_has_the_versions() {
+    let home = Household::found(2).await;
+    for content in ["good", "scrambled"] {
+        home.save(DESK, "docs", content).await;
+    }
+    forget(&home, "docs", moment()).await;
+    until("the request is reported", async || notices(&home, DESK).await == ["dropped docs"]).await;
+    assert_eq!(home.on(DESK).cat("docs@1/text").await.expect("it stays for now"), "good");
+}

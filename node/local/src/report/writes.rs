@@ -45,12 +45,15 @@ impl From<&FsNotice> for NoticeLine {
             FsNotice::Unsaved { .. } => "unsaved",
             FsNotice::Revived { .. } => "revived",
             FsNotice::Lost { .. } => "lost",
-            FsNotice::Dropped { .. } => "dropped",
+            FsNotice::Dropped { .. } | FsNotice::Forgetting { .. } => "dropped",
         };
-        let mut message = notice.to_string();
-        if matches!(notice, FsNotice::Dropped { .. }) {
-            message += ": `p2p-node ls --removed` lists those that can still be restored";
-        }
+        let message = match notice {
+            FsNotice::Dropped { .. } => {
+                format!("{notice}: `p2p-node ls --removed` lists those that can still be restored")
+            }
+            FsNotice::Forgetting { .. } => format!("{notice}: until then, get or restore those that you need"),
+            _ => notice.to_string(),
+        };
         Self { kind: kind.to_owned(), name: notice.name().to_owned(), message }
     }
 }
