@@ -290,7 +290,10 @@ fn listed(mut names: Vec<String>) -> String {
 }
 
 fn labels(machines: &[&MachineReport]) -> String {
-    listed(machines.iter().map(|machine| machine.name()).collect())
+    let mut labels: Vec<_> = machines.iter().map(|machine| machine.name()).collect();
+    // Two machines that find the same must say it in the same words.
+    labels.sort();
+    listed(labels)
 }
 
 /// Returns a name as it is typed in a command.

@@ -71,7 +71,7 @@ async fn a_lower_number_waits_for_the_trash_period_or_a_repetition() {
     for (machine, copies) in [(NAS, 3), (DESK, 1), (PI, 1)] {
         assert_eq!(applied(&home, machine, "docs").await, copies);
         let advice = home.on(machine).status().await.safety.expect("a verdict").advice.concat();
-        assert_eq!(advice.contains("`p2p-node copies docs 1` here"), machine == NAS, "{advice}");
+        assert_eq!(advice.contains("`p2p-node copies docs 1` on nas"), machine == NAS, "{advice}");
     }
     until("the last machine obeys", async || applied(&home, NAS, "docs").await == 1).await;
     home.wait_for_gc_cycle().await;

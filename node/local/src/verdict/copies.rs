@@ -41,7 +41,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     found.extend(rules.copying());
     found.extend(rules.too_few_machines());
     found.extend(rules.few_wanted());
-    found.extend(facts.lowered.iter().map(|(name, copies)| lowering(name, *copies)));
+    found.extend(facts.lowered.iter().map(|(name, copies)| lowering(facts, name, *copies)));
     if found.iter().all(|finding| finding.report.level == Safe) {
         found.insert(0, rules.evidence().silent());
     }
@@ -53,10 +53,12 @@ fn never_connected(facts: &Facts) -> Option<Finding> {
     is_alone.then(|| report(Warning, "No other machine was reached: copies cannot be checked").silent())
 }
 
-fn lowering(name: &str, copies: u8) -> Finding {
-    report(Safe, format!("Another machine has lowered the copies of {name} to {copies}"))
-        .note("This machine keeps to the higher number for its trash period.")
-        .advise(format!("To agree now, run `p2p-node copies {} {copies}` here.", typed(name)))
+fn lowering(facts: &Facts, name: &str, copies: u8) -> Finding {
+    // A light machine borrows these words.
+    let label = facts.this().name();
+    report(Safe, format!("The copies of {name} were lowered to {copies}"))
+        .note(format!("{label} keeps to the higher number for its trash period."))
+        .advise(format!("To agree now, run `p2p-node copies {} {copies}` on {label}.", typed(name)))
         .silent()
 }
 
@@ -199,7 +201,7 @@ impl<'a> CopyFacts<'a> {
             report(Warning, summary).advise("Leave the machines running until that is done.")
         } else {
             // A machine that obeys the lower number will never fetch the others.
-            report(Warning, "Some files have fewer copies than this machine expects")
+            report(Warning, format!("Some files have fewer copies than {} expects", self.facts.this().name()))
         };
         Some(copying.alarm(None, "copies", "/repair", Patience::Day))
     }
