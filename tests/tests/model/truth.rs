@@ -96,6 +96,13 @@ pub async fn loss_raises_an_alert(world: &mut World, machine: Machine) -> Verdic
             if status.alerts.iter().any(|alert| alert.kind == "lost") {
                 break;
             }
+            // A laptop that reaches nobody may just be travelling. It reports their silence, after a week and a day.
+            if status.machines[0].sleeps && status.peers == 0 {
+                events::skip_date(world, 8 * DAY);
+                world.wait(2 * REPAIR_DELAY).await;
+                events::skip_date(world, DAY);
+                return alert_comes(world, machine, "away", (machine + 1) % LABELS.len()).await;
+            }
             // What sleeping machines may have is missed only after a day.
             let is_patient = status.machines.iter().any(|machine| machine.sleeps);
             if is_patient && round == ALERT_DELAYS {
