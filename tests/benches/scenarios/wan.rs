@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use p2p_tests::{
     bare_stream::BareStream,
-    process::{Daemon, link::WanLink, timing::time_over_link},
+    process::{
+        Daemon,
+        link::WanLink,
+        timing::{read_over_links, time_over_link},
+    },
 };
 
 use super::NODE;
@@ -43,4 +47,15 @@ pub fn wan_speed() {
             );
         }
     }
+}
+
+pub fn several_holders() {
+    /// 20 Mbit/s, in bytes.
+    const RATE: u64 = 2_500_000;
+    let program = NODE.for_benchmark();
+    let (_, of_three) = read_over_links(program, [RATE; 3]);
+    println!("three equal holders: {of_three:.2} times one link's speed");
+    let (_, without) = read_over_links(program, [RATE * 4; 2]);
+    let (_, with) = read_over_links(program, [RATE * 4, RATE * 4, RATE / 4]);
+    println!("two fast holders and a slow one: {:.2} times the speed without it", with / without);
 }

@@ -1,8 +1,11 @@
 //! Timed workloads that benchmarks and tests share. No test asserts these times.
 
-use std::{fs, time::Instant};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
-use super::{Daemon, Program, ScratchDir, TIMEOUT, text, tree, wait::check, wait_until};
+use super::{Cluster, Daemon, Program, ScratchDir, TIMEOUT, link::WanLink, text, tree, wait::check, wait_until};
 
 /// Returns the median of `times`.
 ///
@@ -96,6 +99,43 @@ pub fn time_over_link(program: Program, listen: &str, bytes: u64, address: impl 
     // This small add absorbs the wait for the first discovery round.
     adder.add(&files[2]);
     (get, timed(&|| drop(adder.add(&files[1]))))
+}
+
+/// Reads a file from holders that are each behind their own link. Returns the fraction of the file received over each
+/// link, and the speed relative to the fastest link.
+pub fn read_over_links<const HOLDERS: usize>(
+    program: Program,
+    bytes_per_second: [u64; HOLDERS],
+) -> ([f64; HOLDERS], f64) {
+    const BYTES: u64 = 48 << 20;
+    let holders = Cluster::start(program, HOLDERS);
+    let work = ScratchDir::new("holders");
+    let file = work.join("file");
+    tree::write_random(&file, 2, BYTES);
+    let root = text(&holders[0].add(&file)["cid"]);
+    let links = bytes_per_second.map(|speed| WanLink::new(Duration::from_millis(10), speed));
+    let addresses = links.iter().zip(&holders.nodes);
+    let addresses = addresses.map(|(link, node)| format!("/ip4/127.0.0.1/tcp/{}", link.proxy_tcp(node.tcp_port())));
+    let options = program.daemon().capacity("0");
+    let reader = addresses.fold(options, |options, address| options.bootstrap_address(address)).start();
+    wait_until("the latency of every peer is measured", TIMEOUT, || {
+        let peers = reader.json_lines(["peers"]);
+        let far = peers.iter().filter(|peer| peer["latency"].as_f64().is_some_and(|latency| latency >= 0.02)).count();
+        check(far == HOLDERS, format!("{peers:?}"))
+    });
+    let before = links.each_ref().map(WanLink::bytes_down);
+    let (started, copy) = (Instant::now(), work.join("copy"));
+    reader.get(&root, &copy);
+    let seconds = started.elapsed().as_secs_f64();
+    tree::assert_same(&file, &copy);
+    let mut shares = links.each_ref().map(WanLink::bytes_down);
+    for (share, before) in shares.iter_mut().zip(before) {
+        *share -= before;
+    }
+    let fastest = bytes_per_second.into_iter().max().expect("not empty") as f64;
+    let shares = shares.map(|share| share as f64 / BYTES as f64);
+    assert!(shares.iter().sum::<f64>() < 1.5, "chunks were fetched twice: {shares:?}");
+    (shares, BYTES as f64 / fastest / seconds)
 }
 
 #[cfg(test)]

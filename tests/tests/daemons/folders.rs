@@ -1,7 +1,7 @@
 //! What `sync`, `add` and `get` make of the folders on a disk. Tests that need root or other programs are in
 //! `machines/folders.rs`.
 
-use std::{fs, io::Write as _, thread::sleep, time::Duration};
+use std::{fs, io::Write as _};
 
 use p2p_tests::process::{TIMEOUT, UserHome, tree, utf8, wait::check, wait_until};
 
@@ -91,18 +91,6 @@ fn a_write_reaches_every_name_of_a_file() {
     home.text("sync docs");
     home.shell("printf 2 >>outside");
     ["docs/a/f", "docs/b/f"].into_iter().for_each(|name| home.node.wait_for_file(name, Some("12")));
-}
-
-#[test]
-fn a_busy_file_that_is_excluded_leaves_the_folder_in_step() {
-    let home = UserHome::new(alone(), "mkdir -p docs/cache; echo cache/ >docs/.p2pignore");
-    home.text("sync docs --exclude *.log");
-    for _ in 0..4 {
-        home.shell("echo line | tee -a docs/app.log docs/cache/file");
-        // Nothing shows that an event has been dropped.
-        sleep(Duration::from_millis(100));
-        assert_eq!(home.fields("sync", &["state"]), ["in_step"]);
-    }
 }
 
 #[test]

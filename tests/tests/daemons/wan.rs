@@ -1,9 +1,14 @@
 //! Peers connected by emulated WAN links.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use p2p_tests::process::{
-    Cluster, ScratchDir, TIMEOUT, link::WanLink, text, timing::time_over_link, tree, utf8, wait::check, wait_until,
+    Cluster, ScratchDir, TIMEOUT,
+    link::WanLink,
+    timing::{read_over_links, time_over_link},
+    tree, utf8,
+    wait::check,
+    wait_until,
 };
 
 use super::NODE;
@@ -43,64 +48,28 @@ fn add_sends_content_over_a_narrow_link_only_once() {
     let work = ScratchDir::new("uplink");
     let file = work.join("file");
     tree::write_random(&file, 1, BYTES);
-    let (before, started) = (uplink.bytes_up(), Instant::now());
+    let before = uplink.bytes_up();
     let added = adder.json(["add", utf8(&file)]);
-    let (seconds, sent) = (started.elapsed().as_secs_f64(), uplink.bytes_up() - before);
+    let sent = uplink.bytes_up() - before;
     assert_eq!(added["replicas"]["min"], 3, "{added}");
     let ratio = sent as f64 / BYTES as f64;
-    println!("sent_of_file={ratio:.3} seconds={seconds:.2} of_the_links_time={:.2}", {
-        seconds * BYTES_PER_SECOND as f64 / BYTES as f64
-    });
     assert!((0.98..1.1).contains(&ratio), "{sent} bytes were uploaded for a file of {BYTES}");
     others[3].assert_serves(added["cid"].as_str().expect("a root"), &file);
 }
 
-/// Reads a file from holders that are each behind their own link. Returns the fraction of the file received over each
-/// link, and the speed relative to the fastest link.
-fn read_over_links<const HOLDERS: usize>(bytes_per_second: [u64; HOLDERS]) -> ([f64; HOLDERS], f64) {
-    const BYTES: u64 = 48 << 20;
-    let holders = Cluster::start(NODE.for_benchmark(), HOLDERS);
-    let work = ScratchDir::new("holders");
-    let file = work.join("file");
-    tree::write_random(&file, 2, BYTES);
-    let root = text(&holders[0].add(&file)["cid"]);
-    let links = bytes_per_second.map(|speed| WanLink::new(Duration::from_millis(10), speed));
-    let addresses = links.iter().zip(&holders.nodes);
-    let addresses = addresses.map(|(link, node)| format!("/ip4/127.0.0.1/tcp/{}", link.proxy_tcp(node.tcp_port())));
-    let options = NODE.for_benchmark().daemon().capacity("0");
-    let reader = addresses.fold(options, |options, address| options.bootstrap_address(address)).start();
-    wait_until("the latency of every peer is measured", TIMEOUT, || {
-        let peers = reader.json_lines(["peers"]);
-        let far = peers.iter().filter(|peer| peer["latency"].as_f64().is_some_and(|latency| latency >= 0.02)).count();
-        check(far == HOLDERS, format!("{peers:?}"))
-    });
-    let before = links.each_ref().map(WanLink::bytes_down);
-    let (started, copy) = (Instant::now(), work.join("copy"));
-    reader.get(&root, &copy);
-    let seconds = started.elapsed().as_secs_f64();
-    tree::assert_same(&file, &copy);
-    let mut shares = links.each_ref().map(WanLink::bytes_down);
-    for (share, before) in shares.iter_mut().zip(before) {
-        *share -= before;
-    }
-    let fastest = bytes_per_second.into_iter().max().expect("not empty") as f64;
-    let shares = shares.map(|share| share as f64 / BYTES as f64);
-    assert!(shares.iter().sum::<f64>() < 1.5, "chunks were fetched twice: {shares:?}");
-    (shares, BYTES as f64 / fastest / seconds)
-}
-
 #[test]
 fn a_file_is_read_from_all_its_holders_at_once() {
-    const SLOW: u64 = 2_500_000;
-    let (shares, speed) = read_over_links([SLOW; 3]);
-    println!("three equal holders: shares={shares:.3?} of_one_links_speed={speed:.2}");
+    let (shares, _) = read_over_links(NODE, [BYTES_PER_SECOND / 5; 3]);
     // On a busy machine any holder may stall and lose its share to the others. The protocol's `link_tests` check exact
     // bounds.
     assert!(shares.iter().all(|share| (0.15..0.6).contains(share)), "{shares:?}");
+}
 
-    let (_, alone) = read_over_links([SLOW * 4; 2]);
-    let (shares, speed) = read_over_links([SLOW * 4, SLOW * 4, SLOW / 4]);
-    println!("a slow one among fast ones: shares={shares:.3?} of_a_fast_links_speed={speed:.2}, without it {alone:.2}");
+#[test]
+fn a_slow_holder_is_asked_for_little() {
+    let (shares, _) = read_over_links(NODE, [BYTES_PER_SECOND, BYTES_PER_SECOND, BYTES_PER_SECOND / 50]);
+    // Its link has a hundredth of the speed of all three. Equal turns would give it a third.
+    assert!(shares[2] < 0.15, "{shares:?}");
 }
 
 /// Regression test: datagrams dropped by a full router queue must not exceed QUIC's limit on gaps and fail the add.

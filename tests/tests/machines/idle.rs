@@ -54,12 +54,9 @@ fn idle_traffic() {
     // round (15 KB). Pings every 5 s alone would take 150 KB.
     assert!(idle_bytes < MAX_IDLE_BYTES_PER_SECOND * window.as_secs(), "{idle_bytes} bytes in {window:?}");
 
-    // Simultaneous dials and discovery rounds add to some restarts, so one cheap restart suffices. The totals include
-    // all headers, even the 14 link-layer bytes per packet.
+    // The totals include all headers, even the 14 link-layer bytes per packet.
     let mut costs = Vec::new();
-    while costs.last().is_none_or(|cost| *cost >= 10_000) {
-        assert!(costs.len() < 10, "bytes per neighbour for each restart: {costs:?}");
-        let node = &mut nodes[1 + costs.len() % (NODES - 1)];
+    for node in &mut nodes[1..] {
         node.keep_addresses();
         let (before, started) = (sent(), Instant::now());
         node.restart();
@@ -69,6 +66,10 @@ fn idle_traffic() {
         let background = MAX_IDLE_BYTES_PER_SECOND * started.elapsed().as_secs();
         costs.push((sent() - before).saturating_sub(background) / (NODES as u64 - 1));
     }
+    // Simultaneous dials and discovery rounds add to some restarts, so the bound is on the median.
+    costs.sort_unstable();
+    println!("COSTS {costs:?}");
+    assert!(costs[costs.len() / 2] < 10_000, "bytes per neighbour for each restart: {costs:?}");
 }
 
 /// Unplugs a machine, so that no packet tells its peers that it is gone.

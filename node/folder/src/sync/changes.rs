@@ -227,7 +227,36 @@ pub(super) fn changed_path(root: &Path, path: &Path) -> TreePath {
 
 #[cfg(test)]
 mod tests {
+    use std::{fs, thread::sleep, time::Duration};
+
     use super::*;
+
+    #[test]
+    fn a_busy_file_that_is_excluded_is_no_change() -> std::io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let top = directory.path().canonicalize()?;
+        fs::create_dir(top.join("cache"))?;
+        let inbox = Arc::<ChangeInbox>::default();
+        lock(&inbox.patterns).given = PatternList::given(&["*.log".into()], &top);
+        lock(&inbox.patterns).files.insert(Vec::new(), PatternList::given(&["cache".into()], &top).into());
+        let watcher = FolderWatcher::new(&top, inbox.clone());
+        watcher.watch(&[]);
+        watcher.watch(&["cache"]);
+        if watch_defect().is_some() {
+            return Ok(());
+        }
+        for file in ["app.log", "cache/file", "letter"] {
+            fs::write(top.join(file), "line")?;
+        }
+        // Events keep their order, so the last file's shows that the others have been seen.
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !lock(&inbox.pending).paths.touch(&["letter"]) {
+            assert!(Instant::now() < deadline, "no event came: {:?}", watcher.failure());
+            sleep(Duration::from_millis(5));
+        }
+        assert_eq!(lock(&inbox.pending).paths.0, [vec!["letter".to_owned()]].into());
+        Ok(())
+    }
 
     #[test]
     fn a_walk_visits_what_is_above_and_below_a_change() {
