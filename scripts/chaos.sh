@@ -45,7 +45,7 @@ if [[ -z $profile ]]; then
     profile=debug
     if [[ -x $target/release/chaos && ! -x $target/debug/chaos ]]; then profile=release; fi
 fi
-build=(cargo build --quiet --locked -p p2p-tests --bin chaos --bin p2p-node-tested)
+build=(cargo build --quiet --locked --workspace --bin chaos --bin p2p-node-tested)
 if [[ $profile == release ]]; then build+=(--release); fi
 if $should_build; then "${build[@]}"; fi
 exec nice -n 5 "$target/$profile/chaos" "${args[@]}"

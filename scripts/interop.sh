@@ -10,7 +10,7 @@ target=${CARGO_TARGET_DIR:-target}
 [[ $target == /* ]] || target=$PWD/$target
 
 program=${P2P_NODE:-$target/debug/p2p-node}
-[[ -n ${P2P_NODE-} ]] || cargo build --quiet --locked -p p2p-node
+[[ -n ${P2P_NODE-} ]] || cargo build --quiet --locked --workspace --bin p2p-node
 
 # This directory caches the build for later runs.
 peer=$target/interop

@@ -11,14 +11,15 @@ set -euo pipefail
 
 usage() {
     cat <<'TEXT'
-Usage: scripts/local-network.sh [-n N] [--keep] [PATH]
+Usage: scripts/local-network.sh [-n N] [--keep] [--release] [PATH]
 
 Builds p2p-node, starts N daemons on loopback and adds PATH on one. Then kills that daemon, deletes its data,
 gets PATH from another daemon, and compares.
 
-  -n N      number of daemons, 2 to 50 (default 5)
-  --keep    leave the network running afterwards, and print how to use and stop it
-  PATH      a file or directory (default: a part of the Rust toolchain, over 100 MB)
+  -n N        number of daemons, 2 to 50 (default 5)
+  --keep      leave the network running afterwards, and print how to use and stop it
+  --release   build the optimised program (default: the build that `cargo test --workspace` uses too)
+  PATH        a file or directory (default: a part of the Rust toolchain, over 100 MB)
 
 Set P2P_NODE to the absolute path of an existing program to skip the build.
 TEXT
@@ -26,6 +27,7 @@ TEXT
 
 count=5
 keep=false
+release=false
 source=
 while (($# > 0)); do
     case $1 in
@@ -35,6 +37,7 @@ while (($# > 0)); do
         ;;
     -n*) count=${1#-n} ;;
     --keep) keep=true ;;
+    --release) release=true ;;
     -h | --help)
         usage
         exit 0
@@ -176,13 +179,21 @@ toolchain_part() {
     fail "the toolchain in $sysroot is under 100 MB; give a PATH"
 }
 
+# Builds the program, and sets $program.
+build() {
+    # Only with --workspace do the libraries get the features that they have in the tests.
+    local arguments=(--workspace --bin p2p-node) profile=debug processor_minutes=18 cores
+    if $release; then arguments=(--release -p p2p-node) profile=release processor_minutes=26; fi
+    cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+    # The program's own crates wait for each other, so more than four cores gain little.
+    local minutes=$((processor_minutes / (cores < 4 ? cores : 4) + 1))
+    say "Building p2p-node ($profile). The first time, that takes about $minutes minutes here; less on a fast processor."
+    (cd -- "$root" && cargo build --locked "${arguments[@]}") || fail "the build failed"
+    program=$(cd -- "$root" && cd -- "${CARGO_TARGET_DIR:-target}/$profile" && pwd)/p2p-node
+}
+
 program=${P2P_NODE-}
-if [[ -z $program ]]; then
-    say "Building p2p-node (release)"
-    (cd -- "$root" && cargo build --release --locked -p p2p-node) || fail "the build failed"
-    target=${CARGO_TARGET_DIR:-target}
-    program=$(cd -- "$root" && cd -- "$target/release" && pwd)/p2p-node
-fi
+if [[ -z $program ]]; then build; fi
 
 source=${source:-$(toolchain_part)}
 [[ -d $source && ! -L $source ]] && source=$(cd -- "$source" && pwd)

@@ -10,7 +10,7 @@ target=${CARGO_TARGET_DIR:-target}
 [[ $target == /* ]] || target=$PWD/$target
 
 program=${P2P_NODE:-$target/debug/p2p-node}
-[[ -n ${P2P_NODE-} ]] || cargo build --quiet --locked -p p2p-node
+[[ -n ${P2P_NODE-} ]] || cargo build --quiet --locked --workspace --bin p2p-node
 
 # The client is cached for later runs. These versions run on Node.js 20 and need no native build.
 client=$target/verified-fetch

@@ -1,5 +1,5 @@
-//! Writes valid inputs for every decoder into `fuzz/corpus` as fuzzing seeds: `cargo run -p p2p-protocol --example
-//! seeds`.
+//! Writes valid inputs for every decoder into `fuzz/corpus` as fuzzing seeds:
+//! `cargo run -p p2p-protocol -F fuzzing --example seeds`.
 
 use std::{fs, io, path::Path};
 

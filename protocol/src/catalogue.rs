@@ -34,6 +34,7 @@ pub use name::{MAX_NAME_BYTES, MIN_ADDRESS_BYTES, NameError, check_label, check_
 pub use quotas::{CatalogueLimits, MAX_ENTRIES, PRIVATE_ENTRIES, PublisherClass};
 pub use republish::{DisplacedPublication, RepublishOrder, floor_of, republish};
 pub use shared_name::{NextVersion, SharedName, Timeline, VersionParent};
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use signed::decode_ignoring_signature;
 pub use signed::{MAX_ENTRY_BYTES, MAX_NETWORK_BYTES, MAX_SIGNED_BYTES, PublicationId, SignedPublication};
 pub use terms::{DEFAULT_KEEP, NamePolicy, VersionTerms};

@@ -14,6 +14,7 @@ pub mod chunk;
 pub mod chunker;
 pub mod cid;
 pub mod dag;
+#[cfg(any(test, feature = "fuzzing"))]
 pub mod decoders;
 pub mod discovery;
 pub mod fetch;

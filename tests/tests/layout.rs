@@ -130,6 +130,18 @@ fn fronts_see_only_the_file_system_the_folders_and_the_status() {
     }
 }
 
+/// These crates are not built with `cfg(test)`, so a test inside them would never run.
+#[test]
+fn no_test_is_in_a_crate_that_runs_none() {
+    let mut violations = Vec::new();
+    for manifest in files("node", "toml").into_iter().filter(|manifest| manifest.text.contains("\ntest = false")) {
+        let sources = files(&manifest.path.with_file_name("src").to_string_lossy(), "rs");
+        let with_tests = sources.iter().filter(|file| file.text.contains("test]") || file.text.contains("cfg(test)"));
+        violations.extend(with_tests.map(|file| format!("{} has tests for tests/tests/units", file.path.display())));
+    }
+    assert_none(&violations);
+}
+
 fn uses_io_or_entropy(code: &str) -> bool {
     ["tokio", "std::fs", "std::net", "std::thread", "SystemTime", "rand::", "getrandom", "async fn"]
         .iter()

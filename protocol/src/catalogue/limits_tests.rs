@@ -60,6 +60,7 @@ fn versions_count_towards_the_quota_and_a_removal_always_fits() {
 
 /// Interleaves honest publications with 65,700 publications from as many throwaway identities.
 #[test]
+#[ignore = "run by .ci/run"]
 fn sybil_flood_evicts_no_known_publisher() {
     const FLOOD: u32 = 65_700;
     let keypair = |number: u32| {
@@ -139,6 +140,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
+    #[ignore = "run by .ci/run"]
     fn eviction_is_independent_of_arrival_order(publications in vec(any_publication(), 0..30), seed in any::<u64>()) {
         let limits = CatalogueLimits { entries: 8, entries_per_publisher: 5 };
         let merged = |publications: &[SignedPublication]| {

@@ -150,6 +150,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
+    #[ignore = "run by .ci/run"]
     fn content_defined_cuts_depend_on_the_bytes_alone(
         seed: u8,
         // A run of zeros is cut only at the maximum chunk size.

@@ -140,6 +140,7 @@ impl AddressChurnModel {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn all_peers_connect_after_a_year_of_address_changes() {
     let ids = (0..MACHINES).map(|_| PeerId::random()).collect();
     let (machines, tables) = ((0..MACHINES).map(|_| None).collect(), vec![BTreeMap::new(); MACHINES]);

@@ -265,6 +265,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "run by .ci/run"]
     fn dials_exactly_the_eligible_peers_deterministically(
         responses in prop::collection::vec(any_response(), usize::from(PEERS)),
         bootstraps in prop::collection::vec((0..u16::from(PEERS), any::<bool>()), 0..20),

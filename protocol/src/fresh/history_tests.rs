@@ -362,6 +362,7 @@ impl QuorumModel {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn fresh_read_sees_committed_writes_under_any_delay() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = number("P2P_TEST_SEED").unwrap_or(1);

@@ -84,6 +84,7 @@ fn draining_peer_serves_but_accepts_no_chunks() {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn table_is_bounded_and_failed_lookup_backs_off() {
     let (now, mut table) = (Instant::now(), LocateTable::new(peer(1), true));
     for number in 0..MAX_KNOWN_PEERS + 10 {

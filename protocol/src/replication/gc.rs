@@ -382,6 +382,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "run by .ci/run"]
     fn catch_up_records_are_bounded() {
         let start = Instant::now();
         let (mut gc, _) = node(start);

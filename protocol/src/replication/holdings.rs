@@ -326,6 +326,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "run by .ci/run"]
     fn records_are_bounded_and_counted() {
         let (start, mut holdings) = (Instant::now(), PeerHoldings::default());
         for at in 0..70_000_u32 {

@@ -109,6 +109,7 @@ fn replay<'a>(log: impl IntoIterator<Item = &'a Publication>) -> NameReplica {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn every_order_gives_the_same_heads_and_only_a_publisher_frees_its_versions() {
     for seed in 0..SEEDS {
         let mut rng = SeededRng::new(seed);
@@ -133,6 +134,7 @@ fn every_order_gives_the_same_heads_and_only_a_publisher_frees_its_versions() {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn a_replaced_or_removed_version_never_comes_back() {
     for seed in 0..SEEDS {
         let log = run(&mut SeededRng::new(seed), false);

@@ -107,6 +107,7 @@ fn golden_roots() {
 
 /// A store that follows edits one comparison at a time ends with exactly the nodes that define the final set.
 #[test]
+#[ignore = "run by .ci/run"]
 fn a_set_has_one_form_whatever_the_order_of_edits() {
     let pool = entries(0..8000);
     for seed in 0..60 {
@@ -144,6 +145,7 @@ fn a_set_has_one_form_whatever_the_order_of_edits() {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn a_comparison_lists_exactly_the_differences() {
     let pool = entries(0..8000);
     for seed in 0..200 {
@@ -174,6 +176,7 @@ fn a_comparison_lists_exactly_the_differences() {
 
 /// A changed file three folders deep replaces four chunks.
 #[test]
+#[ignore = "run by .ci/run"]
 fn one_changed_file_costs_a_few_nodes() {
     let (old, new) = (write(entries(0..300_000)), write(entries(4..300_004)));
     let (changes, bytes, rounds) = compare(&old, &new, KeyRangeSet::all());

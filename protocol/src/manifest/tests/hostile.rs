@@ -92,6 +92,7 @@ fn reordered_leaves_terminate_without_duplicates() {
 
 /// An unavailable leaf is skipped in every range, and the other leaves are listed.
 #[test]
+#[ignore = "run by .ci/run"]
 fn missing_leaf_is_skipped() {
     let written = entries(0..2000);
     for lost in 0..16_usize {
@@ -114,6 +115,7 @@ fn missing_leaf_is_skipped() {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn forged_or_missing_inner_node_does_not_hide_siblings() {
     let written = entries(0..140_000);
     let mut source = ManifestFixture::default();

@@ -61,6 +61,7 @@ proptest! {
 
     /// Most keys are clustered in a small part of the keyspace, as if chosen by an attacker.
     #[test]
+    #[ignore = "run by .ci/run"]
     fn clustered_keys_are_found_like_others(corner in 0_u8..255, others in 0_usize..200, from: u16, near: u16) {
         let mut written = MANY.clone();
         let stride = written.len() / (others + 1);
@@ -150,6 +151,7 @@ fn writer_emits_chunks_incrementally() {
 
 /// Checks the read cost for which the layout was chosen.
 #[test]
+#[ignore = "run by .ci/run"]
 fn a_thousandth_of_a_large_manifest_is_read_in_three_leaves() {
     let written = entries(0..100_000);
     let mut source = ManifestFixture::default();
@@ -176,6 +178,7 @@ fn a_thousandth_of_a_large_manifest_is_read_in_three_leaves() {
 
 /// A manifest with over 131,072 entries has two inner levels.
 #[test]
+#[ignore = "run by .ci/run"]
 fn a_manifest_of_two_inner_levels_is_read_and_its_own_chunks_are_found() {
     let written = entries(0..140_000);
     let mut source = ManifestFixture::default();

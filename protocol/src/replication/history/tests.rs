@@ -94,6 +94,7 @@ fn shuffled_versions(rng: &mut SeededRng) -> Vec<(u64, ManifestRef)> {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn rows_are_exact_for_any_order_of_arrival_and_any_failures() {
     for seed in 0..5000 {
         let (mut rng, mut table, mut live) = (SeededRng::new(seed), MaskTable::default(), HistoryVersions::new());
@@ -118,6 +119,7 @@ fn rows_are_exact_for_any_order_of_arrival_and_any_failures() {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn no_listed_chunk_is_released_when_versions_go_or_are_replaced_in_any_order() {
     for seed in 0..2000 {
         let (mut rng, mut table, mut live) = (SeededRng::new(seed), MaskTable::default(), HistoryVersions::new());

@@ -379,6 +379,7 @@ fn inline_listings_are_batched_and_do_not_wait_for_manifests() {
 }
 
 #[test]
+#[ignore = "run by .ci/run"]
 fn large_catalogue_is_fully_indexed_with_bounded_memory() {
     let (now, mut indexer) = (Instant::now(), ManifestIndexer::new(GRACE, BTreeMap::new()));
     let all = 0..5 * MAX_PENDING as u64;
