@@ -65,6 +65,10 @@ pub async fn forecast_matches_the_disks(world: &mut World, step: &Step) -> Verdi
 async fn require_copies(client: &Client, heads: Vec<String>, disks: &[Store], promised: usize, claim: &str) -> Verdict {
     for head in heads {
         let parts = client.command::<StatRequest>(json!({ "reference": head, "placement": true })).await;
+        // A repository keeps one version, so the next one takes this head away.
+        if parts.is_err() && !all_heads(client).await.contains(&head) {
+            continue;
+        }
         for part in readable(SAFE_NEEDS_EVIDENCE, &format!("{claim}, and {head}"), parts)? {
             let StatPart::Placement(chunk) = part else { continue };
             let cid: Cid = chunk.cid.parse().expect("a CID");
