@@ -10,7 +10,7 @@ use p2p_tests::process::{
     Cluster, Daemon, ScratchDir, TIMEOUT,
     prometheus::{self, Prometheus, fixed_address},
     segments::corrupt,
-    utf8,
+    text, tree, utf8,
     wait::check,
     wait_until,
 };
@@ -85,7 +85,10 @@ fn lost_machine() {
     let settings = ["--repair-delay", "60s", "--audit-interval", "2s"];
     let (mut cluster, addresses, prometheus) = monitored_cluster(4, &settings, |_| "2GiB");
     let work = ScratchDir::new("goes");
-    let root = cluster[0].add_random(&work.join("file"), 901, 12 * MIB);
+    let file = work.join("file");
+    tree::write_random(&file, 901, 2 * MIB);
+    // The adder keeps a surplus copy, so as few as a quarter of the chunks are left with two. Among 128, some are.
+    let root = text(&cluster[0].json(["add", "--chunker", "size-16384", utf8(&file)])["cid"]);
     prometheus.wait_for_alerts("no alert is active", &[]);
     cluster.nodes[3].kill();
     let missing = "P2pNodeCopiesMissing";

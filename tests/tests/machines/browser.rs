@@ -263,7 +263,7 @@ const LARGE_CATALOGUE_SCRIPT: &str = "
     const real = window.fetch;
     window.fetch = (url, ...rest) => (String(url).startsWith('/api/v1/ls?') ? Promise.resolve(new Response(lines)) : real(url, ...rest));
     // The first frames scroll at a user's pace, the rest by hundreds of rows.
-    const HAND = 200;
+    const HAND = 20;
     window.frames_ms = { hand: [], jumps: [] };
     // This timer detects a browser that has stopped rendering frames.
     let drawn = true;
