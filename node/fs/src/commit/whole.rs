@@ -50,6 +50,8 @@ pub(crate) struct WholeTree {
     pub(crate) parent: VersionParent,
     /// The version that the tree is a change of.
     pub(crate) previous: Option<Publication>,
+    /// The roots of the heads that the name had.
+    pub(crate) known_roots: Vec<Cid>,
     pub(crate) key: Option<ContentKey>,
     /// Whether the name is encrypted.
     pub(crate) is_sealed: bool,
@@ -259,6 +261,11 @@ impl Fs {
         volume.publish_earlier_writes(&mut publisher).await?;
         let before = catalogue.writable(name);
         let writer = self.claim_whole(whole, &before, author)?;
+        // A version replaces its machine's earlier ones, and a folder must not do that to an add that it has not seen.
+        let is_unseen = |head: &Publication| head.publisher == self.local() && !whole.known_roots.contains(&head.root);
+        if matches!(author, Author::Sync(_)) && before.active().flat_map(Timeline::heads).any(is_unseen) {
+            return Err(FsError::Changed(name.to_owned()));
+        }
         if let Some(shown) = emptiness(root, &draft).filter(|_| !whole.request.allow_empty)
             && before.active().flat_map(Timeline::heads).any(|head| head.size > 0)
         {

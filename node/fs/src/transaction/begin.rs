@@ -243,6 +243,7 @@ impl Fs {
             replicas: request.replicas.unwrap_or(inherited.unwrap_or(0).max(least)),
             preserve: request.preserve.unwrap_or(policy.preserve),
             previous: previous.cloned(),
+            known_roots: shared.active().flat_map(|line| line.heads()).map(|head| head.root).collect(),
             copied: None,
             root: NewRoot::Empty,
             time: None,
