@@ -152,7 +152,7 @@ impl NameServer {
     /// # Panics
     /// If it does not start.
     #[track_caller]
-    pub fn new(machine: &Machine, program: &str, address: &str) -> Self {
+    pub fn new(machine: &RoutedMachine, program: &str, address: &str) -> Self {
         let scratch = ScratchDir::new("names");
         fs::write(scratch.join("resolv.conf"), "nameserver 127.0.0.1\n").expect("write file");
         fs::write(scratch.join("address"), address).expect("write file");
@@ -176,7 +176,7 @@ impl NameServer {
 
     /// Makes a daemon run on `machine` and resolve names with this server, which must run there too.
     #[must_use]
-    pub fn on(&self, machine: &Machine, options: DaemonOptions) -> DaemonOptions {
+    pub fn on(&self, machine: &RoutedMachine, options: DaemonOptions) -> DaemonOptions {
         let bound = format!("mount --bind {} /etc/resolv.conf && exec \"$@\"", self.1.join("resolv.conf").display());
         options.prefix(["ip", "netns", "exec", &machine.namespace, "sh", "-c", &bound, "sh"].map(OsString::from))
     }
@@ -193,7 +193,7 @@ impl Drop for NameServer {
 
 /// A machine, and the routers between it and the internet, the outermost first.
 #[derive(Clone, Debug)]
-pub struct Machine {
+pub struct RoutedMachine {
     namespace: String,
     routers: Vec<String>,
     nats: Vec<Nat>,
@@ -240,7 +240,7 @@ impl Internet {
 
     /// Adds a machine that is directly on the internet.
     #[track_caller]
-    pub fn add_server(&mut self, family: AddressFamily) -> Machine {
+    pub fn add_server(&mut self, family: AddressFamily) -> RoutedMachine {
         let (namespace, host) = (self.create_namespace("server"), self.next_host());
         self.plug(host, &namespace, "eth0");
         if family == AddressFamily::DualStack {
@@ -252,16 +252,21 @@ impl Internet {
                          iifname \"eth0\" meta l4proto { tcp, udp } ct state new drop; }\n}";
             load_rules(&namespace, firewall).unwrap_or_else(|reason| panic!("nft: {reason}"));
         }
-        Machine { namespace, routers: Vec::new(), nats: Vec::new(), host, address: host }
+        RoutedMachine { namespace, routers: Vec::new(), nats: Vec::new(), host, address: host }
     }
 
     /// Adds an IPv4-only machine behind the given routers, outermost first.
     #[track_caller]
-    pub fn add_behind(&mut self, nats: &[Nat]) -> Machine {
+    pub fn add_behind(&mut self, nats: &[Nat]) -> RoutedMachine {
         let host = self.next_host();
         let routers = nats.iter().map(|_| self.create_namespace("router")).collect();
-        let machine =
-            Machine { namespace: self.create_namespace("machine"), routers, nats: nats.to_vec(), host, address: host };
+        let machine = RoutedMachine {
+            namespace: self.create_namespace("machine"),
+            routers,
+            nats: nats.to_vec(),
+            host,
+            address: host,
+        };
         (0..nats.len()).for_each(|level| self.connect(&machine, level));
         let mapping_routers =
             machine.routers.iter().zip(nats).filter(|(_, nat)| matches!(nat, Nat::NatPmp | Nat::Upnp));
@@ -271,7 +276,7 @@ impl Internet {
 
     /// Adds a machine behind the outermost router of `machine`, in a separate subnet.
     #[track_caller]
-    pub fn add_beside(&mut self, machine: &Machine) -> Machine {
+    pub fn add_beside(&mut self, machine: &RoutedMachine) -> RoutedMachine {
         let (namespace, router) = (self.create_namespace("machine"), &machine.routers[0]);
         run_ip(&["-n", router, "link", "add", "guests", "type", "veth", "peer", "name", "eth0", "netns", &namespace]);
         run_ip(&["-n", router, "address", "add", "192.168.100.1/24", "dev", "guests"]);
@@ -279,12 +284,12 @@ impl Internet {
         run_ip(&["-n", &namespace, "address", "add", "192.168.100.2/24", "dev", "eth0"]);
         run_ip(&["-n", &namespace, "link", "set", "eth0", "up"]);
         run_ip(&["-n", &namespace, "route", "add", "default", "via", "192.168.100.1"]);
-        Machine { namespace, ..machine.clone() }
+        RoutedMachine { namespace, ..machine.clone() }
     }
 
     /// Gives a machine's outermost router a new public address, as ISPs do overnight, and returns it.
     #[track_caller]
-    pub fn renumber(&mut self, machine: &mut Machine) -> String {
+    pub fn renumber(&mut self, machine: &mut RoutedMachine) -> String {
         let old = machine.public_address();
         machine.address = self.next_host();
         run_ip(&["-n", &machine.routers[0], "address", "delete", &format!("{old}/24"), "dev", "wan"]);
@@ -301,7 +306,7 @@ impl Internet {
     }
 
     /// Sets up the links and NAT rules of a machine's router at `level` (0 is outermost).
-    fn connect(&self, machine: &Machine, level: usize) {
+    fn connect(&self, machine: &RoutedMachine, level: usize) {
         let (router, nat) = (&machine.routers[level], machine.nats[level]);
         if level == 0 {
             self.plug(machine.host, router, "wan");
@@ -335,7 +340,7 @@ impl Internet {
 
     /// Reboots a machine's outermost router, which loses all its mappings.
     #[track_caller]
-    pub fn reboot(&mut self, machine: &mut Machine) {
+    pub fn reboot(&mut self, machine: &mut RoutedMachine) {
         run_ip(&["netns", "del", &machine.routers[0]]);
         reaper::unregister_namespace(&machine.routers[0]);
         self.namespaces.retain(|name| *name != machine.routers[0]);
@@ -355,7 +360,7 @@ impl Default for Internet {
     }
 }
 
-impl Machine {
+impl RoutedMachine {
     /// Returns the public IPv4 address.
     pub fn public_address(&self) -> String {
         format!("11.0.0.{}", self.address)

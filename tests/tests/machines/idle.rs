@@ -68,7 +68,6 @@ fn idle_traffic() {
     }
     // Simultaneous dials and discovery rounds add to some restarts, so the bound is on the median.
     costs.sort_unstable();
-    println!("COSTS {costs:?}");
     assert!(costs[costs.len() / 2] < 10_000, "bytes per neighbour for each restart: {costs:?}");
 }
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 use libtest_mimic::Trial;
 use p2p_tests::process::{
     Daemon, ScratchDir, TIMEOUT,
-    routers::{AddressFamily, Internet, Machine, NameServer, Nat, port_mapping_trial, trial},
+    routers::{AddressFamily, Internet, NameServer, Nat, RoutedMachine, port_mapping_trial, trial},
     text, tree, utf8,
     wait::check,
     wait_until,
@@ -53,7 +53,7 @@ pub fn trials() -> Vec<Trial> {
 }
 
 /// Starts a daemon as a user would, but without mDNS, which would find no peers here.
-fn start(machine: &Machine, bootstrap: Option<&Daemon>, capacity: &str) -> Daemon {
+fn start(machine: &RoutedMachine, bootstrap: Option<&Daemon>, capacity: &str) -> Daemon {
     let options = machine.on(NODE.daemon().listen::<String>([]).capacity(capacity));
     match bootstrap {
         Some(hub) => options.bootstrap(hub).start(),
@@ -78,7 +78,7 @@ fn wait_for_path(one: &Daemon, other: &Daemon, expected: &str) {
 }
 
 /// Connects two machines that know only a third one, and transfers a file between them.
-fn connect_and_transfer(internet: &mut Internet, one: &Machine, other: &Machine, expected: &str) {
+fn connect_and_transfer(internet: &mut Internet, one: &RoutedMachine, other: &RoutedMachine, expected: &str) {
     let server = internet.add_server(AddressFamily::DualStack);
     // The hub has no space for the file, so the file must come from the other machine.
     let hub = start(&server, None, "1MiB");
@@ -119,7 +119,7 @@ fn port_mapping(nat: Nat) {
     let mut internet = Internet::new();
     let (home, remote) = (internet.add_behind(&[nat]), internet.add_behind(&[Nat::Symmetric]));
     let without_join_code =
-        |machine: &Machine| machine.on(NODE.daemon().listen::<String>([]).environment("P2P_NODE_JOIN", ""));
+        |machine: &RoutedMachine| machine.on(NODE.daemon().listen::<String>([]).environment("P2P_NODE_JOIN", ""));
     let one = without_join_code(&home).start();
     wait_until("the router has mapped the ports", TIMEOUT, || {
         let listen = one.status()["listen"].to_string();
