@@ -275,6 +275,11 @@ impl BaseVersion {
         base
     }
 
+    /// Returns the base of a folder that belongs to the timeline of `version`, and has none of its content.
+    pub fn beside(version: &Publication) -> Self {
+        Self::empty(version.root, version.origins())
+    }
+
     pub(super) fn empty(root: Cid, origins: impl IntoIterator<Item = TimelineOrigin>) -> Self {
         Self { root, origins: origins.into_iter().collect(), versions: BTreeMap::new(), spares: BTreeSet::new() }
     }

@@ -275,6 +275,10 @@ pub async fn restore(world: &mut World, step: &Step) -> Verdict {
         let Some((tree, _)) = record.trashed.clone().filter(|(_, until)| Instant::now() < *until) else {
             return Ok(());
         };
+        // A name that a drive has emptied just before its removal comes back with its files.
+        if tree.is_empty() {
+            record.dispute();
+        }
         (step.name.to_owned(), tree)
     } else {
         let versions = client.history(step.name).await.unwrap_or_default();

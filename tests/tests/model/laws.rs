@@ -89,7 +89,9 @@ pub fn on_answer(world: &mut World, step: &Step, intent: &Intent, answer: &Answe
     match record.admits(step.machine, intent.way) {
         Some(false) => require!(A_CLAIM_BINDS, answer.is_err(), "`{step}` passes the claim {:?}", record.claim),
         Some(true) if is_calm && intent.is_valid && record.undecided.is_empty() => {
-            require!(ONE_WAY_IN, answer.is_ok(), "`{step}` fails: {answer:?}");
+            // After such a `restore`, an edit would store plain text in an encrypted name.
+            let is_unsealed = answer.as_ref().is_err_and(|why| why.message.contains("from before the encryption"));
+            require!(ONE_WAY_IN, answer.is_ok() || is_unsealed && !record.has_policy, "`{step}` fails: {answer:?}");
         }
         _ => {}
     }
@@ -300,8 +302,8 @@ async fn can_be_had_back(
     for (history, is_trashed) in current.map(|line| (format!("{}/{}", line.publisher, line.name), false)).chain(trashed)
     {
         let versions = readable(CAN_BE_HAD_BACK, &format!("the history of {history}"), client.history(&history).await)?;
-        // A CID that is also in use stands for that history, and not for the one in the trash.
-        is_all_read &= !is_trashed || versions.iter().any(|version| version.removed);
+        // A CID that another name has too may stand for that history, and not for the one in the trash.
+        is_all_read &= !is_trashed || versions.iter().any(|version| version.removed && version.name.starts_with(name));
         for version in versions.iter().filter(|version| !version.removed) {
             let reference = match version.kind {
                 EntryKind::Encrypted if is_trashed => {

@@ -36,10 +36,15 @@ impl FolderStanding {
     /// Keeps the next version from replacing what this machine has added since the folder's base. Only a user's command
     /// may do that, and a first round that is resumed after a restart has none.
     pub(super) fn spare_own_adds(&mut self, fs: &Fs) {
-        let VersionParent::Folder(base) = &mut self.parent else { return };
-        for head in &self.heads {
-            if head.publisher == fs.local() && head.root != base.root && head.writer_kind() != Some(WriterKind::Sync) {
+        let (mut base, own_root) = match (&self.parent, self.heads.first()) {
+            (VersionParent::Folder(base), _) => (base.clone(), Some(base.root)),
+            (_, Some(current)) => (BaseVersion::beside(current), None),
+            (_, None) => return,
+        };
+        for head in self.heads.iter().filter(|head| head.publisher == fs.local()) {
+            if Some(head.root) != own_root && head.writer_kind() != Some(WriterKind::Sync) {
                 base.spare(head);
+                self.parent = VersionParent::Folder(base.clone());
             }
         }
     }

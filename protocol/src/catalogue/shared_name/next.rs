@@ -254,7 +254,11 @@ impl SharedName {
         }
         if let Some(line) = self.successor(&base.origins) {
             let is_same = !line.origins.is_disjoint(&base.origins);
-            return if is_same { base } else { BaseVersion::empty(base.root, line.current().origins()) };
+            if is_same {
+                return base;
+            }
+            // A synced folder also spares what was added after its name was removed.
+            return BaseVersion { spares: base.spares, ..BaseVersion::empty(base.root, line.current().origins()) };
         }
         // A name that is added anew leaves the old one in the trash. Unnamed content is the same, so it comes back.
         let related = || self.timelines.iter().filter(|line| line.shares_founder(&base.origins));
