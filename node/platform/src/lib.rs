@@ -12,6 +12,7 @@ pub mod local_socket;
 pub mod machine;
 mod names;
 pub mod network;
+mod open_files;
 pub mod privacy;
 pub mod process;
 pub mod service;
@@ -35,6 +36,7 @@ pub use self::unix::*;
 pub use self::windows::*;
 pub use self::{
     names::{is_device_name, is_reserved_character},
+    open_files::OpenFiles,
     status::{ExtendedAttributes, FileId, FileKind, FileStatus, FileSystemSpace, FileTime},
 };
 

@@ -57,7 +57,7 @@ pub fn link_status(path: &Path) -> io::Result<FileStatus> {
 
 /// Opens what `path` leads to for reading.
 pub fn open_file(path: &Path) -> io::Result<File> {
-    Ok(rustix::fs::open(path, READ, Mode::empty())?.into())
+    lease::open_past_lease(|| rustix::fs::open(path, READ, Mode::empty()))
 }
 
 /// Opens or creates a file that only this user can read.

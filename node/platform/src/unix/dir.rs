@@ -11,7 +11,10 @@ use std::{
 
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, RenameFlags, Uid};
 
-use super::{FileHandle, READ, is_unsupported, kind_from, only_modified, os_str, raw_mode, space_from, status_from};
+use super::{
+    FileHandle, READ, is_unsupported, kind_from, lease::open_past_lease, only_modified, os_str, raw_mode, space_from,
+    status_from,
+};
 use crate::{FileKind, FileStatus, FileSystemSpace, FileTime};
 
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
@@ -50,17 +53,17 @@ impl Dir {
 
     /// Opens a file for reading.
     pub fn open_file(&self, name: impl AsRef<OsStr>) -> io::Result<File> {
-        Ok(rustix::fs::openat(self, name.as_ref(), READ | OFlags::NOFOLLOW, Mode::empty())?.into())
+        open_past_lease(|| rustix::fs::openat(self, name.as_ref(), READ | OFlags::NOFOLLOW, Mode::empty()))
     }
 
     /// Opens the file that an entry leads to for reading.
     pub fn follow_to_file(&self, name: impl AsRef<OsStr>) -> io::Result<File> {
-        Ok(rustix::fs::openat(self, name.as_ref(), READ, Mode::empty())?.into())
+        open_past_lease(|| rustix::fs::openat(self, name.as_ref(), READ, Mode::empty()))
     }
 
     /// Opens an existing file for reading and writing.
     pub fn open_writable(&self, name: impl AsRef<OsStr>) -> io::Result<File> {
-        Ok(rustix::fs::openat(self, name.as_ref(), WRITE, Mode::empty())?.into())
+        open_past_lease(|| rustix::fs::openat(self, name.as_ref(), WRITE, Mode::empty()))
     }
 
     /// Creates a file, and fails if the name is taken. The umask applies to `mode`.

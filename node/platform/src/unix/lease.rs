@@ -1,12 +1,35 @@
 //! Asks whether a file is open for writing (fcntl(2), "Leases").
 
-use std::fs::File;
+use std::{
+    fs::File,
+    io,
+    os::fd::OwnedFd,
+    thread,
+    time::{Duration, Instant},
+};
+
+use rustix::io::Errno;
+
+/// Linux takes a lease away after `fs.lease-break-time`, which is 45 s by default.
+const LEASE_PATIENCE: Duration = Duration::from_secs(50);
+const LEASE_POLL: Duration = Duration::from_millis(10);
+
+/// Repeats a non-blocking `open` while another program, such as Samba, gives its lease back (fcntl(2), "Leases").
+pub(super) fn open_past_lease(open: impl Fn() -> Result<OwnedFd, Errno>) -> io::Result<File> {
+    let began = Instant::now();
+    loop {
+        match open() {
+            Err(Errno::WOULDBLOCK) if began.elapsed() < LEASE_PATIENCE => thread::sleep(LEASE_POLL),
+            opened => return Ok(opened?.into()),
+        }
+    }
+}
 
 /// Returns whether any program has the file open or mapped for writing, or `None` if the system cannot tell. `file`
 /// must be open for reading only.
 #[cfg(target_os = "linux")]
 pub fn has_writer(file: &File) -> Option<bool> {
-    use std::{io, os::fd::AsRawFd as _};
+    use std::os::fd::AsRawFd as _;
 
     use nix::libc;
 
