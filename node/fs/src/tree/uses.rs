@@ -29,7 +29,8 @@ const CROWDED: usize = 1 << 16;
 const MAX_UNREAD: usize = 1 << 20;
 const MAX_READ: usize = 1 << 25;
 /// Trees whose counts are kept. Each takes at most 1.2 MiB of memory, and 78 bytes of scratch space per chunk.
-const CACHED_TREES: usize = 4;
+/// A machine syncs at most as many folders. Without its counts, a save reads the root of every file in the tree.
+const CACHED_TREES: usize = 64;
 /// Chunks below which a tree is walked in a few round trips, and so does not displace a large one.
 const MIN_CACHED_CHUNKS: u64 = 64;
 
