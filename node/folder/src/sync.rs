@@ -8,6 +8,7 @@
 mod changes;
 mod guide;
 mod loss_watch;
+mod patterns;
 mod plan;
 mod record;
 mod round;
@@ -42,7 +43,11 @@ use tokio::{
     task::JoinHandle,
 };
 
-pub use self::{record::SyncOptions, two_way::FirstContact, worker::RoundReport};
+pub use self::{
+    record::SyncOptions,
+    two_way::{FirstContact, WithheldEntries},
+    worker::RoundReport,
+};
 use self::{
     record::SyncRecord,
     two_way::TwoWayWorker,
@@ -124,6 +129,8 @@ pub enum FolderCondition {
     InStep,
     /// So many files vanished that they stay in the store until the user confirms.
     DeletionsWait(u64),
+    /// Another machine's change of a pattern file would send these entries, which stay here until the user confirms.
+    Withholds(WithheldEntries),
     /// It is saved, but its name gives this version, which did not come from it.
     Apart(Box<Publication>),
     /// Its two-way name has this head, which cannot be merged: it has this fault, or an older program has made it.
@@ -324,6 +331,13 @@ impl SyncService {
     pub async fn name_of(&self, path: &Path) -> Option<String> {
         let path = self.listed_path(path).await;
         lock(&self.folders).get(&path).map(|folder| folder.view.borrow().record.name.clone())
+    }
+
+    /// Returns the name under which the folder at `path` was last synced both ways, by any daemon.
+    #[boxed]
+    pub async fn recorded_name(&self, path: &Path) -> Option<String> {
+        let path = path.to_owned();
+        tokio::task::spawn_blocking(move || two_way::recorded_name(&path)).await.ok()?
     }
 
     /// Keeps a folder under `name` from now on, and returns after a whole scan.

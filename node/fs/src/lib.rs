@@ -90,6 +90,7 @@ pub use self::{
     reference::TypedReference,
     remove::RemovalTarget,
     repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
+    side_effects::is_side_effect,
     transaction::{AddSource, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest},
     view::{FsEntry, View, ViewedEntry},
     what_if::LossForecast,

@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// Returns whether a path is an editor's lock file, or a file manager's record of a folder.
-pub(crate) fn is_side_effect(path: &[String]) -> bool {
+pub fn is_side_effect(path: &[String]) -> bool {
     let Some(name) = path.last() else { return false };
     let is_lock = name.starts_with(".~lock.") || name.starts_with("~$") || name.starts_with(".#");
     let is_swap =

@@ -420,3 +420,38 @@ fn both_releases_share_a_two_way_folder_and_their_status() {
         });
     }
 }
+
+#[test]
+#[ignore = "run by scripts/upgrade.sh"]
+fn both_releases_share_a_repository_and_a_database_and_stay_quiet() {
+    let work = |who: &str| {
+        format!(
+            r#"mkdir -p docs; cd docs; git init -q; echo {who} >{who}; git add {who}
+            git -c user.name=a -c user.email=a@example.org commit -qm {who}
+            python3 -c "import sqlite3; sqlite3.connect('a.db').execute('create table {who}(x)')""#
+        )
+    };
+    let old = UserHome::new(last_release().daemon().start(), &work("one"));
+    let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), "");
+    new.node.wait_for_peers(1);
+    let settle = || [&old, &new, &old].map(|home| home.fields("sync --two-way docs", &["state", "conflicts"]).concat());
+    settle();
+    for (home, script) in [(&new, work("two")), (&old, work("three")), (&new, "git -C docs rm -q --cached one".into())]
+    {
+        home.shell(&script);
+        settle();
+        let versions = new.fields("history docs", &["version"]);
+        let look = "cd docs; git fsck; git log --format=%s; git status -s; cksum a.db";
+        assert_eq!(old.shell(look), new.shell(look));
+        assert_eq!(settle(), ["in_step 0"; 3]);
+        assert_eq!(new.fields("history docs", &["version"]), versions);
+    }
+
+    // The record of the last release shows this one that nothing has changed.
+    let versions = new.fields("history docs", &["version"]);
+    old.run("sync --stop docs").ok();
+    new.run("sync --stop docs").ok();
+    new.shell(&format!("rm -r docs; mv {} docs", old.path("docs").display()));
+    new.run("sync --two-way docs").ok();
+    assert_eq!(new.fields("history docs", &["version"]), versions);
+}

@@ -76,6 +76,7 @@ fn story(page: &str) -> (&'static str, &'static str) {
         "getting-files" => {
             ("versions photos 1 holiday/2024; versions docs 4 scans", "grep -x 3 out/count; test -s old/a.jpg")
         }
+        "ignoring" => ("p2p-node sync --two-way Documents", "p2p-node cat Documents/.p2pignore | grep node_modules"),
         "names" => (
             "versions documents 1 Documents; versions thesis 2 scans",
             "p2p-node ls --removed | grep thesis@1; ! p2p-node ls --removed | grep ^thesis/",

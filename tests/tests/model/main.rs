@@ -6,6 +6,7 @@
 //! fronts.rs    the operations             events.rs    what happens to machines
 //! record.rs    what was acknowledged      laws.rs      the checks, one for each law
 //! two_way.rs   the operations and checks of a two-way name
+//! ignored.rs   its patterns, and the private files behind them
 //! mishaps.rs   slips and disasters        truth.rs     the verdict against the disks
 //! ```
 //!
@@ -14,6 +15,7 @@
 
 mod events;
 mod fronts;
+mod ignored;
 mod laws;
 mod mishaps;
 mod record;

@@ -7,7 +7,7 @@ use std::fmt;
 use futures::future::LocalBoxFuture;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use super::{World, events, fronts, laws::Verdict, mishaps, truth, two_way};
+use super::{World, events, fronts, ignored, laws::Verdict, mishaps, truth, two_way};
 use crate::machines::{LABELS, Machine};
 
 /// Few names and paths, so that the steps meet.
@@ -112,6 +112,10 @@ static TABLE: &[Row] = table![
     "get-and-add"     TwoWay      2  two_way::get_and_add,
     "undelete"        TwoWay      2  two_way::remove_and_restore,
     "folder-backup"   TwoWay      4  two_way::back_up_or_restore,
+    "ignore"          TwoWay      5  ignored::add_private_file,
+    "unignore"        TwoWay      4  ignored::drop_patterns_of_others,
+    "rm-patterns"     TwoWay      2  ignored::remove_pattern_file,
+    "chmod"           TwoWay      2  two_way::change_mode,
 
     "kill"            Machine     2  events::kill,
     "restart"         Machine     3  events::restart,
@@ -226,8 +230,13 @@ pub fn draw(seed: u64) -> Vec<Step> {
 /// Returns the trace of a seed for the two-way name, with the same events.
 pub fn draw_two_way(seed: u64) -> Vec<Step> {
     let start = "desk save shared/sub/d; pi join shared; laptop join shared";
-    let is_affordable = |row: &Row| row.word != "wait-day" || two_way::has_long_waits(seed);
-    draw_from(seed, start, |row| matches!(row.target, Target::TwoWay | Target::Machine) && is_affordable(row))
+    let is_drawn = |row: &Row| match row.word {
+        "wait-day" => two_way::has_long_waits(seed),
+        // They cause whole scans and excuse returns, either of which could hide a fault.
+        "ignore" | "unignore" | "rm-patterns" | "chmod" => !seed.is_multiple_of(4),
+        _ => true,
+    };
+    draw_from(seed, start, |row| matches!(row.target, Target::TwoWay | Target::Machine) && is_drawn(row))
 }
 
 fn draw_from(seed: u64, start: &str, is_drawn: impl Fn(&Row) -> bool) -> Vec<Step> {

@@ -75,6 +75,13 @@ stories! {
         "nas add docs/a x3; nas unforget docs; laptop look docs; nas add docs/b",
     resumed_first_sync_replaces_no_later_add:
         "nas add docs/a; desk sync docs/sub/d killed-8; desk add-with-policy docs/c",
+    resumed_first_sync_of_a_new_name_replaces_no_later_add:
+        "desk sync docs/sub/d killed-8; desk add-with-policy docs/c",
+    folder_replaces_no_add_after_a_removal:
+        "nas sync docs/c; nas rm-name docs; nas add docs/b; nas sync docs/a",
+    ignored_file_outlasts_other_patterns_and_a_new_data_directory:
+        "desk save shared/a; pi join shared; pi ignore shared; desk unignore shared; pi wipe; pi join shared;
+         desk ignore shared; nas rm-patterns shared",
     machines_without_their_network_or_room_lose_nothing:
         "nas add docs/a; desk add docs/b; nas lose-network docs/a; pi lose-network docs/b; desk rm-when-full docs/a;
          nas add-with-policy photos/a; pi copies docs; laptop what-if docs; pi wrong-password docs/b",

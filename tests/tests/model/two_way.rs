@@ -14,7 +14,7 @@ use p2p_tests::process::two_way::files_in;
 use serde_json::json;
 
 use super::{
-    SETTLE, World, events, fronts,
+    SETTLE, World, events, fronts, ignored,
     laws::{Verdict, Violation, require},
     steps::{Pace, Step},
 };
@@ -34,6 +34,8 @@ const VERSIONS_STOP: &str = "two-way, versions stop";
 pub struct TwoWayLedger {
     machines: BTreeSet<Machine>,
     is_encrypted: bool,
+    /// The files that their machines ignore.
+    pub private: Vec<PathBuf>,
     saved: BTreeSet<String>,
     ended: BTreeSet<String>,
     /// The contents that a move may have saved from their end, or whose end is undecided.
@@ -64,7 +66,7 @@ pub fn has_long_waits(seed: u64) -> bool {
 }
 
 /// The NAS has no folder, so its steps are the laptop's.
-fn user(step: &Step) -> Machine {
+pub fn user(step: &Step) -> Machine {
     if step.machine == 0 { LABELS.len() - 1 } else { step.machine }
 }
 
@@ -73,6 +75,7 @@ fn target(world: &World, step: &Step, is_directory: bool) -> Option<PathBuf> {
     let folder = world.machines.home(user(step), NAME);
     let paths =
         files_in(&folder).into_keys().flat_map(|path| Vec::from_iter(folder.join(path).ancestors().map(PathBuf::from)));
+    let paths = paths.filter(|path| !ignored::is_pattern_or_private(path));
     let paths: BTreeSet<_> = paths.filter(|path| *path > folder && path.is_dir() == is_directory).collect();
     let pick = (world.two_way.saved.len() + usize::from(step.path.as_bytes()[0])).checked_rem(paths.len())?;
     paths.into_iter().nth(pick)
@@ -141,6 +144,17 @@ pub async fn save_deep(world: &mut World, step: &Step) -> Verdict {
 
 pub async fn edit(world: &mut World, step: &Step) -> Verdict {
     let _has_gone = target(world, step, false).map(|file| write(world, &file));
+    join(world, step).await
+}
+
+/// A new mode that is sent before another machine's change is known makes a conflict with that.
+pub async fn change_mode(world: &mut World, step: &Step) -> Verdict {
+    use std::os::unix::fs::PermissionsExt as _;
+    if let Some(Ok(file)) = target(world, step, false).map(fs::File::open) {
+        let mode = file.metadata().expect("an open file").permissions().mode();
+        file.set_permissions(fs::Permissions::from_mode(mode ^ 0o100)).expect("an own file");
+        world.two_way.may_stay.extend(std::io::read_to_string(file));
+    }
     join(world, step).await
 }
 
@@ -291,6 +305,7 @@ pub async fn back_up_or_restore(world: &mut World, step: &Step) -> Verdict {
     world.machines.kill(machine).await;
     if backup.exists() {
         fs::remove_dir_all(&folder).and_then(|()| fs::rename(&backup, &folder)).expect("a writable directory");
+        world.two_way.private.retain(|path| !path.starts_with(&folder) || path.exists());
     } else {
         assert!(Command::new("cp").arg("-a").args([folder, backup]).status().expect("cp runs").success());
     }
@@ -308,6 +323,13 @@ pub async fn at_the_end(world: &mut World) -> Verdict {
         return Ok(());
     }
     events::reunite(world).await;
+    if !world.two_way.private.is_empty() {
+        for machine in &world.two_way.machines {
+            let _may_ask = sync(world, *machine).await;
+        }
+        world.wait(4 * SETTLE).await;
+        ignored::check_and_delete(world).await?;
+    }
     let nas = world.machines.client(0);
     let mut versions = Vec::new();
     let mut lines = Vec::new();

@@ -4,12 +4,14 @@
 
 mod folders;
 mod fronts;
+mod left_out;
 mod machines;
+mod repositories;
 
 use std::{path::PathBuf, time::Duration};
 
 use p2p_node::{
-    api::commands::sync::SyncStartRequest,
+    api::commands::sync::{SyncStartRequest, SyncStopRequest},
     report::{SyncLine, SyncState},
 };
 use p2p_tests::{
@@ -78,9 +80,22 @@ impl Household {
 
     /// Changes a folder in one step, and syncs it.
     async fn change(&self, machine: Machine, script: &str) -> SyncLine {
-        self.sync_with(machine, json!({ "paused": true })).await.expect("it is paused");
+        self.pause_docs(machine).await;
         self.sh(machine, script);
         self.sync_with(machine, json!({ "paused": false })).await.expect("it is synced")
+    }
+
+    async fn pause_docs(&self, machine: Machine) {
+        self.sync_with(machine, json!({ "paused": true })).await.expect("it is paused");
+    }
+
+    async fn stop_docs(&self, machine: Machine) {
+        self.on(machine).command::<SyncStopRequest>(json!({ "path": self.docs(machine) })).await.expect("it stops");
+    }
+
+    /// Returns the files of the name.
+    async fn stored_docs(&self) -> String {
+        summary(&self.on(NAS).tree("docs").await.expect("it is whole"))
     }
 
     async fn cut_off(&mut self, machine: Machine) {

@@ -55,10 +55,15 @@ pub fn database_of(name: &str) -> Option<&str> {
     LOGS.into_iter().chain([INDEX]).find_map(|ending| name.strip_suffix(ending))
 }
 
+/// Returns whether an entry can be an SQLite database. An encrypted one has no header, and a new one no page yet.
+pub fn may_be_database(status: &FileStatus) -> bool {
+    const MIN_PAGE_BYTES: u64 = 512;
+    status.kind == platform::FileKind::File && status.size.is_multiple_of(MIN_PAGE_BYTES)
+}
+
 /// Returns whether a file is an SQLite database that is not encrypted.
 pub fn is_database(file: &File, status: &FileStatus) -> bool {
-    const MIN_PAGE_BYTES: u64 = 512;
-    status.size > 0 && status.size.is_multiple_of(MIN_PAGE_BYTES) && header(file).starts_with(MAGIC)
+    status.size > 0 && may_be_database(status) && header(file).starts_with(MAGIC)
 }
 
 /// Returns whether a program reads or writes a database. One with a write-ahead log is locked while it is open.

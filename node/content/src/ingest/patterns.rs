@@ -8,7 +8,7 @@ use std::{
     collections::BTreeSet,
     fs::File,
     io::{self, Read as _},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -24,7 +24,7 @@ pub const PATTERN_FILE: &str = ".p2pignore";
 /// Name of the directory in which a two-way folder has its record. No walk enters it.
 pub const TWO_WAY_DIRECTORY: &str = ".p2p-sync";
 /// Maximum size of a pattern file.
-const MAX_PATTERN_BYTES: u64 = 1 << 20;
+pub const MAX_PATTERN_BYTES: u64 = 1 << 20;
 /// Alternatives that the braces of one line may stand for. With more they are plain characters.
 const MAX_ALTERNATIVES: usize = 256;
 /// Synology's folders, whose names git would take for comments.
@@ -41,6 +41,7 @@ struct PatternLine {
     is_negated: bool,
     /// The pattern as git reads it, and one for each alternative of `{a,b}`. On Windows, each also as a path.
     readings: Vec<Pattern>,
+    case: Case,
 }
 
 impl PatternLine {
@@ -49,14 +50,36 @@ impl PatternLine {
         let readings = std::iter::once(pattern.to_string()).chain(alternatives(&pattern));
         let readings = readings.flat_map(|reading| BTreeSet::from([with_slashes(&reading), reading]));
         let readings = readings.filter_map(|reading| Pattern::from_bytes(reading.as_bytes())).collect();
-        Self { text: text.to_owned(), is_negated: pattern.starts_with('!'), readings }
+        Self { text: text.to_owned(), is_negated: pattern.starts_with('!'), readings, case: Case::Sensitive }
+    }
+
+    /// Reads a line of the pattern file in the directory `place`. Beyond git's rules, it may have Syncthing's prefixes,
+    /// start with the path of that directory, or end in a comment.
+    fn of_file(text: &str, place: &Path) -> Self {
+        let mut line = Self::new(text, text);
+        // A guess must not take private files back in.
+        if line.is_negated {
+            return line;
+        }
+        let mut meant = text.split_once(" # ").map_or(text, |(pattern, _)| pattern);
+        while let Some((prefix @ ("(?i)" | "(?d)"), rest)) = meant.split_at_checked(4) {
+            if prefix == "(?i)" {
+                line.case = Case::Fold;
+            }
+            meant = rest;
+        }
+        let anchored = below_place(&with_slashes(meant), place).map(|inside| format!("/{inside}"));
+        let meant = anchored.as_deref().unwrap_or(meant);
+        if meant != text && !meant.starts_with('!') {
+            line.readings.extend(Self::new(text, meant).readings);
+        }
+        line
     }
 
     fn matches(&self, path: &str, is_directory: bool) -> bool {
         let (name_at, mode) = (path.rfind('/').map(|at| at + 1), wildmatch::Mode::NO_MATCH_SLASH_LITERAL);
-        let matches = |of: &Pattern| {
-            of.matches_repo_relative_path(path.into(), name_at, Some(is_directory), Case::Sensitive, mode)
-        };
+        let matches =
+            |of: &Pattern| of.matches_repo_relative_path(path.into(), name_at, Some(is_directory), self.case, mode);
         self.readings.iter().any(matches)
     }
 }
@@ -66,9 +89,9 @@ impl PatternLine {
 pub struct PatternList(Vec<PatternLine>);
 
 impl PatternList {
-    /// Reads the text of a pattern file.
-    pub fn of_file(text: &str) -> Self {
-        Self(Self::lines(text).map(|line| PatternLine::new(line, line)).collect())
+    /// Reads the text of the pattern file in the directory `place`.
+    pub fn of_file(text: &str, place: &Path) -> Self {
+        Self(Self::lines(text).map(|line| PatternLine::of_file(line, place)).collect())
     }
 
     /// Returns the lines of a pattern file that are patterns. Any line end counts.
@@ -81,12 +104,16 @@ impl PatternList {
     /// Reads the patterns that are given for the folder at `top`. None is a comment, and each may start with the
     /// folder's own path. Blocks.
     pub fn given(patterns: &[String], top: &Path) -> Self {
-        let line = |text: &String| {
-            let (sign, pattern) = text.split_at(usize::from(text.starts_with('!')));
-            let inside = path_inside(&with_slashes(pattern), top).map(|inside| format!("{sign}/{inside}"));
-            PatternLine::new(text, inside.as_ref().unwrap_or(text))
-        };
-        Self(patterns.iter().map(line).collect())
+        Self(patterns.iter().map(|text| PatternLine::new(text, &Self::without_top(text, top))).collect())
+    }
+
+    /// Returns a given pattern in a form that holds wherever the folder at `top` is moved. Blocks.
+    pub fn without_top(given: &str, top: &Path) -> String {
+        let (sign, pattern) = given.split_at(usize::from(given.starts_with('!')));
+        match path_inside(&with_slashes(pattern), top) {
+            Some(inside) => format!("{sign}/{inside}"),
+            None => given.to_owned(),
+        }
     }
 
     /// Returns why one of the `given` patterns cannot be what its author meant.
@@ -108,16 +135,38 @@ impl PatternList {
         self.0.iter().rev().find(|line| line.matches(&path, is_directory)).map(|line| !line.is_negated)
     }
 
-    /// Reads a directory's pattern file. Blocks.
-    pub fn read(directory: &Dir) -> Result<Self, String> {
+    /// Reads the pattern file of the `directory` at `place`. Blocks.
+    pub fn read(directory: &Dir, place: &Path) -> Result<Self, String> {
+        Ok(Self::of_file(&Self::read_text(directory)?, place))
+    }
+
+    /// Returns the text of a directory's pattern file. Blocks.
+    pub fn read_text(directory: &Dir) -> Result<String, String> {
         let mut bytes = Vec::new();
         let read = |file: File| file.take(MAX_PATTERN_BYTES + 1).read_to_end(&mut bytes);
         directory.follow_to_file(PATTERN_FILE).and_then(read).map_err(|why| reason(&why))?;
+        Self::decode(&bytes)
+    }
+
+    /// Returns the text of a pattern file with these bytes, or why it cannot be used.
+    pub fn decode(bytes: &[u8]) -> Result<String, String> {
         if bytes.len() as u64 > MAX_PATTERN_BYTES {
             return Err("it is over 1 MiB long".into());
         }
-        Ok(Self::of_file(&plain_text::decode(&bytes).ok_or("it is not UTF-8 or UTF-16 text")?))
+        Ok(plain_text::decode(bytes).ok_or("it is not UTF-8 or UTF-16 text")?.to_string())
     }
+}
+
+/// Returns the rest of a line that starts with `./`, or with the path of `place`. `~` is any directory above, because a
+/// daemon may have another home than the line's author.
+fn below_place<'a>(line: &'a str, place: &Path) -> Option<&'a str> {
+    let is_place = |start: &str| match start.strip_prefix("~/") {
+        Some(end) => place.ends_with(end),
+        None if start == "~" => std::env::home_dir().is_some_and(|home| home == place),
+        None => start == "." || Path::new(start).is_absolute() && Path::new(start) == place,
+    };
+    let (at, _) = line.trim_end_matches('/').rmatch_indices('/').find(|(at, _)| is_place(&line[..*at]))?;
+    Some(&line[at + 1..])
 }
 
 /// People on Windows type `build\out`, where git would read an escape.
@@ -209,6 +258,7 @@ fn check(pattern: &str) -> Result<(), String> {
 /// The patterns that apply to the current directory of a walk.
 #[derive(Debug)]
 pub(super) struct ExcludePatterns {
+    top: PathBuf,
     given: PatternList,
     /// Indexes of the given lines that have matched nothing so far.
     unmatched: Vec<usize>,
@@ -221,10 +271,16 @@ impl ExcludePatterns {
     pub(super) fn new(given: &[String], top: &Path) -> Result<Self, String> {
         PatternList::check(given)?;
         Ok(Self {
+            top: top.to_owned(),
             given: PatternList::given(given, top),
             unmatched: (0..given.len()).collect(),
             from_files: Vec::new(),
         })
+    }
+
+    /// Returns where a directory of the walk is on the disk.
+    pub(super) fn place_of(&self, path: &[&str]) -> PathBuf {
+        self.top.join(path.join("/"))
     }
 
     /// Adds the pattern file of the directory at `depth`.
@@ -264,7 +320,7 @@ pub fn is_left_out(root: &Path, exclude: &[String], path: &[String]) -> bool {
     let (mut at, path) = (root.to_owned(), Vec::from_iter(path.iter().map(String::as_str)));
     for (depth, name) in path.iter().enumerate() {
         let Ok(directory) = Dir::open(&at) else { return false };
-        if let Ok(list) = PatternList::read(&directory) {
+        if let Ok(list) = PatternList::read(&directory, &at) {
             patterns.enter(depth, list.into());
         }
         at.push(name);
@@ -289,8 +345,15 @@ mod tests {
     #[test]
     fn patterns_have_the_rules_of_gitignore() {
         let mut patterns = given(&["*.tmp", "/cache/", "never"], Path::new("/top")).expect("they are right");
-        patterns.enter(0, PatternList::of_file("*.log\r\n# a comment\r!keep.log\nbuild/\r\n!important.tmp\r\n").into());
-        patterns.enter(1, PatternList::of_file("!loud.log\nZu\u{308}rich\n/here\n#recycle\n#note").into());
+        patterns.enter(
+            0,
+            PatternList::of_file("*.log\r\n# a comment\r!keep.log\nbuild/\r\n!important.tmp\r\n", Path::new("/top"))
+                .into(),
+        );
+        patterns.enter(
+            1,
+            PatternList::of_file("!loud.log\nZu\u{308}rich\n/here\n#recycle\n#note", Path::new("/top/a")).into(),
+        );
         for (path, is_directory, expected) in [
             ("a.tmp", false, true),
             ("deep/er/a.tmp", false, true),
@@ -319,6 +382,27 @@ mod tests {
         assert!(!patterns.is_excluded(&["a.log"], false));
         assert_eq!(patterns.unmatched(), ["never"]);
         assert!(given(&["[z-a]"], Path::new("/top")).expect_err("the range is invalid").contains("[z-a]"));
+    }
+
+    #[test]
+    fn lines_of_a_file_do_what_people_mean() {
+        let place = std::env::temp_dir().join("Documents");
+        let absolute = format!("{}/private", place.display());
+        for (line, excluded, included) in [
+            ("./private", "private", "a/private"),
+            ("~/Documents/private/", "private", "a/private"),
+            (&absolute, "private", "a/private"),
+            ("private   # mine", "a/private", "mine"),
+            ("track #1", "track #1", "track"),
+            ("a # b", "a # b", "b"),
+            ("(?d)(?i)private", "a/PRIVATE", "a"),
+            ("(?d)private", "private", "PRIVATE"),
+            ("p*\n!./private", "private", "a"),
+        ] {
+            let list = PatternList::of_file(line, &place);
+            let verdict = |path: &str| list.verdict(&Vec::from_iter(path.split('/')), true);
+            assert_eq!((verdict(excluded), verdict(included)), (Some(true), None), "{line}");
+        }
     }
 
     #[test]

@@ -346,10 +346,16 @@ impl TreeReader {
         self.guide.as_deref().filter(|_| self.repository.is_none())
     }
 
-    /// Returns whether a pattern excludes an entry of the current directory.
+    /// Returns whether a pattern excludes an entry of the current directory, or the database that it belongs to.
     fn is_excluded(&mut self, name: &str, is_directory: bool) -> bool {
         let path: Vec<_> = self.frames.iter().skip(1).map(|frame| frame.name.as_str()).chain([name]).collect();
-        self.patterns.is_excluded(&path, is_directory)
+        if self.patterns.is_excluded(&path, is_directory) {
+            return true;
+        }
+        let Some(database) = database::database_of(name) else { return false };
+        !is_directory
+            && self.status_of(database.as_ref()).is_ok_and(|found| database::may_be_database(&found))
+            && self.is_excluded(database, false)
     }
 
     /// Leaves an excluded entry out. A synced folder keeps what it had saved of it.

@@ -1,7 +1,7 @@
 //! Collects the paths of a folder that the system reports as changed.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeSet, HashSet},
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
@@ -10,12 +10,11 @@ use notify::{
     Config, ErrorKind, Event, EventKind, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher as _,
     event::{AccessKind, AccessMode},
 };
-use p2p_node_content::ingest::{PatternList, is_two_way_directory};
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{WATCHES_TREES, watch_defect};
 use tokio::{sync::Notify, time::Instant};
 
-use super::lock;
+use super::{lock, patterns::KnownPatterns};
 
 /// Changed paths from which the whole folder is scanned instead.
 const MAX_PATHS: usize = 4096;
@@ -81,47 +80,6 @@ pub(super) struct PendingChanges {
     pub(super) closed: HashSet<TreePath>,
     /// When the first and the last were reported.
     pub(super) times: Option<(Instant, Instant)>,
-}
-
-/// The patterns of a folder as its walks have found them.
-#[derive(Default, Debug)]
-pub(super) struct KnownPatterns {
-    pub(super) given: PatternList,
-    /// By directory.
-    pub(super) files: HashMap<TreePath, Arc<PatternList>>,
-}
-
-impl KnownPatterns {
-    pub(super) fn is_empty(&self) -> bool {
-        self.given.is_empty() && self.files.is_empty()
-    }
-
-    /// Returns whether a pattern from outside the directory `from` excludes something in it that would not be excluded
-    /// at `to`. `inside` is that entry's path below the directory.
-    pub(super) fn would_expose(&self, [from, to]: [&[String]; 2], inside: &[String], is_directory: bool) -> bool {
-        let old = [from, inside].concat();
-        let mut own = (from.len()..old.len())
-            .rev()
-            .filter_map(|at| self.files.get(&old[..at])?.verdict(&old[at..], is_directory));
-        self.exclude_entry(&old, is_directory)
-            && own.next() != Some(true)
-            && !self.exclude_entry(&[to, inside].concat(), is_directory)
-    }
-
-    /// Returns whether a walk that has come to the directory above `path` would leave it out.
-    pub(super) fn exclude_entry(&self, path: &[String], is_directory: bool) -> bool {
-        let mut files = (0..path.len()).rev().filter_map(|at| Some((at, self.files.get(&path[..at])?)));
-        let from_files = || files.find_map(|(at, list)| list.verdict(&path[at..], is_directory));
-        self.given.verdict(path, is_directory).or_else(from_files) == Some(true)
-    }
-
-    /// Returns whether a walk would leave out the entry at `path`, whatever its kind.
-    fn exclude(&self, path: &[String]) -> bool {
-        let is_excluded = |end: usize, is_directory| {
-            is_two_way_directory(&path[end - 1]) || self.exclude_entry(&path[..end], is_directory)
-        };
-        (1..=path.len()).any(|end| is_excluded(end, true) && (end < path.len() || is_excluded(end, false)))
-    }
 }
 
 /// What the watcher's thread shares with the worker.
@@ -228,6 +186,8 @@ pub(super) fn changed_path(root: &Path, path: &Path) -> TreePath {
 #[cfg(test)]
 mod tests {
     use std::{fs, thread::sleep, time::Duration};
+
+    use p2p_node_content::ingest::PatternList;
 
     use super::*;
 

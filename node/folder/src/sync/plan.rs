@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use p2p_node_content::ingest::database_of;
-use p2p_node_fs::tree::{LossKind, LostEntry, TreePath};
+use p2p_node_fs::{
+    is_side_effect,
+    tree::{LossKind, LostEntry, TreePath},
+};
 
 use super::{SyncDecision, record::SyncRecord};
 
@@ -78,6 +81,7 @@ pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<Delet
         let has_database = database_of(name).is_some_and(|name| !paths.contains(&[above, &[name.to_owned()]].concat()));
         !has_database && !(0..path.len()).any(|end| repositories.contains(&path[..end]))
     });
+    lost.retain(|entry| entry.files != 1 || !is_side_effect(&entry.path));
 
     let count = |kind: Option<LossKind>| -> u64 {
         lost.iter().filter(|entry| kind.is_none_or(|kind| entry.kind == kind)).map(|entry| entry.files).sum()

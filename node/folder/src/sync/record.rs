@@ -86,6 +86,9 @@ pub(super) struct SyncRecord {
     pub(super) is_two_way: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_paused: bool,
+    /// The identity of a two-way folder's private directory. A copied or restored folder has another.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) private_identity: Option<u64>,
 }
 
 impl SyncRecord {

@@ -4,19 +4,26 @@
 //! [`record`], changed files are [`read`], and a pure [`plan`] makes a commit of them. Its second half receives: the
 //! [`directories`] are arranged, the [`wanted`] files [`fetch`]ed, and each put in place by a [`swap`].
 
+mod choice;
 mod directories;
 mod disk;
+mod displaced;
 mod entry;
 mod fetch;
+mod filter;
 mod first_contact;
 mod log;
+mod pattern_files;
 mod plan;
 mod read;
 mod receive;
 mod record;
+mod repository;
 mod resend;
 mod round;
 mod scan;
+mod settings;
+mod side_effects;
 mod stored_names;
 mod swap;
 mod wanted;
@@ -28,40 +35,22 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use p2p_node_fs::tree::{TreePath, composed_path};
+use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::Dir;
 use p2p_node_util::lock;
 
-pub use self::first_contact::FirstContact;
 use self::{
     disk::FolderDisk,
+    filter::PathFilter,
     record::{DirectoryKey, TwoWayRecord},
+    settings::SettingsFile,
 };
-pub(super) use self::{stored_names::to_stored_names, worker::TwoWayWorker};
-use super::changes::{ChangeInbox, ChangedPaths, FolderWatcher};
-
-/// The paths that this machine leaves out.
-#[derive(Clone, Debug)]
-struct PathFilter {
-    /// Has the patterns.
-    inbox: Arc<ChangeInbox>,
-    /// Unless there are none, only these and the directories above them are synced. In composed form.
-    only: Vec<TreePath>,
-}
-
-impl PathFilter {
-    /// Returns whether an entry of an included directory is left out.
-    fn excludes(&self, directory: &[String], name: &str, is_directory: bool) -> bool {
-        let patterns = lock(&self.inbox.patterns);
-        if self.only.is_empty() && patterns.is_empty() {
-            return false;
-        }
-        let path = child_path(directory, name);
-        let composed = composed_path(&path);
-        let is_chosen = |only: &TreePath| composed.starts_with(only) || is_directory && only.starts_with(&composed);
-        !self.only.is_empty() && !self.only.iter().any(is_chosen) || patterns.exclude_entry(&path, is_directory)
-    }
-}
+pub use self::{first_contact::FirstContact, pattern_files::WithheldEntries};
+pub(super) use self::{
+    stored_names::{recorded_name, to_stored_names},
+    worker::TwoWayWorker,
+};
+use super::changes::{ChangedPaths, FolderWatcher};
 
 /// What a round could not finish.
 #[derive(Default, Debug)]
@@ -76,6 +65,8 @@ struct RoundFindings {
     unwritten: u64,
     /// Whether it has moved a file out of the way, which must be examined soon.
     has_displaced: bool,
+    /// Whether a file has changed that has further names, for which no event comes.
+    has_changed_link: bool,
 }
 
 impl RoundFindings {
@@ -93,6 +84,7 @@ impl RoundFindings {
 struct OpenFolder {
     disk: Arc<FolderDisk>,
     record: TwoWayRecord,
+    settings: SettingsFile,
     filter: PathFilter,
     watcher: Arc<FolderWatcher>,
     /// Whether the record is new to this run, so that every round scans everything until one has sent all.

@@ -247,6 +247,15 @@ impl SyncWorker {
 
 /// Returns the pause after a whole scan that `took` so long.
 pub(super) fn pause_after_scan(took: Duration, watcher: &FolderWatcher) -> Duration {
-    let (factor, least) = if watcher.failure().is_none() { WATCHED_PAUSE } else { UNWATCHED_PAUSE };
+    if watcher.failure().is_some() {
+        return shortest_pause_after_scan(took);
+    }
+    let (factor, least) = WATCHED_PAUSE;
+    (took * factor).clamp(least, MAX_PAUSE)
+}
+
+/// The same for a folder with changes that its watches may miss.
+pub(super) fn shortest_pause_after_scan(took: Duration) -> Duration {
+    let (factor, least) = UNWATCHED_PAUSE;
     (took * factor).clamp(least, MAX_PAUSE)
 }

@@ -154,6 +154,15 @@ impl EntryReader {
         list_repository(&self.nodes, repository).await
     }
 
+    /// Returns the id and size of a file or link, or `None` if it is a directory or is unavailable.
+    #[boxed]
+    pub async fn describe(&self, link: ChildLink) -> Option<EntryContent> {
+        match describe_root(&self.nodes, link).await.ok()? {
+            DescribedLink::Entry(content) => Some(content),
+            DescribedLink::Directory(_) => None,
+        }
+    }
+
     /// Opens a file or link.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! The state of a synced folder, in words.
 
-use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncedFolder};
+use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncedFolder, WithheldEntries};
 use p2p_node_fs::Fs;
 
 use crate::{
@@ -25,6 +25,15 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
             let place = if folder.is_two_way { "on all machines" } else { "from the store, too" };
             let question = format!("{files} vanished from the folder or became empty: remove {them} {place}?");
             (SyncState::DeletionsWait, question, Some(format!("Remove {them}")))
+        }
+        FolderCondition::Withholds(WithheldEntries { first, count }) => {
+            let more = if count == 1 { String::new() } else { format!(" and {} more", count - 1) };
+            let them = if count == 1 { "it" } else { "them" };
+            let question = format!(
+                "a change of .p2pignore has arrived that no longer leaves out {first}{more}: send {them} to all machines?"
+            );
+            // Older programs reject a status card with a new state.
+            (SyncState::Apart, question, Some(format!("Send {them}")))
         }
         FolderCondition::Apart(current) => {
             let current = fs.exact_reference(&current);

@@ -158,3 +158,37 @@ async fn no_move_or_deletion_elsewhere_sends_what_is_excluded() {
     assert_eq!(home.files(DESK), "g/.p2pignore=secret g/s/f=0 job/a=0");
     assert_eq!(home.sh(PI, "echo * */secret"), "d g job d/secret g/secret job/secret");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_mode_yields_to_an_edit_and_to_a_deletion() {
+    for is_offline in [false, true] {
+        let mut home = Household::two_way("for f in edited deleted other both; do put $f 0; done").await;
+        if is_offline {
+            home.cut_off(PI).await;
+        } else {
+            home.pause_docs(PI).await;
+        }
+        home.change(DESK, "put edited 1; rm deleted both").await;
+        home.change(PI, "put both 2; chmod 600 *").await;
+        assert_eq!(home.meet().await, "both=2 edited=1 other=0");
+        assert_eq!(home.sh(DESK, "stat -c %a other"), "600");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_files_travel_and_do_not_count_as_vanished() {
+    let mut home = Household::two_way(r#"put k 0; for n in $(seq 25); do put ".~lock.$n.odt#" $n; done"#).await;
+    assert_eq!(home.change(DESK, "rm .~lock*").await.state, SyncState::InStep);
+    assert_eq!(home.meet().await, "k=0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_moved_file_stays_until_its_new_name_is_written() {
+    let mut home = Household::two_way("put old 1; put k 0").await;
+    home.change(PI, "mkfifo new").await;
+    home.change(DESK, "mv old new").await;
+    assert_eq!(home.sync(PI).await.skipped.len(), 1);
+    assert_eq!(home.sh(PI, "cat old"), "1");
+    home.change(PI, "rm new").await;
+    assert_eq!(home.meet().await, "k=0 new=1");
+}

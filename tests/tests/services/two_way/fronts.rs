@@ -144,6 +144,7 @@ async fn removing_the_name_or_stopping_deletes_nothing() {
     home.on(PI).command::<SyncStopRequest>(json!({ "path": home.docs(PI) })).await.expect("it stops");
     home.sh(PI, "rm b");
     home.change(DESK, "put d/a 1").await;
-    home.sync(PI).await;
+    assert_eq!(home.sync(PI).await.state, SyncState::DeletionsWait);
+    home.sync_with(PI, json!({ "confirm": true })).await.expect("it is answered");
     assert_eq!(home.meet().await, "d/a=1");
 }

@@ -133,3 +133,22 @@ async fn a_folder_waits_for_its_name_on_a_machine_that_has_lost_its_data() {
     assert_eq!(home.sync(PI).await.state, SyncState::Waiting);
     assert_eq!(home.meet().await, "a=1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_copied_or_restored_folder_asks_about_the_one_file_that_it_lacks() {
+    for is_copied in [true, false] {
+        let mut home = Household::two_way("put a 1; put b 2; put film 3").await;
+        if is_copied {
+            home.stop_docs(PI).await;
+        }
+        home.machines.kill(PI).await;
+        let source = home.docs(if is_copied { DESK } else { PI });
+        home.sh(PI, &format!("cd ..; cp -a {} copy; rm -r copy/film docs; mv copy docs", source.display()));
+        home.machines.start(PI).await;
+        assert_eq!(home.sync(PI).await.state, SyncState::DeletionsWait);
+        home.sync_with(PI, json!({ "undo": true })).await.expect("it is fetched");
+        home.machines.kill(PI).await;
+        home.sh(PI, "rm a");
+        assert_eq!(home.meet().await, "b=2 film=3", "a restart is no copy");
+    }
+}

@@ -116,7 +116,8 @@ impl TreeReader {
             return Ok(());
         }
         // Without its patterns, the directory could expose files that must not leave this machine.
-        let patterns = has(PATTERN_FILE).then(|| PatternList::read(&directory).map(Arc::new)).transpose();
+        let read = || PatternList::read(&directory, &self.patterns.place_of(&self.path(name))).map(Arc::new);
+        let patterns = has(PATTERN_FILE).then(read).transpose();
         let patterns = patterns.map_err(|why| failure(&format!("{PATTERN_FILE} in it cannot be used: {why}")))?;
         let own_attributes = self.attributes_of(&status, Some(&directory))?;
         let mut packing = None;

@@ -16,6 +16,7 @@ use super::{
     record::{DirectoryKey, DirectoryNote, RecordChange, RecordIntent, TOP},
     scan::check_length,
 };
+use crate::sync::patterns::is_view_cache;
 
 /// Directories or files up to which each is synced by itself. Syncing the whole disk costs less than syncing more, but
 /// also waits for other programs' writes.
@@ -77,7 +78,8 @@ impl OpenFolder {
             }
         }
         self.flush(touched)?;
-        let is_visible = |key| !self.record.directory(key).note.is_hidden;
+        let strayed = self.strayed_choices(layout);
+        let is_visible = |key| !self.record.directory(key).note.is_hidden && !strayed.contains(&key);
         let is_blocked = |key: &DirectoryKey| {
             let mut numbers =
                 self.record.directory(*key).note.heads.iter().filter_map(|head| layout.number_of(head.id));
@@ -105,6 +107,7 @@ impl OpenFolder {
         if !is_few || touched.try_for_each(|key| self.open(key)?.sync()).is_err() {
             self.disk.private.sync_tree()?;
         }
+        self.settings.save(&self.disk.private)?;
         self.record.flush(&self.disk.private)
     }
 
@@ -306,13 +309,26 @@ impl OpenFolder {
         let mut touched = HashSet::new();
         for key in surplus.iter().rev().copied() {
             let noted = self.record.directory(key);
-            let remove =
-                || self.open(key).and_then(|_| self.open(noted.note.parent)?.remove_directory(&noted.note.disk_name));
-            if noted.files.is_empty() && noted.children.is_empty() && remove().is_ok() {
+            let has_files = noted.files.iter().any(|(name, note)| !note.is_hidden || !is_view_cache(name));
+            if !has_files && noted.children.is_empty() && self.remove_directory(key).is_ok() {
                 touched.insert(noted.note.parent);
                 self.record.change(RecordChange::Directory(key, None));
             }
         }
         self.flush(touched)
+    }
+
+    /// Fails unless the directory is empty, apart from what a file manager has cached of its view.
+    fn remove_directory(&self, key: DirectoryKey) -> io::Result<()> {
+        let directory = self.open(key)?;
+        let path = self.record.path(key);
+        let names = directory.names()?;
+        let is_spent = |name: &str| is_view_cache(name) && self.filter.excludes(&path, name, false);
+        if names.iter().all(|name| name.to_str().is_some_and(is_spent)) {
+            names.iter().try_for_each(|name| directory.remove_file(name))?;
+        }
+        drop(directory);
+        let note = &self.record.directory(key).note;
+        self.open(note.parent)?.remove_directory(&note.disk_name)
     }
 }

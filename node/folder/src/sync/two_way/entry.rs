@@ -9,10 +9,13 @@ use p2p_node_content::{
     ingest::{DATABASE_INDEX, is_database, is_database_locked, is_temporary_in_repository},
     inspect::MAX_PATH_BYTES,
 };
-use p2p_node_platform::{self as platform, Dir, FileKind, FileStatus};
+use p2p_node_platform::{self as platform, Dir, FileKind, FileStatus, OpenFiles};
 use p2p_protocol::two_way::{DatabaseLog, StateKind, group_id, is_git_object};
 
-use super::disk::{FolderDisk, short_hash, status_in};
+use super::{
+    disk::{FolderDisk, short_hash, status_in},
+    repository::{self, is_object},
+};
 
 /// The hash of an entry's bytes. Unlike a content id, it depends on neither key nor chunker.
 pub(super) type EntryDigest = [u8; 32];
@@ -101,7 +104,7 @@ impl DiskEntry {
         logs.map(|(ending, _)| &**ending).chain(self.scraps.iter().copied())
     }
 
-    fn files(&self) -> impl Iterator<Item = &(String, FileStatus)> {
+    pub(super) fn files(&self) -> impl Iterator<Item = &(String, FileStatus)> {
         self.members.iter().filter(|(_, status)| status.kind != FileKind::Directory)
     }
 
@@ -110,11 +113,18 @@ impl DiskEntry {
         let stamps = self.files().map(|(path, FileStatus { size, modified, changed, id, .. })| {
             let inode = if disk.abilities.keeps_modes { id.inode } else { 0 };
             let fields = [*size, inode, modified.0 as u64, modified.1.into(), changed.0 as u64, changed.1.into()];
+            // git touches the objects that it uses again, and a hard link changes their times too.
+            let fields = if is_object(path) { &fields[..1] } else { &fields };
             let mut stamp = [0; 32];
-            stamp[..8].copy_from_slice(&short_hash(&fields).to_le_bytes());
+            stamp[..8].copy_from_slice(&short_hash(fields).to_le_bytes());
             (&**path, stamp)
         });
-        group_id(stamps).first_chunk().copied().map_or(0, u64::from_le_bytes)
+        let short = |hash: [u8; 32]| hash.first_chunk().copied().map_or(0, u64::from_le_bytes);
+        if self.kind != StateKind::Repository {
+            return short(group_id(stamps));
+        }
+        // A group's id would leave out the index and the objects.
+        stamps.map(|(path, stamp)| short(blake3::keyed_hash(&stamp, path.as_bytes()).into())).fold(0, u64::wrapping_add)
     }
 
     /// Returns the stamp, if any write from now on would change it. Call it before the bytes are read.
@@ -131,19 +141,46 @@ impl DiskEntry {
 
     /// Reads it, except for git's objects.
     pub(super) fn digest(&self, directory: &Dir, name: &str) -> io::Result<EntryDigest> {
+        match self.kind {
+            StateKind::Repository => repository::digest(self, directory, name),
+            StateKind::File | StateKind::Link => self.plain_digest(directory, name),
+        }
+    }
+
+    /// Returns whether it has the `noted` digest, which may be from version 0.2.
+    pub(super) fn has_digest(&self, directory: &Dir, name: &str, noted: Option<EntryDigest>) -> io::Result<bool> {
+        Ok(match noted {
+            Some(noted) if repository::is_marked(&noted) => noted == self.digest(directory, name)?,
+            Some(noted) => noted == self.plain_digest(directory, name)?,
+            None => false,
+        })
+    }
+
+    fn plain_digest(&self, directory: &Dir, name: &str) -> io::Result<EntryDigest> {
         let mut digests = Vec::new();
         for (path, status) in self.files() {
-            let mut hasher = blake3::Hasher::new();
-            if !is_git_object(path) {
-                let (directory, name) = locate_member(self.kind, directory, name, path)?;
-                match status.kind {
-                    FileKind::Symlink => hasher.update(&directory.read_link(name)?),
-                    _ => hasher.update_reader(directory.open_file(name)?)?,
-                };
-            }
-            digests.push((&**path, hasher.finalize().into()));
+            let digest = if is_git_object(path) {
+                [0; 32]
+            } else {
+                self.hash_member(directory, name, path, status.kind)?.into()
+            };
+            digests.push((&**path, digest));
         }
         Ok(group_id(digests))
+    }
+
+    pub(super) fn hash_member(
+        &self,
+        directory: &Dir,
+        name: &str,
+        path: &str,
+        kind: FileKind,
+    ) -> io::Result<blake3::Hash> {
+        let (directory, name) = locate_member(self.kind, directory, name, path)?;
+        match kind {
+            FileKind::Symlink => Ok(blake3::hash(&directory.read_link(name)?)),
+            _ => Ok(blake3::Hasher::new().update_reader(directory.open_file(name)?)?.finalize()),
+        }
     }
 
     /// Says why replacing it now would damage it or fail, if it would.
@@ -155,17 +192,23 @@ impl DiskEntry {
         if platform::is_held_open(&file) {
             return Ok(Some("another program has it open".to_owned()));
         }
-        let is_open = || is_database_locked(&file) || platform::has_writer(&file) == Some(true);
+        let is_open =
+            || is_database_locked(&file) || self.has_writer(directory, name, &OpenFiles::default()) == Some(true);
         Ok((is_database(&file, self.status()) && is_open()).then(|| "a program has this database open".to_owned()))
     }
 
     /// Returns whether a program has a part of it open for writing, or `None` if the system cannot tell.
-    pub(super) fn has_writer(&self, directory: &Dir, name: &str) -> Option<bool> {
-        let mut files = self.files().filter(|(path, status)| status.kind == FileKind::File && !is_git_object(path));
-        files.try_fold(false, |found, (path, _)| {
+    pub(super) fn has_writer(&self, directory: &Dir, name: &str, open_files: &OpenFiles) -> Option<bool> {
+        let mut answer = Some(false);
+        for (path, status) in self.files().filter(|(path, status)| status.kind == FileKind::File && !is_object(path)) {
             let (directory, name) = locate_member(self.kind, directory, name, path).ok()?;
-            Some(found || platform::has_writer(&directory.open_file(name).ok()?)?)
-        })
+            match platform::has_writer(&directory.open_file(&name).ok()?) {
+                Some(false) => {}
+                None if !open_files.has_writer(&name, status.id) => answer = None,
+                _ => return Some(true),
+            }
+        }
+        answer
     }
 }
 

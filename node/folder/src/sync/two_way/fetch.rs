@@ -17,14 +17,15 @@ use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind};
 use p2p_node_util::progress::JobProgress;
 use p2p_protocol::{
     dag::{ChildLink, FileMetadata},
-    two_way::{EntryContent, StateKind, group_id, is_git_object},
+    two_way::{EntryContent, StateKind, group_id},
 };
 use tokio::sync::watch;
 
 use super::{
     FolderDisk,
     disk::RESERVED,
-    entry::{EntryDigest, locate_member},
+    entry::{DiskEntry, EntryDigest, locate_member},
+    repository::{StoredObjects, stored_objects},
     unblock,
 };
 
@@ -79,21 +80,31 @@ impl GrowingFile {
 impl SlotWriter {
     /// Writes all files of `content`, and returns its digest.
     pub(super) async fn write(&self, content: &EntryContent) -> io::Result<EntryDigest> {
-        let mut members: Vec<_> = content.links("").collect();
-        let mut digests = Vec::new();
-        if content.kind == StateKind::Repository {
-            let listed = self.reader.list(content.node).await.map_err(io::Error::other)?;
-            let (writer, mode) = (self.clone(), content.mode);
-            let (linked, missing) = unblock(move || writer.lay_out_repository(listed, mode)).await?;
-            digests.extend(linked.into_iter().map(|path| (path, [0; 32])));
-            members = missing;
+        if content.kind != StateKind::Repository {
+            let digests = self.write_members(content.links("").collect(), content.mode).await?;
+            return Ok(group_id(digests.iter().map(|(path, digest)| (&**path, *digest))));
         }
+        let listed = self.reader.list(content.node).await.map_err(io::Error::other)?;
+        let objects = stored_objects(&self.reader, &listed).await;
+        let writer = self.clone();
+        let mode = content.mode;
+        let missing = unblock(move || writer.lay_out_repository(listed, &objects, mode)).await?;
+        self.write_members(missing, None).await?;
+        let writer = self.clone();
+        unblock(move || {
+            let (private, slot) = writer.locate("")?;
+            DiskEntry::at(&private, &slot)?.ok_or(io::ErrorKind::NotFound)?.digest(&private, &slot)
+        })
+        .await
+    }
+
+    /// Returns the digest of each. `mode` is that of the entry's own file.
+    async fn write_members(&self, members: MemberLinks, mode: Option<u32>) -> io::Result<Vec<(String, EntryDigest)>> {
         let written = stream::iter(members).map(|(path, link)| async move {
-            let digest = self.write_member(&path, link, content.mode.filter(|_| path.is_empty())).await?;
-            io::Result::Ok((path, digest))
+            let digest = self.write_member(&path, link, if path.is_empty() { mode } else { None }).await?;
+            Ok((path, digest))
         });
-        digests.extend(written.buffer_unordered(CONCURRENT_MEMBERS).try_collect::<Vec<_>>().await?);
-        Ok(group_id(digests.iter().map(|(path, digest)| (&**path, *digest))))
+        written.buffer_unordered(CONCURRENT_MEMBERS).try_collect().await
     }
 
     fn locate(&self, path: &str) -> io::Result<(Dir, String)> {
@@ -106,37 +117,35 @@ impl SlotWriter {
         locate_member(self.kind, directory.as_ref().unwrap_or(&self.disk.private), &source.name, path)
     }
 
-    /// Makes a repository's directories, and links the objects that the old one has. Returns the paths of these, and
-    /// the other files.
+    /// Makes a repository's directories, and links the objects that the old one has. Returns the other files.
     fn lay_out_repository(
         &self,
         members: Vec<RepositoryMember>,
+        objects: &StoredObjects,
         mode: Option<u32>,
-    ) -> io::Result<(Vec<String>, MemberLinks)> {
+    ) -> io::Result<MemberLinks> {
         let make_directory = |(above, name): (Dir, String), mode| {
             above.create_directory(&name, 0o777)?;
             self.disk.adopt(&above.open_directory(name)?, mode)
         };
         make_directory(self.locate("")?, mode)?;
-        let mut linked = Vec::new();
         let mut missing = Vec::new();
         for RepositoryMember { path, link, is_directory } in members {
             let (above, name) = self.locate(&path)?;
-            let link_old = |(old, name): (Dir, String)| {
-                old.status_of(&name).is_ok_and(|found| found.kind == FileKind::File)
+            let link_old = |stored: &EntryContent| {
+                let Ok((old, name)) = self.locate_source(&path) else { return false };
+                old.status_of(&name).is_ok_and(|found| found.kind == FileKind::File && found.size >= stored.size)
                     && old.hard_link(&name, &above, &name).is_ok()
             };
             if is_two_way_directory(&name) {
                 return Err(io::Error::other(RESERVED));
             } else if is_directory {
                 make_directory((above, name), None)?;
-            } else if is_git_object(&path) && self.locate_source(&path).is_ok_and(link_old) {
-                linked.push(path);
-            } else {
+            } else if !objects.get(&path).is_some_and(link_old) {
                 missing.push((path, link));
             }
         }
-        Ok((linked, missing))
+        Ok(missing)
     }
 
     async fn write_member(&self, path: &str, link: ChildLink, mode: Option<u32>) -> io::Result<EntryDigest> {

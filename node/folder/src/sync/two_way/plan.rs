@@ -4,7 +4,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use p2p_node_fs::tree::TreePath;
+use p2p_node_fs::{is_side_effect, tree::TreePath};
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::two_way::{DirectoryHead, Dot, EntryContent, StateKind, StateLayout, StateWrite};
 
@@ -12,6 +12,7 @@ use super::{
     child_path,
     read::ReadEntry,
     record::{DirectoryKey, DirectoryNote, DisplacedFile, FileNote, RecordChange, TOP, TwoWayRecord, dots_of},
+    repository::{changed_id, is_gutted},
     scan::{DirectoryOnDisk, FolderScan},
 };
 
@@ -31,8 +32,8 @@ pub(super) enum LossHandling {
 pub(super) struct FolderLosses {
     /// The files whose bytes are nowhere else.
     vanished: Vec<(DirectoryKey, String)>,
-    /// Those whose bytes have turned up under another name.
-    moved: Vec<(DirectoryKey, String)>,
+    /// Those whose bytes have turned up under another name, and editors' lock files. They never wait.
+    harmless: Vec<(DirectoryKey, String)>,
     /// Those whose absence is no deletion.
     excused: Vec<(DirectoryKey, String)>,
     /// Each after its parent, with whether it is excused.
@@ -43,7 +44,12 @@ pub(super) struct FolderLosses {
 }
 
 fn is_emptied(note: Option<&FileNote>, read: &ReadEntry) -> bool {
-    read.content.kind == StateKind::File && read.content.size == 0 && note.is_some_and(|note| note.size > 0)
+    let Some(note) = note else { return false };
+    match read.content.kind {
+        StateKind::File => read.content.size == 0 && note.size > 0,
+        StateKind::Repository => is_gutted(&read.digest) && note.digest.is_some_and(|old| !is_gutted(&old)),
+        StateKind::Link => false,
+    }
 }
 
 /// Returns the dots that keep a directory in the state.
@@ -87,13 +93,30 @@ impl FolderLosses {
                 _ if note.is_hidden || saved.contains(&key) => &mut losses.excused,
                 Some(count) => {
                     *count -= 1;
-                    &mut losses.moved
+                    &mut losses.harmless
                 }
+                None if is_side_effect(std::slice::from_ref(name)) => &mut losses.harmless,
                 None => &mut losses.vanished,
             };
             list.push((key, name.clone()));
         }
         losses
+    }
+
+    /// Takes out of `scan` what was read of a changed repository and its work tree, if files have vanished there. Half
+    /// of a checkout would leave the other machines with a tree that git refuses to switch.
+    pub(super) fn hold_back_checkouts(&self, record: &TwoWayRecord, scan: &mut FolderScan) {
+        let keys: HashSet<_> = self.vanished.iter().map(|(key, _)| *key).collect();
+        let above = keys.iter().flat_map(|key| record.upwards(*key).map(|note| note.parent));
+        let affected: HashSet<_> = above.chain(keys.iter().copied()).collect();
+        let mut held = HashSet::new();
+        for (index, scanned) in scan.directories.iter_mut().enumerate() {
+            let is_checkout = scanned.files.get(".git").is_some_and(|repository| repository.read.is_some());
+            if held.contains(&scanned.parent) || is_checkout && scanned.key.is_some_and(|key| affected.contains(&key)) {
+                held.insert(index);
+                scanned.files.values_mut().for_each(|file| file.read = None);
+            }
+        }
     }
 
     /// Returns the number of files that the deletion guard counts.
@@ -245,7 +268,7 @@ impl<'a> CommitPlan<'a> {
                 note.dots = dots;
             } else if read.is_stored {
                 self.remove(old);
-                note.dots = self.write_file(id, &name, read, note.mode);
+                note.dots = self.write_file(id, &name, read, &note);
             } else {
                 self.revisit.push(child_path(&scanned.path, disk_name));
                 continue;
@@ -254,8 +277,9 @@ impl<'a> CommitPlan<'a> {
         }
     }
 
-    fn write_file(&mut self, directory: Dot, name: &str, read: &ReadEntry, mode: Option<u32>) -> Vec<(Dot, Dot)> {
-        vec![(directory, self.write.add_file(directory, name, EntryContent { mode, ..read.content.clone() }).dot)]
+    fn write_file(&mut self, directory: Dot, name: &str, read: &ReadEntry, note: &FileNote) -> Vec<(Dot, Dot)> {
+        let content = EntryContent { id: note.id, mode: note.mode, ..read.content.clone() };
+        vec![(directory, self.write.add_file(directory, name, content).dot)]
     }
 
     fn remove(&mut self, note: Option<&FileNote>) {
@@ -268,7 +292,7 @@ impl<'a> CommitPlan<'a> {
         old.heads.iter().for_each(|head| self.write.revive(head));
         self.remove(Some(&old.note));
         let mut note = note_of(read, Some(&old.note));
-        note.dots = self.write_file(old.heads.first().map_or(Dot::TOP, |head| head.id), &old.name, read, note.mode);
+        note.dots = self.write_file(old.heads.first().map_or(Dot::TOP, |head| head.id), &old.name, read, &note);
         self.changes.push(RecordChange::Displaced(slot, Some(DisplacedFile { note, ..old.clone() }.into())));
     }
 
@@ -277,7 +301,7 @@ impl<'a> CommitPlan<'a> {
         let record = self.record;
         let commits = self.handling == LossHandling::Commit;
         let vanished = if self.handling == LossHandling::Wait { Vec::new() } else { losses.vanished };
-        for (files, is_deleted) in [(losses.moved, true), (losses.excused, false), (vanished, commits)] {
+        for (files, is_deleted) in [(losses.harmless, true), (losses.excused, false), (vanished, commits)] {
             for (key, name) in files {
                 self.remove(record.file(key, &name).filter(|_| is_deleted));
                 self.changes.push(RecordChange::File(key, name, None));
@@ -306,6 +330,12 @@ impl<'a> CommitPlan<'a> {
 fn note_of(read: &ReadEntry, old: Option<&FileNote>) -> FileNote {
     let EntryContent { kind, id, size, mode: disk_mode, .. } = read.content;
     let mode = old.filter(|old| old.kind == kind && old.disk_mode == disk_mode).and_then(|old| old.mode).or(disk_mode);
+    let id = match old {
+        Some(old) if kind == StateKind::Repository && old.digest.is_some_and(|noted| noted != read.digest) => {
+            changed_id(&old.id, id, &read.digest)
+        }
+        _ => id,
+    };
     FileNote {
         stands_for: None,
         dots: Vec::new(),

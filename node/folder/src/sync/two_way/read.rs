@@ -1,7 +1,8 @@
 //! Finds the scanned files that differ from the record, and turns them into the content of entries.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet, VecDeque},
+    cell::LazyCell,
+    collections::{HashMap, HashSet, VecDeque},
     fs::File,
     io,
     path::PathBuf,
@@ -15,15 +16,16 @@ use p2p_node_platform::{Dir, FileKind};
 use p2p_protocol::{
     Chunk,
     dag::{ChildLink, DagLink, DagProfile, DirectoryEditor, FileAnnotation, FileMetadata, symlink_with_profile},
-    two_way::{ContentId, DatabaseLog, EntryContent, StateKind, group_id},
+    two_way::{ContentId, DatabaseLog, EntryContent, StateKind, StateLayout, group_id},
 };
 use tokio::sync::watch;
 
 use super::{
     FolderDisk, OpenFolder, child_path,
     entry::{DiskEntry, EntryDigest, locate_member},
-    record::{FileNote, RecordChange},
-    scan::FolderScan,
+    record::{DirectoryKey, FileNote, RecordChange},
+    repository::{self, StoredObjects},
+    scan::{DirectoryOnDisk, FolderScan, ScannedFile},
 };
 use crate::sync::{guide::MAX_DISTRUSTED_BYTES, view::WorkerView};
 
@@ -51,43 +53,89 @@ pub(super) enum ReadPlace {
 pub(super) struct EntryToRead {
     pub(super) place: ReadPlace,
     pub(super) name: String,
-    /// The objects of a repository that are stored already, by path.
-    pub(super) objects: BTreeMap<String, ChildLink>,
+    /// The objects of a repository that are stored already.
+    pub(super) objects: StoredObjects,
 }
 
 impl OpenFolder {
     /// Returns the files whose bytes or modes may differ from the record. A new time alone is only noted. The `closed`
     /// files may have been written through a memory map, which no stamp shows.
-    pub(super) fn changed_files(&mut self, scan: &FolderScan, closed: &HashSet<TreePath>) -> Vec<(usize, String)> {
+    pub(super) fn changed_files(
+        &mut self,
+        scan: &FolderScan,
+        closed: &HashSet<TreePath>,
+        layout: &StateLayout,
+    ) -> Vec<(usize, String)> {
         let mut changed = Vec::new();
         for (index, scanned) in scan.directories.iter().enumerate() {
+            self.renew_unstored(scanned, layout);
             for (name, file) in &scanned.files {
-                let is_same = |(_, note): &(_, &FileNote)| {
-                    if note.kind != file.kind || note.size != file.size || !note.has_mode(file.mode) {
-                        return false;
-                    }
-                    let is_distrusted = !closed.is_empty()
-                        && file.size <= MAX_DISTRUSTED_BYTES
-                        && closed.contains(&child_path(&scanned.path, name));
-                    let digest = || {
-                        let directory = self.disk.open_path(&scanned.path, scanned.identity).ok()?;
-                        DiskEntry::at(&directory, name).ok()??.digest(&directory, name).ok()
-                    };
-                    file.stamp.is_some() && note.stamp == file.stamp && !is_distrusted
-                        || note.digest.is_some() && note.digest == digest()
+                let is_distrusted = !closed.is_empty()
+                    && file.size <= MAX_DISTRUSTED_BYTES
+                    && closed.contains(&child_path(&scanned.path, name));
+                let (Some(key), Some(digest)) = (scanned.key, self.digest_if_unchanged(scanned, name, is_distrusted))
+                else {
+                    self.findings.has_changed_link |= file.has_other_names && !scan.is_whole;
+                    changed.push((index, name.clone()));
+                    continue;
                 };
-                match scanned.key.and_then(|key| Some((key, self.record.file(key, name)?))).filter(is_same) {
-                    None => changed.push((index, name.clone())),
-                    Some((_, note)) if note.stamp == file.stamp && note.disk_mode == file.mode && !note.is_hidden => {}
-                    Some((key, note)) => {
-                        let note =
-                            FileNote { stamp: file.stamp, disk_mode: file.mode, is_hidden: false, ..note.clone() };
-                        self.record.change(RecordChange::File(key, name.clone(), Some(note)));
-                    }
+                let note = &self.record.directory(key).files[name];
+                if note.stamp != file.stamp || note.disk_mode != file.mode || note.is_hidden {
+                    self.note_as_scanned(key, name, file, digest);
                 }
             }
         }
         changed
+    }
+
+    /// Records how a file is on the disk, while its dots stay.
+    pub(super) fn note_as_scanned(&mut self, key: DirectoryKey, name: &str, file: &ScannedFile, digest: EntryDigest) {
+        let Some(old) = self.record.file(key, name).cloned() else { return };
+        let note = FileNote { stamp: file.stamp, disk_mode: file.mode, digest: Some(digest), is_hidden: false, ..old };
+        self.record.change(RecordChange::File(key, name.to_owned(), Some(note)));
+    }
+
+    /// Returns the digest of a scanned file that has its recorded bytes and mode.
+    pub(super) fn digest_if_unchanged(
+        &self,
+        scanned: &DirectoryOnDisk,
+        name: &str,
+        is_distrusted: bool,
+    ) -> Option<EntryDigest> {
+        let file = &scanned.files[name];
+        let note = self.record.file(scanned.key?, name)?;
+        let noted = note.digest?;
+        if note.kind != file.kind || note.size != file.size || !note.has_mode(file.mode) {
+            return None;
+        }
+        if file.stamp.is_some() && note.stamp == file.stamp && !is_distrusted {
+            return Some(noted);
+        }
+        let directory = self.disk.open_path(&scanned.path, scanned.identity).ok()?;
+        let entry = DiskEntry::at(&directory, name).ok()??;
+        // A digest of version 0.2 is renewed. The new one is taken first, so that it covers no change after the check.
+        let is_outdated = entry.kind == StateKind::Repository && !repository::is_marked(&noted);
+        let digest = if is_outdated { entry.digest(&directory, name).ok()? } else { noted };
+        entry.has_digest(&directory, name, Some(noted)).ok()?.then_some(digest)
+    }
+
+    /// Makes the files count as new that the store has dropped while they were left out here. Their removal may only
+    /// have been meant to save room, and this disk may have the last copy.
+    fn renew_unstored(&mut self, scanned: &DirectoryOnDisk, layout: &StateLayout) {
+        let Some(key) = scanned.key else { return };
+        let noted = self.record.directory(key);
+        let stored =
+            LazyCell::new(|| layout.number_of(noted.note.id()).map(|number| layout.files(number)).unwrap_or_default());
+        let mut changes = Vec::new();
+        // A note without a digest is that of a version which the folder came from, and follows the name.
+        for (name, note) in noted.files.iter().filter(|(_, note)| note.is_hidden && note.digest.is_some()) {
+            if scanned.files.contains_key(name) && !stored.contains_key(note.name(name)) {
+                changes.push(RecordChange::File(key, name.clone(), Some(note.as_new())));
+            }
+        }
+        for change in changes {
+            self.record.change(change);
+        }
     }
 }
 
@@ -211,15 +259,19 @@ impl EntryFeed {
         made: &mut Vec<Chunk>,
     ) -> io::Result<Option<File>> {
         while let Some((path, status)) = reading.entry.members.get(reading.members.len()) {
-            let stored =
-                job.objects.get(path).map(|node| ReadMember { node: *node, size: 0, id: [0; 32], digest: [0; 32] });
-            if stored.is_some() || status.kind == FileKind::Directory {
-                reading.members.push(stored.filter(|_| status.kind != FileKind::Directory));
+            if status.kind == FileKind::Directory {
+                reading.members.push(None);
+                continue;
+            }
+            if let Some(stored) = job.objects.get(path).filter(|stored| stored.size >= status.size) {
+                reading.members.push(Some(ReadMember { node: stored.node, size: 0, id: stored.id, digest: [0; 32] }));
                 continue;
             }
             let (directory, name) = locate_member(reading.entry.kind, &reading.directory, &job.name, path)?;
             if status.kind == FileKind::File {
-                return reading.captured.remove(path).map_or_else(|| directory.open_file(name), Ok).map(Some);
+                let file = reading.captured.remove(path).map_or_else(|| directory.open_file(name), Ok)?;
+                repository::check_finished(path, &file, status.size)?;
+                return Ok(Some(file));
             }
             let target = directory.read_link(name)?;
             let (chunk, link) =
@@ -234,6 +286,13 @@ impl EntryFeed {
 
     fn finish(&self, job: &EntryToRead, reading: &EntryInReading, made: &mut Vec<Chunk>) -> io::Result<ReadEntry> {
         let entry = &reading.entry;
+        let files =
+            || entry.members.iter().zip(&reading.members).filter_map(|((path, _), read)| Some((&**path, (*read)?)));
+        // The check below shows that a repository's digest is that of the bytes which were stored.
+        let digest = match entry.kind {
+            StateKind::Repository => entry.digest(&reading.directory, &job.name)?,
+            StateKind::File | StateKind::Link => group_id(files().map(|(path, read)| (path, read.digest))),
+        };
         let is_same = |now: DiskEntry| match entry.kind {
             StateKind::Repository => now.stamp(&self.disk) == entry.stamp(&self.disk),
             _ => now.status().has_same_content(entry.status()),
@@ -241,8 +300,6 @@ impl EntryFeed {
         if reading.must_stay && !DiskEntry::at(&reading.directory, &job.name)?.is_some_and(is_same) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let files =
-            || entry.members.iter().zip(&reading.members).filter_map(|((path, _), read)| Some((&**path, (*read)?)));
         let log = |log: DatabaseLog| Some((log, files().find(|(ending, _)| *ending == log.ending())?.1.node));
         let (node, size, logs) = match reading.members[0] {
             Some(own) => (own.node, own.size, DatabaseLog::ALL.into_iter().filter_map(log).collect()),
@@ -251,7 +308,7 @@ impl EntryFeed {
         let id = group_id(files().map(|(path, read)| (path, read.id)));
         Ok(ReadEntry {
             content: EntryContent { kind: entry.kind, id, size, mode: self.disk.mode(entry.status()), node, logs },
-            digest: group_id(files().map(|(path, read)| (path, read.digest))),
+            digest,
             stamp: reading.stamp,
             is_stored: self.is_stored,
         })

@@ -86,7 +86,7 @@ impl FolderReceiver<'_> {
                     lock(&self.folder.0).findings.unwritten += left.len() as u64;
                     return Ok(true);
                 }
-                // By now the removed files are in the private directory, where a moved file finds its bytes.
+                // By now a moved file that could not wait is in the private directory, and its bytes are found there.
                 if sources.is_none() && left[0].file.is_some() {
                     sources = Some(lock(&self.folder.0).sources(left));
                 }
@@ -213,13 +213,25 @@ impl OpenFolder {
         self.record.displaced.keys().next_back().map_or(0, |last| last + 1).max(now_milliseconds() * 1000)
     }
 
+    /// Returns the bytes that arriving files may take.
+    pub(super) fn room(&self) -> io::Result<u64> {
+        let space = self.disk.private.disk_space()?;
+        Ok(if space.total_bytes == 0 { u64::MAX } else { space.free_bytes.saturating_sub(RESERVE_BYTES) })
+    }
+
     /// Returns the steps that nothing is in the way of, so that no file is fetched in vain.
     fn possible(&mut self, mut steps: Vec<WantedFile>) -> io::Result<Vec<WantedFile>> {
-        let space = self.disk.private.disk_space()?;
-        let mut room = if space.total_bytes == 0 { u64::MAX } else { space.free_bytes.saturating_sub(RESERVE_BYTES) };
+        let block_bytes = self.disk.private.disk_space()?.block_bytes;
+        let bytes_of = |step: &WantedFile| step.size().map_or(0, |size| size.saturating_add(block_bytes));
+        let lacking = steps.iter().map(bytes_of).fold(0, u64::saturating_add).saturating_sub(self.room()?);
+        if lacking > 0 {
+            // The next round finds the changed ones again.
+            self.examine_displaced(lacking);
+        }
+        let mut room = self.room()?;
         steps.retain(|step| {
             let checked = self.check_replaceable(step.directory, &step.disk_name).and_then(|_| {
-                let rest = room.checked_sub(step.size().map_or(0, |size| size.saturating_add(space.block_bytes)));
+                let rest = room.checked_sub(bytes_of(step));
                 room = rest.ok_or_else(|| io::Error::other("the disk has no space for it"))?;
                 Ok(())
             });

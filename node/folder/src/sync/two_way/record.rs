@@ -77,6 +77,11 @@ impl FileNote {
         }
     }
 
+    /// Returns the note with which the file counts as new. It keeps the name that the file stands for.
+    pub(super) fn as_new(&self) -> Self {
+        Self { dots: Vec::new(), id: [0; 32], digest: None, stamp: None, is_hidden: true, ..self.clone() }
+    }
+
     pub(super) fn name<'a>(&'a self, disk_name: &'a str) -> &'a str {
         self.stands_for.as_deref().unwrap_or(disk_name)
     }
@@ -342,10 +347,7 @@ impl TwoWayRecord {
                 changes.push(RecordChange::Directory(*key, Some(DirectoryNote { heads, ..note.clone() })));
             }
             for (name, note) in files.iter().filter(|(_, note)| !note.dots.iter().all(|(_, dot)| seen.has_seen(*dot))) {
-                // The note stays for the name that the file stands for.
-                let note =
-                    FileNote { dots: Vec::new(), id: [0; 32], digest: None, stamp: None, ..FileNote::clone(note) };
-                changes.push(RecordChange::File(*key, name.clone(), Some(FileNote { is_hidden: true, ..note })));
+                changes.push(RecordChange::File(*key, name.clone(), Some(note.as_new())));
             }
         }
         changes.into_iter().for_each(|change| self.change(change));

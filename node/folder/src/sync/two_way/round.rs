@@ -16,8 +16,8 @@ use p2p_node_fs::{
 };
 use p2p_node_util::{io_reason::reason, lock, progress::JobProgress};
 use p2p_protocol::{
-    dag::{ChildLink, DagProfile},
-    two_way::{StateKind, StateLayout, is_git_object},
+    dag::DagProfile,
+    two_way::{StateKind, StateLayout},
 };
 use tokio::{sync::watch, time::Instant};
 
@@ -28,6 +28,7 @@ use super::{
     read::{EntryFeed, EntryToRead, ReadEntry, ReadPlace},
     receive::FolderReceiver,
     record::{RecordChange, RecordIntent},
+    repository::{self, StoredObjects},
     scan::FolderScan,
     swap::displaced_name,
 };
@@ -52,6 +53,8 @@ pub(super) enum UserAnswer {
     Undo,
     /// The folder goes on without the machines that are away.
     GoOn,
+    /// What only replaced patterns leave out is sent.
+    Send,
 }
 
 /// What a round is to do.
@@ -62,6 +65,8 @@ pub(super) struct TwoWayOrder {
     pub(super) closed: HashSet<TreePath>,
     /// Whether programs were still writing when the round was due.
     pub(super) is_hurried: bool,
+    /// Whether it ends after its first half.
+    pub(super) only_sends: bool,
     pub(super) wishes: TwoWayWishes,
     pub(super) answer: Option<UserAnswer>,
     /// Whether a folder without a record gets one, and whether it may then differ from the name.
@@ -83,8 +88,12 @@ pub(super) struct TwoWayOutcome {
 
 /// What was read of the disk.
 #[derive(Default)]
-struct FoundChanges {
-    scan: FolderScan,
+pub(super) struct FoundChanges {
+    pub(super) scan: FolderScan,
+    /// The entries to read, each with the index of its directory.
+    pub(super) changed: Vec<(usize, String)>,
+    /// The number of side effects that wait for a connection.
+    pub(super) waiting: u64,
     displaced: Vec<(u64, ReadEntry)>,
     /// Whether some files are not read yet. A vanished one may be among them.
     has_more: bool,
@@ -108,7 +117,9 @@ impl TwoWayRound<'_> {
         let sent = self.send(&mut outcome).await;
         self.worker.unread = lock(&self.folder.0).findings.skipped.clone();
         // A machine that cannot send, for lack of space say, still receives.
-        if self.snapshot.is_published && lock(&self.folder.0).record.is_joined && self.meet_state().await? {
+        let receives = !self.order.only_sends && self.snapshot.is_published && lock(&self.folder.0).record.is_joined;
+        if receives && self.meet_state().await? {
+            let old_places = self.choose_new_places().await?;
             let view = self.worker.view.clone();
             let mut receiver = FolderReceiver {
                 folder: self.folder,
@@ -119,6 +130,7 @@ impl TwoWayRound<'_> {
                 report: &move |left| view.send_modify(|view| view.show_work(left)),
             };
             outcome.has_more |= receiver.run().await?;
+            self.leave_old_places(&old_places).await?;
         }
         sent.map(|()| outcome)
     }
@@ -156,13 +168,21 @@ impl TwoWayRound<'_> {
 
     async fn send(&mut self, outcome: &mut TwoWayOutcome) -> Result<()> {
         let has_base = self.recall_base().await;
+        self.update_patterns().await;
         let mut found = FoundChanges { scan: self.scan().await?, ..FoundChanges::default() };
+        if found.scan.is_whole {
+            self.worker.withheld = found.scan.withheld_entries();
+        }
         let closed = self.order.closed.clone();
-        let compared = self
-            .folder
-            .with(move |folder| Ok((folder.changed_files(&found.scan, &closed), folder.examine_displaced(), found)));
-        let (mut changed, displaced);
-        (changed, displaced, found) = compared.await?;
+        let layout = self.snapshot.layout.clone();
+        let compared = self.folder.with(move |folder| {
+            found.changed = folder.changed_files(&found.scan, &closed, &layout);
+            Ok((found, folder.examine_displaced(0)))
+        });
+        let (found, displaced) = compared.await?;
+        let mut found = self.settle_side_effects(found).await?;
+        let mut changed = mem::take(&mut found.changed);
+        let waiting = found.waiting;
         {
             let folder = &mut *lock(&self.folder.0);
             folder.findings.unsent =
@@ -191,7 +211,7 @@ impl TwoWayRound<'_> {
         outcome.receipt = self.commit(found).await?;
         tracing::debug!(is_news = outcome.receipt.is_some(), "committed");
         let folder = &mut *lock(&self.folder.0);
-        folder.findings.unsent = unsent + self.worker.postponed.len() as u64;
+        folder.findings.unsent = unsent + waiting + self.worker.postponed.len() as u64;
         folder.must_scan &= outcome.has_more;
         Ok(())
     }
@@ -216,6 +236,9 @@ impl TwoWayRound<'_> {
                 return Ok(FolderScan::default());
             }
             let mut scan = folder.scan(&changed, !changed.is_everything())?;
+            if scan.is_whole && folder.end_idle_patterns(&scan) {
+                scan = folder.scan(&changed, false)?;
+            }
             // What is missing may have moved to a part that was not listed, or was listed before the move.
             let meanwhile = lock(&folder.filter.inbox.pending).paths.clone();
             let misses =
@@ -328,12 +351,12 @@ impl TwoWayRound<'_> {
     }
 
     /// Returns the objects that the state has of a repository, which need not be read again.
-    async fn stored_objects(&self, scan: &FolderScan, index: usize, name: &str) -> Option<BTreeMap<String, ChildLink>> {
+    async fn stored_objects(&self, scan: &FolderScan, index: usize, name: &str) -> Option<StoredObjects> {
         let scanned = Some(&scan.directories[index]).filter(|of| of.files[name].kind == StateKind::Repository)?;
         let id = lock(&self.folder.0).record.directory(scanned.key?).note.id();
         let stored = self.snapshot.layout.state.directories.get(&id)?.named(name).first()?;
         let members = self.snapshot.reader.list(stored.content.node).await.ok()?;
-        Some(members.into_iter().filter(|member| is_git_object(&member.path)).map(|of| (of.path, of.link)).collect())
+        Some(repository::stored_objects(&self.snapshot.reader, &members).await)
     }
 
     pub(super) async fn read(
@@ -387,7 +410,7 @@ impl TwoWayRound<'_> {
     }
 
     /// Notes the commit in the record, makes it, and notes that.
-    async fn commit(&mut self, found: FoundChanges) -> Result<Option<Receipt>> {
+    async fn commit(&mut self, mut found: FoundChanges) -> Result<Option<Receipt>> {
         let name = self.worker.name.clone();
         let mut commit = name.begin(&self.order.wishes).await?;
         let now = commit.snapshot();
@@ -396,8 +419,14 @@ impl TwoWayRound<'_> {
         {
             return Err(FsError::Changed(self.worker.record.name.clone()).into());
         }
-        let losses = FolderLosses::of(&lock(&self.folder.0).record, &found.scan, &now.layout);
+        let mut losses = FolderLosses::of(&lock(&self.folder.0).record, &found.scan, &now.layout);
         let handling = self.guard(&losses, &found);
+        if handling == LossHandling::Wait && !found.has_more && losses.count() > 0 {
+            let record = &lock(&self.folder.0).record;
+            losses.hold_back_checkouts(record, &mut found.scan);
+            // A file that has moved there must wait for its new name.
+            losses = FolderLosses::of(record, &found.scan, &now.layout);
+        }
         let deleted = if handling == LossHandling::Commit { losses.count() } else { 0 };
         commit.sent = found.sent;
         let mut write = commit.write();

@@ -3,17 +3,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     io,
-    sync::Arc,
     time::Duration,
 };
 
 use p2p_node_content::{
-    ingest::{PATTERN_FILE, PatternList, database_of, is_two_way_directory},
+    ingest::{PATTERN_FILE, database_of, is_two_way_directory},
     inspect::MAX_PATH_BYTES,
 };
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{Dir, FileHandle as _, FileKind};
-use p2p_node_util::{io_reason::reason, lock, plain_text::composed};
+use p2p_node_util::{io_reason::reason, plain_text::composed};
 use p2p_protocol::two_way::{StateKind, is_repository_name};
 
 use super::{
@@ -22,7 +21,7 @@ use super::{
     read::ReadEntry,
     record::{DirectoryKey, TOP, TwoWayRecord},
 };
-use crate::sync::changes::ChangedPaths;
+use crate::sync::{changes::ChangedPaths, patterns::file_of_cloud_stub};
 
 /// A file whose time is this near counts as being written.
 const BUSY: Duration = Duration::from_millis(400);
@@ -35,6 +34,8 @@ pub(super) struct ScannedFile {
     /// `None` if it was written a moment ago.
     pub(super) stamp: Option<u64>,
     pub(super) is_busy: bool,
+    /// Whether it is a hard link.
+    pub(super) has_other_names: bool,
     /// Set if it differs from the record, and has been read.
     pub(super) read: Option<Box<ReadEntry>>,
 }
@@ -55,7 +56,9 @@ pub(super) struct DirectoryOnDisk {
     pub(super) children: BTreeSet<String>,
     /// The entries that are excluded or unreadable.
     hidden: BTreeSet<String>,
-    /// Those that changed while they were looked at.
+    /// The paths of those that only replaced patterns exclude.
+    pub(super) withheld: Vec<TreePath>,
+    /// The entries that changed while they were looked at.
     unsteady: BTreeSet<String>,
     /// Whether it has no entry at all, not even one that is left out.
     pub(super) is_empty: bool,
@@ -80,6 +83,9 @@ pub(super) struct FolderScan {
     pub(super) directories: Vec<DirectoryOnDisk>,
     /// The directories that have moved, and whose content is left for the next scan.
     pub(super) unlisted: Vec<TreePath>,
+    /// Those that could not be listed.
+    pub(super) unreadable: Vec<TreePath>,
+    pub(super) is_whole: bool,
 }
 
 impl FolderScan {
@@ -146,7 +152,7 @@ impl OpenFolder {
     pub(super) fn scan(&mut self, changed: &ChangedPaths, is_quick: bool) -> io::Result<FolderScan> {
         let mut identities: HashMap<_, _> =
             self.record.directories.iter().filter_map(|(key, noted)| Some((noted.note.identity?, *key))).collect();
-        let mut scan = FolderScan::default();
+        let mut scan = FolderScan { is_whole: changed.is_everything(), ..FolderScan::default() };
         // Each has its parent's index, its path, and the directory that the record has there.
         let mut open = vec![(0, TreePath::new(), Some(TOP))];
         while let Some((parent, path, expected)) = open.pop() {
@@ -167,11 +173,12 @@ impl OpenFolder {
                 if scanned.only.is_none() {
                     self.watcher.watch(&scanned.path.iter().map(String::as_str).collect::<Vec<_>>());
                 }
-                self.list(&directory, &mut scanned)
+                self.list(&directory, &mut scanned, expected)
             });
             if let Err(why) = listed {
                 let Some(above) = scan.directories.get_mut(parent) else { return Err(why) };
                 self.note_failure(above, scanned.disk_name(), &why);
+                scan.unreadable.push(scanned.path);
                 continue;
             }
             let noted = scanned.key.or(expected).map(|key| &self.record.directory(key).children);
@@ -204,11 +211,17 @@ impl OpenFolder {
         }
     }
 
-    fn list(&mut self, directory: &Dir, scanned: &mut DirectoryOnDisk) -> io::Result<()> {
+    fn list(
+        &mut self,
+        directory: &Dir,
+        scanned: &mut DirectoryOnDisk,
+        expected: Option<DirectoryKey>,
+    ) -> io::Result<()> {
         let listed = directory.entries(usize::MAX)?;
         scanned.is_empty = listed.is_empty();
         if scanned.only.is_none() {
-            self.read_patterns(directory, &scanned.path, listed.iter().any(|(name, _)| name == PATTERN_FILE))?;
+            let has_file = listed.iter().any(|(name, _)| name == PATTERN_FILE);
+            self.read_patterns(directory, &scanned.path, scanned.key.or(expected), has_file)?;
         }
         let mut names = BTreeMap::new();
         for (name, kind) in listed {
@@ -216,6 +229,11 @@ impl OpenFolder {
                 Ok(name) => drop(names.insert(name, kind)),
                 Err(shown) if self.filter.excludes(&scanned.path, &shown, kind == Some(FileKind::Directory)) => {}
                 Err(shown) => self.findings.skip(&scanned.path, &shown, "its name is not UTF-8; rename it"),
+            }
+        }
+        for name in names.keys().filter_map(|stub| file_of_cloud_stub(stub)) {
+            if !names.contains_key(name) && scanned.covers(name) && !self.filter.excludes(&scanned.path, name, false) {
+                self.note_failure(scanned, name, &io::Error::other("it is in iCloud only; download it in Finder"));
             }
         }
         let mut companions = HashSet::new();
@@ -236,19 +254,6 @@ impl OpenFolder {
         Ok(())
     }
 
-    /// Fails if the patterns cannot be read, because the directory could then expose files that must not leave it.
-    fn read_patterns(&self, directory: &Dir, path: &TreePath, has_file: bool) -> io::Result<()> {
-        let patterns = has_file.then(|| PatternList::read(directory).map(Arc::new)).transpose();
-        let patterns =
-            patterns.map_err(|why| io::Error::other(format!("{PATTERN_FILE} in it cannot be used: {why}")))?;
-        let files = &mut lock(&self.filter.inbox.patterns).files;
-        match patterns {
-            Some(patterns) => files.insert(path.clone(), patterns),
-            None => files.remove(path),
-        };
-        Ok(())
-    }
-
     /// Adds one of the listed `names` to `scanned`, and returns it unless it is a directory or is left out.
     fn look_at(
         &mut self,
@@ -263,11 +268,15 @@ impl OpenFolder {
             return Err(io::Error::other("it is a junction or link; sync what it leads to as a folder of its own"));
         }
         if !matches!(kind, FileKind::File | FileKind::Directory | FileKind::Symlink)
-            || self.filter.excludes(&scanned.path, name, is_directory)
+            || self.leaves_out(&scanned.path, name, is_directory)
             || is_directory && directory.has_store_mounted_on(name)
             || is_directory && self.disk.is_reserved(name, &directory.status_of(name)?)
         {
             scanned.hidden.insert(name.to_owned());
+            let path = child_path(&scanned.path, name);
+            if self.filter.withholds(&path, is_directory) {
+                scanned.withheld.push(path);
+            }
             return Ok(None);
         }
         check_length(&self.record.name, &scanned.path, name)?;
@@ -292,7 +301,13 @@ impl OpenFolder {
                     .collect::<Vec<_>>(),
             );
         }
+        let has_other_names = kind == FileKind::File && entry.status().links > 1;
+        if has_other_names {
+            let path: Vec<_> = scanned.path.iter().map(String::as_str).chain([name]).collect();
+            self.watcher.watch_file(&path, entry.status().id.inode, scanned.only.is_some());
+        }
         let file = ScannedFile {
+            has_other_names,
             kind: entry.kind,
             size: entry.size(),
             mode: self.disk.mode(entry.status()),

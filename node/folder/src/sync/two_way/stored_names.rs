@@ -10,8 +10,7 @@ use super::{TwoWayRecord, record::TOP};
 /// Replaces the `names` of a path in `folder`, as far as its record has them. That is read anew, because a round may
 /// hold it for hours. Blocks.
 pub(in crate::sync) fn to_stored_names(folder: &Path, names: &mut [String]) {
-    let private = Dir::open(&folder.join(TWO_WAY_DIRECTORY));
-    let Ok(record) = private.and_then(|private| TwoWayRecord::load(&private)) else { return };
+    let Some(record) = record_of(folder) else { return };
     let folds_case = folder.join(TWO_WAY_DIRECTORY).join("RECORD").exists();
     let mut directory = record.directory(TOP);
     for name in names {
@@ -22,6 +21,15 @@ pub(in crate::sync) fn to_stored_names(folder: &Path, names: &mut [String]) {
         directory = record.directory(*key);
         name.clone_from(&directory.note.name);
     }
+}
+
+/// Returns the stored name of the whole folder. Blocks.
+pub(in crate::sync) fn recorded_name(folder: &Path) -> Option<String> {
+    Some(record_of(folder)?.name)
+}
+
+fn record_of(folder: &Path) -> Option<TwoWayRecord> {
+    TwoWayRecord::load(&Dir::open(&folder.join(TWO_WAY_DIRECTORY)).ok()?).ok()
 }
 
 fn find<'a, T>(entries: &'a BTreeMap<String, T>, name: &str, folds_case: bool) -> Option<(&'a String, &'a T)> {

@@ -7,10 +7,10 @@
 use std::{
     collections::HashSet,
     io::{self, ErrorKind},
-    time::Duration,
 };
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_content::ingest::PATTERN_FILE;
 use p2p_node_platform::{self as platform, Dir, FileKind};
 use p2p_protocol::two_way::DatabaseLog;
 use serde::{Deserialize, Serialize};
@@ -21,11 +21,6 @@ use super::{
     entry::{DiskEntry, companion_endings},
     record::{DirectoryKey, DisplacedFile, FileNote, RecordChange, RecordIntent},
 };
-
-/// How long a displaced file stays at least, since a program may have been in the middle of opening it; and how long
-/// where the system cannot tell whether it is open.
-pub(super) const MIN_STAY: Duration = Duration::from_secs(1);
-const BLIND_STAY: Duration = Duration::from_secs(86_400);
 
 /// One change of a name on the disk. What is there before is in the record.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,7 +56,7 @@ impl OpenFolder {
         let is_same = entry.kind == note.kind
             && entry.size() == note.size
             && note.has_mode(self.disk.mode(entry.status()))
-            && (note.stamp == Some(entry.stamp(&self.disk)) || note.digest == Some(entry.digest(directory, name)?));
+            && (note.stamp == Some(entry.stamp(&self.disk)) || entry.has_digest(directory, name, note.digest)?);
         if is_same { Ok(Some(entry)) } else { Err(ErrorKind::NotFound.into()) }
     }
 
@@ -77,8 +72,11 @@ impl OpenFolder {
 
     /// Takes the `swaps`, whose new files are durable, and returns the outcome of each.
     pub(super) fn swap_all(&mut self, swaps: &[FileSwap]) -> io::Result<Vec<io::Result<()>>> {
+        for swap in swaps.iter().filter(|swap| swap.disk_name == PATTERN_FILE) {
+            self.keep_patterns(swap.directory)?;
+        }
         self.record.change(RecordChange::Intent(Some(RecordIntent::Swaps(swaps.to_vec()))));
-        self.record.flush(&self.disk.private)?;
+        self.flush(HashSet::new())?;
         let mut outcomes = Vec::new();
         for swap in swaps {
             match self.swap(swap) {
@@ -161,7 +159,7 @@ impl OpenFolder {
         if let Some(new) = swap.new.as_ref().filter(|_| had_old && swap.logs.is_empty())
             && exists(&staged)?
             && !exists(&displaced)?
-            && DiskEntry::at(private, &staged)?.map(|entry| entry.digest(private, &staged)).transpose()? != new.digest
+            && !DiskEntry::at(private, &staged)?.map_or(Ok(false), |of| of.has_digest(private, &staged, new.digest))?
         {
             private.move_new(&staged, private, &displaced)?;
         }
@@ -210,43 +208,5 @@ impl OpenFolder {
         let is_staged = |name: &str| slot(name).is_some_and(|slot| coming.iter().all(|swap| swap.slot != slot));
         let mut names = self.disk.private.names()?.into_iter().filter(|name| name.to_str().is_some_and(is_staged));
         names.try_for_each(|name| remove_all(&self.disk.private, &name))
-    }
-
-    /// Returns the slots of the displaced files that have changed, and removes those that no longer can.
-    pub(super) fn examine_displaced(&mut self) -> Vec<u64> {
-        let mut changed = Vec::new();
-        for slot in self.record.displaced.keys().copied().collect::<Vec<_>>() {
-            match self.examine(slot) {
-                Ok(has_changed) => changed.extend(has_changed.then_some(slot)),
-                Err(error) => tracing::debug!(%error, "cannot examine a file that was replaced"),
-            }
-        }
-        changed
-    }
-
-    fn examine(&mut self, slot: u64) -> io::Result<bool> {
-        let private = &self.disk.private;
-        let name = displaced_name(slot);
-        let Some(file) = self.record.displaced.get_mut(&slot) else { return Ok(false) };
-        if let Some(entry) = DiskEntry::at(private, &name)? {
-            let age = Duration::from_millis(now_milliseconds().abs_diff(file.since));
-            let is_final = age >= MIN_STAY && !entry.has_writer(private, &name).unwrap_or(age < BLIND_STAY);
-            let stamp = entry.settled_stamp(&self.disk);
-            if (is_final || stamp.is_none() || stamp != file.note.stamp)
-                && Some(entry.digest(private, &name)?) != file.note.digest
-            {
-                return Ok(true);
-            }
-            file.note.stamp = stamp;
-            if !is_final {
-                return Ok(false);
-            }
-            // After a crash, a half-removed entry must not count as changed. Under this name it is a leftover.
-            private.move_new(&name, private, &slot.to_string())?;
-            remove_all(private, slot.to_string().as_ref())?;
-            entry.companions().try_for_each(|ending| private.remove_file([&name, ending].concat()))?;
-        }
-        self.record.change(RecordChange::Displaced(slot, None));
-        Ok(false)
     }
 }

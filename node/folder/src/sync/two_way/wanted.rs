@@ -65,8 +65,25 @@ impl OpenFolder {
             wanted.extend(steps);
         }
         self.hold_back_twins(&mut wanted, targets);
+        self.hold_back_moved(&mut wanted);
         wanted.sort_by_cached_key(|step| (step.size().map(|size| size >> 16), step.directory));
         wanted
+    }
+
+    /// Leaves a moved file under its old name until the new one is written, so that a lost connection cannot leave the
+    /// disk without it. It goes first only if its name or its room is needed.
+    fn hold_back_moved(&self, wanted: &mut Vec<WantedFile>) {
+        let bytes = wanted.iter().filter_map(WantedFile::size).fold(0, u64::saturating_add);
+        if wanted.iter().all(|step| step.file.is_some()) || self.room().is_ok_and(|room| room / 2 < bytes) {
+            return;
+        }
+        let place = |step: &WantedFile| (step.directory, self.disk.abilities.names.key(&step.disk_name));
+        let needed: HashSet<_> = wanted.iter().filter(|step| step.file.is_some()).map(place).collect();
+        let coming: HashSet<_> = wanted.iter().flat_map(|step| &step.file).map(|(_, file)| file.content().id).collect();
+        wanted.retain(|step| {
+            let old = self.record.file(step.directory, &step.disk_name);
+            needed.contains(&place(step)) || old.is_none_or(|old| !coming.contains(&old.id))
+        });
     }
 
     /// Keeps each dot at only one name on the disk, or a replaced file would live on as a conflict copy. A file that
@@ -94,7 +111,7 @@ impl OpenFolder {
     /// Returns the steps that give a directory these `files`.
     fn compare(&mut self, directory: DirectoryKey, mut files: BTreeMap<String, ShownFile>) -> Vec<WantedFile> {
         let path = self.record.path(directory);
-        files.retain(|name, file| !self.filter.excludes(&path, name, file.content().kind == StateKind::Repository));
+        files.retain(|name, file| !self.leaves_out(&path, name, file.content().kind == StateKind::Repository));
         let noted = self.record.directory(directory);
         let mut names_of_dots = None;
         let mut steps = Vec::new();

@@ -8,10 +8,10 @@ use std::{
 };
 
 use p2p_node_cluster::names::catalogue::LiveChange;
-use p2p_node_content::ingest::{AddError, PatternList};
+use p2p_node_content::ingest::PatternList;
 use p2p_node_fs::{
     FsError, PublishError,
-    tree::{TreePath, composed_path},
+    tree::TreePath,
     two_way::{TwoWayName, TwoWayWishes},
 };
 use p2p_node_util::{io_reason::SkippedList, lock, plain_text::composed, progress::JobProgress};
@@ -22,20 +22,19 @@ use tokio::{
 };
 
 use super::{
-    FolderDisk, OpenFolder, PathFilter, RoundFindings, SharedFolder, TwoWayRecord,
+    FolderDisk, OpenFolder, PathFilter, RoundFindings, SettingsFile, SharedFolder, TwoWayRecord, WithheldEntries,
     disk::DiskAbilities,
-    record::TOP,
+    displaced::MIN_STAY,
     round::{MIN_READ_TIME, TwoWayOrder, TwoWayOutcome, TwoWayRound, UserAnswer},
-    swap::MIN_STAY,
     unblock,
 };
 use crate::sync::{
-    FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand, SyncDecision, SyncDeps, SyncOptions,
+    FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand, SyncDecision, SyncDeps,
     changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges},
     loss_watch::LossSigns,
     record::SyncRecord,
     view::WorkerView,
-    worker::{MAX_PAUSE, MAX_RETRY_PAUSE, RoundRequest, VERSION_INTERVAL, pause_after_scan},
+    worker::{MAX_PAUSE, MAX_RETRY_PAUSE, RoundRequest, VERSION_INTERVAL, pause_after_scan, shortest_pause_after_scan},
 };
 
 /// Time without a change before a round. A program that saves in several steps takes less.
@@ -77,12 +76,16 @@ pub(in crate::sync) struct TwoWayWorker {
     pub(super) deleted: Vec<(Instant, u64)>,
     /// The number of files that the last scan missed.
     pub(super) vanished: u64,
+    /// What the last whole scan found that only replaced patterns leave out.
+    pub(super) withheld: Option<WithheldEntries>,
     pub(super) read_time: Duration,
     /// The signs of loss when the folder last looked for lost files.
     pub(super) losses_checked: Option<LossSigns>,
     /// The chunks that the name had at the last warm-up.
     warm_chunks: u64,
+    /// When the next whole scan is due; and when at the earliest, if the watches turn out to miss something.
     scan_at: Instant,
+    earliest_scan_at: Instant,
     /// When the versions made so far are paid for.
     rested_at: Instant,
     /// When unfinished work is tried again, and the pause after that.
@@ -110,10 +113,12 @@ impl TwoWayWorker {
             failed: HashMap::new(),
             deleted: Vec::new(),
             vanished: 0,
+            withheld: None,
             read_time: MIN_READ_TIME,
             losses_checked: None,
             warm_chunks: 0,
             scan_at: Instant::now(),
+            earliest_scan_at: Instant::now(),
             rested_at: Instant::now(),
             retry_at: None,
             retry_pause: MIN_STAY,
@@ -174,8 +179,10 @@ impl TwoWayWorker {
 
     /// Runs rounds for a command until the folder is in sync, or cannot come nearer.
     async fn answer(&mut self, command: SyncCommand, progress: watch::Sender<JobProgress>) -> Result<RoundReport> {
-        let mut report = RoundReport { receipt: None, notes: Vec::new(), unmatched: Vec::new() };
-        self.set_options(command.options.clone()).await?;
+        // A confirmation is for the question that the user has seen, and new options may bring up another.
+        let mut order = TwoWayOrder { progress, ..self.order_of(&command) };
+        let notes = self.set_options(command.options.clone()).await?;
+        let mut report = RoundReport { receipt: None, notes, unmatched: Vec::new() };
         self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
         if self.record.is_saved() {
             self.save().await?;
@@ -184,7 +191,6 @@ impl TwoWayWorker {
             return Ok(report);
         }
         self.deps.fs.refresh(std::slice::from_ref(&self.record.name)).await;
-        let mut order = TwoWayOrder { progress, ..self.order_of(&command) };
         if !self.record.is_saved() && self.deps.fs.named(&self.record.name).active().next().is_none() {
             report.notes.push(format!("{} is a new name: no other machine that was reached has it", self.record.name));
         }
@@ -194,6 +200,8 @@ impl TwoWayWorker {
             self.failed.clear();
             order.closed = self.take_changes().closed;
             let outcome = self.run_round(&mut order).await;
+            // The consent does not cover patterns that arrive later.
+            order.answer.take_if(|answer| *answer == UserAnswer::Send);
             let is_overtaken = match &outcome {
                 Ok(outcome) => !self.revisit.is_empty() && !outcome.is_ahead && !self.record.deletions_wait,
                 Err(why) => matches!(
@@ -231,6 +239,7 @@ impl TwoWayWorker {
                     order.may_begin = true
                 }
                 FolderCondition::Ahead => order.answer = Some(UserAnswer::GoOn),
+                FolderCondition::Withholds(_) => order.answer = Some(UserAnswer::Send),
                 FolderCondition::Unmerged(..) => order.wishes.replaces_heads = true,
                 _ => order.answer = Some(UserAnswer::Delete),
             }
@@ -249,35 +258,14 @@ impl TwoWayWorker {
         notes
     }
 
-    /// Takes over new options. What the old ones left out may have been deleted unseen, which must not count.
-    async fn set_options(&mut self, given: SyncOptions) -> Result<()> {
-        let shown = self.record.path().to_string_lossy().into_owned();
-        PatternList::check(&given.exclude).map_err(|why| AddError::BadPattern { shown, why })?;
-        let mut options = self.record.options.clone();
-        options.update(given);
-        if options != self.record.options && self.record.is_saved() {
-            let folder = self.open(false).await?;
-            let hidden = folder.with(|folder| {
-                for key in folder.record.below(TOP, |_| true) {
-                    folder.record.hide_excluded(key, &folder.record.path(key), &folder.filter);
-                }
-                folder.flush(HashSet::new())
-            });
-            hidden.await?;
-        }
-        self.record.options = options;
-        Ok(())
-    }
-
     /// Opens the folder with its record, and finishes what a crash has interrupted.
-    async fn open(&mut self, may_begin: bool) -> Result<SharedFolder> {
+    pub(super) async fn open(&mut self, may_begin: bool) -> Result<SharedFolder> {
         let SyncRecord { name, options, .. } = self.record.clone();
         let path = self.record.path();
         let data_dir = self.deps.ingest.data_dir().map(ToOwned::to_owned);
-        let filter = PathFilter {
-            inbox: self.inbox.clone(),
-            only: options.only.iter().map(|path| composed_path(path)).collect(),
-        };
+        let filter = PathFilter::new(self.inbox.clone(), &options.only);
+        let known_identity = self.record.private_identity;
+        let is_resumed = self.record.is_saved();
         let loaded = self.loaded.take();
         let mut watcher = self.watcher.clone();
         let opened = unblock(move || {
@@ -301,7 +289,13 @@ impl TwoWayWorker {
             if must_scan {
                 watcher = FolderWatcher::new(&p2p_node_platform::canonicalize(&path)?, filter.inbox.clone()).into();
             }
+            let mut settings = SettingsFile::load(&disk.private)?;
+            settings.set_options(&options, &path);
+            let identity = disk.identity(&disk.private);
+            let is_replaced = is_other || known_identity.is_some_and(|known| Some(known) != identity);
+            let is_copy = !record.is_new() && (!is_resumed || is_replaced);
             let mut folder = OpenFolder {
+                settings,
                 disk: disk.into(),
                 record,
                 filter,
@@ -312,22 +306,25 @@ impl TwoWayWorker {
             if must_scan {
                 folder.recover()?;
             }
-            Ok(folder)
+            Ok((folder, identity, is_copy))
         });
-        let mut folder = opened.await.map_err(|why| match why.kind() {
+        let (mut folder, identity, is_copy) = opened.await.map_err(|why| match why.kind() {
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory if may_begin => {
                 FolderSyncError::NotFolder(self.record.path())
             }
             _ if is_no_record(&why) && !may_begin => FolderSyncError::NoRecord(self.record.path()),
             _ => why.into(),
         })?;
+        // A copy may be partial, so the guard asks about any file that it lacks.
+        self.record.deletions_wait |= is_copy;
+        self.record.private_identity = identity;
         self.watcher = folder.watcher.clone();
         folder.must_scan |= self.must_scan;
         Ok(SharedFolder(Arc::new(Mutex::new(folder))))
     }
 
     /// Runs a round, shows its result, and plans the next.
-    async fn run_round(&mut self, order: &mut TwoWayOrder) -> Result<TwoWayOutcome> {
+    pub(super) async fn run_round(&mut self, order: &mut TwoWayOrder) -> Result<TwoWayOutcome> {
         let began = Instant::now();
         tracing::debug!(name = self.record.name, scans_all = order.changed.is_everything(), "a round begins");
         let is_first = self.record.version.is_none();
@@ -343,6 +340,9 @@ impl TwoWayWorker {
         let now = Instant::now();
         if order.changed.is_everything() {
             self.scan_at = now + if outcome.is_ok() { pause_after_scan(now - began, &self.watcher) } else { MAX_PAUSE };
+            self.earliest_scan_at = now + shortest_pause_after_scan(now - began);
+        } else if self.watcher.failure().is_some() {
+            self.scan_at = self.scan_at.min(self.earliest_scan_at);
         }
         let is_done = outcome.as_ref().is_ok_and(|outcome| !outcome.is_ahead && !outcome.has_more);
         if !is_done {
@@ -366,16 +366,19 @@ impl TwoWayWorker {
             }
             _ => Some(self.retry_at.into_iter().fold(now + self.retry_pause, Instant::min)),
         };
-        let condition = match &outcome {
+        let mut condition = match &outcome {
             Err(FolderSyncError::Tree(FsError::Changed(_) | FsError::Publish(PublishError::Outdated(_)))) => {
                 FolderCondition::Saving
             }
             Err(why) => FolderCondition::Failed(why.clone()),
             Ok(outcome) if outcome.is_ahead => FolderCondition::Ahead,
-            Ok(_) if self.record.deletions_wait => FolderCondition::DeletionsWait(self.vanished),
+            Ok(_) if self.record.deletions_wait && self.vanished > 0 => FolderCondition::DeletionsWait(self.vanished),
             Ok(_) if pending > self.view.borrow().skipped.len() as u64 || !is_done => FolderCondition::Saving,
             Ok(_) => FolderCondition::InStep,
         };
+        if let (FolderCondition::Saving | FolderCondition::InStep, Some(withheld)) = (&condition, &self.withheld) {
+            condition = FolderCondition::Withholds(withheld.clone());
+        }
         tracing::debug!(took = ?now - began, pending, ?condition, "the round is over");
         self.view.send_modify(|view| view.show(condition, self.watcher.failure()));
         outcome
@@ -411,6 +414,9 @@ impl TwoWayWorker {
         let (record, abilities, findings, must_scan) = closed.await?;
         if !order.changed.is_empty() || findings.unsent > 0 {
             self.unsent = findings.unsent;
+        }
+        if findings.has_changed_link {
+            self.scan_at = self.scan_at.min(self.earliest_scan_at);
         }
         if findings.has_displaced {
             self.retry_pause = MIN_STAY;

@@ -87,7 +87,11 @@ impl ApiCommand for SyncStartRequest {
             if confirm && known.is_none() {
                 return Err(FolderSyncError::Unknown(path).into());
             }
-            let name = match name.or(known) {
+            let mut name = name.or(known);
+            if name.is_none() && two_way {
+                name = node.folders().recorded_name(&path).await;
+            }
+            let name = match name {
                 Some(name) => name,
                 None => file_name(&path).await?,
             };

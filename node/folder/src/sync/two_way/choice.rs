@@ -1,0 +1,198 @@
+//! Changes of what this machine has chosen to sync: by its user, or because another machine has moved a chosen path.
+
+use std::{collections::HashSet, io};
+
+use p2p_node_content::ingest::{AddError, PatternList};
+use p2p_node_fs::tree::{TreePath, composed_path};
+use p2p_node_platform::FileHandle as _;
+use p2p_node_util::{lock, plain_text::composed};
+use p2p_protocol::two_way::{StateKind, StateLayout};
+
+use super::{
+    OpenFolder, PathFilter, SettingsFile, TwoWayWorker, child_path,
+    disk::status_in,
+    record::{DirectoryKey, TOP},
+    round::{TwoWayOrder, TwoWayRound},
+    unblock,
+};
+use crate::sync::{Result, SyncOptions, changes::ChangedPaths};
+
+/// Unsent files that a warning names.
+const MAX_NAMED: usize = 10;
+
+/// A chosen directory that the state has in another place than the disk.
+struct MovedChoice {
+    key: DirectoryKey,
+    from: TreePath,
+    to: TreePath,
+}
+
+impl TwoWayWorker {
+    /// Takes over new options, and returns the notes for the user.
+    pub(super) async fn set_options(&mut self, given: SyncOptions) -> Result<Vec<String>> {
+        let path = self.record.path();
+        let shown = path.to_string_lossy().into_owned();
+        PatternList::check(&given.exclude).map_err(|why| AddError::BadPattern { shown, why })?;
+        if !self.record.is_saved() {
+            return self.begin_options(given).await;
+        }
+        let mut options = self.record.options.clone();
+        options.update(given);
+        if options == self.record.options {
+            return Ok(Vec::new());
+        }
+        // A new pattern may be meant to keep a pending change from leaving.
+        let is_only_narrowed = !options.only.is_empty()
+            && options == SyncOptions { only: options.only.clone(), ..self.record.options.clone() };
+        if is_only_narrowed && !self.record.is_paused {
+            let changed = ChangedPaths::everything();
+            let _rest_is_named =
+                self.run_round(&mut TwoWayOrder { changed, only_sends: true, ..Default::default() }).await;
+        }
+        let new = options.clone();
+        let folder = self.open(false).await?;
+        let unsent = folder.with(move |folder| {
+            let filter = PathFilter::new(Default::default(), &new.only);
+            lock(&filter.inbox.patterns).given = PatternList::given(&new.exclude, &path);
+            // Its scan also hides what the old options left out. That may have been deleted, which must not count.
+            let unsent = folder.unsent_outside(&filter)?;
+            folder.settings.set_options(&new, &path);
+            folder.flush(HashSet::new())?;
+            Ok(unsent)
+        });
+        let mut unsent = unsent.await?;
+        self.record.options = options;
+        if unsent.len() > MAX_NAMED {
+            let more = unsent.split_off(MAX_NAMED).len();
+            unsent.push(format!("and {more} more"));
+        }
+        let note = format!("these changes are now left out, and no other machine has them: {}", unsent.join(", "));
+        Ok(if unsent.is_empty() { Vec::new() } else { vec![note] })
+    }
+
+    /// Begins with what the folder left out when it was last synced.
+    async fn begin_options(&mut self, given: SyncOptions) -> Result<Vec<String>> {
+        let path = self.record.path();
+        let earlier = unblock(move || SettingsFile::recall(&path)).await?;
+        let mut notes = Vec::new();
+        if given.exclude.is_empty() && !earlier.exclude.is_empty() {
+            notes.push(format!("as before, the folder leaves out {}", earlier.exclude.join(", ")));
+        }
+        let options = &mut self.record.options;
+        options.exclude.retain(|pattern| !earlier.exclude.contains(pattern));
+        options.exclude.extend(earlier.exclude);
+        options.only = earlier.only;
+        options.update(given);
+        Ok(notes)
+    }
+}
+
+impl TwoWayRound<'_> {
+    /// Also chooses the places to which other machines have moved chosen directories, and returns the old ones.
+    pub(super) async fn choose_new_places(&mut self) -> Result<Vec<TreePath>> {
+        if self.worker.record.options.only.is_empty() {
+            return Ok(Vec::new());
+        }
+        let layout = self.snapshot.layout.clone();
+        let moves = self.folder.with(move |folder| {
+            let mut moves = folder.moved_choices(&layout);
+            moves.retain(|moved| folder.filter.has_chosen(&moved.to, false) || folder.is_vacant(moved));
+            Ok(moves)
+        });
+        let mut old_places = Vec::new();
+        let mut only = lock(&self.folder.0).filter.only.clone();
+        for MovedChoice { from, to, .. } in moves.await? {
+            if !only.contains(&to) {
+                only.push(to);
+            }
+            old_places.push(from);
+        }
+        self.choose(only).await?;
+        Ok(old_places)
+    }
+
+    /// Ends the choice of those `old_places` whose directories have moved on this disk too.
+    pub(super) async fn leave_old_places(&mut self, old_places: &[TreePath]) -> Result<()> {
+        let mut only = lock(&self.folder.0).filter.only.clone();
+        only.retain(|path| !old_places.contains(path) || lock(&self.folder.0).visible_directory(path).is_some());
+        // An empty choice would mean everything.
+        if only.is_empty() { Ok(()) } else { self.choose(only).await }
+    }
+
+    async fn choose(&mut self, only: Vec<TreePath>) -> Result<()> {
+        {
+            let folder = &mut *lock(&self.folder.0);
+            if folder.filter.only == only {
+                return Ok(());
+            }
+            folder.filter.only.clone_from(&only);
+            folder.settings.now.only.clone_from(&only);
+            folder.findings.revisit = ChangedPaths::everything();
+        }
+        self.worker.record.options.only = only;
+        self.worker.save().await
+    }
+}
+
+impl OpenFolder {
+    /// Returns the changes that `filter` would strand. A new file that a pattern matches is meant to stay here.
+    fn unsent_outside(&mut self, filter: &PathFilter) -> io::Result<Vec<String>> {
+        let mut unsent = Vec::new();
+        for scanned in self.scan(&ChangedPaths::everything(), false)?.directories {
+            let above = &scanned.path;
+            let is_all_out = (0..above.len()).any(|depth| filter.excludes(&above[..depth], &above[depth], true));
+            for (name, file) in &scanned.files {
+                let path = child_path(above, name);
+                let is_stranded = match scanned.key.and_then(|key| self.record.file(key, name)) {
+                    Some(_) => is_all_out || filter.excludes(above, name, file.kind == StateKind::Repository),
+                    None => !filter.has_chosen(&path, false),
+                };
+                if is_stranded && self.digest_if_unchanged(&scanned, name, false).is_none() {
+                    unsent.push(path.join("/"));
+                }
+            }
+        }
+        Ok(unsent)
+    }
+
+    fn visible_directory(&self, path: &[String]) -> Option<DirectoryKey> {
+        let child = |above: DirectoryKey, name: &String| {
+            let mut children = self.record.directory(above).children.iter();
+            children.find(|(disk_name, _)| composed(disk_name) == *name).map(|(_, key)| *key)
+        };
+        path.iter().try_fold(TOP, child).filter(|key| !self.record.directory(*key).note.is_hidden)
+    }
+
+    fn moved_choices(&self, layout: &StateLayout) -> Vec<MovedChoice> {
+        let moved = |from: &TreePath| {
+            let key = self.visible_directory(from)?;
+            let id = self.record.directory(key).note.heads.first()?.id;
+            let to = composed_path(&layout.path(layout.number_of(id)?));
+            (to != *from).then(|| MovedChoice { key, from: from.clone(), to })
+        };
+        self.filter.only.iter().filter_map(moved).collect()
+    }
+
+    /// Returns whether choosing the new place sends nothing that was left out.
+    fn is_vacant(&self, moved: &MovedChoice) -> bool {
+        let Some((name, above)) = moved.to.split_last() else { return false };
+        match self.disk.open_path(above, None).and_then(|above| status_in(&above, name)) {
+            Ok(None) => true,
+            // A disk that ignores case finds the directory itself.
+            Ok(Some(there)) => self.open(moved.key).and_then(|own| own.status()).is_ok_and(|own| own.id == there.id),
+            Err(why) => why.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Reports and returns the chosen directories whose move the choice could not follow. Their files stay.
+    pub(super) fn strayed_choices(&mut self, layout: &StateLayout) -> Vec<DirectoryKey> {
+        let mut strayed = self.moved_choices(layout);
+        strayed.retain(|moved| !self.filter.has_chosen(&moved.to, false));
+        for MovedChoice { from, to, .. } in &strayed {
+            let why = format!("another machine has moved it to {}; move what is there out of the way", to.join("/"));
+            self.findings.unwritten += 1;
+            self.findings.skipped.insert(from.clone(), why);
+        }
+        strayed.into_iter().map(|moved| moved.key).collect()
+    }
+}

@@ -1,0 +1,72 @@
+//! Watches the files that a swap has moved into the private directory, until no program can write to them any more.
+
+use std::{io, time::Duration};
+
+use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_platform::OpenFiles;
+
+use super::{OpenFolder, disk::remove_all, entry::DiskEntry, record::RecordChange, swap::displaced_name};
+
+/// How long a displaced file stays at least, since a program may have been in the middle of opening it; and how long
+/// where the system cannot tell whether it is open.
+pub(super) const MIN_STAY: Duration = Duration::from_secs(1);
+const BLIND_STAY: Duration = Duration::from_secs(86_400);
+/// Bytes of displaced files beyond which the oldest go early.
+const MAX_BYTES: u64 = 1 << 30;
+
+/// What became of a displaced file at a look.
+enum DisplacedFate {
+    Stays,
+    Changed,
+    Removed,
+}
+
+impl OpenFolder {
+    /// Returns the slots of the displaced files that have changed, and removes those that no longer can. To free
+    /// `needed_bytes`, the oldest go early, unless they have changed or are known to be open.
+    pub(super) fn examine_displaced(&mut self, needed_bytes: u64) -> Vec<u64> {
+        // Slots rise with time.
+        let sizes: Vec<_> = self.record.displaced.iter().map(|(slot, file)| (*slot, file.note.size)).collect();
+        let total_bytes = sizes.iter().map(|(_, size)| *size).fold(0, u64::saturating_add);
+        let mut excess = needed_bytes.max(total_bytes.saturating_sub(MAX_BYTES));
+        let open_files = OpenFiles::default();
+        let mut changed = Vec::new();
+        for (slot, size) in sizes {
+            let blind_stay = if excess > 0 { MIN_STAY } else { BLIND_STAY };
+            match self.examine(slot, blind_stay, &open_files) {
+                Ok(DisplacedFate::Stays) => {}
+                Ok(DisplacedFate::Changed) => changed.push(slot),
+                Ok(DisplacedFate::Removed) => {
+                    self.record.change(RecordChange::Displaced(slot, None));
+                    excess = excess.saturating_sub(size);
+                }
+                Err(error) => tracing::debug!(%error, "cannot examine a file that was replaced"),
+            }
+        }
+        changed
+    }
+
+    fn examine(&mut self, slot: u64, blind_stay: Duration, open_files: &OpenFiles) -> io::Result<DisplacedFate> {
+        let private = &self.disk.private;
+        let name = displaced_name(slot);
+        let (Some(file), Some(entry)) = (self.record.displaced.get_mut(&slot), DiskEntry::at(private, &name)?) else {
+            return Ok(DisplacedFate::Removed);
+        };
+        let age = Duration::from_millis(now_milliseconds().abs_diff(file.since));
+        let is_final = age >= MIN_STAY && !entry.has_writer(private, &name, open_files).unwrap_or(age < blind_stay);
+        let stamp = entry.settled_stamp(&self.disk);
+        let must_read = is_final || stamp.is_none() || stamp != file.note.stamp;
+        if must_read && !entry.has_digest(private, &name, file.note.digest)? {
+            return Ok(DisplacedFate::Changed);
+        }
+        file.note.stamp = stamp;
+        if !is_final {
+            return Ok(DisplacedFate::Stays);
+        }
+        // After a crash, a half-removed entry must not count as changed. Under this name it is a leftover.
+        private.move_new(&name, private, &slot.to_string())?;
+        remove_all(private, slot.to_string().as_ref())?;
+        entry.companions().try_for_each(|ending| private.remove_file([&name, ending].concat()))?;
+        Ok(DisplacedFate::Removed)
+    }
+}

@@ -1,0 +1,225 @@
+//! Only this machine's user widens what it sends.
+//!
+//! Beside the pattern file on the disk, a directory obeys its stored versions, and those that another machine has
+//! replaced. A replaced one ends once a whole scan shows that it hides nothing more, or the user agrees.
+
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+    sync::Arc,
+};
+
+use futures::TryStreamExt as _;
+use p2p_node_content::ingest::{MAX_PATTERN_BYTES, PATTERN_FILE, PatternList};
+use p2p_node_fs::{
+    tree::{TreePath, composed_path},
+    two_way::{EntryReader, StoredMember},
+};
+use p2p_node_platform::Dir;
+use p2p_node_util::lock;
+use p2p_protocol::two_way::{Dot, StateFile, StateLayout};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    OpenFolder,
+    record::{DirectoryKey, TwoWayRecord},
+    round::{TwoWayRound, UserAnswer},
+    scan::FolderScan,
+};
+use crate::sync::{changes::ChangedPaths, patterns::OtherPatterns};
+
+/// The entries that wait for the user's consent.
+#[derive(Clone, Debug)]
+pub struct WithheldEntries {
+    /// The path of one, in the folder.
+    pub first: String,
+    /// Their number, in which a directory counts once.
+    pub count: usize,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum PatternStanding {
+    /// The state has it under this dot.
+    Stored(Dot),
+    /// The state has it, and it cannot be read for this reason.
+    Unreadable(String),
+    Replaced,
+    /// It was replaced, and the folder's state asks about what it hides.
+    Asked,
+}
+
+/// A version of a pattern file that holds although the disk does not have it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct AbsentPatterns {
+    /// The id follows a move. The composed path is for a directory that the record does not have yet.
+    directory: Dot,
+    path: TreePath,
+    text: String,
+    standing: PatternStanding,
+}
+
+impl AbsentPatterns {
+    fn is_replaced(&self) -> bool {
+        matches!(self.standing, PatternStanding::Replaced | PatternStanding::Asked)
+    }
+}
+
+/// Returns the dots of the pattern files that the disk has, or that its user has changed since.
+fn dots_on_disk(record: &TwoWayRecord) -> HashSet<Dot> {
+    let notes = record.directories.values().filter_map(|noted| noted.files.get(PATTERN_FILE));
+    notes.filter(|note| !note.is_hidden).flat_map(|note| &note.dots).map(|(_, dot)| *dot).collect()
+}
+
+/// Returns the stored pattern files with their conflict copies, each with the number of its directory.
+fn stored_files(layout: &StateLayout) -> Vec<(usize, Arc<StateFile>)> {
+    let mut files = Vec::new();
+    for (number, shown) in layout.directories.iter().enumerate() {
+        files.extend(shown.parts.iter().flat_map(|part| part.named(PATTERN_FILE)).map(|file| (number, file.clone())));
+    }
+    files
+}
+
+async fn fetch_text(reader: &EntryReader, file: &StateFile) -> Result<String, String> {
+    // A link means something only on a disk.
+    let StoredMember::File(_, mut pieces) = reader.open(file.content.node).await? else { return Ok(String::new()) };
+    let mut bytes = Vec::new();
+    while bytes.len() as u64 <= MAX_PATTERN_BYTES
+        && let Some(piece) = pieces.try_next().await?
+    {
+        bytes.extend_from_slice(&piece);
+    }
+    PatternList::decode(&bytes)
+}
+
+impl TwoWayRound<'_> {
+    /// Fetches the stored pattern files that the disk lacks. After any change, the round scans everything.
+    pub(super) async fn update_patterns(&self) {
+        let layout = &self.snapshot.layout;
+        let on_disk = dots_on_disk(&lock(&self.folder.0).record);
+        let before = lock(&self.folder.0).settings.now.patterns.clone();
+        let mut fetched = HashMap::new();
+        let mut patterns = Vec::new();
+        for old in &before {
+            match old.standing {
+                PatternStanding::Stored(dot) if on_disk.contains(&dot) => {}
+                PatternStanding::Stored(dot) => _ = fetched.insert(dot, old),
+                PatternStanding::Unreadable(_) => {}
+                PatternStanding::Asked if self.order.answer == Some(UserAnswer::Send) => {}
+                PatternStanding::Asked | PatternStanding::Replaced => patterns.push(old.clone()),
+            }
+        }
+        let mut stored = Vec::new();
+        for (number, file) in stored_files(layout) {
+            if on_disk.contains(&file.dot) {
+                continue;
+            }
+            let text = match fetched.remove(&file.dot) {
+                Some(old) => Ok(old.text.clone()),
+                None => fetch_text(&self.snapshot.reader, &file).await,
+            };
+            let (text, standing) = match text {
+                Ok(text) => (text, PatternStanding::Stored(file.dot)),
+                Err(why) => (String::new(), PatternStanding::Unreadable(why)),
+            };
+            stored.push(AbsentPatterns { directory: file.directory, path: layout.path(number), text, standing });
+        }
+        let gone = fetched.into_values().cloned();
+        patterns.extend(gone.map(|old| AbsentPatterns { standing: PatternStanding::Replaced, ..old }));
+        patterns.extend(stored);
+        let folder = &mut *lock(&self.folder.0);
+        folder.must_scan |= patterns != before;
+        folder.settings.now.patterns = patterns;
+    }
+}
+
+impl OpenFolder {
+    /// Gives the filter the patterns of the `directory` at `path`, which the record may have under `key`. Fails if some
+    /// cannot be read, because the directory could then expose files that must not leave it.
+    pub(super) fn read_patterns(
+        &self,
+        directory: &Dir,
+        path: &TreePath,
+        key: Option<DirectoryKey>,
+        has_file: bool,
+    ) -> io::Result<()> {
+        let place = self.watcher.root.join(path.join("/"));
+        let own = has_file.then(|| PatternList::read(directory, &place)).transpose();
+        let own = own.map_err(|why| io::Error::other(format!("{PATTERN_FILE} in it cannot be used: {why}")))?;
+        let heads = key.map_or(&[][..], |key| &self.record.directory(key).note.heads);
+        let composed = composed_path(path);
+        let mut others = Vec::new();
+        for absent in &self.settings.now.patterns {
+            if absent.path != composed && heads.iter().all(|head| head.id != absent.directory) {
+                continue;
+            }
+            if let PatternStanding::Unreadable(why) = &absent.standing {
+                return Err(io::Error::other(format!("its stored {PATTERN_FILE} cannot be used: {why}")));
+            }
+            let list = PatternList::of_file(&absent.text, &place);
+            others.push(OtherPatterns { list, is_replaced: absent.is_replaced() });
+        }
+        let known = &mut *lock(&self.filter.inbox.patterns);
+        match own {
+            Some(own) => known.files.insert(path.clone(), own.into()),
+            None => known.files.remove(path),
+        };
+        if others.is_empty() {
+            known.others.remove(path);
+        } else {
+            known.others.insert(path.clone(), others);
+        }
+        Ok(())
+    }
+
+    /// Makes the patterns of a directory outlast the swap of its file. Having none counts too, against a new `!`.
+    pub(super) fn keep_patterns(&mut self, key: DirectoryKey) -> io::Result<()> {
+        // Nothing was sent under a file that cannot be used, and its replacement is the way out.
+        let text = PatternList::read_text(&self.open(key)?).unwrap_or_default();
+        let directory = self.record.directory(key).note.id();
+        let path = composed_path(&self.record.path(key));
+        let patterns = &mut self.settings.now.patterns;
+        if !patterns.iter().any(|old| old.is_replaced() && old.directory == directory && old.text == text) {
+            patterns.push(AbsentPatterns { directory, path, text, standing: PatternStanding::Replaced });
+        }
+        self.findings.revisit = ChangedPaths::everything();
+        Ok(())
+    }
+
+    /// Ends the replaced patterns that hide nothing in a whole `scan`, and returns whether there were any.
+    pub(super) fn end_idle_patterns(&mut self, scan: &FolderScan) -> bool {
+        let patterns = &mut self.settings.now.patterns;
+        if !patterns.iter().any(AbsentPatterns::is_replaced) {
+            return false;
+        }
+        let keys = self.record.by_id();
+        let scanned: HashMap<_, _> = scan.directories.iter().filter_map(|of| Some((of.key?, &of.path))).collect();
+        let withheld: Vec<_> = scan.withheld().map(|path| composed_path(path)).collect();
+        let unreadable: Vec<_> = scan.unreadable.iter().map(|path| composed_path(path)).collect();
+        let count = patterns.len();
+        patterns.retain_mut(|old| {
+            if !old.is_replaced() {
+                return true;
+            }
+            if let Some(path) = keys.get(&old.directory).and_then(|key| scanned.get(key)) {
+                old.path = composed_path(path);
+            }
+            let hides = withheld.iter().any(|path| path.starts_with(&old.path));
+            old.standing = if hides { PatternStanding::Asked } else { PatternStanding::Replaced };
+            // What the scan has not entered may have more to hide.
+            let mut unseen = unreadable.iter().chain(&withheld);
+            unseen.any(|path| path.starts_with(&old.path) || old.path.starts_with(path))
+        });
+        patterns.len() < count
+    }
+}
+
+impl FolderScan {
+    fn withheld(&self) -> impl Iterator<Item = &TreePath> {
+        self.directories.iter().flat_map(|scanned| &scanned.withheld)
+    }
+
+    pub(super) fn withheld_entries(&self) -> Option<WithheldEntries> {
+        Some(WithheldEntries { first: self.withheld().min()?.join("/"), count: self.withheld().count() })
+    }
+}

@@ -1,0 +1,83 @@
+//! What a folder leaves out, noted in the folder itself, so that it outlasts a stop, a move and a new data directory
+//! (`SPEC.md`, "The record of a two-way folder").
+
+use std::{
+    io::{self, Read as _, Write as _},
+    path::Path,
+};
+
+use p2p_node_content::ingest::{PatternList, TWO_WAY_DIRECTORY};
+use p2p_node_fs::tree::TreePath;
+use p2p_node_platform::{Dir, sync_file};
+use serde::{Deserialize, Serialize};
+
+use super::pattern_files::AbsentPatterns;
+use crate::sync::SyncOptions;
+
+const FILE: &str = "settings";
+const NEW_FILE: &str = "settings.new";
+
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct FolderSettings {
+    /// The given patterns, without the folder's own path.
+    pub(super) exclude: Vec<String>,
+    pub(super) only: Vec<TreePath>,
+    pub(super) patterns: Vec<AbsentPatterns>,
+}
+
+/// Every method blocks.
+#[derive(Default, Debug)]
+pub(super) struct SettingsFile {
+    pub(super) now: FolderSettings,
+    saved: FolderSettings,
+}
+
+impl SettingsFile {
+    /// Fails if the file is damaged, because the folder could then expose files that must not leave it.
+    pub(super) fn load(private: &Dir) -> io::Result<Self> {
+        let mut json = Vec::new();
+        match private.open_file(FILE) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+            file => file?.read_to_end(&mut json)?,
+        };
+        let Ok(saved) = serde_json::from_slice::<FolderSettings>(&json) else {
+            return Err(io::Error::other(format!(
+                "{TWO_WAY_DIRECTORY}/{FILE} is damaged; see that your patterns leave out all that is private, and delete it"
+            )));
+        };
+        Ok(Self { now: saved.clone(), saved })
+    }
+
+    /// Returns the settings of a folder that need not exist yet.
+    pub(super) fn recall(folder: &Path) -> io::Result<FolderSettings> {
+        match Dir::open(&folder.join(TWO_WAY_DIRECTORY)) {
+            Err(why) if matches!(why.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                Ok(FolderSettings::default())
+            }
+            private => Ok(Self::load(&private?)?.now),
+        }
+    }
+
+    pub(super) fn set_options(&mut self, options: &SyncOptions, folder: &Path) {
+        let given = options.exclude.iter().filter(|pattern| !pattern.is_empty());
+        self.now.exclude = given.map(|pattern| PatternList::without_top(pattern, folder)).collect();
+        self.now.only.clone_from(&options.only);
+    }
+
+    /// Makes the changes durable, if there are any.
+    pub(super) fn save(&mut self, private: &Dir) -> io::Result<()> {
+        if self.now == self.saved {
+            return Ok(());
+        }
+        let _absent = private.remove_file(NEW_FILE);
+        let mut file = private.create_file(NEW_FILE, 0o600)?;
+        file.write_all(&serde_json::to_vec(&self.now)?)?;
+        sync_file(&file)?;
+        drop(file);
+        private.rename(NEW_FILE, private, FILE)?;
+        private.sync()?;
+        self.saved.clone_from(&self.now);
+        Ok(())
+    }
+}

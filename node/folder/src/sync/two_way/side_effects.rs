@@ -1,0 +1,84 @@
+//! A side effect yields to work: a new mode or a `git fetch` takes no name from an edit, and undoes no deletion.
+//!
+//! The merge cannot tell the two apart. So the writer sends a side effect only after it has heard the other machines,
+//! and only if the entry that it has changed still stands.
+
+use p2p_node_util::lock;
+use p2p_protocol::two_way::{StateKind, StateLayout};
+
+use super::{
+    OpenFolder,
+    entry::{DiskEntry, EntryDigest},
+    record::FileNote,
+    repository::has_only_fetched,
+    round::{FoundChanges, TwoWayRound},
+    scan::DirectoryOnDisk,
+};
+use crate::sync::Result;
+
+impl TwoWayRound<'_> {
+    /// Takes the side effects out of the changes that must yield, or wait for a connection.
+    pub(super) async fn settle_side_effects(&self, mut found: FoundChanges) -> Result<FoundChanges> {
+        let is_suspect = |(index, name): &(usize, String)| {
+            lock(&self.folder.0).note_of_suspect(&found.scan.directories[*index], name).is_some()
+        };
+        if !found.changed.iter().any(is_suspect) {
+            return Ok(found);
+        }
+        let has_heard = self.worker.name.hear_all().await
+            || self.worker.deps.locate.reachable() > 0
+            || self.worker.deps.fs.is_all_connected();
+        let layout = self.worker.name.snapshot(&self.order.wishes).await?.layout;
+        let settled = self.folder.with(move |folder| {
+            found.changed.retain(|(index, name)| {
+                let scanned = &found.scan.directories[*index];
+                let (Some(key), Some(note)) = (scanned.key, folder.note_of_suspect(scanned, name)) else { return true };
+                let stands = still_stands(note, name, &layout);
+                if stands && has_heard {
+                    return true;
+                }
+                if !stands {
+                    let Some(digest) = folder.digest_if_side_effect(scanned, name, note) else { return true };
+                    // It now counts as unchanged, so the other machine's change replaces it.
+                    folder.note_as_scanned(key, name, &scanned.files[name], digest);
+                    return false;
+                }
+                // A file waits unread, or each try would read all that a `chmod -R` has touched.
+                if note.kind == StateKind::Repository && folder.digest_if_side_effect(scanned, name, note).is_none() {
+                    return true;
+                }
+                folder.findings.look_again(&scanned.path, name);
+                found.waiting += 1;
+                false
+            });
+            Ok(found)
+        });
+        Ok(settled.await?)
+    }
+}
+
+fn still_stands(note: &FileNote, disk_name: &str, layout: &StateLayout) -> bool {
+    note.dots.iter().any(|(directory, dot)| {
+        let Some(stored) = layout.state.directories.get(directory) else { return false };
+        // A conflict copy is stored under another name. It counts as gone, since sending it would end the conflict.
+        stored.named(note.name(disk_name)).iter().any(|file| file.dot == *dot)
+    })
+}
+
+impl OpenFolder {
+    /// Returns the note of a changed entry, unless the scan alone shows more than a side effect.
+    fn note_of_suspect(&self, scanned: &DirectoryOnDisk, name: &str) -> Option<&FileNote> {
+        let file = &scanned.files[name];
+        let note = self.record.file(scanned.key?, name)?;
+        let is_alike = note.kind == file.kind && note.size == file.size && note.digest.is_some();
+        (is_alike && (file.kind == StateKind::Repository || !note.has_mode(file.mode))).then_some(note)
+    }
+
+    /// Reads a changed entry. In doubt it is an edit.
+    fn digest_if_side_effect(&self, scanned: &DirectoryOnDisk, name: &str, note: &FileNote) -> Option<EntryDigest> {
+        let old = note.digest?;
+        let directory = self.disk.open_path(&scanned.path, scanned.identity).ok()?;
+        let new = DiskEntry::at(&directory, name).ok()??.digest(&directory, name).ok()?;
+        (old == new || note.kind == StateKind::Repository && has_only_fetched(&old, &new)).then_some(new)
+    }
+}

@@ -1,0 +1,84 @@
+//! Real git in two folders.
+
+use p2p_node::report::SyncState;
+use serde_json::json;
+
+use crate::household::{DESK, Household, PI};
+
+/// Starts with a repository of 30 files in `p`, whose remote is beside the desk's folder, and then runs `more` in it.
+async fn with_repository(options: &str, more: &str) -> Household {
+    Household::two_way(&format!(
+        "put k 0; git init -q --bare -b main {options} ../server; git init -q -b main {options} p; cd p
+         git config user.name u; git config user.email u@example.org; git remote add origin $(realpath ../../server)
+         for n in $(seq 30); do put $n $n; done; git add .; git commit -qm one; git push -q origin main; {more}"
+    ))
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pack_that_was_being_copied_is_read_again() {
+    for cut in ["truncate -s 500 $p", "s=$(stat -c %s $p); truncate -s 500 $p; truncate -s $s $p"] {
+        let mut home = with_repository("", "").await;
+        let pack = "p=$(echo .git/objects/pack/*.pack)";
+        home.change(DESK, &format!("cd p; git gc -q; {pack}; chmod u+w $p; cp $p ../../whole; {cut}")).await;
+        home.sync(PI).await;
+        home.change(DESK, &format!("cd p; {pack}; cat ../../whole >$p")).await;
+        home.meet().await;
+        home.sh(PI, "git -C p fsck");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn staging_is_a_change_and_a_refreshed_index_is_none() {
+    for (options, version) in [("", 2), ("", 4), ("--object-format=sha256", 2)] {
+        let setup =
+            format!("git update-index --index-version {version}; put key 0; git add key; put 0 0; git add -N 0");
+        let home = with_repository(options, &setup).await;
+        let before = home.version().await;
+        home.change(PI, "cd p; git status; git fetch").await;
+        assert_eq!(home.version().await, before);
+        for (command, expected) in [("restore --staged", "?? key"), ("add", "A  key"), ("restore --staged", "?? key")] {
+            home.change(DESK, &format!("git -C p {command} key")).await;
+            home.sync(PI).await;
+            assert_eq!(home.sh(PI, "git -C p status -s key"), expected, "{options} {version}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fetch_yields_to_a_commit_unless_it_cannot_be_repeated() {
+    for (fetch, conflicts) in [("fetch", 0), ("fetch . main:refs/remotes/copy/main", 1)] {
+        let mut home = with_repository("", "git -C ../../server branch news").await;
+        home.apart("git -C p commit -q --allow-empty -m two", &format!("git -C p {fetch}")).await;
+        home.meet().await;
+        assert_eq!(home.sync(PI).await.conflicts, conflicts, "{fetch}");
+        assert!(home.sh(PI, r#"for r in p/.git*; do git --git-dir "$r" log --format=%s; done"#).contains("two"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repository_waits_with_the_deletions_of_its_work_tree() {
+    let branch =
+        "git checkout -qb small; git mv 30 moved; git rm -q 1? 2?; put 1 x; git commit -qam two; git checkout -q main";
+    let mut home = with_repository("", branch).await;
+    for (act, answer, then) in
+        [("find . -type f -delete", "undo", "## main"), ("git checkout -q small", "confirm", "## small")]
+    {
+        assert_eq!(home.change(DESK, &format!("put k {answer}; cd p; {act}")).await.state, SyncState::DeletionsWait);
+        home.sync(PI).await;
+        assert_eq!(home.sh(PI, "cat k; git -C p --no-optional-locks status -sb"), format!("{answer}\n## main"));
+        home.sync_with(DESK, json!({ answer: true })).await.expect("it is answered");
+        home.meet().await;
+        assert_eq!(home.sh(DESK, "git -C p --no-optional-locks status -sb"), then);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn objects_of_submodules_and_lfs_are_not_written_again() {
+    let objects = ".git/modules/art/objects/ab/cdef .git/lfs/objects/ab/cd/abcdef";
+    let mut home = with_repository("", &format!("for f in {objects}; do put $f $f; done")).await;
+    home.sh(PI, &format!("cd p; ln {objects} ../.."));
+    home.change(DESK, "git -C p tag mark").await;
+    home.meet().await;
+    home.sh(PI, &format!("cd p; for f in {objects}; do test $f -ef ../../$(basename $f); done"));
+}
