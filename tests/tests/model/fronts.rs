@@ -142,6 +142,9 @@ pub async fn add_with_policy(world: &mut World, step: &Step) -> Verdict {
     let options = json!({ "name": step.name, "keep": 0, "replicas": 4, "encrypt": "random" });
     let was_certain = world.record.is_certain(step.machine, step.name);
     let ending = add_changed(world, step, async |client, folder| add_path(client, folder, options).await).await?;
+    if ending == Ending::Acknowledged {
+        world.record.name(step.name).seal();
+    }
     if ending == Ending::Acknowledged && was_certain && world.record.is_certain(step.machine, step.name) {
         world.record.name(step.name).has_policy = true;
     }

@@ -77,6 +77,7 @@ impl World {
         tracing::info!("step: {step}");
         if step.row.is_operation() && !self.machines.is_running(step.machine) {
             self.machines.start(step.machine).await;
+            self.record.may_spread(&self.machines.groups());
         }
         (step.row.run)(self, step).await?;
         self.record.may_spread(&self.machines.groups());

@@ -152,6 +152,13 @@ impl NameRecord {
         self.trashed = None;
     }
 
+    /// Notes that the last change has brought a key. An edit that did not know it cannot be combined with it.
+    pub fn seal(&mut self) {
+        if let Some(last) = self.changes.last_mut() {
+            last.paths = None;
+        }
+    }
+
     /// Ends a dispute with the tree that all machines show.
     pub fn settle(&mut self, files: Option<Tree>) {
         self.files = files;

@@ -82,6 +82,8 @@ stories! {
     ignored_file_outlasts_other_patterns_and_a_new_data_directory:
         "desk save shared/a; pi join shared; pi ignore shared; desk unignore shared; pi wipe; pi join shared;
          desk ignore shared; nas rm-patterns shared",
+    machine_that_cannot_save_a_version_does_not_call_it_safe:
+        "laptop no-capacity; nas add docs/a; nas add-replace docs/b; nas fill-disk; pi drive-put docs/c; laptop fill-disk",
     machines_without_their_network_or_room_lose_nothing:
         "nas add docs/a; desk add docs/b; nas lose-network docs/a; pi lose-network docs/b; desk rm-when-full docs/a;
          nas add-with-policy photos/a; pi copies docs; laptop what-if docs; pi wrong-password docs/b",

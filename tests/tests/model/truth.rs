@@ -5,7 +5,7 @@ use p2p_node::{
         stat::{StatPart, StatRequest},
         what_if::WhatIfRequest,
     },
-    report::SafetyLevel,
+    report::{MachineState, SafetyLevel},
     store::Store,
 };
 use p2p_protocol::Cid;
@@ -101,7 +101,8 @@ pub async fn loss_raises_an_alert(world: &mut World, machine: Machine) -> Verdic
                 break;
             }
             // A laptop that reaches nobody may just be travelling. It reports their silence, after a week and a day.
-            if status.machines[0].sleeps && status.peers == 0 {
+            let misses_others = status.machines.iter().any(|other| other.state == MachineState::Away);
+            if status.machines[0].sleeps && status.peers == 0 && misses_others {
                 events::skip_date(world, 8 * DAY);
                 world.wait(2 * REPAIR_DELAY).await;
                 events::skip_date(world, DAY);

@@ -221,7 +221,9 @@ impl CopyCheck {
     }
 
     async fn compare(&self, peers: &[PeerId], wanted: WantedCopies) -> Option<CopyFindings> {
-        let local = self.repair.overview().await.ok()?;
+        let has_unsaved = self.deps.catalogue.has_unsaved();
+        let mut local = self.repair.overview().await.ok()?;
+        local.indexing |= has_unsaved;
         // A node that stores nothing has no rows to compare.
         let peers = if local.storing { peers } else { &[] };
         let answers =

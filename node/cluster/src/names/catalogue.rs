@@ -240,6 +240,11 @@ impl Catalogue {
         self.ledger.map().ids().fingerprint(&(IdBound::START..IdBound::End))
     }
 
+    /// Returns whether it shows versions that the indexer has not been told of. On a full disk that can last for days.
+    pub(crate) fn has_unsaved(&self) -> bool {
+        writer::has_unsaved(&self.ledger)
+    }
+
     /// Disables publishing, because another machine continues with this node's identity.
     pub fn disable_publishing(&self) {
         self.ledger.disable_publishing();

@@ -116,6 +116,12 @@ pub(super) async fn wait_for_capacity(ledger: &Ledger) {
     }
 }
 
+/// Returns whether a change is not on disk yet, so that no subscriber knows of it.
+pub(super) fn has_unsaved(ledger: &Ledger) -> bool {
+    let enqueued = ledger.state().queue.enqueued;
+    ledger.progress().borrow().done < enqueued
+}
+
 /// Waits until every change merged so far is on disk.
 ///
 /// # Errors
