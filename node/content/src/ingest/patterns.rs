@@ -126,6 +126,11 @@ impl PatternList {
         self.0.is_empty()
     }
 
+    /// Returns whether a line spells out the name of the pattern file.
+    pub fn names_pattern_file(&self) -> bool {
+        self.0.iter().any(|line| line.text.contains(PATTERN_FILE))
+    }
+
     /// Returns whether the list excludes an entry or takes it back in. `path` is relative to the list's directory.
     pub fn verdict(&self, path: &[impl AsRef<str>], is_directory: bool) -> Option<bool> {
         if self.0.is_empty() {

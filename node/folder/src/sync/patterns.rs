@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use p2p_node_content::ingest::{PatternList, is_two_way_directory};
+use p2p_node_content::ingest::{PATTERN_FILE, PatternList, is_two_way_directory};
 use p2p_node_fs::tree::TreePath;
 
 /// What file managers write into a directory that is only looked at, and can make again.
@@ -51,8 +51,8 @@ pub(super) struct KnownPatterns {
     /// Both by directory. An entry is left out if it is with any version of each file.
     pub(super) files: HashMap<TreePath, Arc<PatternList>>,
     pub(super) others: HashMap<TreePath, Vec<OtherPatterns>>,
-    /// Whether litter is left out unless a pattern takes it in.
-    pub(super) excludes_litter: bool,
+    /// Such a folder leaves litter out unless a pattern takes it in, and syncs its pattern files unless one names them.
+    pub(super) is_two_way: bool,
 }
 
 impl KnownPatterns {
@@ -93,7 +93,7 @@ impl KnownPatterns {
         self.given
             .verdict(path, is_directory)
             .or_else(|| self.verdict_of_files(path, is_directory, 0, counts))
-            .unwrap_or_else(|| self.excludes_litter && path.last().is_some_and(|name| is_litter(name)))
+            .unwrap_or_else(|| self.is_two_way && path.last().is_some_and(|name| is_litter(name)))
     }
 
     /// Asks the pattern files above `path`, from the nearest up to that at `min_depth`.
@@ -104,11 +104,16 @@ impl KnownPatterns {
         min_depth: usize,
         counts: fn(&OtherPatterns) -> bool,
     ) -> Option<bool> {
+        // Otherwise `.*` would keep the patterns from the other machines, which would then send what they hide.
+        let must_be_named = self.is_two_way && path.last().is_some_and(|name| name == PATTERN_FILE);
         for depth in (min_depth..path.len()).rev() {
             let (directory, inside) = path.split_at(depth);
-            let mut verdict = self.files.get(directory).and_then(|list| list.verdict(inside, is_directory));
+            let ask = |list: &PatternList| {
+                if must_be_named && !list.names_pattern_file() { None } else { list.verdict(inside, is_directory) }
+            };
+            let mut verdict = self.files.get(directory).and_then(|list| ask(list));
             for other in self.others.get(directory).into_iter().flatten().filter(|other| counts(other)) {
-                verdict = match (verdict, other.list.verdict(inside, is_directory)) {
+                verdict = match (verdict, ask(&other.list)) {
                     (Some(true), _) | (_, Some(true)) => Some(true),
                     // A `!` overrides the files above only if every version has it.
                     (Some(false), Some(false)) => Some(false),
@@ -139,6 +144,8 @@ mod tests {
             ("a", "", "!a", "a", (true, false)),
             ("a", "!a", "!a", "a", (false, false)),
             ("", "!a", "", "a", (false, false)),
+            (".*", "*", "", ".p2pignore", (false, false)),
+            ("", ".p2pignore", "", ".p2pignore", (true, false)),
             ("", "", "", "thumbs.db", (true, false)),
             ("", "", "", ".Trash-1000", (true, false)),
             ("", "", "", ".Trash", (false, false)),
@@ -149,7 +156,7 @@ mod tests {
                 given: PatternList::default(),
                 files: [(Vec::new(), list(top).into()), (directory.clone(), list(now).into())].into(),
                 others: [(directory, vec![OtherPatterns { list: list(before), is_replaced: true }])].into(),
-                excludes_litter: true,
+                is_two_way: true,
             };
             let path = ["d", name].map(str::to_owned);
             let found = (patterns.exclude_entry(&path, false), patterns.withhold(&path, false));

@@ -30,7 +30,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
             let more = if count == 1 { String::new() } else { format!(" and {} more", count - 1) };
             let them = if count == 1 { "it" } else { "them" };
             let question = format!(
-                "a change of .p2pignore has arrived that no longer leaves out {first}{more}: send {them} to all machines?"
+                "a change of .p2pignore has arrived that no longer leaves out {first}{more}: send {them} to all machines (if not, add the pattern again)?"
             );
             // Older programs reject a status card with a new state.
             (SyncState::Apart, question, Some(format!("Send {them}")))

@@ -74,6 +74,7 @@ async fn stored_patterns_and_their_conflict_copies_hold_from_the_first_scan() {
         home.sh(PI, "put site/.p2pignore three; for f in one two three a; do put site/$f private; done; put site/a 0");
         let line = home.sync_with(PI, json!({ "yes": true, "options": options })).await.expect("it joins");
         assert_eq!((line.state, line.conflicts), (SyncState::InStep, 1));
+        assert_eq!(home.sh(PI, "cat .p2pignore"), "one");
         home.change(DESK, "rm .p2pignore").await;
         assert!(home.sync(PI).await.summary.contains("site/one:"));
         let stored = home.stored_docs().await;
@@ -133,4 +134,16 @@ async fn litter_is_not_sent_and_a_cloud_stub_is_no_deletion() {
     home.sync(PI).await;
     assert_eq!(home.stored_docs().await, ".p2pignore=!desktop.ini desktop.ini=3 thesis=1");
     assert!(!home.docs(PI).join("old").exists());
+}
+
+#[tokio::test(start_paused = true)]
+async fn patterns_behind_a_link_hold_like_others() {
+    let home = Household::found(3).await;
+    home.sh(DESK, "put .gitignore secret; ln -s .gitignore .p2pignore");
+    home.sync(DESK).await;
+    home.sh(PI, "put secret 1");
+    assert_eq!(home.sync(PI).await.state, SyncState::InStep);
+    home.change(DESK, "put .gitignore other").await;
+    assert!(home.sync(PI).await.confirm.is_some());
+    assert!(home.on(NAS).cat("docs/secret").await.is_err());
 }

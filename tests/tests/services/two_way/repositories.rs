@@ -46,13 +46,13 @@ async fn staging_is_a_change_and_a_refreshed_index_is_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fetch_yields_to_a_commit_unless_it_cannot_be_repeated() {
-    for (fetch, conflicts) in [("fetch", 0), ("fetch . main:refs/remotes/copy/main", 1)] {
+async fn a_fetch_yields_to_a_commit_and_leaves_a_copy_of_what_cannot_be_repeated() {
+    for (fetch, conflicts) in [("fetch", 0), ("fetch origin news:refs/tags/v1", 1), ("gc", 1)] {
         let mut home = with_repository("", "git -C ../../server branch news").await;
         home.apart("git -C p commit -q --allow-empty -m two", &format!("git -C p {fetch}")).await;
         home.meet().await;
         assert_eq!(home.sync(PI).await.conflicts, conflicts, "{fetch}");
-        assert!(home.sh(PI, r#"for r in p/.git*; do git --git-dir "$r" log --format=%s; done"#).contains("two"));
+        assert!(home.sh(PI, "git -C p log --format=%s").contains("two"));
     }
 }
 

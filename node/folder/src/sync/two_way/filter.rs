@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use p2p_node_content::ingest::{database_of, may_be_database};
+use p2p_node_content::ingest::{PATTERN_FILE, database_of, may_be_database};
 use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_util::lock;
 
@@ -13,13 +13,13 @@ use crate::sync::{changes::ChangeInbox, patterns::is_litter};
 pub(super) struct PathFilter {
     /// Has the patterns.
     pub(super) inbox: Arc<ChangeInbox>,
-    /// Unless there are none, only these and the directories above them are synced. In composed form.
+    /// Unless there are none, only these are synced, and the directories and pattern files above them. In composed form.
     pub(super) only: Vec<TreePath>,
 }
 
 impl PathFilter {
     pub(super) fn new(inbox: Arc<ChangeInbox>, only: &[TreePath]) -> Self {
-        lock(&inbox.patterns).excludes_litter = true;
+        lock(&inbox.patterns).is_two_way = true;
         Self { inbox, only: only.iter().map(|path| composed_path(path)).collect() }
     }
 
@@ -43,7 +43,11 @@ impl PathFilter {
             return true;
         }
         let path = composed_path(path);
-        self.only.iter().any(|only| path.starts_with(only) || is_directory && only.starts_with(&path))
+        let is_above = |only: &TreePath| match path.split_last() {
+            Some((name, directory)) if name == PATTERN_FILE => only.starts_with(directory),
+            _ => is_directory && only.starts_with(&path),
+        };
+        self.only.iter().any(|only| path.starts_with(only) || is_above(only))
     }
 }
 

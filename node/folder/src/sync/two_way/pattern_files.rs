@@ -17,7 +17,7 @@ use p2p_node_fs::{
 };
 use p2p_node_platform::Dir;
 use p2p_node_util::lock;
-use p2p_protocol::two_way::{Dot, StateFile, StateLayout};
+use p2p_protocol::two_way::{Dot, StateFile, StateKind, StateLayout};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -25,6 +25,7 @@ use super::{
     record::{DirectoryKey, TwoWayRecord},
     round::{TwoWayRound, UserAnswer},
     scan::FolderScan,
+    swap::FileSwap,
 };
 use crate::sync::{changes::ChangedPaths, patterns::OtherPatterns};
 
@@ -80,9 +81,20 @@ fn stored_files(layout: &StateLayout) -> Vec<(usize, Arc<StateFile>)> {
     files
 }
 
-async fn fetch_text(reader: &EntryReader, file: &StateFile) -> Result<String, String> {
-    // A link means something only on a disk.
-    let StoredMember::File(_, mut pieces) = reader.open(file.content.node).await? else { return Ok(String::new()) };
+async fn fetch_text(
+    reader: &EntryReader,
+    file: &StateFile,
+    layout: &StateLayout,
+    number: usize,
+) -> Result<String, String> {
+    let mut member = reader.open(file.content.node).await?;
+    // People link it to the `.gitignore` beside it. Any other link means something only on a disk.
+    if let StoredMember::Link(target) = &member
+        && let Some(beside) = layout.files(number).get(String::from_utf8_lossy(target).trim_start_matches("./"))
+    {
+        member = reader.open(beside.content().node).await?;
+    }
+    let StoredMember::File(_, mut pieces) = member else { return Ok(String::new()) };
     let mut bytes = Vec::new();
     while bytes.len() as u64 <= MAX_PATTERN_BYTES
         && let Some(piece) = pieces.try_next().await?
@@ -116,7 +128,7 @@ impl TwoWayRound<'_> {
             }
             let text = match fetched.remove(&file.dot) {
                 Some(old) => Ok(old.text.clone()),
-                None => fetch_text(&self.snapshot.reader, &file).await,
+                None => fetch_text(&self.snapshot.reader, &file, layout, number).await,
             };
             let (text, standing) = match text {
                 Ok(text) => (text, PatternStanding::Stored(file.dot)),
@@ -172,8 +184,23 @@ impl OpenFolder {
         Ok(())
     }
 
-    /// Makes the patterns of a directory outlast the swap of its file. Having none counts too, against a new `!`.
-    pub(super) fn keep_patterns(&mut self, key: DirectoryKey) -> io::Result<()> {
+    /// Returns the name of the file that a directory's pattern file is a link to.
+    pub(super) fn linked_patterns(&self, key: DirectoryKey) -> Option<String> {
+        self.record.file(key, PATTERN_FILE).filter(|note| note.kind == StateKind::Link)?;
+        let target = self.open(key).and_then(|directory| directory.read_link(PATTERN_FILE)).ok()?;
+        String::from_utf8_lossy(&target).rsplit('/').next().map(str::to_owned)
+    }
+
+    /// Makes the patterns outlast the `swaps` of their files. Having none counts too, against a new `!`.
+    pub(super) fn keep_patterns(&mut self, swaps: &[FileSwap]) -> io::Result<()> {
+        let is_swapped = |name: String| swaps.iter().any(|swap| swap.disk_name == name);
+        let linked = self.record.directories.keys().filter(|key| self.linked_patterns(**key).is_some_and(is_swapped));
+        let mut keys: Vec<_> = linked.copied().collect();
+        keys.extend(swaps.iter().filter(|swap| swap.disk_name == PATTERN_FILE).map(|swap| swap.directory));
+        keys.into_iter().try_for_each(|key| self.keep_patterns_of(key))
+    }
+
+    fn keep_patterns_of(&mut self, key: DirectoryKey) -> io::Result<()> {
         // Nothing was sent under a file that cannot be used, and its replacement is the way out.
         let text = PatternList::read_text(&self.open(key)?).unwrap_or_default();
         let directory = self.record.directory(key).note.id();

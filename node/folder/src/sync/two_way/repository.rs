@@ -1,6 +1,6 @@
 //! What counts as a change of a git repository (gitrepository-layout(5), gitformat-index(5)).
 //!
-//! Its digest has a mark, and then a hash each of the user's work, of what a fetch writes, and of the objects.
+//! Its digest has a mark, and then a hash of each of four parts.
 
 use std::{
     collections::BTreeMap,
@@ -19,9 +19,12 @@ use super::entry::{DiskEntry, EntryDigest, locate_member};
 /// The marks of a repository with and without `HEAD`. A digest from version 0.2 has neither.
 const WHOLE: &[u8; 4] = b"git1";
 const GUTTED: &[u8; 4] = b"git0";
-const WORK: Range<usize> = 4..16;
-const FETCHED: Range<usize> = 16..24;
-const OBJECTS: Range<usize> = 24..32;
+/// What every commit, checkout and staging changes: `HEAD`, the index and the reflogs.
+const WORK: Range<usize> = 4..12;
+/// All that no other part has, such as tags and packed references.
+const REST: Range<usize> = 12..20;
+const FETCHED: Range<usize> = 20..26;
+const OBJECTS: Range<usize> = 26..32;
 /// The most that is read of a configuration or an index. An index of a million files has about 100 MB.
 const MAX_PARSED_BYTES: u64 = 128 << 20;
 const SHA1_BYTES: usize = 20;
@@ -99,7 +102,7 @@ pub(super) fn digest(entry: &DiskEntry, directory: &Dir, name: &str) -> io::Resu
     let id_bytes = if config.contains("objectformat = sha256") { SHA256_BYTES } else { SHA1_BYTES };
     // `git status` moves entries between the two files of a split index.
     let is_split = files.keys().any(|path| path.contains("sharedindex."));
-    let [mut work, mut fetched, mut objects] = std::array::from_fn(|_| blake3::Hasher::new());
+    let [mut work, mut rest, mut fetched, mut objects] = std::array::from_fn(|_| blake3::Hasher::new());
     for (path, status) in &files {
         let (part, hash) = if is_object(path) {
             (&mut objects, blake3::hash(&status.size.to_le_bytes()))
@@ -112,7 +115,8 @@ pub(super) fn digest(entry: &DiskEntry, directory: &Dir, name: &str) -> io::Resu
             let part = match path {
                 _ if path.starts_with("objects/") => &mut objects,
                 _ if is_fetched(path, &config) => &mut fetched,
-                _ => &mut work,
+                _ if is_own_file(path, "HEAD") || path.starts_with("logs/") => &mut work,
+                _ => &mut rest,
             };
             (part, entry.hash_member(directory, name, path, status.kind)?)
         };
@@ -120,7 +124,7 @@ pub(super) fn digest(entry: &DiskEntry, directory: &Dir, name: &str) -> io::Resu
     }
     let mut digest = EntryDigest::default();
     digest[..WORK.start].copy_from_slice(if files.contains_key("HEAD") { WHOLE } else { GUTTED });
-    for (part, range) in [(work, WORK), (fetched, FETCHED), (objects, OBJECTS)] {
+    for (part, range) in [(work, WORK), (rest, REST), (fetched, FETCHED), (objects, OBJECTS)] {
         part.finalize_xof().fill(&mut digest[range]);
     }
     Ok(digest)
@@ -136,7 +140,12 @@ pub(super) fn is_marked(digest: &EntryDigest) -> bool {
 
 /// Returns whether a fetch or a push explains the difference between two digests.
 pub(super) fn has_only_fetched(old: &EntryDigest, new: &EntryDigest) -> bool {
-    old[..WORK.end] == new[..WORK.end] && old[FETCHED] != new[FETCHED]
+    old[..REST.end] == new[..REST.end] && old[FETCHED] != new[FETCHED]
+}
+
+/// Returns whether nothing was committed, checked out or staged between two digests.
+pub(super) fn has_same_work(old: &EntryDigest, new: &EntryDigest) -> bool {
+    old[..WORK.end] == new[..WORK.end]
 }
 
 /// Returns the id under which a changed repository is sent. The `plain` one covers neither the index nor the sizes of

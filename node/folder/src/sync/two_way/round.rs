@@ -94,6 +94,8 @@ pub(super) struct FoundChanges {
     pub(super) changed: Vec<(usize, String)>,
     /// The number of side effects that wait for a connection.
     pub(super) waiting: u64,
+    /// Whether they must lose their conflicts.
+    pub(super) yields: bool,
     displaced: Vec<(u64, ReadEntry)>,
     /// Whether some files are not read yet. A vanished one may be among them.
     has_more: bool,
@@ -433,7 +435,8 @@ impl TwoWayRound<'_> {
         let planned = self.folder.with(move |folder| {
             let (record, scan) = (&folder.record, &found.scan);
             // At a first contact, an outdated file must become the conflict copy.
-            if !record.is_joined && !scan.directories.iter().any(|scanned| has_moved(record, scan, scanned)) {
+            let yields = found.yields || !record.is_joined;
+            if yields && !scan.directories.iter().any(|scanned| has_moved(record, scan, scanned)) {
                 write.yield_to_base(rand::random());
             }
             let mut plan = CommitPlan::new(record, &now.layout, write, handling);

@@ -170,6 +170,9 @@ impl OpenFolder {
                 let is_known = expected.is_some_and(|key| self.record.directory(key).note.identity == scanned.identity);
                 let is_partial = is_known && scan.directories.get(parent).is_none_or(|above| above.only.is_some());
                 scanned.only = changed.names_in(&scanned.path).filter(|_| is_partial).map(with_companions);
+                if expected.and_then(|key| self.linked_patterns(key)).is_some_and(|name| scanned.covers(&name)) {
+                    scanned.only = None;
+                }
                 if scanned.only.is_none() {
                     self.watcher.watch(&scanned.path.iter().map(String::as_str).collect::<Vec<_>>());
                 }

@@ -10,11 +10,20 @@ use super::{
     OpenFolder,
     entry::{DiskEntry, EntryDigest},
     record::FileNote,
-    repository::has_only_fetched,
+    repository::{has_only_fetched, has_same_work},
     round::{FoundChanges, TwoWayRound},
     scan::DirectoryOnDisk,
 };
 use crate::sync::Result;
+
+/// What a changed entry has beyond its note.
+enum ChangeWeight {
+    /// Nothing that would be missed. It has this digest.
+    SideEffect(EntryDigest),
+    /// What `git gc` or a fetch of tags leaves, but also what `git tag` does. It may lose its name, not its content.
+    Upkeep,
+    Edit,
+}
 
 impl TwoWayRound<'_> {
     /// Takes the side effects out of the changes that must yield, or wait for a connection.
@@ -37,19 +46,25 @@ impl TwoWayRound<'_> {
                 if stands && has_heard {
                     return true;
                 }
-                if !stands {
-                    let Some(digest) = folder.digest_if_side_effect(scanned, name, note) else { return true };
-                    // It now counts as unchanged, so the other machine's change replaces it.
-                    folder.note_as_scanned(key, name, &scanned.files[name], digest);
-                    return false;
-                }
                 // A file waits unread, or each try would read all that a `chmod -R` has touched.
-                if note.kind == StateKind::Repository && folder.digest_if_side_effect(scanned, name, note).is_none() {
-                    return true;
+                let must_read = !stands || note.kind == StateKind::Repository;
+                match must_read.then(|| folder.weigh(scanned, name, note)) {
+                    Some(ChangeWeight::Edit) => true,
+                    Some(ChangeWeight::Upkeep) if !stands => {
+                        found.yields = true;
+                        true
+                    }
+                    Some(ChangeWeight::SideEffect(digest)) if !stands => {
+                        // It now counts as unchanged, so the other machine's change replaces it.
+                        folder.note_as_scanned(key, name, &scanned.files[name], digest);
+                        false
+                    }
+                    _ => {
+                        folder.findings.look_again(&scanned.path, name);
+                        found.waiting += 1;
+                        false
+                    }
                 }
-                folder.findings.look_again(&scanned.path, name);
-                found.waiting += 1;
-                false
             });
             Ok(found)
         });
@@ -75,10 +90,17 @@ impl OpenFolder {
     }
 
     /// Reads a changed entry. In doubt it is an edit.
-    fn digest_if_side_effect(&self, scanned: &DirectoryOnDisk, name: &str, note: &FileNote) -> Option<EntryDigest> {
-        let old = note.digest?;
-        let directory = self.disk.open_path(&scanned.path, scanned.identity).ok()?;
-        let new = DiskEntry::at(&directory, name).ok()??.digest(&directory, name).ok()?;
-        (old == new || note.kind == StateKind::Repository && has_only_fetched(&old, &new)).then_some(new)
+    fn weigh(&self, scanned: &DirectoryOnDisk, name: &str, note: &FileNote) -> ChangeWeight {
+        let read = || {
+            let directory = self.disk.open_path(&scanned.path, scanned.identity).ok()?;
+            DiskEntry::at(&directory, name).ok()??.digest(&directory, name).ok()
+        };
+        let (Some(old), Some(new)) = (note.digest, read()) else { return ChangeWeight::Edit };
+        match note.kind {
+            _ if old == new => ChangeWeight::SideEffect(new),
+            StateKind::Repository if has_only_fetched(&old, &new) => ChangeWeight::SideEffect(new),
+            StateKind::Repository if has_same_work(&old, &new) => ChangeWeight::Upkeep,
+            _ => ChangeWeight::Edit,
+        }
     }
 }

@@ -10,7 +10,6 @@ use std::{
 };
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
-use p2p_node_content::ingest::PATTERN_FILE;
 use p2p_node_platform::{self as platform, Dir, FileKind};
 use p2p_protocol::two_way::DatabaseLog;
 use serde::{Deserialize, Serialize};
@@ -72,9 +71,7 @@ impl OpenFolder {
 
     /// Takes the `swaps`, whose new files are durable, and returns the outcome of each.
     pub(super) fn swap_all(&mut self, swaps: &[FileSwap]) -> io::Result<Vec<io::Result<()>>> {
-        for swap in swaps.iter().filter(|swap| swap.disk_name == PATTERN_FILE) {
-            self.keep_patterns(swap.directory)?;
-        }
+        self.keep_patterns(swaps)?;
         self.record.change(RecordChange::Intent(Some(RecordIntent::Swaps(swaps.to_vec()))));
         self.flush(HashSet::new())?;
         let mut outcomes = Vec::new();

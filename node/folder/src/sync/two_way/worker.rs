@@ -182,6 +182,7 @@ impl TwoWayWorker {
         // A confirmation is for the question that the user has seen, and new options may bring up another.
         let mut order = TwoWayOrder { progress, ..self.order_of(&command) };
         let notes = self.set_options(command.options.clone()).await?;
+        let has_stranded = self.record.is_saved() && !notes.is_empty();
         let mut report = RoundReport { receipt: None, notes, unmatched: Vec::new() };
         self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
         if self.record.is_saved() {
@@ -214,7 +215,8 @@ impl TwoWayWorker {
             repeats += usize::from(!has_more);
             if !has_more && (!is_overtaken || repeats > MAX_REPEATS) {
                 report.notes.extend(self.missing_choices().await);
-                return outcome.map(|_| report);
+                // The folder's state shows a failure too, while an error would swallow the names of the files.
+                return if has_stranded { Ok(report) } else { outcome.map(|_| report) };
             }
         }
     }
