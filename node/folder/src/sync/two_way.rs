@@ -43,7 +43,7 @@ use self::{
     disk::FolderDisk,
     filter::PathFilter,
     record::{DirectoryKey, TwoWayRecord},
-    settings::SettingsFile,
+    settings::FolderSettingsFile,
 };
 pub use self::{first_contact::FirstContact, pattern_files::WithheldEntries};
 pub(super) use self::{
@@ -84,7 +84,7 @@ impl RoundFindings {
 struct OpenFolder {
     disk: Arc<FolderDisk>,
     record: TwoWayRecord,
-    settings: SettingsFile,
+    settings: FolderSettingsFile,
     filter: PathFilter,
     watcher: Arc<FolderWatcher>,
     /// Whether the record is new to this run, so that every round scans everything until one has sent all.

@@ -94,7 +94,7 @@ impl Catalogue {
         trashed
     }
 
-    /// Makes [`move_to_trash`](Self::move_to_trash) remove this node's unnamed content at once.
+    /// Makes [`move_to_trash`](CataloguePublisher::move_to_trash) remove this node's unnamed content at once.
     pub fn skip_trash_for_unnamed(&self) {
         self.unnamed_skips_trash.store(true, Ordering::Relaxed);
     }

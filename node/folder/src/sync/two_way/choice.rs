@@ -9,7 +9,7 @@ use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::two_way::{StateKind, StateLayout};
 
 use super::{
-    OpenFolder, PathFilter, SettingsFile, TwoWayWorker, child_path,
+    FolderSettingsFile, OpenFolder, PathFilter, TwoWayWorker, child_path,
     disk::status_in,
     record::{DirectoryKey, TOP},
     round::{TwoWayOrder, TwoWayRound},
@@ -73,7 +73,7 @@ impl TwoWayWorker {
     /// Begins with what the folder left out when it was last synced.
     async fn begin_options(&mut self, given: SyncOptions) -> Result<Vec<String>> {
         let path = self.record.path();
-        let earlier = unblock(move || SettingsFile::recall(&path)).await?;
+        let earlier = unblock(move || FolderSettingsFile::recall(&path)).await?;
         let mut notes = Vec::new();
         if given.exclude.is_empty() && !earlier.exclude.is_empty() {
             notes.push(format!("as before, the folder leaves out {}", earlier.exclude.join(", ")));

@@ -28,12 +28,12 @@ pub(super) struct FolderSettings {
 
 /// Every method blocks.
 #[derive(Default, Debug)]
-pub(super) struct SettingsFile {
+pub(super) struct FolderSettingsFile {
     pub(super) now: FolderSettings,
     saved: FolderSettings,
 }
 
-impl SettingsFile {
+impl FolderSettingsFile {
     /// Fails if the file is damaged, because the folder could then expose files that must not leave it.
     pub(super) fn load(private: &Dir) -> io::Result<Self> {
         let mut json = Vec::new();

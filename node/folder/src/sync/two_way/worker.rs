@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{
-    FolderDisk, OpenFolder, PathFilter, RoundFindings, SettingsFile, SharedFolder, TwoWayRecord, WithheldEntries,
+    FolderDisk, FolderSettingsFile, OpenFolder, PathFilter, RoundFindings, SharedFolder, TwoWayRecord, WithheldEntries,
     disk::DiskAbilities,
     displaced::MIN_STAY,
     round::{MIN_READ_TIME, TwoWayOrder, TwoWayOutcome, TwoWayRound, UserAnswer},
@@ -291,7 +291,7 @@ impl TwoWayWorker {
             if must_scan {
                 watcher = FolderWatcher::new(&p2p_node_platform::canonicalize(&path)?, filter.inbox.clone()).into();
             }
-            let mut settings = SettingsFile::load(&disk.private)?;
+            let mut settings = FolderSettingsFile::load(&disk.private)?;
             settings.set_options(&options, &path);
             let identity = disk.identity(&disk.private);
             let is_replaced = is_other || known_identity.is_some_and(|known| Some(known) != identity);
