@@ -50,7 +50,7 @@ async function forecast(machine) {
   return [
     h('p', { class: safety.level === 'safe' ? 'good' : 'bad' }, h('strong', {}, `${safety.summary}.`)),
     paths.length ? h('div', {}, 'These could no longer be read:', nameList(paths)) : null,
-    ...safety.notes.map((text) => h('p', {}, text)),
+    ...safety.notes.map((/** @type {string} */ text) => h('p', {}, text)),
   ];
 }
 
