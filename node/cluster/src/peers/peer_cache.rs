@@ -128,6 +128,8 @@ pub async fn run(network: Network, store: Store, locate: LocateService, name: St
             let is_new = |(peer, ago): (&PeerId, &Duration)| {
                 ago.is_zero() && !written.get(peer).is_some_and(|(_, stores, _)| *stores)
             };
+            // A clone, so that the loop still sees the changes that come during the delay.
+            let mut storing = storing.clone();
             let new_storing_peer =
                 async { while storing.changed().await.is_ok() && !locate.last_seen().iter().any(is_new) {} };
             // Only a new storing peer ends the delay: without it, a restarted node would fetch that peer's share.
