@@ -9,6 +9,9 @@ use tokio::time::Instant;
 
 /// Bytes of uninterrupted upload per sample. A smaller sample would measure the disk's sync latency.
 const SAMPLE_BYTES: u64 = 4 << 20;
+/// The age at which a sample is halved, so that it follows the link. One that began anew with uploads in flight would
+/// take the acknowledgements of one slow sync for a fast link.
+const MAX_SAMPLE_TIME: Duration = Duration::from_secs(10);
 
 /// Measures the upload rate of one session.
 #[derive(Debug)]
@@ -63,7 +66,10 @@ impl MeteredUpload<'_> {
             let time = sample.since.elapsed().max(Duration::from_micros(1));
             // The cast cannot overflow: no link moves a terabyte in a microsecond.
             sample.last = Some((sample.bytes as f64 / time.as_secs_f64()) as u64);
-            (sample.since, sample.bytes) = (Instant::now(), 0);
+            if time > MAX_SAMPLE_TIME {
+                sample.since += time / 2;
+                sample.bytes /= 2;
+            }
         }
     }
 }
@@ -81,6 +87,15 @@ mod tests {
     use super::*;
 
     const MIB: usize = 1 << 20;
+
+    #[tokio::test(start_paused = true)]
+    async fn acknowledgements_that_come_at_once_show_no_fast_link() {
+        let meter = ThroughputMeter::default();
+        let uploads: Vec<_> = (0..8).map(|_| meter.start_upload()).collect();
+        sleep(Duration::from_secs(1)).await;
+        uploads.into_iter().for_each(|upload| upload.complete(MIB));
+        assert_eq!(meter.last(), Some(8 * MIB as u64));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_continuous_uploads_are_measured() {
