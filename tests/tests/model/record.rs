@@ -327,8 +327,8 @@ impl Record {
         }
 
         let is_replaced = |file: &mut OwedFile| {
-            // An add replaces its own machine's versions, even those that a restored disk has forgotten.
-            let is_own = file.writer == machine && matches!(way, Way::Add | Way::Replace);
+            // An add or a removal follows its own machine's versions, even those that a restored disk has forgotten.
+            let is_own = file.writer == machine && matches!(way, Way::Add | Way::Replace | Way::Remove);
             (is_own || knowledge.possibly.contains(&file.change))
                 && (way.publishes_a_tree() || intent.writes.contains_key(&file.path))
         };
