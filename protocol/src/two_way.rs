@@ -7,6 +7,7 @@
 
 mod blocks;
 mod copy_name;
+mod directory;
 mod dot;
 mod layout;
 mod merge;
@@ -17,11 +18,12 @@ mod write;
 
 pub use self::{
     blocks::{InvalidState, StatePart, part_of},
+    directory::StateDirectory,
     dot::{Dot, VersionVector, WriterId},
     layout::{ShownDirectory, ShownFile, StateLayout},
     state::{
-        ContentId, DatabaseLog, DirectoryHead, DirectoryPlace, EntryContent, StateDirectory, StateFile, StateKind,
-        TwoWayState, WriteTime, group_id, is_git_object, is_repository_name,
+        ContentId, DatabaseLog, DirectoryHead, DirectoryPlace, EntryContent, StateFile, StateKind, TwoWayState,
+        WriteTime, group_id, is_git_object, is_repository_name,
     },
     write::{StateWrite, StateWriter},
 };

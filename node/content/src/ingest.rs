@@ -83,7 +83,7 @@ pub use self::{
     forwarded::{ForwardedTree, archive, forward_path},
     patterns::{MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_left_out, is_two_way_directory},
     previous_version::{NoPreviousVersion, PreviousEntry, PreviousVersion},
-    repository::is_temporary as is_temporary_in_repository,
+    repository::{REPOSITORY_ENTRIES, is_temporary as is_temporary_in_repository},
     scan::{ScanOptions, TreeScan},
     stage::{SentCopies, StagedFolder, WalkFinding, WalkGuide},
     stream::AnnotationMaker,

@@ -1,18 +1,17 @@
 //! Keeps local folders in the store: versioned, watched, and also after a restart.
 //!
 //! Each folder has a [`worker`]. Its [`changes`] come from the system's watches, and a periodic scan finds what those
-//! miss. A [`round`] walks the changed directories under a [`guide`], takes everything else from the previous version,
-//! and publishes the result as a transaction, with the deletions that its [`plan`] allows.
-//! [`standing`] relates the folder to the versions of its name. A [`two_way`] folder has a worker of its own.
+//! miss. The [`schedule`] says when it gets a round, which is [`one_way`] or [`two_way`]. Both let [`busy`] files wait,
+//! and ask the [`guard`] before they delete (`docs/dev/folders.md`).
 
+mod busy;
 mod changes;
-mod guide;
+mod guard;
 mod loss_watch;
+mod one_way;
 mod patterns;
-mod plan;
 mod record;
-mod round;
-mod standing;
+mod schedule;
 mod two_way;
 mod view;
 mod worker;
@@ -26,7 +25,7 @@ use std::{
 
 use futures::{FutureExt as _, future::OptionFuture};
 use p2p_node_cluster::{copies::locate::LocateService, names::catalogue::Catalogue};
-use p2p_node_content::ingest::{AddError, IngestService};
+use p2p_node_content::ingest::{AddError, IngestService, PatternList};
 use p2p_node_fs::{Fs, FsError, SyncedSource};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
@@ -43,16 +42,17 @@ use tokio::{
     task::JoinHandle,
 };
 
+use self::{
+    one_way::OneWayRounds,
+    record::SyncRecord,
+    two_way::TwoWayRounds,
+    view::WorkerView,
+    worker::{FolderWorker, RoundRequest},
+};
 pub use self::{
     record::SyncOptions,
     two_way::{FirstContact, WithheldEntries},
     worker::RoundReport,
-};
-use self::{
-    record::SyncRecord,
-    two_way::TwoWayWorker,
-    view::WorkerView,
-    worker::{RoundRequest, SyncWorker},
 };
 
 /// Synced folders per machine. Each has a watcher, and Linux allows a user 128 by default.
@@ -92,6 +92,8 @@ pub enum FolderSyncError {
     Differs { path: PathBuf, name: String, counts: FirstContact },
     #[error("{} is missing, or lacks its record in .p2p-sync; its disk may not be mounted", .0.display())]
     NoRecord(PathBuf),
+    #[error("the record of {} in .p2p-sync is damaged", .0.display())]
+    DamagedRecord(PathBuf),
     #[error("cannot use the folder: {0}")]
     Disk(String),
     #[error("no machine that stores copies is reachable; the changes are sent when one is back")]
@@ -137,6 +139,8 @@ pub enum FolderCondition {
     Unmerged(Box<Publication>, Option<String>),
     /// It has changes that this machine's store lacks, as after a restore, and waits for the other machines.
     Ahead,
+    /// Its two-way name was removed or lost, and has been given to other files.
+    BegunAnew,
     /// The user has paused it.
     Paused,
     /// Its name was removed, and nothing is saved.
@@ -267,13 +271,13 @@ impl SyncService {
         let folders = Arc::downgrade(&service.folders);
         service.deps.fs.find_synced_with(move || {
             let source = |folder: &RunningFolder| {
-                let WorkerView { record, takes_all_names, .. } = &*folder.view.borrow();
+                let WorkerView { record, takes_all_names, record_access, .. } = &*folder.view.borrow();
                 let may_differ = record.is_two_way && !takes_all_names;
                 SyncedSource {
                     name: record.name.clone(),
                     path: record.path(),
                     exclude: record.options.exclude.clone(),
-                    to_stored_names: if may_differ { two_way::to_stored_names } else { |_, _| {} },
+                    stand_ins: if may_differ { Some(record_access.clone()) } else { None },
                 }
             };
             folders.upgrade().map(|folders| lock(&folders).values().map(source).collect()).unwrap_or_default()
@@ -285,10 +289,14 @@ impl SyncService {
     fn spawn(&self, record: SyncRecord) -> RunningFolder {
         let (requests, receiver) = mpsc::channel(MAX_REQUESTS);
         let (shown, view) = watch::channel(WorkerView::new(record.clone()));
-        let task = match record.is_two_way {
-            true => self.tasks.task(TwoWayWorker::new(self.deps.clone(), record, shown).run(receiver).boxed()),
-            false => self.tasks.task(SyncWorker::new(self.deps.clone(), record, shown).run(receiver).boxed()),
+        let deps = self.deps.clone();
+        let work = if record.is_two_way {
+            let rounds = TwoWayRounds::new(deps.fs.two_way(&record.name));
+            FolderWorker::new(deps, shown, rounds).run(receiver).boxed()
+        } else {
+            FolderWorker::new(deps, shown, OneWayRounds::default()).run(receiver).boxed()
         };
+        let task = self.tasks.task(work);
         RunningFolder { requests, view, task }
     }
 
@@ -373,6 +381,8 @@ impl SyncService {
 
     /// Checks that a command fits the direction of its folder, and that no other folder would write into that.
     async fn check_command(&self, path: &Path, name: &str, command: &SyncCommand) -> Result<()> {
+        let shown = path.to_string_lossy().into_owned();
+        PatternList::check(&command.options.exclude).map_err(|why| AddError::BadPattern { shown, why })?;
         let records: Vec<_> = lock(&self.folders).values().map(|folder| folder.view.borrow().record.clone()).collect();
         let (own, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.path() == path);
         let is_two_way = command.two_way || own.iter().any(|own| own.is_two_way);

@@ -55,8 +55,14 @@ pub struct SyncedSource {
     pub path: PathBuf,
     /// Its exclude patterns.
     pub exclude: Vec<String>,
-    /// Takes the folder's path, and changes the names of a path in it to those that they are stored under. Blocks.
-    pub to_stored_names: fn(&std::path::Path, &mut [String]),
+    /// Set if a name on its disk may stand for another.
+    pub stand_ins: Option<std::sync::Arc<dyn StandInNames>>,
+}
+
+/// Knows the names that a folder has in place of those that its disk refuses.
+pub trait StandInNames: std::fmt::Debug + Send + Sync {
+    /// Changes the `names` of a path in `folder` to those that they are stored under. Blocks.
+    fn to_stored_names(&self, folder: &std::path::Path, names: &mut [String]);
 }
 
 pub(crate) type SourceLookup = dyn Fn() -> Vec<SyncedSource> + Send + Sync;

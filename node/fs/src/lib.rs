@@ -77,7 +77,7 @@ use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
 pub use self::{
     anchor::PathAnchor,
     census::{AilingName, CensusOutcome, CopyCensus, NameHealth},
-    claim::{Author, SyncedSource},
+    claim::{Author, StandInNames, SyncedSource},
     commit::{CopyWait, Receipt, VersionRemark},
     copy_count::CopyCount,
     error::FsError,

@@ -79,7 +79,9 @@ impl Fs {
             let around = folders.iter().filter_map(|folder| Some((folder, path_inside(&folder.path, path)?)));
             let (folder, inside) = around.min_by_key(|(_, inside)| inside.components().count())?;
             let mut names = inside.iter().map(|name| Some(name.to_str()?.to_owned())).collect::<Option<Vec<_>>>()?;
-            (folder.to_stored_names)(&folder.path, &mut names);
+            if let Some(stand_ins) = &folder.stand_ins {
+                stand_ins.to_stored_names(&folder.path, &mut names);
+            }
             Some((folder.name.clone(), names, version.map(str::to_owned)))
         };
         let (name, inside, version) = self.deps.blocking.run(locate).await.ok()??;

@@ -232,6 +232,9 @@ impl From<FolderSyncError> for Error {
             FolderSyncError::OneWay(_) => Self::usage(message).hint("--only and --undo need --two-way"),
             FolderSyncError::NotOneWay(_) => Self::usage(message).hint("leave --replace and --preserve=false out"),
             FolderSyncError::Differs { .. } => Self::refused(message).hint(FIRST_CONTACT_HINT),
+            FolderSyncError::DamagedRecord(_) => {
+                Self::failed(message).hint("check the disk, and start over with --confirm, which deletes nothing")
+            }
             FolderSyncError::NoRecord(_) => {
                 Self::failed(message).hint("mount it, or start over with --confirm, which deletes nothing")
             }

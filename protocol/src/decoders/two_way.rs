@@ -34,5 +34,5 @@ pub fn two_way(mut bytes: &[u8]) {
         }
         assert!(names.iter().all(|name| check_new_name(name).is_ok()));
     }
-    assert_eq!(shown, state.directories.values().map(|directory| directory.files.len()).sum::<usize>());
+    assert_eq!(shown, state.directories.values().map(|directory| directory.file_count()).sum::<usize>());
 }

@@ -75,10 +75,12 @@ impl StatePart {
 impl StateDirectory {
     /// Splits it into its blocks.
     pub fn to_parts(&self) -> Vec<StatePart> {
-        let count = self.files.len().div_ceil(PART_FILES).next_power_of_two();
+        let count = self.file_count().div_ceil(PART_FILES).next_power_of_two();
         let mut parts = vec![StatePart { head: None, files: Vec::new() }; count];
         parts[0].head = Some(self.head.clone());
-        self.files.iter().for_each(|file| parts[part_of(&file.name, count)].files.push(file.clone()));
+        for file in self.files() {
+            parts[part_of(&file.name, count)].files.push(file);
+        }
         parts
     }
 
@@ -86,16 +88,13 @@ impl StateDirectory {
     pub fn from_parts(parts: Vec<StatePart>, seen: &VersionVector) -> Result<Self, InvalidState> {
         let head = parts.first().and_then(|first| first.head.clone()).ok_or(InvalidState::Encoding)?;
         let mut files: Vec<_> = parts.into_iter().flat_map(|part| part.files).collect();
-        for file in files.iter_mut().filter(|file| file.directory != head.id) {
-            Arc::make_mut(file).directory = head.id;
-        }
         sort_files(&mut files);
         let mut dots: Vec<_> = files.iter().map(|file| file.dot).chain(head.dots.iter().copied()).collect();
         dots.sort_unstable();
         if !dots.is_sorted_by(|a, b| a < b) || !dots.iter().all(|dot| dot.count > 0 && seen.has_seen(*dot)) {
             return Err(InvalidState::Count);
         }
-        Ok(Self { head, files })
+        Ok(Self::new(head, &files))
     }
 }
 

@@ -39,6 +39,11 @@ impl VersionVector {
         other.0.iter().all(|(writer, (count, _))| self.count_of(*writer) >= *count)
     }
 
+    /// Returns whether both have seen writes, but of no common writer.
+    pub fn is_unrelated_to(&self, other: &Self) -> bool {
+        !self.0.is_empty() && !other.0.is_empty() && self.0.keys().all(|writer| !other.0.contains_key(writer))
+    }
+
     /// Returns the writers of which `other` has seen less.
     #[must_use]
     pub fn beyond(&self, other: &Self) -> Self {

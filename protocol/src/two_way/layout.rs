@@ -136,7 +136,7 @@ impl StateLayout {
     /// file, and among files the highest dot does.
     pub fn files(&self, number: usize) -> BTreeMap<String, ShownFile> {
         let directory = &self.directories[number];
-        let mut entries: Vec<_> = directory.parts.iter().flat_map(|part| part.files.iter().cloned()).collect();
+        let mut entries: Vec<_> = directory.parts.iter().flat_map(|part| part.files()).collect();
         sort_files(&mut entries);
         let mut shown = BTreeMap::new();
         let mut logs = HashSet::new();

@@ -27,9 +27,9 @@ impl TwoWayState {
         let absent = StateDirectory::default();
         let [ours, theirs] = [self, other].map(|state| state.directories.get(&id).map_or(&absent, |found| found));
 
-        let kept = ours.files.iter().filter(|file| theirs.has(file) || !other.seen.has_seen(file.dot));
-        let new = theirs.files.iter().filter(|file| !self.seen.has_seen(file.dot));
-        let mut files: Vec<_> = kept.chain(new).cloned().collect();
+        let kept = ours.files().into_iter().filter(|file| theirs.has(file) || !other.seen.has_seen(file.dot));
+        let new = theirs.files().into_iter().filter(|file| !self.seen.has_seen(file.dot));
+        let mut files: Vec<_> = kept.chain(new).collect();
         sort_files(&mut files);
 
         let kept = ours.head.dots.iter().filter(|dot| theirs.head.dots.contains(dot) || !other.seen.has_seen(**dot));
@@ -38,7 +38,7 @@ impl TwoWayState {
         dots.sort_unstable();
 
         let place = std::cmp::max(&ours.head.place, &theirs.head.place).clone();
-        StateDirectory { head: DirectoryHead { id, place, dots, mode: ours.head.mode.max(theirs.head.mode) }, files }
+        StateDirectory::new(DirectoryHead { id, place, dots, mode: ours.head.mode.max(theirs.head.mode) }, &files)
     }
 
     /// Returns the directories that this state moved while `other` deleted them, and those below them.
@@ -72,7 +72,7 @@ impl StateWrite {
         for directory in mover.moved_while_deleted(deleter) {
             let merged = self.base().directories.get(&directory.head.id).cloned().unwrap_or_default();
             self.revive(&directory.head);
-            for file in directory.files.iter().filter(|file| merged.named(&file.name).is_empty()) {
+            for file in directory.files().iter().filter(|file| merged.named(&file.name).is_empty()) {
                 rescued.push(self.add_file(file.directory, &file.name, file.content.clone()));
             }
         }

@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Dot, VersionVector};
+use super::{Dot, StateDirectory, VersionVector};
 use crate::dag::ChildLink;
 
 /// Equal for equal bytes under one key and chunker, whatever their times and modes.
@@ -20,7 +20,7 @@ pub enum StateKind {
     File,
     /// A symbolic link.
     Link,
-    /// A `.git` directory, which a merge file by file would corrupt.
+    /// A git repository, which a merge file by file would corrupt.
     Repository,
 }
 
@@ -128,29 +128,6 @@ pub struct DirectoryHead {
     pub mode: Option<(Dot, u32)>,
 }
 
-/// A directory of a state.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct StateDirectory {
-    /// Its id and place.
-    pub head: DirectoryHead,
-    /// Sorted by name, and then by falling dot.
-    pub files: Vec<Arc<StateFile>>,
-}
-
-impl StateDirectory {
-    /// Returns the entries that were written under `name`.
-    pub fn named(&self, name: &str) -> &[Arc<StateFile>] {
-        let start = self.files.partition_point(|file| *file.name < *name);
-        let end = self.files.partition_point(|file| *file.name <= *name);
-        &self.files[start..end]
-    }
-
-    /// Returns whether it has the entry with the dot of `file`.
-    pub fn has(&self, file: &StateFile) -> bool {
-        self.named(&file.name).iter().any(|own| own.dot == file.dot)
-    }
-}
-
 pub(super) fn sort_files(files: &mut [Arc<StateFile>]) {
     files.sort_by(|a, b| a.name.cmp(&b.name).then(b.dot.cmp(&a.dot)));
 }
@@ -174,7 +151,7 @@ impl TwoWayState {
     pub(super) fn trim(&mut self) {
         let mut needed = BTreeSet::new();
         for directory in self.directories.values() {
-            let is_alive = !directory.head.dots.is_empty() || !directory.files.is_empty();
+            let is_alive = !directory.head.dots.is_empty() || directory.file_count() > 0;
             let mut next = is_alive.then_some(directory);
             while let Some(found) = next.filter(|found| needed.insert(found.head.id)) {
                 next = self.directories.get(&found.head.place.parent).filter(|above| above.head.id != Dot::TOP);
@@ -184,7 +161,7 @@ impl TwoWayState {
     }
 }
 
-/// Returns whether a directory of this name is one entry: git's own, or a conflict copy of that.
+/// Returns whether every directory of this name is one entry: git's own, or a conflict copy of that.
 pub fn is_repository_name(name: &str) -> bool {
     name == ".git" || name.starts_with(".git (conflict, ")
 }

@@ -54,7 +54,7 @@ fn step(state: &TwoWayState, writer: WriterId, text: &str) -> Option<TwoWayState
             let inside = (0..layout.directories.len()).filter(|number| layout.path(*number).starts_with(&path));
             for part in inside.flat_map(|number| &layout.directories[number].parts) {
                 write.remove_directory(&part.head);
-                part.files.iter().for_each(|file| write.remove(file.directory, file.dot));
+                part.files().iter().for_each(|file| write.remove(file.directory, file.dot));
             }
         }
     }
@@ -117,7 +117,7 @@ fn a_copy_keeps_its_number_while_others_come_and_go() {
     let second = "f (conflict, desk, 2026-05-03 14.07 2)=3";
     assert_eq!(shown(&state), [second, "f (conflict, desk, 2026-05-03 14.07)=1", "f=4"]);
     let mut write = begin(&state, DESK);
-    write.remove(Dot::TOP, state.directories[&Dot::TOP].files[2].dot);
+    write.remove(Dot::TOP, state.directories[&Dot::TOP].files()[2].dot);
     assert_eq!(shown(&write.finish().expect("a change")), [second, "f=4"]);
 }
 
@@ -204,7 +204,7 @@ fn histories() -> impl Strategy<Value = Vec<TwoWayState>> {
 }
 
 fn dots(state: &TwoWayState) -> BTreeSet<Dot> {
-    let files = state.directories.values().flat_map(|directory| &directory.files).map(|file| file.dot);
+    let files = state.directories.values().flat_map(|directory| directory.files()).map(|file| file.dot);
     files.chain(state.directories.values().flat_map(|directory| directory.head.dots.clone())).collect()
 }
 

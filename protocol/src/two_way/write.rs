@@ -21,14 +21,20 @@ pub struct StateWriter {
     pub time: WriteTime,
 }
 
+#[derive(Default, Debug)]
+struct DirectoryInWrite {
+    head: DirectoryHead,
+    /// They are not sorted, and include the removed ones.
+    files: Vec<Arc<StateFile>>,
+}
+
 /// The changes of one commit.
 #[derive(Debug)]
 pub struct StateWrite {
     base: Arc<TwoWayState>,
     writer: StateWriter,
     next: Dot,
-    /// Their files are not sorted, and include the removed ones.
-    edited: BTreeMap<Dot, StateDirectory>,
+    edited: BTreeMap<Dot, DirectoryInWrite>,
     removed: HashSet<Dot>,
 }
 
@@ -58,7 +64,7 @@ impl StateWrite {
     pub fn revive(&mut self, head: &DirectoryHead) {
         if !self.base.directories.contains_key(&head.id) {
             let head = DirectoryHead { dots: Vec::new(), ..head.clone() };
-            self.edited.entry(head.id).or_insert(StateDirectory { head, files: Vec::new() });
+            self.edited.entry(head.id).or_insert(DirectoryInWrite { head, files: Vec::new() });
         }
     }
 
@@ -135,7 +141,7 @@ impl StateWrite {
                 let new = named.iter_mut().filter(|file| !self.base.seen.has_seen(file.dot));
                 new.for_each(|file| Arc::make_mut(file).serial = serial);
             }
-            state.directories.insert(id, directory.into());
+            state.directories.insert(id, StateDirectory::new(directory.head, &directory.files).into());
         }
         state.trim();
         let is_changed = self.next.index > 0 || state.directories != self.base.directories;
@@ -148,8 +154,11 @@ impl StateWrite {
         self.next
     }
 
-    fn edit(&mut self, id: Dot) -> &mut StateDirectory {
-        let known = || self.base.directories.get(&id).map(|known| StateDirectory::clone(known)).unwrap_or_default();
+    fn edit(&mut self, id: Dot) -> &mut DirectoryInWrite {
+        let known = || match self.base.directories.get(&id) {
+            Some(known) => DirectoryInWrite { head: known.head.clone(), files: known.files() },
+            None => DirectoryInWrite::default(),
+        };
         self.edited.entry(id).or_insert_with(known)
     }
 }

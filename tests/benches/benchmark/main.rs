@@ -5,6 +5,7 @@ mod again;
 mod commands;
 mod compare;
 mod dashboard;
+mod engine;
 mod figures;
 mod folders;
 mod growth;
@@ -58,6 +59,8 @@ enum Benchmark {
     Folders(folders::FoldersOptions),
     /// A two-way folder on three machines, beside Syncthing
     TwoWay(two_way::TwoWayOptions),
+    /// What two-way folders cost: memory, system calls, and a save's wait beside other work
+    Engine(engine::EngineOptions),
     /// The mount of a light machine, beside `rclone mount`; needs FUSE
     Mount(mount::MountOptions),
     /// The first screen of a folder of photos, and of a large folder; one run, in Chromium
@@ -89,6 +92,7 @@ fn main() -> ExitCode {
         Benchmark::Again(options) => again::run(setup, &options),
         Benchmark::Writers(options) => writers::run(setup, &options),
         Benchmark::Folders(options) => folders::run(setup, &options),
+        Benchmark::Engine(options) => engine::run(setup, &options),
         Benchmark::TwoWay(options) => two_way::run(setup, &options),
         Benchmark::Mount(options) => mount::run(setup, &options),
         Benchmark::Dashboard(options) => dashboard::run(setup, &options),

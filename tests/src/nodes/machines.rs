@@ -58,6 +58,8 @@ pub struct Machines {
     seed: u64,
 }
 
+pub const NEAR: LinkProfile = LinkProfile { latency: Duration::from_millis(1), ..LinkProfile::LAN };
+
 impl Machines {
     /// Starts a private network of all machines.
     pub async fn found(root: &Path, seed: u64) -> Self {
@@ -66,7 +68,17 @@ impl Machines {
 
     /// Starts a private network of the first `count` machines, with their settings passed through `configure`.
     pub async fn found_with(root: &Path, seed: u64, count: usize, configure: impl Fn(&mut Settings)) -> Self {
-        let link = LinkProfile { latency: Duration::from_millis(1), ..LinkProfile::LAN };
+        Self::found_over(NEAR, root, seed, count, configure).await
+    }
+
+    /// As [`found_with`](Self::found_with), with this `link` between any two.
+    pub async fn found_over(
+        link: LinkProfile,
+        root: &Path,
+        seed: u64,
+        count: usize,
+        configure: impl Fn(&mut Settings),
+    ) -> Self {
         let network = SimulatedNetwork::new(seed, Topology::Full, link);
         let mut machines = Self { root: root.to_owned(), network, hosts: Vec::new(), seed };
         for (machine, label) in LABELS.into_iter().take(count).enumerate() {

@@ -436,12 +436,18 @@ fn both_releases_share_a_repository_and_a_database_and_stay_quiet() {
     new.node.wait_for_peers(1);
     let settle = || [&old, &new, &old].map(|home| home.fields("sync --two-way docs", &["state", "conflicts"]).concat());
     settle();
-    for (home, script) in [(&new, work("two")), (&old, work("three")), (&new, "git -C docs rm -q --cached one".into())]
-    {
+    for (home, script) in [
+        (&new, work("two")),
+        (&old, work("three")),
+        (&new, "git -C docs rm -q --cached one".into()),
+        (&new, "git clone -q --bare --no-local docs docs/bare".into()),
+    ] {
         home.shell(&script);
         settle();
+        // The last release takes a bare repository apart, once.
+        settle();
         let versions = new.fields("history docs", &["version"]);
-        let look = "cd docs; git fsck; git log --format=%s; git status -s; cksum a.db";
+        let look = "cd docs; git fsck; git log --format=%s; git status -s; cksum a.db; find bare -type f | sort";
         assert_eq!(old.shell(look), new.shell(look));
         assert_eq!(settle(), ["in_step 0"; 3]);
         assert_eq!(new.fields("history docs", &["version"]), versions);

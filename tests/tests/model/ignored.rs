@@ -2,14 +2,14 @@
 
 use std::{fs, path::Path};
 
-use p2p_node::api::commands::{rm::RmRequest, sync::SyncStartRequest};
+use p2p_node::api::commands::rm::RmRequest;
 use serde_json::json;
 
 use super::{
     World,
     laws::{Verdict, Violation, require},
     steps::Step,
-    two_way::{NAME, join, user},
+    two_way::{NAME, user, while_paused},
 };
 use crate::machines::LABELS;
 
@@ -24,21 +24,11 @@ pub fn is_pattern_or_private(path: &Path) -> bool {
 
 /// Runs `change` on the text of the pattern file. The folder is paused, so that no other text arrives meanwhile.
 async fn edit_patterns(world: &mut World, step: &Step, change: impl FnOnce(String) -> String) -> Verdict {
-    let machine = user(step);
-    let folder = world.machines.home(machine, NAME);
-    let pause = async |paused| {
-        if world.machines.is_running(machine) {
-            let request =
-                json!({ "path": folder, "options": {}, "confirm": false, "replace": false, "paused": paused });
-            let _may_be_offline = world.machines.client(machine).command::<SyncStartRequest>(request).await;
-        }
+    let edit = |_: &mut World, folder: &Path| {
+        let text = change(fs::read_to_string(folder.join(PATTERNS)).unwrap_or_default());
+        fs::write(folder.join(PATTERNS), text).expect("a writable directory");
     };
-    pause(true).await;
-    fs::create_dir_all(&folder).expect("a writable directory");
-    let text = change(fs::read_to_string(folder.join(PATTERNS)).unwrap_or_default());
-    fs::write(folder.join(PATTERNS), text).expect("a writable directory");
-    pause(false).await;
-    join(world, step).await
+    while_paused(world, step, edit).await
 }
 
 pub async fn add_private_file(world: &mut World, step: &Step) -> Verdict {

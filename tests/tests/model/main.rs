@@ -15,6 +15,7 @@
 
 mod events;
 mod fronts;
+mod groups;
 mod ignored;
 mod laws;
 mod mishaps;

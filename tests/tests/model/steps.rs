@@ -7,7 +7,7 @@ use std::fmt;
 use futures::future::LocalBoxFuture;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use super::{World, events, fronts, ignored, laws::Verdict, mishaps, truth, two_way};
+use super::{World, events, fronts, groups, ignored, laws::Verdict, mishaps, truth, two_way};
 use crate::machines::{LABELS, Machine};
 
 /// Few names and paths, so that the steps meet.
@@ -116,6 +116,12 @@ static TABLE: &[Row] = table![
     "unignore"        TwoWay      4  ignored::drop_patterns_of_others,
     "rm-patterns"     TwoWay      2  ignored::remove_pattern_file,
     "chmod"           TwoWay      2  two_way::change_mode,
+    "only"            TwoWay      5  two_way::narrow,
+    "all"             TwoWay      4  two_way::widen,
+    "copy-folder"     TwoWay      2  two_way::copy_other_folder,
+    "commit"          TwoWay      4  groups::commit,
+    "push"            TwoWay      4  groups::push,
+    "database"        TwoWay      4  groups::write_database,
 
     "kill"            Machine     2  events::kill,
     "restart"         Machine     3  events::restart,
@@ -234,6 +240,7 @@ pub fn draw_two_way(seed: u64) -> Vec<Step> {
         "wait-day" => two_way::has_long_waits(seed),
         // They cause whole scans and excuse returns, either of which could hide a fault.
         "ignore" | "unignore" | "rm-patterns" | "chmod" => !seed.is_multiple_of(4),
+        "only" | "all" => seed % 4 == 3,
         _ => true,
     };
     draw_from(seed, start, |row| matches!(row.target, Target::TwoWay | Target::Machine) && is_drawn(row))

@@ -89,6 +89,11 @@ stories! {
          nas add-with-policy photos/a; pi copies docs; laptop what-if docs; pi wrong-password docs/b",
     offline_edit_stays_beside_a_later_claim:
         "laptop no-capacity; nas add docs/a; nas offline; nas add-into docs/b; pi add-into docs/a; desk mount-write docs/c",
+    removal_by_a_restored_machine_leaves_its_forgotten_edit_in_the_trash:
+        "nas add docs/a; laptop image hurried; laptop add-into docs/c; laptop put-back; laptop library-remove docs",
+    groups_stay_whole_through_a_copied_folder_and_a_choice:
+        "desk save shared/sub/d; pi offline; pi push shared; pi database shared; desk push shared; desk commit shared;
+         desk database shared; laptop copy-folder shared; desk only shared/sub/d; desk commit shared; laptop commit shared",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }

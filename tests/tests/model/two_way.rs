@@ -14,7 +14,7 @@ use p2p_tests::process::two_way::files_in;
 use serde_json::json;
 
 use super::{
-    SETTLE, World, events, fronts, ignored,
+    SETTLE, World, events, fronts, groups, ignored,
     laws::{Verdict, Violation, require},
     steps::{Pace, Step},
 };
@@ -34,6 +34,8 @@ const VERSIONS_STOP: &str = "two-way, versions stop";
 pub struct TwoWayLedger {
     machines: BTreeSet<Machine>,
     is_encrypted: bool,
+    /// The machines that have ever had `--only`. What they did not follow meanwhile counts as new afterwards.
+    narrowed: BTreeSet<Machine>,
     /// The files that their machines ignore.
     pub private: Vec<PathBuf>,
     saved: BTreeSet<String>,
@@ -56,7 +58,7 @@ impl TwoWayLedger {
         let is_rescued = |(deleter, path, swept): &(Machine, PathBuf, String)| {
             swept == content && self.moved.iter().any(|(mover, from)| mover != deleter && path.starts_with(from))
         };
-        self.may_stay.contains(content) || self.swept.iter().any(is_rescued)
+        !self.narrowed.is_empty() || self.may_stay.contains(content) || self.swept.iter().any(is_rescued)
     }
 }
 
@@ -75,7 +77,9 @@ fn target(world: &World, step: &Step, is_directory: bool) -> Option<PathBuf> {
     let folder = world.machines.home(user(step), NAME);
     let paths =
         files_in(&folder).into_keys().flat_map(|path| Vec::from_iter(folder.join(path).ancestors().map(PathBuf::from)));
-    let paths = paths.filter(|path| !ignored::is_pattern_or_private(path));
+    let paths = paths.filter(|path| {
+        !ignored::is_pattern_or_private(path) && !path.strip_prefix(&folder).is_ok_and(groups::is_in_group)
+    });
     let paths: BTreeSet<_> = paths.filter(|path| *path > folder && path.is_dir() == is_directory).collect();
     let pick = (world.two_way.saved.len() + usize::from(step.path.as_bytes()[0])).checked_rem(paths.len())?;
     paths.into_iter().nth(pick)
@@ -115,13 +119,75 @@ pub async fn join(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
+/// Sends a command to a folder that may not be synced, on a machine that may be off or offline.
+async fn try_command(world: &World, machine: Machine, field: &str, value: serde_json::Value) {
+    if world.machines.is_running(machine) {
+        let mut request =
+            json!({ "path": world.machines.home(machine, NAME), "options": {}, "confirm": false, "replace": false });
+        request[field] = value;
+        let _may_fail = world.machines.client(machine).command::<SyncStartRequest>(request).await;
+    }
+}
+
+/// Changes a folder while nothing arrives in it.
+pub async fn while_paused(
+    world: &mut World,
+    step: &Step,
+    change: impl FnOnce(&mut World, &std::path::Path),
+) -> Verdict {
+    let folder = world.machines.home(user(step), NAME);
+    try_command(world, user(step), "paused", true.into()).await;
+    fs::create_dir_all(&folder).expect("a writable directory");
+    change(world, &folder);
+    try_command(world, user(step), "paused", false.into()).await;
+    join(world, step).await
+}
+
+/// Chooses the first name of the step's path.
+pub async fn narrow(world: &mut World, step: &Step) -> Verdict {
+    world.two_way.narrowed.insert(user(step));
+    try_command(world, user(step), "options", json!({ "only": [[step.path.split('/').next()]] })).await;
+    join(world, step).await
+}
+
+pub async fn widen(world: &mut World, step: &Step) -> Verdict {
+    try_command(world, user(step), "options", json!({ "only": [[]] })).await;
+    join(world, step).await
+}
+
+/// Replaces a folder that has sent all by a copy of another machine's, with that one's record.
+pub async fn copy_other_folder(world: &mut World, step: &Step) -> Verdict {
+    let machines = [user(step) % (LABELS.len() - 1) + 1, user(step)];
+    for machine in machines {
+        if !world.two_way.private.is_empty() || !has_sent_all(world, machine).await {
+            return Ok(());
+        }
+    }
+    for machine in machines {
+        world.machines.kill(machine).await;
+    }
+    let folders = machines.map(|machine| world.machines.home(machine, NAME));
+    fs::remove_dir_all(&folders[1]).expect("a writable directory");
+    assert!(Command::new("cp").arg("-a").args(folders).status().expect("cp runs").success());
+    for machine in machines {
+        world.machines.start(machine).await;
+    }
+    join(world, step).await
+}
+
+async fn has_sent_all(world: &World, machine: Machine) -> bool {
+    world.machines.is_running(machine)
+        && !world.two_way.narrowed.contains(&machine)
+        && is_calm(&sync(world, machine).await)
+}
+
 pub async fn encrypt(world: &mut World, step: &Step) -> Verdict {
     world.two_way.is_encrypted = true;
     join(world, step).await
 }
 
 /// The old content is read through the same descriptor, since a swap can come at any moment.
-fn write(world: &mut World, path: &std::path::Path) -> std::io::Result<()> {
+pub fn write(world: &mut World, path: &std::path::Path) -> std::io::Result<()> {
     path.parent().map(fs::create_dir_all).transpose()?;
     let content = world.record.new_content();
     let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
@@ -298,7 +364,7 @@ pub async fn upload(world: &mut World, step: &Step) -> Verdict {
 /// Copies a folder with its record, or puts that copy back. Both wait for a moment at which it has no unsent save.
 pub async fn back_up_or_restore(world: &mut World, step: &Step) -> Verdict {
     let machine = user(step);
-    if !world.machines.is_running(machine) || !is_calm(&sync(world, machine).await) {
+    if !has_sent_all(world, machine).await {
         return Ok(());
     }
     let [folder, backup] = [NAME, "folder-backup"].map(|name| world.machines.home(machine, name));
@@ -323,6 +389,10 @@ pub async fn at_the_end(world: &mut World) -> Verdict {
         return Ok(());
     }
     events::reunite(world).await;
+    for machine in &world.two_way.narrowed {
+        let _may_ask = sync(world, *machine).await;
+        try_command(world, *machine, "options", json!({ "only": [[]] })).await;
+    }
     if !world.two_way.private.is_empty() {
         for machine in &world.two_way.machines {
             let _may_ask = sync(world, *machine).await;
@@ -356,6 +426,8 @@ pub async fn at_the_end(world: &mut World) -> Verdict {
         "the name has {stored:?}, the folders {:?}",
         trees[0]
     );
+
+    groups::are_whole(&trees[0])?;
 
     let mut there: BTreeSet<_> = trees[0].values().cloned().collect();
     let ghosts: Vec<_> =

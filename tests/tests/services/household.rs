@@ -47,8 +47,12 @@ pub struct Household {
 impl Household {
     /// Starts the first `count` machines, and waits until they know each other.
     pub async fn found(count: usize) -> Self {
+        Self::found_over(crate::machines::NEAR, count).await
+    }
+
+    pub async fn found_over(link: p2p_node::net::simulated::LinkProfile, count: usize) -> Self {
         let work = ScratchDir::new("household");
-        let machines = Machines::found_with(work.path(), 1, count, |settings| {
+        let machines = Machines::found_over(link, work.path(), 1, count, |settings| {
             settings.duty.grace = GRACE;
             settings.trash_period = TRASH_PERIOD;
         });

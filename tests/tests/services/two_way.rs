@@ -6,6 +6,7 @@ mod folders;
 mod fronts;
 mod left_out;
 mod machines;
+mod overtaking;
 mod repositories;
 
 use std::{path::PathBuf, time::Duration};

@@ -9,6 +9,7 @@ mod chain_tests;
 mod give_up;
 mod job;
 mod outbox;
+mod pace;
 mod renew;
 mod renewal_queue;
 mod reserve;
@@ -33,8 +34,8 @@ use tokio::{
     time::Instant,
 };
 
-pub use self::job::ReplicationJob;
 use self::{chain::ChainPosition, job::LocalCopies, outbox::OutboxWriters};
+pub use self::{job::ReplicationJob, pace::UploadPace};
 use super::{
     locate::LocateService,
     references::ReferenceTable,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use p2p_node_cluster::copies::replicate::ReplicationOptions;
+use p2p_node_cluster::copies::replicate::{ReplicationOptions, UploadPace};
 use p2p_node_platform::FileHandle as _;
 use p2p_node_util::{blocking::BlockingPool, boxed, io_reason::reason, lock, progress::JobProgress};
 use p2p_protocol::{
@@ -111,6 +111,7 @@ impl IngestService {
         shown: &str,
         profile: DagProfile,
         replication: Option<ReplicationOptions>,
+        pace: Arc<UploadPace>,
         progress: &watch::Sender<JobProgress>,
     ) -> Result<Option<SentCopies>> {
         let chunker = Chunker::new(ChunkerKind::default());
@@ -125,7 +126,7 @@ impl IngestService {
             return Ok(None);
         };
         self.replicate.check_disk().map_err(|why| store_error(shown, &why))?;
-        let job = self.replicate.begin(replication).await;
+        let job = self.replicate.begin(replication).await.with_pace(pace);
         let context = (shown, &NoPreviousVersion as &dyn PreviousVersion);
         submit_content(reader, &job, IngestChunkSet::unused(), context, progress, &self.blocking).await?;
         Ok(SentCopies::of(&finish(job, shown, progress).await?))

@@ -10,6 +10,8 @@ use p2p_node_platform::{Dir, FileKind};
 use crate::record::FileStamp;
 
 const OBJECTS: &str = "objects";
+/// The entries by which git knows a repository.
+pub const REPOSITORY_ENTRIES: [&str; 3] = ["HEAD", "refs", OBJECTS];
 /// The directories whose files describe or hold many objects or references. git gives each new content a new file.
 const PACK_DIRECTORIES: [&[&str]; 4] =
     [&[OBJECTS, "pack"], &[OBJECTS, "info"], &[OBJECTS, "info", "commit-graphs"], &["reftable"]];
@@ -19,7 +21,7 @@ type ListedEntries = Vec<(OsString, Option<FileKind>)>;
 /// Returns whether a directory with these sorted entries is a repository. If so, puts them into the order of reading.
 pub(super) fn order_if_repository(entries: &mut ListedEntries) -> bool {
     let position = |name: &str| entries.binary_search_by(|(listed, _)| listed.as_os_str().cmp(OsStr::new(name))).ok();
-    let Some(objects) = position("HEAD").and(position("refs")).and_then(|_| position(OBJECTS)) else { return false };
+    let [Some(_), Some(_), Some(objects)] = REPOSITORY_ENTRIES.map(position) else { return false };
     entries[objects..].rotate_left(1);
     true
 }

@@ -115,7 +115,9 @@ impl IngestService {
             (scan.is_partial, scan.resends_directories) = (guide.is_partial(), guide.resends_directories());
         }
         tree.guide = Some(guide);
-        let (reader, job) = (FallbackReader::new(tree, previous), self.replicate.begin(replication).await);
+        let reader = FallbackReader::new(tree, previous);
+        // Other folders share the links.
+        let job = self.replicate.begin(replication).await.with_pace(Arc::default());
         // Whether the folder has shrunk is known only after the walk. New files fail it all the same.
         job.allow_reserve();
         let context = (shown, &NoPreviousVersion as &dyn PreviousVersion);

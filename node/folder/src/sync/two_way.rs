@@ -1,10 +1,11 @@
-//! Keeps a folder and a two-way name the same (`docs/dev/two-way.md`).
+//! Keeps a folder and a two-way name the same (`docs/dev/folders.md`).
 //!
-//! The [`worker`] decides when a [`round`] runs. Its first half sends: a [`scan`] compares the [`disk`] with the
-//! [`record`], changed files are [`read`], and a pure [`plan`] makes a commit of them. Its second half receives: the
-//! [`directories`] are arranged, the [`wanted`] files [`fetch`]ed, and each put in place by a [`swap`].
+//! A [`round`] first [`send`]s: a [`scan`] compares the [`disk`] with the [`record`], changed files are [`read`], and a
+//! pure [`plan`] makes a commit of them. Then it [`receive`]s: the [`directories`] are arranged, the [`wanted`] files
+//! [`fetch`]ed, and each put in place by a [`swap`]. Small rounds [`overtake`] a long transfer.
 
 mod choice;
+mod direction;
 mod directories;
 mod disk;
 mod displaced;
@@ -12,7 +13,8 @@ mod entry;
 mod fetch;
 mod filter;
 mod first_contact;
-mod log;
+mod opening;
+mod overtake;
 mod pattern_files;
 mod plan;
 mod read;
@@ -22,16 +24,17 @@ mod repository;
 mod resend;
 mod round;
 mod scan;
+mod send;
 mod settings;
 mod side_effects;
 mod stored_names;
 mod swap;
 mod wanted;
-mod worker;
 
 use std::{
     collections::BTreeMap,
     fmt, io,
+    ops::Range,
     sync::{Arc, Mutex},
 };
 
@@ -39,6 +42,10 @@ use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::Dir;
 use p2p_node_util::lock;
 
+pub(super) use self::{
+    direction::TwoWayRounds,
+    stored_names::{RecordAccess, recorded_name},
+};
 use self::{
     disk::FolderDisk,
     filter::PathFilter,
@@ -46,11 +53,12 @@ use self::{
     settings::FolderSettingsFile,
 };
 pub use self::{first_contact::FirstContact, pattern_files::WithheldEntries};
-pub(super) use self::{
-    stored_names::{recorded_name, to_stored_names},
-    worker::TwoWayWorker,
+use super::{
+    changes::{ChangedPaths, FolderWatcher},
+    worker::FolderWorker,
 };
-use super::changes::{ChangedPaths, FolderWatcher};
+
+type TwoWayWorker = FolderWorker<TwoWayRounds>;
 
 /// What a round could not finish.
 #[derive(Default, Debug)]
@@ -82,13 +90,16 @@ impl RoundFindings {
 /// A folder during one round. Every method blocks.
 #[derive(Debug)]
 struct OpenFolder {
-    disk: Arc<FolderDisk>,
+    /// It is dropped first, so that its file is closed while the disk is still claimed.
     record: TwoWayRecord,
+    disk: Arc<FolderDisk>,
     settings: FolderSettingsFile,
     filter: PathFilter,
     watcher: Arc<FolderWatcher>,
     /// Whether the record is new to this run, so that every round scans everything until one has sent all.
     must_scan: bool,
+    /// The slots of a download that a round is overtaking.
+    busy_slots: Range<u64>,
     findings: RoundFindings,
 }
 

@@ -9,8 +9,9 @@ use p2p_protocol::catalogue::Publication;
 
 use super::{
     FolderCondition, SyncedFolder,
+    one_way::standing::{FolderStanding, NameDispute},
     record::SyncRecord,
-    standing::{FolderStanding, NameDispute},
+    two_way::RecordAccess,
 };
 
 #[derive(Clone, Debug)]
@@ -22,6 +23,7 @@ pub(super) struct WorkerView {
     unwatched: Option<String>,
     /// Whether its disk is known to need no stand-ins.
     pub(super) takes_all_names: bool,
+    pub(super) record_access: Arc<RecordAccess>,
     pub(super) conflicts: u64,
     pub(super) pending: u64,
     /// The heads of a two-way name whose state is malformed or unavailable, each with the cause.
@@ -37,6 +39,7 @@ impl WorkerView {
             skipped: Arc::default(),
             unwatched: None,
             takes_all_names: false,
+            record_access: Arc::default(),
             conflicts: 0,
             pending: 0,
             unmerged: Vec::new(),
@@ -67,7 +70,7 @@ impl WorkerView {
     /// Shows that so many files are being sent or received. An open question stays.
     pub(super) fn show_work(&mut self, pending: u64) {
         self.pending = pending;
-        if matches!(self.condition, FolderCondition::InStep | FolderCondition::Ahead) {
+        if matches!(self.condition, FolderCondition::InStep | FolderCondition::Ahead | FolderCondition::BegunAnew) {
             self.show(FolderCondition::Saving, self.unwatched.clone());
         }
     }

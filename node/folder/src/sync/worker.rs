@@ -1,45 +1,29 @@
-//! Decides when a synced folder gets a round, and reports how that went.
+//! The task of one folder: waits for changes, versions and commands, and gives each its round.
 
-use std::{
-    collections::{HashMap, HashSet},
-    mem,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashSet, mem, sync::Arc, time::Duration};
 
-use p2p_node_content::inspect::ReadError;
-use p2p_node_fs::{FsError, Receipt, tree::TreePath};
-use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
+use futures::future::BoxFuture;
+use p2p_node_cluster::names::catalogue::LiveChange;
+use p2p_node_fs::{Receipt, tree::TreePath};
+use p2p_node_util::{lock, plain_text::composed, progress::JobProgress};
 use tokio::{
-    sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep_until},
+    sync::{broadcast, mpsc, oneshot, watch},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{
-    FolderCondition, FolderSyncError, Result, SyncCommand, SyncDeps,
+    FolderCondition, Result, SyncCommand, SyncDeps,
+    busy::BusyFiles,
     changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges},
-    lock,
+    guard::DeletionGuard,
     loss_watch::LossSigns,
     record::SyncRecord,
-    round::RoundOrder,
+    schedule::{RoundPace, RoundSchedule, WorkLeft},
     view::WorkerView,
 };
 
-/// Time without a change before a round. It exceeds the 2 s within which a folder's record distrusts a file's times.
-const QUIET: Duration = Duration::from_millis(2100);
-/// Age at which a change gets its round although others follow.
-const MAX_WAIT: Duration = Duration::from_secs(8);
-/// Least time between two versions, unless a command asks.
-pub(super) const VERSION_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause between whole scans as a multiple of the last one's duration, and its least length: with watches, which
-/// leave a scan 0.5 % of a core, and without.
-const WATCHED_PAUSE: (u32, Duration) = (200, Duration::from_secs(300));
-const UNWATCHED_PAUSE: (u32, Duration) = (20, VERSION_INTERVAL);
-pub(super) const MAX_PAUSE: Duration = Duration::from_secs(3600);
 /// How often a folder whose path is a symbolic link is checked for another target, which raises no event.
 const LINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest pause after failures. It doubles from [`VERSION_INTERVAL`].
-pub(super) const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
 
 /// A command's wish for a whole scan.
 #[derive(Debug)]
@@ -60,115 +44,133 @@ pub struct RoundReport {
     pub unmatched: Vec<String>,
 }
 
-/// The task of one folder.
+/// The rounds of a one-way or a two-way folder, and what they remember.
+pub(super) trait SyncDirection: Sized + Send + Sync {
+    const PACE: RoundPace;
+
+    /// Runs the rounds that a command asks for.
+    fn answer(
+        worker: &mut FolderWorker<Self>,
+        command: SyncCommand,
+        progress: watch::Sender<JobProgress>,
+    ) -> BoxFuture<'_, Result<RoundReport>>;
+
+    /// Runs a round that nobody waits for.
+    fn follow(worker: &mut FolderWorker<Self>, cause: RoundCause) -> BoxFuture<'_, ()>;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RoundCause {
+    /// The disk is to be looked at.
+    Changes,
+    /// The name may have something to receive.
+    Version,
+}
+
+/// What ends a wait beside a new version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum AwaitedWork {
+    NewChanges,
+    /// Scans and retries too.
+    Any,
+}
+
+/// What a round looks at.
+#[derive(Default, Debug)]
+pub(super) struct DueChanges {
+    pub(super) paths: ChangedPaths,
+    /// The files that may have changed although their stamps have not.
+    pub(super) closed: HashSet<TreePath>,
+    /// Whether programs were still writing.
+    pub(super) is_hurried: bool,
+    pub(super) is_retry: bool,
+}
+
 #[derive(Debug)]
-pub(super) struct SyncWorker {
+pub(super) struct RoundEnd {
+    pub(super) began: Instant,
+    pub(super) has_scanned_all: bool,
+    pub(super) has_version: bool,
+    pub(super) left: WorkLeft,
+    pub(super) condition: FolderCondition,
+}
+
+#[derive(Debug)]
+pub(super) struct FolderWorker<D> {
     pub(super) deps: SyncDeps,
     pub(super) record: SyncRecord,
     pub(super) view: watch::Sender<WorkerView>,
     pub(super) inbox: Arc<ChangeInbox>,
     pub(super) watcher: Arc<FolderWatcher>,
-    /// What the next round looks at again: entries that were unreadable, or were put back.
+    versions: broadcast::Receiver<LiveChange>,
+    pub(super) schedule: RoundSchedule,
+    /// What the next round looks at again.
     pub(super) revisit: ChangedPaths,
-    /// The files that were being written, and until when they may wait.
-    pub(super) postponed: HashMap<TreePath, Instant>,
-    /// The numbers of files that the rounds of the last hour deleted.
-    pub(super) deleted: Vec<(Instant, u64)>,
-    /// The number of files that the last round missed.
-    pub(super) vanished: u64,
-    pub(super) skipped: Arc<[SkippedEntry]>,
-    /// [`RoundReport::notes`] and [`RoundReport::unmatched`] of the last walk.
-    pub(super) notes: Vec<String>,
-    pub(super) unmatched: Vec<String>,
-    /// Whether a file with several names has changed, so that only a whole scan finds its other names.
-    pub(super) has_changed_link: bool,
-    /// Whether all files were read since the last success. Another reading would not help.
-    has_reread: bool,
-    /// The signs of loss when the copies were last found whole.
-    pub(super) copies_checked: Option<LossSigns>,
+    pub(super) busy: BusyFiles,
+    pub(super) guard: DeletionGuard,
+    /// The signs of loss when the folder last looked for lost files.
+    pub(super) losses_checked: Option<LossSigns>,
+    pub(super) direction: D,
 }
 
-impl SyncWorker {
-    pub(super) fn new(deps: SyncDeps, record: SyncRecord, view: watch::Sender<WorkerView>) -> Self {
+impl<D: SyncDirection> FolderWorker<D> {
+    pub(super) fn new(deps: SyncDeps, view: watch::Sender<WorkerView>, direction: D) -> Self {
+        let record = view.borrow().record.clone();
         let inbox = Arc::<ChangeInbox>::default();
         Self {
             watcher: Arc::new(FolderWatcher::new(&record.path(), inbox.clone())),
+            versions: deps.catalogue.subscribe_live(),
+            schedule: RoundSchedule::new(D::PACE, Instant::now()),
+            revisit: ChangedPaths::default(),
+            busy: BusyFiles::default(),
+            guard: DeletionGuard::default(),
+            losses_checked: None,
             deps,
             record,
             view,
             inbox,
-            revisit: ChangedPaths::default(),
-            postponed: HashMap::new(),
-            deleted: Vec::new(),
-            vanished: 0,
-            skipped: Arc::default(),
-            notes: Vec::new(),
-            unmatched: Vec::new(),
-            has_changed_link: false,
-            has_reread: false,
-            copies_checked: None,
+            direction,
         }
     }
 
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<RoundRequest>) {
         self.deps.locate.discovered().await;
         self.deps.catalogue.caught_up().await;
-        // A new folder has no options until its command arrives.
-        let is_resumed = self.record.is_saved();
-        let mut scan_at = Instant::now() + if is_resumed { Duration::ZERO } else { MAX_PAUSE };
-        let (mut not_before, mut retry_pause) = (Instant::now(), VERSION_INTERVAL);
-        // The earliest time for a scan that a hard link asks for.
-        let mut rested_at = Instant::now();
+        let mut peers = self.deps.locate.changes();
         loop {
-            let times = lock(&self.inbox.pending).times;
-            if times.is_some() && matches!(self.view.borrow().condition, FolderCondition::InStep) {
-                self.show(FolderCondition::Saving);
-            }
-            let quiet_at = times.map(|(first, last)| (first + MAX_WAIT).min(last + QUIET));
-            let due = quiet_at.map_or(scan_at, |at| at.min(scan_at)).max(not_before);
-            let request = tokio::select! {
+            // A new folder has no options until its command arrives.
+            let is_active = self.record.is_saved() && !self.record.is_paused;
+            let is_linked = self.watcher.root != self.record.path();
+            tokio::select! {
                 biased;
-                Some(request) = requests.recv() => Some(request),
-                () = std::future::ready(()), if due <= Instant::now() && !self.record.is_paused => None,
-                () = self.inbox.arrived.notified() => continue,
-                () = sleep_until(due), if !self.record.is_paused => continue,
-                () = tokio::time::sleep(LINK_CHECK_INTERVAL), if self.watcher.root != self.record.path() => {
+                Some(request) = requests.recv() => self.serve(request).await,
+                cause = self.wait_for(AwaitedWork::Any), if is_active => {
                     self.follow_link().await;
-                    continue;
+                    D::follow(&mut self, cause).await;
                 }
-            };
-
-            let began = Instant::now();
-            self.follow_link().await;
-            let PendingChanges { paths: mut changed, closed, .. } = mem::take(&mut *lock(&self.inbox.pending));
-            changed.merge(mem::take(&mut self.revisit));
-            if request.is_some() || scan_at <= began {
-                changed = ChangedPaths::everything();
-            }
-            let is_whole = changed.is_everything();
-            let outcome = match request {
-                Some(request) => self.answer(request, closed).await,
-                None => self.run_round((changed, closed), None, watch::Sender::default()).await,
-            };
-            match outcome {
-                Ok(version) => {
-                    retry_pause = VERSION_INTERVAL;
-                    if version.is_some() {
-                        not_before = began + VERSION_INTERVAL;
-                    }
-                    if is_whole {
-                        scan_at = Instant::now() + pause_after_scan(began.elapsed(), &self.watcher);
-                        rested_at = Instant::now() + began.elapsed() * UNWATCHED_PAUSE.0;
-                    } else if self.has_changed_link {
-                        scan_at = scan_at.min(rested_at);
-                    }
-                }
-                Err(_) => {
-                    (scan_at, not_before) = (began, Instant::now() + retry_pause);
-                    retry_pause = (2 * retry_pause).min(MAX_RETRY_PAUSE);
-                }
+                Ok(()) = peers.changed(), if self.schedule.has_retry() => self.schedule.hasten_retry(Instant::now()),
+                () = sleep(LINK_CHECK_INTERVAL), if is_active && is_linked => self.follow_link().await,
             }
         }
+    }
+
+    async fn serve(&mut self, request: RoundRequest) {
+        self.follow_link().await;
+        if self.watcher.failure().is_some() {
+            self.end_watches();
+        }
+        let outcome = D::answer(self, request.command, request.progress).await;
+        // On Windows, a watch keeps its disk from being ejected.
+        if self.record.is_paused {
+            self.end_watches();
+        }
+        let _cancelled = request.reply.send(outcome);
+    }
+
+    /// The next whole scan sets them again.
+    fn end_watches(&mut self) {
+        self.watcher = Arc::new(FolderWatcher::new(&self.watcher.root, self.inbox.clone()));
+        self.inbox.report([Vec::new()]);
     }
 
     /// Watches the folder that the path leads to now, if that is another.
@@ -181,81 +183,94 @@ impl SyncWorker {
         }
     }
 
-    async fn answer(&mut self, request: RoundRequest, closed: HashSet<TreePath>) -> Result<Option<Receipt>> {
-        let RoundRequest { command, progress, reply } = request;
-        let before = self.record.options.clone();
-        self.record.options.update(command.options.clone());
-        self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
-        if self.watcher.failure().is_some() {
-            self.watcher = Arc::new(FolderWatcher::new(&self.watcher.root, self.inbox.clone()));
-        }
-        // From here on the folder is resumed after a restart, even if its first round takes days.
-        self.record.sequence = self.record.sequence.max(1);
-        let saved = self.record.save(&self.deps.store).await;
-        self.view.send_modify(|view| view.record.is_paused = self.record.is_paused);
-        let outcome = match saved {
-            Ok(()) if self.record.is_paused => Ok(None),
-            Ok(()) => self.run_round((ChangedPaths::everything(), closed), Some(command), progress).await,
-            Err(why) => Err(why.into()),
+    /// Waits until a round is due. Cancel-safe.
+    pub(super) async fn wait_for(&mut self, work: AwaitedWork) -> RoundCause {
+        let receives = self.record.is_two_way;
+        let cause = loop {
+            let times = lock(&self.inbox.pending).times;
+            // A folder that receives also hears its own writes.
+            if times.is_some() && !receives {
+                self.view.send_modify(|view| view.show_work(0));
+            }
+            let changes_due = times.map(|(first, last)| self.schedule.changes_due(first, last));
+            let due = if work == AwaitedWork::Any { Some(self.schedule.due(changes_due)) } else { changes_due };
+            if due.is_some_and(|due| due <= Instant::now()) {
+                break RoundCause::Changes;
+            }
+            tokio::select! {
+                biased;
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+                () = next_version(&mut self.versions, &self.record.name), if receives => break RoundCause::Version,
+                () = self.inbox.arrived.notified() => {}
+            }
         };
-        if let Err(FolderSyncError::Tree(FsError::Add(p2p_node_content::ingest::AddError::BadPattern { .. }))) = outcome
-        {
-            self.record.options = before;
-        }
-        let (notes, unmatched) = (self.notes.clone(), self.unmatched.clone());
-        let _cancelled = reply.send(outcome.clone().map(|receipt| RoundReport { receipt, notes, unmatched }));
-        outcome
+        self.versions = self.versions.resubscribe();
+        cause
     }
 
-    /// Runs a round, again with every file read if chunks turn out to be gone, and shows the result.
-    async fn run_round(
-        &mut self,
-        (changed, closed): (ChangedPaths, HashSet<TreePath>),
-        command: Option<SyncCommand>,
-        progress: watch::Sender<JobProgress>,
-    ) -> Result<Option<Receipt>> {
-        let decision = command.as_ref().map(|command| command.decision);
-        let allow_empty = command.is_some_and(|command| command.allow_empty);
-        let order = RoundOrder { changed, closed, decision, allow_empty, reread: false, progress };
-        let mut outcome = self.round(order.clone()).await;
-        if let Err(FolderSyncError::Tree(FsError::Changed(_))) = outcome {
-            outcome = self.round(order.clone()).await;
-        }
-        if let Err(FolderSyncError::Tree(FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }))) = outcome
-            && (!mem::replace(&mut self.has_reread, true) || decision.is_some())
-        {
-            outcome = self.round(RoundOrder { reread: true, ..order }).await;
-        }
-        self.has_reread &= outcome.is_err();
-        self.show(match &outcome {
-            Err(why) if self.deps.store.takes_copies() => FolderCondition::Failed(why.clone()),
-            Err(why) => FolderCondition::Failed(self.deps.explain(why.clone())),
-            Ok(_) if self.record.deletions_wait => FolderCondition::DeletionsWait(self.vanished),
-            Ok(_) if self.postponed.is_empty() && !self.has_changed_link => FolderCondition::InStep,
-            Ok(_) => FolderCondition::Saving,
-        });
-        outcome
+    /// Takes what the watches have reported, and the files that were busy.
+    pub(super) fn take_new_changes(&mut self) -> DueChanges {
+        let PendingChanges { mut paths, closed, times } = mem::take(&mut *lock(&self.inbox.pending));
+        paths.extend(self.busy.paths());
+        let is_hurried = times.is_some_and(|(_, last)| Instant::now() < last + D::PACE.quiet);
+        DueChanges { paths, closed, is_hurried, is_retry: false }
     }
 
-    fn show(&self, condition: FolderCondition) {
-        self.view.send_modify(|view| {
-            view.skipped = self.skipped.clone();
-            view.show(condition, self.watcher.failure());
-        });
+    /// Takes all that is due.
+    pub(super) fn take_changes(&mut self) -> DueChanges {
+        let mut due = self.take_new_changes();
+        due.paths.merge(mem::take(&mut self.revisit));
+        if self.schedule.is_scan_due(Instant::now()) {
+            due.paths = ChangedPaths::everything();
+        }
+        due.is_retry = self.schedule.take_retry(Instant::now());
+        due
+    }
+
+    /// Has the busy files looked at once they may be quiet.
+    pub(super) fn report_busy(&self) {
+        if !self.busy.is_empty() {
+            self.inbox.report(self.busy.paths());
+        }
+    }
+
+    /// Shows the result of a round, and plans the next.
+    pub(super) fn end_round(&mut self, end: RoundEnd) {
+        let now = Instant::now();
+        tracing::debug!(took = ?now - end.began, left = ?end.left, condition = ?end.condition, "the round is over");
+        if end.has_scanned_all {
+            self.schedule.count_scan(end.began, now);
+        }
+        let unwatched = self.watcher.failure();
+        if unwatched.is_some() && !matches!(end.condition, FolderCondition::Failed(_)) {
+            self.schedule.hasten_scan();
+        }
+        if end.has_version {
+            self.schedule.count_version(end.began);
+        }
+        self.schedule.end_round(end.left, now);
+        self.report_busy();
+        self.view.send_modify(|view| view.show(end.condition, unwatched));
+    }
+
+    /// Saves the record. From the first call on, the folder is resumed after a restart.
+    pub(super) async fn save(&mut self) -> Result<()> {
+        self.record.sequence = self.record.sequence.max(1);
+        self.record.save(&self.deps.store).await?;
+        self.view.send_modify(|view| view.record = self.record.clone());
+        Ok(())
     }
 }
 
-/// Returns the pause after a whole scan that `took` so long.
-pub(super) fn pause_after_scan(took: Duration, watcher: &FolderWatcher) -> Duration {
-    if watcher.failure().is_some() {
-        return shortest_pause_after_scan(took);
+/// Waits until `name` may have a new version. Cancel-safe.
+async fn next_version(changes: &mut broadcast::Receiver<LiveChange>, name: &str) {
+    let is_own = |other: &String| composed(other) == composed(name);
+    loop {
+        match changes.recv().await {
+            Ok(LiveChange::Added(version)) if version.name.as_ref().is_some_and(is_own) => return,
+            Ok(_) => {}
+            Err(broadcast::error::RecvError::Lagged(_)) => return,
+            Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
+        }
     }
-    let (factor, least) = WATCHED_PAUSE;
-    (took * factor).clamp(least, MAX_PAUSE)
-}
-
-/// The same for a folder with changes that its watches may miss.
-pub(super) fn shortest_pause_after_scan(took: Duration) -> Duration {
-    let (factor, least) = UNWATCHED_PAUSE;
-    (took * factor).clamp(least, MAX_PAUSE)
 }

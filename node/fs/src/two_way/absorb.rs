@@ -88,8 +88,8 @@ impl AbsorbedDirectory {
 
     fn into_parts(self) -> impl Iterator<Item = (Dot, Arc<StateDirectory>)> {
         self.heads.into_iter().map(move |head| {
-            let files = self.files.iter().filter(|file| file.directory == head.id).cloned().collect();
-            (head.id, StateDirectory { head, files }.into())
+            let files: Vec<_> = self.files.iter().filter(|file| file.directory == head.id).cloned().collect();
+            (head.id, StateDirectory::new(head, &files).into())
         })
     }
 }
@@ -165,7 +165,14 @@ impl TreeAbsorber<'_> {
             }
             !is_same
         });
-        let described = stream::iter(entries).map(|(name, link)| self.describe(directory, name, link));
+        // A bare repository stays one entry when it is edited or renamed.
+        let repositories = || old.iter().filter(|(_, file)| file.content().kind == StateKind::Repository);
+        let names: HashSet<_> = repositories().map(|(name, _)| name.clone()).collect();
+        let roots: HashSet<_> = repositories().map(|(_, file)| file.content().node).collect();
+        let described = stream::iter(entries).map(|(name, link)| {
+            let is_repository = is_repository_name(&name) || names.contains(&*composed(&name)) || roots.contains(&link);
+            self.describe(directory, name, link, is_repository)
+        });
         let mut files = BTreeMap::new();
         let mut inside = Vec::new();
         for (name, link, described) in described.buffered(CONCURRENT_READS).try_collect::<Vec<_>>().await? {
@@ -199,11 +206,12 @@ impl TreeAbsorber<'_> {
         above: &AbsorbedDirectory,
         name: String,
         link: ChildLink,
+        is_repository: bool,
     ) -> Result<(String, ChildLink, DescribedLink)> {
         let old = above.origin.and_then(|origin| self.seen.layout.directories[origin].children.get(&name));
         let described = match old.is_some_and(|old| self.seen.link(*old) == Some(link)) {
             true => DescribedLink::Directory(None),
-            false => describe(self.nodes, link, is_repository_name(&name)).await?,
+            false => describe(self.nodes, link, is_repository).await?,
         };
         Ok((name, link, described))
     }
@@ -251,7 +259,7 @@ impl TreeAbsorber<'_> {
         };
         let ids: HashSet<_> = directory.heads.iter().map(|head| head.id).collect();
         let parts = ids.iter().filter_map(|id| self.seen.layout.state.directories.get(id));
-        let seen: HashSet<_> = parts.flat_map(|part| &part.files).map(|file| file.dot).collect();
+        let seen: HashSet<_> = parts.flat_map(|part| part.files()).map(|file| file.dot).collect();
         let is_unseen = |entry: &Arc<StateFile>| ids.contains(&entry.directory) && !seen.contains(&entry.dot);
         let mut files = self.now.files(number);
         files.retain(|_, file| file.entries().iter().all(is_unseen));

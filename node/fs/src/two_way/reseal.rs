@@ -13,7 +13,7 @@ use p2p_protocol::{
         symlink_with_profile,
     },
     seal::MAX_CONTENT_BYTES,
-    two_way::{EntryContent, InvalidState, StateFile, StateKind, TwoWayState},
+    two_way::{EntryContent, InvalidState, StateDirectory, StateFile, StateKind, TwoWayState},
 };
 
 use super::content::{DescribedLink, describe, with_logs};
@@ -35,7 +35,7 @@ impl Resealer<'_> {
     /// Gives the new key to all entries of `state`. Those that `done` has are taken from there.
     pub(super) async fn state(&self, state: &mut TwoWayState, done: &TwoWayState) -> Result<()> {
         for directory in state.directories.values_mut() {
-            let files = stream::iter(directory.files.clone()).map(|file| async move {
+            let files = stream::iter(directory.files()).map(|file| async move {
                 let namesakes = done.directories.get(&file.directory).map(|of| of.named(&file.name));
                 if let Some(sealed) = namesakes.unwrap_or_default().iter().find(|other| other.dot == file.dot) {
                     return Ok::<_, FsError>(sealed.clone());
@@ -48,7 +48,8 @@ impl Resealer<'_> {
                 let content = EntryContent { mode: file.content.mode, ..content };
                 Ok(Arc::new(StateFile { content, ..StateFile::clone(&file) }))
             });
-            Arc::make_mut(directory).files = files.buffered(CONCURRENT_FILES).try_collect().await?;
+            let files: Vec<_> = files.buffered(CONCURRENT_FILES).try_collect().await?;
+            *directory = StateDirectory::new(directory.head.clone(), &files).into();
         }
         Ok(())
     }

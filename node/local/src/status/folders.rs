@@ -52,7 +52,12 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
             let question = "the folder is newer than this machine's store, and waits for the other machines: go on without them, although deleted files may return?";
             (SyncState::Waiting, question.to_owned(), Some("Go on".to_owned()))
         }
-        FolderCondition::Failed(why @ FolderSyncError::NoRecord(_)) => {
+        FolderCondition::BegunAnew => {
+            let question =
+                "the name was begun anew, so nothing is synced: merge this folder with it, which deletes nothing?";
+            (SyncState::Apart, question.to_owned(), Some("Merge them".to_owned()))
+        }
+        FolderCondition::Failed(why @ (FolderSyncError::NoRecord(_) | FolderSyncError::DamagedRecord(_))) => {
             let question = format!("{why}. Start over with this folder, which deletes nothing?");
             (SyncState::Failed, question, Some("Start over".to_owned()))
         }

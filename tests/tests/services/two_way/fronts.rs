@@ -139,6 +139,8 @@ async fn removing_the_name_or_stopping_deletes_nothing() {
 
     home.rm(NAS, "docs").await;
     home.sync_with(PI, json!({ "confirm": true })).await.expect("it is added again");
+    assert_eq!(home.sync(DESK).await.state, SyncState::Apart);
+    home.sync_with(DESK, json!({ "confirm": true })).await.expect("it joins the new name");
     assert_eq!(home.meet().await, "b=1 d/a=0");
 
     home.on(PI).command::<SyncStopRequest>(json!({ "path": home.docs(PI) })).await.expect("it stops");

@@ -152,3 +152,38 @@ async fn a_copied_or_restored_folder_asks_about_the_one_file_that_it_lacks() {
         assert_eq!(home.meet().await, "b=2 film=3", "a restart is no copy");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_record_is_reported_and_its_advice_works() {
+    let mut home = Household::two_way("put a 1; put b 2").await;
+    home.machines.kill(PI).await;
+    home.sh(PI, "truncate -s 5000 .p2p-sync/record; rm a");
+    home.machines.start(PI).await;
+    assert!(home.sync_with(PI, json!({})).await.expect_err("it fails").message.contains("in .p2p-sync is damaged"));
+    let asked = home.sync_with(PI, json!({ "confirm": true })).await.expect_err("it asks");
+    assert!(asked.message.contains("1 only in the store"), "{asked:?}");
+    home.sync_with(PI, json!({ "yes": true })).await.expect("it starts over");
+    assert_eq!(home.meet().await, "a=1 b=2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_was_begun_anew_gets_no_old_files_unasked() {
+    let mut home = Household::two_way("put old 1").await;
+    home.stop_docs(DESK).await;
+    home.on(DESK).library.remove("docs").await.expect("it is removed");
+    home.sh(DESK, "rm -r old .p2p-sync; put new 1");
+    home.sync(DESK).await;
+    sleep(MERGE_TIME).await;
+    assert!(home.sync(PI).await.summary.contains("begun anew"));
+    assert_eq!([home.files(PI), home.stored_docs().await], ["old=1", "new=1"]);
+    home.sync_with(PI, json!({ "confirm": true })).await.expect("it merges");
+    assert_eq!(home.meet().await, "new=1 old=1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_empty_file_takes_no_name_from_a_text() {
+    let mut home = Household::two_way("put k 0").await;
+    home.apart("put today text", "put k 1").await;
+    home.change(PI, "touch today other").await;
+    assert_eq!(home.meet().await, "k=1 other= today=text today(pi)=");
+}

@@ -1,9 +1,9 @@
 //! Real git in two folders.
 
-use p2p_node::report::SyncState;
+use p2p_node::{api::commands::rm::RmRequest, report::SyncState};
 use serde_json::json;
 
-use crate::household::{DESK, Household, PI};
+use crate::household::{DESK, Household, NAS, PI};
 
 /// Starts with a repository of 30 files in `p`, whose remote is beside the desk's folder, and then runs `more` in it.
 async fn with_repository(options: &str, more: &str) -> Household {
@@ -81,4 +81,23 @@ async fn objects_of_submodules_and_lfs_are_not_written_again() {
     home.change(DESK, "git -C p tag mark").await;
     home.meet().await;
     home.sh(PI, &format!("cd p; for f in {objects}; do test $f -ef ../../$(basename $f); done"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pushes_to_a_bare_repository_on_two_machines_leave_two_whole_ones() {
+    let mut home = with_repository("", "git clone -q --bare --no-local . ../bare; rm -rf ../p").await;
+    let push = |who| {
+        format!(
+            "git clone -q --no-local bare ../work; cd ../work
+             git -c user.name=u -c user.email=u@example.org commit -q --allow-empty -m {who}; git push -q"
+        )
+    };
+    // An edit through another front does not take it apart.
+    let removal = json!({ "references": ["docs/bare/description"] });
+    home.on(NAS).command::<RmRequest>(removal).await.expect("it is removed");
+    home.meet().await;
+    home.apart(&push("desk"), &push("pi")).await;
+    home.meet().await;
+    let tips = r#"for r in bare*; do git -C "$r" fsck && git -C "$r" log -1 --format=%s; done | sort"#;
+    assert_eq!(home.sh(PI, tips), "desk\npi");
 }

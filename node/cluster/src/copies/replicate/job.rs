@@ -35,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     HEDGE_DELAY, ReplicateInner, ReplicationOptions, ReplicationReport,
     give_up::ReceivedPromises,
+    pace::{PacedChunk, UploadPace},
     renew::{CONCURRENT_RESENDS, Renewer, ResendCounts},
     renewal_queue::RenewalQueue,
 };
@@ -70,6 +71,7 @@ pub struct ReplicationJob {
     /// Whether it gives its chunks up if it ends unfinished.
     gives_up: bool,
     has_reserve: AtomicBool,
+    pace: Option<Arc<UploadPace>>,
 }
 
 #[derive(Debug)]
@@ -212,7 +214,7 @@ impl ReplicationJobState {
         chunk: Chunk,
         missing: bool,
         last_resort: PutTarget,
-        permits: (OwnedSemaphorePermit, OwnedSemaphorePermit),
+        permits: (OwnedSemaphorePermit, OwnedSemaphorePermit, Option<PacedChunk>),
         pending: PendingChunkGuard,
     ) {
         let aborted = self.aborted.clone();
@@ -400,11 +402,19 @@ impl ReplicationJob {
             finished: false,
             gives_up: true,
             has_reserve: AtomicBool::new(false),
+            pace: None,
         }
     }
 
     pub(super) fn never_giving_up(mut self) -> Self {
         self.gives_up = false;
+        self
+    }
+
+    /// Has the job leave room on the links for other writes.
+    #[must_use]
+    pub fn with_pace(mut self, pace: Arc<UploadPace>) -> Self {
+        self.pace = Some(pace);
         self
     }
 
@@ -431,6 +441,10 @@ impl ReplicationJob {
         state.shared.transfer.throttle().record_activity();
         let units = u32::try_from((chunk.len() as u64).div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
         let units = units.clamp(MIN_UNITS, JOB_UNITS as u32);
+        let paced = match &self.pace {
+            Some(pace) => Some(pace.admit(chunk.len()).await),
+            None => None,
+        };
         // Neither semaphore is ever closed.
         let own = state.units.clone().acquire_many_owned(units).await.map_err(|_| StoreError::Closed)?;
         let all = state.shared.units.clone().acquire_many_owned(units).await.map_err(|_| StoreError::Closed)?;
@@ -451,7 +465,7 @@ impl ReplicationJob {
             chunk,
             missing,
             last_resort,
-            (own, all),
+            (own, all, paced),
             PendingChunkGuard::new(state),
         )));
         Ok(if missing { PutOutcome::New } else { PutOutcome::Existing })

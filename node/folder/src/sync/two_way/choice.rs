@@ -1,8 +1,8 @@
 //! Changes of what this machine has chosen to sync: by its user, or because another machine has moved a chosen path.
 
-use std::{collections::HashSet, io};
+use std::{collections::HashSet, io, sync::Arc};
 
-use p2p_node_content::ingest::{AddError, PatternList};
+use p2p_node_content::ingest::PatternList;
 use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::FileHandle as _;
 use p2p_node_util::{lock, plain_text::composed};
@@ -13,6 +13,7 @@ use super::{
     disk::status_in,
     record::{DirectoryKey, TOP},
     round::{TwoWayOrder, TwoWayRound},
+    scan::ScanScope,
     unblock,
 };
 use crate::sync::{Result, SyncOptions, changes::ChangedPaths};
@@ -31,8 +32,6 @@ impl TwoWayWorker {
     /// Takes over new options, and returns the notes for the user.
     pub(super) async fn set_options(&mut self, given: SyncOptions) -> Result<Vec<String>> {
         let path = self.record.path();
-        let shown = path.to_string_lossy().into_owned();
-        PatternList::check(&given.exclude).map_err(|why| AddError::BadPattern { shown, why })?;
         if !self.record.is_saved() {
             return self.begin_options(given).await;
         }
@@ -58,6 +57,7 @@ impl TwoWayWorker {
             let unsent = folder.unsent_outside(&filter)?;
             folder.settings.set_options(&new, &path);
             folder.flush(HashSet::new())?;
+            folder.record.close()?;
             Ok(unsent)
         });
         let mut unsent = unsent.await?;
@@ -138,7 +138,7 @@ impl OpenFolder {
     /// Returns the changes that `filter` would strand. A new file that a pattern matches is meant to stay here.
     fn unsent_outside(&mut self, filter: &PathFilter) -> io::Result<Vec<String>> {
         let mut unsent = Vec::new();
-        for scanned in self.scan(&ChangedPaths::everything(), false)?.directories {
+        for scanned in self.scan(&ScanScope::whole(Arc::default()))?.directories {
             let above = &scanned.path;
             let is_all_out = (0..above.len()).any(|depth| filter.excludes(&above[..depth], &above[depth], true));
             for (name, file) in &scanned.files {

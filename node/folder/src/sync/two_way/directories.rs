@@ -108,7 +108,7 @@ impl OpenFolder {
             self.disk.private.sync_tree()?;
         }
         self.settings.save(&self.disk.private)?;
-        self.record.flush(&self.disk.private)
+        self.record.flush()
     }
 
     fn is_in_place(&self, key: DirectoryKey, layout: &StateLayout) -> bool {
@@ -127,9 +127,9 @@ impl OpenFolder {
                 continue;
             }
             let path = child_path(&above, &shown.name);
-            let mut files = shown.parts.iter().flat_map(|part| &part.files);
+            let mut names = shown.parts.iter().flat_map(|part| part.names());
             if shown.heads().any(|head| !head.dots.is_empty())
-                || files.any(|file| !self.filter.excludes(&path, &file.name, false))
+                || names.any(|name| !self.filter.excludes(&path, name, false))
             {
                 return true;
             }
@@ -156,8 +156,7 @@ impl OpenFolder {
             // What is excluded stays where it is.
             Some(key) if note_of(&key).is_hidden => {
                 let note = DirectoryNote { heads: Vec::new(), ..note_of(&key).clone() };
-                let names: Vec<_> = self.record.directory(key).files.keys().cloned().collect();
-                names.into_iter().for_each(|name| self.record.change(RecordChange::File(key, name, None)));
+                self.record.forget_files(key);
                 self.record.change(RecordChange::Directory(key, Some(note)));
                 return self.place(layout, shown, above, None, touched);
             }
@@ -206,10 +205,10 @@ impl OpenFolder {
         let occupant = |name: &str| rules.find(&noted.children, name).map(|(_, key)| *key);
         let is_taken = |name: &str| {
             occupant(name).is_some_and(|key| self.is_in_place(key, layout))
-                || rules.find(&noted.files, name).is_some_and(|(name, file)| file.name(name) != shown.name)
+                || rules.find(self.record.files(above), name).is_some_and(|(name, file)| file.name(name) != shown.name)
         };
         let disk_name = rules.stand_in(&shown.name, is_taken);
-        if rules.find(&noted.files, &disk_name).is_some() {
+        if rules.find(self.record.files(above), &disk_name).is_some() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         if let Some(key) = occupant(&disk_name) {
@@ -233,11 +232,13 @@ impl OpenFolder {
         let directory = self.disk.enter(&above, &disk_name)?;
         let identity = self.disk.identity(&directory);
         // One that exists may hold only ignored files, which no scan records.
-        let is_recorded =
-            || identity.is_some() && self.record.directories.values().any(|of| of.note.identity == identity);
         match made {
             Ok(()) => self.disk.adopt(&directory, shown.mode())?,
-            Err(why) if is_recorded() || !above.names()?.iter().any(|name| *name == *disk_name) => return Err(why),
+            Err(why)
+                if self.record.has_identity(identity) || !above.names()?.iter().any(|name| *name == *disk_name) =>
+            {
+                return Err(why);
+            }
             Err(_) => {}
         }
         let disk_mode = self.disk.mode(&directory.status()?);
@@ -309,7 +310,7 @@ impl OpenFolder {
         let mut touched = HashSet::new();
         for key in surplus.iter().rev().copied() {
             let noted = self.record.directory(key);
-            let has_files = noted.files.iter().any(|(name, note)| !note.is_hidden || !is_view_cache(name));
+            let has_files = self.record.files(key).iter().any(|(name, note)| !note.is_hidden || !is_view_cache(name));
             if !has_files && noted.children.is_empty() && self.remove_directory(key).is_ok() {
                 touched.insert(noted.note.parent);
                 self.record.change(RecordChange::Directory(key, None));

@@ -2,7 +2,14 @@
 //!
 //! Nothing stays open between rounds, so the disk can be unmounted.
 
-use std::{ffi::OsStr, io, path::Path, thread, time::Duration};
+use std::{
+    ffi::OsStr,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
 
 use p2p_node_content::{
     export::NameRules,
@@ -125,6 +132,28 @@ impl FolderDisk {
     pub(super) fn adopt(&self, entry: &impl FileHandle, mode: Option<u32>) -> io::Result<()> {
         let _disk_has_no_owners = self.owner.map(|owner| entry.set_owner(owner));
         self.set_mode(entry, mode)
+    }
+}
+
+/// Keeps a directory open for a run of files in it, since opening costs seven calls for each level of its path.
+#[derive(Default)]
+pub(super) struct DirectoryCursor(Option<(PathBuf, FileId, Arc<Dir>)>);
+
+impl DirectoryCursor {
+    /// As [`FolderDisk::open_path`]. A path must have the same `identity` in all calls.
+    pub(super) fn open(&mut self, disk: &FolderDisk, path: &[String], identity: Option<u64>) -> io::Result<Arc<Dir>> {
+        let joined = PathBuf::from_iter(path);
+        // Otherwise files would follow a directory into the trash, and count as deleted by a user who never saw them.
+        let is_in_place = |id: &FileId| path.is_empty() || disk.root.status_of(&joined).is_ok_and(|now| now.id == *id);
+        if let Some((last, id, directory)) = &self.0
+            && *last == joined
+            && is_in_place(id)
+        {
+            return Ok(directory.clone());
+        }
+        let directory = Arc::new(disk.open_path(path, identity)?);
+        self.0 = Some((joined, directory.status()?.id, directory.clone()));
+        Ok(directory)
     }
 }
 

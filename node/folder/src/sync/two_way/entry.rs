@@ -217,12 +217,35 @@ pub(super) fn companion_endings() -> impl Iterator<Item = &'static str> {
     DatabaseLog::ALL.into_iter().map(DatabaseLog::ending).chain([DATABASE_INDEX])
 }
 
+/// The directory that a member is in.
+pub(super) enum MemberDirectory<'a> {
+    OfEntry(&'a Dir),
+    InRepository(Dir),
+}
+
+impl std::ops::Deref for MemberDirectory<'_> {
+    type Target = Dir;
+
+    fn deref(&self) -> &Dir {
+        match self {
+            Self::OfEntry(directory) => directory,
+            Self::InRepository(directory) => directory,
+        }
+    }
+}
+
 /// Returns the directory and the name of the member `path` of the entry `name`.
-pub(super) fn locate_member(kind: StateKind, directory: &Dir, name: &str, path: &str) -> io::Result<(Dir, String)> {
+pub(super) fn locate_member<'a>(
+    kind: StateKind,
+    directory: &'a Dir,
+    name: &str,
+    path: &str,
+) -> io::Result<(MemberDirectory<'a>, String)> {
     if kind != StateKind::Repository || path.is_empty() {
-        return Ok((directory.open_directory(".")?, [name, path].concat()));
+        return Ok((MemberDirectory::OfEntry(directory), [name, path].concat()));
     }
     let mut names = path.split('/');
     let last = names.next_back().unwrap_or_default().to_owned();
-    Ok((names.try_fold(directory.open_directory(name)?, |above, name| above.open_directory(name))?, last))
+    let inner = names.try_fold(directory.open_directory(name)?, |above, name| above.open_directory(name))?;
+    Ok((MemberDirectory::InRepository(inner), last))
 }

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use super::{
     FolderDisk,
     disk::RESERVED,
-    entry::{DiskEntry, EntryDigest, locate_member},
+    entry::{DiskEntry, EntryDigest, MemberDirectory, locate_member},
     repository::{StoredObjects, stored_objects},
     unblock,
 };
@@ -107,14 +107,16 @@ impl SlotWriter {
         written.buffer_unordered(CONCURRENT_MEMBERS).try_collect().await
     }
 
-    fn locate(&self, path: &str) -> io::Result<(Dir, String)> {
+    fn locate(&self, path: &str) -> io::Result<(MemberDirectory<'_>, String)> {
         locate_member(self.kind, &self.disk.private, &self.slot.to_string(), path)
     }
 
     fn locate_source(&self, path: &str) -> io::Result<(Dir, String)> {
         let source = self.source.as_ref().ok_or(io::ErrorKind::NotFound)?;
         let directory = source.directory.as_ref().map(|path| self.disk.open_path(path, None)).transpose()?;
-        locate_member(self.kind, directory.as_ref().unwrap_or(&self.disk.private), &source.name, path)
+        let (above, name) =
+            locate_member(self.kind, directory.as_ref().unwrap_or(&self.disk.private), &source.name, path)?;
+        Ok((above.open_directory(".")?, name))
     }
 
     /// Makes a repository's directories, and links the objects that the old one has. Returns the other files.
@@ -124,7 +126,7 @@ impl SlotWriter {
         objects: &StoredObjects,
         mode: Option<u32>,
     ) -> io::Result<MemberLinks> {
-        let make_directory = |(above, name): (Dir, String), mode| {
+        let make_directory = |(above, name): (MemberDirectory<'_>, String), mode| {
             above.create_directory(&name, 0o777)?;
             self.disk.adopt(&above.open_directory(name)?, mode)
         };

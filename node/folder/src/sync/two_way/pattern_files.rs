@@ -68,7 +68,7 @@ impl AbsentPatterns {
 
 /// Returns the dots of the pattern files that the disk has, or that its user has changed since.
 fn dots_on_disk(record: &TwoWayRecord) -> HashSet<Dot> {
-    let notes = record.directories.values().filter_map(|noted| noted.files.get(PATTERN_FILE));
+    let notes = record.directories.keys().filter_map(|key| record.pattern_file(*key));
     notes.filter(|note| !note.is_hidden).flat_map(|note| &note.dots).map(|(_, dot)| *dot).collect()
 }
 
@@ -76,7 +76,7 @@ fn dots_on_disk(record: &TwoWayRecord) -> HashSet<Dot> {
 fn stored_files(layout: &StateLayout) -> Vec<(usize, Arc<StateFile>)> {
     let mut files = Vec::new();
     for (number, shown) in layout.directories.iter().enumerate() {
-        files.extend(shown.parts.iter().flat_map(|part| part.named(PATTERN_FILE)).map(|file| (number, file.clone())));
+        files.extend(shown.parts.iter().flat_map(|part| part.named(PATTERN_FILE)).map(|file| (number, file)));
     }
     files
 }
@@ -106,9 +106,9 @@ async fn fetch_text(
 
 impl TwoWayRound<'_> {
     /// Fetches the stored pattern files that the disk lacks. After any change, the round scans everything.
-    pub(super) async fn update_patterns(&self) {
+    pub(super) async fn update_patterns(&self) -> io::Result<()> {
         let layout = &self.snapshot.layout;
-        let on_disk = dots_on_disk(&lock(&self.folder.0).record);
+        let on_disk = self.folder.with(|folder| Ok(dots_on_disk(&folder.record))).await?;
         let before = lock(&self.folder.0).settings.now.patterns.clone();
         let mut fetched = HashMap::new();
         let mut patterns = Vec::new();
@@ -142,6 +142,7 @@ impl TwoWayRound<'_> {
         let folder = &mut *lock(&self.folder.0);
         folder.must_scan |= patterns != before;
         folder.settings.now.patterns = patterns;
+        Ok(())
     }
 }
 
@@ -186,7 +187,7 @@ impl OpenFolder {
 
     /// Returns the name of the file that a directory's pattern file is a link to.
     pub(super) fn linked_patterns(&self, key: DirectoryKey) -> Option<String> {
-        self.record.file(key, PATTERN_FILE).filter(|note| note.kind == StateKind::Link)?;
+        self.record.pattern_file(key).filter(|note| note.kind == StateKind::Link)?;
         let target = self.open(key).and_then(|directory| directory.read_link(PATTERN_FILE)).ok()?;
         String::from_utf8_lossy(&target).rsplit('/').next().map(str::to_owned)
     }

@@ -2,6 +2,9 @@
 //!
 //! A change replaces the dots in the record, and no others: the state may be ahead of the disk.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{HashMap, HashSet};
 
 use p2p_node_fs::{is_side_effect, tree::TreePath};
@@ -83,12 +86,12 @@ impl FolderLosses {
                     (saved.contains(&noted.note.parent) || noted.note.heads.iter().any(is_moved)).then_some(key),
                 );
                 losses.directories.push((key, noted.note.is_hidden || saved.contains(&key)));
-                files.extend(noted.files.keys().map(|name| (key, name)));
+                files.extend(record.files(key).keys().map(|name| (key, name)));
             }
         }
         losses.left -= files.len() as u64 + losses.emptied;
         for (key, name) in files {
-            let note = &record.directory(key).files[name];
+            let note = &record.files(key)[name];
             let list = match arrived.get_mut(&note.digest).filter(|count| **count > 0) {
                 _ if note.is_hidden || saved.contains(&key) => &mut losses.excused,
                 Some(count) => {
@@ -190,7 +193,7 @@ impl<'a> CommitPlan<'a> {
                 .number_of(record.directory(key).note.id())
                 .map(|number| layout.files(number))
                 .unwrap_or_default();
-            let dropped = record.directory(key).files.iter().filter(|(name, note)| !now.contains_key(note.name(name)));
+            let dropped = record.files(key).iter().filter(|(name, note)| !now.contains_key(note.name(name)));
             self.changes.extend(dropped.map(|(name, _)| RecordChange::File(key, name.clone(), None)));
             self.revisit.push(scanned.path.clone());
         }
@@ -244,7 +247,7 @@ impl<'a> CommitPlan<'a> {
         let noted = self.record.directories.get(&key);
         let there = self.layout.number_of(id).map(|number| self.layout.files(number)).unwrap_or_default();
         let mut shown: HashSet<_> =
-            noted.iter().flat_map(|of| of.files.values()).flat_map(|note| note.dots.clone()).collect();
+            noted.iter().flat_map(|_| self.record.files(key).values()).flat_map(|note| note.dots.clone()).collect();
         // The directory may show others too, which are in another place on this disk.
         let is_here = |of: Dot| noted.is_none_or(|noted| of == id || noted.note.heads.iter().any(|head| head.id == of));
         for (disk_name, read) in read {

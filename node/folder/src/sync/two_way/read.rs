@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use p2p_node_content::ingest::{FileFeed, capture_database, is_database};
+use p2p_node_content::ingest::{FileFeed, capture_database, is_database, may_be_database};
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{Dir, FileKind};
 use p2p_protocol::{
@@ -22,12 +22,14 @@ use tokio::sync::watch;
 
 use super::{
     FolderDisk, OpenFolder, child_path,
+    disk::DirectoryCursor,
     entry::{DiskEntry, EntryDigest, locate_member},
     record::{DirectoryKey, FileNote, RecordChange},
     repository::{self, StoredObjects},
     scan::{DirectoryOnDisk, FolderScan, ScannedFile},
+    swap::displaced_name,
 };
-use crate::sync::{guide::MAX_DISTRUSTED_BYTES, view::WorkerView};
+use crate::sync::{busy::MAX_DISTRUSTED_BYTES, view::WorkerView};
 
 /// An entry as it was read.
 #[derive(Clone, Debug)]
@@ -55,6 +57,29 @@ pub(super) struct EntryToRead {
     pub(super) name: String,
     /// The objects of a repository that are stored already.
     pub(super) objects: StoredObjects,
+    /// A log that the scan has not seen raises an event of its own, and a database's are always looked for.
+    may_have_companions: bool,
+}
+
+impl EntryToRead {
+    pub(super) fn scanned(scan: &FolderScan, (index, name): &(usize, String)) -> Self {
+        let may_have_companions = scan.directories[*index].files[name].has_companions;
+        Self {
+            place: ReadPlace::Scanned(*index),
+            name: name.clone(),
+            objects: StoredObjects::new(),
+            may_have_companions,
+        }
+    }
+
+    pub(super) fn displaced(slot: u64) -> Self {
+        Self {
+            place: ReadPlace::Displaced(slot),
+            name: displaced_name(slot),
+            objects: StoredObjects::new(),
+            may_have_companions: true,
+        }
+    }
 }
 
 impl OpenFolder {
@@ -67,7 +92,7 @@ impl OpenFolder {
         layout: &StateLayout,
     ) -> Vec<(usize, String)> {
         let mut changed = Vec::new();
-        for (index, scanned) in scan.directories.iter().enumerate() {
+        for (index, scanned) in scan.directories.iter().enumerate().filter(|(_, scanned)| !scanned.files.is_empty()) {
             self.renew_unstored(scanned, layout);
             for (name, file) in &scanned.files {
                 let is_distrusted = !closed.is_empty()
@@ -79,7 +104,7 @@ impl OpenFolder {
                     changed.push((index, name.clone()));
                     continue;
                 };
-                let note = &self.record.directory(key).files[name];
+                let note = &self.record.files(key)[name];
                 if note.stamp != file.stamp || note.disk_mode != file.mode || note.is_hidden {
                     self.note_as_scanned(key, name, file, digest);
                 }
@@ -128,7 +153,7 @@ impl OpenFolder {
             LazyCell::new(|| layout.number_of(noted.note.id()).map(|number| layout.files(number)).unwrap_or_default());
         let mut changes = Vec::new();
         // A note without a digest is that of a version which the folder came from, and follows the name.
-        for (name, note) in noted.files.iter().filter(|(_, note)| note.is_hidden && note.digest.is_some()) {
+        for (name, note) in self.record.files(key).iter().filter(|(_, note)| note.is_hidden && note.digest.is_some()) {
             if scanned.files.contains_key(name) && !stored.contains_key(note.name(name)) {
                 changes.push(RecordChange::File(key, name.clone(), Some(note.as_new())));
             }
@@ -144,6 +169,7 @@ pub(super) struct EntryFeed {
     pub(super) disk: Arc<FolderDisk>,
     /// The path and identity of each scanned directory.
     pub(super) directories: Vec<(TreePath, Option<u64>)>,
+    pub(super) cursor: DirectoryCursor,
     pub(super) profile: DagProfile,
     pub(super) scratch: PathBuf,
     pub(super) is_stored: bool,
@@ -158,7 +184,7 @@ pub(super) struct EntryFeed {
 }
 
 pub(super) struct EntryInReading {
-    directory: Dir,
+    directory: Arc<Dir>,
     entry: DiskEntry,
     stamp: Option<u64>,
     /// The copies of a database's files as of one moment, by ending.
@@ -229,16 +255,19 @@ impl FileFeed for EntryFeed {
 }
 
 impl EntryFeed {
-    fn begin(&self, job: &EntryToRead) -> io::Result<EntryInReading> {
+    fn begin(&mut self, job: &EntryToRead) -> io::Result<EntryInReading> {
         let directory = match job.place {
-            ReadPlace::Scanned(index) => self.disk.open_path(&self.directories[index].0, self.directories[index].1)?,
-            ReadPlace::Displaced(_) => self.disk.private.open_directory(".")?,
+            ReadPlace::Scanned(index) => {
+                self.cursor.open(&self.disk, &self.directories[index].0, self.directories[index].1)?
+            }
+            ReadPlace::Displaced(_) => self.disk.private.open_directory(".")?.into(),
         };
-        let mut entry = DiskEntry::at(&directory, &job.name)?.ok_or(io::ErrorKind::NotFound)?;
+        let mut entry =
+            DiskEntry::inspect(&directory, &job.name, &|_| job.may_have_companions)?.ok_or(io::ErrorKind::NotFound)?;
         let mut stamp = entry.settled_stamp(&self.disk);
         let mut must_stay = entry.kind == StateKind::Repository;
         let mut captured = HashMap::new();
-        if entry.kind == StateKind::File && is_database(&directory.open_file(&job.name)?, entry.status()) {
+        if may_be_database(entry.status()) && is_database(&directory.open_file(&job.name)?, entry.status()) {
             entry.members.clear();
             for file in capture_database(&directory, &job.name, &self.scratch)? {
                 let ending = file.name[job.name.len()..].to_owned();

@@ -1,4 +1,4 @@
-//! Brings the disk to the state, in batches. A file that cannot be written stops no other.
+//! The second half of a round: brings the disk to the state, in batches. A file that cannot be written stops no other.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -7,22 +7,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::{StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use p2p_node_cluster::names::catalogue::now_milliseconds;
-use p2p_node_fs::two_way::EntryReader;
 use p2p_node_platform as platform;
-use p2p_node_util::{io_reason::reason, lock, progress::JobProgress};
-use p2p_protocol::two_way::{ContentId, Dot, StateKind, StateLayout};
-use tokio::sync::watch;
+use p2p_node_util::{io_reason::reason, lock};
+use p2p_protocol::two_way::{ContentId, StateKind};
 
 use super::{
-    OpenFolder, SharedFolder,
+    OpenFolder,
     directories::MAX_SINGLE_SYNCS,
+    disk::DirectoryCursor,
+    entry::EntryDigest,
     fetch::{LocalSource, SlotWriter},
-    record::{FileNote, RecordChange},
+    overtake::{LongTransfer, SMALL_BYTES, SmallAllowance},
+    record::{FileNote, MIN_REUSED_BYTES, RecordChange},
+    round::TwoWayRound,
     swap::{FileSwap, displaced_name},
     wanted::WantedFile,
 };
+use crate::sync::Result;
 
 /// A batch costs four syncs, and is fetched again after a crash.
 const BATCH_FILES: usize = 1024;
@@ -31,68 +34,72 @@ const BATCH_BYTES: u64 = 128 << 20;
 const CONCURRENT_FILES: usize = 32;
 /// Room that is left for the record, without which no change could be sent.
 const RESERVE_BYTES: u64 = 1 << 20;
-/// Size from which an equal file is looked for in the folder.
-const MIN_REUSED_BYTES: u64 = 64 << 10;
 /// The time after which the folder's own changes and commands get their turn.
 const TURN: Duration = Duration::from_secs(30);
 /// Each turn plans all that is left. Lasting this many times as long keeps a first sync linear in its files.
 const TURN_PER_PLAN: u32 = 20;
 
-/// The second half of a round.
-pub(super) struct FolderReceiver<'a> {
-    pub(super) folder: &'a SharedFolder,
-    pub(super) layout: Arc<StateLayout>,
-    pub(super) reader: EntryReader,
-    pub(super) progress: &'a watch::Sender<JobProgress>,
-    /// The entries that were fetched in vain, and why. They are not fetched again until the caller clears this.
-    pub(super) failed: &'a mut HashMap<Dot, String>,
-    /// Is told how many files are left.
-    pub(super) report: &'a (dyn Fn(u64) + Sync),
-}
-
 type LocalSources = HashMap<ContentId, Arc<LocalSource>>;
 
-impl FolderReceiver<'_> {
+/// A step whose new file, if it has one, waits in its slot.
+struct StagedStep {
+    step: WantedFile,
+    slot: u64,
+    digest: Option<EntryDigest>,
+}
+
+impl StagedStep {
+    fn swap(&self) -> FileSwap {
+        let WantedFile { directory, disk_name, file } = &self.step;
+        FileSwap {
+            slot: self.slot,
+            directory: *directory,
+            disk_name: disk_name.clone(),
+            new: file
+                .as_ref()
+                .map(|(name, file)| FileNote { digest: self.digest, ..FileNote::of(file, name, disk_name) }),
+            logs: file.iter().flat_map(|(_, file)| &file.content().logs).map(|(log, _)| *log).collect(),
+        }
+    }
+}
+
+enum BatchEnd {
+    /// No step has succeeded.
+    Stuck,
+    Advanced,
+    /// Other rounds have changed the record, so the remaining steps must be planned again.
+    Overtaken,
+}
+
+impl TwoWayRound<'_> {
     /// Takes steps until none is possible. Returns whether it has stopped earlier.
-    pub(super) async fn run(&mut self) -> io::Result<bool> {
+    pub(super) async fn receive(&mut self) -> Result<bool> {
         let began = Instant::now();
-        let skipped = lock(&self.folder.0).findings.skipped.clone();
         let mut turn = None;
+        let mut allowance = SmallAllowance::default();
         loop {
-            let (layout, skipped) = (self.layout.clone(), skipped.clone());
-            let plan = self.folder.with(move |folder| {
-                // Each pass finds all obstacles again, and an earlier one may have removed some.
-                folder.findings.skipped = skipped;
-                folder.findings.unwritten = 0;
-                if !folder.record.seen.covers(&layout.state.seen) {
-                    folder.record.change(RecordChange::Seen(layout.state.seen.beyond(&folder.record.seen)));
-                }
-                let mut targets = folder.arrange(&layout)?;
-                folder.remove_directories(&targets.surplus)?;
-                targets.surplus.retain(|key| folder.record.directories.contains_key(key));
-                Ok(folder.wanted_files(&layout, &targets))
-            });
-            let wanted = plan.await?;
+            let mut wanted = self.plan_steps().await?;
+            if let Some(transfer) = &self.order.overtakes {
+                wanted.retain(|step| transfer.lets_pass(step, &mut allowance));
+            }
             tracing::debug!(files = wanted.len(), "planned what to receive");
             let turn = *turn.get_or_insert_with(|| TURN.max(TURN_PER_PLAN * began.elapsed()));
             let bytes = wanted.iter().filter_map(WantedFile::size).fold(0, u64::saturating_add);
-            self.progress.send_modify(|progress| progress.total_bytes = Some(progress.bytes.saturating_add(bytes)));
+            self.order
+                .progress
+                .send_modify(|progress| progress.total_bytes = Some(progress.bytes.saturating_add(bytes)));
             let mut left = &wanted[..];
-            let mut sources = None;
             let mut has_advanced = false;
             while !left.is_empty() {
-                (self.report)(left.len() as u64);
-                if has_advanced && began.elapsed() > turn {
+                self.worker.view.send_modify(|view| view.show_work(left.len() as u64));
+                let length = batch_length(left);
+                let end = self.take_batch(&left[..length], &wanted).await?;
+                left = &left[length..];
+                has_advanced |= matches!(end, BatchEnd::Advanced);
+                if matches!(end, BatchEnd::Overtaken) || has_advanced && !left.is_empty() && began.elapsed() > turn {
                     lock(&self.folder.0).findings.unwritten += left.len() as u64;
                     return Ok(true);
                 }
-                // By now a moved file that could not wait is in the private directory, and its bytes are found there.
-                if sources.is_none() && left[0].file.is_some() {
-                    sources = Some(lock(&self.folder.0).sources(left));
-                }
-                let (batch, rest) = left.split_at(batch_length(left));
-                has_advanced |= self.take(batch.to_vec(), sources.as_ref()).await?;
-                left = rest;
             }
             if !has_advanced {
                 return Ok(false);
@@ -100,105 +107,164 @@ impl FolderReceiver<'_> {
         }
     }
 
-    /// Takes a batch of steps, and returns whether any has succeeded.
-    async fn take(&mut self, mut batch: Vec<WantedFile>, sources: Option<&LocalSources>) -> io::Result<bool> {
-        batch.retain(|step| {
-            let known = step.file.as_ref().and_then(|(_, file)| self.failed.get(&file.entry().dot));
-            known.inspect(|why| lock(&self.folder.0).note_failed(step, &io::Error::other(why.as_str()))).is_none()
+    /// Arranges the directories, and returns the steps for the files.
+    async fn plan_steps(&mut self) -> io::Result<Vec<WantedFile>> {
+        let began = tokio::time::Instant::now();
+        let layout = self.snapshot.layout.clone();
+        let unread = self.worker.direction.unread.clone();
+        let plan = self.folder.with(move |folder| {
+            // Each pass finds all obstacles again, and an earlier one may have removed some.
+            folder.findings.skipped = unread;
+            folder.findings.unwritten = 0;
+            if !folder.record.seen.covers(&layout.state.seen) {
+                folder.record.change(RecordChange::Seen(layout.state.seen.beyond(&folder.record.seen)));
+            }
+            let mut targets = folder.arrange(&layout)?;
+            folder.remove_directories(&targets.surplus)?;
+            targets.surplus.retain(|key| folder.record.directories.contains_key(key));
+            Ok(folder.wanted_files(&layout, &targets))
         });
-        let batch = self.folder.with(|folder| folder.possible(batch)).await?;
-        if batch.is_empty() {
-            return Ok(false);
-        }
-        let is_repository =
-            |step: &WantedFile| step.file.iter().any(|(_, of)| of.content().kind == StateKind::Repository);
-        let syncs = !platform::SYNCS_TREES || batch.len() <= MAX_SINGLE_SYNCS && !batch.iter().any(is_repository);
-        let count = batch.len();
-        let first_slot = lock(&self.folder.0).free_slot();
-        let fetched =
-            stream::iter((first_slot..).zip(batch)).map(|(slot, step)| self.fetch(step, slot, syncs, sources));
-        let mut steps = Vec::new();
-        let mut swaps = Vec::new();
-        for (step, swap) in fetched.buffer_unordered(CONCURRENT_FILES).collect::<Vec<_>>().await {
-            match swap {
-                Ok(swap) => {
-                    steps.push(step);
-                    swaps.push(swap);
-                }
-                Err(why) => self.fail(&step, &io::Error::other(reason(&why))),
+        let wanted = plan.await;
+        self.search_time = self.search_time.max(began.elapsed());
+        wanted
+    }
+
+    async fn take_batch(&mut self, batch: &[WantedFile], all: &[WantedFile]) -> Result<BatchEnd> {
+        let mut untried = Vec::new();
+        for step in batch {
+            match step.entry().and_then(|entry| self.worker.direction.failed.get(&entry.dot)) {
+                Some(why) => lock(&self.folder.0).note_failed(step, &io::Error::other(why.as_str())),
+                None => untried.push(step.clone()),
             }
         }
+        // By now a moved file that could not wait is in the private directory, and its bytes are found there.
+        let checked = self.folder.with(|folder| folder.possible(untried).map(|batch| (folder.sources(&batch), batch)));
+        let (sources, batch) = checked.await?;
+        if batch.is_empty() {
+            return Ok(BatchEnd::Stuck);
+        }
+        let has_repository =
+            batch.iter().filter_map(WantedFile::entry).any(|entry| entry.content.kind == StateKind::Repository);
+        let syncs = !platform::SYNCS_TREES || batch.len() <= MAX_SINGLE_SYNCS && !has_repository;
+        let count = batch.len();
+        let first_slot = lock(&self.folder.0).free_slot();
+        let slots = first_slot..first_slot + count as u64;
+        let fetches: Vec<_> =
+            slots.clone().zip(batch).map(|(slot, step)| self.fetch(step, slot, syncs, &sources)).collect();
+        let fetching = stream::iter(fetches).buffer_unordered(CONCURRENT_FILES).collect::<Vec<_>>().boxed();
+        let (fetched, overtaken) = self.let_others_pass(fetching, |_| LongTransfer::download(all, slots)).await?;
+
+        let mut staged = Vec::new();
+        for outcome in fetched {
+            match outcome {
+                Ok(step) => staged.push(step),
+                // Its directory may have left the record. The next round reports it.
+                Err((step, why)) if overtaken.is_some() => {
+                    self.worker.direction.failed.extend(step.entry().map(|entry| (entry.dot, why)))
+                }
+                Err((step, why)) => self.fail(&step, &io::Error::other(why)),
+            }
+        }
+        if overtaken.is_some() {
+            staged = self.still_wanted(staged).await?;
+        }
+        // That brings the files of each directory together again.
+        staged.sort_by_key(|staged| staged.slot);
+        let has_advanced = self.put_in_place(&staged, count, syncs).await?;
+        Ok(match overtaken {
+            Some(_) => BatchEnd::Overtaken,
+            None if has_advanced => BatchEnd::Advanced,
+            None => BatchEnd::Stuck,
+        })
+    }
+
+    /// Gives the `staged` files the places that they have after other rounds, if any.
+    async fn still_wanted(&mut self, staged: Vec<StagedStep>) -> Result<Vec<StagedStep>> {
+        if !self.catch_up().await? || !self.snapshot.is_published {
+            return Ok(Vec::new());
+        }
+        let mut staged: HashMap<_, _> =
+            staged.into_iter().filter_map(|old| Some((old.step.entry()?.dot, old))).collect();
+        let renew = |step: WantedFile| {
+            let old = staged.remove(&step.entry()?.dot)?;
+            Some(StagedStep { step, ..old })
+        };
+        Ok(self.plan_steps().await?.into_iter().filter_map(renew).collect())
+    }
+
+    /// Swaps what is `staged` of a batch of `count` steps, and returns whether any has succeeded.
+    async fn put_in_place(&mut self, staged: &[StagedStep], count: usize, are_synced: bool) -> io::Result<bool> {
+        let swaps: Vec<_> = staged.iter().map(StagedStep::swap).collect();
         let swapped = self.folder.with(move |folder| {
             // A file that has filled the disk must go before the record is written.
             if swaps.len() < count {
                 folder.remove_staged(&swaps)?;
             }
-            if syncs {
+            if are_synced {
                 folder.disk.private.sync()?
             } else {
                 folder.disk.private.sync_tree()?
             }
             let outcomes = folder.swap_all(&swaps)?;
-            if outcomes.iter().any(Result::is_err) {
+            if outcomes.iter().any(io::Result::is_err) {
                 folder.remove_staged(&[])?;
             }
             Ok(outcomes)
         });
         let outcomes = swapped.await?;
-        for (step, outcome) in steps.iter().zip(&outcomes) {
-            outcome.as_ref().err().into_iter().for_each(|why| self.fail(step, why));
+        for (staged, outcome) in staged.iter().zip(&outcomes) {
+            if let Err(why) = outcome {
+                self.fail(&staged.step, why);
+            }
         }
-        Ok(outcomes.iter().any(Result::is_ok))
+        Ok(outcomes.iter().any(io::Result::is_ok))
     }
 
     fn fail(&mut self, step: &WantedFile, why: &io::Error) {
         lock(&self.folder.0).note_failed(step, why);
         if !matches!(why.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) {
-            self.failed.extend(step.file.iter().map(|(_, file)| (file.entry().dot, reason(why))));
+            self.worker.direction.failed.extend(step.entry().map(|entry| (entry.dot, reason(why))));
         }
     }
 
-    async fn fetch(
+    fn fetch(
         &self,
         step: WantedFile,
         slot: u64,
         syncs: bool,
-        sources: Option<&LocalSources>,
-    ) -> (WantedFile, io::Result<FileSwap>) {
-        let swap = FileSwap {
-            slot,
-            directory: step.directory,
-            disk_name: step.disk_name.clone(),
-            new: None,
-            logs: Vec::new(),
+        sources: &LocalSources,
+    ) -> BoxFuture<'static, Result<StagedStep, (WantedFile, String)>> {
+        let Some((name, file)) = step.file.clone() else {
+            return std::future::ready(Ok(StagedStep { step, slot, digest: None })).boxed();
         };
-        let Some((name, file)) = &step.file else { return (step, Ok(swap)) };
-        let content = file.content();
-        self.progress.send_modify(|progress| progress.current = Some(name.clone()));
         let writer = SlotWriter {
             disk: lock(&self.folder.0).disk.clone(),
-            reader: self.reader.clone(),
-            progress: self.progress.clone(),
-            source: sources.and_then(|sources| sources.get(&content.id)).cloned(),
-            kind: content.kind,
+            reader: self.snapshot.reader.clone(),
+            progress: self.order.progress.clone(),
+            source: sources.get(&file.content().id).cloned(),
+            kind: file.content().kind,
             slot,
             syncs,
         };
-        let swap = writer.write(content).await.map(|digest| FileSwap {
-            new: Some(FileNote { digest: Some(digest), ..FileNote::of(file, name, &step.disk_name) }),
-            logs: content.logs.iter().map(|(log, _)| *log).collect(),
-            ..swap
-        });
-        (step, swap)
+        async move {
+            writer.progress.send_modify(|progress| progress.current = Some(name));
+            // Boxed, so that the files which wait for their turn take little memory.
+            match Box::pin(writer.write(file.content())).await {
+                Ok(digest) => Ok(StagedStep { step, slot, digest: Some(digest) }),
+                Err(why) => Err((step, reason(&why))),
+            }
+        }
+        .boxed()
     }
 }
 
-/// Removals have batches of their own, because a new file may need the name.
+/// Removals have batches of their own, because a new file may need the name. Small files wait for no large one.
 fn batch_length(steps: &[WantedFile]) -> usize {
+    let class = |step: &WantedFile| step.size().map(|size| size < SMALL_BYTES);
     let mut bytes = 0_u64;
     let fits = |step: &&WantedFile| {
         bytes = bytes.saturating_add(step.size().unwrap_or(0));
-        bytes <= BATCH_BYTES && step.file.is_some() == steps[0].file.is_some()
+        bytes <= BATCH_BYTES && class(step) == class(&steps[0])
     };
     steps.iter().take(BATCH_FILES).take_while(fits).count().max(1)
 }
@@ -210,7 +276,13 @@ impl OpenFolder {
 
     /// The date keeps it apart from the files that a lost record has left.
     fn free_slot(&self) -> u64 {
-        self.record.displaced.keys().next_back().map_or(0, |last| last + 1).max(now_milliseconds() * 1000)
+        self.record
+            .displaced
+            .keys()
+            .next_back()
+            .map_or(0, |last| last + 1)
+            .max(now_milliseconds() * 1000)
+            .max(self.busy_slots.end)
     }
 
     /// Returns the bytes that arriving files may take.
@@ -229,8 +301,9 @@ impl OpenFolder {
             self.examine_displaced(lacking);
         }
         let mut room = self.room()?;
+        let mut cursor = DirectoryCursor::default();
         steps.retain(|step| {
-            let checked = self.check_replaceable(step.directory, &step.disk_name).and_then(|_| {
+            let checked = self.check_replaceable(step.directory, &step.disk_name, &mut cursor).and_then(|_| {
                 let rest = room.checked_sub(bytes_of(step));
                 room = rest.ok_or_else(|| io::Error::other("the disk has no space for it"))?;
                 Ok(())
@@ -244,10 +317,11 @@ impl OpenFolder {
     fn sources(&self, steps: &[WantedFile]) -> LocalSources {
         let mut sources = LocalSources::new();
         let mut needed = HashSet::new();
-        for (step, content) in steps.iter().filter_map(|step| Some((step, step.file.as_ref()?.1.content()))) {
+        for (step, entry) in steps.iter().filter_map(|step| Some((step, step.entry()?))) {
+            let content = &entry.content;
             if content.kind == StateKind::Repository {
                 let directory = Some(self.record.path(step.directory));
-                sources.insert(content.id, LocalSource { directory, name: ".git".to_owned(), digest: None }.into());
+                sources.insert(content.id, LocalSource { directory, name: entry.name.clone(), digest: None }.into());
             } else if content.size >= MIN_REUSED_BYTES && content.logs.is_empty() {
                 needed.insert(content.id);
             }
@@ -259,14 +333,9 @@ impl OpenFolder {
             let source = LocalSource { directory: None, name: displaced_name(*slot), digest: file.note.digest };
             sources.insert(file.note.id, source.into());
         }
-        for (key, noted) in &self.record.directories {
-            for (name, note) in
-                noted.files.iter().filter(|(_, note)| note.size >= MIN_REUSED_BYTES && needed.remove(&note.id))
-            {
-                let source =
-                    LocalSource { directory: Some(self.record.path(*key)), name: name.clone(), digest: note.digest };
-                sources.insert(note.id, source.into());
-            }
+        for (key, name, note) in needed.iter().filter_map(|id| self.record.find_content(id)) {
+            let source = LocalSource { directory: Some(self.record.path(key)), name, digest: note.digest };
+            sources.insert(note.id, source.into());
         }
         sources
     }

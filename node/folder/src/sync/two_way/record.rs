@@ -2,17 +2,25 @@
 //!
 //! It is no cache. It lives in the folder, so that a backup restores both together.
 
+mod file;
+mod old_log;
+mod rows;
+#[cfg(test)]
+mod tests;
+
 use std::{
     collections::{BTreeMap, HashMap},
-    io,
+    sync::OnceLock,
 };
 
+use p2p_node_content::ingest::PATTERN_FILE;
 use p2p_node_fs::tree::TreePath;
-use p2p_node_platform::Dir;
 use p2p_protocol::two_way::{ContentId, DirectoryHead, Dot, ShownDirectory, ShownFile, StateKind, VersionVector};
 use serde::{Deserialize, Serialize};
 
-use super::{PathFilter, entry::EntryDigest, log::TwoWayLog, swap::FileSwap};
+use self::rows::{DISPLACED, INTENT, RecordStorage, numbered};
+pub(super) use self::{file::RecordFile, rows::MIN_REUSED_BYTES};
+use super::{PathFilter, entry::EntryDigest, scan::DirectoryOnDisk, swap::FileSwap};
 
 /// The number of a directory in the record. It stays through a move, which therefore touches nothing inside.
 pub(super) type DirectoryKey = u64;
@@ -123,7 +131,7 @@ pub(super) enum RecordIntent {
     Swaps(Vec<FileSwap>),
 }
 
-/// The record's file is a log of these. New kinds go at the end.
+/// Intents and the log of version 0.2 have these, so new kinds go at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum RecordChange {
     Name(String),
@@ -140,11 +148,22 @@ pub(super) enum RecordChange {
     Committed,
 }
 
+pub(super) type NotedFiles = BTreeMap<String, Box<FileNote>>;
+
+/// What every round must know of a directory's files, without reading their notes.
+#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
+struct NotedCounts {
+    all: u64,
+    visible: u64,
+    has_patterns: bool,
+}
+
 #[derive(Default, Debug)]
 pub(super) struct NotedDirectory {
     pub(super) note: DirectoryNote,
-    /// Both by their names on the disk.
-    pub(super) files: BTreeMap<String, Box<FileNote>>,
+    files: OnceLock<NotedFiles>,
+    counts: NotedCounts,
+    /// By their names on the disk.
     pub(super) children: BTreeMap<String, DirectoryKey>,
     /// The directory of a state whose files it is known to have. Not saved, nor is the count of its conflict copies.
     pub(super) applied: Option<ShownDirectory>,
@@ -162,96 +181,77 @@ pub(super) struct TwoWayRecord {
     /// By their slots in the private directory.
     pub(super) displaced: BTreeMap<u64, DisplacedFile>,
     pub(super) intent: Option<RecordIntent>,
-    log: TwoWayLog,
+    storage: RecordStorage,
 }
 
 impl TwoWayRecord {
-    /// Returns a record that has nothing, and replaces the file when it is flushed.
-    pub(super) fn new(name: &str) -> Self {
-        Self { name: name.to_owned(), directories: [(TOP, NotedDirectory::default())].into(), ..Self::default() }
-    }
-
-    pub(super) fn load(private: &Dir) -> io::Result<Self> {
-        let mut record = Self::new("");
-        record.log = TwoWayLog::read(private, |change| record.apply(change))?;
-        Ok(record)
-    }
-
-    /// Returns whether the file says what the memory does. A backup may have been put back under the daemon.
-    pub(super) fn is_current(&self, private: &Dir) -> bool {
-        self.log.is_current(private)
-    }
-
-    /// Returns whether it has never been saved.
-    pub(super) fn is_new(&self) -> bool {
-        self.log.is_new()
+    /// Returns a record that has nothing, not even a file.
+    pub(super) fn in_memory() -> Self {
+        Self { directories: [(TOP, NotedDirectory::default())].into(), ..Self::default() }
     }
 
     /// Makes a change, which the next [`flush`](Self::flush) saves together with all others or not at all.
     pub(super) fn change(&mut self, change: RecordChange) {
-        self.log.push(&change);
-        self.apply(change);
-    }
-
-    /// Makes the changes durable. What they say of the disk must be durable already.
-    pub(super) fn flush(&mut self, private: &Dir) -> io::Result<()> {
-        self.log.append(private)?;
-        if self.log.wants_rewrite() {
-            match TwoWayLog::write(private, self.as_changes()) {
-                Ok(log) => self.log = log,
-                // A full disk can go on with the longer log.
-                Err(_) if self.log.is_current(private) => {}
-                Err(why) => return Err(why),
-            }
-        }
-        Ok(())
-    }
-
-    fn as_changes(&self) -> impl Iterator<Item = RecordChange> {
-        let start = [
-            RecordChange::Name(self.name.clone()),
-            RecordChange::Seen(self.seen.clone()),
-            RecordChange::Intent(self.intent.clone()),
-        ];
-        let tree = self.directories.iter().flat_map(|(key, directory)| {
-            let files = directory.files.iter();
-            let files = files.map(|(name, note)| RecordChange::File(*key, name.clone(), Some(FileNote::clone(note))));
-            [RecordChange::Directory(*key, Some(directory.note.clone()))].into_iter().chain(files)
-        });
-        let displaced =
-            self.displaced.iter().map(|(slot, file)| RecordChange::Displaced(*slot, Some(file.clone().into())));
-        start.into_iter().chain(self.is_joined.then_some(RecordChange::Joined)).chain(tree).chain(displaced)
-    }
-
-    fn apply(&mut self, change: RecordChange) {
+        self.storage.has_changes = true;
         match change {
             RecordChange::Name(name) => self.name = name,
             RecordChange::Joined => self.is_joined = true,
             RecordChange::Seen(seen) => self.seen.join(&seen),
             RecordChange::SeenOnly(seen) => self.seen = seen,
             RecordChange::Directory(TOP, _) => {}
-            RecordChange::Directory(key, note) => self.set_directory(key, note),
-            RecordChange::File(key, name, note) => {
-                let Some(directory) = self.directories.get_mut(&key) else { return };
-                directory.applied = None;
-                match note {
-                    Some(note) => directory.files.insert(name, note.into()),
-                    None => directory.files.remove(&name),
+            RecordChange::Directory(key, note) => {
+                // The key may be used again.
+                if note.is_none() && self.directories.contains_key(&key) {
+                    self.forget_files(key);
+                }
+                self.storage.unsaved_directories.insert(key);
+                self.place_directory(key, note);
+            }
+            RecordChange::File(key, name, note) => self.set_file(key, name, note),
+            RecordChange::Displaced(slot, file) => {
+                self.storage.set_row(numbered(DISPLACED, slot), file.as_ref());
+                match file {
+                    Some(file) => self.displaced.insert(slot, *file),
+                    None => self.displaced.remove(&slot),
                 };
             }
-            RecordChange::Displaced(slot, Some(file)) => drop(self.displaced.insert(slot, *file)),
-            RecordChange::Displaced(slot, None) => drop(self.displaced.remove(&slot)),
-            RecordChange::Intent(intent) => self.intent = intent,
+            RecordChange::Intent(intent) => {
+                self.storage.set_row(vec![INTENT], intent.as_ref());
+                self.intent = intent;
+            }
             RecordChange::Committed => {
                 if let Some(RecordIntent::Commit(seen, changes)) = self.intent.take() {
                     self.seen.join(&seen);
-                    changes.into_iter().for_each(|change| self.apply(change));
+                    changes.into_iter().for_each(|change| self.change(change));
                 }
+                self.change(RecordChange::Intent(None));
             }
         }
     }
 
-    fn set_directory(&mut self, key: DirectoryKey, note: Option<DirectoryNote>) {
+    pub(super) fn forget_files(&mut self, key: DirectoryKey) {
+        for name in Vec::from_iter(self.files(key).keys().cloned()) {
+            self.change(RecordChange::File(key, name, None));
+        }
+    }
+
+    fn set_file(&mut self, key: DirectoryKey, name: String, new: Option<FileNote>) {
+        let old = self.file(key, &name).cloned();
+        let Some(NotedDirectory { files, counts, applied, .. }) = self.directories.get_mut(&key) else { return };
+        let files = files.get_mut().expect("the look at the old note has loaded them");
+        self.storage.set_file(key, &name, old.as_ref(), new.as_ref());
+        counts.visible += u64::from(new.as_ref().is_some_and(|new| !new.is_hidden));
+        counts.visible = counts.visible.saturating_sub(old.is_some_and(|old| !old.is_hidden).into());
+        match new {
+            Some(new) => files.insert(name, new.into()),
+            None => files.remove(&name),
+        };
+        counts.all = files.len() as u64;
+        counts.has_patterns = files.contains_key(PATTERN_FILE);
+        *applied = None;
+    }
+
+    fn place_directory(&mut self, key: DirectoryKey, note: Option<DirectoryNote>) {
         let old = self.directories.remove(&key).unwrap_or_default();
         if let Some(parent) = self.directories.get_mut(&old.note.parent)
             && parent.children.get(&old.note.disk_name) == Some(&key)
@@ -270,7 +270,19 @@ impl TwoWayRecord {
     }
 
     pub(super) fn file(&self, key: DirectoryKey, disk_name: &str) -> Option<&FileNote> {
-        Some(self.directories.get(&key)?.files.get(disk_name)?)
+        self.directories.get(&key)?;
+        Some(self.files(key).get(disk_name)?)
+    }
+
+    /// As [`file`](Self::file), but cheap enough to ask of every directory.
+    pub(super) fn pattern_file(&self, key: DirectoryKey) -> Option<&FileNote> {
+        if self.directory(key).counts.has_patterns { self.file(key, PATTERN_FILE) } else { None }
+    }
+
+    /// Returns the files of a directory that are not hidden. It reads nothing of one that is left out.
+    pub(super) fn visible_files(&self, key: DirectoryKey) -> impl Iterator<Item = (&String, &FileNote)> {
+        let files = (self.directory(key).counts.visible > 0).then(|| self.files(key));
+        files.into_iter().flatten().map(|(name, note)| (name, &**note)).filter(|(_, note)| !note.is_hidden)
     }
 
     pub(super) fn free_key(&self) -> DirectoryKey {
@@ -305,8 +317,12 @@ impl TwoWayRecord {
         self.directories.iter().flat_map(|(key, of)| of.note.heads.iter().map(move |head| (head.id, *key))).collect()
     }
 
+    pub(super) fn has_identity(&self, identity: Option<u64>) -> bool {
+        identity.is_some() && self.directories.values().any(|directory| directory.note.identity == identity)
+    }
+
     pub(super) fn file_count(&self) -> u64 {
-        self.directories.values().map(|directory| directory.files.len() as u64).sum()
+        self.directories.values().map(|directory| directory.counts.all).sum()
     }
 
     /// Marks the entry `name` of a directory, and all below it, as one that cannot be seen.
@@ -316,8 +332,8 @@ impl TwoWayRecord {
         }
         let Some(child) = self.directory(above).children.get(name) else { return };
         for key in self.below(*child, |_| true) {
-            let NotedDirectory { note, files, .. } = self.directory(key);
-            let files = files.iter().filter(|(_, note)| !note.is_hidden).map(|(name, note)| {
+            let note = &self.directory(key).note;
+            let files = self.visible_files(key).map(|(name, note)| {
                 RecordChange::File(key, name.clone(), Some(FileNote { is_hidden: true, ..FileNote::clone(note) }))
             });
             let own = || RecordChange::Directory(key, Some(DirectoryNote { is_hidden: true, ..note.clone() }));
@@ -326,13 +342,13 @@ impl TwoWayRecord {
         }
     }
 
-    /// Hides the entries of a directory at `path` that `filter` leaves out.
-    pub(super) fn hide_excluded(&mut self, key: DirectoryKey, path: &[String], filter: &PathFilter) {
-        let NotedDirectory { files, children, .. } = self.directory(key);
-        let files = files.iter().map(|(name, note)| (name, note.kind == StateKind::Repository));
-        let children = children.iter().filter(|(_, child)| !self.directory(**child).note.is_hidden);
+    /// Hides the entries of a `scanned` directory that `filter` leaves out.
+    pub(super) fn hide_excluded(&mut self, key: DirectoryKey, scanned: &DirectoryOnDisk, filter: &PathFilter) {
+        let files = if scanned.has_recorded_files { None } else { Some(self.visible_files(key)) };
+        let files = files.into_iter().flatten().map(|(name, note)| (name, note.kind == StateKind::Repository));
+        let children = self.directory(key).children.iter().filter(|(_, child)| !self.directory(**child).note.is_hidden);
         let entries = files.chain(children.map(|(name, _)| (name, true)));
-        let excluded = entries.filter(|(name, is_directory)| filter.excludes(path, name, *is_directory));
+        let excluded = entries.filter(|(name, is_directory)| filter.excludes(&scanned.path, name, *is_directory));
         for name in excluded.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.hide(key, &name);
         }
@@ -341,12 +357,14 @@ impl TwoWayRecord {
     /// Makes all count as new whose dots are beyond `seen`, because the versions with them are lost.
     pub(super) fn forget_unknown(&mut self, seen: &VersionVector) {
         let mut changes = vec![RecordChange::SeenOnly(seen.clone())];
-        for (key, NotedDirectory { note, files, .. }) in &self.directories {
+        for (key, NotedDirectory { note, .. }) in &self.directories {
             if !note.heads.iter().all(|head| seen.has_seen(head.place.dot)) {
                 let heads = note.heads.iter().filter(|head| seen.has_seen(head.id)).cloned().collect();
                 changes.push(RecordChange::Directory(*key, Some(DirectoryNote { heads, ..note.clone() })));
             }
-            for (name, note) in files.iter().filter(|(_, note)| !note.dots.iter().all(|(_, dot)| seen.has_seen(*dot))) {
+            for (name, note) in
+                self.files(*key).iter().filter(|(_, note)| !note.dots.iter().all(|(_, dot)| seen.has_seen(*dot)))
+            {
                 changes.push(RecordChange::File(*key, name.clone(), Some(note.as_new())));
             }
         }

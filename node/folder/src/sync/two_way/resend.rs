@@ -1,6 +1,6 @@
 //! Law 18: a folder sends the files again that the store has lost.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
 use p2p_node_content::inspect::LostFiles;
 use p2p_node_fs::tree::composed_path;
@@ -10,17 +10,20 @@ use p2p_protocol::catalogue::Publication;
 use super::{
     child_path,
     entry::companion_endings,
-    read::{EntryToRead, ReadPlace},
+    read::EntryToRead,
     round::TwoWayRound,
-    scan::FolderScan,
+    scan::{FolderScan, ScanScope},
 };
-use crate::sync::{Result, loss_watch::LossSigns};
+use crate::sync::{Result, changes::ChangedPaths, loss_watch::LossSigns};
 
 impl TwoWayRound<'_> {
-    /// Looks for losses if that is due, and mends them with the files of a whole `scan`. A failure stops no other work.
-    pub(super) async fn resend_lost(&mut self, scan: &FolderScan) {
+    /// Looks for losses if that is due, and mends them with the folder's files. A failure stops no other work.
+    pub(super) async fn resend_lost(&mut self) {
         let deps = &self.worker.deps;
-        if !self.order.changed.is_everything() || !lock(&self.folder.0).record.is_joined {
+        if !self.order.changed.is_everything()
+            || self.order.overtakes.is_some()
+            || !lock(&self.folder.0).record.is_joined
+        {
             return;
         }
         let signs = LossSigns::now(deps);
@@ -29,22 +32,21 @@ impl TwoWayRound<'_> {
         }
         let Some(versions) = deps.fs.two_way_versions(&self.worker.record.name) else { return };
         self.worker.losses_checked = Some(signs);
-        if let Err(error) = self.mend(versions.current(), scan).await {
+        if let Err(error) = self.mend(versions.current()).await {
             tracing::warn!("Cannot send the lost files of {} again: {error}", self.worker.record.name);
         }
     }
 
-    async fn mend(&self, version: &Publication, scan: &FolderScan) -> Result<()> {
-        let name = &self.worker.name;
+    async fn mend(&self, version: &Publication) -> Result<()> {
+        let name = &self.worker.direction.name;
         if name.is_whole(version).await? {
             return Ok(());
         }
+        let scope =
+            ScanScope { distrusted: ChangedPaths::everything(), ..ScanScope::whole(self.snapshot.layout.clone()) };
+        let scan = &self.folder.with(move |folder| folder.scan(&scope)).await?;
         let entries = entries_with(&name.mend_directories(version).await?, scan);
-        let to_read = |(index, name): &(usize, String)| EntryToRead {
-            place: ReadPlace::Scanned(*index),
-            name: name.clone(),
-            objects: BTreeMap::new(),
-        };
+        let to_read = |file: &(usize, String)| EntryToRead::scanned(scan, file);
         // Each reading ends after a while, with at least one entry.
         let mut done = 0;
         while done < entries.len() {

@@ -3,23 +3,24 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     io,
+    sync::Arc,
     time::Duration,
 };
 
 use p2p_node_content::{
-    ingest::{PATTERN_FILE, database_of, is_two_way_directory},
+    ingest::{PATTERN_FILE, REPOSITORY_ENTRIES, database_of, is_two_way_directory},
     inspect::MAX_PATH_BYTES,
 };
-use p2p_node_fs::tree::TreePath;
+use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::{Dir, FileHandle as _, FileKind};
 use p2p_node_util::{io_reason::reason, plain_text::composed};
-use p2p_protocol::two_way::{StateKind, is_repository_name};
+use p2p_protocol::two_way::{ShownDirectory, StateKind, StateLayout, is_repository_name};
 
 use super::{
     OpenFolder, child_path,
     entry::{DiskEntry, companion_endings},
     read::ReadEntry,
-    record::{DirectoryKey, TOP, TwoWayRecord},
+    record::{DirectoryKey, FileNote, NotedFiles, TOP, TwoWayRecord},
 };
 use crate::sync::{changes::ChangedPaths, patterns::file_of_cloud_stub};
 
@@ -36,6 +37,8 @@ pub(super) struct ScannedFile {
     pub(super) is_busy: bool,
     /// Whether it is a hard link.
     pub(super) has_other_names: bool,
+    /// Whether a file beside it has the name of a database's log.
+    pub(super) has_companions: bool,
     /// Set if it differs from the record, and has been read.
     pub(super) read: Option<Box<ReadEntry>>,
 }
@@ -53,6 +56,8 @@ pub(super) struct DirectoryOnDisk {
     /// The names that were looked for, if not all.
     only: Option<BTreeSet<String>>,
     pub(super) files: BTreeMap<String, ScannedFile>,
+    /// Whether all its files are as recorded. They are then left out of `files`, so that a scan needs little memory.
+    pub(super) has_recorded_files: bool,
     pub(super) children: BTreeSet<String>,
     /// The entries that are excluded or unreadable.
     hidden: BTreeSet<String>,
@@ -69,11 +74,37 @@ impl DirectoryOnDisk {
         self.path.last().map_or("", String::as_str)
     }
 
+    /// Returns whether the stamps show that it has just these files.
+    fn matches(&self, noted: &NotedFiles) -> bool {
+        let is_same = |(file, note): (&ScannedFile, &FileNote)| {
+            let is_proven = !note.is_hidden && note.digest.is_some() && note.stamp.is_some();
+            is_proven
+                && (file.kind, file.size, file.mode, file.stamp) == (note.kind, note.size, note.disk_mode, note.stamp)
+        };
+        self.files.keys().eq(noted.keys()) && self.files.values().zip(noted.values().map(Box::as_ref)).all(is_same)
+    }
+
     /// Returns whether the scan would have found an entry of this name.
     pub(super) fn covers(&self, name: &str) -> bool {
         !self.hidden.contains(name)
             && !self.unsteady.contains(name)
             && self.only.as_ref().is_none_or(|only| only.contains(name))
+    }
+}
+
+/// What a scan looks at.
+pub(super) struct ScanScope {
+    pub(super) changed: ChangedPaths,
+    /// Whether a directory that has moved is not entered, so that its move is sent at once however large it is.
+    pub(super) is_quick: bool,
+    /// The files that are wanted even if their stamps are as recorded.
+    pub(super) distrusted: ChangedPaths,
+    pub(super) layout: Arc<StateLayout>,
+}
+
+impl ScanScope {
+    pub(super) fn whole(layout: Arc<StateLayout>) -> Self {
+        Self { changed: ChangedPaths::everything(), is_quick: false, distrusted: ChangedPaths::default(), layout }
     }
 }
 
@@ -111,8 +142,8 @@ impl FolderScan {
         &'a self,
         record: &'a TwoWayRecord,
     ) -> impl Iterator<Item = (DirectoryKey, &'a String)> {
-        self.recorded().flat_map(|(scanned, key)| {
-            let names = record.directory(key).files.keys();
+        self.recorded().filter(|(scanned, _)| !scanned.has_recorded_files).flat_map(|(scanned, key)| {
+            let names = record.files(key).keys();
             names.filter(|name| scanned.covers(name) && !scanned.files.contains_key(*name)).map(move |name| (key, name))
         })
     }
@@ -125,7 +156,7 @@ impl FolderScan {
     /// which had the same entries.
     fn recognise(&mut self, record: &TwoWayRecord, gone: Vec<DirectoryKey>) {
         let entries_of = |key: DirectoryKey| {
-            let files = record.directory(key).files.iter().map(|(name, note)| (name.clone(), note.size));
+            let files = record.files(key).iter().map(|(name, note)| (name.clone(), note.size));
             (files.chain(record.directory(key).children.keys().map(|name| (name.clone(), 0))).collect::<Vec<_>>(), key)
         };
         let visible = gone.into_iter().filter(|key| !record.directory(*key).note.is_hidden);
@@ -146,10 +177,16 @@ impl FolderScan {
     }
 }
 
+/// What the record and the state have in the place of a directory that is being listed.
+#[derive(Clone, Copy)]
+struct DirectoryAsKnown<'a> {
+    key: Option<DirectoryKey>,
+    stored: Option<&'a ShownDirectory>,
+}
+
 impl OpenFolder {
-    /// Lists what is `changed`. With `is_quick`, a directory that has moved is not entered, so that its move is sent at
-    /// once however large it is.
-    pub(super) fn scan(&mut self, changed: &ChangedPaths, is_quick: bool) -> io::Result<FolderScan> {
+    pub(super) fn scan(&mut self, scope: &ScanScope) -> io::Result<FolderScan> {
+        let changed = &scope.changed;
         let mut identities: HashMap<_, _> =
             self.record.directories.iter().filter_map(|(key, noted)| Some((noted.note.identity?, *key))).collect();
         let mut scan = FolderScan { is_whole: changed.is_everything(), ..FolderScan::default() };
@@ -162,7 +199,7 @@ impl OpenFolder {
                 scanned.identity = self.disk.identity(&directory).filter(|_| expected != Some(TOP));
                 scanned.key =
                     scanned.identity.and_then(|id| identities.remove(&id)).or(expected.filter(|key| *key == TOP));
-                if is_quick && scanned.key.is_some() && scanned.key != expected {
+                if scope.is_quick && scanned.key.is_some() && scanned.key != expected {
                     scanned.only = Some(BTreeSet::new());
                     scan.unlisted.push(scanned.path.clone());
                     return Ok(());
@@ -176,7 +213,7 @@ impl OpenFolder {
                 if scanned.only.is_none() {
                     self.watcher.watch(&scanned.path.iter().map(String::as_str).collect::<Vec<_>>());
                 }
-                self.list(&directory, &mut scanned, expected)
+                self.list(&directory, &mut scanned, expected, &scope.layout)
             });
             if let Err(why) = listed {
                 let Some(above) = scan.directories.get_mut(parent) else { return Err(why) };
@@ -189,6 +226,15 @@ impl OpenFolder {
                 let expected = noted.and_then(|children| children.get(name)).copied();
                 open.push((scan.directories.len(), child_path(&scanned.path, name), expected));
             }
+            if let Some(key) = scanned.key
+                && !scope.distrusted.touch(&Vec::from_iter(scanned.path.iter().map(String::as_str)))
+                && scanned.only.is_none()
+                && scanned.matches(self.record.files(key))
+            {
+                scanned.has_recorded_files = true;
+                scanned.files.clear();
+                self.record.unload(key);
+            }
             scan.directories.push(scanned);
         }
         scan.recognise(&self.record, Vec::new());
@@ -196,9 +242,12 @@ impl OpenFolder {
         for (scanned, key) in scan.recorded() {
             scanned.hidden.iter().for_each(|name| self.record.hide(key, name));
             if scanned.only.is_none() {
-                self.record.hide_excluded(key, &scanned.path, &self.filter);
+                self.record.hide_excluded(key, scanned, &self.filter);
                 // Its patterns may have changed.
                 self.record.directories.entry(key).and_modify(|noted| noted.applied = None);
+            }
+            if scanned.has_recorded_files {
+                self.record.unload(key);
             }
         }
         Ok(scan)
@@ -219,6 +268,7 @@ impl OpenFolder {
         directory: &Dir,
         scanned: &mut DirectoryOnDisk,
         expected: Option<DirectoryKey>,
+        layout: &StateLayout,
     ) -> io::Result<()> {
         let listed = directory.entries(usize::MAX)?;
         scanned.is_empty = listed.is_empty();
@@ -239,10 +289,16 @@ impl OpenFolder {
                 self.note_failure(scanned, name, &io::Error::other("it is in iCloud only; download it in Finder"));
             }
         }
+        let stored = scanned.key.and_then(|key| layout.number_of(self.record.directory(key).note.id()));
+        let stored = stored.or_else(|| layout.find(&composed_path(&scanned.path)));
+        let known = DirectoryAsKnown {
+            key: scanned.key.or(expected),
+            stored: stored.map(|number| &layout.directories[number]),
+        };
         let mut companions = HashSet::new();
         for name in names.keys() {
             if scanned.covers(name) && !companions.contains(name) && !is_two_way_directory(name) {
-                match self.look_at(directory, scanned, name, &names) {
+                match self.look_at(directory, scanned, name, &names, known) {
                     Ok(entry) => {
                         companions.extend(entry.iter().flat_map(DiskEntry::companions).map(|end| [name, end].concat()))
                     }
@@ -257,6 +313,28 @@ impl OpenFolder {
         Ok(())
     }
 
+    /// Returns whether the directory `name` is one entry. One that is synced file by file stays so: a machine of version
+    /// 0.2 takes a bare repository apart, and the two would correct each other for ever.
+    fn is_repository(&self, above: &Dir, name: &str, known: DirectoryAsKnown<'_>) -> io::Result<bool> {
+        if is_repository_name(name) {
+            return Ok(true);
+        }
+        if known.key.is_some_and(|key| self.record.directory(key).children.contains_key(name)) {
+            return Ok(false);
+        }
+        let directory = self.disk.enter(above, name)?;
+        let has = |entry: &&str| directory.status_of(entry).is_ok();
+        let note = known.key.and_then(|key| self.record.file(key, name));
+        if note.is_some_and(|note| note.kind == StateKind::Repository) {
+            // Half of one must meet the deletion guard as a whole.
+            return Ok(REPOSITORY_ENTRIES.iter().any(has));
+        }
+        let is_stored_apart = known.stored.is_some_and(|stored| stored.children.contains_key(&*composed(name)));
+        Ok(!is_stored_apart
+            && REPOSITORY_ENTRIES.iter().all(has)
+            && !self.record.has_identity(self.disk.identity(&directory)))
+    }
+
     /// Adds one of the listed `names` to `scanned`, and returns it unless it is a directory or is left out.
     fn look_at(
         &mut self,
@@ -264,6 +342,7 @@ impl OpenFolder {
         scanned: &mut DirectoryOnDisk,
         name: &str,
         names: &BTreeMap<String, Option<FileKind>>,
+        known: DirectoryAsKnown<'_>,
     ) -> io::Result<Option<DiskEntry>> {
         let kind = names[name].map_or_else(|| directory.status_of(name).map(|status| status.kind), Ok)?;
         let is_directory = kind == FileKind::Directory;
@@ -286,7 +365,7 @@ impl OpenFolder {
         if composed(name) != name && names.contains_key(&*composed(name)) {
             return Err(io::Error::other("another file has this name in another Unicode form; rename one"));
         }
-        if is_directory && !is_repository_name(name) {
+        if is_directory && !self.is_repository(directory, name, known)? {
             scanned.children.insert(name.to_owned());
             return Ok(None);
         }
@@ -311,6 +390,7 @@ impl OpenFolder {
         }
         let file = ScannedFile {
             has_other_names,
+            has_companions: entry.companions().next().is_some(),
             kind: entry.kind,
             size: entry.size(),
             mode: self.disk.mode(entry.status()),

@@ -1,9 +1,11 @@
-//! A side effect yields to work: a new mode or a `git fetch` takes no name from an edit, and undoes no deletion.
+//! A side effect yields to work: a new mode, a new empty file or a `git fetch` takes no name from an edit, and undoes
+//! no deletion.
 //!
 //! The merge cannot tell the two apart. So the writer sends a side effect only after it has heard the other machines,
 //! and only if the entry that it has changed still stands.
 
-use p2p_node_util::lock;
+use p2p_node_fs::tree::composed_path;
+use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::two_way::{StateKind, StateLayout};
 
 use super::{
@@ -11,8 +13,9 @@ use super::{
     entry::{DiskEntry, EntryDigest},
     record::FileNote,
     repository::{has_only_fetched, has_same_work},
-    round::{FoundChanges, TwoWayRound},
+    round::TwoWayRound,
     scan::DirectoryOnDisk,
+    send::FoundChanges,
 };
 use crate::sync::Result;
 
@@ -29,18 +32,28 @@ impl TwoWayRound<'_> {
     /// Takes the side effects out of the changes that must yield, or wait for a connection.
     pub(super) async fn settle_side_effects(&self, mut found: FoundChanges) -> Result<FoundChanges> {
         let is_suspect = |(index, name): &(usize, String)| {
-            lock(&self.folder.0).note_of_suspect(&found.scan.directories[*index], name).is_some()
+            let folder = lock(&self.folder.0);
+            let scanned = &found.scan.directories[*index];
+            folder.note_of_suspect(scanned, name).is_some() || folder.is_new_and_empty(scanned, name)
         };
         if !found.changed.iter().any(is_suspect) {
             return Ok(found);
         }
-        let has_heard = self.worker.name.hear_all().await
+        let has_heard = self.worker.direction.name.hear_all().await
             || self.worker.deps.locate.reachable() > 0
             || self.worker.deps.fs.is_all_connected();
-        let layout = self.worker.name.snapshot(&self.order.wishes).await?.layout;
+        let layout = self.worker.direction.name.snapshot(&self.order.wishes).await?.layout;
         let settled = self.folder.with(move |folder| {
             found.changed.retain(|(index, name)| {
                 let scanned = &found.scan.directories[*index];
+                if folder.is_new_and_empty(scanned, name) {
+                    found.yields |= has_namesake(scanned, name, &layout);
+                    if !has_heard {
+                        folder.findings.look_again(&scanned.path, name);
+                        found.waiting += 1;
+                    }
+                    return has_heard;
+                }
                 let (Some(key), Some(note)) = (scanned.key, folder.note_of_suspect(scanned, name)) else { return true };
                 let stands = still_stands(note, name, &layout);
                 if stands && has_heard {
@@ -80,7 +93,20 @@ fn still_stands(note: &FileNote, disk_name: &str, layout: &StateLayout) -> bool 
     })
 }
 
+fn has_namesake(scanned: &DirectoryOnDisk, name: &str, layout: &StateLayout) -> bool {
+    let Some(number) = layout.find(&composed_path(&scanned.path)) else { return false };
+    let mut namesakes = layout.directories[number].parts.iter().flat_map(|part| part.named(&composed(name)));
+    namesakes.any(|file| file.content.size > 0)
+}
+
 impl OpenFolder {
+    /// Programs make such a file when they are merely opened, as for a note of the day.
+    fn is_new_and_empty(&self, scanned: &DirectoryOnDisk, name: &str) -> bool {
+        let file = &scanned.files[name];
+        let is_empty = file.kind == StateKind::File && file.size == 0 && !file.has_companions;
+        is_empty && self.record.is_joined && scanned.key.and_then(|key| self.record.file(key, name)).is_none()
+    }
+
     /// Returns the note of a changed entry, unless the scan alone shows more than a side effect.
     fn note_of_suspect(&self, scanned: &DirectoryOnDisk, name: &str) -> Option<&FileNote> {
         let file = &scanned.files[name];

@@ -1,35 +1,66 @@
 //! Finds the stored path of a path on the disk. `etc_` may stand for `etc.`, while the stored `etc_` is another file.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::Path,
+    sync::{Arc, Mutex, Weak},
+};
 
 use p2p_node_content::ingest::TWO_WAY_DIRECTORY;
-use p2p_node_platform::Dir;
+use p2p_node_fs::StandInNames;
+use p2p_node_platform::{Dir, FileHandle as _};
+use p2p_node_util::lock;
 
-use super::{TwoWayRecord, record::TOP};
+use super::record::{RecordFile, TOP, TwoWayRecord};
 
-/// Replaces the `names` of a path in `folder`, as far as its record has them. That is read anew, because a round may
-/// hold it for hours. Blocks.
-pub(in crate::sync) fn to_stored_names(folder: &Path, names: &mut [String]) {
-    let Some(record) = record_of(folder) else { return };
-    let folds_case = folder.join(TWO_WAY_DIRECTORY).join("RECORD").exists();
-    let mut directory = record.directory(TOP);
-    for name in names {
-        if let Some((disk_name, file)) = find(&directory.files, name, folds_case) {
-            return file.name(disk_name).clone_into(name);
+/// Lets commands read a folder's record, although a round may have its file open for hours.
+#[derive(Default, Debug)]
+pub(in crate::sync) struct RecordAccess(Mutex<Weak<RecordFile>>);
+
+impl RecordAccess {
+    /// Returns the file for a round. Blocks.
+    pub(super) fn open(&self, private: &Dir) -> io::Result<Arc<RecordFile>> {
+        let file = Arc::new(RecordFile::in_directory(private)?);
+        *lock(&self.0) = Arc::downgrade(&file);
+        Ok(file)
+    }
+}
+
+impl StandInNames for RecordAccess {
+    fn to_stored_names(&self, folder: &Path, names: &mut [String]) {
+        // No round begins meanwhile.
+        let of_round = lock(&self.0);
+        let Ok(record) = of_round.upgrade().map_or_else(|| idle_record(folder), TwoWayRecord::peek) else { return };
+        let folds_case = folder.join(TWO_WAY_DIRECTORY).join("RECORD").exists();
+        let mut key = TOP;
+        for name in names {
+            if let Some((disk_name, file)) = find(&record.saved_files(key).unwrap_or_default(), name, folds_case) {
+                return file.name(disk_name).clone_into(name);
+            }
+            let Some((_, child)) = find(&record.directory(key).children, name, folds_case) else { return };
+            key = *child;
+            name.clone_from(&record.directory(key).note.name);
         }
-        let Some((_, key)) = find(&directory.children, name, folds_case) else { return };
-        directory = record.directory(*key);
-        name.clone_from(&directory.note.name);
     }
 }
 
 /// Returns the stored name of the whole folder. Blocks.
 pub(in crate::sync) fn recorded_name(folder: &Path) -> Option<String> {
-    Some(record_of(folder)?.name)
+    Some(idle_record(folder).ok()?.name)
 }
 
-fn record_of(folder: &Path) -> Option<TwoWayRecord> {
-    TwoWayRecord::load(&Dir::open(&folder.join(TWO_WAY_DIRECTORY)).ok()?).ok()
+fn idle_record(folder: &Path) -> io::Result<TwoWayRecord> {
+    let private = Dir::open(&folder.join(TWO_WAY_DIRECTORY))?;
+    let file = Arc::new(RecordFile::in_directory(&private)?);
+    match TwoWayRecord::peek(file.clone()) {
+        // After a kill, the file must be repaired before it can be read.
+        Err(_) if private.claim() => {
+            TwoWayRecord::load(file.clone())?.close()?;
+            TwoWayRecord::peek(file)
+        }
+        record => record,
+    }
 }
 
 fn find<'a, T>(entries: &'a BTreeMap<String, T>, name: &str, folds_case: bool) -> Option<(&'a String, &'a T)> {

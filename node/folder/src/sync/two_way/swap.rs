@@ -7,6 +7,7 @@
 use std::{
     collections::HashSet,
     io::{self, ErrorKind},
+    sync::Arc,
 };
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     OpenFolder,
-    disk::{remove_all, status_in},
+    disk::{DirectoryCursor, remove_all, status_in},
     entry::{DiskEntry, companion_endings},
     record::{DirectoryKey, DisplacedFile, FileNote, RecordChange, RecordIntent},
 };
@@ -60,8 +61,13 @@ impl OpenFolder {
     }
 
     /// As [`check_unchanged`](Self::check_unchanged), and also fails if a program is using the entry.
-    pub(super) fn check_replaceable(&self, key: DirectoryKey, name: &str) -> io::Result<(Dir, Option<DiskEntry>)> {
-        let directory = self.open(key)?;
+    pub(super) fn check_replaceable(
+        &self,
+        key: DirectoryKey,
+        name: &str,
+        cursor: &mut DirectoryCursor,
+    ) -> io::Result<(Arc<Dir>, Option<DiskEntry>)> {
+        let directory = cursor.open(&self.disk, &self.record.path(key), self.record.directory(key).note.identity)?;
         let entry = self.check_unchanged(&directory, name, self.record.file(key, name))?;
         match entry.as_ref().map_or(Ok(None), |entry| entry.user(&directory, name))? {
             Some(why) => Err(io::Error::other(why)),
@@ -75,8 +81,9 @@ impl OpenFolder {
         self.record.change(RecordChange::Intent(Some(RecordIntent::Swaps(swaps.to_vec()))));
         self.flush(HashSet::new())?;
         let mut outcomes = Vec::new();
+        let mut cursor = DirectoryCursor::default();
         for swap in swaps {
-            match self.swap(swap) {
+            match self.swap(swap, &mut cursor) {
                 Ok(placed) => {
                     self.note_swap(swap, placed);
                     outcomes.push(Ok(()));
@@ -98,13 +105,13 @@ impl OpenFolder {
     }
 
     /// Returns the note of the new file, with the stamp that was read back.
-    fn swap(&self, swap: &FileSwap) -> io::Result<Option<FileNote>> {
+    fn swap(&self, swap: &FileSwap, cursor: &mut DirectoryCursor) -> io::Result<Option<FileNote>> {
         let private = &self.disk.private;
         let name = &swap.disk_name;
         let staged = swap.slot.to_string();
         let displaced = displaced_name(swap.slot);
         let before = status_in(private, &staged)?;
-        let (directory, old) = self.check_replaceable(swap.directory, name)?;
+        let (directory, old) = self.check_replaceable(swap.directory, name, cursor)?;
 
         let is_single =
             swap.new.is_some() && swap.logs.is_empty() && old.as_ref().is_some_and(|old| old.companions().count() == 0);
@@ -199,10 +206,13 @@ impl OpenFolder {
         self.remove_staged(&[])
     }
 
-    /// Removes the new files that were not put in place, but for those of the `coming` swaps.
+    /// Removes the new files that were not put in place, but for those of the `coming` swaps and busy slots.
     pub(super) fn remove_staged(&self, coming: &[FileSwap]) -> io::Result<()> {
         let slot = |name: &str| name.split('-').next()?.parse::<u64>().ok();
-        let is_staged = |name: &str| slot(name).is_some_and(|slot| coming.iter().all(|swap| swap.slot != slot));
+        let is_staged = |name: &str| {
+            slot(name)
+                .is_some_and(|slot| !self.busy_slots.contains(&slot) && coming.iter().all(|swap| swap.slot != slot))
+        };
         let mut names = self.disk.private.names()?.into_iter().filter(|name| name.to_str().is_some_and(is_staged));
         names.try_for_each(|name| remove_all(&self.disk.private, &name))
     }

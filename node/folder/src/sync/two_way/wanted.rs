@@ -7,7 +7,7 @@ use std::{
 
 use p2p_node_content::ingest::{PATTERN_FILE, is_two_way_directory};
 use p2p_node_platform::FileHandle as _;
-use p2p_protocol::two_way::{Dot, ShownFile, StateKind, StateLayout};
+use p2p_protocol::two_way::{Dot, ShownFile, StateFile, StateKind, StateLayout};
 
 use super::{
     OpenFolder,
@@ -29,6 +29,10 @@ pub(super) struct WantedFile {
 impl WantedFile {
     pub(super) fn size(&self) -> Option<u64> {
         self.file.as_ref().map(|(_, file)| file.content().size)
+    }
+
+    pub(super) fn entry(&self) -> Option<&StateFile> {
+        self.file.as_ref().map(|(_, file)| file.entry())
     }
 
     fn dots(&self) -> impl Iterator<Item = Dot> {
@@ -62,6 +66,7 @@ impl OpenFolder {
                 noted.applied = is_done.then(|| shown.clone());
                 noted.conflicts = conflicts;
             });
+            self.record.unload(*key);
             wanted.extend(steps);
         }
         self.hold_back_twins(&mut wanted, targets);
@@ -93,9 +98,9 @@ impl OpenFolder {
         let elsewhere =
             record.directories.iter().filter(|(key, _)| !wanted.is_empty() && !targets.shown.contains_key(key));
         let elsewhere = elsewhere
-            .flat_map(|(_, noted)| &noted.files)
-            .filter(|(name, note)| !note.is_hidden && *name != PATTERN_FILE)
-            .map(|(_, note)| &**note);
+            .flat_map(|(key, _)| record.visible_files(*key))
+            .filter(|(name, _)| *name != PATTERN_FILE)
+            .map(|(_, note)| note);
         let leaving = wanted.iter().filter_map(|step| record.file(step.directory, &step.disk_name));
         let leaving: HashSet<_> = leaving.chain(elsewhere).flat_map(|note| &note.dots).map(|(_, dot)| *dot).collect();
         let held: Vec<_> = wanted.extract_if(.., |step| step.dots().any(|dot| leaving.contains(&dot))).collect();
@@ -112,11 +117,11 @@ impl OpenFolder {
     fn compare(&mut self, directory: DirectoryKey, mut files: BTreeMap<String, ShownFile>) -> Vec<WantedFile> {
         let path = self.record.path(directory);
         files.retain(|name, file| !self.leaves_out(&path, name, file.content().kind == StateKind::Repository));
-        let noted = self.record.directory(directory);
+        let noted = self.record.files(directory);
         let mut names_of_dots = None;
         let mut steps = Vec::new();
         let mut updates = Vec::new();
-        for (disk_name, note) in &noted.files {
+        for (disk_name, note) in noted {
             match files.remove_entry(note.name(disk_name)) {
                 // A file that the scan could not read may have changed.
                 _ if note.is_hidden => {}
@@ -124,9 +129,8 @@ impl OpenFolder {
                     if note.dots == dots_of(&file)
                         && (note.id, note.mode) == (file.content().id, file.content().mode) => {}
                 Some((name, file)) if note.has_bytes_of(&file) => {
-                    let all = || {
-                        noted.files.iter().flat_map(|(name, of)| of.dots.iter().map(move |dot| (*dot, name))).collect()
-                    };
+                    let all =
+                        || noted.iter().flat_map(|(name, of)| of.dots.iter().map(move |dot| (*dot, name))).collect();
                     let names: &HashMap<_, _> = names_of_dots.get_or_insert_with(all);
                     match dots_of(&file).iter().all(|dot| names.get(dot).is_none_or(|other| *other == disk_name)) {
                         true => updates.push((disk_name.clone(), FileNote::of(&file, &name, disk_name))),
@@ -171,7 +175,8 @@ impl OpenFolder {
         let noted = self.record.directory(directory);
         // A directory with the very name of a file is about to go.
         let staying = noted.children.keys().filter(|name| !files.contains_key(*name));
-        let mut taken: HashSet<_> = noted.files.keys().chain(staying).map(|name| rules.key(name)).collect();
+        let mut taken: HashSet<_> =
+            self.record.files(directory).keys().chain(staying).map(|name| rules.key(name)).collect();
         steps.iter().filter(|step| step.file.is_none()).for_each(|step| _ = taken.remove(&rules.key(&step.disk_name)));
         let (plain, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|(name, _)| rules.accepts(name));
         for (name, file) in plain.into_iter().chain(others) {

@@ -6,11 +6,11 @@
 use p2p_node_fs::Fs;
 use p2p_protocol::catalogue::{BaseVersion, Publication, VersionParent, WriterKind};
 
-use super::record::SyncRecord;
+use crate::sync::record::SyncRecord;
 
 /// Why a name does not give what its folder has.
 #[derive(Debug)]
-pub(super) enum NameDispute {
+pub(in crate::sync) enum NameDispute {
     /// It was removed at this time.
     Removed(u64),
     /// It gives this version.
@@ -18,7 +18,7 @@ pub(super) enum NameDispute {
 }
 
 #[derive(Debug)]
-pub(super) struct FolderStanding {
+pub(in crate::sync) struct FolderStanding {
     /// What the next version continues.
     pub(super) parent: VersionParent,
     /// The live version that is nearest to the folder's last state.
@@ -27,7 +27,7 @@ pub(super) struct FolderStanding {
     pub(super) is_exact: bool,
     /// The heads of its timeline, the current one first.
     pub(super) heads: Vec<Publication>,
-    pub(super) dispute: Option<NameDispute>,
+    pub(in crate::sync) dispute: Option<NameDispute>,
     /// The highest sequence number of this node's versions.
     pub(super) sequence: u64,
 }
@@ -50,7 +50,7 @@ impl FolderStanding {
     }
 
     /// `recalled` is the version that an `add`, a `get` or a round last left the folder in step with.
-    pub(super) fn of(fs: &Fs, record: &SyncRecord, recalled: Option<BaseVersion>) -> Self {
+    pub(in crate::sync) fn of(fs: &Fs, record: &SyncRecord, recalled: Option<BaseVersion>) -> Self {
         let local = fs.local();
         let (shared, saved) = (fs.writable(&record.name), record.base.as_deref().and_then(BaseVersion::from_bytes));
         let (is_started, base) = (saved.is_some(), recalled.or(saved));

@@ -4,7 +4,6 @@ use std::{
     collections::{BTreeSet, HashSet},
     path::Path,
     sync::Arc,
-    time::Duration,
 };
 
 use p2p_node_cluster::{copies::replicate::ReplicationOptions, names::catalogue::now_milliseconds};
@@ -18,25 +17,26 @@ use p2p_node_fs::{
 };
 use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
 use p2p_protocol::catalogue::{BaseVersion, ContentKind, Publication, VersionParent, WriterKind};
-use tokio::{sync::watch, time::Instant};
+use tokio::sync::watch;
 
 use super::{
+    OneWayRounds,
+    guide::{GuideFindings, PreviousLinks, RoundGuide, UNMOUNTED},
+    plan::{self, DeletionPlan, LocalChanges, RoundRights},
+    standing::{FolderStanding, NameDispute},
+};
+use crate::sync::{
     FolderSyncError, Result, SyncDecision,
     changes::{ChangedPaths, changed_path},
     check_folder,
-    guide::{GuideFindings, PreviousLinks, RoundGuide, UNMOUNTED},
+    guard::is_unusual,
     lock,
     loss_watch::LossSigns,
-    plan::{self, DeletionPlan, LocalChanges, RoundRights, is_unusual},
-    standing::{FolderStanding, NameDispute},
-    worker::SyncWorker,
+    worker::FolderWorker,
 };
 
-/// The period over which vanished files are added up.
-pub(super) const DELETION_WINDOW: Duration = Duration::from_secs(3600);
-
 /// What a round is to do.
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub(super) struct RoundOrder {
     pub(super) changed: ChangedPaths,
     /// The files that may have changed although their stamps have not.
@@ -50,7 +50,7 @@ pub(super) struct RoundOrder {
     pub(super) progress: watch::Sender<JobProgress>,
 }
 
-impl SyncWorker {
+impl FolderWorker<OneWayRounds> {
     /// Runs a round, and returns the version if it made one.
     pub(super) async fn round(&mut self, order: RoundOrder) -> Result<Option<Receipt>> {
         let fs = self.deps.fs.clone();
@@ -73,7 +73,10 @@ impl SyncWorker {
         let replaces = order.decision == Some(SyncDecision::Replace);
         let confirms = order.decision == Some(SyncDecision::Confirm);
         match (&standing.dispute, &mut standing.parent) {
-            (Some(NameDispute::Removed(_)), _) if !confirms && !replaces => return Ok(None),
+            (Some(NameDispute::Removed(_)), _) if !confirms && !replaces => {
+                self.busy = Default::default();
+                return Ok(None);
+            }
             (_, parent) if replaces => *parent = VersionParent::Everything,
             (_, VersionParent::Folder(base)) if takes_over => {
                 standing.heads.iter().for_each(|head| base.take_over(head))
@@ -108,8 +111,10 @@ impl SyncWorker {
             return Err(FsError::Changed(name).into());
         }
         let StagedFolder { link, attributes, files, mut skipped, notes, unmatched, sent } = staged;
-        (self.notes, self.unmatched) = (notes, unmatched);
-        self.has_changed_link = !order.changed.is_everything() && (self.has_changed_link || found.has_changed_link);
+        self.direction.notes = notes;
+        self.direction.unmatched = unmatched;
+        self.direction.has_changed_link =
+            !order.changed.is_everything() && (self.direction.has_changed_link || found.has_changed_link);
         let lost = match &previous {
             _ if deletes => Some(Vec::new()),
             Some(previous) => match fs.lost_entries(previous, link.cid).await {
@@ -124,12 +129,14 @@ impl SyncWorker {
         if lost.is_none() && had_folder && (!skipped.is_empty() || has_shrunk) {
             return Err(FolderSyncError::NewKey(name));
         }
-        self.deleted.retain(|(at, _)| at.elapsed() < DELETION_WINDOW);
+        if deletes {
+            self.guard.confirm();
+        }
         let changes = LocalChanges {
             lost: lost.unwrap_or_default(),
             files: order.changed.is_everything().then_some(files),
             repositories: found.repositories,
-            deleted_lately: self.deleted.iter().map(|(_, files)| files).sum(),
+            deleted_lately: self.guard.deleted_lately(),
         };
         let Some(deletions) = plan::decide(&self.record, changes) else {
             // The directories of this walk are in no version.
@@ -138,7 +145,7 @@ impl SyncWorker {
         };
         self.put_back(deletions, previous.as_ref(), &mut transaction, &mut skipped).await?;
         self.revisit.extend(skipped.iter().map(|entry| changed_path(&path, Path::new(&entry.path))));
-        self.skipped = skipped.into();
+        self.direction.skipped = skipped.into();
 
         let replicas = transaction.replicas();
         let is_marked = |old: &Publication| old.writer_kind() == Some(WriterKind::Sync) && old.replicas == replicas;
@@ -186,12 +193,12 @@ impl SyncWorker {
         }
         let signs = LossSigns::now(&self.deps);
         let is_due = order.decision.is_some()
-            || order.changed.is_everything() && signs.are_new_since(self.copies_checked.as_ref());
+            || order.changed.is_everything() && signs.are_new_since(self.losses_checked.as_ref());
         if is_due && signs.can_be_checked(&self.deps) {
             if !fs.has_copies(&tree.head).await? {
                 return Err(FsError::Unavailable(tree.name).into());
             }
-            self.copies_checked = Some(signs);
+            self.losses_checked = Some(signs);
         }
         Ok(Some(tree))
     }
@@ -219,7 +226,7 @@ impl SyncWorker {
             inbox: self.inbox.clone(),
             closed: order.closed.clone(),
             mounts: if accepts_mounts { BTreeSet::new() } else { self.record.mounts.clone() }.into(),
-            postponed_before: (order.decision.is_none() && previous.is_some()).then(|| self.postponed.clone()),
+            postponed_before: (order.decision.is_none() && previous.is_some()).then(|| self.busy.clone()),
             found: Default::default(),
         });
         let links: Arc<dyn PreviousVersion> = match previous {
@@ -251,10 +258,7 @@ impl SyncWorker {
         self.record.mounts = lock(&guide.mounts).clone();
         self.record.has_all_mounts |= order.changed.is_everything();
         let mut found = std::mem::take(&mut *lock(&guide.found));
-        self.postponed = std::mem::take(&mut found.postponed);
-        if !self.postponed.is_empty() {
-            self.inbox.report(self.postponed.keys().cloned());
-        }
+        self.busy = std::mem::take(&mut found.postponed);
         Ok((staged, found))
     }
 
@@ -270,10 +274,12 @@ impl SyncWorker {
             let path = self.record.path().join(entry.path.join("/")).to_string_lossy().into_owned();
             skipped.push(SkippedEntry { path, reason: format!("{UNMOUNTED}; its previous version is kept") });
         }
-        if waiting.is_empty() && vanished > 0 {
-            self.deleted.push((Instant::now(), vanished));
+        if waiting.is_empty() {
+            self.guard.count_deleted(vanished);
         }
-        (self.record.files, self.record.deletions_wait, self.vanished) = (files, !waiting.is_empty(), vanished);
+        self.record.files = files;
+        self.record.deletions_wait = !waiting.is_empty();
+        self.guard.vanished = vanished;
         self.record.has_put_back = !waiting.is_empty() || !unmounted.is_empty();
         let links = previous.filter(|_| transaction.preserves()).map(|tree| PreviousLinks::new(&self.deps.fs, tree));
         for entry in waiting.into_iter().chain(unmounted) {
@@ -288,12 +294,6 @@ impl SyncWorker {
             }
             self.revisit.extend([entry.path]);
         }
-        Ok(())
-    }
-
-    async fn save(&self) -> Result<()> {
-        self.record.save(&self.deps.store).await?;
-        self.view.send_modify(|view| view.record = self.record.clone());
         Ok(())
     }
 }

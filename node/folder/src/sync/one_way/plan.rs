@@ -8,10 +8,7 @@ use p2p_node_fs::{
     tree::{LossKind, LostEntry, TreePath},
 };
 
-use super::{SyncDecision, record::SyncRecord};
-
-/// Deletions are unusual from this many files on, if these are also a fifth of the folder.
-const MIN_UNUSUAL: u64 = 20;
+use crate::sync::{SyncDecision, guard::DeletionCounts, record::SyncRecord};
 
 /// What the user has allowed a round to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,11 +31,6 @@ pub(super) fn rights(decision: Option<SyncDecision>, record: &SyncRecord, is_dis
         Some(SyncDecision::Scan | SyncDecision::Undo) | None => (false, false, false),
     };
     RoundRights { takes_over, deletes, accepts_mounts: accepts_mounts || record.base.is_none() }
-}
-
-/// Returns whether so many of a folder's files vanished that an accident is likely.
-pub(super) fn is_unusual(vanished: u64, files: u64) -> bool {
-    vanished >= MIN_UNUSUAL && vanished >= files / 5
 }
 
 /// What a walk found on the disk.
@@ -91,9 +83,13 @@ pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<Delet
     if vanished > 0 && left.is_none() && vanished + deleted_lately >= record.files {
         return None;
     }
-    let files = left.map_or(record.files, |left| left + vanished + deleted_lately);
-    let waits =
-        vanished > 0 && (record.deletions_wait || left == Some(0) || is_unusual(vanished + deleted_lately, files));
+    let counts = DeletionCounts {
+        vanished,
+        deleted_lately,
+        left: left.unwrap_or(record.files.saturating_sub(vanished + deleted_lately)),
+    };
+    let files = if left.is_some() { counts.all() } else { record.files };
+    let waits = counts.must_wait(record.deletions_wait);
     Some(DeletionPlan { waiting: if waits { lost } else { Vec::new() }, unmounted, vanished, files })
 }
 
@@ -103,6 +99,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::sync::guard::MIN_UNUSUAL;
 
     fn split(path: &str) -> TreePath {
         path.split('/').map(str::to_owned).collect()

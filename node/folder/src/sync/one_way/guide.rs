@@ -1,7 +1,7 @@
 //! Tells the walk of a synced folder where to look, and gives it the previous version for everything else.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeSet, HashSet},
     sync::{Arc, Mutex},
     time::{Duration, UNIX_EPOCH},
 };
@@ -24,23 +24,15 @@ use p2p_protocol::{
     catalogue::ContentKind,
     dag::{ChildLink, DagLink},
 };
-use tokio::time::Instant;
 
-use super::{
+use crate::sync::{
+    busy::{BusyFiles, MAX_DISTRUSTED_BYTES},
     changes::{ChangeInbox, ChangedPaths, FolderWatcher},
     lock,
 };
 
 /// A file whose time is this near counts as being written.
 const BUSY: Duration = Duration::from_millis(1500);
-/// How long a file that is never quiet waits for a version. It is read whole, so its size adds to that, by this many
-/// bytes a second. The size is taken once, because a file may grow faster.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
-pub(super) const PATIENCE_BYTES_PER_SECOND: u64 = 16 << 20;
-/// Size up to which a file is read whenever a program has had it open for writing. Larger ones go by their stamps.
-pub(super) const MAX_DISTRUSTED_BYTES: u64 = 256 << 20;
-/// Files that can be postponed at once. Further ones are saved as they are.
-const MAX_POSTPONED: usize = 4096;
 /// Bytes of the paths of mount points that are remembered, which must fit into the folder's record.
 const MAX_MOUNT_BYTES: usize = 16 << 10;
 
@@ -59,10 +51,10 @@ pub(super) struct RoundGuide {
     pub(super) accepts_new_mounts: bool,
     pub(super) mounts: Mutex<BTreeSet<TreePath>>,
     pub(super) inbox: Arc<ChangeInbox>,
-    /// [`PendingChanges::closed`](super::changes::PendingChanges::closed).
+    /// [`PendingChanges::closed`](crate::sync::changes::PendingChanges::closed).
     pub(super) closed: HashSet<TreePath>,
     /// Until when files may be postponed, or `None` if a user waits for this walk.
-    pub(super) postponed_before: Option<HashMap<TreePath, Instant>>,
+    pub(super) postponed_before: Option<BusyFiles>,
     pub(super) found: Mutex<GuideFindings>,
 }
 
@@ -70,7 +62,7 @@ pub(super) struct RoundGuide {
 #[derive(Default, Debug)]
 pub(super) struct GuideFindings {
     /// The files that the next round must look at, and until when they may be postponed.
-    pub(super) postponed: HashMap<TreePath, Instant>,
+    pub(super) postponed: BusyFiles,
     pub(super) repositories: BTreeSet<TreePath>,
     /// Whether a file with several names has changed.
     pub(super) has_changed_link: bool,
@@ -113,10 +105,7 @@ impl WalkGuide for RoundGuide {
         if UNIX_EPOCH.elapsed().unwrap_or_default().abs_diff(modified) >= BUSY {
             return false;
         }
-        let (path, now, postponed) = (owned(file), Instant::now(), &mut lock(&self.found).postponed);
-        let patience = PATIENCE + Duration::from_secs(status.size / PATIENCE_BYTES_PER_SECOND);
-        let until = before.get(&path).copied().unwrap_or(now + patience);
-        now < until && postponed.len() < MAX_POSTPONED && postponed.insert(path, until).is_none()
+        lock(&self.found).postponed.postpone(owned(file), status.size, before)
     }
 
     fn distrusts(&self, file: &[&str], status: &FileStatus) -> bool {
@@ -125,7 +114,7 @@ impl WalkGuide for RoundGuide {
 
     fn notice(&self, path: &[&str], finding: WalkFinding) {
         match finding {
-            WalkFinding::Vanished => _ = lock(&self.found).postponed.insert(owned(path), Instant::now()),
+            WalkFinding::Vanished => lock(&self.found).postponed.postpone_once(owned(path)),
             WalkFinding::Repository => _ = lock(&self.found).repositories.insert(owned(path)),
             WalkFinding::HardLink { inode, is_read } => {
                 lock(&self.found).has_changed_link |= is_read;

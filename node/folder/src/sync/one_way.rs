@@ -1,0 +1,126 @@
+//! Keeps the versions of a folder that is never written to.
+//!
+//! A [`round`] has the walk of `add` visit the changed directories under a [`guide`], takes everything else from the
+//! previous version, and publishes the result with the deletions that its [`plan`] allows. [`standing`] relates the
+//! folder to the versions of its name.
+
+mod guide;
+mod plan;
+mod round;
+pub(super) mod standing;
+
+use std::{mem, sync::Arc, time::Duration};
+
+use futures::{FutureExt as _, future::BoxFuture};
+use p2p_node_content::inspect::ReadError;
+use p2p_node_fs::{FsError, Receipt};
+use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
+use tokio::{sync::watch, time::Instant};
+
+use self::round::RoundOrder;
+use super::{
+    FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand,
+    changes::ChangedPaths,
+    schedule::{RoundPace, VERSION_INTERVAL, WorkLeft},
+    worker::{FolderWorker, RoundCause, RoundEnd, SyncDirection},
+};
+
+#[derive(Default, Debug)]
+pub(super) struct OneWayRounds {
+    skipped: Arc<[SkippedEntry]>,
+    /// [`RoundReport::notes`] and [`RoundReport::unmatched`] of the last walk.
+    notes: Vec<String>,
+    unmatched: Vec<String>,
+    /// Whether a file with several names has changed, so that only a whole scan finds its other names.
+    has_changed_link: bool,
+    /// Whether all files were read since the last success. Another reading would not help.
+    has_reread: bool,
+}
+
+impl SyncDirection for OneWayRounds {
+    /// The quiet time exceeds the 2 s within which the walk's record distrusts a file's times.
+    const PACE: RoundPace = RoundPace {
+        quiet: Duration::from_millis(2100),
+        max_wait: Duration::from_secs(8),
+        burst: 0,
+        retry_pause: VERSION_INTERVAL,
+    };
+
+    fn answer(
+        worker: &mut FolderWorker<Self>,
+        command: SyncCommand,
+        progress: watch::Sender<JobProgress>,
+    ) -> BoxFuture<'_, Result<RoundReport>> {
+        worker.answer(command, progress).boxed()
+    }
+
+    fn follow(worker: &mut FolderWorker<Self>, _: RoundCause) -> BoxFuture<'_, ()> {
+        let due = worker.take_changes();
+        worker
+            .run_round(RoundOrder { changed: due.paths, closed: due.closed, ..RoundOrder::default() })
+            .map(drop)
+            .boxed()
+    }
+}
+
+impl FolderWorker<OneWayRounds> {
+    async fn answer(&mut self, command: SyncCommand, progress: watch::Sender<JobProgress>) -> Result<RoundReport> {
+        self.record.options.update(command.options);
+        self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
+        // The first round may take days.
+        self.save().await?;
+        let mut receipt = None;
+        if !self.record.is_paused {
+            let order = RoundOrder {
+                changed: ChangedPaths::everything(),
+                closed: self.take_changes().closed,
+                decision: Some(command.decision),
+                allow_empty: command.allow_empty,
+                reread: false,
+                progress,
+            };
+            receipt = self.run_round(order).await?;
+        }
+        Ok(RoundReport { receipt, notes: self.direction.notes.clone(), unmatched: self.direction.unmatched.clone() })
+    }
+
+    /// Runs a round, again with every file read if chunks turn out to be gone, and shows the result.
+    async fn run_round(&mut self, order: RoundOrder) -> Result<Option<Receipt>> {
+        let began = Instant::now();
+        let has_scanned_all = order.changed.is_everything();
+        let mut outcome = self.round(order.clone()).await;
+        if let Err(FolderSyncError::Tree(FsError::Changed(_))) = outcome {
+            outcome = self.round(order.clone()).await;
+        }
+        if let Err(FolderSyncError::Tree(FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }))) = outcome
+            && (!mem::replace(&mut self.direction.has_reread, true) || order.decision.is_some())
+        {
+            outcome = self.round(RoundOrder { reread: true, ..order }).await;
+        }
+        self.direction.has_reread &= outcome.is_err();
+        let condition = match &outcome {
+            Err(why) if self.deps.store.takes_copies() => FolderCondition::Failed(why.clone()),
+            Err(why) => FolderCondition::Failed(self.deps.explain(why.clone())),
+            Ok(_) if self.record.deletions_wait => FolderCondition::DeletionsWait(self.guard.vanished),
+            Ok(_) if self.busy.is_empty() && !self.direction.has_changed_link => FolderCondition::InStep,
+            Ok(_) => FolderCondition::Saving,
+        };
+        if self.direction.has_changed_link {
+            self.schedule.hasten_scan();
+        }
+        let mut left = WorkLeft::Nothing;
+        if outcome.is_err() {
+            left = WorkLeft::All;
+            self.revisit = ChangedPaths::everything();
+        }
+        self.view.send_modify(|view| view.skipped = self.direction.skipped.clone());
+        self.end_round(RoundEnd {
+            began,
+            has_scanned_all,
+            has_version: matches!(outcome, Ok(Some(_))),
+            left,
+            condition,
+        });
+        outcome
+    }
+}

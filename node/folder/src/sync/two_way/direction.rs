@@ -1,0 +1,325 @@
+//! Turns commands and changes into the rounds of a two-way folder, and tells the worker how each went.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    mem,
+    time::Duration,
+};
+
+use futures::{FutureExt as _, future::BoxFuture};
+use p2p_node_fs::{
+    FsError, PublishError,
+    tree::TreePath,
+    two_way::{TwoWayName, TwoWayWishes},
+};
+use p2p_node_util::{io_reason::SkippedList, lock, progress::JobProgress};
+use p2p_protocol::two_way::Dot;
+use tokio::{sync::watch, time::Instant};
+
+use super::{
+    TwoWayRecord, TwoWayWorker, WithheldEntries,
+    disk::DiskAbilities,
+    displaced::MIN_STAY,
+    round::{TwoWayOrder, TwoWayOutcome, TwoWayRound, UserAnswer},
+    send::MIN_READ_TIME,
+};
+use crate::sync::{
+    FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand, SyncDecision,
+    changes::ChangedPaths,
+    schedule::{RoundPace, WorkLeft},
+    worker::{RoundCause, RoundEnd, SyncDirection},
+};
+
+/// Rounds that a command waits for while the folder or its name keeps changing under them.
+const MAX_REPEATS: usize = 3;
+/// Growth of the name, in chunks, from which the next commit is prepared ahead. Fewer delay a save by under a second.
+const WARM_UP_CHUNKS: u64 = 20_000;
+
+#[derive(Debug)]
+pub(in crate::sync) struct TwoWayRounds {
+    pub(super) name: TwoWayName,
+    /// The folder's own record, unless it must be read again.
+    pub(super) loaded: Option<(TwoWayRecord, DiskAbilities)>,
+    /// See [`OpenFolder::must_scan`](super::OpenFolder::must_scan).
+    pub(super) must_scan: bool,
+    /// What the last scan could not read, and the number of changes that it left unsent.
+    pub(super) unread: BTreeMap<TreePath, String>,
+    unsent: u64,
+    /// The files that equal stored ones, but could not take over their dots.
+    pub(super) must_store: HashSet<TreePath>,
+    /// The entries that were fetched in vain, and why. They are not fetched again until the next retry.
+    pub(super) failed: HashMap<Dot, String>,
+    /// What the last whole scan found that only replaced patterns leave out.
+    pub(super) withheld: Option<WithheldEntries>,
+    pub(super) read_time: Duration,
+    /// The chunks that the name had at the last warm-up.
+    warm_chunks: u64,
+}
+
+impl TwoWayRounds {
+    pub(in crate::sync) fn new(name: TwoWayName) -> Self {
+        Self {
+            name,
+            loaded: None,
+            must_scan: true,
+            unread: BTreeMap::new(),
+            unsent: 0,
+            must_store: HashSet::new(),
+            failed: HashMap::new(),
+            withheld: None,
+            read_time: MIN_READ_TIME,
+            warm_chunks: 0,
+        }
+    }
+}
+
+impl SyncDirection for TwoWayRounds {
+    /// A program that saves in several steps takes less than the quiet time.
+    const PACE: RoundPace = RoundPace {
+        quiet: Duration::from_millis(500),
+        max_wait: Duration::from_secs(2),
+        burst: 30,
+        retry_pause: MIN_STAY,
+    };
+
+    fn answer(
+        worker: &mut TwoWayWorker,
+        command: SyncCommand,
+        progress: watch::Sender<JobProgress>,
+    ) -> BoxFuture<'_, Result<RoundReport>> {
+        worker.answer(command, progress).boxed()
+    }
+
+    fn follow(worker: &mut TwoWayWorker, cause: RoundCause) -> BoxFuture<'_, ()> {
+        let mut order = match cause {
+            RoundCause::Changes => worker.due_order(),
+            RoundCause::Version => TwoWayOrder::default(),
+        };
+        async move { drop(worker.run_round(&mut order).await) }.boxed()
+    }
+}
+
+impl TwoWayWorker {
+    /// Returns the order for a round that looks at all that is due.
+    fn due_order(&mut self) -> TwoWayOrder {
+        let mut due = self.take_changes();
+        due.paths.extend(self.direction.unread.keys().cloned());
+        if self.record.deletions_wait {
+            due.paths = ChangedPaths::everything();
+        }
+        if due.is_retry {
+            self.direction.failed.clear();
+        }
+        due.into()
+    }
+
+    /// Runs rounds for a command until the folder is in sync, or cannot come nearer.
+    async fn answer(&mut self, command: SyncCommand, progress: watch::Sender<JobProgress>) -> Result<RoundReport> {
+        // A confirmation is for the question that the user has seen, and new options may bring up another.
+        let mut order = TwoWayOrder { progress, ..self.order_of(&command) };
+        let notes = self.set_options(command.options.clone()).await?;
+        let has_stranded = self.record.is_saved() && !notes.is_empty();
+        let mut report = RoundReport { receipt: None, notes, unmatched: Vec::new() };
+        self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
+        if self.record.is_saved() {
+            self.save().await?;
+        }
+        if self.record.is_paused {
+            return Ok(report);
+        }
+        self.deps.fs.refresh(std::slice::from_ref(&self.record.name)).await;
+        if !self.record.is_saved() && self.deps.fs.named(&self.record.name).active().next().is_none() {
+            report.notes.push(format!("{} is a new name: no other machine that was reached has it", self.record.name));
+        }
+        self.losses_checked = None;
+        let mut repeats = 0;
+        loop {
+            self.direction.failed.clear();
+            order.closed = self.take_changes().closed;
+            let outcome = self.run_round(&mut order).await;
+            // The consent does not cover patterns that arrive later.
+            order.answer.take_if(|answer| *answer == UserAnswer::Send);
+            let is_overtaken = match &outcome {
+                Ok(outcome) => !self.revisit.is_empty() && !outcome.is_ahead && !self.record.deletions_wait,
+                Err(why) => matches!(
+                    why,
+                    FolderSyncError::Tree(FsError::Changed(_) | FsError::Publish(PublishError::Outdated(_)))
+                ),
+            };
+            let has_more = outcome.as_ref().is_ok_and(|outcome| outcome.has_more);
+            report.receipt = outcome.as_ref().ok().and_then(|outcome| outcome.receipt.clone()).or(report.receipt);
+            repeats += usize::from(!has_more);
+            if !has_more && (!is_overtaken || repeats > MAX_REPEATS) {
+                report.notes.extend(self.missing_choices().await);
+                // The folder's state shows a failure too, while an error would swallow the names of the files.
+                return if has_stranded { Ok(report) } else { outcome.map(|_| report) };
+            }
+        }
+    }
+
+    /// A confirmation answers the one question that the folder's state shows.
+    fn order_of(&self, command: &SyncCommand) -> TwoWayOrder {
+        let mut order = TwoWayOrder {
+            changed: ChangedPaths::everything(),
+            wishes: TwoWayWishes { replicas: command.options.replicas, ..TwoWayWishes::default() },
+            may_begin: !self.record.is_saved(),
+            has_consent: command.yes,
+            answer: (command.decision == SyncDecision::Undo).then_some(UserAnswer::Undo),
+            ..TwoWayOrder::default()
+        };
+        // A `--confirm` has led to the question that `--yes` answers.
+        order.may_begin |=
+            matches!(self.view.borrow().condition, FolderCondition::Failed(FolderSyncError::Differs { .. }))
+                && command.yes;
+        if command.decision == SyncDecision::Confirm {
+            match self.view.borrow().two_way_condition(&self.deps.fs) {
+                FolderCondition::Removed => {
+                    order.wishes.founds = true;
+                    order.answer = Some(UserAnswer::GoOn);
+                }
+                FolderCondition::Failed(
+                    FolderSyncError::NoRecord(_) | FolderSyncError::DamagedRecord(_) | FolderSyncError::Differs { .. },
+                ) => order.may_begin = true,
+                FolderCondition::Ahead | FolderCondition::BegunAnew => order.answer = Some(UserAnswer::GoOn),
+                FolderCondition::Withholds(_) => order.answer = Some(UserAnswer::Send),
+                FolderCondition::Unmerged(..) => order.wishes.replaces_heads = true,
+                _ => order.answer = Some(UserAnswer::Delete),
+            }
+        }
+        order
+    }
+
+    /// Returns a note for each chosen path that neither side has.
+    async fn missing_choices(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        for path in self.record.options.only.iter().map(|path| path.join("/")) {
+            if !tokio::fs::try_exists(self.record.path().join(&path)).await.unwrap_or(true) {
+                notes.push(format!("{} has no {path} so far", self.record.name));
+            }
+        }
+        notes
+    }
+
+    /// Runs a round, shows its result, and plans the next.
+    pub(super) async fn run_round(&mut self, order: &mut TwoWayOrder) -> Result<TwoWayOutcome> {
+        let began = Instant::now();
+        tracing::debug!(name = self.record.name, scans_all = order.changed.is_everything(), "a round begins");
+        let is_first = self.record.version.is_none();
+        let is_two_way = self.deps.fs.two_way_versions(&self.record.name).is_some();
+        order.wishes.founds |= is_first && (!is_two_way || self.record.base.is_some());
+        order.wishes.encrypts = self.record.options.encrypt;
+        order.wishes.replicas = order.wishes.replicas.or(self.record.options.replicas.filter(|_| is_first));
+        let outcome = match is_two_way || order.wishes.founds {
+            true => self.round(order).await,
+            false => Ok(TwoWayOutcome { is_ahead: true, ..TwoWayOutcome::default() }),
+        };
+
+        let is_done = outcome.as_ref().is_ok_and(|outcome| !outcome.is_ahead && !outcome.has_more);
+        if !is_done {
+            self.revisit.merge(order.changed.clone());
+        }
+        let has_displaced = self.direction.loaded.as_ref().is_some_and(|(record, _)| !record.displaced.is_empty());
+        let pending = self.view.borrow().pending;
+        let is_calm = is_done && !has_displaced && pending == 0 && self.revisit.is_empty();
+        let left = match &outcome {
+            Ok(outcome) if outcome.has_more => WorkLeft::More,
+            Ok(outcome) if is_calm && !outcome.is_partial => WorkLeft::Nothing,
+            _ => WorkLeft::Retry,
+        };
+        let mut condition = match &outcome {
+            Err(FolderSyncError::Tree(FsError::Changed(_) | FsError::Publish(PublishError::Outdated(_)))) => {
+                FolderCondition::Saving
+            }
+            Err(why) => FolderCondition::Failed(why.clone()),
+            Ok(outcome) if outcome.is_unrelated => FolderCondition::BegunAnew,
+            Ok(outcome) if outcome.is_ahead => FolderCondition::Ahead,
+            Ok(_) if self.record.deletions_wait && self.guard.vanished > 0 => {
+                FolderCondition::DeletionsWait(self.guard.vanished)
+            }
+            Ok(_) if pending > self.view.borrow().skipped.len() as u64 || !is_done => FolderCondition::Saving,
+            Ok(_) => FolderCondition::InStep,
+        };
+        if let (FolderCondition::Saving | FolderCondition::InStep, Some(withheld)) =
+            (&condition, &self.direction.withheld)
+        {
+            condition = FolderCondition::Withholds(withheld.clone());
+        }
+        let has_version = outcome.as_ref().is_ok_and(|outcome| outcome.receipt.is_some());
+        self.end_round(RoundEnd {
+            began,
+            has_scanned_all: order.changed.is_everything(),
+            has_version,
+            left,
+            condition,
+        });
+        outcome
+    }
+
+    async fn round(&mut self, order: &TwoWayOrder) -> Result<TwoWayOutcome> {
+        let snapshot = match self.direction.name.snapshot(&order.wishes).await {
+            Ok(snapshot) => snapshot,
+            Err(why) => return Err(self.deps.explain(why.into())),
+        };
+        tracing::debug!(is_partial = snapshot.is_partial, "merged the versions");
+        self.view.send_modify(|view| view.unmerged.clone_from(&snapshot.unmerged));
+        let folder = self.open(order.may_begin).await?;
+        if order.changed.is_empty() && !lock(&folder.0).must_scan {
+            lock(&folder.0).findings.skipped = self.direction.unread.clone();
+        }
+        let outcome = TwoWayRound::new(self, &folder, order, snapshot).run().await;
+        // After an error of the disk, only the file and the disk can tell how far a step has come.
+        let is_sound = !matches!(outcome, Err(FolderSyncError::Disk(_)));
+        let closed = folder.with(move |folder| {
+            if folder.record.is_new() {
+                folder.disk.remove_private();
+            } else if is_sound {
+                folder.flush(HashSet::new())?;
+                folder.record.close()?;
+            }
+            let record = mem::take(&mut folder.record);
+            Ok((
+                (is_sound && !record.is_new()).then_some(record),
+                folder.disk.abilities,
+                mem::take(&mut folder.findings),
+                folder.must_scan,
+            ))
+        });
+        let (record, abilities, findings, must_scan) = closed.await?;
+        if !order.changed.is_empty() || findings.unsent > 0 {
+            self.direction.unsent = findings.unsent;
+        }
+        if findings.has_changed_link {
+            self.schedule.hasten_scan();
+        }
+        if findings.has_displaced {
+            self.schedule.hasten_retry(Instant::now());
+        }
+        let mut skipped = SkippedList::default();
+        for (path, reason) in findings.skipped {
+            skipped.push(self.record.path().join(path.join("/")).to_string_lossy().into_owned(), reason);
+        }
+        self.view.send_modify(|view| {
+            view.skipped = skipped.entries.into();
+            view.takes_all_names = abilities.names.is_unrestricted();
+            view.pending = self.direction.unsent + findings.unwritten;
+            if let Some(record) = &record {
+                view.conflicts = record.directories.values().map(|noted| noted.conflicts).sum();
+            }
+        });
+        self.revisit.merge(findings.revisit);
+        self.direction.must_scan = must_scan;
+        self.direction.loaded = record.map(|record| (record, abilities));
+
+        let outcome = outcome.map_err(|why| self.deps.explain(why))?;
+        if let Some(versions) = self.deps.fs.two_way_versions(&self.record.name) {
+            self.record.version = Some(versions.current().version);
+            self.record.time_milliseconds = versions.current().time_milliseconds;
+            if !outcome.has_more && versions.current().chunks.abs_diff(self.direction.warm_chunks) >= WARM_UP_CHUNKS {
+                self.direction.warm_chunks = versions.current().chunks;
+                self.direction.name.warm_up();
+            }
+        }
+        self.save().await?;
+        Ok(outcome)
+    }
+}

@@ -1,0 +1,58 @@
+//! Reads the record of version 0.2: frames of changes, each whole or ignored.
+
+use std::io::{self, BufReader, Read as _};
+
+use p2p_node_platform::{Dir, FileHandle as _};
+
+use super::{
+    RecordChange,
+    file::{FILE, damaged},
+};
+
+pub(super) const MAGIC: &[u8; 16] = b"p2p-node sync 1\n";
+/// A frame's length, and the start of its hash.
+const HEADER_BYTES: usize = 16;
+
+pub(super) fn header(changes: &[u8]) -> Vec<u8> {
+    [&(changes.len() as u64).to_le_bytes(), &blake3::hash(changes).as_bytes()[..8]].concat()
+}
+
+/// Returns whether the record has this format. Blocks.
+pub(super) fn is_in(private: &Dir) -> io::Result<bool> {
+    let mut start = Vec::new();
+    private.open_file(FILE)?.take(MAGIC.len() as u64).read_to_end(&mut start)?;
+    Ok(start == MAGIC)
+}
+
+/// Calls `apply` for each change. Fails if more than the last frame is damaged. Blocks.
+pub(super) fn read(private: &Dir, mut apply: impl FnMut(RecordChange)) -> io::Result<()> {
+    let file = private.open_file(FILE)?;
+    let size = file.status()?.size;
+    let mut file = BufReader::new(file);
+    file.seek_relative(MAGIC.len() as i64)?;
+    let mut end = MAGIC.len() as u64;
+    // An empty frame ends those that were written together.
+    let mut has_base = false;
+    while end + HEADER_BYTES as u64 <= size {
+        let mut start = [0; HEADER_BYTES];
+        file.read_exact(&mut start)?;
+        let mut changes = Vec::new();
+        (&mut file).take(start.first_chunk().copied().map_or(0, u64::from_le_bytes)).read_to_end(&mut changes)?;
+        end += (HEADER_BYTES + changes.len()) as u64;
+        if header(&changes) != start {
+            // A power cut can leave zeros in place of the last frame.
+            if end < size && !changes.is_empty() {
+                return Err(damaged());
+            }
+            break;
+        }
+        has_base |= changes.is_empty();
+        let mut rest = &changes[..];
+        while !rest.is_empty() {
+            let (change, after) = postcard::take_from_bytes(rest).map_err(|_| damaged())?;
+            apply(change);
+            rest = after;
+        }
+    }
+    if has_base { Ok(()) } else { Err(damaged()) }
+}

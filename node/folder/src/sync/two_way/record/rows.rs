@@ -1,0 +1,262 @@
+//! Loads and saves a record as rows (`SPEC.md`, "The record of a two-way folder").
+//!
+//! The directories are in memory. Their files are read when a round looks at them. If that fails, the directory seems
+//! empty and every later flush fails; no commit, move or swap happens before its intent is flushed.
+
+use std::{collections::BTreeSet, io, sync::Arc, sync::OnceLock};
+
+use p2p_node_platform::FileStatus;
+use p2p_node_util::io_reason::reason;
+use p2p_protocol::two_way::{ContentId, VersionVector};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::{
+    DirectoryKey, FileNote, NotedFiles, TOP, TwoWayRecord,
+    file::{RecordFile, RowChanges, damaged, replaced},
+    old_log,
+};
+
+/// The first bytes of the keys.
+const DIRECTORY: u8 = b'd';
+const EQUAL_FILE: u8 = b'e';
+const FILE: u8 = b'f';
+const HEAD: u8 = b'h';
+pub(super) const INTENT: u8 = b'i';
+pub(super) const DISPLACED: u8 = b'x';
+
+/// Size from which a file can be found by its content. A smaller one is fetched about as fast as it is copied.
+pub(in crate::sync::two_way) const MIN_REUSED_BYTES: u64 = 64 << 10;
+
+#[derive(Serialize, Deserialize)]
+struct RecordHead {
+    /// New with each flush. Size and time alone would not tell a backup that was put back on FAT.
+    mark: u64,
+    name: String,
+    is_joined: bool,
+    seen: VersionVector,
+}
+
+/// How a record relates to its file.
+#[derive(Default, Debug)]
+pub(super) struct RecordStorage {
+    /// Set during a round.
+    file: Option<Arc<RecordFile>>,
+    /// That of the saved head, if there is one.
+    mark: Option<u64>,
+    /// The file as the last round left it.
+    status: Option<FileStatus>,
+    /// Why files could not be read.
+    fault: OnceLock<String>,
+    pub(super) has_changes: bool,
+    unsaved: RowChanges,
+    /// The directories that have changed, or whose files have. Those files stay in memory until they are saved.
+    pub(super) unsaved_directories: BTreeSet<DirectoryKey>,
+}
+
+pub(super) fn numbered(kind: u8, number: u64) -> Vec<u8> {
+    [&[kind][..], &number.to_be_bytes()].concat()
+}
+
+fn equal_files(id: &ContentId) -> Vec<u8> {
+    [&[EQUAL_FILE], &id[..8]].concat()
+}
+
+/// Splits the rest of a key into its number and its name.
+fn split_key(rest: &[u8]) -> io::Result<(u64, &str)> {
+    let (number, name) = rest.split_first_chunk().ok_or_else(damaged)?;
+    Ok((u64::from_be_bytes(*number), str::from_utf8(name).map_err(|_| damaged())?))
+}
+
+fn decode<T: DeserializeOwned>(value: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(value).map_err(|_| damaged())
+}
+
+fn head_of(file: &RecordFile) -> io::Result<RecordHead> {
+    decode(&file.rows(&[HEAD])?.first().ok_or_else(damaged)?.1)
+}
+
+impl RecordStorage {
+    pub(super) fn set_row(&mut self, key: Vec<u8>, value: Option<&impl Serialize>) {
+        let encode = |value| postcard::to_allocvec(value).expect("only a sequence of unknown length fails");
+        self.unsaved.insert(key, value.map(encode));
+    }
+
+    pub(super) fn set_file(&mut self, key: DirectoryKey, name: &str, old: Option<&FileNote>, new: Option<&FileNote>) {
+        let place = [&key.to_be_bytes(), name.as_bytes()].concat();
+        let index_key = |note: &FileNote| {
+            (note.size >= MIN_REUSED_BYTES).then(|| [equal_files(&note.id).as_slice(), &place].concat())
+        };
+        if let Some(old) = old.and_then(index_key) {
+            self.unsaved.insert(old, None);
+        }
+        if let Some(new) = new.and_then(index_key) {
+            self.unsaved.insert(new, Some(Vec::new()));
+        }
+        self.set_row([&[FILE], place.as_slice()].concat(), new);
+        self.unsaved_directories.insert(key);
+    }
+
+    fn file(&self) -> io::Result<Arc<RecordFile>> {
+        self.file.clone().ok_or_else(|| io::Error::other("its record is closed"))
+    }
+
+    fn read_files(&self, key: DirectoryKey) -> io::Result<NotedFiles> {
+        let mut files = NotedFiles::new();
+        for (name, value) in self.file()?.rows(&numbered(FILE, key))? {
+            files.insert(String::from_utf8(name).map_err(|_| damaged())?, decode(&value)?);
+        }
+        Ok(files)
+    }
+}
+
+/// Every method may block.
+impl TwoWayRecord {
+    /// Returns a record that has nothing, and replaces the `file` when it is flushed.
+    pub(in crate::sync::two_way) fn new(name: &str, file: Arc<RecordFile>) -> Self {
+        let mut record = Self::in_memory();
+        record.name = name.to_owned();
+        record.storage.file = Some(file);
+        record
+    }
+
+    /// Checks and loads a record, and converts one of version 0.2. The caller has claimed its directory.
+    pub(in crate::sync::two_way) fn load(file: Arc<RecordFile>) -> io::Result<Self> {
+        if !old_log::is_in(&file.private)? {
+            file.verify()?;
+        }
+        let mut record = Self::peek(file)?;
+        record.flush()?;
+        Ok(record)
+    }
+
+    /// Loads a record without writing anything.
+    pub(in crate::sync::two_way) fn peek(file: Arc<RecordFile>) -> io::Result<Self> {
+        let mut record = Self::new("", file.clone());
+        if old_log::is_in(&file.private)? {
+            old_log::read(&file.private, |change| record.change(change))?;
+            return Ok(record);
+        }
+        let head = head_of(&file)?;
+        record.name = head.name;
+        record.is_joined = head.is_joined;
+        record.seen = head.seen;
+        record.storage.mark = Some(head.mark);
+        for (key, value) in file.rows(&[DIRECTORY])? {
+            let (key, _) = split_key(&key)?;
+            let (note, counts) = decode(&value)?;
+            if key != TOP {
+                record.place_directory(key, Some(note));
+            }
+            record.directories.entry(key).or_default().counts = counts;
+        }
+        for (slot, value) in file.rows(&[DISPLACED])? {
+            record.displaced.insert(split_key(&slot)?.0, decode(&value)?);
+        }
+        if let Some((_, value)) = file.rows(&[INTENT])?.first() {
+            record.intent = Some(decode(value)?);
+        }
+        Ok(record)
+    }
+
+    /// Goes on after [`close`](Self::close). Returns `None` if a backup may have been put back meanwhile.
+    pub(in crate::sync::two_way) fn reopen(mut self, file: Arc<RecordFile>) -> Option<Self> {
+        if !self.storage.status?.has_same_content(&file.status().ok()?)
+            || self.storage.mark? != head_of(&file).ok()?.mark
+        {
+            return None;
+        }
+        self.storage.file = Some(file);
+        Some(self)
+    }
+
+    /// Saves the changes, and lets go of the disk and of all files.
+    pub(in crate::sync::two_way) fn close(&mut self) -> io::Result<()> {
+        self.flush()?;
+        for directory in self.directories.values_mut() {
+            directory.files.take();
+        }
+        if let Some(file) = self.storage.file.take() {
+            file.close()?;
+            self.storage.status = Some(file.status()?);
+        }
+        Ok(())
+    }
+
+    /// Returns whether it has never been saved.
+    pub(in crate::sync::two_way) fn is_new(&self) -> bool {
+        self.storage.mark.is_none()
+    }
+
+    /// Makes the changes durable. What they say of the disk must be durable already.
+    pub(in crate::sync::two_way) fn flush(&mut self) -> io::Result<()> {
+        let storage = &mut self.storage;
+        if let Some(why) = storage.fault.get() {
+            return Err(io::Error::other(why.clone()));
+        }
+        if !storage.has_changes && storage.mark.is_some() {
+            return Ok(());
+        }
+        for key in storage.unsaved_directories.clone() {
+            let row = self.directories.get(&key).map(|directory| (&directory.note, directory.counts));
+            storage.set_row(numbered(DIRECTORY, key), row.as_ref());
+        }
+        let mark = rand::random();
+        let head = RecordHead { mark, name: self.name.clone(), is_joined: self.is_joined, seen: self.seen.clone() };
+        storage.set_row(vec![HEAD], Some(&head));
+        let file = storage.file()?;
+        match storage.mark {
+            None => file.create(&storage.unsaved)?,
+            Some(saved) => {
+                if file.begin_writing()? && head_of(&file)?.mark != saved {
+                    file.close()?;
+                    return Err(replaced());
+                }
+                file.write(&storage.unsaved)?;
+            }
+        }
+        storage.mark = Some(mark);
+        storage.has_changes = false;
+        storage.unsaved.clear();
+        storage.unsaved_directories.clear();
+        Ok(())
+    }
+
+    /// Returns the files of a directory by their names on the disk.
+    pub(in crate::sync::two_way) fn files(&self, key: DirectoryKey) -> &NotedFiles {
+        let directory = self.directory(key);
+        directory.files.get_or_init(|| {
+            if directory.counts.all == 0 {
+                return NotedFiles::new();
+            }
+            let why = match self.storage.read_files(key) {
+                Ok(files) if files.len() as u64 == directory.counts.all => return files,
+                Ok(_) => damaged(),
+                Err(why) => why,
+            };
+            let _first_one_stays = self.storage.fault.set(reason(&why));
+            NotedFiles::new()
+        })
+    }
+
+    /// As [`files`](Self::files) after a [`peek`](Self::peek), while a round may be changing them.
+    pub(in crate::sync::two_way) fn saved_files(&self, key: DirectoryKey) -> io::Result<NotedFiles> {
+        if self.is_new() { Ok(self.files(key).clone()) } else { self.storage.read_files(key) }
+    }
+
+    /// Frees the memory of a directory's files, unless they have unsaved changes.
+    pub(in crate::sync::two_way) fn unload(&mut self, key: DirectoryKey) {
+        if !self.storage.unsaved_directories.contains(&key)
+            && let Some(directory) = self.directories.get_mut(&key)
+        {
+            directory.files.take();
+        }
+    }
+
+    /// Finds a file of at least [`MIN_REUSED_BYTES`] that was saved with this content.
+    pub(in crate::sync::two_way) fn find_content(&self, id: &ContentId) -> Option<(DirectoryKey, String, &FileNote)> {
+        self.storage.file().ok()?.rows(&equal_files(id)).ok()?.iter().find_map(|(place, _)| {
+            let (key, name) = split_key(place).ok()?;
+            Some((key, name.to_owned(), self.file(key, name).filter(|note| note.id == *id)?))
+        })
+    }
+}

@@ -1,0 +1,405 @@
+//! The first half of a round: finds what has changed on the disk, stores it, and commits.
+
+use std::{
+    collections::HashSet,
+    io, mem,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures::{FutureExt as _, future::BoxFuture};
+use p2p_node_cluster::copies::replicate::ReplicationOptions;
+use p2p_node_content::ingest::{SentCopies, TWO_WAY_DIRECTORY, scratch};
+use p2p_node_fs::{FsError, Receipt, folder_base};
+use p2p_node_util::{io_reason::reason, lock};
+use p2p_protocol::{
+    dag::DagProfile,
+    two_way::{StateKind, StateLayout},
+};
+use tokio::time::Instant;
+
+use super::{
+    FirstContact, OpenFolder, child_path,
+    disk::DirectoryCursor,
+    first_contact::stored_twins,
+    overtake::{FinishedReads, LongTransfer},
+    plan::{CommitPlan, FolderLosses, LossHandling, has_moved},
+    read::{EntryFeed, EntryToRead, ReadEntry, ReadPlace},
+    record::{RecordChange, RecordIntent},
+    repository::{self, StoredObjects},
+    round::{TwoWayOutcome, TwoWayRound, UserAnswer},
+    scan::{FolderScan, ScanScope},
+};
+use crate::sync::{FolderSyncError, Result, guard::DeletionCounts};
+
+/// How long files are read for one version. It doubles during a long first sync, each part of which outlasts a restart.
+pub(super) const MIN_READ_TIME: Duration = Duration::from_secs(20);
+const MAX_READ_TIME: Duration = Duration::from_secs(600);
+
+/// What was read of the disk.
+#[derive(Default)]
+pub(super) struct FoundChanges {
+    pub(super) scan: FolderScan,
+    /// The entries to read, each with the index of its directory.
+    pub(super) changed: Vec<(usize, String)>,
+    /// The displaced files to read.
+    pub(super) changed_slots: Vec<u64>,
+    /// The number of changes that are left for later, such as side effects that wait for a connection.
+    pub(super) waiting: u64,
+    /// Whether the changes must lose their conflicts.
+    pub(super) yields: bool,
+    displaced: Vec<(u64, ReadEntry)>,
+    /// Whether some files are not read yet. A vanished one may be among them.
+    has_more: bool,
+    /// Set if all chunks of the files that were read have just been sent.
+    sent: Option<SentCopies>,
+}
+
+/// The entries that a reading has come to, and their copies if all chunks were sent.
+pub(super) type ReadResults = (Vec<(EntryToRead, io::Result<ReadEntry>)>, Option<SentCopies>);
+
+impl TwoWayRound<'_> {
+    pub(super) async fn send(&mut self, outcome: &mut TwoWayOutcome) -> Result<()> {
+        let has_base = self.recall_base().await;
+        let mut found = self.find_changes().await?;
+        if let Some(transfer) = &self.order.overtakes {
+            // A partial scan must not end the guard's question.
+            found.has_more = transfer.leave_small_changes(&mut found) || self.worker.record.deletions_wait;
+        }
+        self.recognise_stored(&mut found.scan, &mut found.changed).await?;
+        if lock(&self.folder.0).record.is_new() && !has_base && !self.order.has_consent {
+            let counts = FirstContact::of(&found.scan, &self.snapshot.layout);
+            if counts.needs_consent() {
+                return Err(FolderSyncError::Differs {
+                    path: self.worker.record.path(),
+                    name: self.worker.record.name.clone(),
+                    counts,
+                });
+            }
+        }
+        self.folder.with(|folder| folder.flush(HashSet::new())).await?;
+        self.worker.save().await?;
+
+        self.resend_lost().await;
+        if let Some(finished) = self.store(&mut found).await? {
+            // Other rounds have changed the record since the scan.
+            let key = self.snapshot.reader.key();
+            if !self.catch_up().await? || self.snapshot.reader.key() != key {
+                return Err(FsError::Changed(self.worker.record.name.clone()).into());
+            }
+            found = self.find_changes().await?;
+            finished.carry_into(&mut found, &mut lock(&self.folder.0));
+            found.has_more = !found.changed.is_empty() || !found.changed_slots.is_empty();
+            found.waiting += found.changed.len() as u64;
+        }
+        let waiting = found.waiting;
+        tracing::debug!(waiting, "stored the files");
+        outcome.has_more = found.has_more;
+        outcome.receipt = self.commit(found).await?;
+        tracing::debug!(is_news = outcome.receipt.is_some(), "committed");
+        let folder = &mut *lock(&self.folder.0);
+        folder.findings.unsent = waiting + self.worker.busy.paths().len() as u64;
+        folder.must_scan &= outcome.has_more;
+        Ok(())
+    }
+
+    /// Scans, and finds the entries that are to be read now.
+    async fn find_changes(&mut self) -> Result<FoundChanges> {
+        self.update_patterns().await?;
+        let began = Instant::now();
+        let mut found = FoundChanges { scan: self.scan().await?, ..FoundChanges::default() };
+        if found.scan.is_whole {
+            self.worker.direction.withheld = found.scan.withheld_entries();
+        }
+        let closed = self.order.closed.clone();
+        let layout = self.snapshot.layout.clone();
+        let compared = self.folder.with(move |folder| {
+            found.changed = folder.changed_files(&found.scan, &closed, &layout);
+            found.changed_slots = folder.examine_displaced(0);
+            let gone = found.scan.gone_files(&folder.record).count();
+            folder.findings.unsent = (found.changed.len() + found.changed_slots.len() + gone) as u64;
+            Ok(found)
+        });
+        let found = compared.await?;
+        self.search_time = self.search_time.max(began.elapsed());
+        let mut found = self.settle_side_effects(found).await?;
+        tracing::debug!(directories = found.scan.directories.len(), changed = found.changed.len(), "scanned");
+        self.postpone_busy(&found.scan, &mut found.changed);
+        Ok(found)
+    }
+
+    /// Begins a new record at the version that the folder came from, and returns whether there is one.
+    async fn recall_base(&self) -> bool {
+        if !lock(&self.folder.0).record.is_new() {
+            return false;
+        }
+        let Some(id) = folder_base::identify_async(&self.worker.record.path()).await else { return false };
+        let base = self.worker.direction.name.base_of(&id, &self.snapshot).await;
+        base.inspect(|base| lock(&self.folder.0).record.begin_at(base, &self.snapshot.layout)).is_some()
+    }
+
+    async fn scan(&self) -> Result<FolderScan> {
+        let mut scope = ScanScope::whole(self.snapshot.layout.clone());
+        scope.distrusted.extend(self.order.closed.iter().cloned());
+        let changed = self.order.changed.clone();
+        let scanned = self.folder.with(move |folder| {
+            if !folder.must_scan {
+                scope.changed = changed;
+            }
+            if scope.changed.is_empty() {
+                return Ok(FolderScan::default());
+            }
+            scope.is_quick = !scope.changed.is_everything();
+            let mut scan = folder.scan(&scope)?;
+            scope.is_quick = false;
+            if scan.is_whole && folder.end_idle_patterns(&scan) {
+                scan = folder.scan(&scope)?;
+            }
+            // What is missing may have moved to a part that was not listed, or was listed before the move.
+            let meanwhile = lock(&folder.filter.inbox.pending).paths.clone();
+            let misses =
+                scan.gone_files(&folder.record).next().is_some() || !scan.gone_directories(&folder.record).is_empty();
+            if misses && !(meanwhile.is_empty() && scan.unlisted.is_empty()) {
+                scope.changed.merge(meanwhile);
+                scan = folder.scan(&scope)?;
+            }
+            folder.findings.revisit.extend(scan.unlisted.clone());
+            Ok(scan)
+        });
+        Ok(scanned.await?)
+    }
+
+    /// Leaves the files that are being written for a later round, for a while.
+    fn postpone_busy(&mut self, scan: &FolderScan, changed: &mut Vec<(usize, String)>) {
+        if scan.directories.is_empty() {
+            return;
+        }
+        let before = mem::take(&mut self.worker.busy);
+        changed.retain(|(index, name)| {
+            let scanned = &scan.directories[*index];
+            let file = &scanned.files[name];
+            let is_busy = file.is_busy && self.order.is_hurried;
+            !is_busy || !self.worker.busy.postpone(child_path(&scanned.path, name), file.size, &before)
+        });
+    }
+
+    /// Hashes the new files that may equal stored ones. Those that do are not sent.
+    async fn recognise_stored(&self, scan: &mut FolderScan, changed: &mut Vec<(usize, String)>) -> Result<()> {
+        let twins = stored_twins(&lock(&self.folder.0).record, scan, &self.snapshot.layout, changed);
+        let unproven: Vec<_> = twins
+            .keys()
+            .filter(|(index, name)| {
+                !self.worker.direction.must_store.contains(&child_path(&scan.directories[*index].path, name))
+            })
+            .map(|file| EntryToRead::scanned(scan, file))
+            .collect();
+        for (job, read) in self.read(scan, unproven, false).await?.0 {
+            if let (ReadPlace::Scanned(index), Ok(read)) = (job.place, read)
+                && twins[&(index, job.name.clone())].contains(&read.content.id)
+            {
+                scan.directories[index].files.entry(job.name).and_modify(|file| file.read = Some(read.into()));
+            }
+        }
+        changed.retain(|(index, name)| scan.directories[*index].files[name].read.is_none());
+        Ok(())
+    }
+
+    /// Stores the changed files, small ones first. Returns them instead if other rounds have overtaken that.
+    async fn store(&mut self, found: &mut FoundChanges) -> Result<Option<FinishedReads>> {
+        let mut changed = mem::take(&mut found.changed);
+        let size = |(index, name): &(usize, String)| found.scan.directories[*index].files[name].size;
+        changed.sort_by_cached_key(|file| size(file) >> 24);
+        let bytes: u64 = changed.iter().map(size).sum();
+        self.order.progress.send_modify(|progress| progress.total_bytes = Some(progress.bytes + bytes));
+        let mut jobs: Vec<_> = found.changed_slots.iter().copied().map(EntryToRead::displaced).collect();
+        for file in &changed {
+            let mut job = EntryToRead::scanned(&found.scan, file);
+            job.objects = self.stored_objects(&found.scan, file.0, &file.1).await.unwrap_or_default();
+            jobs.push(job);
+        }
+        let mut unsent = jobs.len() as u64;
+        if unsent > 0 {
+            self.worker.view.send_modify(|view| view.show_work(unsent));
+        }
+        let reuses_objects = jobs.iter().any(|job| !job.objects.is_empty());
+        let reading = self.read(&found.scan, jobs, true);
+        let describe = |folder: &OpenFolder| LongTransfer::upload(&folder.record, &found.scan, &changed);
+        let (read, overtaken) = match found.changed_slots.is_empty() {
+            true => self.let_others_pass(reading, describe).await?,
+            false => (reading.await, None),
+        };
+        let (done, sent) = read?;
+        let is_cut_short = (done.len() as u64) < unsent;
+        if self.order.overtakes.is_none() {
+            let read_time = &mut self.worker.direction.read_time;
+            *read_time = if is_cut_short { (2 * *read_time).min(MAX_READ_TIME) } else { MIN_READ_TIME };
+        }
+        if let Some(transfer) = overtaken {
+            return Ok(Some(FinishedReads::new(transfer, &found.scan, done)));
+        }
+        found.sent = sent.filter(|_| !reuses_objects);
+        found.has_more |= is_cut_short;
+        let findings = &mut lock(&self.folder.0).findings;
+        for (EntryToRead { place, name, .. }, read) in done {
+            unsent -= u64::from(read.is_ok());
+            match (place, read) {
+                (ReadPlace::Displaced(slot), Ok(read)) => found.displaced.push((slot, read)),
+                (ReadPlace::Displaced(_), Err(why)) => {
+                    findings.skip(&[TWO_WAY_DIRECTORY.to_owned()], &name, reason(&why))
+                }
+                (ReadPlace::Scanned(index), read) => {
+                    let scanned = &mut found.scan.directories[index];
+                    match read {
+                        Ok(read) => drop(scanned.files.entry(name).and_modify(|file| file.read = Some(read.into()))),
+                        Err(why) if why.kind() == io::ErrorKind::NotFound => findings.look_again(&scanned.path, &name),
+                        Err(why) => findings.skip(&scanned.path, &name, reason(&why)),
+                    }
+                }
+            }
+        }
+        found.waiting += unsent;
+        Ok(None)
+    }
+
+    /// Returns the objects that the state has of a repository, which need not be read again.
+    async fn stored_objects(&self, scan: &FolderScan, index: usize, name: &str) -> Option<StoredObjects> {
+        let scanned = Some(&scan.directories[index]).filter(|of| of.files[name].kind == StateKind::Repository)?;
+        let id = lock(&self.folder.0).record.directory(scanned.key?).note.id();
+        let stored = self.snapshot.layout.state.directories.get(&id)?.named(name).into_iter().next()?;
+        let members = self.snapshot.reader.list(stored.content.node).await.ok()?;
+        Some(repository::stored_objects(&self.snapshot.reader, &members).await)
+    }
+
+    pub(super) fn read(
+        &self,
+        scan: &FolderScan,
+        jobs: Vec<EntryToRead>,
+        is_stored: bool,
+    ) -> BoxFuture<'static, Result<ReadResults>> {
+        if jobs.is_empty() {
+            return std::future::ready(Ok((Vec::new(), None))).boxed();
+        }
+        let ingest = self.worker.deps.ingest.clone();
+        let profile = match self.snapshot.reader.key() {
+            Some(key) => DagProfile::STANDARD.with_key(key),
+            None => DagProfile::STANDARD,
+        };
+        let feed = Arc::new(Mutex::new(EntryFeed {
+            disk: lock(&self.folder.0).disk.clone(),
+            directories: scan.directories.iter().map(|scanned| (scanned.path.clone(), scanned.identity)).collect(),
+            cursor: DirectoryCursor::default(),
+            profile: profile.clone(),
+            scratch: scratch(ingest.data_dir()),
+            is_stored,
+            deadline: is_stored.then(|| std::time::Instant::now() + self.worker.direction.read_time),
+            view: self.worker.view.clone(),
+            waiting: jobs.into(),
+            open: None,
+            done: Vec::new(),
+        }));
+        let replication =
+            is_stored.then_some(ReplicationOptions { wanted: self.snapshot.replicas, wait: None, local: false });
+        let name = self.worker.record.name.clone();
+        let pace = self.pace.clone();
+        let progress = self.order.progress.clone();
+        async move {
+            let sent = ingest.stage_files(feed.clone(), &name, profile, replication, pace, &progress).await?;
+            Ok((mem::take(&mut lock(&feed).done), sent))
+        }
+        .boxed()
+    }
+
+    fn guard(&mut self, losses: &FolderLosses, found: &FoundChanges) -> LossHandling {
+        let worker = &mut *self.worker;
+        if found.has_more || found.scan.directories.is_empty() {
+            return LossHandling::Wait;
+        }
+        worker.guard.vanished = losses.count();
+        let counts = DeletionCounts {
+            vanished: losses.count(),
+            deleted_lately: worker.guard.deleted_lately(),
+            left: losses.left,
+        };
+        let handling = match self.order.answer {
+            Some(UserAnswer::Undo) => LossHandling::Undo,
+            Some(UserAnswer::Delete) => LossHandling::Commit,
+            _ if counts.must_wait(worker.record.deletions_wait) => LossHandling::Wait,
+            _ => LossHandling::Commit,
+        };
+        worker.record.deletions_wait = handling == LossHandling::Wait;
+        handling
+    }
+
+    /// Notes the commit in the record, makes it, and notes that.
+    async fn commit(&mut self, found: FoundChanges) -> Result<Option<Receipt>> {
+        let name = self.worker.direction.name.clone();
+        let mut commit = name.begin(&self.order.wishes).await?;
+        let now = commit.snapshot();
+        if now.reader.key() != self.snapshot.reader.key()
+            || !now.layout.state.seen.covers(&self.snapshot.layout.state.seen)
+        {
+            return Err(FsError::Changed(self.worker.record.name.clone()).into());
+        }
+        let layout = now.layout.clone();
+        let counted =
+            self.folder.with(move |folder| Ok((FolderLosses::of(&folder.record, &found.scan, &layout), found)));
+        let (mut losses, mut found) = counted.await?;
+        let handling = self.guard(&losses, &found);
+        if handling == LossHandling::Wait && !found.has_more && losses.count() > 0 {
+            let record = &lock(&self.folder.0).record;
+            losses.hold_back_checkouts(record, &mut found.scan);
+            // A file that has moved there must wait for its new name.
+            losses = FolderLosses::of(record, &found.scan, &now.layout);
+        }
+        let deleted = if handling == LossHandling::Commit { losses.count() } else { 0 };
+        commit.sent = found.sent;
+        let mut write = commit.write();
+        let planned = self.folder.with(move |folder| {
+            let (record, scan) = (&folder.record, &found.scan);
+            // At a first contact, an outdated file must become the conflict copy.
+            let yields = found.yields || !record.is_joined;
+            if yields && !scan.directories.iter().any(|scanned| has_moved(record, scan, scanned)) {
+                write.yield_to_base(rand::random());
+            }
+            let mut plan = CommitPlan::new(record, &now.layout, write, handling);
+            plan.add_found(scan);
+            found.displaced.iter().for_each(|(slot, read)| plan.add_displaced(*slot, read));
+            plan.add_losses(losses);
+            plan.changes.extend((!record.is_joined && !found.has_more).then_some(RecordChange::Joined));
+            folder.findings.revisit.extend(plan.revisit.clone());
+            Ok((plan.write, plan.changes, plan.revisit))
+        });
+        let (write, changes, revisit) = planned.await?;
+        self.worker.direction.must_store = revisit.into_iter().collect();
+        let prepared = commit.prepare(write);
+        let layout = prepared.layout.clone();
+        let has_changes = !changes.is_empty();
+        if has_changes {
+            self.intend(&layout, changes).await?;
+        }
+        let receipt = prepared.commit().await?;
+        if has_changes {
+            let noted = self.folder.with(|folder| {
+                folder.record.change(RecordChange::Committed);
+                Ok(())
+            });
+            noted.await?;
+        }
+        match self.order.answer {
+            Some(UserAnswer::Delete) => self.worker.guard.confirm(),
+            _ => self.worker.guard.count_deleted(deleted),
+        }
+        self.snapshot.layout = layout;
+        self.snapshot.is_published = true;
+        Ok(receipt)
+    }
+
+    async fn intend(&self, layout: &StateLayout, changes: Vec<RecordChange>) -> io::Result<()> {
+        let seen = layout.state.seen.beyond(&lock(&self.folder.0).record.seen);
+        let noted = self.folder.with(move |folder| {
+            folder.record.change(RecordChange::Intent(Some(RecordIntent::Commit(seen, changes))));
+            folder.flush(HashSet::new())
+        });
+        noted.await
+    }
+}

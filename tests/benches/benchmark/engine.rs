@@ -1,0 +1,177 @@
+//! What two-way folders cost. Of three machines, the first two have the folders.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    thread::sleep,
+    time::Duration,
+};
+
+use p2p_tests::process::{
+    Daemon, ScratchDir,
+    link::WanLink,
+    utf8,
+    wait::{check, poll_until},
+};
+
+use crate::{
+    Setup,
+    commands::{command, output, seconds},
+    figures::{Figures, MIB, row},
+    input::{make_file, make_files, nested_folder},
+    network::Network,
+};
+
+#[derive(clap::Args)]
+pub struct EngineOptions {
+    /// The tree whose copy `memory` syncs, by its whole path [default: generated files]
+    #[arg(long)]
+    tree: Option<PathBuf>,
+    /// The number of generated files
+    #[arg(short, long, default_value_t = 20_000)]
+    files: u64,
+    #[arg(value_enum, default_values = ["memory", "calls", "folders", "film"])]
+    parts: Vec<EnginePart>,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum EnginePart {
+    /// Resident memory two minutes after a first sync and a save on each side
+    Memory,
+    /// All system calls of a daemon during a first sync, counted by strace
+    Calls,
+    /// Saves in 20 folders in turn
+    Folders,
+    /// Small saves while 60 MiB go up a line of 8 Mbit/s
+    Film,
+}
+
+const FILES_PER_FOLDER: u64 = 100;
+/// After many writes, a store compacts its index for a while.
+const HOUSEKEEPING: Duration = Duration::from_secs(120);
+const QUIET: Duration = Duration::from_secs(2);
+const PATIENCE: Duration = Duration::from_secs(600);
+
+pub fn run(setup: Setup, options: &EngineOptions) {
+    for part in &options.parts {
+        let work = ScratchDir::new("engine");
+        match part {
+            EnginePart::Memory => memory(setup, &work, options),
+            EnginePart::Calls => calls(setup, &work),
+            EnginePart::Folders => many_folders(setup, &work),
+            EnginePart::Film => film(setup, &work),
+        }
+    }
+}
+
+/// Returns the folders of both machines. The first has so many small `files`.
+fn make_pair(work: &ScratchDir, name: &str, files: u64) -> [PathBuf; 2] {
+    let folders = ["desk", "laptop"].map(|machine| work.join(machine).join(name));
+    fs::create_dir_all(&folders[0]).expect("a writable directory");
+    for number in 0..files / FILES_PER_FOLDER {
+        make_files(&nested_folder(&folders[0], number), "small", FILES_PER_FOLDER, 100);
+    }
+    folders
+}
+
+fn sync(node: &Daemon, folder: &Path) {
+    output(node.command(["sync", "--two-way", utf8(folder)]));
+}
+
+/// Returns the seconds until a save on one `side` is on the other.
+fn save(folders: &[PathBuf; 2], side: usize) -> f64 {
+    let [here, there] = [side, 1 - side].map(|side| folders[side].join("note"));
+    seconds(|| {
+        make_file(&here, 1000);
+        let has_arrived = || check(fs::read(&here).ok() == fs::read(&there).ok(), "not yet");
+        poll_until("the save has arrived", PATIENCE, Duration::from_millis(10), has_arrived);
+    })
+}
+
+fn memory(setup: Setup, work: &ScratchDir, options: &EngineOptions) {
+    let folders = make_pair(work, "docs", if options.tree.is_some() { 0 } else { options.files });
+    if let Some(tree) = &options.tree {
+        output(command("cp", ["-a", utf8(tree), utf8(&folders[0])]));
+    }
+    let network = Network::found(setup.program, 3);
+    let first = seconds(|| (0..2).for_each(|side| sync(&network[side], &folders[side])));
+    row("first sync, s; processor time, s", format!("{first:.0}; {:.0}", network.cpu_seconds()));
+    for side in 0..2 {
+        save(&folders, side);
+    }
+    sleep(HOUSEKEEPING);
+    network.settle(QUIET);
+    for (node, role) in network.nodes.iter().zip(["sender", "receiver", "machine without the folder"]) {
+        let resident = output(command("ps", ["-o", "rss=", "-p", &node.pid().to_string()]));
+        let kibibytes: u64 = resident.trim().parse().expect("a number");
+        row(&format!("MiB of the {role}: at rest; peak"), format!("{}; {}", kibibytes >> 10, node.peak_memory() / MIB));
+    }
+    row("then a save is on the other disk, s", format!("{:.2}", save(&folders, 1)));
+}
+
+fn calls(setup: Setup, work: &ScratchDir) {
+    const FILES: u64 = 5000;
+    let folders = make_pair(work, "docs", FILES);
+    let network = Network::found(setup.program, 3);
+    for (side, verb) in ["send", "receive"].into_iter().enumerate() {
+        let pid = network[side].pid().to_string();
+        let counts = work.join(verb);
+        let mut strace =
+            command("strace", ["-qfc", "-U", "calls,name", "-S", "calls", "-o", utf8(&counts), "-p", &pid]);
+        let mut strace = strace.spawn().expect("strace is installed");
+        network.settle(QUIET);
+        sync(&network[side], &folders[side]);
+        network.settle(QUIET);
+        output(command("kill", ["-INT", &strace.id().to_string()]));
+        strace.wait().expect("it has started");
+        let counts = fs::read_to_string(counts).expect("strace has written its table");
+        let share = |line: &str| {
+            let (count, name) = line.trim().split_once(' ')?;
+            let share = count.parse::<f64>().ok()? / FILES as f64;
+            (share >= 0.5).then(|| format!("{name} {share:.1}"))
+        };
+        row(&format!("calls to {verb} a small file"), Vec::from_iter(counts.lines().filter_map(share)).join(", "));
+    }
+}
+
+fn many_folders(setup: Setup, work: &ScratchDir) {
+    const NAME: &str = "a save in one of 20 folders, s";
+    let network = Network::found(setup.program, 3);
+    let pairs = Vec::from_iter((0..20).map(|number| make_pair(work, &format!("docs{number}"), 500)));
+    for folders in &pairs {
+        (0..2).for_each(|side| sync(&network[side], &folders[side]));
+    }
+    network.settle(QUIET);
+    let mut figures = Figures::default();
+    for round in 0..setup.rounds {
+        pairs.iter().for_each(|folders| figures.record(NAME, save(folders, round % 2)));
+    }
+    row(NAME, figures.spread(NAME));
+}
+
+fn film(setup: Setup, work: &ScratchDir) {
+    let others = setup.program.cluster(2);
+    let line = WanLink::new(Duration::from_millis(10), 1_000_000);
+    let mut desk = setup.program.daemon();
+    for node in &others.nodes {
+        desk = desk.bootstrap_address(format!("/ip4/127.0.0.1/tcp/{}", line.proxy_tcp(node.tcp_port())));
+    }
+    let desk = desk.start();
+    desk.wait_for_peers(2);
+    let folders = make_pair(work, "docs", FILES_PER_FOLDER);
+    sync(&desk, &folders[0]);
+    sync(&others[0], &folders[1]);
+    make_file(&work.join("film"), 60 * MIB);
+    let whole = seconds(|| {
+        fs::rename(work.join("film"), folders[0].join("film")).expect("a writable directory");
+        for round in 0..setup.rounds {
+            sleep(2 * QUIET);
+            if !folders[1].join("film").exists() {
+                let way = ["with", "against"][round % 2];
+                row(&format!("a save {way} the film, s"), format!("{:.1}", save(&folders, round % 2)));
+            }
+        }
+        poll_until("the film has arrived", PATIENCE, QUIET / 10, || check(folders[1].join("film").exists(), "not yet"));
+    });
+    row("the film, s", format!("{whole:.0}"));
+}

@@ -1,0 +1,64 @@
+//! Small changes beside a film, at 4 Mbit/s.
+
+use p2p_node::{net::simulated::LinkProfile, settings::MachineRole};
+
+use crate::{
+    household::{DESK, Household, PI, until},
+    machines::{Machine, NEAR},
+};
+
+const FILM: &str = "seq 3000000 >d/film";
+
+impl Household {
+    /// The Pi is light, so it fetches a file only once that is in a version.
+    async fn on_slow_lines() -> Self {
+        let mut home = Self::found_over(LinkProfile { bytes_per_second: 500_000, ..NEAR }, 3).await;
+        home.restart_with(PI, |settings| settings.role = MachineRole::Light).await;
+        home.sh(DESK, "put a 0; put b 0; put d/k 0");
+        home.sync(DESK).await;
+        home.sync(PI).await;
+        home
+    }
+
+    async fn until_changed(&self, machine: Machine, file: &str) {
+        until("the small change has arrived", async || self.sh(machine, &format!("cat {file}")) == "1").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_saves_pass_an_upload_in_both_directions() {
+    let mut home = Household::on_slow_lines().await;
+    let script = format!("{FILM}; put a 1");
+    tokio::join!(home.change(DESK, &script), async {
+        home.until_changed(PI, "a").await;
+        home.change(PI, "put b 1").await;
+        home.until_changed(DESK, "b").await;
+        assert!(home.stored_docs().await == "a=1 b=1 d/k=0", "the film came first");
+    });
+    assert!(home.meet().await.starts_with("a=1 b=1 d/film=1\n2\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_replaces_no_file_that_was_written_meanwhile() {
+    let mut home = Household::on_slow_lines().await;
+    let script = format!("{FILM}; put a 1");
+    tokio::join!(home.change(DESK, &script), async {
+        home.until_changed(PI, "a").await;
+        home.change(PI, "put d/film own; mv d e").await;
+    });
+    assert!(home.meet().await.ends_with("3000000 e/film(pi)=own e/k=0"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_download_lets_changes_pass_and_follows_them() {
+    for (change, films) in [("mv d e", "./e/film"), ("rm -r d", "")] {
+        let mut home = Household::on_slow_lines().await;
+        home.change(DESK, FILM).await;
+        until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record").await;
+        home.change(DESK, &format!("put a 1; {change}")).await;
+        home.until_changed(PI, "a").await;
+        assert_eq!(home.sh(PI, "find . -size +20M"), "", "the film came first");
+        home.meet().await;
+        assert_eq!(home.sh(PI, "find . -size +2M"), films);
+    }
+}
