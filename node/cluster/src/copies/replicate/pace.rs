@@ -6,7 +6,6 @@ use std::{
 };
 
 use p2p_node_util::lock;
-use p2p_protocol::MAX_CHUNK_BYTES;
 use tokio::{
     sync::{OwnedSemaphorePermit, RwLock, RwLockWriteGuard, Semaphore},
     time::Instant,
@@ -15,8 +14,8 @@ use tokio::{
 /// The window grows while chunks get their copies within this time, and shrinks otherwise. It exceeds the round trips
 /// and syncs of a chain of far peers, which a smaller window would not shorten.
 const TARGET_DELAY: Duration = Duration::from_secs(2);
-/// Two usual chunks with their seals, so that one is sent while the other is synced. The largest chunk fits too.
-const MIN_WINDOW_BYTES: usize = MAX_CHUNK_BYTES + (64 << 10);
+/// Three usual chunks with their seals, so that the link is busy while others are synced or passed on.
+const MIN_WINDOW_BYTES: usize = (3 << 20) + (64 << 10);
 /// No job has more in flight.
 const MAX_WINDOW_BYTES: usize = 32 << 20;
 
@@ -100,7 +99,7 @@ mod tests {
     async fn window_follows_the_link_and_a_hold_admits_nothing() {
         let pace = Arc::default();
         assert_eq!(window_after(&pace, Duration::from_millis(10)).await, 32);
-        assert_eq!(window_after(&pace, Duration::from_secs(1)).await, 2);
+        assert_eq!(window_after(&pace, Duration::from_secs(1)).await, 3);
         let held = pace.hold().await;
         assert!(pace.admit(1).now_or_never().is_none());
         drop(held);
