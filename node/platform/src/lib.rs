@@ -5,14 +5,18 @@
 //! cannot lead a walk out of its tree. The modules `unix` and `windows` export the same names.
 
 pub mod clock;
+pub mod consent;
 pub mod console;
 pub mod desktop;
 pub mod error;
+mod git_config;
 pub mod local_socket;
 pub mod machine;
+mod marks;
 mod names;
 pub mod network;
 mod open_files;
+mod polled_files;
 pub mod privacy;
 pub mod process;
 pub mod service;
@@ -35,8 +39,10 @@ pub use self::unix::*;
 #[cfg(windows)]
 pub use self::windows::*;
 pub use self::{
+    git_config::GitDisk,
     names::{is_device_name, is_reserved_character},
     open_files::OpenFiles,
+    polled_files::{PolledFiles, WATCH_MISSES_OPEN_FILES},
     status::{ExtendedAttributes, FileId, FileKind, FileStatus, FileSystemSpace, FileTime},
 };
 

@@ -1,5 +1,6 @@
 //! The user's own daemon as a service that starts at login.
 
+mod launchd;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]
@@ -11,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+pub use self::launchd::LaunchdJob;
 #[cfg(unix)]
 pub use self::unix::*;
 #[cfg(windows)]
@@ -20,6 +22,11 @@ use crate::error::{PlatformError, Result};
 const NAME: &str = "p2p-node";
 /// The folder of the mount markers. On macOS, [`NAME`] in the same place is the data directory.
 const MARKERS: &str = "p2p-node-service";
+/// In the data directory, on the systems without a journal.
+const LOG_FILE: &str = "daemon.log";
+const OLD_LOG_FILE: &str = "daemon.old.log";
+/// A longer log becomes the old one.
+const MAX_LOG_BYTES: u64 = 8 << 20;
 
 /// What a daemon tells its service manager.
 #[derive(Clone, Copy, Debug)]

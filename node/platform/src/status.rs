@@ -52,6 +52,9 @@ pub struct FileStatus {
     pub modified: FileTime,
     /// The last change of any kind, which they cannot.
     pub changed: FileTime,
+    /// Whether its content is only in a cloud, such as OneDrive or iCloud. Reading it would download it, or fail under
+    /// launchd. On macOS, a directory can be one too.
+    pub is_placeholder: bool,
 }
 
 impl FileStatus {

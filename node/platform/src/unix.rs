@@ -32,7 +32,7 @@ use rustix::{
 pub use self::{
     bulk_io::{evict_from_cache, preallocate, read_cached, start_writeback, write_vectored_at},
     dir::Dir,
-    handle::{FileHandle, SYNCS_TREES, sync_file},
+    handle::{FileHandle, SYNCS_TREES, sync_file, sync_file_in_batch},
     lease::has_writer,
     range_lock::{is_locked, is_write_locked, lock_for_reading, unlock_range},
     store_mount::{MOUNT_SUBTYPE, is_in_store_mount},
@@ -210,6 +210,10 @@ fn status_from(stat: &Stat) -> FileStatus {
         links: stat.st_nlink as u64,
         modified: (stat.st_mtime as i64, stat.st_mtime_nsec as u32),
         changed: (stat.st_ctime as i64, stat.st_ctime_nsec as u32),
+        #[cfg(target_os = "macos")]
+        is_placeholder: crate::marks::is_dataless(stat.st_flags),
+        #[cfg(not(target_os = "macos"))]
+        is_placeholder: false,
     }
 }
 

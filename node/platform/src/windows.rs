@@ -32,7 +32,7 @@ use windows_sys::Win32::{
 pub use self::{
     bulk_io::{PositionedIo, evict_from_cache, preallocate, read_cached, start_writeback, write_vectored_at},
     dir::Dir,
-    handle::{FileHandle, SYNCS_TREES, has_writer, is_held_open, sync_file},
+    handle::{FileHandle, SYNCS_TREES, has_writer, is_held_open, sync_file, sync_file_in_batch},
     range_lock::{is_locked, is_write_locked, lock_for_reading, unlock_range},
 };
 use crate::{FileStatus, FileSystemSpace, FileTime, privacy::windows::OwnerOnly, win32::check};

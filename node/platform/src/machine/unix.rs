@@ -1,6 +1,6 @@
-//! uname(2), machine-id(5) and sysfs.
+//! uname(2), machine-id(5), sysfs and pmset(1).
 
-use std::{fs, io, path::Path};
+use std::{fs, io, path::Path, process::Command};
 
 /// Returns the host name.
 pub fn host_name() -> String {
@@ -19,8 +19,30 @@ pub fn id() -> io::Result<Vec<u8>> {
 
 /// Whether the machine has a battery. A mouse has a battery too, which Linux lists with a scope.
 pub fn has_battery() -> bool {
+    if cfg!(target_os = "macos") {
+        let sources = Command::new("/usr/bin/pmset").args(["-g", "batt"]).output();
+        return sources.is_ok_and(|sources| lists_battery(&String::from_utf8_lossy(&sources.stdout)));
+    }
     let says = |supply: &Path, file, word| fs::read_to_string(supply.join(file)).is_ok_and(|text| text.trim() == word);
     let mut supplies =
         fs::read_dir("/sys/class/power_supply").into_iter().flatten().flatten().map(|entry| entry.path());
     supplies.any(|supply| says(&supply, "type", "Battery") && !says(&supply, "scope", "Device"))
+}
+
+/// Reads the power sources of a Mac. A UPS is among them, and does not make it a laptop.
+fn lists_battery(sources: &str) -> bool {
+    sources.lines().any(|line| line.trim_start().starts_with("-InternalBattery"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_macbook_has_a_battery_and_a_mac_with_a_ups_has_none() {
+        let mains = "Now drawing from 'AC Power'\n";
+        assert!(lists_battery(&format!("{mains} -InternalBattery-0 (id=7)\t64%; charging; present: true\n")));
+        assert!(!lists_battery(&format!("{mains} -Battery Backup 700 (id=8)\t100%; charged; present: true\n")));
+        assert!(!lists_battery(mains));
+    }
 }

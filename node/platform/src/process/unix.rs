@@ -2,13 +2,25 @@
 
 use std::{io, process::ExitCode, time::Duration};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::ProcessStats;
 
-/// Runs `main` with the usual 8 MiB of stack, which the main thread has.
+/// Runs `main` with the usual 8 MiB of stack, which the main thread has, and with enough open files.
 pub fn run_main(main: fn() -> ExitCode) -> ExitCode {
+    if let Some(raised) = raised_file_limit(getrlimit(Resource::Nofile)) {
+        let _stays_low = setrlimit(Resource::Nofile, raised);
+    }
     main()
+}
+
+/// macOS begins with 256 open files, for the store, the connections and the folders together.
+fn raised_file_limit(limit: Rlimit) -> Option<Rlimit> {
+    /// `OPEN_MAX` of macOS, which may refuse more even without a hard limit (setrlimit(2)).
+    const WANTED: u64 = 10_240;
+    let allowed = limit.maximum.unwrap_or(WANTED).min(WANTED);
+    (limit.current? < allowed).then_some(Rlimit { current: Some(allowed), ..limit })
 }
 
 /// The requests to stop: SIGINT, SIGTERM, and the SIGHUP of a terminal that is closed.
@@ -63,5 +75,19 @@ impl ProcessStats {
             resident_bytes: field(21) * page,
             open_files: std::fs::read_dir("/proc/self/fd")?.count() as u64,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_of_open_files_is_raised_as_far_as_allowed_and_never_lowered() {
+        let raised = |current, maximum| raised_file_limit(Rlimit { current, maximum })?.current;
+        assert_eq!(raised(Some(256), None), Some(10_240));
+        assert_eq!(raised(Some(256), Some(4096)), Some(4096));
+        assert_eq!(raised(Some(65_536), None), None);
+        assert_eq!(raised(None, None), None);
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use sd_notify::NotifyState;
 
-use super::{MARKERS, NAME, ServiceState, StartedService, as_text, this_program};
+use super::{LOG_FILE, MARKERS, NAME, ServiceState, StartedService, as_text, launchd::LOG_VARIABLE, this_program};
 use crate::{
     desktop::escape_markup,
     error::{PlatformError, Result},
@@ -167,7 +167,9 @@ fn property_list(program: &str, data_dir: &str, marker: &str) -> String {
   </array>
   <key>RunAtLoad</key><true/>
   <key>KeepAlive</key><dict><key>SuccessfulExit</key><false/></dict>
-  <key>StandardErrorPath</key><string>{data_dir}/daemon.log</string>
+  <key>StandardErrorPath</key><string>{data_dir}/{LOG_FILE}</string>
+  <key>EnvironmentVariables</key>
+  <dict><key>{LOG_VARIABLE}</key><string>{data_dir}/{LOG_FILE}</string></dict>
 </dict>
 </plist>
 "#

@@ -20,7 +20,9 @@ use windows_sys::Win32::{
     System::Threading::{CREATE_BREAKAWAY_FROM_JOB, DETACHED_PROCESS},
 };
 
-use super::{MARKERS, NAME, ServiceState, StartedService, as_text, this_program};
+use super::{
+    LOG_FILE, MARKERS, MAX_LOG_BYTES, NAME, OLD_LOG_FILE, ServiceState, StartedService, as_text, this_program,
+};
 use crate::error::{PlatformError, Result};
 
 const RUN_KEY: &str = r"Software\Microsoft\Windows\CurrentVersion\Run";
@@ -28,9 +30,6 @@ const RUN_KEY: &str = r"Software\Microsoft\Windows\CurrentVersion\Run";
 const MAX_COMMAND_UNITS: usize = 260;
 const OWN_KEY: &str = r"Software\p2p-node";
 const DATA_DIR_VALUE: &str = "DataDir";
-const LOG_FILE: &str = "daemon.log";
-/// A longer log is set aside at the next start.
-const MAX_LOG_BYTES: u64 = 8 << 20;
 
 /// Does nothing, since no manager watches the daemon.
 pub fn report_state(_state: ServiceState<'_>) {}
@@ -114,7 +113,7 @@ fn write_value(key: &str, name: &str, value: &str) -> Result<()> {
 fn open_log(data_dir: &Path) -> io::Result<File> {
     let path = data_dir.join(LOG_FILE);
     if path.metadata().is_ok_and(|log| log.len() > MAX_LOG_BYTES) {
-        let _in_use = fs::rename(&path, data_dir.join("daemon.old.log"));
+        let _in_use = fs::rename(&path, data_dir.join(OLD_LOG_FILE));
     }
     File::options().create(true).append(true).open(path)
 }

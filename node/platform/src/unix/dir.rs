@@ -15,7 +15,7 @@ use super::{
     FileHandle, READ, is_unsupported, kind_from, lease::open_past_lease, only_modified, os_str, raw_mode, space_from,
     status_from,
 };
-use crate::{FileKind, FileStatus, FileSystemSpace, FileTime};
+use crate::{FileKind, FileStatus, FileSystemSpace, FileTime, consent::directory_error};
 
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 const WRITE: OFlags = OFlags::RDWR.union(OFlags::NOFOLLOW).union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
@@ -38,12 +38,13 @@ impl Dir {
 
     /// Opens the directory that `path` leads to.
     pub fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self(rustix::fs::open(path, DIRECTORY, Mode::empty())?))
+        Ok(Self(rustix::fs::open(path, DIRECTORY, Mode::empty()).map_err(directory_error)?))
     }
 
     /// Opens a subdirectory, or `.` or `..`.
     pub fn open_directory(&self, name: impl AsRef<OsStr>) -> io::Result<Self> {
-        Ok(Self(rustix::fs::openat(self, name.as_ref(), DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?))
+        let opened = rustix::fs::openat(self, name.as_ref(), DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
+        Ok(Self(opened.map_err(directory_error)?))
     }
 
     /// Opens the directory that an entry leads to.
@@ -198,6 +199,11 @@ impl Dir {
         Ok(self.status_of("..")?.id.device != self.status()?.id.device)
     }
 
+    /// Does nothing, because a name that begins with a dot is hidden already.
+    pub fn hide(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns the room on its disk.
     pub fn disk_space(&self) -> io::Result<FileSystemSpace> {
         Ok(space_from(&rustix::fs::fstatvfs(self)?))
@@ -208,11 +214,12 @@ impl Dir {
         super::handle::if_supported(rustix::fs::fsync(self))
     }
 
-    /// As [`sync`](Self::sync), and also for all below it if the system [can](super::SYNCS_TREES).
+    /// As [`sync`](Self::sync), and also for all below it if the system [can](super::SYNCS_TREES). It always
+    /// covers the files of a [batch](super::sync_file_in_batch).
     pub fn sync_tree(&self) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         return super::handle::if_supported(rustix::fs::syncfs(self));
         #[cfg(not(target_os = "linux"))]
-        self.sync()
+        super::sync_file(&self.0.try_clone()?.into())
     }
 }

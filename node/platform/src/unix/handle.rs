@@ -107,6 +107,14 @@ pub fn sync_file(file: &File) -> io::Result<()> {
     }
 }
 
+/// Prepares a file to be made durable by the next [`Dir::sync_tree`](super::Dir::sync_tree) on its disk.
+///
+/// On macOS, `fsync` only hands the file to the drive. The slow step is to empty the drive's cache, and one F_FULLFSYNC
+/// does that for all files before it (fcntl(2)).
+pub fn sync_file_in_batch(file: &File) -> io::Result<()> {
+    if SYNCS_TREES { Ok(()) } else { if_supported(rustix::fs::fsync(file)) }
+}
+
 pub(super) fn if_supported(done: rustix::io::Result<()>) -> io::Result<()> {
     done.map_err(io::Error::from).or_else(|why| if is_unsupported(&why) { Ok(()) } else { Err(why) })
 }

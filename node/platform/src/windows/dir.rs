@@ -15,7 +15,9 @@ use std::{
 };
 
 use windows_sys::{
-    Wdk::Storage::FileSystem::{FILE_DIRECTORY_FILE, FILE_NON_DIRECTORY_FILE, FILE_OPEN_REPARSE_POINT},
+    Wdk::Storage::FileSystem::{
+        FILE_BASIC_INFORMATION, FILE_DIRECTORY_FILE, FILE_NON_DIRECTORY_FILE, FILE_OPEN_REPARSE_POINT,
+    },
     Win32::{
         Foundation::{GENERIC_READ, GENERIC_WRITE},
         Storage::FileSystem::{
@@ -30,7 +32,7 @@ use super::{
     nt::{self, NativeOpen},
     open_path, retry_while_open, sync_file, unsupported,
 };
-use crate::{FileKind, FileStatus, FileSystemSpace, FileTime};
+use crate::{FileKind, FileStatus, FileSystemSpace, FileTime, marks::WindowsAttributes};
 
 /// An open directory. No method follows a junction or symbolic link unless it says so.
 #[derive(Debug)]
@@ -241,7 +243,7 @@ impl Dir {
         unsupported()
     }
 
-    /// Returns up to `limit` entries in no order, each with its type.
+    /// Returns up to `limit` entries in no order, each with its type. Windows' own hidden junctions are left out.
     pub fn entries(&self, limit: usize) -> io::Result<Vec<(OsString, Option<FileKind>)>> {
         information::entries(&as_directory().again(&self.handle)?, limit)
     }
@@ -259,6 +261,13 @@ impl Dir {
     /// Returns whether a store is mounted on an entry. Only Linux mounts one.
     pub fn has_store_mounted_on(&self, _name: impl AsRef<OsStr>) -> bool {
         false
+    }
+
+    /// Hides it in Explorer, which shows names that begin with a dot. What is moved out of it is not hidden.
+    pub fn hide(&self) -> io::Result<()> {
+        let Some(hidden) = WindowsAttributes(self.handle.metadata()?.file_attributes()).hidden() else { return Ok(()) };
+        let fields = FILE_BASIC_INFORMATION { FileAttributes: hidden, ..Default::default() };
+        nt::set_basic_information(&self.handle, &fields)
     }
 
     /// Returns the room on its disk.

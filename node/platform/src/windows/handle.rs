@@ -93,6 +93,11 @@ pub fn sync_file(file: &File) -> io::Result<()> {
     synced.or_else(|why| if is_unsupported(&why) { Ok(()) } else { Err(why) })
 }
 
+/// Prepares a file to be made durable by [`Dir::sync_tree`](super::Dir::sync_tree), which does nothing for it here.
+pub fn sync_file_in_batch(file: &File) -> io::Result<()> {
+    sync_file(file)
+}
+
 /// Returns whether any program has the file open or mapped for writing, or `None` if the system cannot tell. `file`
 /// must be open for reading only.
 pub fn has_writer(file: &File) -> Option<bool> {

@@ -19,13 +19,11 @@ use windows_sys::{
 };
 
 use super::{TIME_STEP_NANOSECONDS, check, is_one_of, nt::check_status};
-use crate::{FileId, FileKind, FileStatus, FileSystemSpace, FileTime};
+use crate::{FileId, FileKind, FileStatus, FileSystemSpace, FileTime, marks::WindowsAttributes};
 
 /// From 1601, when Windows' file times begin, to 1970.
 const EPOCH_SECONDS: i64 = 11_644_473_600;
 const TICKS_PER_SECOND: i64 = 10_000_000;
-/// The bit of a reparse tag that marks a link. Compressed, deduplicated and cloud files have tags without it.
-const NAME_SURROGATE: u32 = 0x2000_0000;
 
 /// One page of a listing: at least 28 entries.
 #[repr(C, align(8))]
@@ -47,17 +45,6 @@ unsafe fn query<T>(file: &File, class: FILE_INFO_BY_HANDLE_CLASS, into: &mut T) 
     let bytes = size_of::<T>() as u32;
     // SAFETY: the handle is open, and the call writes no more than `bytes`.
     check(unsafe { GetFileInformationByHandleEx(file.as_raw_handle(), class, ptr::from_mut(into).cast(), bytes) })
-}
-
-fn kind_from(attributes: u32, tag: u32) -> FileKind {
-    // A reparse point whose tag is not reported may lead anywhere.
-    if attributes & FILE_ATTRIBUTE_REPARSE_POINT != 0 && (tag & NAME_SURROGATE != 0 || tag == 0) {
-        FileKind::Junction
-    } else if attributes & FILE_ATTRIBUTE_DIRECTORY != 0 {
-        FileKind::Directory
-    } else {
-        FileKind::File
-    }
 }
 
 fn time_from(ticks: i64) -> FileTime {
@@ -84,7 +71,8 @@ pub(super) fn status(file: &File) -> io::Result<FileStatus> {
         }
     }
     let join = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
-    let kind = kind_from(found.dwFileAttributes, reparse.ReparseTag);
+    let attributes = WindowsAttributes(found.dwFileAttributes);
+    let kind = attributes.kind(reparse.ReparseTag);
     let size = join(found.nFileSizeHigh, found.nFileSizeLow);
     Ok(FileStatus {
         kind,
@@ -101,6 +89,7 @@ pub(super) fn status(file: &File) -> io::Result<FileStatus> {
         modified: time_from(times.LastWriteTime),
         // FAT has no time of change.
         changed: time_from(if times.ChangeTime == 0 { times.LastWriteTime } else { times.ChangeTime }),
+        is_placeholder: attributes.is_placeholder(),
     })
 }
 
@@ -130,8 +119,9 @@ fn parse_page(mut page: &[u8], entries: &mut Vec<(OsString, Option<FileKind>)>) 
         let name = OsString::from_wide(&Vec::from_iter(units.iter().copied().map(u16::from_le_bytes)));
         // A reparse point has its tag in this field (MS-FSCC, FileFullDirectoryInformation).
         let tag = field(offset_of!(FILE_FULL_DIR_INFO, EaSize))?;
-        if name != "." && name != ".." {
-            entries.push((name, Some(kind_from(field(offset_of!(FILE_FULL_DIR_INFO, FileAttributes))?, tag))));
+        let attributes = WindowsAttributes(field(offset_of!(FILE_FULL_DIR_INFO, FileAttributes))?);
+        if name != "." && name != ".." && !attributes.is_system_junction(tag) {
+            entries.push((name, Some(attributes.kind(tag))));
         }
         match field(offset_of!(FILE_FULL_DIR_INFO, NextEntryOffset))? {
             0 => return Some(()),

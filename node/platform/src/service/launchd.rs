@@ -1,0 +1,85 @@
+//! What a daemon does itself under launchd, which neither cuts a log nor tells one failure from another.
+
+use std::{
+    env,
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    thread,
+    time::Duration,
+};
+
+use super::{MAX_LOG_BYTES, OLD_LOG_FILE};
+
+/// The property list sets it to the file that standard error goes to.
+pub(super) const LOG_VARIABLE: &str = "P2P_LAUNCHD_LOG";
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(600);
+
+/// This daemon as a job of launchd.
+pub struct LaunchdJob {
+    log: PathBuf,
+}
+
+impl LaunchdJob {
+    /// Returns `None` if the daemon was started in another way.
+    pub fn current() -> Option<Self> {
+        env::var_os(LOG_VARIABLE).map(|log| Self { log: log.into() })
+    }
+
+    /// Limits the log's size until the process ends.
+    pub fn limit_log(&self) {
+        // A daemon that fails at each start may end before the thread has run.
+        let _tried_again = cut_log(&self.log);
+        let log = self.log.clone();
+        let _cut_at_next_start = thread::Builder::new().spawn(move || {
+            loop {
+                thread::sleep(LOG_CHECK_INTERVAL);
+                let _tried_again = cut_log(&log);
+            }
+        });
+    }
+
+    /// launchd restarts the daemon after every exit code but 0, and no restart mends a bad setting.
+    pub fn exit_code(&self, code: u8) -> u8 {
+        const BAD_SETTING: u8 = 2;
+        if code == BAD_SETTING { 0 } else { code }
+    }
+}
+
+/// Standard error would follow a renamed file. launchd has opened it for appending, so it can be emptied instead.
+fn cut_log(log: &Path) -> io::Result<()> {
+    if log.metadata()?.len() <= MAX_LOG_BYTES {
+        return Ok(());
+    }
+    // A disk without room for the copy needs the cut all the more.
+    let _no_room = fs::copy(log, log.with_file_name(OLD_LOG_FILE));
+    File::options().write(true).open(log)?.set_len(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn every_failure_but_a_bad_setting_is_restarted() {
+        let job = LaunchdJob { log: PathBuf::new() };
+        assert_eq!([0, 1, 2, 3].map(|code| job.exit_code(code)), [0, 1, 0, 3]);
+    }
+
+    #[test]
+    fn a_long_log_is_set_aside_while_it_is_open() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let log = directory.path().join("daemon.log");
+        File::create(&log)?.set_len(MAX_LOG_BYTES)?;
+        let mut stderr = File::options().append(true).open(&log)?;
+        for line in ["old", "new"] {
+            cut_log(&log)?;
+            stderr.write_all(line.as_bytes())?;
+        }
+        assert_eq!(fs::read_to_string(&log)?, "new");
+        assert!(fs::read(directory.path().join(OLD_LOG_FILE))?.ends_with(b"old"));
+        Ok(())
+    }
+}
