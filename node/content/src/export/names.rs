@@ -26,7 +26,7 @@ const LINK_SUFFIX: &str = ".symlink";
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct NameRules {
     /// `a` and `A` are the same name.
-    folds_case: bool,
+    pub folds_case: bool,
     /// Composed and decomposed `é` are the same name.
     folds_unicode: bool,
     /// A final dot or space is dropped or refused.

@@ -271,9 +271,7 @@ impl FileOutput {
 
     fn finish(&self, file: &File, pieces: Vec<RecordedPiece>) -> io::Result<RecordedEntry> {
         let status = self.wanted.apply(file, self.modes.default_file_mode(), &self.unrestored)?;
-        if !platform::SYNCS_TREES {
-            platform::sync_file(file)?;
-        }
+        platform::sync_file_in_batch(file)?;
         Ok(RecordedEntry::file(self.cid, &status, self.wanted.metadata, pieces))
     }
 
