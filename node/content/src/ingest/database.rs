@@ -167,6 +167,10 @@ impl DatabaseCapture<'_> {
         }
         let mut files = vec![DatabaseFile { name: self.name.to_owned(), status, content, is_original }];
         for name in companions(self.name) {
+            // SQLite rebuilds the index, and Windows lets nobody read the bytes that are locked in it.
+            if name.ends_with(INDEX) && may_be_database(&status) {
+                continue;
+            }
             let file = match self.directory.open_file(&name) {
                 Err(why) if why.kind() == io::ErrorKind::NotFound || platform::is_other_kind(&why) => continue,
                 file => file?,

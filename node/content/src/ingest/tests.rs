@@ -57,11 +57,16 @@ async fn submit_all(
 struct IngestFixture {
     directory: tempfile::TempDir,
     sink: MemorySink,
+    has_placeholder: fn(&p2p_node_platform::Dir, &std::ffi::OsStr) -> bool,
 }
 
 impl IngestFixture {
     fn new() -> Self {
-        Self { directory: tempfile::tempdir().expect("a directory"), sink: MemorySink::default() }
+        Self {
+            directory: tempfile::tempdir().expect("a directory"),
+            sink: MemorySink::default(),
+            has_placeholder: |_, _| false,
+        }
     }
 
     fn path(&self) -> PathBuf {
@@ -93,7 +98,8 @@ impl IngestFixture {
         options: ReadOptions,
         previous: Arc<dyn PreviousVersion>,
     ) -> Result<SubmittedDag> {
-        let reader = TreeReader::open(path, "tree", options, Some(&self.data()))?;
+        let mut reader = TreeReader::open(path, "tree", options, Some(&self.data()))?;
+        reader.has_placeholder = self.has_placeholder;
         let reader = FallbackReader::new(reader, previous.clone());
         let (progress, _) = watch::channel(JobProgress::default());
         submit_all(
@@ -257,6 +263,45 @@ async fn unreadable_entry_keeps_its_previous_version() {
     assert_eq!(read.chunks, whole.chunks, "its chunks are listed");
     let [skipped] = read.outcome.skipped.as_slice() else { panic!("{:?}", read.outcome.skipped) };
     assert!(skipped.path == "tree/below/locked" && skipped.reason.ends_with("its previous version is kept"));
+}
+
+#[tokio::test]
+async fn a_placeholder_is_neither_read_nor_deleted() {
+    let mut tree = IngestFixture::new();
+    tree.write("below/locked", b"of last week");
+    let before = tree.add().await.expect("it can be read").outcome.link.cid;
+    let link = DagLink { cid: tree.names(&tree.names(&before)["below"])["locked"], size: 12, tsize: 12 };
+    for name in ["below/locked", "album/photo", "a.db", "a.db-wal"] {
+        tree.write(name, &[1; 512]);
+    }
+    tree.has_placeholder = |_, name| name == "locked" || name == "album" || name == "a.db";
+    let read = tree.add_after(&tree.path(), ReadOptions::default(), Arc::new(SingleFileVersion(link))).await;
+    let outcome = read.expect("a placeholder is no failure").outcome;
+    assert_eq!(tree.names(&outcome.link.cid).keys().collect::<Vec<_>>(), ["below"]);
+    assert_eq!(tree.names(&tree.names(&outcome.link.cid)["below"])["locked"], link.cid);
+    assert_eq!(outcome.notes, ["left out: 3 online-only items"]);
+}
+
+#[tokio::test]
+async fn a_placeholder_in_a_repository_or_as_a_log_is_named() {
+    let mut tree = IngestFixture::new();
+    for name in [".git/HEAD", ".git/refs/heads/main", ".git/objects/ab/cd", "a.db", "a.db-wal"] {
+        tree.write(name, &[1; 512]);
+    }
+    tree.has_placeholder = |_, name| name == "cd" || name == "a.db-wal";
+    let skipped = tree.add_at(&tree.path(), keeping_going()).await.expect("the rest is there").outcome.skipped;
+    assert_eq!(skipped.iter().map(|entry| &entry.path).collect::<Vec<_>>(), ["tree/.git/objects/ab/cd", "tree/a.db"]);
+}
+
+#[tokio::test]
+async fn the_index_of_a_database_is_left_out_and_a_namesake_is_not() {
+    let tree = IngestFixture::new();
+    tree.write("a.db", &[1; 512]);
+    for name in ["a.db-wal", "a.db-shm", "notes", "notes-shm", "posix-shm"] {
+        tree.write(name, b"text");
+    }
+    let names = tree.names(&tree.add().await.expect("it can be read").outcome.link.cid);
+    assert_eq!(names.keys().collect::<Vec<_>>(), ["a.db", "a.db-wal", "notes", "notes-shm", "posix-shm"]);
 }
 
 #[tokio::test]

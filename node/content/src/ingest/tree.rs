@@ -45,6 +45,7 @@ const MIN_RECORDED_BYTES: u64 = 1 << 20;
 const DRY_RUN_BATCH: usize = 1024;
 
 const CHANGED: &str = "it changed while it was read";
+const ONLINE_ONLY: &str = "it is online-only, but its git repository needs it; download it";
 const NOT_UTF8: &str = "its name is not UTF-8; rename it";
 
 /// A tree walk. Call [`read`](Self::read) until [`done`](Self::done).
@@ -80,6 +81,8 @@ pub(super) struct TreeReader {
     root: Option<(DagLink, ContentKind, Option<Cid>)>,
     pub(super) scan: Option<TreeScan>,
     pub(super) guide: Option<Arc<dyn WalkGuide>>,
+    /// Tests replace it, because only a cloud's driver can make a placeholder.
+    pub(super) has_placeholder: fn(&Dir, &OsStr) -> bool,
 }
 
 /// An entry of the current directory.
@@ -164,6 +167,7 @@ impl TreeReader {
             root: None,
             scan: None,
             guide: None,
+            has_placeholder: Dir::has_placeholder,
         })
     }
 
@@ -393,6 +397,7 @@ impl TreeReader {
             FileKind::File | FileKind::Directory | FileKind::Symlink if !is_top && entry.raw.to_str().is_none() => {
                 return self.failures.add(&self.display_path(&name), NOT_UTF8);
             }
+            FileKind::File | FileKind::Directory if self.is_placeholder(&entry.raw) => self.skip_placeholder(&name),
             FileKind::File => self.begin_file(&entry, &name, batch),
             FileKind::Directory => self.enter(&entry, &name, batch),
             FileKind::Symlink => self.read_link(&entry.raw, &name, batch),

@@ -10,6 +10,8 @@ pub(super) struct WalkStats {
     /// Content bytes; counted only in a dry run.
     pub(super) bytes: u64,
     pub(super) excluded: u64,
+    /// Files and directories whose content is only in a cloud.
+    pub(super) placeholders: u64,
     pub(super) mounts: u64,
     pub(super) own_data: bool,
     pub(super) store_mount: bool,
@@ -40,6 +42,7 @@ impl WalkStats {
             (self.pipes, "named pipe"),
             (self.devices, "device"),
             (self.junctions, "junction"),
+            (self.placeholders, "online-only item"),
             (self.mounts, "other file system"),
         ]
         .into_iter()

@@ -36,7 +36,7 @@ pub(super) struct ReadFrame {
     identity: FileId,
     pub(super) owner: (u32, u32),
     entries: vec::IntoIter<(OsString, Option<FileKind>)>,
-    /// The names beside which a database's journal or log is listed.
+    /// The names beside which a database's journal, log or index is listed.
     pub(super) logged: HashSet<String>,
     /// Listed names that were read together with their database.
     pub(super) taken: HashSet<String>,
@@ -139,7 +139,7 @@ impl TreeReader {
         }
         self.scan.iter_mut().for_each(|scan| scan.enter(name));
         let names = entries.iter().filter_map(|(name, _)| name.to_str());
-        let logged = names.filter_map(|name| database::LOGS.iter().find_map(|ending| name.strip_suffix(ending)));
+        let logged = names.filter_map(database::database_of);
         self.frames.push(ReadFrame {
             name: name.to_owned(),
             directory: Some(directory),

@@ -13,7 +13,7 @@ use p2p_protocol::{
     dag::{self, DagLink, EntryAttributes},
 };
 
-use super::{CHANGED, IngestBatch, TreeReader, UnreadableEntry, WalkEntry, WalkFinding, failure};
+use super::{CHANGED, IngestBatch, ONLINE_ONLY, TreeReader, UnreadableEntry, WalkEntry, WalkFinding, failure};
 use crate::{
     ingest::{
         database::{self, DatabaseCapture, DatabaseFile},
@@ -54,6 +54,26 @@ impl TreeReader {
 
     fn open_file(&self, raw: &OsStr) -> io::Result<File> {
         self.directory()?.map_or_else(|| platform::open_file(raw.as_ref()), |directory| directory.open_file(raw))
+    }
+
+    /// The top is never taken for one, because the user has asked for that very path.
+    pub(super) fn is_placeholder(&self, raw: &OsStr) -> bool {
+        matches!(self.directory(), Ok(Some(directory)) if (self.has_placeholder)(directory, raw))
+    }
+
+    /// Takes an entry from the previous version, because reading it would download it.
+    pub(super) fn skip_placeholder(&mut self, name: &str) -> io::Result<()> {
+        if self.repository.is_some() {
+            return Err(failure(ONLINE_ONLY));
+        }
+        // The logs on the disk would damage the database of the previous version.
+        let is_database = database::may_be_database(&self.status_of(name.as_ref())?)
+            && self.take_companions(name).iter().all(|other| other.kind == FileKind::File);
+        self.stats.placeholders += 1;
+        // A synced folder whose files are all in the cloud has not been emptied.
+        self.stats.files += u64::from(self.guide.is_some());
+        self.unreadable.push(UnreadableEntry { is_database, ..UnreadableEntry::new(name) });
+        Ok(())
     }
 
     fn is_postponed(&mut self, entry: &WalkEntry, name: &str, status: &FileStatus) -> bool {
@@ -149,16 +169,27 @@ impl TreeReader {
         self.finish_entry(name, link, kind, attributes);
     }
 
+    /// Keeps the walk from reading the files beside the database `name` on their own, and returns their statuses.
+    fn take_companions(&mut self, name: &str) -> Vec<FileStatus> {
+        let others: Vec<_> = database::companions(name).filter_map(|name| self.status_of(name.as_ref()).ok()).collect();
+        // An entry of another kind under one of these names is read as usual.
+        if others.iter().all(|other| other.kind == FileKind::File)
+            && let Some(frame) = self.frames.last_mut()
+        {
+            frame.taken.extend(database::companions(name));
+        }
+        others
+    }
+
     /// Takes a database with the files that belong to it, all from the disk or all from the previous version.
     fn begin_database(&mut self, entry: &WalkEntry, name: &str, in_place: bool) {
         self.database.clear();
-        let statuses = database::companions(name).filter_map(|name| self.status_of(name.as_ref()).ok());
-        let (own, others) = (self.status_of(&entry.raw).ok(), Vec::from_iter(statuses));
-        // An entry of another kind under one of these names is read as usual.
-        if others.iter().all(|other| other.kind == FileKind::File) {
-            self.frames.last_mut().into_iter().for_each(|frame| frame.taken.extend(database::companions(name)));
-        }
+        let own = self.status_of(&entry.raw).ok();
+        let others = self.take_companions(name);
         let previous = UnreadableEntry { is_database: true, ..UnreadableEntry::new(name) };
+        if database::LOGS.iter().any(|ending| self.is_placeholder([name, ending].concat().as_ref())) {
+            return self.record_failure_of(previous, "its log or journal is online-only; download that");
+        }
         let modified = others.iter().chain(&own).map(|file| file.modified).max();
         if own
             .zip(modified)
