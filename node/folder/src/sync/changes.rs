@@ -3,15 +3,18 @@
 use std::{
     collections::{BTreeSet, HashSet},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
+    thread,
+    time::Duration,
 };
 
 use notify::{
     Config, ErrorKind, Event, EventKind, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher as _,
     event::{AccessKind, AccessMode},
 };
+use p2p_node_content::ingest::{DATABASE_INDEX, database_of};
 use p2p_node_fs::tree::TreePath;
-use p2p_node_platform::{WATCHES_TREES, watch_defect};
+use p2p_node_platform::{PolledFiles, WATCH_MISSES_OPEN_FILES, WATCHES_TREES, watch_defect};
 use tokio::{sync::Notify, time::Instant};
 
 use super::{lock, patterns::KnownPatterns};
@@ -21,6 +24,8 @@ const MAX_PATHS: usize = 4096;
 
 /// Files with several names that get a watch of their own. A scan finds the changes of further ones.
 const MAX_WATCHED_FILES: usize = 4096;
+
+const DATABASE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The parts of a folder that may have changed: some paths, with all that is below them.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -116,6 +121,44 @@ impl ChangeInbox {
     }
 }
 
+/// Reports the commits of open databases where the watch misses them. Each commit writes a log or journal.
+#[derive(Default, Debug)]
+struct DatabasePoller(Mutex<PolledFiles>);
+
+impl DatabasePoller {
+    /// Polls until the result is dropped.
+    fn start(top: PathBuf, inbox: Arc<ChangeInbox>, interval: Duration) -> Arc<Self> {
+        let poller = Arc::default();
+        let weak: Weak<Self> = Arc::downgrade(&poller);
+        let _left_to_scans = thread::Builder::new().spawn(move || {
+            loop {
+                thread::sleep(interval);
+                let Some(poller) = weak.upgrade() else { return };
+                let paths = lock(&poller.0).poll();
+                inbox.receive(&top, &Event { paths, ..Event::default() });
+            }
+        });
+        poller
+    }
+
+    /// Begins to poll the logs and journals among `paths`. Blocks.
+    fn add(&self, paths: impl IntoIterator<Item = PathBuf>) {
+        for path in paths {
+            // Readers write to the index too.
+            if path.to_str().is_some_and(|path| database_of(path).is_some() && !path.ends_with(DATABASE_INDEX)) {
+                lock(&self.0).add(path);
+            }
+        }
+    }
+
+    /// Finds the databases that were open before the watch began. Blocks.
+    fn add_directory(&self, directory: &Path) {
+        if let Ok(entries) = directory.read_dir() {
+            self.add(entries.flatten().map(|entry| entry.path()));
+        }
+    }
+}
+
 /// The watches of one folder.
 #[derive(Debug)]
 pub(super) struct FolderWatcher {
@@ -125,14 +168,23 @@ pub(super) struct FolderWatcher {
     files: Mutex<HashSet<u64>>,
     /// The watcher, or why there is none.
     watcher: Mutex<Result<RecommendedWatcher, String>>,
+    databases: Option<Arc<DatabasePoller>>,
 }
 
 impl FolderWatcher {
     /// Creates a watcher that has no watches yet.
     pub(super) fn new(root: &Path, inbox: Arc<ChangeInbox>) -> Self {
         let top = root.to_owned();
+        let databases =
+            WATCH_MISSES_OPEN_FILES.then(|| DatabasePoller::start(top.clone(), inbox.clone(), DATABASE_POLL_INTERVAL));
+        let poller = databases.clone();
         let handler = move |event: notify::Result<Event>| match event {
-            Ok(event) if !event.need_rescan() => inbox.receive(&top, &event),
+            Ok(event) if !event.need_rescan() => {
+                if let Some(poller) = &poller {
+                    poller.add(event.paths.iter().cloned());
+                }
+                inbox.receive(&top, &event);
+            }
             _ => inbox.report([Vec::new()]),
         };
         // Without the mask, each scan would report its own reads.
@@ -141,15 +193,18 @@ impl FolderWatcher {
             .with_follow_symlinks(false);
         let watcher =
             RecommendedWatcher::new(handler, config).map_err(|why| format!("the system cannot watch it: {why}"));
-        Self { root: root.to_owned(), files: Mutex::default(), watcher: Mutex::new(watcher) }
+        Self { root: root.to_owned(), files: Mutex::default(), watcher: Mutex::new(watcher), databases }
     }
 
     /// Watches a directory that is about to be listed. If the system has no watch left, all are given back, because
     /// other programs need them too. Blocks.
     pub(super) fn watch(&self, directory: &[&str]) {
+        let path = directory.iter().fold(self.root.clone(), |path, name| path.join(name));
+        if let Some(databases) = &self.databases {
+            databases.add_directory(&path);
+        }
         let mut watcher = lock(&self.watcher);
         let Some(active) = watcher.as_mut().ok().filter(|_| !WATCHES_TREES || directory.is_empty()) else { return };
-        let path = directory.iter().fold(self.root.clone(), |path, name| path.join(name));
         let mode = if WATCHES_TREES { RecursiveMode::Recursive } else { RecursiveMode::NonRecursive };
         let Err(why) = active.watch(&path, mode) else { return };
         // On Linux, other errors concern one directory, which the scans still cover.
@@ -185,7 +240,7 @@ pub(super) fn changed_path(root: &Path, path: &Path) -> TreePath {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, thread::sleep, time::Duration};
+    use std::{fs, thread::sleep};
 
     use p2p_node_content::ingest::PatternList;
 
@@ -215,6 +270,25 @@ mod tests {
             sleep(Duration::from_millis(5));
         }
         assert_eq!(lock(&inbox.pending).paths.0, [vec!["letter".to_owned()]].into());
+        Ok(())
+    }
+
+    #[test]
+    fn the_log_of_a_database_is_polled_without_any_event() -> std::io::Result<()> {
+        let top = tempfile::tempdir()?;
+        let names = ["letter", "a.db-shm", "a.db-wal"];
+        let write_all = |text| names.iter().try_for_each(|name| fs::write(top.path().join(name), text));
+        write_all("")?;
+        let inbox = Arc::<ChangeInbox>::default();
+        let poller = DatabasePoller::start(top.path().to_owned(), inbox.clone(), Duration::from_millis(5));
+        poller.add_directory(top.path());
+        write_all("commit")?;
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while lock(&inbox.pending).paths.is_empty() {
+            assert!(Instant::now() < deadline, "the commit was not noticed");
+            sleep(Duration::from_millis(5));
+        }
+        assert_eq!(lock(&inbox.pending).paths.0, [vec!["a.db-wal".to_owned()]].into());
         Ok(())
     }
 
