@@ -68,7 +68,8 @@ async fn try_send(address: &AlertUrl, request: Builder, body: String) -> Result<
     let client = Client::builder(TokioExecutor::new());
     // Plain HTTP must work on a system without certificates.
     let response = if url.scheme() == "https" {
-        let tls = HttpsConnectorBuilder::new().with_provider_and_native_roots(aws_lc_rs::default_provider())?;
+        // Windows fetches a root certificate when it first verifies a chain, so its list of them is not enough.
+        let tls = HttpsConnectorBuilder::new().with_provider_and_platform_verifier(aws_lc_rs::default_provider())?;
         client.build(tls.https_only().enable_http1().wrap_connector(tcp)).request(request)
     } else {
         client.build(tcp).request(request)
