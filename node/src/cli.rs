@@ -72,6 +72,7 @@ use std::{ffi::OsString, panic::AssertUnwindSafe, process::ExitCode};
 use clap::{CommandFactory as _, Parser as _};
 use p2p_node_api::client::ApiClient;
 use p2p_node_local::error::{Error, Kind, Result};
+use p2p_node_platform::service::LaunchdJob;
 
 use self::{
     args::{Cli, CliCommand},
@@ -120,6 +121,10 @@ fn run(args: &[OsString]) -> u8 {
     if !matches!(cli.command, CliCommand::Daemon(_)) {
         logging::start(&cli.global, None);
     }
+    let launchd = LaunchdJob::current().filter(|_| matches!(cli.command, CliCommand::Daemon(_)));
+    if let Some(job) = &launchd {
+        job.limit_log();
+    }
     let json = cli.global.json;
     let outcome = match cli.command {
         CliCommand::Completions(arguments) => completions::run(arguments, Cli::command(), &mut Printer::new(json)),
@@ -127,10 +132,14 @@ fn run(args: &[OsString]) -> u8 {
         CliCommand::Daemon(arguments) => daemon::run(*arguments, &cli.global),
         command => run_client_command(command, &cli.global),
     };
-    match outcome {
+    let code = match outcome {
         Ok(()) | Err(CliFailure::StdoutClosed) => 0,
         Err(CliFailure::Reported(kind)) => kind.exit_code(),
         Err(CliFailure::Error(error)) => output::report(json, &error),
+    };
+    match launchd {
+        Some(job) => job.exit_code(code),
+        None => code,
     }
 }
 

@@ -18,7 +18,7 @@ use p2p_node_local::{
     settings::{CONFIG_FILE, MachineRole, PartialSettings, Settings, save_setting},
     system_service,
 };
-use p2p_node_platform::service::ServiceManager;
+use p2p_node_platform::{consent, service::ServiceManager};
 use serde::Serialize;
 
 use super::{
@@ -122,6 +122,9 @@ async fn install(
     }
     if global.quiet == 0 {
         note(&format!("the service takes its settings from {} alone", text::path(&config)));
+        if let Some(text) = consent::SERVICE_NOTE {
+            note(text);
+        }
         if is_asked && role.is_none() {
             let light = effect(&client, MachineRole::Light).await;
             note(&format!("on a small laptop, consider `p2p-node service install --role light`. {light}"));

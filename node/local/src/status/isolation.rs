@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use libp2p::{Multiaddr, multiaddr::Protocol};
 use p2p_node_cluster::peers::clock_check::WrongClock;
+use p2p_node_platform::consent::NO_NETWORK_BLOCK;
 
 use super::NodeStatus;
 use crate::node::LocalNode;
@@ -20,8 +21,10 @@ pub(super) fn isolation_reason(node: &LocalNode) -> Option<String> {
     if table.ever_connected || table.peers.values().any(|peer| peer.connected) {
         return None;
     }
-    let check = "check that a machine of the network runs and that no firewall blocks it, or give its address to \
-                 `p2p-node connect`";
+    let check = format!(
+        "check that a machine of the network runs and that {NO_NETWORK_BLOCK} blocks it, or give its address to \
+         `p2p-node connect`"
+    );
     let new_code = "the join code is outdated, or another network's; join again with the code that `p2p-node network \
                     code` prints there";
     let cause = match &table.refused_by {
