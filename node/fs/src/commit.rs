@@ -1,8 +1,9 @@
 //! Law 1: the one way in which a version is published and confirmed.
 //!
-//! A [`whole`] tree and a set of [`edits`] are stored in their own ways. Both end in [`Fs::publish`], which decides the
-//! policy and the retention, and in [`Fs::confirm`].
+//! A [`whole`] tree, a set of [`edits`] and a two-way state each make their tree, and hand it to the one [`body`].
+//! [`NewVersion::publish`] then decides the policy and the retention, and [`Fs::confirm`] tells the peers.
 
+mod body;
 mod edits;
 mod whole;
 
@@ -19,8 +20,9 @@ use p2p_protocol::{
 };
 
 pub(crate) use self::{
+    body::{BaseTrust, CommitTarget, VersionCommit},
     edits::{EditSource, QueuedEdits, deleted},
-    whole::{NewRoot, WholeTree},
+    whole::{NewRoot, WholeCommit, WholeTree},
 };
 use crate::{Fs, Result, retention::RetentionRule, tree::Placed};
 
@@ -92,8 +94,8 @@ pub(crate) struct NewVersion {
     pub(crate) writer: Option<SoleWriter>,
     /// Their policy is not set.
     pub(crate) terms: VersionTerms,
-    /// How older versions are dropped, unless the user asks for a count.
-    pub(crate) rule: RetentionRule,
+    /// How older versions are dropped, if not by the rule for this writer. A count from the user comes first.
+    pub(crate) rule: Option<RetentionRule>,
     /// The count of versions that the user asks for.
     pub(crate) keep: Option<u64>,
     /// Whether the user asks for modes and times, or for none.
@@ -107,19 +109,52 @@ pub(crate) struct NewVersion {
 }
 
 impl NewVersion {
-    pub(crate) fn new(draft: PublicationDraft, writer: Option<SoleWriter>, terms: VersionTerms) -> Self {
-        let rule = RetentionRule::of(writer.map(|writer| writer.kind), terms.is_edit);
+    fn new(draft: PublicationDraft, writer: Option<SoleWriter>, terms: VersionTerms) -> Self {
         Self {
             draft,
             writer,
             terms,
-            rule,
+            rule: None,
             keep: None,
             preserve: None,
             copies: None,
             copied: None,
             time: now_milliseconds(),
         }
+    }
+
+    /// Publishes a version. The caller holds the name's lock.
+    pub(crate) async fn publish(self, fs: &Fs) -> Result<Publication> {
+        let Self { mut draft, writer, terms, rule, keep, preserve, copies, copied, time } = self;
+        let catalogue = &fs.deps.catalogue;
+        let Some(name) = draft.name.clone() else { return Ok(catalogue.publish(draft).await?) };
+        // A data directory from a backup gets its later versions and their policy back first.
+        catalogue.wait_for_first_catch_up().await;
+        let shared = catalogue.writable(&name);
+        match fs.continued(&shared, &draft.parent) {
+            Some(line) => fs.update_copy_setting(line, copies).await?,
+            None => fs.end_copy_settings(&shared).await?,
+        }
+        let inherited = fs.inherited(&shared, &draft.parent).or(copied).unwrap_or_default();
+        let policy = NamePolicy { keep: keep.or(inherited.keep), preserve: preserve.unwrap_or(inherited.preserve) };
+        let rule = match keep {
+            Some(keep) => RetentionRule::Exactly(keep),
+            None => rule.unwrap_or(RetentionRule::of(writer.map(|writer| writer.kind), terms.is_edit)),
+        };
+        let wait = CopyWait { copies: None, local: terms.is_uncopied };
+        draft.keep = fs.retain(&name, fs.continued(&shared, &draft.parent), rule, policy, time, wait).await?;
+        let lineage = Lineage { writer, terms: Some(VersionTerms { policy, ..terms }), ..Lineage::default() };
+        // A user who asks for all versions does not mean to lose the oldest.
+        let has_count = keep.is_some_and(|keep| keep > 0);
+        let publish = async {
+            let publication = catalogue.publish_marked(draft, lineage, time).await?;
+            if has_count {
+                fs.end_retention(&name).await?;
+            }
+            Ok(publication)
+        };
+        // A nightly add that repeats its count only thins.
+        if has_count && keep != inherited.keep { fs.with_way_back(&name, publish).await } else { publish.await }
     }
 }
 
@@ -135,37 +170,6 @@ impl Fs {
             VersionParent::Everything => shared.active().map(|line| self.policy_of(line)).reduce(NamePolicy::stronger),
             _ => self.continued(shared, parent).map(|line| self.policy_of(line)),
         }
-    }
-
-    /// Publishes a version. The caller holds the name's lock.
-    pub(crate) async fn publish(&self, new: NewVersion) -> Result<Publication> {
-        let NewVersion { mut draft, writer, terms, rule, keep, preserve, copies, copied, time } = new;
-        let catalogue = &self.deps.catalogue;
-        let Some(name) = draft.name.clone() else { return Ok(catalogue.publish(draft).await?) };
-        // A data directory from a backup gets its later versions and their policy back first.
-        catalogue.wait_for_first_catch_up().await;
-        let shared = catalogue.writable(&name);
-        match self.continued(&shared, &draft.parent) {
-            Some(line) => self.update_copy_setting(line, copies).await?,
-            None => self.end_copy_settings(&shared).await?,
-        }
-        let inherited = self.inherited(&shared, &draft.parent).or(copied).unwrap_or_default();
-        let policy = NamePolicy { keep: keep.or(inherited.keep), preserve: preserve.unwrap_or(inherited.preserve) };
-        let rule = keep.map_or(rule, RetentionRule::Exactly);
-        let wait = CopyWait { copies: None, local: terms.is_uncopied };
-        draft.keep = self.retain(&name, self.continued(&shared, &draft.parent), rule, policy, time, wait).await?;
-        let lineage = Lineage { writer, terms: Some(VersionTerms { policy, ..terms }), ..Lineage::default() };
-        // A user who asks for all versions does not mean to lose the oldest.
-        let has_count = keep.is_some_and(|keep| keep > 0);
-        let publish = async {
-            let publication = catalogue.publish_marked(draft, lineage, time).await?;
-            if has_count {
-                self.end_retention(&name).await?;
-            }
-            Ok(publication)
-        };
-        // A nightly add that repeats its count only thins.
-        if has_count && keep != inherited.keep { self.with_way_back(&name, publish).await } else { publish.await }
     }
 
     /// Stores a receipt's publication on the storing peers nearest to its entry. A named entry also goes to enough

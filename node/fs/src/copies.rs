@@ -26,19 +26,6 @@ impl Fs {
         self.deps.baselines.query(version.name.as_deref(), &version.label, wait.replication(version.replicas))
     }
 
-    /// Returns whether the chunks of `version` need no renewal for a new version with this many copies.
-    pub(crate) fn trusts(&self, version: &Publication, replicas: u8) -> bool {
-        let live = self.deps.catalogue.version(&version.publisher, &version.key(), version.version);
-        live.is_some_and(|live| live.root == version.root)
-            && version.replicas >= replicas
-            && !version.terms().is_uncopied
-    }
-
-    /// Makes the copies of a head that is about to be edited, unless it can be trusted.
-    pub(crate) async fn copy_untrusted(&self, head: &Publication) -> Result<()> {
-        if self.trusts(head, head.replicas) { Ok(()) } else { self.renew(head, |_| true).await.map(drop) }
-    }
-
     /// Returns whether the machines that can be reached have all of a version, and makes the copies that it lacks. A
     /// writer that has the files sends them again otherwise. This costs a comparison with the neighbours if the
     /// version is this machine's baseline, and else a question for each chunk.

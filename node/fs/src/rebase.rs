@@ -7,11 +7,11 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
-use p2p_node_cluster::names::catalogue::{PublicationDraft, now_milliseconds};
+use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
     Cid, PeerId,
-    catalogue::{EntryKey, Publication, Timeline, VersionParent, VersionTerms},
+    catalogue::{EntryKey, Publication, Timeline, VersionParent},
     dag::{ChildLink, DirectoryEditor},
 };
 use serde::{Deserialize, Serialize};
@@ -19,10 +19,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     CopyWait, FsError, FsNotice, Receipt, Result,
-    commit::{EditSource, NewVersion},
+    commit::{CommitTarget, EditSource, NewVersion, VersionCommit},
     records::{self, UNSETTLED},
     retention::RetentionRule,
-    tree::{PathChange, Placed, StoredTree, TreeEdit, TreePath, apply_groups, diff},
+    tree::{PathChange, Placed, TreeEdit, TreePath, apply_groups, diff},
     volume::{Publisher, Volume},
 };
 
@@ -100,7 +100,7 @@ impl Volume {
         if version.is_on_disk {
             self.save_changes(&version, changes.unwrap_or_default()).await?;
         }
-        let published = self.fs.publish(new).await;
+        let published = new.publish(&self.fs).await;
         match &published {
             Ok(_) => publisher.unsettled.push(version),
             Err(_) => self.forget(vec![version]).await?,
@@ -327,7 +327,8 @@ impl Volume {
             Err(why) if fs.is_lost(&why) => {}
             renewed => return renewed.map(drop),
         }
-        let mut nodes = fs.nodes(&fs.open_version(own.clone())?);
+        let tree = fs.open_version(own.clone())?;
+        let mut nodes = fs.nodes(&tree);
         let mut groups = Vec::new();
         for change in self.changes_of(versions, own).await? {
             match change.new {
@@ -337,22 +338,12 @@ impl Volume {
         }
         let empty = nodes.write(DirectoryEditor::default()).await?.cid;
         let (nodes, root, _) = apply_groups(&nodes, empty, &groups, vec![Ok(Placed::default()); groups.len()]).await?;
-        let job = fs.begin_job(CopyWait::default().replication(own.replicas)).await?;
-        let StoredTree { listing, chunks, size } = fs.store_tree(&nodes, None, root.into(), (&job, false)).await?;
-        job.finish().await?;
-        let (root, parent) = (nodes.stored(root, 0).0, VersionParent::Edit(Box::new(own.clone())));
-        let draft = PublicationDraft {
-            root,
-            attributes: None,
-            size,
-            chunks,
-            listing,
-            parent,
-            ..PublicationDraft::repeating(own, 0)
-        };
-        let new = NewVersion::new(draft, own.lineage.writer, VersionTerms { is_edit: true, ..VersionTerms::default() });
+        let parent = VersionParent::Edit(Box::new(own.clone()));
+        let mut commit = VersionCommit::new(fs, CommitTarget::editing(&tree, parent, CopyWait::default()));
+        let (draft, _) = commit.store(&nodes, root.into(), own.kind).await?;
+        let new = commit.finish(draft, own.lineage.writer, true)?;
         // The earlier versions cannot be read.
-        let whole = fs.publish(NewVersion { rule: RetentionRule::Exactly(1), ..new }).await?;
+        let whole = NewVersion { rule: Some(RetentionRule::Exactly(1)), ..new }.publish(fs).await?;
         fs.give_notice(FsNotice::Revived { name: self.published_name() }).await?;
         fs.confirm(Receipt::of(whole), CopyWait::default()).await;
         Ok(())

@@ -23,7 +23,7 @@ pub use self::{
 };
 use crate::{
     Author, CopyWait, Fs, FsError, Receipt, Result, View,
-    commit::{NewRoot, WholeTree},
+    commit::{NewRoot, WholeCommit, WholeTree},
     journal::{JournalWrite, WriteStep},
     tree::{EditableTree, TreeEdit, TreePath, TreeRoots, WhenTaken, join_path},
 };
@@ -260,7 +260,9 @@ impl Transaction {
     pub async fn commit(self, durability: Durability) -> Result<Receipt> {
         let Self { fs, author, base, wait, mut groups, files, read, .. } = self;
         let receipt = match (base, author.kind()) {
-            (TransactionBase::Whole(whole), _) => fs.commit_whole(*whole, groups.concat(), author, wait).await?,
+            (TransactionBase::Whole(whole), _) => {
+                WholeCommit { fs: &fs, whole: &whole, author, wait }.run(groups.concat()).await?
+            }
             (TransactionBase::Head(tree), Some(kind)) => {
                 let is_empty = !files.is_empty() && files.iter().all(|file| file.link.size == 0);
                 let step = match author {

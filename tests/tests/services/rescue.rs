@@ -187,6 +187,24 @@ async fn a_synced_folder_sends_lost_files_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_synced_folder_refills_a_new_nas() {
+    for two_way in [true, false] {
+        let mut home = Household::found(2).await;
+        home.restart_with(DESK, |settings| settings.capacity_bytes = Some(0)).await;
+        write_photos(&home, DESK);
+        let path = home.machines.home(DESK, "photos");
+        let request = json!({ "path": path, "options": {}, "confirm": false, "replace": false, "two_way": two_way });
+        home.on(DESK).command::<SyncStartRequest>(request).await.expect("it is synced");
+        let all = home.stored(NAS).await;
+
+        home.machines.replace_disk(NAS, Default::default()).await;
+        home.machines.start(NAS).await;
+        until("all is back without a command", async || home.stored(NAS).await.is_superset(&all)).await;
+        assert!(lost_files(&home).await.is_empty(), "two-way: {two_way}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_only_machine_mends_its_store_from_its_folder() {
     for two_way in [true, false] {
         let mut home = Household::found(1).await;

@@ -10,12 +10,12 @@ use p2p_node_util::lock;
 use p2p_protocol::catalogue::{Publication, SoleWriter, VersionParent, VersionTerms, WriterKind};
 use tokio::sync::oneshot;
 
-use super::{CopyWait, NewVersion, Receipt, VersionRemark};
+use super::{CommitTarget, CopyWait, NewVersion, Receipt, VersionCommit, VersionRemark};
 use crate::{
     FsError, Result,
     claim::LOCK_CLAIM,
     side_effects::has_only_side_effects,
-    tree::{EditableTree, PathChange, Placed, StoredTree, TreeEdit, TreeRoots, apply_groups, confirm_root, diff},
+    tree::{EditableTree, PathChange, Placed, TreeEdit, TreeRoots, apply_groups, confirm_root, diff},
     volume::{Publisher, Volume},
 };
 
@@ -128,7 +128,7 @@ impl Volume {
             if tree.content_key() != seen.content_key() {
                 break;
             }
-            match self.commit_to(publisher, tree, groups, wait, source).await {
+            match self.edit_head(publisher, tree, groups, wait, source).await {
                 Err(FsError::Publish(PublishError::Outdated(_))) => {}
                 receipt => return receipt,
             }
@@ -156,7 +156,7 @@ impl Volume {
         if self.fs.takes_late_writes(&tree.head, kind) { Ok(()) } else { self.fs.check_claim(&tree.head, kind) }
     }
 
-    async fn commit_to(
+    async fn edit_head(
         &self,
         publisher: &mut Publisher,
         tree: EditableTree,
@@ -195,50 +195,34 @@ impl Volume {
                 (writer, VersionParent::Rebase { onto: head, own: Box::new(own.clone()) })
             }
         };
-        let job = fs.begin_job(wait.replication(tree.head.replicas)).await?;
+        let is_unchanged = roots == tree.roots() && matches!(parent, VersionParent::Edit(_));
+        let mut commit = VersionCommit::new(fs, CommitTarget::editing(&tree, parent, wait));
         let mut receipt = Receipt { before: Some(tree.head.clone()), placed, ..Receipt::of(tree.head.clone()) };
-        if roots == tree.roots() && matches!(parent, VersionParent::Edit(_)) {
+        if is_unchanged {
+            let job = fs.begin_job(wait.replication(tree.head.replicas)).await?;
             if receipt.placed.iter().any(Result::is_ok) {
                 confirm_root(&nodes, root, &job).await?;
             }
             // The edits may well change a newer version.
             self.ask_peers(wait).await;
-            if fs.follow(&tree.head)?.root != tree.head.root {
-                return Err(PublishError::Outdated(tree.name).into());
-            }
+            commit.check_current()?;
             return Ok(Receipt { report: Some(job.finish().await?), ..receipt });
         }
 
-        let StoredTree { listing, chunks, size } = fs.store_tree(&nodes, Some(&tree), roots, (&job, false)).await?;
-        let incomplete = if wait.local { None } else { fs.copy_untrusted(&tree.head).await.err() };
-        let report = job.finish().await?;
+        commit.build_on(&tree).await?;
+        let (draft, report) = commit.store(&nodes, roots, tree.head.kind).await?;
         // Asking as late as possible leaves other machines the least time to edit the same version.
-        let is_provisional = !self.ask_peers(wait).await;
-        if fs.follow(&tree.head)?.root != tree.head.root {
-            return Err(PublishError::Outdated(tree.name).into());
-        }
+        let is_fresh = self.ask_peers(wait).await;
+        let new = commit.finish(draft, writer, is_fresh)?;
         let is_command = matches!(source, EditSource::Command);
-        let changes = if is_command || is_provisional { Some(diff(&nodes, tree.root(), root).await?) } else { None };
+        let changes = if is_command || !is_fresh { Some(diff(&nodes, tree.root(), root).await?) } else { None };
         if is_command {
             fs.keep_before_deletion(&tree, &deleted(changes.as_deref().unwrap_or_default())).await?;
         }
-        let root = nodes.stored(root, 0).0;
-        let draft = PublicationDraft {
-            root,
-            attributes,
-            size,
-            chunks,
-            listing,
-            parent,
-            ..PublicationDraft::repeating(&tree.head, 0)
-        };
-        let is_uncopied = wait.local || incomplete.is_some();
-        let terms = VersionTerms { is_edit: true, is_uncopied, is_provisional, ..VersionTerms::default() };
-        let publication =
-            self.publish_edit(publisher, &tree.head, NewVersion::new(draft, writer, terms), changes).await?;
+        let publication = self.publish_edit(publisher, &tree.head, new, changes).await?;
         fs.baseline(&publication, wait).carry(&tree.head, &publication, report.min).await;
 
-        receipt.remarks.extend(incomplete.map(|why| VersionRemark::Incomplete(why.to_string())));
+        receipt.remarks.extend(commit.remark());
         receipt.remarks.extend(fs.others(&publication).into_iter().take(1).map(Box::new).map(VersionRemark::Conflict));
         Ok(Receipt { publication, report: Some(report), ..receipt })
     }

@@ -1,18 +1,20 @@
 //! Turns a whole tree into a version: an add, an import, a round of a synced folder, or a new name.
 
-use p2p_node_cluster::{copies::replicate::ReplicationReport, names::catalogue::PublicationDraft};
+use p2p_node_cluster::{
+    copies::replicate::ReplicationReport,
+    names::catalogue::{PublicationDraft, PublishError},
+};
 use p2p_node_content::ingest::{IngestOutcome, SentCopies};
 use p2p_protocol::{
-    Cid, Codec,
+    Cid,
     catalogue::{
-        BaseVersion, ContentKind, NamePolicy, Publication, SharedName, SoleWriter, Timeline, VersionParent,
-        VersionTerms, WriterKind,
+        BaseVersion, ContentKind, NamePolicy, Publication, SharedName, SoleWriter, Timeline, VersionParent, WriterKind,
     },
     dag::DirectoryEditor,
-    seal::{ContentKey, RootKey},
+    seal::ContentKey,
 };
 
-use super::{CopyWait, NewVersion, Receipt, VersionRemark};
+use super::{CommitTarget, CopyWait, NewVersion, Receipt, VersionCommit, VersionRemark};
 use crate::{
     Author, Fs, FsError, Result, TreeParent, TreeRequest,
     claim::LOCK_CLAIM,
@@ -66,51 +68,58 @@ pub(crate) struct WholeTree {
     pub(crate) time: Option<u64>,
 }
 
-impl Fs {
-    /// Checks that `author` may continue what `whole` does, and returns the claim of the new version.
-    pub(crate) fn claim_whole(
-        &self,
-        whole: &WholeTree,
-        shared: &SharedName,
-        author: Author,
-    ) -> Result<Option<SoleWriter>> {
-        let current = self.continued(shared, &whole.parent).filter(|line| line.is_active()).map(Timeline::current);
-        if whole.request.parent == TreeParent::Nothing && shared.active().next().is_some() {
-            return Err(FsError::Exists(whole.request.name.clone().unwrap_or_default()));
+impl WholeTree {
+    /// Checks that `author` may continue what the tree does, and returns the claim of the new version.
+    pub(crate) fn claim(&self, fs: &Fs, shared: &SharedName, author: Author) -> Result<Option<SoleWriter>> {
+        let current = fs.continued(shared, &self.parent).filter(|line| line.is_active()).map(Timeline::current);
+        if self.request.parent == TreeParent::Nothing && shared.active().next().is_some() {
+            return Err(FsError::Exists(self.request.name.clone().unwrap_or_default()));
         }
         if author != Author::Command && shared.active().any(is_two_way) {
-            return Err(FsError::TwoWay(whole.request.name.clone().unwrap_or_default()));
+            return Err(FsError::TwoWay(self.request.name.clone().unwrap_or_default()));
         }
         // A synced folder that has begun is saved beside another writer's version, and replaces nothing.
-        let is_free = whole.parent == VersionParent::Everything || whole.request.is_resumed;
+        let is_free = self.parent == VersionParent::Everything || self.request.is_resumed;
         // A laptop that has only opened a file may sleep for weeks with its lock.
         let is_only_locked =
             author == Author::Command && current.is_some_and(|current| current.lineage.writer == Some(LOCK_CLAIM));
         if let Some(current) = current.filter(|_| !is_free && !is_only_locked) {
-            self.check_claim(current, author.kind())?;
+            fs.check_claim(current, author.kind())?;
         }
         Ok(match author {
             Author::Sync(sequence) => Some(SoleWriter { kind: WriterKind::Sync, sequence }),
-            _ => current.and_then(|current| self.own_claim(current)).filter(|own| own.kind == WriterKind::Drive),
+            _ => current.and_then(|current| fs.own_claim(current)).filter(|own| own.kind == WriterKind::Drive),
         })
     }
+}
 
-    /// Stores `whole` with `edits` applied to it, and publishes it.
-    pub(crate) async fn commit_whole(
-        &self,
-        mut whole: WholeTree,
-        edits: Vec<TreeEdit>,
-        author: Author,
-        wait: CopyWait,
-    ) -> Result<Receipt> {
-        let root = std::mem::replace(&mut whole.root, NewRoot::Empty);
-        let (draft, report) = self.store_whole(&whole, &root, edits, wait).await?;
-        let mut receipt = match whole.request.name.clone() {
-            Some(name) => self.publish_whole(&name, &whole, (&root, draft), author, wait).await?,
-            None => Receipt::of(self.publish(NewVersion::new(draft, None, VersionTerms::default())).await?),
+/// The commit of a whole tree.
+pub(crate) struct WholeCommit<'a> {
+    pub(crate) fs: &'a Fs,
+    pub(crate) whole: &'a WholeTree,
+    pub(crate) author: Author,
+    pub(crate) wait: CopyWait,
+}
+
+impl<'a> WholeCommit<'a> {
+    /// Stores the tree with `edits` applied to it, and publishes it.
+    pub(crate) async fn run(&self, edits: Vec<TreeEdit>) -> Result<Receipt> {
+        let Self { fs, whole, wait, .. } = *self;
+        let target = CommitTarget {
+            name: whole.request.name.clone(),
+            parent: whole.parent.clone(),
+            key: whole.key.clone(),
+            replicas: whole.replicas,
+            wait,
+        };
+        let mut commit = VersionCommit::new(fs, target);
+        let (draft, report) = self.store(&mut commit, edits).await?;
+        let mut receipt = match &whole.request.name {
+            Some(name) => self.publish(&commit, name, draft).await?,
+            None => Receipt::of(commit.finish(draft, None, true)?.publish(fs).await?),
         };
         let publication = &receipt.publication;
-        match &root {
+        match &whole.root {
             // The version has another tree than the one that was stored.
             _ if publication.lineage.has_state => {}
             NewRoot::Listed { content, .. } => {
@@ -120,49 +129,42 @@ impl Fs {
                 self.announce(publication.root);
             }
             NewRoot::Folder { old: Some(old), .. } => {
-                self.baseline(publication, wait).carry(&old.head, publication, report.min).await;
+                fs.baseline(publication, wait).carry(&old.head, publication, report.min).await;
             }
-            NewRoot::Folder { old: None, .. } => self.baseline(publication, wait).record(publication, report.min).await,
+            NewRoot::Folder { old: None, .. } => fs.baseline(publication, wait).record(publication, report.min).await,
             NewRoot::Upload { .. } => self.announce(publication.root),
             NewRoot::Empty | NewRoot::Copy(_) => {}
         }
         receipt.report = Some(report);
-        Ok(Receipt { before: whole.previous, ..receipt })
+        Ok(Receipt { before: whole.previous.clone(), ..receipt })
     }
 
-    async fn store_whole(
+    async fn store(
         &self,
-        whole: &WholeTree,
-        root: &NewRoot,
+        commit: &mut VersionCommit<'a>,
         edits: Vec<TreeEdit>,
-        wait: CopyWait,
     ) -> Result<(PublicationDraft, ReplicationReport)> {
+        let Self { fs, whole, wait, .. } = *self;
         let name = whole.request.name.clone().unwrap_or_default();
-        let (root, old, sent) = match root {
+        let (root, old, sent) = match &whole.root {
             NewRoot::Listed { content, label, .. } => {
                 let stored =
                     StoredTree { listing: content.listing.clone(), chunks: content.chunks, size: content.size };
-                let mut draft = self.draft(
-                    whole,
-                    TreeRoots { content: content.root, attributes: content.attributes },
-                    content.kind,
-                    stored,
-                );
+                let roots = TreeRoots { content: content.root, attributes: content.attributes };
+                let mut draft = commit.draft(roots, content.kind, stored);
                 draft.label = self.label_for(&draft, label);
                 return Ok((draft, content.report.clone()));
             }
             NewRoot::Upload { root, kind, label } => {
-                let nodes = self.new_nodes(label, whole.replicas, whole.key.clone());
-                let job = self.begin_job(wait.replication(whole.replicas)).await?;
-                let stored = self.store_tree(&nodes, None, (*root).into(), (&job, false)).await?;
-                let mut draft = self.draft(whole, (*root).into(), *kind, stored);
+                let nodes = fs.new_nodes(label, whole.replicas, whole.key.clone());
+                let (mut draft, report) = commit.store(&nodes, (*root).into(), *kind).await?;
                 draft.label = self.label_for(&draft, label);
-                return Ok((draft, job.finish().await?));
+                return Ok((draft, report));
             }
             NewRoot::Copy(source) => {
-                let source = self.open_version((**source).clone())?;
-                let job = self.begin_job(wait.replication(source.head.replicas)).await?;
-                confirm_root(&self.nodes(&source), source.root(), &job).await?;
+                let source = fs.open_version((**source).clone())?;
+                let job = fs.begin_job(wait.replication(source.head.replicas)).await?;
+                confirm_root(&fs.nodes(&source), source.root(), &job).await?;
                 let mut draft = PublicationDraft::repeating(&source.head, 0);
                 // A file keeps its original name only for an extension that the new name lacks.
                 if draft.kind != ContentKind::File || name.contains('.') {
@@ -173,8 +175,7 @@ impl Fs {
             NewRoot::Empty => (None, None, None),
             NewRoot::Folder { root, old, sent } => (Some(*root), old.as_deref(), *sent),
         };
-        let mut nodes =
-            old.map_or_else(|| self.new_nodes(&name, whole.replicas, whole.key.clone()), |of| self.nodes(of));
+        let mut nodes = old.map_or_else(|| fs.new_nodes(&name, whole.replicas, whole.key.clone()), |of| fs.nodes(of));
         let root = match root {
             Some(root) => root,
             None => nodes.write(DirectoryEditor::default()).await?.cid.into(),
@@ -183,53 +184,20 @@ impl Fs {
         let (nodes, content, placed) =
             apply_groups(&nodes, root.content, &groups, vec![Ok(Default::default())]).await?;
         placed[0].clone()?;
-        let (nodes, attributes) = self.edit_attributes(nodes, root.attributes, &groups, &placed).await?;
-        let root = TreeRoots { content, attributes };
-        let job = self.begin_job(wait.replication(whole.replicas)).await?;
-        let trusted = old.filter(|old| self.trusts(&old.head, whole.replicas));
-        let is_recent = |sent: &SentCopies| sent.is_recent(self.deps.grace_period);
-        let sent = sent.filter(|sent| self.relies_on(sent, whole.replicas));
-        let sent = sent.inspect(|sent| job.assume_copies(sent.copies));
-        let stored = self.store_tree(&nodes, trusted, root, (&job, sent.is_some())).await?;
-        let report = job.finish().await?;
-        if !sent.iter().all(is_recent) {
-            return Err(FsError::Changed(name));
+        let (nodes, attributes) = fs.edit_attributes(nodes, root.attributes, &groups, &placed).await?;
+        if let Some(old) = old {
+            commit.build_on(old).await?;
         }
-        Ok((self.draft(whole, root, ContentKind::Directory, stored), report))
-    }
-
-    fn draft(
-        &self,
-        whole: &WholeTree,
-        TreeRoots { content: root, attributes }: TreeRoots,
-        kind: ContentKind,
-        stored: StoredTree,
-    ) -> PublicationDraft {
-        let name = whole.request.name.clone();
-        // All members can read named content; unnamed content needs the printed key.
-        let wrap = |key| self.wrap_key(&RootKey { codec: root.codec, key });
-        let is_sealed = whole.key.is_some();
-        PublicationDraft {
-            label: name.clone().unwrap_or_default(),
-            root: if is_sealed { Cid { codec: Codec::Raw, ..root } } else { root },
-            kind: if is_sealed { ContentKind::Sealed } else { kind },
-            attributes,
-            has_state: false,
-            size: stored.size,
-            replicas: whole.replicas,
-            chunks: stored.chunks,
-            listing: stored.listing,
-            keep: 0,
-            wrapped_key: whole.key.clone().filter(|_| name.is_some()).and_then(wrap),
-            parent: whole.parent.clone(),
-            name,
+        if let Some(sent) = sent {
+            commit.rely_on(sent);
         }
+        commit.store(&nodes, TreeRoots { content, attributes }, ContentKind::Directory).await
     }
 
     /// Returns the label of added content with this file name, which is empty for a stream.
     fn label_for(&self, draft: &PublicationDraft, file_name: &str) -> String {
-        let is_own = |entry: &Publication| entry.publisher == self.local() && entry.name.is_none();
-        let earlier = || self.deps.catalogue.by_root(&draft.root).into_iter().find(is_own).map(|entry| entry.label);
+        let is_own = |entry: &Publication| entry.publisher == self.fs.local() && entry.name.is_none();
+        let earlier = || self.fs.deps.catalogue.by_root(&draft.root).into_iter().find(is_own).map(|entry| entry.label);
         let label = match file_name {
             // A file name would leak information about encrypted content.
             _ if draft.kind == ContentKind::Sealed => None,
@@ -240,60 +208,54 @@ impl Fs {
         label.unwrap_or_else(|| draft.root.to_string())
     }
 
-    async fn publish_whole(
-        &self,
-        name: &str,
-        whole: &WholeTree,
-        (root, mut draft): (&NewRoot, PublicationDraft),
-        author: Author,
-        wait: CopyWait,
-    ) -> Result<Receipt> {
-        let catalogue = &self.deps.catalogue;
+    async fn publish(&self, commit: &VersionCommit<'_>, name: &str, mut draft: PublicationDraft) -> Result<Receipt> {
+        let Self { fs, whole, author, wait } = *self;
+        let catalogue = &fs.deps.catalogue;
         let is_unchanged = whole.previous.as_ref().is_some_and(|previous| previous.root == draft.root);
         let is_fresh = match whole.is_fresh {
             Some(is_fresh) => is_fresh,
             None if wait.local => false,
             // An unchanged folder replaces nothing, so it need not ask.
-            None => is_unchanged || self.deps.catch_up.refresh(name).await,
+            None => is_unchanged || fs.deps.catch_up.refresh(name).await,
         };
-        let volume = self.volume(name);
+        let volume = fs.volume(name);
         let mut publisher = volume.publisher.lock().await;
         volume.publish_earlier_writes(&mut publisher).await?;
         let before = catalogue.writable(name);
-        let writer = self.claim_whole(whole, &before, author)?;
+        let writer = whole.claim(fs, &before, author)?;
         // A version replaces its machine's earlier ones, and a folder must not do that to an add that it has not seen.
-        let is_unseen = |head: &Publication| head.publisher == self.local() && !whole.known_roots.contains(&head.root);
+        let is_unseen = |head: &Publication| head.publisher == fs.local() && !whole.known_roots.contains(&head.root);
         if matches!(author, Author::Sync(_)) && before.active().flat_map(Timeline::heads).any(is_unseen) {
             return Err(FsError::Changed(name.to_owned()));
         }
-        if let Some(shown) = emptiness(root, &draft).filter(|_| !whole.request.allow_empty)
+        if let Some(shown) = emptiness(&whole.root, &draft).filter(|_| !whole.request.allow_empty)
             && before.active().flat_map(Timeline::heads).any(|head| head.size > 0)
         {
             return Err(FsError::Emptied { shown, name: name.to_owned() });
         }
         if before.active().any(is_two_way) {
             drop(publisher);
-            let key = draft.wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped));
+            let key = draft.wrapped_key.and_then(|wrapped| fs.unwrap_key(&wrapped));
             let root = key.map_or(draft.root, |key| Cid { codec: key.codec, ..draft.root });
             return volume.add_to_two_way(root, whole.key.clone(), &whole.request).await;
         }
         if author == Author::Command
             && !wait.local
-            && let Some(parent) = self.past_side_effects(&before, &draft.parent).await
+            && let Some(parent) = fs.past_side_effects(&before, &draft.parent).await
         {
             draft.parent = parent;
         }
         let parent = draft.parent.clone();
-        let terms = VersionTerms {
-            is_edit: matches!(root, NewRoot::Empty),
-            is_uncopied: wait.local,
-            is_provisional: !is_fresh,
-            ..VersionTerms::default()
+        let mut new = match commit.finish(draft, writer, is_fresh) {
+            // Only the author can make the tree again.
+            Err(FsError::Publish(PublishError::Outdated(name))) => return Err(FsError::Changed(name)),
+            new => new?,
         };
-        let new = NewVersion { copies: whole.request.replicas, ..NewVersion::new(draft, writer, terms) };
-        let TreeRequest { keep, preserve, .. } = whole.request;
+        // A name that begins with edits of an empty folder is retained like any edited one.
+        new.terms.is_edit = matches!(whole.root, NewRoot::Empty);
+        let TreeRequest { keep, preserve, replicas: copies, .. } = whole.request;
         let time = whole.time.unwrap_or(new.time);
-        let publication = self.publish(NewVersion { keep, preserve, copied: whole.copied, time, ..new }).await?;
+        let publication = NewVersion { keep, preserve, copies, copied: whole.copied, time, ..new }.publish(fs).await?;
         drop(publisher);
         if let Some(folder) = &whole.request.folder {
             folder_base::remember(catalogue, name, folder, &BaseVersion::of(&publication)).await;
@@ -310,7 +272,7 @@ impl Fs {
             let namesake = before.offered().into_iter().map(Timeline::current).find(is_other);
             return Vec::from_iter(namesake.map(boxed).map(VersionRemark::Namesake));
         };
-        let after = self.deps.catalogue.writable(added.name.as_deref().unwrap_or_default());
+        let after = self.fs.deps.catalogue.writable(added.name.as_deref().unwrap_or_default());
         let current = after.timeline_of(added).filter(|line| line.is_active()).map(Timeline::current);
         let mut remarks = Vec::from_iter(current.filter(is_other).map(boxed).map(VersionRemark::Yields));
         if let VersionParent::Folder(base) = parent {
@@ -322,8 +284,8 @@ impl Fs {
 
     /// Announces a provider record, which helps readers find the publisher. That fails on a lone node.
     fn announce(&self, root: Cid) {
-        let network = self.deps.network.clone();
-        drop(self.deps.tasks.task(async move {
+        let network = self.fs.deps.network.clone();
+        drop(self.fs.deps.tasks.task(async move {
             if let Err(error) = network.provide(root.hash.to_bytes().to_vec()).await {
                 tracing::debug!(%root, %error, "the root was not announced as a provider record");
             }

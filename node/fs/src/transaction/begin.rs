@@ -251,7 +251,7 @@ impl Fs {
             parent,
             request,
         };
-        self.claim_whole(&whole, &shared, author)?;
+        whole.claim(self, &shared, author)?;
         let wait = whole.request.wait;
         Ok(Transaction::new(self, author, TransactionBase::Whole(Box::new(whole))).waiting_for(wait))
     }

@@ -4,7 +4,7 @@ use std::io;
 
 use futures::{StreamExt as _, future::try_join_all, stream};
 use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationJob};
-use p2p_node_content::{distinct_chunks::DistinctChunks, ingest::SentCopies, inspect::ReadError};
+use p2p_node_content::{distinct_chunks::DistinctChunks, inspect::ReadError};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, Key, MAX_CHUNK_BYTES,
     dag::ChildLink,
@@ -141,12 +141,6 @@ impl Fs {
         };
         self.shared.uses.insert(name, root, self.deps.blocking.run(park).await?, chunks);
         Ok(())
-    }
-
-    /// Returns whether chunks that were `sent` need not be confirmed again.
-    pub(crate) fn relies_on(&self, sent: &SentCopies, replicas: u8) -> bool {
-        let possible = self.deps.locate.seen().min(replicas.into());
-        sent.is_recent(self.deps.grace_period) && usize::from(sent.copies) >= possible
     }
 
     /// Returns the use counts of `root`: from those of another version if that can still be read, or else by a walk.

@@ -3,14 +3,10 @@
 use std::{ops::DerefMut, sync::Arc};
 
 use futures::{FutureExt as _, future::BoxFuture};
-use p2p_node_cluster::{
-    copies::fetch::FetchJob,
-    names::catalogue::{PublicationDraft, PublishError},
-};
+use p2p_node_cluster::{copies::fetch::FetchJob, names::catalogue::PublishError};
 use p2p_node_content::ingest::SentCopies;
 use p2p_protocol::{
-    catalogue::{ContentKind, Publication, SoleWriter, VersionParent, VersionTerms, WriterKind},
-    seal::RootKey,
+    catalogue::{ContentKind, Publication, SoleWriter, VersionParent, WriterKind},
     two_way::{StateLayout, StateWrite, TwoWayState},
 };
 
@@ -21,8 +17,8 @@ use super::{
 };
 use crate::{
     CopyWait, FsError, Receipt, Result,
-    commit::NewVersion,
-    tree::{DraftNodes, EditableTree, StoredTree, TreeRoots, submit_all},
+    commit::{BaseTrust, CommitTarget, NewVersion, VersionCommit},
+    tree::{DraftNodes, EditableTree, TreeRoots},
     volume::{Publisher, Volume},
 };
 
@@ -177,26 +173,17 @@ impl<'a> TwoWayCommit<'a> {
     pub(super) fn base(&self) -> Option<EditableTree> {
         let fs = &self.volume.fs;
         let is_usable = |old: &&Publication| {
-            (self.versions.is_none() || self.state().has_merged(old)) && fs.trusts(old, self.replicas)
+            (self.versions.is_none() || self.state().has_merged(old))
+                && BaseTrust::of(fs, old, self.replicas) == BaseTrust::Trusted
         };
         let mut trees = self.parents.iter().filter(is_usable).filter_map(|old| fs.open_version(old.clone()).ok());
         trees.find(|tree| tree.content_key() == self.state().key)
     }
 
-    /// Returns whether the publisher of `base` may have dropped it long ago, so that its chunks may be freed.
-    async fn may_be_freed(&self, base: &Publication) -> bool {
-        let deps = &self.volume.fs.deps;
-        if base.publisher == self.volume.fs.local() {
-            return false;
-        }
-        deps.catalogue.caught_up().await;
-        !deps.locate.connected().contains(&base.publisher) && !deps.catch_up.refresh(&self.nodes.name).await
-    }
-
     /// Returns the copies of all content that the version has beyond `base`, if this commit's writer has sent that.
     async fn sent_beyond(&self, base: Option<&EditableTree>) -> Option<SentCopies> {
         let fs = &self.volume.fs;
-        let sent = self.sent.filter(|sent| fs.relies_on(sent, self.replicas))?;
+        let sent = self.sent?;
         let state = &self.state().layout.state;
         let Some(base) = base else { return self.parents.is_empty().then_some(sent) };
         // A directory that is not drawn again must be in `base`.
@@ -210,18 +197,26 @@ impl<'a> TwoWayCommit<'a> {
         let fs = &self.volume.fs;
         let name = self.nodes.name.clone();
         let wait = self.wishes.wait;
-        let job = fs.begin_job(wait.replication(self.replicas)).await?;
         let base = self.base();
-        if let Some(base) = &base
-            && self.may_be_freed(&base.head).await
-        {
-            // Alone, a machine publishes only what it holds whole. In company, at least the state must be readable.
-            if fs.deps.locate.reachable() == 0 {
-                fs.renew(&base.head, |_| true).await?;
-            } else {
-                let mut all = fs.new_nodes(&name, self.replicas, self.nodes.key());
-                StateBlocks::default().write(&mut all, &layout.state, Vec::new()).await?;
-                submit_all(all.made.into_values().collect(), &job).await?;
+        let target = CommitTarget {
+            name: Some(name.clone()),
+            parent: VersionParent::Merge(self.parents.clone()),
+            key: self.state().key.clone(),
+            replicas: self.replicas,
+            wait,
+        };
+        let mut commit = VersionCommit::new(fs, target);
+        if let Some(base) = &base {
+            match commit.build_on(base).await? {
+                BaseTrust::Trusted => {}
+                // Whatever was freed, the other machines must be able to merge the state.
+                BaseTrust::Unconfirmed => {
+                    let mut all = fs.new_nodes(&name, self.replicas, self.nodes.key());
+                    StateBlocks::default().write(&mut all, &layout.state, Vec::new()).await?;
+                    commit.resend(all.made.into_values());
+                }
+                // It was dropped since it was chosen.
+                BaseTrust::Untrusted => return Err(PublishError::Outdated(name).into()),
             }
         }
         let state = &self.publisher.two_way;
@@ -229,42 +224,23 @@ impl<'a> TwoWayCommit<'a> {
         let (second, blocks) = state.blocks.write(&mut self.nodes, &layout.state, drawn.hidden()).await?;
         let roots = TreeRoots { content: drawn.root(), attributes: Some(second) };
         tracing::debug!(chunks = self.nodes.made.len(), "made the tree and the state");
-        let sent = self.sent_beyond(base.as_ref()).await.inspect(|sent| job.assume_copies(sent.copies));
-        let StoredTree { listing, chunks, size } =
-            fs.store_tree(&self.nodes, base.as_ref(), roots, (&job, sent.is_some())).await?;
-        let report = job.finish().await?;
-        tracing::debug!(has_base = base.is_some(), is_sent = sent.is_some(), "stored the version");
-        let is_dropped = base.is_some_and(|base| !fs.trusts(&base.head, self.replicas));
-        let has_expired = sent.is_some_and(|sent| !sent.is_recent(fs.deps.grace_period));
-        if is_dropped || has_expired || self.versions.is_some() != fs.two_way_versions(&name).is_some() {
+        if let Some(sent) = self.sent_beyond(base.as_ref()).await {
+            commit.rely_on(sent);
+        }
+        let (draft, report) = commit.store(&self.nodes, roots, ContentKind::Directory).await?;
+        // The name was removed meanwhile, or another machine has made it two-way first.
+        if self.versions.is_some() != fs.two_way_versions(&name).is_some() {
             return Err(PublishError::Outdated(name).into());
         }
 
-        let draft = PublicationDraft {
-            label: name.clone(),
-            name: Some(name),
-            root: self.nodes.stored(roots.content, 0).0,
-            attributes: roots.attributes,
-            has_state: true,
-            kind: if state.key.is_some() { ContentKind::Sealed } else { ContentKind::Directory },
-            size,
-            replicas: self.replicas,
-            chunks,
-            listing,
-            keep: 0,
-            wrapped_key: state.key.clone().and_then(|key| fs.wrap_key(&RootKey { codec: roots.content.codec, key })),
-            parent: VersionParent::Merge(self.parents.clone()),
-        };
         let is_alone = wait.local || fs.deps.locate.reachable() == 0 && !fs.is_all_connected();
         // A provisional head would never be current above one that cannot be merged.
         let has_rival = self.versions.iter().flat_map(TwoWayVersions::heads).any(|head| state.refuses(head));
-        let terms =
-            VersionTerms { is_uncopied: wait.local, is_provisional: is_alone && !has_rival, ..VersionTerms::default() };
         // The mark of a synced folder makes older programs refuse to edit the version.
-        let new = NewVersion::new(draft, Some(SoleWriter { kind: WriterKind::Sync, sequence: self.sequence }), terms);
-        let publication = fs
-            .publish(NewVersion { keep: self.wishes.keep, copies: self.wishes.replicas, preserve: Some(true), ..new })
-            .await?;
+        let writer = SoleWriter { kind: WriterKind::Sync, sequence: self.sequence };
+        let new = commit.finish(draft, Some(writer), !is_alone || has_rival)?;
+        let TwoWayWishes { keep, replicas: copies, .. } = self.wishes;
+        let publication = NewVersion { keep, copies, preserve: Some(true), ..new }.publish(fs).await?;
 
         let state = &mut self.publisher.two_way;
         state.layout = layout;

@@ -1,0 +1,234 @@
+//! The steps that every new tree takes on its way to a version, whoever has made it.
+//!
+//! ```text
+//! build_on(base) ─▶ store(tree) ─▶ finish ─▶ NewVersion::publish
+//! what is trusted   all the rest   is it outdated, and on what terms
+//! ```
+
+use p2p_node_cluster::{
+    copies::{fetch::FetchJob, replicate::ReplicationReport},
+    names::catalogue::{PublicationDraft, PublishError},
+};
+use p2p_node_content::ingest::SentCopies;
+use p2p_protocol::{
+    Chunk, Cid, Codec,
+    catalogue::{ContentKind, Publication, SoleWriter, VersionParent, VersionTerms},
+    seal::{ContentKey, RootKey},
+};
+
+use super::{CopyWait, NewVersion, VersionRemark};
+use crate::{
+    Fs, FsError, Result,
+    tree::{DraftNodes, EditableTree, StoredTree, TreeRoots, submit_all},
+};
+
+/// The version that a commit is to make.
+pub(crate) struct CommitTarget {
+    pub(crate) name: Option<String>,
+    /// It also tells an edit, a whole tree and a two-way state from each other.
+    pub(crate) parent: VersionParent,
+    pub(crate) key: Option<ContentKey>,
+    pub(crate) replicas: u8,
+    pub(crate) wait: CopyWait,
+}
+
+impl CommitTarget {
+    /// Returns the target of an edit of `tree`.
+    pub(crate) fn editing(tree: &EditableTree, parent: VersionParent, wait: CopyWait) -> Self {
+        Self { name: Some(tree.name.clone()), parent, key: tree.content_key(), replicas: tree.head.replicas, wait }
+    }
+
+    fn edited_head(&self) -> Option<&Publication> {
+        match &self.parent {
+            VersionParent::Edit(head) | VersionParent::Rebase { onto: head, .. } => Some(head),
+            _ => None,
+        }
+    }
+}
+
+/// How far a commit relies on the chunks of an earlier version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum BaseTrust {
+    /// It is live and was acknowledged with enough copies, so no machine frees its chunks and repair keeps them.
+    Trusted,
+    /// So it seems, but neither its publisher nor a quorum can say whether it was dropped.
+    Unconfirmed,
+    /// Its chunks must be renewed.
+    Untrusted,
+}
+
+impl BaseTrust {
+    /// Judges `base` for a new version with this many copies, without asking a peer.
+    pub(crate) fn of(fs: &Fs, base: &Publication, replicas: u8) -> Self {
+        let live = fs.deps.catalogue.version(&base.publisher, &base.key(), base.version);
+        let is_live = live.is_some_and(|live| live.root == base.root);
+        if is_live && base.replicas >= replicas && !base.terms().is_uncopied { Self::Trusted } else { Self::Untrusted }
+    }
+}
+
+/// One attempt at a version. Dropping it publishes nothing.
+pub(crate) struct VersionCommit<'a> {
+    fs: &'a Fs,
+    target: CommitTarget,
+    /// Only what the tree has beyond this version is examined.
+    base: Option<(&'a EditableTree, BaseTrust)>,
+    sent: Option<SentCopies>,
+    /// Nodes that are stored although the base has them.
+    resent: Vec<Chunk>,
+    /// Why an untrusted base could not be renewed.
+    incomplete: Option<FsError>,
+}
+
+impl<'a> VersionCommit<'a> {
+    pub(crate) fn new(fs: &'a Fs, target: CommitTarget) -> Self {
+        Self { fs, target, base: None, sent: None, resent: Vec::new(), incomplete: None }
+    }
+
+    /// Spares the chunks of `base`, which has the target's key, as far as that is safe.
+    pub(crate) async fn build_on(&mut self, base: &'a EditableTree) -> Result<BaseTrust> {
+        let mut trust = BaseTrust::of(self.fs, &base.head, self.target.replicas);
+        // An edit has nothing but its base, and must work offline. Its rebase finds out later what was freed.
+        if self.target.edited_head().is_none() {
+            if trust == BaseTrust::Untrusted {
+                return Ok(trust);
+            }
+            if self.may_be_freed(base).await {
+                if self.fs.deps.locate.reachable() == 0 {
+                    // Alone, a machine publishes only what it holds whole.
+                    self.fs.renew(&base.head, |_| true).await?;
+                } else {
+                    trust = BaseTrust::Unconfirmed;
+                }
+            }
+        }
+        self.base = Some((base, trust));
+        Ok(trust)
+    }
+
+    /// Returns whether the publisher of `base` may have dropped it long ago, unknown to this machine.
+    async fn may_be_freed(&self, base: &EditableTree) -> bool {
+        let deps = &self.fs.deps;
+        if base.head.publisher == self.fs.local() {
+            return false;
+        }
+        if !self.target.wait.local {
+            deps.locate.discovered().await;
+        }
+        deps.catalogue.caught_up().await;
+        !deps.locate.connected().contains(&base.head.publisher) && !deps.catch_up.refresh(&base.name).await
+    }
+
+    /// Says that the writer has `sent` all content beyond the base. If that was recent and made enough copies, the
+    /// content is not confirmed again.
+    pub(crate) fn rely_on(&mut self, sent: SentCopies) {
+        let possible = self.fs.deps.locate.seen().min(self.target.replicas.into());
+        if sent.is_recent(self.fs.deps.grace_period) && usize::from(sent.copies) >= possible {
+            self.sent = Some(sent);
+        }
+    }
+
+    /// Has `nodes` stored with the tree, even if the base has them.
+    pub(crate) fn resend(&mut self, nodes: impl IntoIterator<Item = Chunk>) {
+        self.resent.extend(nodes);
+    }
+
+    /// Gives copies to every chunk of the tree that the commit does not rely on, and to its manifest.
+    pub(crate) async fn store(
+        &mut self,
+        nodes: &DraftNodes<FetchJob>,
+        roots: TreeRoots,
+        kind: ContentKind,
+    ) -> Result<(PublicationDraft, ReplicationReport)> {
+        let CommitTarget { replicas, wait, .. } = self.target;
+        let job = self.fs.begin_job(wait.replication(replicas)).await?;
+        submit_all(std::mem::take(&mut self.resent), &job).await?;
+        if let Some(sent) = self.sent {
+            job.assume_copies(sent.copies);
+        }
+        let base = self.base.map(|(base, _)| base);
+        let stored = self.fs.store_tree(nodes, base, roots, (&job, self.sent.is_some())).await?;
+        if let Some((base, BaseTrust::Untrusted)) = self.base
+            && !wait.local
+        {
+            // A lost file blocks no edit of another one.
+            self.incomplete = self.fs.renew(&base.head, |_| true).await.err();
+        }
+        let report = job.finish().await?;
+        tracing::debug!(has_base = base.is_some(), is_sent = self.sent.is_some(), "stored the version");
+        Ok((self.draft(roots, kind, stored), report))
+    }
+
+    /// Describes a stored tree whose plaintext is of this `kind`.
+    pub(crate) fn draft(&self, roots: TreeRoots, kind: ContentKind, stored: StoredTree) -> PublicationDraft {
+        let CommitTarget { name, parent, key, replicas, .. } = &self.target;
+        let mut draft = PublicationDraft {
+            name: name.clone(),
+            label: name.clone().unwrap_or_default(),
+            root: roots.content,
+            attributes: roots.attributes,
+            has_state: matches!(parent, VersionParent::Merge(_)),
+            kind,
+            size: stored.size,
+            replicas: *replicas,
+            chunks: stored.chunks,
+            listing: stored.listing,
+            keep: 0,
+            wrapped_key: None,
+            parent: parent.clone(),
+        };
+        if let Some(key) = key.clone() {
+            draft.root = Cid { codec: Codec::Raw, ..roots.content };
+            draft.kind = ContentKind::Sealed;
+            // All members can read named content; unnamed content needs the printed key.
+            if name.is_some() {
+                draft.wrapped_key = self.fs.wrap_key(&RootKey { codec: roots.content.codec, key });
+            }
+        }
+        if let Some(head) = self.target.edited_head() {
+            draft.label.clone_from(&head.label);
+            // Wrapped anew, a key from before a rotation would pass for one that no excluded machine knows.
+            draft.wrapped_key = head.wrapped_key;
+        }
+        draft
+    }
+
+    /// Fails with [`PublishError::Outdated`] if something that the commit relies on has ended. A new attempt can work.
+    pub(crate) fn check_current(&self) -> Result<()> {
+        let is_overtaken = match self.target.edited_head() {
+            Some(head) => self.fs.follow(head)?.root != head.root,
+            None => false,
+        };
+        let is_base_dropped = match self.base {
+            None | Some((_, BaseTrust::Untrusted)) => false,
+            Some((base, _)) => BaseTrust::of(self.fs, &base.head, self.target.replicas) == BaseTrust::Untrusted,
+        };
+        let has_expired = self.sent.is_some_and(|sent| !sent.is_recent(self.fs.deps.grace_period));
+        if is_overtaken || is_base_dropped || has_expired {
+            return Err(PublishError::Outdated(self.target.name.clone().unwrap_or_default()).into());
+        }
+        Ok(())
+    }
+
+    /// Returns the version to publish, unless it is [outdated](Self::check_current). It is provisional unless
+    /// `is_fresh` says that it can have missed no other. The caller holds the name's lock.
+    pub(crate) fn finish(
+        &self,
+        draft: PublicationDraft,
+        writer: Option<SoleWriter>,
+        is_fresh: bool,
+    ) -> Result<NewVersion> {
+        self.check_current()?;
+        let terms = VersionTerms {
+            is_edit: self.target.edited_head().is_some(),
+            is_uncopied: self.target.wait.local || self.incomplete.is_some(),
+            is_provisional: !is_fresh,
+            ..VersionTerms::default()
+        };
+        Ok(NewVersion::new(draft, writer, terms))
+    }
+
+    /// Returns what the user should know about the version's copies.
+    pub(crate) fn remark(&self) -> Option<VersionRemark> {
+        self.incomplete.as_ref().map(|why| VersionRemark::Incomplete(why.to_string()))
+    }
+}
