@@ -32,6 +32,7 @@ mod remove;
 mod rename;
 mod repository;
 mod retention;
+mod rewrites;
 pub mod search;
 mod side_effects;
 mod transaction;
@@ -90,6 +91,7 @@ pub use self::{
     reference::TypedReference,
     remove::RemovalTarget,
     repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
+    rewrites::{RewriteUndo, VersionMark},
     side_effects::is_side_effect,
     transaction::{AddSource, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest},
     view::{FsEntry, View, ViewedEntry},

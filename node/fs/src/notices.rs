@@ -1,8 +1,8 @@
-//! What became of acknowledged writes that could not go where they were meant to, or that a user has dropped elsewhere:
-//! `status` says it until a person has seen it.
+//! What became of acknowledged writes that could not go where they were meant to, that a user has dropped elsewhere, or
+//! that rewrote many files: `status` says it until a person has seen it.
 
 use p2p_node_cluster::copies::fetch::FetchJob;
-use p2p_node_store::StoreError;
+use p2p_node_store::{Store, StoreError};
 use p2p_node_util::boxed;
 use p2p_protocol::dag::ChildLink;
 use serde::{Deserialize, Serialize};
@@ -10,11 +10,14 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fs, Result,
     records::{self, NOTICES},
+    rewrites::{RewriteUndo, RewriteWatch, VersionMark},
     tree::{DraftNodes, join_path},
 };
 
 /// Notices per name. Each is also in the log.
 const MAX_NOTICES: usize = 100;
+/// Those of them about rewritten files, which must leave room for a loss.
+const MAX_REWRITE_NOTICES: usize = 5;
 
 /// Something about acknowledged writes that needs a person.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -33,6 +36,16 @@ pub enum FsNotice {
     Dropped { name: String, machine: String },
     /// A user of another machine has asked to forget versions of `name`. This `machine` obeys after its trash period.
     Forgetting { name: String, machine: String },
+    /// The folder of `name` on this `machine` has rewritten at least so many `files` since the version `before`.
+    Rewritten {
+        name: String,
+        machine: String,
+        files: u64,
+        before: VersionMark,
+        /// Set by [`Fs::notices`] while that version is stored.
+        #[serde(skip)]
+        undo: Option<RewriteUndo>,
+    },
 }
 
 impl FsNotice {
@@ -43,6 +56,7 @@ impl FsNotice {
         | Self::Revived { name }
         | Self::Lost { name, .. }
         | Self::Forgetting { name, .. }
+        | Self::Rewritten { name, .. }
         | Self::Dropped { name, .. }) = self;
         name
     }
@@ -66,7 +80,43 @@ impl std::fmt::Display for FsNotice {
                 )
             }
             Self::Dropped { name, machine } => write!(f, "{machine} dropped versions of {name}"),
+            Self::Rewritten { name, machine, files, .. } => {
+                write!(f, "At least {files} files of {name} were rewritten on {machine} within minutes")
+            }
         }
+    }
+}
+
+/// The saved notices.
+pub(crate) struct NoticeBoard<'a>(&'a Store);
+
+impl NoticeBoard<'_> {
+    /// Returns a path of `name` whose loss no person has seen yet.
+    pub(crate) fn unseen_loss(&self, name: &str) -> Result<Option<String>, StoreError> {
+        let mut notices = NOTICES.load(self.0, Some(name))?.into_iter();
+        Ok(notices.find_map(|(_, notice)| if let FsNotice::Lost { path, .. } = notice { Some(path) } else { None }))
+    }
+
+    pub(crate) async fn give(&self, notice: FsNotice) -> Result<(), StoreError> {
+        tracing::warn!("{}.", notice.to_string().replace(char::is_control, "?"));
+        if NOTICES.load::<FsNotice>(self.0, Some(notice.name()))?.len() >= MAX_NOTICES {
+            return Ok(());
+        }
+        let value = records::encode(&notice);
+        let key = match &notice {
+            FsNotice::Rewritten { name, .. } => {
+                // Once all places are taken, the last one has the latest notice.
+                let place = self.count_rewrites(name)?.min(MAX_REWRITE_NOTICES - 1);
+                NOTICES.key(name, &[place as u8])
+            }
+            _ => NOTICES.key(notice.name(), &blake3::hash(&value).as_bytes()[..16]),
+        };
+        self.0.put_record(key, value).await
+    }
+
+    pub(crate) fn count_rewrites(&self, name: &str) -> Result<usize, StoreError> {
+        let saved = NOTICES.load(self.0, Some(name))?;
+        Ok(saved.iter().filter(|(_, notice)| matches!(notice, FsNotice::Rewritten { .. })).count())
     }
 }
 
@@ -81,7 +131,13 @@ impl Fs {
         };
         // The status must be available on a failing disk too.
         let saved = NOTICES.load(&self.deps.store, None).unwrap_or_default();
-        saved.into_iter().map(|(_, notice)| notice).filter(is_open).collect()
+        let mut open: Vec<_> = saved.into_iter().map(|(_, notice)| notice).filter(is_open).collect();
+        for notice in &mut open {
+            if let FsNotice::Rewritten { name, before, undo, .. } = notice {
+                *undo = RewriteWatch { fs: self, name }.undo(before);
+            }
+        }
+        open
     }
 
     /// Ends all notices, which a person has seen, and returns them.
@@ -96,19 +152,8 @@ impl Fs {
         Ok(open)
     }
 
-    /// Returns a path of `name` whose loss no person has seen yet.
-    pub(crate) fn unseen_loss(&self, name: &str) -> Result<Option<String>, StoreError> {
-        let mut notices = NOTICES.load(&self.deps.store, Some(name))?.into_iter();
-        Ok(notices.find_map(|(_, notice)| if let FsNotice::Lost { path, .. } = notice { Some(path) } else { None }))
-    }
-
-    pub(crate) async fn give_notice(&self, notice: FsNotice) -> Result<(), StoreError> {
-        tracing::warn!("{}.", notice.to_string().replace(char::is_control, "?"));
-        if NOTICES.load::<FsNotice>(&self.deps.store, Some(notice.name()))?.len() >= MAX_NOTICES {
-            return Ok(());
-        }
-        let value = records::encode(&notice);
-        self.deps.store.put_record(NOTICES.key(notice.name(), &blake3::hash(&value).as_bytes()[..16]), value).await
+    pub(crate) fn notice_board(&self) -> NoticeBoard<'_> {
+        NoticeBoard(&self.deps.store)
     }
 
     /// Returns whether the content that was written to `path` is whole, and gives notice if it is lost.
@@ -121,7 +166,8 @@ impl Fs {
     ) -> Result<bool> {
         match self.confirm_subtree(nodes, link, replicas).await {
             Err(why) if self.is_lost(&why) => {
-                self.give_notice(FsNotice::Lost { name: nodes.name.clone(), path: join_path(&nodes.name, path) })
+                self.notice_board()
+                    .give(FsNotice::Lost { name: nodes.name.clone(), path: join_path(&nodes.name, path) })
                     .await?;
                 Ok(false)
             }

@@ -20,7 +20,6 @@ use std::cmp::Reverse;
 use p2p_node_content::inspect::ReadError;
 use p2p_protocol::{catalogue::Publication, dag::ChildLink};
 
-pub(crate) use self::usage::short_id;
 pub use self::{
     changes::{ChangeCounts, FileChange, FileChangeKind},
     dropped::DroppedVersion,
@@ -29,6 +28,7 @@ pub use self::{
     removed::RemovedPath,
     usage::NameUsage,
 };
+pub(crate) use self::{deletions::is_scratch, usage::short_id};
 use crate::{Fs, Result, View, tree::TreePath};
 
 /// Versions that are read at once, which hides the latency of a slow link.
@@ -54,7 +54,7 @@ impl Fs {
         self.view_of(version)?.link(path).await
     }
 
-    fn view_of(&self, version: &Publication) -> Result<View> {
+    pub(crate) fn view_of(&self, version: &Publication) -> Result<View> {
         Ok(View::of(self, self.open_version(version.clone())?))
     }
 }

@@ -258,7 +258,7 @@ impl Volume {
             }
         };
         if !is_applied {
-            self.fs.give_notice(FsNotice::Conflict { name: self.published_name() }).await?;
+            self.fs.notice_board().give(FsNotice::Conflict { name: self.published_name() }).await?;
         }
         Ok(())
     }
@@ -305,7 +305,7 @@ impl Volume {
         };
         if receipt.placed.iter().any(Result::is_err) {
             let name = receipt.publication.name.unwrap_or_default();
-            fs.give_notice(FsNotice::Unsaved { name, saved_as: self.published_name() }).await?;
+            fs.notice_board().give(FsNotice::Unsaved { name, saved_as: self.published_name() }).await?;
             return Ok(false);
         }
         // Writes that are still in the journal follow by this note.
@@ -344,7 +344,7 @@ impl Volume {
         let new = commit.finish(draft, own.lineage.writer, true)?;
         // The earlier versions cannot be read.
         let whole = NewVersion { rule: Some(RetentionRule::Exactly(1)), ..new }.publish(fs).await?;
-        fs.give_notice(FsNotice::Revived { name: self.published_name() }).await?;
+        fs.notice_board().give(FsNotice::Revived { name: self.published_name() }).await?;
         fs.confirm(Receipt::of(whole), CopyWait::default()).await;
         Ok(())
     }

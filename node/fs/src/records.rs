@@ -15,6 +15,7 @@ pub(crate) const RETENTION: RecordTable = RecordTable("retention/");
 pub(crate) const DELETED: RecordTable = RecordTable("deleted/");
 pub(crate) const DROPPED: RecordTable = RecordTable("dropped/");
 pub(crate) const NOTICES: RecordTable = RecordTable("notice/");
+pub(crate) const REWRITES: RecordTable = RecordTable("rewrites/");
 pub(crate) const LOCKS: RecordTable = RecordTable("lock/");
 pub(crate) const DATES: RecordTable = RecordTable("date/");
 /// The last `--keep` of an earlier release, which is only read.

@@ -14,7 +14,7 @@ use p2p_protocol::{
 use crate::{
     CopyWait, Fs, FsError, Receipt, Result, VersionRemark,
     claim::LOCK_CLAIM,
-    records::DATES,
+    records::{DATES, REWRITES},
     tree::{EditableTree, TreePath},
 };
 
@@ -70,6 +70,7 @@ impl Fs {
         let withdraw = self.withdraw(current, now);
         let receipt = if now { self.with_way_back(&name, withdraw).await? } else { withdraw.await? };
         self.deps.store.remove_records(&DATES.key(&name, &[])).await?;
+        self.deps.store.remove_records(&REWRITES.key(&name, &[])).await?;
         Ok(receipt)
     }
 

@@ -186,15 +186,28 @@ impl Fs {
         if !self.has_all(snapshot.clone(), gone).await {
             snapshot = self.deps.catalogue.keep_before_deletion(&tree.name, &tree.head).await?;
         }
+        self.begin_trash_period(&tree.name, snapshot).await
+    }
+
+    /// Keeps `version` under its own number for the trash period. The caller holds the name's lock.
+    pub(crate) async fn keep_for_trash_period(&self, name: &str, version: &Publication) -> Result<()> {
+        if self.deps.trash_period.is_zero() || !self.has_snapshots().await {
+            return Ok(());
+        }
+        let snapshot = self.deps.catalogue.keep_before_deletion(name, version).await?;
+        self.begin_trash_period(name, snapshot).await
+    }
+
+    async fn begin_trash_period(&self, name: &str, snapshot: Option<Publication>) -> Result<()> {
         let Some(snapshot) = snapshot else { return Ok(()) };
         let mut record = self
-            .retention_record(&tree.name)?
+            .retention_record(name)?
             .unwrap_or_else(|| RetentionRecord { hours: vec![(self.now(), 0)], ..RetentionRecord::default() });
         // The period starts again for a snapshot that serves once more. Ending it a little late bounds the list.
         let start = self.now().next_multiple_of(self.check_interval());
         record.deletions.retain(|(earlier, number)| *number != snapshot.version && *earlier != start);
         record.deletions.push((start, snapshot.version));
-        Ok(self.save_retention(&tree.name, record).await?)
+        Ok(self.save_retention(name, record).await?)
     }
 
     async fn has_all(&self, version: Option<Publication>, entries: &[(TreePath, Cid)]) -> bool {
@@ -255,7 +268,7 @@ impl Fs {
                 let mut record = self.retention_record(name)?.unwrap_or_else(unknown_ages);
                 if record.requests.iter().all(|(_, known)| *known < below) {
                     let machine = self.machine_name(&self.local());
-                    self.give_notice(FsNotice::Forgetting { name: name.clone(), machine }).await?;
+                    self.notice_board().give(FsNotice::Forgetting { name: name.clone(), machine }).await?;
                     record.requests.push((self.now(), below));
                     self.save_retention(name, record).await?;
                 }

@@ -25,6 +25,7 @@ use crate::{
     Author, CopyWait, Fs, FsError, Receipt, Result, View,
     commit::{NewRoot, WholeCommit, WholeTree},
     journal::{JournalWrite, WriteStep},
+    rewrites::RewriteWatch,
     tree::{EditableTree, TreeEdit, TreePath, TreeRoots, WhenTaken, join_path},
 };
 
@@ -258,6 +259,8 @@ impl Transaction {
     /// Fails if the name has got another writer or key, was removed, or if the version cannot be stored or published.
     #[boxed]
     pub async fn commit(self, durability: Durability) -> Result<Receipt> {
+        // A first sync replaces what its user has just chosen to replace.
+        let is_watched = self.whole().is_some_and(|whole| whole.request.is_resumed);
         let Self { fs, author, base, wait, mut groups, files, read, .. } = self;
         let receipt = match (base, author.kind()) {
             (TransactionBase::Whole(whole), _) => {
@@ -285,7 +288,11 @@ impl Transaction {
                 receipt
             }
         };
-        Ok(fs.confirm(receipt, wait).await)
+        let receipt = fs.confirm(receipt, wait).await;
+        if is_watched && let Some(name) = &receipt.publication.name {
+            RewriteWatch { fs: &fs, name }.examine(receipt.before.as_slice(), &receipt.publication).await;
+        }
+        Ok(receipt)
     }
 }
 
@@ -303,7 +310,9 @@ impl Fs {
         let wanted = if is_repository && !files.is_empty() { tree.head.replicas } else { 0 };
         files.iter().try_for_each(|file| self.check_copies(file.report.min, wanted, &file.report))?;
         // An index or a snapshot must not refer to a pack that is lost.
-        if let Some(path) = self.unseen_loss(&tree.name)?.filter(|_| wanted > 0 && durability == Durability::Copies) {
+        if let Some(path) =
+            self.notice_board().unseen_loss(&tree.name)?.filter(|_| wanted > 0 && durability == Durability::Copies)
+        {
             return Err(FsError::AfterLoss(path));
         }
         if write.edits.iter().any(|edit| matches!(edit, TreeEdit::Move { .. })) {
@@ -327,7 +336,7 @@ impl Fs {
             self.check_copies(report.min.min(confirmed.copies), wanted, &report)?;
         }
         // The publication may have found the loss.
-        match self.unseen_loss(&volume.name)? {
+        match self.notice_board().unseen_loss(&volume.name)? {
             Some(path) if wanted > 0 && durability == Durability::Copies => Err(FsError::AfterLoss(path)),
             _ => Ok(receipt),
         }

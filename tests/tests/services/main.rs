@@ -21,6 +21,7 @@ mod renames;
 mod rescue;
 mod retention;
 mod retention_days;
+mod rewrites;
 mod rights;
 mod rollout;
 mod shares;

@@ -44,7 +44,7 @@ pub(super) struct Deletion {
 }
 
 /// Returns whether the trash leaves out a deleted entry, because programs make and delete such ones all day.
-pub(super) fn is_scratch(path: &[String], is_directory: bool) -> bool {
+pub(crate) fn is_scratch(path: &[String], is_directory: bool) -> bool {
     let Some((name, above)) = path.split_last() else { return false };
     let is_temporary = SCRATCH_NAMES.iter().any(|(start, end)| name.starts_with(start) && name.ends_with(end));
     above.iter().any(|folder| folder == ".git") || is_temporary && !is_directory

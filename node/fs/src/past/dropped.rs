@@ -97,7 +97,7 @@ impl Fs {
         self.list_as_dropped(name, dropped).await?;
         for publisher in dropped.iter().map(|old| old.publisher).collect::<BTreeSet<_>>() {
             let machine = self.machine_name(&publisher);
-            self.give_notice(FsNotice::Dropped { name: name.to_owned(), machine }).await?;
+            self.notice_board().give(FsNotice::Dropped { name: name.to_owned(), machine }).await?;
         }
         Ok(())
     }

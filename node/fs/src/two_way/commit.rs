@@ -18,6 +18,7 @@ use super::{
 use crate::{
     CopyWait, FsError, Receipt, Result,
     commit::{BaseTrust, CommitTarget, NewVersion, VersionCommit},
+    rewrites::RewriteWatch,
     tree::{DraftNodes, EditableTree, TreeRoots},
     volume::{Publisher, Volume},
 };
@@ -260,12 +261,32 @@ impl<'a> PreparedCommit<'a> {
     /// # Errors
     /// Fails if it cannot be stored or published. Its dots are then never used again.
     pub fn commit(self) -> BoxFuture<'a, Result<Option<Receipt>>> {
-        let (fs, wait, is_news) = (&self.commit.volume.fs, self.commit.wishes.wait, self.is_news);
+        let fs = &self.commit.volume.fs;
+        let wait = self.commit.wishes.wait;
+        let is_news = self.is_news;
+        let changed_heads = self.changed_heads();
         async move {
             let receipt = self.publish().await?;
-            Ok(if is_news { Some(fs.confirm(receipt, wait).await) } else { None })
+            if !is_news {
+                return Ok(None);
+            }
+            let receipt = fs.confirm(receipt, wait).await;
+            if let Some(name) = &receipt.publication.name {
+                RewriteWatch { fs, name }.examine(&changed_heads, &receipt.publication).await;
+            }
+            Ok(Some(receipt))
         }
         .boxed()
+    }
+
+    /// Returns the heads whose files the writer has changed. A mere merge has none, nor has a name's first state.
+    fn changed_heads(&self) -> Vec<Publication> {
+        let state = self.commit.state();
+        if Arc::ptr_eq(&self.layout, &state.layout) {
+            return Vec::new();
+        }
+        let heads = self.commit.versions.iter().flat_map(TwoWayVersions::heads);
+        heads.filter(|head| state.has_merged(head)).cloned().collect()
     }
 
     /// Returns the new version, or without news the current one.

@@ -35,7 +35,7 @@ pub struct MachinePin {
 /// Trouble that has lasted long enough to tell a person.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alert {
-    /// `away`, `copies`, `lost`, `disk`, `folder`, `pin`, `unsaved`, `dropped`, `drill`, `setup` or `test`.
+    /// `away`, `copies`, `lost`, `disk`, `folder`, `pin`, `unsaved`, `dropped`, `rewritten`, `drill`, `setup` or `test`.
     /// More may be added.
     pub kind: String,
     /// The machine that has the trouble. For `copies`, `lost` and `dropped`, the one that sends the alert.

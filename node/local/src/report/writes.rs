@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use p2p_node_fs::{FsNotice, UnpublishedWrites};
+use p2p_node_fs::{FsNotice, RewriteUndo, UnpublishedWrites};
+use p2p_node_platform::shell::quote;
 use serde::{Deserialize, Serialize};
 
 /// Writes that are on this machine alone.
@@ -30,7 +31,7 @@ impl From<UnpublishedWrites> for UnpublishedReport {
 /// Output of `status --dismiss --json`, one line for each notice that has ended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NoticeLine {
-    /// `conflict`, `unsaved`, `revived`, `lost` or `dropped`.
+    /// `conflict`, `unsaved`, `revived`, `lost`, `dropped` or `rewritten`.
     pub kind: String,
     /// The name that was written.
     pub name: String,
@@ -45,6 +46,7 @@ impl From<&FsNotice> for NoticeLine {
             FsNotice::Unsaved { .. } => "unsaved",
             FsNotice::Revived { .. } => "revived",
             FsNotice::Lost { .. } => "lost",
+            FsNotice::Rewritten { .. } => "rewritten",
             FsNotice::Dropped { .. } | FsNotice::Forgetting { .. } => "dropped",
         };
         let message = match notice {
@@ -52,8 +54,36 @@ impl From<&FsNotice> for NoticeLine {
                 format!("{notice}: `p2p-node ls --removed` lists those that can still be restored")
             }
             FsNotice::Forgetting { .. } => format!("{notice}: until then, get or restore those that you need"),
+            FsNotice::Rewritten { undo: Some(undo), .. } => {
+                format!("{notice}. If that was not intended, {}", advise_undo(undo))
+            }
+            FsNotice::Rewritten { undo: None, .. } => {
+                format!("{notice}. If that was not intended, look for an earlier version with `p2p-node history`")
+            }
             _ => notice.to_string(),
         };
         Self { kind: kind.to_owned(), name: notice.name().to_owned(), message }
+    }
+}
+
+fn advise_undo(undo: &RewriteUndo) -> String {
+    let typed = |reference: &str| {
+        let end_of_options = if reference.starts_with('-') { "-- " } else { "" };
+        format!("{end_of_options}{}", quote(reference.as_ref()))
+    };
+    match undo {
+        RewriteUndo::Restore { reference } => {
+            format!("`p2p-node restore {}` brings back the version before", typed(reference))
+        }
+        RewriteUndo::Replace { reference, parent } => {
+            format!(
+                "`p2p-node get --force {} {}` there brings back the version before",
+                typed(reference),
+                quote(parent)
+            )
+        }
+        RewriteUndo::Copy { reference } => {
+            format!("`p2p-node get {} restored` fetches a copy of the version before", typed(reference))
+        }
     }
 }

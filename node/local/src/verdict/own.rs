@@ -219,7 +219,7 @@ impl FaultList<'_> {
     }
 
     fn notices(&mut self) {
-        for notice in &self.status.notices {
+        for (at, notice) in self.status.notices.iter().enumerate() {
             let level = if notice.kind == "lost" { Critical } else { Warning };
             let advice = match &*notice.kind {
                 "conflict" => "`p2p-node ls` names both versions, and `p2p-node restore` chooses one.".to_owned(),
@@ -231,6 +231,19 @@ impl FaultList<'_> {
                     None,
                     "dropped",
                     &notice.name,
+                    Brief,
+                ));
+                continue;
+            }
+            if notice.kind == "rewritten" {
+                // Each is an alert of its own, so that last week's reformatting does not hide today's ransomware.
+                let earlier =
+                    self.status.notices[..at].iter().filter(|of| of.kind == notice.kind && of.name == notice.name);
+                let subject = format!("{}/{}", notice.name, earlier.count());
+                self.found.push(self.alarm(
+                    report(level, &notice.message).advise(advice),
+                    "rewritten",
+                    &subject,
                     Brief,
                 ));
                 continue;

@@ -1,0 +1,194 @@
+//! Many files that a synced folder rewrites are reported with a command that works, and other changes are not.
+
+use std::{fs, ops::Range, path::PathBuf, time::SystemTime};
+
+use p2p_node::api::commands::{get::GetRequest, status::DismissRequest, sync::SyncStartRequest};
+use serde_json::{Value, json};
+
+use crate::{
+    household::{DESK, Household, NAS, PI, until},
+    machines::Machine,
+};
+
+/// A household in which `desk` syncs its folder `docs`.
+struct SyncedDocs {
+    home: Household,
+    two_way: bool,
+}
+
+impl SyncedDocs {
+    async fn with(files: usize, two_way: bool, fields: Value) -> Self {
+        let docs = Self { home: Household::found(3).await, two_way };
+        for number in 0..files {
+            docs.home.write(DESK, &format!("docs/{}/{number}", number % 3), &format!("first {number}"));
+        }
+        docs.sync(DESK, fields).await;
+        docs
+    }
+
+    fn file(&self, machine: Machine, number: usize) -> PathBuf {
+        self.home.machines.home(machine, &format!("docs/{}/{number}", number % 3))
+    }
+
+    async fn sync(&self, machine: Machine, fields: Value) {
+        let path = self.home.machines.home(machine, "docs");
+        let mut request =
+            json!({ "path": path, "options": {}, "confirm": false, "replace": false, "two_way": self.two_way });
+        for (name, value) in fields.as_object().expect("an object") {
+            request[name] = value.clone();
+        }
+        self.home.on(machine).command::<SyncStartRequest>(request).await.expect("it is synced");
+    }
+
+    /// Changes some files in one version.
+    async fn change(
+        &self,
+        machine: Machine,
+        files: Range<usize>,
+        change: impl Fn(PathBuf, usize) -> std::io::Result<()>,
+    ) {
+        self.sync(machine, json!({ "paused": true })).await;
+        for number in files {
+            change(self.file(machine, number), number).expect("a writable folder");
+        }
+        self.sync(machine, json!({ "paused": false })).await;
+    }
+
+    async fn rewrite(&self, files: Range<usize>, text: &str) {
+        self.change(DESK, files, |path, number| fs::write(path, format!("{text} {number}"))).await;
+    }
+
+    fn has(&self, machine: Machine, mut files: Range<usize>, text: &str) -> bool {
+        files.all(|number| fs::read_to_string(self.file(machine, number)).ok() == Some(format!("{text} {number}")))
+    }
+
+    async fn notices(&self, machine: Machine) -> Vec<String> {
+        self.home.on(machine).status().await.notices.into_iter().map(|notice| notice.message).collect()
+    }
+
+    async fn the_notice(&self) -> String {
+        let mut notices = self.notices(DESK).await;
+        assert_eq!(notices.len(), 1, "two-way: {}, {notices:?}", self.two_way);
+        notices.remove(0)
+    }
+
+    async fn assert_quiet(&self, machine: Machine, after: &str) {
+        assert_eq!(self.notices(machine).await, [""; 0], "two-way: {}, after {after}", self.two_way);
+    }
+
+    async fn nas_has_alerts(&self, count: usize) {
+        until("the NAS has heard", async || {
+            self.home.on(NAS).status().await.alerts.iter().filter(|alert| alert.kind == "rewritten").count() == count
+        })
+        .await;
+    }
+
+    /// Runs the command in a notice, in the home directory of `desk`.
+    async fn obey(&self, notice: &str) {
+        let directory = self.home.machines.home(DESK, "");
+        let get = async |reference: &str, output: &str, force: bool| {
+            let output = directory.join(output);
+            let request = json!({ "reference": reference, "output": output, "directory": directory, "force": force });
+            self.home.on(DESK).command::<GetRequest>(request).await.expect("it is written");
+        };
+        let words: Vec<_> = notice.split('`').nth(1).expect("a command").split(' ').collect();
+        match words[..] {
+            ["p2p-node", "restore", reference] => self.home.restore(DESK, reference).await,
+            ["p2p-node", "get", "--force", reference, parent] => get(reference, parent, true).await,
+            ["p2p-node", "get", reference, copy] => get(reference, copy, false).await,
+            _ => panic!("an unknown command: {notice}"),
+        }
+        self.sync(DESK, json!({})).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rewriting_is_added_up_reported_until_dismissed_and_undone_by_the_printed_command() {
+    for (two_way, encrypt) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut docs = SyncedDocs::with(50, two_way, json!({ "options": { "encrypt": encrypt } })).await;
+        docs.rewrite(0..12, "scrambled").await;
+        docs.assert_quiet(DESK, "a few files").await;
+        docs.home.restart_with(DESK, |_| ()).await;
+        docs.rewrite(12..24, "scrambled").await;
+        let notice = docs.the_notice().await;
+        assert!(notice.starts_with("At least 24 files of docs were rewritten on desk"), "{notice}");
+
+        docs.rewrite(24..50, "scrambled").await;
+        docs.home.restart_with(DESK, |_| ()).await;
+        assert_eq!(docs.the_notice().await, notice);
+        assert_eq!(docs.home.on(NAS).cat("docs/1/49").await.expect("it is synced"), "scrambled 49");
+        docs.nas_has_alerts(1).await;
+
+        docs.home.on(DESK).command::<DismissRequest>(json!({})).await.expect("it runs");
+        docs.obey(&notice).await;
+        assert!(docs.has(DESK, 0..50, "first"), "{notice}");
+        assert_eq!(docs.home.on(NAS).cat("docs/1/49").await.expect("it is synced"), "first 49");
+        docs.assert_quiet(DESK, "a restore").await;
+        docs.nas_has_alerts(0).await;
+
+        docs.rewrite(0..50, "scrambled again").await;
+        assert_ne!(docs.the_notice().await, notice);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn files_that_get_new_names_with_their_new_content_count() {
+    for two_way in [false, true] {
+        let docs = SyncedDocs::with(30, two_way, json!({})).await;
+        // These are too few for the deletion guard.
+        let scramble = |path: PathBuf, number| {
+            fs::write(path.with_extension("locked"), format!("scrambled {number}"))?;
+            fs::remove_file(path)
+        };
+        docs.change(DESK, 0..9, scramble).await;
+        docs.rewrite(9..20, "scrambled").await;
+        docs.obey(&docs.the_notice().await).await;
+        assert!(docs.has(DESK, 0..30, "first"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_under_another_name_is_fetched_as_a_copy() {
+    let docs = SyncedDocs::with(20, false, json!({ "name": "papers" })).await;
+    docs.rewrite(0..20, "scrambled").await;
+    docs.obey(&docs.the_notice().await).await;
+    assert_eq!(fs::read_to_string(docs.home.machines.home(DESK, "restored/1/7")).expect("a copy"), "first 7");
+}
+
+#[tokio::test(start_paused = true)]
+async fn everyday_changes_are_not_reported() {
+    for two_way in [false, true] {
+        let docs = SyncedDocs::with(120, two_way, json!({})).await;
+        docs.assert_quiet(DESK, "a first sync").await;
+        docs.change(DESK, 0..40, |path, _| fs::File::open(path)?.set_modified(SystemTime::UNIX_EPOCH)).await;
+        docs.assert_quiet(DESK, "new times").await;
+        docs.change(DESK, 40..80, |path, _| fs::rename(&path, path.with_extension("txt"))).await;
+        docs.assert_quiet(DESK, "moves").await;
+        docs.rewrite(120..160, "new").await;
+        docs.assert_quiet(DESK, "new files").await;
+        docs.sync(DESK, json!({ "options": { "encrypt": true } })).await;
+        docs.assert_quiet(DESK, "a new key").await;
+        for text in ["second", "and third"] {
+            docs.rewrite(0..25, text).await;
+        }
+        docs.assert_quiet(DESK, "a small share of the folder, twice").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_machine_that_merges_rewritten_files_reports_none() {
+    let mut docs = SyncedDocs::with(30, true, json!({})).await;
+    docs.sync(PI, json!({})).await;
+    docs.home.machines.move_to(PI, 1);
+    until("pi is alone", async || docs.home.on(PI).status().await.peers == 0).await;
+    docs.rewrite(0..25, "scrambled").await;
+    docs.change(PI, 28..29, |path, _| fs::write(path, "edited 28")).await;
+    docs.home.machines.move_to(PI, 0);
+    until("pi is back", async || docs.home.on(PI).status().await.peers == 2).await;
+    docs.change(PI, 29..30, |path, _| fs::write(path, "edited 29")).await;
+    until("both have all", async || docs.has(PI, 0..25, "scrambled") && docs.has(DESK, 28..30, "edited")).await;
+    docs.the_notice().await;
+    for machine in [NAS, PI] {
+        docs.assert_quiet(machine, "a merge").await;
+    }
+}
