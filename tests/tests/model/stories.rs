@@ -94,6 +94,8 @@ stories! {
     groups_stay_whole_through_a_copied_folder_and_a_choice:
         "desk save shared/sub/d; pi offline; pi push shared; pi database shared; desk push shared; desk commit shared;
          desk database shared; laptop copy-folder shared; desk only shared/sub/d; desk commit shared; laptop commit shared",
+    pattern_that_ends_outside_of_a_choice_still_holds_after_it:
+        "desk save shared/sub/d; pi ignore shared; pi only shared/sub/d; nas rm-patterns shared; pi join shared",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }

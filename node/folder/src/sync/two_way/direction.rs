@@ -51,6 +51,8 @@ pub(in crate::sync) struct TwoWayRounds {
     pub(super) failed: HashMap<Dot, String>,
     /// What the last whole scan found that only replaced patterns leave out.
     pub(super) withheld: Option<WithheldEntries>,
+    /// The entries that it found to be only in a cloud.
+    pub(super) placeholders: u64,
     pub(super) read_time: Duration,
     /// The chunks that the name had at the last warm-up.
     warm_chunks: u64,
@@ -67,6 +69,7 @@ impl TwoWayRounds {
             must_store: HashSet::new(),
             failed: HashMap::new(),
             withheld: None,
+            placeholders: 0,
             read_time: MIN_READ_TIME,
             warm_chunks: 0,
         }
@@ -151,6 +154,11 @@ impl TwoWayWorker {
             repeats += usize::from(!has_more);
             if !has_more && (!is_overtaken || repeats > MAX_REPEATS) {
                 report.notes.extend(self.missing_choices().await);
+                match self.direction.placeholders {
+                    0 => {}
+                    1 => report.notes.push("left out: 1 online-only item".to_owned()),
+                    count => report.notes.push(format!("left out: {count} online-only items")),
+                }
                 // The folder's state shows a failure too, while an error would swallow the names of the files.
                 return if has_stranded { Ok(report) } else { outcome.map(|_| report) };
             }

@@ -170,6 +170,7 @@ fn claim(private: &Dir) -> io::Result<()> {
 
 fn probe(private: &Dir) -> io::Result<DiskAbilities> {
     const NAME: &str = ".p2p-mode";
+    let _stays_visible = private.hide();
     let _absent = private.remove_file(NAME);
     let file = private.create_file(NAME, 0o600)?;
     let keeps = |mode| file.set_mode(mode).and_then(|()| file.status()).is_ok_and(|found| found.mode == mode);

@@ -42,6 +42,7 @@ impl DiskEntry {
     /// synced. Every directory is taken for a repository.
     pub(super) fn inspect(directory: &Dir, name: &str, may_exist: &dyn Fn(&str) -> bool) -> io::Result<Option<Self>> {
         let Some(status) = status_in(directory, name)? else { return Ok(None) };
+        check_downloaded(&status)?;
         let kind = match status.kind {
             FileKind::File => StateKind::File,
             FileKind::Symlink => StateKind::Link,
@@ -56,6 +57,9 @@ impl DiskEntry {
             let beside = [name, ending].concat();
             let found = if may_exist(&beside) { status_in(directory, &beside)? } else { None };
             let Some(found) = found.filter(|found| found.kind == FileKind::File) else { continue };
+            if ending != DATABASE_INDEX {
+                check_downloaded(&found)?;
+            }
             if (found.size == 0 || ending == DATABASE_INDEX) && is_database(&directory.open_file(name)?, &status) {
                 entry.scraps.push(ending);
             } else if ending != DATABASE_INDEX {
@@ -79,6 +83,7 @@ impl DiskEntry {
                 continue;
             }
             let status = directory.status_of(name)?;
+            check_downloaded(&status)?;
             if matches!(status.kind, FileKind::File | FileKind::Symlink | FileKind::Directory) {
                 self.members.push((path.clone(), status));
             }
@@ -210,6 +215,11 @@ impl DiskEntry {
         }
         answer
     }
+}
+
+/// Fails for a cloud's placeholder, which a read would download.
+fn check_downloaded(status: &FileStatus) -> io::Result<()> {
+    if status.is_placeholder { Err(io::Error::other("all or part of it is online-only; download it")) } else { Ok(()) }
 }
 
 /// Returns the endings of the names that can belong to a database.

@@ -93,6 +93,15 @@ impl SlotWriter {
         let writer = self.clone();
         unblock(move || {
             let (private, slot) = writer.locate("")?;
+            // The digest is taken afterwards, so these settings are no change to send back.
+            let abilities = writer.disk.abilities;
+            let disk = platform::GitDisk {
+                keeps_modes: abilities.keeps_modes,
+                lacks_links: abilities.names.lacks_links,
+                folds_case: abilities.names.folds_case,
+            };
+            let replaced = writer.locate_source("").and_then(|(above, name)| above.open_directory(name)).ok();
+            disk.adapt_repository(&private.open_directory(&slot)?, replaced.as_ref())?;
             DiskEntry::at(&private, &slot)?.ok_or(io::ErrorKind::NotFound)?.digest(&private, &slot)
         })
         .await
@@ -207,12 +216,13 @@ impl SlotWriter {
     fn finish(&self, file: &File, metadata: FileMetadata) -> io::Result<()> {
         self.disk.adopt(file, metadata.mode)?;
         let _out_of_the_disks_range = metadata.mtime.map(|time| file.set_time(time));
-        if self.syncs { platform::sync_file(file) } else { Ok(()) }
+        if self.syncs { platform::sync_file(file) } else { platform::sync_file_in_batch(file) }
     }
 
     /// Copies the equal file, which shares its blocks where the disk can. Returns `None` if it has changed.
     fn copy_source(&self, path: &str, metadata: FileMetadata) -> io::Result<Option<EntryDigest>> {
-        let Ok(mut source) = self.locate_source(path).and_then(|(above, name)| above.open_file(name)) else {
+        let place = self.locate_source(path).ok().filter(|(above, name)| !above.has_placeholder(name.as_ref()));
+        let Some(mut source) = place.and_then(|(above, name)| above.open_file(name).ok()) else {
             return Ok(None);
         };
         let mut copy = self.create(path)?;

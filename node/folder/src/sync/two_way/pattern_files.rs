@@ -223,7 +223,8 @@ impl OpenFolder {
         let keys = self.record.by_id();
         let scanned: HashMap<_, _> = scan.directories.iter().filter_map(|of| Some((of.key?, &of.path))).collect();
         let withheld: Vec<_> = scan.withheld().map(|path| composed_path(path)).collect();
-        let unreadable: Vec<_> = scan.unreadable.iter().map(|path| composed_path(path)).collect();
+        let unchosen = scan.directories.iter().flat_map(|scanned| &scanned.unchosen);
+        let unlisted: Vec<_> = scan.unreadable.iter().chain(unchosen).map(|path| composed_path(path)).collect();
         let count = patterns.len();
         patterns.retain_mut(|old| {
             if !old.is_replaced() {
@@ -235,7 +236,7 @@ impl OpenFolder {
             let hides = withheld.iter().any(|path| path.starts_with(&old.path));
             old.standing = if hides { PatternStanding::Asked } else { PatternStanding::Replaced };
             // What the scan has not entered may have more to hide.
-            let mut unseen = unreadable.iter().chain(&withheld);
+            let mut unseen = unlisted.iter().chain(&withheld);
             unseen.any(|path| path.starts_with(&old.path) || old.path.starts_with(path))
         });
         patterns.len() < count

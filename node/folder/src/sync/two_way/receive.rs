@@ -145,7 +145,7 @@ impl TwoWayRound<'_> {
         }
         let has_repository =
             batch.iter().filter_map(WantedFile::entry).any(|entry| entry.content.kind == StateKind::Repository);
-        let syncs = !platform::SYNCS_TREES || batch.len() <= MAX_SINGLE_SYNCS && !has_repository;
+        let syncs = platform::SYNCS_TREES && batch.len() <= MAX_SINGLE_SYNCS && !has_repository;
         let count = batch.len();
         let first_slot = lock(&self.folder.0).free_slot();
         let slots = first_slot..first_slot + count as u64;

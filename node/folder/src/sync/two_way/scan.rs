@@ -8,7 +8,7 @@ use std::{
 };
 
 use p2p_node_content::{
-    ingest::{PATTERN_FILE, REPOSITORY_ENTRIES, database_of, is_two_way_directory},
+    ingest::{PATTERN_FILE, REPOSITORY_ENTRIES, database_of, is_two_way_directory, may_be_database},
     inspect::MAX_PATH_BYTES,
 };
 use p2p_node_fs::tree::{TreePath, composed_path};
@@ -63,6 +63,10 @@ pub(super) struct DirectoryOnDisk {
     hidden: BTreeSet<String>,
     /// The paths of those that only replaced patterns exclude.
     pub(super) withheld: Vec<TreePath>,
+    /// The paths of those outside of `--only`.
+    pub(super) unchosen: Vec<TreePath>,
+    /// The number of those whose content is only in a cloud.
+    pub(super) placeholders: u64,
     /// The entries that changed while they were looked at.
     unsteady: BTreeSet<String>,
     /// Whether it has no entry at all, not even one that is left out.
@@ -358,7 +362,18 @@ impl OpenFolder {
             let path = child_path(&scanned.path, name);
             if self.filter.withholds(&path, is_directory) {
                 scanned.withheld.push(path);
+            } else if !self.filter.has_chosen(&path, is_directory) {
+                scanned.unchosen.push(path);
             }
+            return Ok(None);
+        }
+        if directory.has_placeholder(name.as_ref()) {
+            scanned.placeholders += 1;
+            // A database's logs must not travel without it.
+            let is_database = may_be_database(&directory.status_of(name)?);
+            let logs = companion_endings().map(|ending| [name, ending].concat());
+            scanned.hidden.extend(logs.filter(|log| is_database && names.contains_key(log)));
+            scanned.hidden.insert(name.to_owned());
             return Ok(None);
         }
         check_length(&self.record.name, &scanned.path, name)?;

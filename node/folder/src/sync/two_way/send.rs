@@ -110,6 +110,8 @@ impl TwoWayRound<'_> {
         let mut found = FoundChanges { scan: self.scan().await?, ..FoundChanges::default() };
         if found.scan.is_whole {
             self.worker.direction.withheld = found.scan.withheld_entries();
+            self.worker.direction.placeholders =
+                found.scan.directories.iter().map(|scanned| scanned.placeholders).sum();
         }
         let closed = self.order.closed.clone();
         let layout = self.snapshot.layout.clone();

@@ -112,6 +112,9 @@ impl OpenFolder {
         let displaced = displaced_name(swap.slot);
         let before = status_in(private, &staged)?;
         let (directory, old) = self.check_replaceable(swap.directory, name, cursor)?;
+        if old.is_some() && swap.new.is_some() {
+            directory.pass_on_tags(name, private, &staged);
+        }
 
         let is_single =
             swap.new.is_some() && swap.logs.is_empty() && old.as_ref().is_some_and(|old| old.companions().count() == 0);
