@@ -198,6 +198,8 @@ async fn a_synced_folder_refills_a_new_nas() {
         let all = home.stored(NAS).await;
 
         home.machines.replace_disk(NAS, Default::default()).await;
+        // The NAS tries the lost manifest again only after a while, and must not free the chunks before that.
+        home.machines.settings(NAS).duty.grace = std::time::Duration::from_secs(86_400);
         home.machines.start(NAS).await;
         until("all is back without a command", async || home.stored(NAS).await.is_superset(&all)).await;
         assert!(lost_files(&home).await.is_empty(), "two-way: {two_way}");
