@@ -95,7 +95,7 @@ impl<'a> TwoWayRound<'a> {
         if !self.meet_state().await? {
             return Ok(TwoWayOutcome {
                 is_ahead: true,
-                is_unrelated: self.is_unrelated() && self.snapshot.is_complete,
+                is_unrelated: self.is_unrelated() && !outcome.is_partial,
                 ..outcome
             });
         }
