@@ -35,8 +35,8 @@ pub struct MachinePin {
 /// Trouble that has lasted long enough to tell a person.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alert {
-    /// `away`, `copies`, `lost`, `disk`, `folder`, `pin`, `unsaved`, `dropped`, `rewritten`, `drill`, `setup` or `test`.
-    /// More may be added.
+    /// `away`, `copies`, `lost`, `disk`, `folder`, `pin`, `unsaved`, `dropped`, `rewritten`, `drill`, `setup` or
+    /// `test`. More may be added.
     pub kind: String,
     /// The machine that has the trouble. For `copies`, `lost` and `dropped`, the one that sends the alert.
     pub label: String,
