@@ -15,8 +15,6 @@ use crate::{CopyWait, Fs, FsError, Result};
 
 /// Chunks checked per step, which fit one request.
 const RENEWAL_BATCH: usize = 1024;
-/// Chunks that are asked for to tell an emptied store from one that has a version.
-const SAMPLE_CHUNKS: usize = 16;
 
 impl Fs {
     pub(crate) async fn begin_job(&self, options: ReplicationOptions) -> Result<ReplicationJob> {
@@ -37,11 +35,7 @@ impl Fs {
     #[boxed]
     pub async fn has_copies(&self, version: &Publication) -> Result<bool> {
         let query = self.baseline(version, CopyWait::default());
-        let mut baseline = query.find().await.filter(|baseline| baseline.publication.root == version.root);
-        // A machine without copies goes by what its peers miss, and one that has lost the manifest too misses nothing.
-        if baseline.is_some() && !self.deps.store.takes_copies() && !self.has_sample(version).await.unwrap_or(false) {
-            baseline = None;
-        }
+        let baseline = query.find().await.filter(|baseline| baseline.publication.root == version.root);
         let renewed = match &baseline {
             Some(baseline) if baseline.is_whole() => return Ok(true),
             Some(baseline) => self.renew(version, |chunk| baseline.lacks(chunk)).await,
@@ -52,18 +46,6 @@ impl Fs {
             Err(FsError::Read(ReadError::Missing { .. })) => return Ok(false),
             Err(why) => return Err(why),
         }
-        Ok(true)
-    }
-
-    /// Returns whether the holders have the first few chunks of `version`.
-    async fn has_sample(&self, version: &Publication) -> Result<bool> {
-        let fetching = self.deps.fetch.begin(version.root, vec![version.publisher], version.replicas);
-        let sample = PublicationChunks::new(version, &version.label, &fetching).next(SAMPLE_CHUNKS).await?;
-        let job = self.deps.replicate.begin_renewal(version.replicas).await;
-        if !job.renew_existing(&sample).await?.is_empty() {
-            return Ok(false);
-        }
-        job.finish().await?;
         Ok(true)
     }
 

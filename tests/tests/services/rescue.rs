@@ -221,3 +221,16 @@ async fn the_only_machine_mends_its_store_from_its_folder() {
         assert!(lost_files(&home).await.is_empty(), "two-way: {two_way}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn adding_again_refills_a_new_nas() {
+    let mut home = Household::found(2).await;
+    home.restart_with(DESK, |settings| settings.role = p2p_node::settings::MachineRole::Light).await;
+    write_photos(&home, DESK);
+    home.add(DESK, "photos", json!({ "name": "photos" })).await;
+    let all = home.stored(NAS).await;
+    home.machines.replace_disk(NAS, Default::default()).await;
+    home.restart_with(NAS, |_| ()).await;
+    home.add(DESK, "photos", json!({ "name": "photos" })).await;
+    assert!(home.stored(NAS).await.is_superset(&all));
+}

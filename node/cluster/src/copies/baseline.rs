@@ -199,7 +199,8 @@ impl BaselineQuery {
         // A node that stores nothing has no rows to compare, so it relies on the peers' own counts.
         if !nearest.contains(&locate.local()) {
             let counts = join_all(peers.map(|peer| audit.missing_count(peer))).await;
-            return counts.iter().all(|count| *count == Some(0)).then(Vec::new);
+            let is_whole = counts.iter().all(|count| *count == Some(0)) && self.is_manifest_held(publication).await;
+            return is_whole.then(Vec::new);
         }
         let compare = |peer| async move {
             loop {
@@ -212,6 +213,18 @@ impl BaselineQuery {
             }
         };
         Some(join_all(peers.map(compare)).await.concat())
+    }
+
+    /// Returns whether a peer has the root of the manifest. An emptied store cannot read it, and so misses nothing.
+    async fn is_manifest_held(&self, publication: &Publication) -> bool {
+        let RepairDeps { locate, transfer, .. } = self.deps();
+        let Some((_, root)) = publication.listing.manifest() else { return false };
+        for peer in locate.ranked(&root.hash, publication.replicas.into()).await {
+            if matches!(transfer.holdings(peer, vec![root.hash]).await.as_deref(), Ok([Some(_)])) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns how many of the wanted copies the reachable machines can hold.
