@@ -153,7 +153,13 @@ impl Fs {
         let volume = self.volume(version.name.as_deref().unwrap_or_default());
         if let Some(line) = shared.timeline_of(&version).filter(|line| crate::two_way::is_two_way(line)) {
             if !line.is_active() {
-                self.deps.catalogue.restore(line.current().clone()).await?;
+                let restored = self.deps.catalogue.restore(line.current().clone()).await?;
+                // The mark describes one head. Putting its tree back would undo the saves of the others.
+                if restored.lineage.has_state && restored.root == version.root {
+                    let _merger_tries_again = volume.join_heads().await;
+                    let current = self.two_way_versions(&volume.name).map_or(restored, |all| all.current().clone());
+                    return Ok(self.confirm(Receipt::of(current), CopyWait::default()).await);
+                }
             }
             return Ok(self.confirm(volume.restore_two_way(version).await?, CopyWait::default()).await);
         }

@@ -119,7 +119,7 @@ impl Fs {
 
 impl Volume {
     /// Publishes the merged state unless the current version has it. Fails while a version cannot be read.
-    async fn join_heads(&self) -> Result<()> {
+    pub(crate) async fn join_heads(&self) -> Result<()> {
         let fs = &self.fs;
         fs.deps.inspect.wait_for_catalogue().await;
         let mut publisher = self.publisher.lock().await;

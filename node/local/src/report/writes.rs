@@ -73,11 +73,14 @@ fn advise_undo(undo: &RewriteUndo) -> String {
     };
     match undo {
         RewriteUndo::Restore { reference } => {
-            format!("`p2p-node restore {}` brings back the version before", typed(reference))
+            format!(
+                "`p2p-node restore {}` sets the whole folder back; all later changes then are only in the history",
+                typed(reference)
+            )
         }
         RewriteUndo::Replace { reference, parent } => {
             format!(
-                "`p2p-node get --force {} {}` there brings back the version before",
+                "`p2p-node get --force {} {}` there sets the whole folder back; all later changes then are only in the history",
                 typed(reference),
                 quote(parent)
             )

@@ -150,3 +150,13 @@ async fn removing_the_name_or_stopping_deletes_nothing() {
     home.sync_with(PI, json!({ "confirm": true })).await.expect("it is answered");
     assert_eq!(home.meet().await, "d/a=1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_was_removed_before_a_merge_comes_back_with_both_saves() {
+    let mut home = Household::two_way("put a 0; put b 0").await;
+    tokio::join!(home.change(DESK, "put a 1"), home.change(PI, "put b 1"));
+    assert_eq!(home.on(NAS).ls().await[0].others.len(), 1, "the saves are concurrent");
+    home.rm(NAS, "docs").await;
+    home.restore(NAS, "docs").await;
+    assert_eq!(home.meet().await, "a=1 b=1");
+}

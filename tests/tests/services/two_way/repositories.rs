@@ -85,7 +85,8 @@ async fn objects_of_submodules_and_lfs_are_not_written_again() {
 
 #[tokio::test(start_paused = true)]
 async fn pushes_to_a_bare_repository_on_two_machines_leave_two_whole_ones() {
-    let mut home = with_repository("", "git clone -q --bare --no-local . ../bare; rm -rf ../p").await;
+    let mut home = with_repository("", "mkdir ../bare; rm -rf ../p").await;
+    home.change(DESK, "git clone -q --bare --no-local ../server bare").await;
     let push = |who| {
         format!(
             "git clone -q --no-local bare ../work; cd ../work

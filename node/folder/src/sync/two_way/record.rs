@@ -170,6 +170,12 @@ pub(super) struct NotedDirectory {
     pub(super) conflicts: u64,
 }
 
+impl NotedDirectory {
+    pub(super) fn is_empty(&self) -> bool {
+        self.counts.all == 0 && self.children.is_empty()
+    }
+}
+
 #[derive(Default, Debug)]
 pub(super) struct TwoWayRecord {
     pub(super) name: String,

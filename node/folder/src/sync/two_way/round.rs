@@ -111,11 +111,11 @@ impl<'a> TwoWayRound<'a> {
         sent.map(|()| outcome)
     }
 
-    /// Returns whether the name has none of the writes that a running folder has seen. Its files may then be meant for
+    /// Returns whether the name has none of the writes that the folder has seen. Its files may then be meant for
     /// other eyes.
     fn is_unrelated(&self) -> bool {
-        let is_running = !self.order.may_begin && self.snapshot.is_published;
-        is_running && self.snapshot.layout.state.seen.is_unrelated_to(&lock(&self.folder.0).record.seen)
+        let must_ask = !self.order.has_consent && self.snapshot.is_published;
+        must_ask && self.snapshot.layout.state.seen.is_unrelated_to(&lock(&self.folder.0).record.seen)
     }
 
     /// Settles the last commit. Returns `false` while the record has seen writes that the state lacks: their files

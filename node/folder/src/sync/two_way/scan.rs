@@ -14,7 +14,7 @@ use p2p_node_content::{
 use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::{Dir, FileHandle as _, FileKind};
 use p2p_node_util::{io_reason::reason, plain_text::composed};
-use p2p_protocol::two_way::{ShownDirectory, StateKind, StateLayout, is_repository_name};
+use p2p_protocol::two_way::{StateKind, StateLayout, is_repository_name};
 
 use super::{
     OpenFolder, child_path,
@@ -185,7 +185,9 @@ impl FolderScan {
 #[derive(Clone, Copy)]
 struct DirectoryAsKnown<'a> {
     key: Option<DirectoryKey>,
-    stored: Option<&'a ShownDirectory>,
+    /// Its number in `layout`.
+    stored: Option<usize>,
+    layout: &'a StateLayout,
 }
 
 impl OpenFolder {
@@ -295,10 +297,7 @@ impl OpenFolder {
         }
         let stored = scanned.key.and_then(|key| layout.number_of(self.record.directory(key).note.id()));
         let stored = stored.or_else(|| layout.find(&composed_path(&scanned.path)));
-        let known = DirectoryAsKnown {
-            key: scanned.key.or(expected),
-            stored: stored.map(|number| &layout.directories[number]),
-        };
+        let known = DirectoryAsKnown { key: scanned.key.or(expected), stored, layout };
         let mut companions = HashSet::new();
         for name in names.keys() {
             if scanned.covers(name) && !companions.contains(name) && !is_two_way_directory(name) {
@@ -323,7 +322,9 @@ impl OpenFolder {
         if is_repository_name(name) {
             return Ok(true);
         }
-        if known.key.is_some_and(|key| self.record.directory(key).children.contains_key(name)) {
+        // An empty one may have been made for a `git init`.
+        let recorded = known.key.and_then(|key| self.record.directory(key).children.get(name));
+        if recorded.is_some_and(|key| !self.record.directory(*key).is_empty()) {
             return Ok(false);
         }
         let directory = self.disk.enter(above, name)?;
@@ -333,10 +334,12 @@ impl OpenFolder {
             // Half of one must meet the deletion guard as a whole.
             return Ok(REPOSITORY_ENTRIES.iter().any(has));
         }
-        let is_stored_apart = known.stored.is_some_and(|stored| stored.children.contains_key(&*composed(name)));
-        Ok(!is_stored_apart
-            && REPOSITORY_ENTRIES.iter().all(has)
-            && !self.record.has_identity(self.disk.identity(&directory)))
+        let stored = known.stored.and_then(|above| known.layout.directories[above].children.get(&*composed(name)));
+        let is_stored_apart = stored.map(|number| &known.layout.directories[*number]).is_some_and(|stored| {
+            recorded.is_none() || !stored.children.is_empty() || stored.parts.iter().any(|part| part.file_count() > 0)
+        });
+        let has_moved = || recorded.is_none() && self.record.has_identity(self.disk.identity(&directory));
+        Ok(!is_stored_apart && REPOSITORY_ENTRIES.iter().all(has) && !has_moved())
     }
 
     /// Adds one of the listed `names` to `scanned`, and returns it unless it is a directory or is left out.

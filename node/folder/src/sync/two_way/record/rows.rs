@@ -45,7 +45,7 @@ pub(super) struct RecordStorage {
     mark: Option<u64>,
     /// The file as the last round left it.
     status: Option<FileStatus>,
-    /// Why files could not be read.
+    /// Why rows could not be read or written.
     fault: OnceLock<String>,
     pub(super) has_changes: bool,
     unsaved: RowChanges,
@@ -98,6 +98,15 @@ impl RecordStorage {
 
     fn file(&self) -> io::Result<Arc<RecordFile>> {
         self.file.clone().ok_or_else(|| io::Error::other("its record is closed"))
+    }
+
+    fn write(&self) -> io::Result<()> {
+        let file = self.file()?;
+        let Some(saved) = self.mark else { return file.create(&self.unsaved) };
+        if file.begin_writing()? && head_of(&file)?.mark != saved {
+            return Err(replaced());
+        }
+        file.write(&self.unsaved)
     }
 
     fn read_files(&self, key: DirectoryKey) -> io::Result<NotedFiles> {
@@ -203,16 +212,10 @@ impl TwoWayRecord {
         let mark = rand::random();
         let head = RecordHead { mark, name: self.name.clone(), is_joined: self.is_joined, seen: self.seen.clone() };
         storage.set_row(vec![HEAD], Some(&head));
-        let file = storage.file()?;
-        match storage.mark {
-            None => file.create(&storage.unsaved)?,
-            Some(saved) => {
-                if file.begin_writing()? && head_of(&file)?.mark != saved {
-                    file.close()?;
-                    return Err(replaced());
-                }
-                file.write(&storage.unsaved)?;
-            }
+        if let Err(why) = storage.write() {
+            // redb refuses all further writes, without saying why.
+            storage.fault = reason(&why).into();
+            return Err(why);
         }
         storage.mark = Some(mark);
         storage.has_changes = false;
