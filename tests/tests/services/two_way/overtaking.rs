@@ -3,7 +3,7 @@
 use p2p_node::{net::simulated::LinkProfile, settings::MachineRole};
 
 use crate::{
-    household::{DESK, Household, PI, until},
+    household::{DESK, Household, NAS, PI, until},
     machines::{Machine, NEAR},
 };
 
@@ -13,6 +13,10 @@ impl Household {
     /// The Pi is light, so it fetches a file only once that is in a version.
     async fn on_slow_lines() -> Self {
         let mut home = Self::found_over(LinkProfile { bytes_per_second: 500_000, ..NEAR }, 3).await;
+        // On such a line, renewals take longer than a household's few seconds of grace.
+        for machine in [NAS, DESK] {
+            home.restart_with(machine, |settings| settings.duty.grace = std::time::Duration::from_secs(86_400)).await;
+        }
         home.restart_with(PI, |settings| settings.role = MachineRole::Light).await;
         home.sh(DESK, "put a 0; put b 0; put d/k 0");
         home.sync(DESK).await;
@@ -53,11 +57,12 @@ async fn an_upload_replaces_no_file_that_was_written_meanwhile() {
 async fn a_download_lets_changes_pass_and_follows_them() {
     for (change, films) in [("mv d e", "./e/film"), ("rm -r d", "")] {
         let mut home = Household::on_slow_lines().await;
-        home.change(DESK, FILM).await;
+        // It comes from two holders at once, and each read of a small change waits behind one of its chunks.
+        home.change(DESK, "seq 10000000 >d/film").await;
         until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record").await;
         home.change(DESK, &format!("put a 1; {change}")).await;
         home.until_changed(PI, "a").await;
-        assert_eq!(home.sh(PI, "find . -size +20M"), "", "the film came first");
+        assert_eq!(home.sh(PI, "find . -size +70M"), "", "the film came first");
         home.meet().await;
         assert_eq!(home.sh(PI, "find . -size +2M"), films);
     }
