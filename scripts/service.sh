@@ -177,6 +177,7 @@ inside() {
     installation
     login_service
     network
+    shared_folder
     mounting
     interruptions
     mistakes
@@ -258,6 +259,22 @@ network() {
     eventually "the machines connect" prints '"known_peers":1' as ann p2p-node --json status
     check "a folder is added" as ann p2p-node add --name letters letters
     eventually "the second machine gets it" has_letter laptop
+}
+
+shared_folder() {
+    mkdir -p "$work/laptop/Family"
+    mkdir -m 775 "$work/laptop/Family/Tax"
+    check "the second machine syncs a folder" laptop sync --two-way "$work/laptop/Family"
+    nas install -d -o p2p-node -g p2p-node -m 2775 /srv/Family
+    nas mkdir -p /run/systemd/system/p2p-node.service.d
+    printf '[Service]\nReadWritePaths=/srv/Family\n' |
+        nas tee /run/systemd/system/p2p-node.service.d/folder.conf >"$work/output"
+    nas systemctl daemon-reload
+    nas systemctl restart p2p-node
+    check "the service syncs it into a folder of its group" nas p2p-node sync --two-way /srv/Family
+    eventually "where the group may write into a subfolder" as ann touch /srv/Family/Tax/receipt
+    check "the service stops syncing it" nas p2p-node sync --stop /srv/Family
+    check "and so does the second machine" laptop sync --stop "$work/laptop/Family"
 }
 
 mounting() {

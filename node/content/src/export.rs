@@ -20,7 +20,6 @@ mod record;
 mod replace;
 mod reuse;
 mod space;
-mod sparse;
 mod survey;
 mod target;
 #[cfg(test)]
@@ -28,6 +27,7 @@ mod tests;
 mod tree;
 mod update;
 mod wanted;
+mod writer;
 
 use std::{
     collections::BTreeMap,
@@ -61,6 +61,7 @@ pub use self::{
     names::NameRules,
     read_ahead::{ReadAheadWindow, ReadLease},
     target::OverwritePolicy,
+    writer::ContentWriter,
 };
 use self::{
     modes::ModePolicy,
@@ -77,8 +78,8 @@ use super::{
 };
 use crate::{
     attributes::{AttributeNode, AttributePlace},
-    ingest::is_left_out,
     record::RecordedEntry,
+    scanner::is_left_out,
 };
 
 /// Chunk bytes in flight for a lone `get`, from request to disk. Enough for several peers at 20 ms, and a fraction of a

@@ -17,7 +17,6 @@ mod forwarded;
 mod leaves;
 mod listing;
 mod open_file;
-mod patterns;
 mod previous_version;
 mod read_failures;
 mod repository;
@@ -74,16 +73,11 @@ use self::{
 };
 pub use self::{
     dag::{BlockSource, CompleteDag},
-    database::{
-        DatabaseFile, INDEX as DATABASE_INDEX, MAGIC as DATABASE_MAGIC, capture_database, database_of, is_database,
-        is_database_locked, may_be_database,
-    },
+    database::{DatabaseFile, MAGIC as DATABASE_MAGIC, capture_database, is_database, is_database_locked},
     error::AddError,
     feed::FileFeed,
     forwarded::{ForwardedTree, archive, forward_path},
-    patterns::{MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_left_out, is_two_way_directory},
     previous_version::{NoPreviousVersion, PreviousEntry, PreviousVersion},
-    repository::{REPOSITORY_ENTRIES, is_temporary as is_temporary_in_repository},
     scan::{ScanOptions, TreeScan},
     stage::{SentCopies, StagedFolder, WalkFinding, WalkGuide},
     stream::AnnotationMaker,

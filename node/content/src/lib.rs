@@ -11,3 +11,4 @@ pub mod memory_source;
 pub mod migrate;
 pub mod pin;
 pub mod record;
+pub mod scanner;

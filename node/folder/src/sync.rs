@@ -2,14 +2,13 @@
 //!
 //! Each folder has a [`worker`]. Its [`changes`] come from the system's watches, and a periodic scan finds what those
 //! miss. The [`schedule`] says when it gets a round, which is [`one_way`] or [`two_way`]. Both let [`busy`] files wait,
-//! and ask the [`guard`] before they delete (`docs/dev/folders.md`).
+//! and follow the [`plan`] for what has vanished (`docs/dev/folders.md`).
 
 mod busy;
 mod changes;
-mod guard;
 mod loss_watch;
 mod one_way;
-mod patterns;
+mod plan;
 mod record;
 mod schedule;
 mod two_way;
@@ -25,7 +24,10 @@ use std::{
 
 use futures::{FutureExt as _, future::OptionFuture};
 use p2p_node_cluster::{copies::locate::LocateService, names::catalogue::Catalogue};
-use p2p_node_content::ingest::{AddError, IngestService, PatternList};
+use p2p_node_content::{
+    ingest::{AddError, IngestService},
+    scanner::PatternList,
+};
 use p2p_node_fs::{Fs, FsError, SyncedSource};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{

@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use p2p_node_content::{ingest::is_left_out, inspect::ReadError};
+use p2p_node_content::{inspect::ReadError, scanner::is_left_out};
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
 

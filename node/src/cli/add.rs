@@ -12,7 +12,7 @@ use p2p_node_api::{
     },
     wire::WirePath,
 };
-use p2p_node_content::{ingest, ingest::ReadOptions};
+use p2p_node_content::{ingest, ingest::ReadOptions, scanner};
 use p2p_node_local::{
     error::{Error, Kind, Result},
     report::{AddOptions, Added, ChunkerChoice, Encryption, SkippedFile},
@@ -130,7 +130,7 @@ pub(super) fn exclude_patterns(given: &[String], files: &[PathBuf]) -> Result<Ve
         let cannot = |why: &str| Error::usage(format!("The patterns in {} cannot be used: {why}", text::path(file)));
         let bytes = std::fs::read(file).map_err(|why| cannot(&reason(&why)))?;
         let text = plain_text::decode(&bytes).ok_or_else(|| cannot("it is not UTF-8 or UTF-16 text"))?;
-        exclude.extend(ingest::PatternList::lines(&text).map(str::to_owned));
+        exclude.extend(scanner::PatternList::lines(&text).map(str::to_owned));
     }
     // The last match wins, so the command line overrides the files, as in git.
     exclude.extend(given.iter().map(|pattern| with_home(pattern)));

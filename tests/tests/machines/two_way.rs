@@ -14,6 +14,7 @@ pub fn trials() -> Vec<Trial> {
         trial_with("two_way::a_kill_at_any_step_makes_no_copy_and_no_version", &["strace"], swaps::kills),
         trial_with("two_way::saves_that_land_during_a_swap_are_kept", &["strace"], swaps::saves),
         trial_with("two_way::repositories_and_databases_conflict_as_a_whole", &["git", "python3"], groups),
+        trial_with("two_way::a_checkpoint_yields_to_a_write_and_to_a_deletion", &["python3"], checkpoints),
         trial_with("two_way::stand_ins_on_exfat_keep_their_real_names", &[], disks::exfat),
         trial_with("two_way::a_file_that_cannot_be_written_stops_no_other", &[], disks::obstacles),
         trial_with("two_way::nothing_is_written_outside_the_folder_or_into_its_record", &[], disks::confinement),
@@ -114,6 +115,39 @@ print(*[row[0] for query in ['pragma integrity_check', 'select x from t'] for ro
     assert_eq!(desk.fields("conflicts docs", &["path"]), [".git", "a.db"]);
     lap.shell(r"cd docs; git fetch -q ./.git\ \(conflict* 'refs/heads/*:refs/remotes/copy/*'");
     assert_eq!(lap.shell("git -C docs log --all --format=%s | sort"), "desk\nfirst\nlap");
+    Ok(())
+}
+
+fn checkpoints() -> Result<(), String> {
+    let sql = |file: &str, statements: &str, end: &str| {
+        format!(
+            "python3 -c \"import os, sqlite3; db = sqlite3.connect('{file}', isolation_level=None)
+for statement in '{statements}'.split(';'): rows = db.execute(statement).fetchall()
+print(rows, flush=True); {end}\"\n"
+        )
+    };
+    // The log starts over, so old frames follow the new ones. The database grows and shrinks, or ends in half a commit.
+    let begin = "pragma page_size=1024; pragma journal_mode=wal; create table t(x); insert into t values (zeroblob(3e6));\
+        pragma wal_checkpoint(restart); insert into t values (randomblob(9000))";
+    let unfinished = "pragma cache_size=1; begin; insert into t values (randomblob(90000))";
+    let setup = [("a.db", "delete from t; vacuum"), ("b.db", unfinished), ("c.db", "")]
+        .map(|(file, more)| sql(file, &format!("{begin}; {more}"), "os._exit(0)"));
+    let count = |file| sql(file, "select count(*) from t", "db.close()");
+    let insert = |file| sql(file, "insert into t values (random())", "db.close()");
+    // The first has the digests of a sender, and the second those of a receiver.
+    for reading in 0..2 {
+        let homes = pair(&setup.concat());
+        let [reader, writer] = [&homes[reading], &homes[1 - reading]];
+        for home in &homes {
+            home.run("sync --pause docs").ok();
+        }
+        writer.shell(&["cd docs; rm b.db*;", &insert("a.db"), &insert("c.db")].concat());
+        writer.run("sync --resume docs").ok();
+        reader.shell(&["cd docs;", &count("a.db"), &count("b.db"), &insert("c.db")].concat());
+        reader.run("sync --resume docs").ok();
+        assert_eq!(reader.fields("conflicts docs", &["path"]), ["c.db"]);
+        assert_eq!(reader.shell(&["cd docs; test ! -e b.db &&", &count("a.db")].concat()), "[(1,)]");
+    }
     Ok(())
 }
 

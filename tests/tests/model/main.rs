@@ -7,12 +7,14 @@
 //! record.rs    what was acknowledged      laws.rs      the checks, one for each law
 //! two_way.rs   the operations and checks of a two-way name
 //! ignored.rs   its patterns, and the private files behind them
+//! groups.rs    its repositories           departures.rs  what leaves its disks
 //! mishaps.rs   slips and disasters        truth.rs     the verdict against the disks
 //! ```
 //!
 //! A seed determines the trace, but not the order in which threads finish. So the record demands an exact tree only
 //! where every order gives the same one.
 
+mod departures;
 mod events;
 mod fronts;
 mod groups;
@@ -71,7 +73,7 @@ impl World {
             truth::safe_has_evidence(self, step.machine).await?;
             laws::after_step(self, step).await?;
         }
-        Ok(())
+        departures::check(self).await
     }
 
     async fn take_once(&mut self, step: &Step) -> Verdict {

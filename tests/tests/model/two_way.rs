@@ -14,7 +14,7 @@ use p2p_tests::process::two_way::files_in;
 use serde_json::json;
 
 use super::{
-    SETTLE, World, events, fronts, groups, ignored,
+    SETTLE, World, departures, events, fronts, groups, ignored,
     laws::{Verdict, Violation, require},
     steps::{Pace, Step},
 };
@@ -38,6 +38,7 @@ pub struct TwoWayLedger {
     narrowed: BTreeSet<Machine>,
     /// The files that their machines ignore.
     pub private: Vec<PathBuf>,
+    pub on_disks: departures::SavesOnDisks,
     saved: BTreeSet<String>,
     ended: BTreeSet<String>,
     /// The contents that a move may have saved from their end, or whose end is undecided.
@@ -51,6 +52,11 @@ pub struct TwoWayLedger {
 impl TwoWayLedger {
     pub fn is_used(&self) -> bool {
         !self.machines.is_empty()
+    }
+
+    /// Returns whether a content was saved, and no user has replaced or deleted it.
+    pub fn is_live(&self, content: &str) -> bool {
+        self.saved.contains(content) && !self.ended.contains(content)
     }
 
     /// A move saves a directory from another machine's deletion, also with the files that the mover had not received.
@@ -413,6 +419,7 @@ pub async fn at_the_end(world: &mut World) -> Verdict {
     }
     require!(TREES_END_EQUAL, lines.iter().all(is_calm), "{lines:?}");
     require!(VERSIONS_STOP, versions[1] == versions[2], "{versions:?}");
+    departures::check(world).await?;
 
     let ledger = &world.two_way;
     let mut trees: Vec<_> =

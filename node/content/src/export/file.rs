@@ -1,11 +1,7 @@
 //! Writes one file. Leaves are written out of order at their offsets; leaves that the partial or the existing file
 //! has are reused.
 
-use std::{
-    fs::File,
-    io,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{fs::File, io, sync::Arc};
 
 use futures::{
     FutureExt as _, StreamExt as _,
@@ -21,9 +17,8 @@ use p2p_protocol::{
 };
 
 use super::{
-    ChunkPermit, ExportJob, Result, WINDOW_CHUNKS,
+    ChunkPermit, ContentWriter, ExportJob, Result, WINDOW_CHUNKS,
     reuse::{ExistingFile, FilePieces, find_piece},
-    sparse,
 };
 use crate::record::RecordedPiece;
 
@@ -36,26 +31,21 @@ const SYNC_EVERY_BYTES: u64 = 64 << 20;
 /// A file in the partial that is being written.
 #[derive(Debug)]
 pub(super) struct OutputFile {
-    file: Arc<File>,
-    /// The length that an earlier attempt left.
-    existing_len: u64,
+    writer: ContentWriter,
     /// The file that this one will replace.
     replaced: Option<Arc<ExistingFile>>,
     pieces: FilePieces,
-    /// The kernel serialises writes to a file and makes the other writers spin. The mutex lets them sleep.
-    write_lock: Mutex<()>,
 }
 
 impl OutputFile {
     pub(super) fn new(file: Arc<File>, replaced: Option<Arc<ExistingFile>>) -> io::Result<Arc<Self>> {
-        let (existing_len, (pieces, write_lock)) = (file.metadata()?.len(), Default::default());
-        Ok(Arc::new(Self { file, existing_len, replaced, pieces, write_lock }))
+        Ok(Arc::new(Self { writer: ContentWriter::resume(file)?, replaced, pieces: FilePieces::default() }))
     }
 
     /// Finds a leaf in this file, or copies it from the replaced one. Returns whether it is in place. Blocks.
     fn reuse(&self, source: &impl ChunkSource, cid: Cid, offset: u64, length: u64) -> io::Result<bool> {
-        if offset + length <= self.existing_len
-            && let Some(piece) = find_piece(source, &self.file, cid, offset, length)
+        if offset + length <= self.writer.existing_len
+            && let Some(piece) = find_piece(source, self.writer.file(), cid, offset, length)
         {
             self.pieces.push(offset, piece);
             return Ok(true);
@@ -67,8 +57,7 @@ impl OutputFile {
     /// Writes content of the chunk `cid`. Blocks.
     fn write(&self, cid: Cid, bytes: &[u8], offset: u64, decrypted: bool) -> io::Result<()> {
         self.pieces.push(offset, RecordedPiece::new(cid, bytes, decrypted));
-        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        sparse::write(&self.file, bytes, offset, self.existing_len).map(drop)
+        self.writer.write_at(bytes, offset)
     }
 }
 
@@ -142,10 +131,8 @@ pub(super) async fn write<S: ChunkSource>(
     if let Some(syncing) = syncing {
         syncing.await?.map_err(|why| job.io_error("the partial download", &why))?;
     }
-    if output.existing_len != size {
-        job.run(move || file.set_len(size)).await?.map_err(|why| job.io_error("the partial download", &why))?;
-    }
-    Ok(output.pieces.take())
+    let finished = job.run(move || output.writer.finish(size).map(|_| output.pieces.take())).await?;
+    finished.map_err(|why| job.io_error("the partial download", &why))
 }
 
 pub(super) async fn fetch_node<S: ChunkSource>(job: &ExportJob<S>, cid: Cid) -> Result<Chunk> {
@@ -173,7 +160,7 @@ pub(super) async fn fetch_leaf<'a, S: ChunkSource>(
     length: u64,
 ) -> Result<Option<PendingLeaf<'a>>> {
     let permit = job.permit(length).await?;
-    if offset < output.existing_len || output.replaced.is_some() {
+    if offset < output.writer.existing_len || output.replaced.is_some() {
         let source = job.source.clone();
         let reused = job.run(move || output.reuse(&source, cid, offset, length)).await?;
         if reused.map_err(|why| job.io_error(&job.partial.display().to_string(), &why))? {
@@ -236,15 +223,13 @@ fn write_batch(
         lengths.push((chunk.len(), length));
     }
     pieces.sort_by_key(|(offset, _)| *offset);
-    let (file, existing_len) = (&*output.file, output.existing_len);
-    let _guard = output.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
     // Adjacent leaves are joined into one write, because copying a small leaf is cheaper than writing it.
     for run in pieces.chunk_by(|(offset, bytes), (next, _)| offset + bytes.len() as u64 == *next) {
         let written = match run {
-            [(offset, bytes)] => sparse::write(file, bytes, *offset, existing_len),
+            [(offset, bytes)] => output.writer.write_at(bytes, *offset),
             _ => {
                 let joined = run.iter().map(|(_, bytes)| &bytes[..]).collect::<Vec<_>>().concat();
-                sparse::write(file, &joined, run[0].0, existing_len)
+                output.writer.write_at(&joined, run[0].0)
             }
         };
         written.map_err(LeafWriteError::Io)?;

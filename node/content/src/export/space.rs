@@ -18,7 +18,7 @@ use p2p_protocol::{
     dag::{DagNode, FilePart, decode, links},
 };
 
-use super::{ExportError, ExportJob, Result, sparse::is_zero, tree::NODE_BYTES};
+use super::{ExportError, ExportJob, Result, tree::NODE_BYTES, writer::is_zero};
 
 /// Lower bound on the encoded size of a directory entry, which bounds the number of files in a tree.
 const ENTRY_BYTES: u64 = 32;

@@ -15,12 +15,11 @@ use std::{
 
 use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind, FileStatus, PositionedIo as _};
 
-use crate::record::FileStamp;
+use crate::{
+    record::FileStamp,
+    scanner::{DATABASE_INDEX, companions, may_be_database},
+};
 
-/// The endings of the rollback journal and of the write-ahead log.
-pub(super) const LOGS: [&str; 2] = ["-journal", "-wal"];
-/// The ending of the log's index, which SQLite rebuilds.
-pub const INDEX: &str = "-shm";
 /// The first bytes of a database that is not encrypted.
 pub const MAGIC: &[u8] = b"SQLite format 3\0";
 /// A database's header has its count of changes, and a log's the number that changes when the log starts over.
@@ -45,22 +44,6 @@ const ABANDONED_LOCK: Duration = Duration::from_secs(60);
 /// Bytes that are copied between two looks at the original.
 const COPY_STEP_BYTES: u64 = 16 << 20;
 
-/// Returns the names that belong to the database `name`.
-pub(super) fn companions(name: &str) -> impl Iterator<Item = String> {
-    LOGS.into_iter().chain([INDEX]).map(move |ending| format!("{name}{ending}"))
-}
-
-/// Returns the name of the database that a file of this name would belong to.
-pub fn database_of(name: &str) -> Option<&str> {
-    LOGS.into_iter().chain([INDEX]).find_map(|ending| name.strip_suffix(ending))
-}
-
-/// Returns whether an entry can be an SQLite database. An encrypted one has no header, and a new one no page yet.
-pub fn may_be_database(status: &FileStatus) -> bool {
-    const MIN_PAGE_BYTES: u64 = 512;
-    status.kind == platform::FileKind::File && status.size.is_multiple_of(MIN_PAGE_BYTES)
-}
-
 /// Returns whether a file is an SQLite database that is not encrypted.
 pub fn is_database(file: &File, status: &FileStatus) -> bool {
     status.size > 0 && may_be_database(status) && header(file).starts_with(MAGIC)
@@ -75,7 +58,7 @@ pub fn is_database_locked(file: &File) -> bool {
 pub fn capture_database(directory: &Dir, name: &str, scratch: &Path) -> io::Result<Vec<DatabaseFile>> {
     let files = DatabaseCapture { directory, name, in_place: true, scratch, is_recorded: &|_, _| false }.run()?;
     let mut files = files.ok_or_else(|| io::Error::other(super::open_file::KEEPS_CHANGING))?;
-    files.retain(|file| file.name == name || file.status.size > 0 && !file.name.ends_with(INDEX));
+    files.retain(|file| file.name == name || file.status.size > 0 && !file.name.ends_with(DATABASE_INDEX));
     Ok(files)
 }
 
@@ -142,7 +125,7 @@ impl DatabaseCapture<'_> {
         if !wait(&share) {
             return Ok(Vec::new());
         }
-        let index = self.directory.open_file(format!("{}{INDEX}", self.name)).ok();
+        let index = self.directory.open_file(format!("{}{DATABASE_INDEX}", self.name)).ok();
         let index = index.filter(|index| wait(&|| platform::lock_for_reading(index, &CHECKPOINT)));
         Ok([database].into_iter().chain(index).collect())
     }
@@ -167,8 +150,8 @@ impl DatabaseCapture<'_> {
         }
         let mut files = vec![DatabaseFile { name: self.name.to_owned(), status, content, is_original }];
         for name in companions(self.name) {
-            // SQLite rebuilds the index, and Windows lets nobody read the bytes that are locked in it.
-            if name.ends_with(INDEX) && may_be_database(&status) {
+            // SQLite rebuilds the index, and Windows lets no other program read the bytes that are locked in it.
+            if name.ends_with(DATABASE_INDEX) && may_be_database(&status) {
                 continue;
             }
             let file = match self.directory.open_file(&name) {
@@ -182,13 +165,13 @@ impl DatabaseCapture<'_> {
             let is_recorded = (self.is_recorded)(&name, &status);
             let content = if is_recorded { None } else { self.copy(&file, status.size, || true)? };
             // A log only grows until it starts over.
-            if !name.ends_with(INDEX) && (header(&file) != before || file.status()?.size < status.size) {
+            if !name.ends_with(DATABASE_INDEX) && (header(&file) != before || file.status()?.size < status.size) {
                 return Ok(None);
             }
             files.push(DatabaseFile { name, status, content, is_original: false });
         }
         // Without a log, nothing could undo half a commit.
-        let has_log = files[1..].iter().any(|file| !file.name.ends_with(INDEX));
+        let has_log = files[1..].iter().any(|file| !file.name.ends_with(DATABASE_INDEX));
         let is_recent = FileStamp::settled(&status, now.saturating_sub(ABANDONED_LOCK)).is_none();
         if !is_same() || header(&database) != before || is_committing && !has_log && is_recent {
             return Ok(None);

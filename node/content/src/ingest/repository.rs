@@ -3,39 +3,18 @@
 //! git writes objects before the references to them, so a walk that reads the objects last has all that it needs. Only
 //! packing moves objects and references to where the walk may have been already. The walk then starts over.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 
-use p2p_node_platform::{Dir, FileKind};
+use p2p_node_platform::Dir;
 
-use crate::record::FileStamp;
+use crate::{
+    record::FileStamp,
+    scanner::{OBJECTS, is_unfinished},
+};
 
-const OBJECTS: &str = "objects";
-/// The entries by which git knows a repository.
-pub const REPOSITORY_ENTRIES: [&str; 3] = ["HEAD", "refs", OBJECTS];
 /// The directories whose files describe or hold many objects or references. git gives each new content a new file.
 const PACK_DIRECTORIES: [&[&str]; 4] =
     [&[OBJECTS, "pack"], &[OBJECTS, "info"], &[OBJECTS, "info", "commit-graphs"], &["reftable"]];
-
-type ListedEntries = Vec<(OsString, Option<FileKind>)>;
-
-/// Returns whether a directory with these sorted entries is a repository. If so, puts them into the order of reading.
-pub(super) fn order_if_repository(entries: &mut ListedEntries) -> bool {
-    let position = |name: &str| entries.binary_search_by(|(listed, _)| listed.as_os_str().cmp(OsStr::new(name))).ok();
-    let [Some(_), Some(_), Some(objects)] = REPOSITORY_ENTRIES.map(position) else { return false };
-    entries[objects..].rotate_left(1);
-    true
-}
-
-/// Returns whether git removes a file at this path inside a repository when its command ends. A lock that came back
-/// from a backup would stop every later command.
-pub fn is_temporary(path: &[&str]) -> bool {
-    let Some((name, above)) = path.split_last() else { return false };
-    name.ends_with(".lock") && !above.contains(&"hooks") || above.contains(&OBJECTS) && is_unfinished(name)
-}
-
-fn is_unfinished(name: &str) -> bool {
-    name.starts_with("tmp_") || name.starts_with(".tmp-")
-}
 
 /// Returns a hash that changes when git packs objects or references. Blocks.
 pub(super) fn packing(repository: &Dir) -> blake3::Hash {

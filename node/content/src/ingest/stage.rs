@@ -14,13 +14,16 @@ use p2p_protocol::{Cid, dag::DagLink};
 use tokio::{io::AsyncRead, sync::watch, time::Instant};
 
 use super::{
-    AnnotationMaker, FallbackReader, IngestChunkSet, IngestService, NoPreviousVersion, PatternList, PreviousVersion,
-    ReadOptions, ReaderOutcome, Result, StreamReader, store_error, submit_content,
+    AnnotationMaker, FallbackReader, IngestChunkSet, IngestService, NoPreviousVersion, PreviousVersion, ReadOptions,
+    ReaderOutcome, Result, StreamReader, store_error, submit_content,
 };
+use crate::scanner::FolderFilter;
 
 /// Steers the walk of a folder that is kept in step. What the walk leaves out, also by a pattern, stays as the previous
 /// version has it. Paths are relative to the folder. Every method may block.
 pub trait WalkGuide: Debug + Send + Sync {
+    /// Returns the folder's filter, which has its given patterns, and which the walk keeps up to date.
+    fn filter(&self) -> FolderFilter;
     /// Returns whether any directory may be [skipped](Self::skips).
     fn is_partial(&self) -> bool;
     /// Returns whether the directories of the last walk may be in no version, and so may have been freed.
@@ -54,8 +57,6 @@ pub enum WalkFinding {
     },
     /// The directory is a git repository, which is read as a whole.
     Repository,
-    /// The directory has these patterns.
-    Patterns(Option<Arc<PatternList>>),
 }
 
 /// A folder whose new chunks are stored.
@@ -114,6 +115,7 @@ impl IngestService {
         if let Some(scan) = &mut tree.scan {
             (scan.is_partial, scan.resends_directories) = (guide.is_partial(), guide.resends_directories());
         }
+        tree.filter = guide.filter();
         tree.guide = Some(guide);
         let reader = FallbackReader::new(tree, previous);
         // Other folders share the links.

@@ -305,6 +305,28 @@ async fn the_index_of_a_database_is_left_out_and_a_namesake_is_not() {
 }
 
 #[tokio::test]
+async fn a_database_keeps_an_excluded_log_and_a_namesake_does_not() {
+    let tree = IngestFixture::new();
+    tree.write("a.db", &[1; 512]);
+    for name in ["a.db-journal", "travel", "travel-journal"] {
+        tree.write(name, b"text");
+    }
+    let options = ReadOptions { exclude: vec!["*-journal".into()], ..ReadOptions::default() };
+    let names = tree.names(&tree.add_at(&tree.path(), options).await.expect("it can be read").outcome.link.cid);
+    assert_eq!(names.keys().collect::<Vec<_>>(), ["a.db", "a.db-journal", "travel"]);
+}
+
+#[tokio::test]
+async fn a_file_that_has_left_a_stub_of_icloud_is_not_deleted() {
+    let tree = IngestFixture::new();
+    tree.write("below/.locked.icloud", b"stub");
+    let link = DagLink { cid: Cid::of(p2p_protocol::Codec::Raw, b"of last week"), size: 12, tsize: 12 };
+    let read = tree.add_after(&tree.path(), ReadOptions::default(), Arc::new(SingleFileVersion(link))).await;
+    let root = read.expect("a stub is no failure").outcome.link.cid;
+    assert_eq!(tree.names(&tree.names(&root)["below"])["locked"], link.cid);
+}
+
+#[tokio::test]
 async fn patterns_exclude_entries() {
     let tree = IngestFixture::new();
     for name in ["keep", "a.tmp", "cache/big", "deep/a.tmp", "deep/keep.tmp"] {

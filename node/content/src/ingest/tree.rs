@@ -10,7 +10,7 @@ mod file;
 
 use std::{
     collections::VecDeque,
-    ffi::{OsStr, OsString},
+    ffi::OsStr,
     fmt, io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -28,15 +28,11 @@ use p2p_protocol::{
 use self::directory::{ReadFrame, RepositoryRead};
 use super::{
     AddError, IngestBatch, PreviousEntry, ReadOptions, ReaderOutcome, Result, SCRATCH, ScanOptions, TreeScan,
-    WalkFinding, WalkGuide,
-    batch::BatchPosition,
-    chunk_set::IngestMarker,
-    database::{self, DatabaseFile},
-    open_file::OpenFile,
-    patterns::ExcludePatterns,
-    read_failures::ReadFailures,
-    repository, scratch,
-    walk_stats::WalkStats,
+    WalkFinding, WalkGuide, batch::BatchPosition, chunk_set::IngestMarker, database::DatabaseFile, open_file::OpenFile,
+    read_failures::ReadFailures, scratch, walk_stats::WalkStats,
+};
+use crate::scanner::{
+    EntryScanner, EntryVerdict, FolderFilter, ListedName, NOT_UTF8, PatternList, companions, is_temporary_in_repository,
 };
 
 /// Size from which a file that is added on its own gets a record. A smaller one is read as fast as a record.
@@ -46,7 +42,6 @@ const DRY_RUN_BATCH: usize = 1024;
 
 const CHANGED: &str = "it changed while it was read";
 const ONLINE_ONLY: &str = "it is online-only, but its git repository needs it; download it";
-const NOT_UTF8: &str = "its name is not UTF-8; rename it";
 
 /// A tree walk. Call [`read`](Self::read) until [`done`](Self::done).
 #[derive(Debug)]
@@ -71,7 +66,10 @@ pub(super) struct TreeReader {
     repository: Option<RepositoryRead>,
     /// How often the repository that is entered next has been read in vain.
     failed_attempts: usize,
-    patterns: ExcludePatterns,
+    pub(super) filter: FolderFilter,
+    /// The top as its patterns know it, and the path of the current directory below that.
+    place: PathBuf,
+    inside: Vec<String>,
     stats: WalkStats,
     failures: ReadFailures,
     /// Entries of the current directory to be looked up in the previous version.
@@ -88,11 +86,15 @@ pub(super) struct TreeReader {
 /// An entry of the current directory.
 #[derive(Clone, Debug)]
 struct WalkEntry {
-    /// Its name on the disk.
-    raw: OsString,
-    kind: Option<FileKind>,
+    listed: ListedName,
     /// Whether it is read against the guide's advice, because the previous version lacks it.
     is_new: bool,
+}
+
+impl WalkEntry {
+    fn of_kind(raw: &OsStr, kind: FileKind) -> Self {
+        Self { listed: ListedName { raw: raw.into(), kind: Some(kind), is_stub: false }, is_new: false }
+    }
 }
 
 /// An entry that is taken from the previous version.
@@ -143,8 +145,9 @@ impl TreeReader {
             (io::ErrorKind::NotFound, _) => AddError::NoSuchPath(shown.to_owned()),
             _ => AddError::Failed { shown: shown.to_owned(), why: reason(&why) },
         })?;
-        let patterns = ExcludePatterns::new(&options.exclude, path)
-            .map_err(|why| AddError::BadPattern { shown: shown.to_owned(), why })?;
+        PatternList::check(&options.exclude).map_err(|why| AddError::BadPattern { shown: shown.to_owned(), why })?;
+        let filter = FolderFilter::default();
+        filter.set_given(&options.exclude, path);
         Ok(Self {
             chunker,
             profile: options.profile(),
@@ -153,13 +156,15 @@ impl TreeReader {
             own_data: own_data.and_then(|data| platform::status(data).ok()).map(|data| data.id),
             scratch: scratch(own_data),
             top: path.canonicalize().unwrap_or_else(|_| path.to_owned()),
-            next: Some(WalkEntry { raw: path.into(), kind: Some(status.kind), is_new: false }),
+            next: Some(WalkEntry::of_kind(path.as_ref(), status.kind)),
             frames: Vec::new(),
             file: None,
             database: VecDeque::new(),
             repository: None,
             failed_attempts: 0,
-            patterns,
+            filter,
+            place: path.to_owned(),
+            inside: Vec::new(),
             stats: WalkStats::default(),
             failures: ReadFailures::default(),
             unreadable: Vec::new(),
@@ -193,7 +198,7 @@ impl TreeReader {
                 attributes,
                 skipped: self.failures.into_skipped(),
                 notes: self.stats.notes(),
-                unmatched: self.patterns.unmatched(),
+                unmatched: self.filter.unmatched(),
                 files: self.stats.files,
                 scan: self.scan,
             }),
@@ -222,7 +227,7 @@ impl TreeReader {
             self.failures.add(&self.display_path(&name), why + kept);
         }
         if is_database {
-            self.unreadable.extend(database::companions(&name).map(|name| UnreadableEntry::new(&name)));
+            self.unreadable.extend(companions(&name).map(|name| UnreadableEntry::new(&name)));
         }
         if let Some(PreviousEntry { link, kind, attributes }) = previous {
             let attributes = attributes.filter(|_| self.has_attributes());
@@ -310,7 +315,7 @@ impl TreeReader {
 
     /// Returns the path components from the root of the tree to `name` in the current directory.
     fn path<'a>(&'a self, name: &'a str) -> Vec<&'a str> {
-        let below = self.frames.iter().skip(1).map(|frame| frame.name.as_str()).chain([name]);
+        let below = self.inside.iter().map(String::as_str).chain([name]);
         below.filter(|name| !name.is_empty()).collect()
     }
 
@@ -350,21 +355,13 @@ impl TreeReader {
         self.guide.as_deref().filter(|_| self.repository.is_none())
     }
 
-    /// Returns whether a pattern excludes an entry of the current directory, or the database that it belongs to.
-    fn is_excluded(&mut self, name: &str, is_directory: bool) -> bool {
-        let path: Vec<_> = self.frames.iter().skip(1).map(|frame| frame.name.as_str()).chain([name]).collect();
-        if self.patterns.is_excluded(&path, is_directory) {
-            return true;
-        }
-        let Some(database) = database::database_of(name) else { return false };
-        !is_directory
-            && self.status_of(database.as_ref()).is_ok_and(|found| database::may_be_database(&found))
-            && self.is_excluded(database, false)
+    fn scanner<'a>(&'a self, directory: &'a Dir) -> EntryScanner<'a> {
+        let scanner = EntryScanner::new(directory, &self.inside, &self.filter, self.own_data.as_slice());
+        EntryScanner { has_placeholder: self.has_placeholder, ..scanner }
     }
 
-    /// Leaves an excluded entry out. A synced folder keeps what it had saved of it.
-    fn exclude(&mut self, name: &str) {
-        self.stats.excluded += 1;
+    /// A synced folder keeps what it had saved of an entry that is left out now.
+    fn keep_if_synced(&mut self, name: &str) {
         if self.guide.is_some() {
             self.unreadable.push(UnreadableEntry::new(name));
         }
@@ -372,48 +369,65 @@ impl TreeReader {
 
     /// Starts reading an entry of the current directory, or the top-level path.
     fn begin(&mut self, entry: WalkEntry, batch: &mut IngestBatch) {
-        let is_top = self.frames.is_empty();
-        let name = if is_top { String::new() } else { entry.raw.to_string_lossy().into_owned() };
-        let kind = match entry.kind.map_or_else(|| self.status_of(&entry.raw).map(|found| found.kind), Ok) {
-            Ok(kind) => kind,
-            Err(_) if self.is_excluded(&name, true) => return,
-            Err(why) => return self.record_error(UnreadableEntry::new(&name), &why),
-        };
-        // The file name becomes the publication's label, so it must be UTF-8.
-        if is_top && Path::new(&entry.raw).file_name().is_some_and(|name| name.to_str().is_none()) {
-            self.record_failure("", NOT_UTF8);
-            // A directory is still read, to find further failures.
-            if kind != FileKind::Directory {
-                return;
-            }
-        }
-        if !is_top && self.is_excluded(&name, kind == FileKind::Directory) {
-            return self.exclude(&name);
-        }
-        if self.repository.as_ref().is_some_and(|of| repository::is_temporary(&self.path(&name)[of.depth..])) {
+        let name = if self.frames.is_empty() { String::new() } else { entry.listed.raw.to_string_lossy().into_owned() };
+        if self.repository.as_ref().is_some_and(|of| is_temporary_in_repository(&self.path(&name)[of.depth..])) {
             return;
         }
-        let started = match kind {
-            FileKind::File | FileKind::Directory | FileKind::Symlink if !is_top && entry.raw.to_str().is_none() => {
-                return self.failures.add(&self.display_path(&name), NOT_UTF8);
+        match self.try_to_begin(&entry, &name, batch) {
+            Ok(()) => {}
+            // No previous version can have this name.
+            Err(why) if why.kind() == io::ErrorKind::InvalidFilename && entry.listed.raw.to_str().is_none() => {
+                self.failures.add(&self.display_path(&name), why);
             }
-            FileKind::File | FileKind::Directory if self.is_placeholder(&entry.raw) => self.skip_placeholder(&name),
-            FileKind::File => self.begin_file(&entry, &name, batch),
-            FileKind::Directory => self.enter(&entry, &name, batch),
-            FileKind::Symlink => self.read_link(&entry.raw, &name, batch),
-            FileKind::Pipe if is_top => Err(failure("it is a named pipe; add its content through standard input")),
-            FileKind::Socket if is_top => Err(failure("it is a socket, which has no content")),
-            FileKind::Device if is_top => Err(failure("it is a device; add its content through standard input")),
-            FileKind::Junction if is_top => Err(failure("it is a junction or link; add what it leads to")),
-            // A synced folder keeps what it had saved of a folder that has moved and left a junction.
-            FileKind::Junction => {
-                self.unreadable.extend(self.guide.as_ref().map(|_| UnreadableEntry::new(&name)));
-                return self.stats.count_special(kind);
-            }
-            FileKind::Pipe | FileKind::Socket | FileKind::Device => return self.stats.count_special(kind),
+            Err(why) => self.record_error(UnreadableEntry::new(&name), &why),
+        }
+    }
+
+    fn try_to_begin(&mut self, entry: &WalkEntry, name: &str, batch: &mut IngestBatch) -> io::Result<()> {
+        let verdict = match self.directory()? {
+            Some(directory) => self.scanner(directory).look_at(&entry.listed)?,
+            None => EntryVerdict::Read(self.check_top(&entry.listed)?),
         };
-        if let Err(why) = started {
-            self.record_error(UnreadableEntry::new(&name), &why);
+        match verdict {
+            EntryVerdict::Read(FileKind::Directory) => self.enter(entry, name, batch)?,
+            EntryVerdict::Read(FileKind::Symlink) => self.read_link(&entry.listed.raw, name, batch)?,
+            EntryVerdict::Read(_) => self.begin_file(entry, name, batch)?,
+            EntryVerdict::Placeholder | EntryVerdict::CloudStub => self.skip_placeholder(name)?,
+            EntryVerdict::Excluded(_) => {
+                self.stats.excluded += 1;
+                self.keep_if_synced(name);
+            }
+            EntryVerdict::Special(kind) => {
+                self.stats.count_special(kind);
+                // A folder that has moved may leave one.
+                if kind == FileKind::Junction {
+                    self.keep_if_synced(name);
+                }
+            }
+            EntryVerdict::StoreMount => self.stats.store_mount = true,
+            EntryVerdict::DataDirectory => self.stats.own_data = true,
+            EntryVerdict::Records => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the kind of the top, which is never left out, because the user has asked for that very path.
+    fn check_top(&mut self, top: &ListedName) -> io::Result<FileKind> {
+        let kind = top.kind.ok_or_else(|| failure(CHANGED))?;
+        // The file name becomes the publication's label, so it must be UTF-8.
+        if Path::new(&top.raw).file_name().is_some_and(|name| name.to_str().is_none()) {
+            if kind != FileKind::Directory {
+                return Err(failure(NOT_UTF8));
+            }
+            // A directory is still read, to find further failures.
+            self.record_failure("", NOT_UTF8);
+        }
+        match kind {
+            FileKind::File | FileKind::Directory | FileKind::Symlink => Ok(kind),
+            FileKind::Pipe => Err(failure("it is a named pipe; add its content through standard input")),
+            FileKind::Socket => Err(failure("it is a socket, which has no content")),
+            FileKind::Device => Err(failure("it is a device; add its content through standard input")),
+            FileKind::Junction => Err(failure("it is a junction or link; add what it leads to")),
         }
     }
 

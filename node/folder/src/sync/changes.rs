@@ -12,12 +12,12 @@ use notify::{
     Config, ErrorKind, Event, EventKind, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher as _,
     event::{AccessKind, AccessMode},
 };
-use p2p_node_content::ingest::{DATABASE_INDEX, database_of};
+use p2p_node_content::scanner::{DATABASE_INDEX, FolderFilter, PATTERN_FILE, database_of};
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{PolledFiles, WATCH_MISSES_OPEN_FILES, WATCHES_TREES, watch_defect};
 use tokio::{sync::Notify, time::Instant};
 
-use super::{lock, patterns::KnownPatterns};
+use super::lock;
 
 /// Changed paths from which the whole folder is scanned instead.
 const MAX_PATHS: usize = 4096;
@@ -91,7 +91,7 @@ pub(super) struct PendingChanges {
 #[derive(Default, Debug)]
 pub(super) struct ChangeInbox {
     pub(super) pending: Mutex<PendingChanges>,
-    pub(super) patterns: Mutex<KnownPatterns>,
+    pub(super) filter: FolderFilter,
     /// Notified by the first change after the pending ones were taken.
     pub(super) arrived: Notify,
 }
@@ -100,7 +100,7 @@ impl ChangeInbox {
     /// Reports an event of the system, unless it concerns only what is excluded.
     fn receive(&self, top: &Path, event: &Event) {
         let mut paths: Vec<_> = event.paths.iter().map(|path| changed_path(top, path)).collect();
-        paths.retain(|path| !lock(&self.patterns).exclude(path));
+        paths.retain(|path| !self.filter.hides(path));
         if event.kind == EventKind::Access(AccessKind::Close(AccessMode::Write)) {
             let closed = &mut lock(&self.pending).closed;
             closed.extend(paths.iter().take(MAX_PATHS.saturating_sub(closed.len())).cloned());
@@ -234,15 +234,13 @@ impl FolderWatcher {
 pub(super) fn changed_path(root: &Path, path: &Path) -> TreePath {
     let inside = path.strip_prefix(root).into_iter().flatten();
     let mut path: TreePath = inside.map(|name| name.to_string_lossy().into_owned()).collect();
-    path.pop_if(|name| name == p2p_node_content::ingest::PATTERN_FILE);
+    path.pop_if(|name| name == PATTERN_FILE);
     path
 }
 
 #[cfg(test)]
 mod tests {
     use std::{fs, thread::sleep};
-
-    use p2p_node_content::ingest::PatternList;
 
     use super::*;
 
@@ -252,8 +250,7 @@ mod tests {
         let top = directory.path().canonicalize()?;
         fs::create_dir(top.join("cache"))?;
         let inbox = Arc::<ChangeInbox>::default();
-        lock(&inbox.patterns).given = PatternList::given(&["*.log".into()], &top);
-        lock(&inbox.patterns).files.insert(Vec::new(), PatternList::given(&["cache".into()], &top).into());
+        inbox.filter.set_given(&["*.log".into(), "cache".into()], &top);
         let watcher = FolderWatcher::new(&top, inbox.clone());
         watcher.watch(&[]);
         watcher.watch(&["cache"]);

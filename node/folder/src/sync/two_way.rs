@@ -4,6 +4,7 @@
 //! pure [`plan`] makes a commit of them. Then it [`receive`]s: the [`directories`] are arranged, the [`wanted`] files
 //! [`fetch`]ed, and each put in place by a [`swap`]. Small rounds [`overtake`] a long transfer.
 
+mod checkpoint;
 mod choice;
 mod direction;
 mod directories;
@@ -11,7 +12,6 @@ mod disk;
 mod displaced;
 mod entry;
 mod fetch;
-mod filter;
 mod first_contact;
 mod opening;
 mod overtake;
@@ -38,6 +38,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use p2p_node_content::scanner::FolderFilter;
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::Dir;
 use p2p_node_util::lock;
@@ -48,7 +49,6 @@ pub(super) use self::{
 };
 use self::{
     disk::FolderDisk,
-    filter::PathFilter,
     record::{DirectoryKey, TwoWayRecord},
     settings::FolderSettingsFile,
 };
@@ -94,7 +94,7 @@ struct OpenFolder {
     record: TwoWayRecord,
     disk: Arc<FolderDisk>,
     settings: FolderSettingsFile,
-    filter: PathFilter,
+    filter: FolderFilter,
     watcher: Arc<FolderWatcher>,
     /// Whether the record is new to this run, so that every round scans everything until one has sent all.
     must_scan: bool,

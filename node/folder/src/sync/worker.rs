@@ -8,15 +8,15 @@ use p2p_node_fs::{Receipt, tree::TreePath};
 use p2p_node_util::{lock, plain_text::composed, progress::JobProgress};
 use tokio::{
     sync::{broadcast, mpsc, oneshot, watch},
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use super::{
     FolderCondition, Result, SyncCommand, SyncDeps,
     busy::BusyFiles,
     changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges},
-    guard::DeletionGuard,
     loss_watch::LossSigns,
+    plan::DeletionGuard,
     record::SyncRecord,
     schedule::{RoundPace, RoundSchedule, WorkLeft},
     view::WorkerView,
@@ -24,6 +24,8 @@ use super::{
 
 /// How often a folder whose path is a symbolic link is checked for another target, which raises no event.
 const LINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a pause waits for a round to end by itself, which spares the folder a recovery.
+const INTERRUPT_AFTER: Duration = Duration::from_secs(5);
 
 /// A command's wish for a whole scan.
 #[derive(Debug)]
@@ -55,7 +57,7 @@ pub(super) trait SyncDirection: Sized + Send + Sync {
         progress: watch::Sender<JobProgress>,
     ) -> BoxFuture<'_, Result<RoundReport>>;
 
-    /// Runs a round that nobody waits for.
+    /// Runs a round that no command waits for.
     fn follow(worker: &mut FolderWorker<Self>, cause: RoundCause) -> BoxFuture<'_, ()>;
 }
 
@@ -146,12 +148,31 @@ impl<D: SyncDirection> FolderWorker<D> {
                 Some(request) = requests.recv() => self.serve(request).await,
                 cause = self.wait_for(AwaitedWork::Any), if is_active => {
                     self.follow_link().await;
-                    D::follow(&mut self, cause).await;
+                    if let Some(request) = self.follow(cause, &mut requests).await {
+                        self.serve(request).await;
+                    }
                 }
                 Ok(()) = peers.changed(), if self.schedule.has_retry() => self.schedule.hasten_retry(Instant::now()),
                 () = sleep(LINK_CHECK_INTERVAL), if is_active && is_linked => self.follow_link().await,
             }
         }
+    }
+
+    /// Runs a round, and returns the request that has come meanwhile. A pause or a pattern does not wait for a film: it
+    /// ends the round as a restart would.
+    async fn follow(&mut self, cause: RoundCause, requests: &mut mpsc::Receiver<RoundRequest>) -> Option<RoundRequest> {
+        let mut round = D::follow(self, cause);
+        let request = tokio::select! {
+            biased;
+            () = &mut round => return None,
+            Some(request) = requests.recv() => request,
+        };
+        if request.command.paused != Some(true) && request.command.options.exclude.is_empty() {
+            round.await;
+        } else if timeout(INTERRUPT_AFTER, round).await.is_err() {
+            self.inbox.report([Vec::new()]);
+        }
+        Some(request)
     }
 
     async fn serve(&mut self, request: RoundRequest) {

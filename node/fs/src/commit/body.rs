@@ -1,4 +1,4 @@
-//! The steps that every new tree takes on its way to a version, whoever has made it.
+//! The steps that every new tree takes on its way to a version, from any front.
 //!
 //! ```text
 //! build_on(base) ─▶ store(tree) ─▶ finish ─▶ NewVersion::publish

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::{
-    ingest::is_temporary_in_repository,
     inspect::{MAX_PATH_BYTES, ResolvedNode},
+    scanner::is_temporary_in_repository,
 };
 use p2p_node_util::boxed;
 use p2p_protocol::{

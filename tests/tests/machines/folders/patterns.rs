@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use p2p_node::content::ingest::{PATTERN_FILE, ReadOptions, dry_run_add};
+use p2p_node::content::{
+    ingest::{ReadOptions, dry_run_add},
+    scanner::PATTERN_FILE,
+};
 use p2p_tests::{
     drive::local_command,
     process::{CommandOutput, ScratchDir},

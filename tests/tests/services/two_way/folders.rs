@@ -192,3 +192,21 @@ async fn a_moved_file_stays_until_its_new_name_is_written() {
     home.change(PI, "rm new").await;
     assert_eq!(home.meet().await, "k=0 new=1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_save_does_not_read_the_whole_tree_however_many_folders_are_in_use() {
+    const FILES: u64 = 600;
+    let home = Household::found(2).await;
+    home.sh(DESK, &format!("for n in $(seq {FILES}); do echo $n >$n; done"));
+    home.sync(DESK).await;
+    for number in 0..5 {
+        let other = format!("other{number}");
+        home.sh(DESK, &format!("mkdir ../{other}; cd ../{other}; for n in $(seq 40); do echo {other} $n >$n; done"));
+        home.sync_with(DESK, json!({ "path": home.machines.home(DESK, &other) })).await.expect("it is synced");
+    }
+    tokio::time::sleep(super::MERGE_TIME).await;
+    let before = home.machines.store(DESK).lookups();
+    home.change(DESK, "put 1 new").await;
+    let lookups = home.machines.store(DESK).lookups() - before;
+    assert!(lookups < FILES, "{lookups}");
+}

@@ -67,3 +67,15 @@ async fn a_download_lets_changes_pass_and_follows_them() {
         assert_eq!(home.sh(PI, "find . -size +2M"), films);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_does_not_wait_for_a_download() {
+    let mut home = Household::on_slow_lines().await;
+    home.change(DESK, FILM).await;
+    until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record").await;
+    home.pause_docs(PI).await;
+    tokio::time::sleep(super::MERGE_TIME).await;
+    assert_eq!(home.sh(PI, "ls d"), "k");
+    home.change(PI, "put a 1").await;
+    assert!(home.meet().await.starts_with("a=1 b=0 d/film=1\n2\n"));
+}

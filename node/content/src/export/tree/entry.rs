@@ -14,13 +14,13 @@ use super::{NODE_BYTES, OutputDir, TreeWriteEvent, WriteFrame, display_path, har
 use crate::{
     attributes::AttributeNode,
     export::{
-        ExportError, ExportJob, Result, file,
+        ContentWriter, ExportError, ExportJob, Result, file,
         modes::{ModePolicy, unlock},
         names::NameRules,
         ownership,
         record::ExportRecord,
         reuse::{self, ExistingFile, FileComparison},
-        space, sparse,
+        space,
         survey::MAX_COMPARED_DEPTH,
         wanted::{UnrestoredSet, WantedState},
     },
@@ -261,12 +261,10 @@ impl FileOutput {
     }
 
     fn write_small(&self, dir: &OutputDir, name: &str, bytes: &[u8], decrypted: bool) -> io::Result<RecordedEntry> {
-        let file = self.open(dir, name)?;
-        let existing_len = if self.fresh { 0 } else { file.metadata()?.len() };
-        if !sparse::write(&file, bytes, 0, existing_len)? || !self.fresh {
-            file.set_len(bytes.len() as u64)?;
-        }
-        self.finish(&file, vec![RecordedPiece::new(self.cid, bytes, decrypted)])
+        let file = self.open(dir, name)?.into();
+        let writer = if self.fresh { ContentWriter::of_empty(file) } else { ContentWriter::resume(file)? };
+        writer.write_at(bytes, 0)?;
+        self.finish(writer.finish(bytes.len() as u64)?, vec![RecordedPiece::new(self.cid, bytes, decrypted)])
     }
 
     fn finish(&self, file: &File, pieces: Vec<RecordedPiece>) -> io::Result<RecordedEntry> {

@@ -3,22 +3,22 @@
 //! At most [`Dir::MAX_OPEN_ANCESTORS`] and a few files are open: deeper directories are closed and reopened as `..`
 //! of their child.
 
-use std::{collections::HashSet, ffi::OsString, io, sync::Arc, thread::sleep, time::Duration, vec};
+use std::{collections::HashSet, io, thread::sleep, time::Duration, vec};
 
 use p2p_node_platform::{Dir, FileHandle as _, FileId, FileKind};
 use p2p_node_util::io_reason::reason;
 use p2p_protocol::{
     catalogue::ContentKind,
-    dag::{self, ChildLink, DirectoryBuilder, EntryAttributes},
+    dag::{ChildLink, DirectoryBuilder, EntryAttributes},
 };
 
 use super::{CHANGED, IngestBatch, TreeReader, UnreadableEntry, WalkEntry, WalkFinding, failure};
 use crate::{
     ingest::{
-        PATTERN_FILE, PatternList, chunk_set::IngestMarker, database, open_file::KEEPS_CHANGING,
-        read_failures::ReadFailures, repository, walk_stats::WalkStats,
+        chunk_set::IngestMarker, open_file::KEEPS_CHANGING, read_failures::ReadFailures, repository,
+        walk_stats::WalkStats,
     },
-    record::{GUEST_SCANS, MARKER},
+    scanner::{DirectoryListing, EntryScanner, ListedName, database_of},
 };
 
 /// Maximum directory depth, because each level holds its entries in memory. A deeper tree indicates a mount loop.
@@ -35,7 +35,7 @@ pub(super) struct ReadFrame {
     pub(super) directory: Option<Dir>,
     identity: FileId,
     pub(super) owner: (u32, u32),
-    entries: vec::IntoIter<(OsString, Option<FileKind>)>,
+    entries: vec::IntoIter<ListedName>,
     /// The names beside which a database's journal, log or index is listed.
     pub(super) logged: HashSet<String>,
     /// Listed names that were read together with their database.
@@ -50,8 +50,8 @@ pub(super) struct ReadFrame {
 
 impl ReadFrame {
     pub(super) fn next_entry(&mut self) -> Option<WalkEntry> {
-        let (raw, kind) = self.entries.find(|(raw, _)| !raw.to_str().is_some_and(|name| self.taken.contains(name)))?;
-        Some(WalkEntry { raw, kind, is_new: false })
+        let listed = self.entries.find(|of| !of.raw.to_str().is_some_and(|name| self.taken.contains(name)))?;
+        Some(WalkEntry { listed, is_new: false })
     }
 }
 
@@ -75,20 +75,12 @@ impl TreeReader {
             self.unreadable.push(UnreadableEntry::new(name).or_read(entry));
             return Ok(());
         }
-        if self.directory()?.is_some_and(|parent| parent.has_store_mounted_on(&entry.raw)) {
-            self.stats.store_mount = true;
-            return Ok(());
-        }
-        // The data directory of another user's node, or a mount point, is left out even if it cannot be opened.
+        // A mount point is left out even if it cannot be opened.
         let directory = match self.directory()? {
-            Some(parent) => parent.open_directory(&entry.raw),
-            None => Dir::open(entry.raw.as_ref()),
+            Some(parent) => parent.open_directory(&entry.listed.raw),
+            None => Dir::open(entry.listed.raw.as_ref()),
         };
-        let status = directory.as_ref().map_or_else(|_| self.status_of(&entry.raw), Dir::status)?;
-        if self.own_data == Some(status.id) {
-            self.stats.own_data = true;
-            return Ok(());
-        }
+        let status = directory.as_ref().map_or_else(|_| self.status_of(&entry.listed.raw), Dir::status)?;
         if self.frames.len() >= MAX_DEPTH || self.frames.iter().any(|frame| frame.identity == status.id) {
             return Err(failure("it contains itself, or is nested too deep; the file system may be damaged"));
         }
@@ -109,27 +101,20 @@ impl TreeReader {
             self.unreadable.push(UnreadableEntry { why: Some(why), ..UnreadableEntry::new(name).or_read(entry) });
             return Ok(());
         }
-        let mut entries = if mounted { Vec::new() } else { list(&directory)? };
-        let has = |file: &str| entries.binary_search_by(|(name, _)| name.as_os_str().cmp(file.as_ref())).is_ok();
-        // Records change with every add, so a home directory with them would never be unchanged.
-        if name == GUEST_SCANS && has(MARKER) {
-            return Ok(());
-        }
-        // Without its patterns, the directory could expose files that must not leave this machine.
-        let read = || PatternList::read(&directory, &self.patterns.place_of(&self.path(name))).map(Arc::new);
-        let patterns = has(PATTERN_FILE).then(read).transpose();
-        let patterns = patterns.map_err(|why| failure(&format!("{PATTERN_FILE} in it cannot be used: {why}")))?;
-        let own_attributes = self.attributes_of(&status, Some(&directory))?;
+        let mut listing = if mounted { DirectoryListing::default() } else { DirectoryListing::read(&directory)? };
         let mut packing = None;
-        if !self.options.dry_run && repository::order_if_repository(&mut entries) {
+        if !self.options.dry_run && listing.is_repository() {
             packing = Some(repository::packing(&directory));
             // The first listing may be from before a packing that has ended since.
-            entries = list(&directory)?;
-            repository::order_if_repository(&mut entries);
+            listing = DirectoryListing::read(&directory)?;
+        }
+        let path: Vec<_> = self.path(name).into_iter().map(str::to_owned).collect();
+        EntryScanner { path: &path, ..self.scanner(&directory) }.read_patterns(&listing, &self.place, Vec::new())?;
+        let own_attributes = self.attributes_of(&status, Some(&directory))?;
+        if packing.is_some() {
             self.enter_repository(entry, name, batch);
         }
-        self.notify(name, WalkFinding::Patterns(patterns.clone()));
-        patterns.into_iter().for_each(|patterns| self.patterns.enter(self.frames.len(), patterns));
+        self.inside = path;
 
         self.stats.directories += 1;
         if (Dir::MAX_OPEN_ANCESTORS..).contains(&self.frames.len())
@@ -138,15 +123,15 @@ impl TreeReader {
             parent.directory = None;
         }
         self.scan.iter_mut().for_each(|scan| scan.enter(name));
-        let names = entries.iter().filter_map(|(name, _)| name.to_str());
-        let logged = names.filter_map(database::database_of);
+        let names = listing.entries().iter().filter_map(|entry| entry.raw.to_str());
+        let logged = names.filter_map(database_of);
         self.frames.push(ReadFrame {
             name: name.to_owned(),
             directory: Some(directory),
             identity: status.id,
             owner: status.owner,
             logged: logged.map(str::to_owned).collect(),
-            entries: entries.into_iter(),
+            entries: listing.into_reading_order().into_iter(),
             taken: HashSet::new(),
             builder: DirectoryBuilder::with_profile(self.metadata(&status), self.profile.clone()),
             own_attributes,
@@ -169,12 +154,12 @@ impl TreeReader {
     /// Finishes the current directory and returns to its parent.
     pub(super) fn leave(&mut self, batch: &mut IngestBatch) {
         let Some(frame) = self.frames.pop() else { return };
-        self.patterns.leave(self.frames.len());
+        self.inside.pop();
         if let Err(why) = self.reopen(&frame).map_err(|why| reason(&why)) {
             // The parent's remaining entries can no longer be read.
             let left = self.frames.last_mut().map(|parent| std::mem::take(&mut parent.entries));
-            for (name, _) in left.into_iter().flatten() {
-                self.record_failure(&name.to_string_lossy(), &why);
+            for listed in left.into_iter().flatten() {
+                self.record_failure(&listed.raw.to_string_lossy(), &why);
             }
             self.failures.add(&self.display_path(""), why);
         }
@@ -223,18 +208,4 @@ impl TreeReader {
         }
         Ok(())
     }
-}
-
-/// Returns a directory's entries sorted by name.
-fn list(directory: &Dir) -> io::Result<Vec<(OsString, Option<FileKind>)>> {
-    let mut entries = directory.entries(dag::MAX_ENTRIES + 1)?;
-    if entries.len() > dag::MAX_ENTRIES {
-        return Err(failure(&format!(
-            "it has {} entries, and a directory has at most {}",
-            entries.len(),
-            dag::MAX_ENTRIES
-        )));
-    }
-    entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-    Ok(entries)
 }

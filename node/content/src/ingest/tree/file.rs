@@ -11,6 +11,7 @@ use p2p_node_platform::{self as platform, FileHandle as _, FileKind, FileStatus}
 use p2p_protocol::{
     catalogue::ContentKind,
     dag::{self, DagLink, EntryAttributes},
+    two_way::DatabaseLog,
 };
 
 use super::{CHANGED, IngestBatch, ONLINE_ONLY, TreeReader, UnreadableEntry, WalkEntry, WalkFinding, failure};
@@ -20,6 +21,7 @@ use crate::{
         open_file::{FileReadStep, KEEPS_CHANGING, OpenFile},
     },
     record::{PathId, RecordedEntry},
+    scanner::{companions, may_be_database},
 };
 
 impl TreeReader {
@@ -29,10 +31,10 @@ impl TreeReader {
             self.begin_database(entry, name, true);
             return Ok(());
         }
-        if let Some(unchanged) = self.unchanged(name, || self.status_of(&entry.raw).ok()) {
-            return self.reuse(&entry.raw, name, unchanged, batch);
+        if let Some(unchanged) = self.unchanged(name, || self.status_of(&entry.listed.raw).ok()) {
+            return self.reuse(&entry.listed.raw, name, unchanged, batch);
         }
-        let file = self.open_file(&entry.raw)?;
+        let file = self.open_file(&entry.listed.raw)?;
         let status = file.status()?;
         if status.kind != FileKind::File {
             return Err(failure(CHANGED));
@@ -56,8 +58,7 @@ impl TreeReader {
         self.directory()?.map_or_else(|| platform::open_file(raw.as_ref()), |directory| directory.open_file(raw))
     }
 
-    /// The top is never taken for one, because the user has asked for that very path.
-    pub(super) fn is_placeholder(&self, raw: &OsStr) -> bool {
+    fn is_placeholder(&self, raw: &OsStr) -> bool {
         matches!(self.directory(), Ok(Some(directory)) if (self.has_placeholder)(directory, raw))
     }
 
@@ -67,7 +68,7 @@ impl TreeReader {
             return Err(failure(ONLINE_ONLY));
         }
         // The logs on the disk would damage the database of the previous version.
-        let is_database = database::may_be_database(&self.status_of(name.as_ref())?)
+        let is_database = self.status_of(name.as_ref()).is_ok_and(|found| may_be_database(&found))
             && self.take_companions(name).iter().all(|other| other.kind == FileKind::File);
         self.stats.placeholders += 1;
         // A synced folder whose files are all in the cloud has not been emptied.
@@ -146,7 +147,7 @@ impl TreeReader {
             // Only a database is not read again, and it comes before the files that belong to it.
             FileReadStep::Changed => {
                 self.stats.files -= 1;
-                let entry = WalkEntry { raw: open.name.clone().into(), kind: Some(FileKind::File), is_new: true };
+                let entry = WalkEntry { is_new: true, ..WalkEntry::of_kind(open.name.as_ref(), FileKind::File) };
                 self.begin_database(&entry, &open.name, false);
             }
             FileReadStep::Failed(why) => {
@@ -171,12 +172,12 @@ impl TreeReader {
 
     /// Keeps the walk from reading the files beside the database `name` on their own, and returns their statuses.
     fn take_companions(&mut self, name: &str) -> Vec<FileStatus> {
-        let others: Vec<_> = database::companions(name).filter_map(|name| self.status_of(name.as_ref()).ok()).collect();
+        let others: Vec<_> = companions(name).filter_map(|name| self.status_of(name.as_ref()).ok()).collect();
         // An entry of another kind under one of these names is read as usual.
         if others.iter().all(|other| other.kind == FileKind::File)
             && let Some(frame) = self.frames.last_mut()
         {
-            frame.taken.extend(database::companions(name));
+            frame.taken.extend(companions(name));
         }
         others
     }
@@ -184,10 +185,10 @@ impl TreeReader {
     /// Takes a database with the files that belong to it, all from the disk or all from the previous version.
     fn begin_database(&mut self, entry: &WalkEntry, name: &str, in_place: bool) {
         self.database.clear();
-        let own = self.status_of(&entry.raw).ok();
+        let own = self.status_of(&entry.listed.raw).ok();
         let others = self.take_companions(name);
         let previous = UnreadableEntry { is_database: true, ..UnreadableEntry::new(name) };
-        if database::LOGS.iter().any(|ending| self.is_placeholder([name, ending].concat().as_ref())) {
+        if DatabaseLog::ALL.iter().any(|log| self.is_placeholder([name, log.ending()].concat().as_ref())) {
             return self.record_failure_of(previous, "its log or journal is online-only; download that");
         }
         let modified = others.iter().chain(&own).map(|file| file.modified).max();
@@ -207,6 +208,11 @@ impl TreeReader {
                 files.retain(|file| {
                     file.name == name || self.frames.last().is_some_and(|of| of.taken.contains(&file.name))
                 });
+                // A database would be damaged without its logs, but `travel-journal` is no part of `travel`.
+                let is_database = own.is_some_and(|own| own.size > 0 && may_be_database(&own));
+                let count = files.len();
+                files.retain(|file| !self.filter.excludes(&self.inside, &file.name, false) || is_database);
+                self.stats.excluded += (count - files.len()) as u64;
                 self.database = files.into();
             }
             Ok(None) => self.record_failure_of(previous, KEEPS_CHANGING),
@@ -216,10 +222,6 @@ impl TreeReader {
 
     pub(super) fn begin_database_file(&mut self, file: DatabaseFile, batch: &mut IngestBatch) {
         let DatabaseFile { name, status, content, is_original } = file;
-        if self.is_excluded(&name, false) {
-            self.stats.excluded += 1;
-            return;
-        }
         let begun = match content {
             Some(content) => content.status().and_then(|copy| {
                 // A journal may be gone by now.

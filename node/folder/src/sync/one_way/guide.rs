@@ -13,6 +13,7 @@ use futures::{
 use p2p_node_content::{
     distinct_chunks::DistinctChunks,
     ingest::{PreviousEntry, PreviousVersion, WalkFinding, WalkGuide},
+    scanner::FolderFilter,
 };
 use p2p_node_fs::{
     Fs, FsError, View,
@@ -27,7 +28,7 @@ use p2p_protocol::{
 
 use crate::sync::{
     busy::{BusyFiles, MAX_DISTRUSTED_BYTES},
-    changes::{ChangeInbox, ChangedPaths, FolderWatcher},
+    changes::{ChangedPaths, FolderWatcher},
     lock,
 };
 
@@ -50,7 +51,7 @@ pub(super) struct RoundGuide {
     /// Whether new ones may come, because the record is from a release that saw only some kinds.
     pub(super) accepts_new_mounts: bool,
     pub(super) mounts: Mutex<BTreeSet<TreePath>>,
-    pub(super) inbox: Arc<ChangeInbox>,
+    pub(super) filter: FolderFilter,
     /// [`PendingChanges::closed`](crate::sync::changes::PendingChanges::closed).
     pub(super) closed: HashSet<TreePath>,
     /// Until when files may be postponed, or `None` if a user waits for this walk.
@@ -73,6 +74,10 @@ fn owned(path: &[&str]) -> TreePath {
 }
 
 impl WalkGuide for RoundGuide {
+    fn filter(&self) -> FolderFilter {
+        self.filter.clone()
+    }
+
     fn is_partial(&self) -> bool {
         !self.changed.is_everything()
     }
@@ -120,8 +125,6 @@ impl WalkGuide for RoundGuide {
                 lock(&self.found).has_changed_link |= is_read;
                 self.watcher.watch_file(path, inode, is_read);
             }
-            WalkFinding::Patterns(Some(patterns)) => _ = lock(&self.inbox.patterns).files.insert(owned(path), patterns),
-            WalkFinding::Patterns(None) => _ = lock(&self.inbox.patterns).files.remove(&owned(path)),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use p2p_node_cluster::{copies::replicate::ReplicationOptions, names::catalogue::now_milliseconds};
 use p2p_node_content::{
-    ingest::{AddError, NoPreviousVersion, PatternList, PreviousVersion, ReadOptions, StagedFolder},
+    ingest::{AddError, NoPreviousVersion, PreviousVersion, ReadOptions, StagedFolder},
     inspect::ReadError,
 };
 use p2p_node_fs::{
@@ -22,16 +22,15 @@ use tokio::sync::watch;
 use super::{
     OneWayRounds,
     guide::{GuideFindings, PreviousLinks, RoundGuide, UNMOUNTED},
-    plan::{self, DeletionPlan, LocalChanges, RoundRights},
+    losses::{self, LocalChanges, RetainedEntries, RoundRights},
     standing::{FolderStanding, NameDispute},
 };
 use crate::sync::{
     FolderSyncError, Result, SyncDecision,
     changes::{ChangedPaths, changed_path},
-    check_folder,
-    guard::is_unusual,
-    lock,
+    check_folder, lock,
     loss_watch::LossSigns,
+    plan::is_unusual,
     worker::FolderWorker,
 };
 
@@ -69,7 +68,7 @@ impl FolderWorker<OneWayRounds> {
         let heads_before = FolderStanding::of(&fs, &self.record, None).heads;
 
         let RoundRights { takes_over, deletes, accepts_mounts } =
-            plan::rights(order.decision, &self.record, standing.dispute.is_some());
+            losses::rights(order.decision, &self.record, standing.dispute.is_some());
         let replaces = order.decision == Some(SyncDecision::Replace);
         let confirms = order.decision == Some(SyncDecision::Confirm);
         match (&standing.dispute, &mut standing.parent) {
@@ -138,7 +137,7 @@ impl FolderWorker<OneWayRounds> {
             repositories: found.repositories,
             deleted_lately: self.guard.deleted_lately(),
         };
-        let Some(deletions) = plan::decide(&self.record, changes) else {
+        let Some(deletions) = losses::decide(&self.record, changes) else {
             // The directories of this walk are in no version.
             self.record.has_put_back = true;
             return Box::pin(self.round(RoundOrder { changed: ChangedPaths::everything(), ..order })).await;
@@ -223,7 +222,7 @@ impl FolderWorker<OneWayRounds> {
             resends_directories: self.record.has_put_back,
             accepts_mounts,
             accepts_new_mounts: !self.record.has_all_mounts,
-            inbox: self.inbox.clone(),
+            filter: self.inbox.filter.clone(),
             closed: order.closed.clone(),
             mounts: if accepts_mounts { BTreeSet::new() } else { self.record.mounts.clone() }.into(),
             postponed_before: (order.decision.is_none() && previous.is_some()).then(|| self.busy.clone()),
@@ -235,9 +234,10 @@ impl FolderWorker<OneWayRounds> {
         };
         let (key, preserve, wanted) = (transaction.key(), transaction.preserves(), transaction.replicas());
         let exclude = self.record.options.exclude.clone();
-        let (inbox, given, top) = (self.inbox.clone(), exclude.clone(), self.record.path());
-        let _known =
-            tokio::task::spawn_blocking(move || lock(&inbox.patterns).given = PatternList::given(&given, &top)).await;
+        let filter = self.inbox.filter.clone();
+        let given = exclude.clone();
+        let top = self.record.path();
+        tokio::task::spawn_blocking(move || filter.set_given(&given, &top)).await.map_err(std::io::Error::from)?;
         let read = ReadOptions {
             key,
             exclude,
@@ -265,7 +265,7 @@ impl FolderWorker<OneWayRounds> {
     /// Puts the entries of the `previous` version back that must not count as deleted yet.
     async fn put_back(
         &mut self,
-        DeletionPlan { waiting, unmounted, vanished, files }: DeletionPlan,
+        RetainedEntries { waiting, unmounted, vanished, files }: RetainedEntries,
         previous: Option<&EditableTree>,
         transaction: &mut Transaction,
         skipped: &mut Vec<SkippedEntry>,

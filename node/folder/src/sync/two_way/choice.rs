@@ -2,14 +2,14 @@
 
 use std::{collections::HashSet, io, sync::Arc};
 
-use p2p_node_content::ingest::PatternList;
+use p2p_node_content::scanner::FolderFilter;
 use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::FileHandle as _;
 use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::two_way::{StateKind, StateLayout};
 
 use super::{
-    FolderSettingsFile, OpenFolder, PathFilter, TwoWayWorker, child_path,
+    FolderSettingsFile, OpenFolder, TwoWayWorker, child_path,
     disk::status_in,
     record::{DirectoryKey, TOP},
     round::{TwoWayOrder, TwoWayRound},
@@ -51,8 +51,9 @@ impl TwoWayWorker {
         let new = options.clone();
         let folder = self.open(false).await?;
         let unsent = folder.with(move |folder| {
-            let filter = PathFilter::new(Default::default(), &new.only);
-            lock(&filter.inbox.patterns).given = PatternList::given(&new.exclude, &path);
+            let filter = FolderFilter::default();
+            filter.set_two_way(&new.only);
+            filter.set_given(&new.exclude, &path);
             // Its scan also hides what the old options left out. That may have been deleted, which must not count.
             let unsent = folder.unsent_outside(&filter)?;
             folder.settings.set_options(&new, &path);
@@ -100,7 +101,7 @@ impl TwoWayRound<'_> {
             Ok(moves)
         });
         let mut old_places = Vec::new();
-        let mut only = lock(&self.folder.0).filter.only.clone();
+        let mut only = lock(&self.folder.0).filter.only();
         for MovedChoice { from, to, .. } in moves.await? {
             if !only.contains(&to) {
                 only.push(to);
@@ -113,7 +114,7 @@ impl TwoWayRound<'_> {
 
     /// Ends the choice of those `old_places` whose directories have moved on this disk too.
     pub(super) async fn leave_old_places(&mut self, old_places: &[TreePath]) -> Result<()> {
-        let mut only = lock(&self.folder.0).filter.only.clone();
+        let mut only = lock(&self.folder.0).filter.only();
         only.retain(|path| !old_places.contains(path) || lock(&self.folder.0).visible_directory(path).is_some());
         // An empty choice would mean everything.
         if only.is_empty() { Ok(()) } else { self.choose(only).await }
@@ -122,10 +123,10 @@ impl TwoWayRound<'_> {
     async fn choose(&mut self, only: Vec<TreePath>) -> Result<()> {
         {
             let folder = &mut *lock(&self.folder.0);
-            if folder.filter.only == only {
+            if folder.filter.only() == only {
                 return Ok(());
             }
-            folder.filter.only.clone_from(&only);
+            folder.filter.set_two_way(&only);
             folder.settings.now.only.clone_from(&only);
             folder.findings.revisit = ChangedPaths::everything();
         }
@@ -136,7 +137,7 @@ impl TwoWayRound<'_> {
 
 impl OpenFolder {
     /// Returns the changes that `filter` would strand. A new file that a pattern matches is meant to stay here.
-    fn unsent_outside(&mut self, filter: &PathFilter) -> io::Result<Vec<String>> {
+    fn unsent_outside(&mut self, filter: &FolderFilter) -> io::Result<Vec<String>> {
         let mut unsent = Vec::new();
         for scanned in self.scan(&ScanScope::whole(Arc::default()))?.directories {
             let above = &scanned.path;
@@ -170,7 +171,7 @@ impl OpenFolder {
             let to = composed_path(&layout.path(layout.number_of(id)?));
             (to != *from).then(|| MovedChoice { key, from: from.clone(), to })
         };
-        self.filter.only.iter().filter_map(moved).collect()
+        self.filter.only().iter().filter_map(moved).collect()
     }
 
     /// Returns whether choosing the new place sends nothing that was left out.

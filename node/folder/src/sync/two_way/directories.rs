@@ -5,9 +5,9 @@ use std::{
     io,
 };
 
-use p2p_node_content::ingest::is_two_way_directory;
+use p2p_node_content::scanner::{is_two_way_directory, is_view_cache};
 use p2p_node_platform::{self as platform, FileHandle as _, FileKind};
-use p2p_node_util::{io_reason::reason, lock};
+use p2p_node_util::io_reason::reason;
 use p2p_protocol::two_way::{ShownDirectory, StateLayout, is_repository_name};
 
 use super::{
@@ -16,7 +16,6 @@ use super::{
     record::{DirectoryKey, DirectoryNote, RecordChange, RecordIntent, TOP},
     scan::check_length,
 };
-use crate::sync::patterns::is_view_cache;
 
 /// Directories or files up to which each is synced by itself. Syncing the whole disk costs less than syncing more, but
 /// also waits for other programs' writes.
@@ -275,20 +274,19 @@ impl OpenFolder {
 
     /// Fails if a move would carry excluded files out from under their pattern, so that they would be sent.
     fn check_exclusions(&self, from: &[String], to: &[String]) -> io::Result<()> {
-        let patterns = &self.filter.inbox.patterns;
-        let mut open = Vec::from_iter((!lock(patterns).is_empty()).then(|| from.to_vec()));
+        let mut open = Vec::from_iter(self.filter.has_patterns().then(|| from.to_vec()));
         while let Some(path) = open.pop() {
             let listed = self.disk.open_path(&path, None).and_then(|directory| directory.entries(usize::MAX));
             for (name, kind) in listed.unwrap_or_default() {
                 let entry = child_path(&path, &name.to_string_lossy());
                 let is_directory = kind.is_none_or(|kind| kind == FileKind::Directory);
-                if lock(patterns).would_expose([from, to], &entry[from.len()..], is_directory) {
+                if self.filter.would_expose(from, to, &entry[from.len()..], is_directory) {
                     let [from, entry] = [from, &entry].map(|path| path.join("/"));
                     return Err(io::Error::other(format!(
                         "another machine has moved {from} there, where {entry} would no longer be excluded; exclude its new path too"
                     )));
                 }
-                open.extend((is_directory && !lock(patterns).exclude_entry(&entry, true)).then_some(entry));
+                open.extend((is_directory && !self.filter.hides(&entry)).then_some(entry));
             }
         }
         Ok(())

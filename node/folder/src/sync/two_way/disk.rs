@@ -13,7 +13,7 @@ use std::{
 
 use p2p_node_content::{
     export::NameRules,
-    ingest::{TWO_WAY_DIRECTORY, is_two_way_directory},
+    scanner::{TWO_WAY_DIRECTORY, is_two_way_directory},
 };
 use p2p_node_platform::{self as platform, Dir, FileHandle, FileId, FileKind, FileStatus};
 
@@ -36,7 +36,7 @@ pub(super) struct FolderDisk {
     pub(super) private: Dir,
     pub(super) abilities: DiskAbilities,
     /// The private directory and the daemon's data directory, under whatever name a disk accepts for them.
-    reserved: Vec<FileId>,
+    pub(super) reserved: Vec<FileId>,
     /// The folder's owner, if the daemon can give files away.
     owner: Option<(u32, u32)>,
 }

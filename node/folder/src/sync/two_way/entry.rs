@@ -6,13 +6,15 @@ use std::{
 };
 
 use p2p_node_content::{
-    ingest::{DATABASE_INDEX, is_database, is_database_locked, is_temporary_in_repository},
+    ingest::{is_database, is_database_locked},
     inspect::MAX_PATH_BYTES,
+    scanner::{DATABASE_INDEX, companion_endings, is_temporary_in_repository},
 };
 use p2p_node_platform::{self as platform, Dir, FileKind, FileStatus, OpenFiles};
 use p2p_protocol::two_way::{DatabaseLog, StateKind, group_id, is_git_object};
 
 use super::{
+    checkpoint,
     disk::{FolderDisk, short_hash, status_in},
     repository::{self, is_object},
 };
@@ -148,14 +150,34 @@ impl DiskEntry {
     pub(super) fn digest(&self, directory: &Dir, name: &str) -> io::Result<EntryDigest> {
         match self.kind {
             StateKind::Repository => repository::digest(self, directory, name),
-            StateKind::File | StateKind::Link => self.plain_digest(directory, name),
+            StateKind::File | StateKind::Link => {
+                // In this order, a write between the two cannot pass for a checkpoint.
+                let plain = self.plain_digest(directory, name)?;
+                Ok(checkpoint::marked(plain, self.hash_checkpointed(directory, name)?))
+            }
         }
+    }
+
+    /// Returns whether a write-ahead log is its one other member.
+    pub(super) fn has_only_log(&self) -> bool {
+        self.kind == StateKind::File
+            && matches!(&self.members[..], [_, (ending, _)] if ending == DatabaseLog::WriteAhead.ending())
+    }
+
+    fn hash_checkpointed(&self, directory: &Dir, name: &str) -> io::Result<Option<EntryDigest>> {
+        if !self.has_only_log() {
+            return Ok(None);
+        }
+        let log = directory.open_file([name, DatabaseLog::WriteAhead.ending()].concat())?;
+        checkpoint::hash_checkpointed(&directory.open_file(name)?, &log)
     }
 
     /// Returns whether it has the `noted` digest, which may be from version 0.2.
     pub(super) fn has_digest(&self, directory: &Dir, name: &str, noted: Option<EntryDigest>) -> io::Result<bool> {
         Ok(match noted {
-            Some(noted) if repository::is_marked(&noted) => noted == self.digest(directory, name)?,
+            Some(noted) if repository::is_marked(&noted) || checkpoint::is_marked(&noted) => {
+                noted == self.digest(directory, name)?
+            }
             Some(noted) => noted == self.plain_digest(directory, name)?,
             None => false,
         })
@@ -220,11 +242,6 @@ impl DiskEntry {
 /// Fails for a cloud's placeholder, which a read would download.
 fn check_downloaded(status: &FileStatus) -> io::Result<()> {
     if status.is_placeholder { Err(io::Error::other("all or part of it is online-only; download it")) } else { Ok(()) }
-}
-
-/// Returns the endings of the names that can belong to a database.
-pub(super) fn companion_endings() -> impl Iterator<Item = &'static str> {
-    DatabaseLog::ALL.into_iter().map(DatabaseLog::ending).chain([DATABASE_INDEX])
 }
 
 /// The directory that a member is in.

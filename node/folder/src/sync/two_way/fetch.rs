@@ -1,14 +1,10 @@
 //! Writes an entry of the state into a slot of the private directory.
 
-use std::{
-    fs::File,
-    io::{self, Write as _},
-    sync::Arc,
-};
+use std::{fs::File, io, sync::Arc};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use p2p_node_content::ingest::is_two_way_directory;
+use p2p_node_content::{export::ContentWriter, scanner::is_two_way_directory};
 use p2p_node_fs::{
     tree::TreePath,
     two_way::{EntryReader, RepositoryMember, StoredMember},
@@ -33,8 +29,6 @@ use super::{
 const WRITE_BYTES: usize = 1 << 20;
 /// Files of one repository that are fetched at once.
 const CONCURRENT_MEMBERS: usize = 8;
-/// The size of the blocks of zeros that become holes.
-const HOLE_BYTES: usize = 64 << 10;
 
 /// An entry on this disk from which bytes can be taken.
 #[derive(Clone, Debug)]
@@ -59,29 +53,15 @@ pub(super) struct SlotWriter {
     pub(super) syncs: bool,
 }
 
-/// A file that is being written.
-struct GrowingFile {
-    file: File,
-    hasher: blake3::Hasher,
-}
-
-impl GrowingFile {
-    fn append(&mut self, piece: &[u8]) -> io::Result<()> {
-        static ZEROS: [u8; HOLE_BYTES] = [0; HOLE_BYTES];
-        self.hasher.update(piece);
-        if piece.chunks(HOLE_BYTES).all(|block| block == ZEROS) {
-            self.file.set_len(self.hasher.count())?;
-            return io::Seek::seek(&mut self.file, io::SeekFrom::End(0)).map(drop);
-        }
-        self.file.write_all(piece)
-    }
-}
-
 impl SlotWriter {
     /// Writes all files of `content`, and returns its digest.
     pub(super) async fn write(&self, content: &EntryContent) -> io::Result<EntryDigest> {
         if content.kind != StateKind::Repository {
             let digests = self.write_members(content.links("").collect(), content.mode).await?;
+            if !content.logs.is_empty() {
+                let writer = self.clone();
+                return unblock(move || writer.digest()).await;
+            }
             return Ok(group_id(digests.iter().map(|(path, digest)| (&**path, *digest))));
         }
         let listed = self.reader.list(content.node).await.map_err(io::Error::other)?;
@@ -102,9 +82,15 @@ impl SlotWriter {
             };
             let replaced = writer.locate_source("").and_then(|(above, name)| above.open_directory(name)).ok();
             disk.adapt_repository(&private.open_directory(&slot)?, replaced.as_ref())?;
-            DiskEntry::at(&private, &slot)?.ok_or(io::ErrorKind::NotFound)?.digest(&private, &slot)
+            writer.digest()
         })
         .await
+    }
+
+    /// Reads the group that it has written.
+    fn digest(&self) -> io::Result<EntryDigest> {
+        let (private, slot) = self.locate("")?;
+        DiskEntry::at(&private, &slot)?.ok_or(io::ErrorKind::NotFound)?.digest(&private, &slot)
     }
 
     /// Returns the digest of each. `mode` is that of the entry's own file.
@@ -179,7 +165,8 @@ impl SlotWriter {
                 return Ok(digest);
             }
         }
-        let mut growing = None;
+        let mut output = None;
+        let mut hasher = Box::new(blake3::Hasher::new());
         loop {
             let mut batch: Vec<Bytes> = Vec::new();
             let mut bytes = 0;
@@ -192,25 +179,30 @@ impl SlotWriter {
             let (writer, path) = context();
             let is_last = bytes < WRITE_BYTES;
             let grown = unblock(move || {
-                let mut growing = growing.map_or_else(|| writer.create(&path), Ok)?;
-                batch.iter().try_for_each(|piece| growing.append(piece))?;
-                if is_last {
-                    writer.finish(&growing.file, metadata)?;
+                let output = match output {
+                    Some(begun) => begun,
+                    None => ContentWriter::of_empty(writer.create(&path)?.into()),
+                };
+                for piece in &batch {
+                    output.write_at(piece, hasher.count())?;
+                    hasher.update(piece);
                 }
-                Ok(growing)
+                if is_last {
+                    writer.finish(output.finish(hasher.count())?, metadata)?;
+                }
+                Ok((Some(output), hasher))
             });
-            let grown = grown.await?;
+            (output, hasher) = grown.await?;
             self.progress.send_modify(|progress| progress.bytes += bytes as u64);
             if is_last {
-                return Ok(grown.hasher.finalize().into());
+                return Ok(hasher.finalize().into());
             }
-            growing = Some(grown);
         }
     }
 
-    fn create(&self, path: &str) -> io::Result<Box<GrowingFile>> {
+    fn create(&self, path: &str) -> io::Result<File> {
         let (above, name) = self.locate(path)?;
-        Ok(GrowingFile { file: above.create_file(name, 0o666)?, hasher: blake3::Hasher::new() }.into())
+        above.create_file(name, 0o666)
     }
 
     fn finish(&self, file: &File, metadata: FileMetadata) -> io::Result<()> {
@@ -226,14 +218,14 @@ impl SlotWriter {
             return Ok(None);
         };
         let mut copy = self.create(path)?;
-        let bytes = io::copy(&mut source, &mut copy.file).unwrap_or_default();
+        let bytes = io::copy(&mut source, &mut copy).unwrap_or_default();
         let (above, name) = self.locate(path)?;
-        let digest = Some(copy.hasher.update_reader(above.open_file(&name)?)?.finalize().into());
+        let digest = Some(blake3::Hasher::new().update_reader(above.open_file(&name)?)?.finalize().into());
         if self.source.as_ref().is_none_or(|source| source.digest != digest) {
             return above.remove_file(name).map(|()| None);
         }
         self.progress.send_modify(|progress| progress.bytes += bytes);
-        self.finish(&copy.file, metadata).map(|()| digest)
+        self.finish(&copy, metadata).map(|()| digest)
     }
 }
 

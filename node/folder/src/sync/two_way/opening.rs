@@ -5,12 +5,10 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use p2p_node_content::ingest::PatternList;
-use p2p_node_util::{lock, plain_text::composed};
+use p2p_node_util::plain_text::composed;
 
 use super::{
-    FolderDisk, FolderSettingsFile, OpenFolder, PathFilter, RoundFindings, SharedFolder, TwoWayRecord, TwoWayWorker,
-    unblock,
+    FolderDisk, FolderSettingsFile, OpenFolder, RoundFindings, SharedFolder, TwoWayRecord, TwoWayWorker, unblock,
 };
 use crate::sync::{FolderSyncError, Result, changes::FolderWatcher, record::SyncRecord};
 
@@ -20,7 +18,7 @@ impl TwoWayWorker {
         let SyncRecord { name, options, .. } = self.record.clone();
         let path = self.record.path();
         let data_dir = self.deps.ingest.data_dir().map(ToOwned::to_owned);
-        let filter = PathFilter::new(self.inbox.clone(), &options.only);
+        let inbox = self.inbox.clone();
         let known_identity = self.record.private_identity;
         let is_resumed = self.record.is_saved();
         let loaded = self.direction.loaded.take();
@@ -31,7 +29,9 @@ impl TwoWayWorker {
                 FolderDisk::create(&path)?;
             }
             let mut disk = FolderDisk::open(&path, data_dir.as_deref(), loaded.as_ref().map(|(_, known)| *known))?;
-            lock(&filter.inbox.patterns).given = PatternList::given(&options.exclude, &path);
+            let filter = inbox.filter.clone();
+            filter.set_two_way(&options.only);
+            filter.set_given(&options.exclude, &path);
             let file = access.open(&disk.private)?;
             let was_loaded = loaded.is_some();
             let current = loaded.and_then(|(record, _)| record.reopen(file.clone()));
@@ -49,7 +49,7 @@ impl TwoWayWorker {
                 _ => return Err(ErrorKind::NotFound.into()),
             };
             if must_scan {
-                watcher = FolderWatcher::new(&p2p_node_platform::canonicalize(&path)?, filter.inbox.clone()).into();
+                watcher = FolderWatcher::new(&p2p_node_platform::canonicalize(&path)?, inbox).into();
             }
             let mut settings = FolderSettingsFile::load(&disk.private)?;
             settings.set_options(&options, &path);

@@ -10,12 +10,12 @@ use std::{
 };
 
 use futures::TryStreamExt as _;
-use p2p_node_content::ingest::{MAX_PATTERN_BYTES, PATTERN_FILE, PatternList};
+use p2p_node_content::scanner::{MAX_PATTERN_BYTES, OtherPatterns, PATTERN_FILE, PatternList};
 use p2p_node_fs::{
     tree::{TreePath, composed_path},
     two_way::{EntryReader, StoredMember},
 };
-use p2p_node_platform::Dir;
+use p2p_node_platform::FileKind;
 use p2p_node_util::lock;
 use p2p_protocol::two_way::{Dot, StateFile, StateKind, StateLayout};
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ use super::{
     scan::FolderScan,
     swap::FileSwap,
 };
-use crate::sync::{changes::ChangedPaths, patterns::OtherPatterns};
+use crate::sync::changes::ChangedPaths;
 
 /// The entries that wait for the user's consent.
 #[derive(Clone, Debug)]
@@ -147,18 +147,10 @@ impl TwoWayRound<'_> {
 }
 
 impl OpenFolder {
-    /// Gives the filter the patterns of the `directory` at `path`, which the record may have under `key`. Fails if some
+    /// Returns the absent patterns of the directory at `path`, which the record may have under `key`. Fails if some
     /// cannot be read, because the directory could then expose files that must not leave it.
-    pub(super) fn read_patterns(
-        &self,
-        directory: &Dir,
-        path: &TreePath,
-        key: Option<DirectoryKey>,
-        has_file: bool,
-    ) -> io::Result<()> {
+    pub(super) fn other_patterns(&self, path: &[String], key: Option<DirectoryKey>) -> io::Result<Vec<OtherPatterns>> {
         let place = self.watcher.root.join(path.join("/"));
-        let own = has_file.then(|| PatternList::read(directory, &place)).transpose();
-        let own = own.map_err(|why| io::Error::other(format!("{PATTERN_FILE} in it cannot be used: {why}")))?;
         let heads = key.map_or(&[][..], |key| &self.record.directory(key).note.heads);
         let composed = composed_path(path);
         let mut others = Vec::new();
@@ -172,17 +164,7 @@ impl OpenFolder {
             let list = PatternList::of_file(&absent.text, &place);
             others.push(OtherPatterns { list, is_replaced: absent.is_replaced() });
         }
-        let known = &mut *lock(&self.filter.inbox.patterns);
-        match own {
-            Some(own) => known.files.insert(path.clone(), own.into()),
-            None => known.files.remove(path),
-        };
-        if others.is_empty() {
-            known.others.remove(path);
-        } else {
-            known.others.insert(path.clone(), others);
-        }
-        Ok(())
+        Ok(others)
     }
 
     /// Returns the name of the file that a directory's pattern file is a link to.
@@ -202,8 +184,13 @@ impl OpenFolder {
     }
 
     fn keep_patterns_of(&mut self, key: DirectoryKey) -> io::Result<()> {
-        // Nothing was sent under a file that cannot be used, and its replacement is the way out.
-        let text = PatternList::read_text(&self.open(key)?).unwrap_or_default();
+        let above = self.open(key)?;
+        let text = match PatternList::read_text(&above) {
+            Ok(text) => text,
+            // What a file that cannot be used was meant to hide is unknown.
+            Err(_) if above.status_of(PATTERN_FILE).is_ok_and(|found| found.kind == FileKind::File) => "*".to_owned(),
+            Err(_) => String::new(),
+        };
         let directory = self.record.directory(key).note.id();
         let path = composed_path(&self.record.path(key));
         let patterns = &mut self.settings.now.patterns;

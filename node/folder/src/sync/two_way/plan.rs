@@ -7,7 +7,7 @@ mod tests;
 
 use std::collections::{HashMap, HashSet};
 
-use p2p_node_fs::{is_side_effect, tree::TreePath};
+use p2p_node_fs::tree::TreePath;
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::two_way::{DirectoryHead, Dot, EntryContent, StateKind, StateLayout, StateWrite};
 
@@ -18,30 +18,14 @@ use super::{
     repository::{changed_id, is_gutted},
     scan::{DirectoryOnDisk, FolderScan},
 };
-
-/// What becomes of the files that have vanished or become empty.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum LossHandling {
-    /// They go on all machines.
-    Commit,
-    /// They stay in the state and in the record.
-    Wait,
-    /// They are fetched again.
-    Undo,
-}
+use crate::sync::plan::{DeletionPlan, LocalLosses, LossCause, LossHandling};
 
 /// The recorded entries that a scan has not found.
 #[derive(Default, Debug)]
 pub(super) struct FolderLosses {
-    /// The files whose bytes are nowhere else.
-    vanished: Vec<(DirectoryKey, String)>,
-    /// Those whose bytes have turned up under another name, and editors' lock files. They never wait.
-    harmless: Vec<(DirectoryKey, String)>,
-    /// Those whose absence is no deletion.
-    excused: Vec<(DirectoryKey, String)>,
+    pub(super) files: LocalLosses<(DirectoryKey, String)>,
     /// Each after its parent, with whether it is excused.
     directories: Vec<(DirectoryKey, bool)>,
-    emptied: u64,
     /// The files with content that the folder still has.
     pub(super) left: u64,
 }
@@ -63,13 +47,14 @@ fn live_dots<'a>(layout: &'a StateLayout, head: &DirectoryHead) -> &'a [Dot] {
 impl FolderLosses {
     pub(super) fn of(record: &TwoWayRecord, scan: &FolderScan, layout: &StateLayout) -> Self {
         let mut losses = Self { left: record.file_count(), ..Self::default() };
+        let mut emptied = 0;
         let mut arrived = HashMap::<_, u64>::new();
         for scanned in &scan.directories {
             for (name, file) in &scanned.files {
                 let note = scanned.key.and_then(|key| record.file(key, name));
                 losses.left += u64::from(note.is_none());
                 if let Some(read) = &file.read {
-                    losses.emptied += u64::from(is_emptied(note, read));
+                    emptied += u64::from(is_emptied(note, read));
                     *arrived.entry(Some(read.digest)).or_default() += 1;
                 }
             }
@@ -89,19 +74,19 @@ impl FolderLosses {
                 files.extend(record.files(key).keys().map(|name| (key, name)));
             }
         }
-        losses.left -= files.len() as u64 + losses.emptied;
+        losses.left -= files.len() as u64 + emptied;
+        losses.files.vanished += emptied;
         for (key, name) in files {
             let note = &record.files(key)[name];
-            let list = match arrived.get_mut(&note.digest).filter(|count| **count > 0) {
-                _ if note.is_hidden || saved.contains(&key) => &mut losses.excused,
+            let cause = match arrived.get_mut(&note.digest).filter(|count| **count > 0) {
+                _ if note.is_hidden || saved.contains(&key) => LossCause::Unseen,
                 Some(count) => {
                     *count -= 1;
-                    &mut losses.harmless
+                    LossCause::Moved
                 }
-                None if is_side_effect(std::slice::from_ref(name)) => &mut losses.harmless,
-                None => &mut losses.vanished,
+                None => LossCause::Unknown,
             };
-            list.push((key, name.clone()));
+            losses.files.add((key, name.clone()), std::slice::from_ref(name), 1, cause);
         }
         losses
     }
@@ -109,7 +94,7 @@ impl FolderLosses {
     /// Takes out of `scan` what was read of a changed repository and its work tree, if files have vanished there. Half
     /// of a checkout would leave the other machines with a tree that git refuses to switch.
     pub(super) fn hold_back_checkouts(&self, record: &TwoWayRecord, scan: &mut FolderScan) {
-        let keys: HashSet<_> = self.vanished.iter().map(|(key, _)| *key).collect();
+        let keys: HashSet<_> = self.files.guarded.iter().map(|(key, _)| *key).collect();
         let above = keys.iter().flat_map(|key| record.upwards(*key).map(|note| note.parent));
         let affected: HashSet<_> = above.chain(keys.iter().copied()).collect();
         let mut held = HashSet::new();
@@ -124,7 +109,7 @@ impl FolderLosses {
 
     /// Returns the number of files that the deletion guard counts.
     pub(super) fn count(&self) -> u64 {
-        self.vanished.len() as u64 + self.emptied
+        self.files.vanished
     }
 }
 
@@ -303,13 +288,12 @@ impl<'a> CommitPlan<'a> {
     pub(super) fn add_losses(&mut self, losses: FolderLosses) {
         let record = self.record;
         let commits = self.handling == LossHandling::Commit;
-        let vanished = if self.handling == LossHandling::Wait { Vec::new() } else { losses.vanished };
-        for (files, is_deleted) in [(losses.harmless, true), (losses.excused, false), (vanished, commits)] {
-            for (key, name) in files {
-                self.remove(record.file(key, &name).filter(|_| is_deleted));
-                self.changes.push(RecordChange::File(key, name, None));
-            }
+        let DeletionPlan { deleted, kept, .. } = losses.files.plan(self.handling);
+        for (key, name) in &deleted {
+            self.remove(record.file(*key, name));
         }
+        // Without its note, a file that the state keeps is fetched again.
+        self.changes.extend(deleted.into_iter().chain(kept).map(|(key, name)| RecordChange::File(key, name, None)));
         let place = |change: &RecordChange| match change {
             RecordChange::Directory(_, Some(note)) => Some((note.parent, note.disk_name.clone())),
             _ => None,

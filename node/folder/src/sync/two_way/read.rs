@@ -10,7 +10,10 @@ use std::{
     time::Instant,
 };
 
-use p2p_node_content::ingest::{FileFeed, capture_database, is_database, may_be_database};
+use p2p_node_content::{
+    ingest::{FileFeed, capture_database, is_database},
+    scanner::may_be_database,
+};
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{Dir, FileKind};
 use p2p_protocol::{
@@ -21,7 +24,7 @@ use p2p_protocol::{
 use tokio::sync::watch;
 
 use super::{
-    FolderDisk, OpenFolder, child_path,
+    FolderDisk, OpenFolder, checkpoint, child_path,
     disk::DirectoryCursor,
     entry::{DiskEntry, EntryDigest, locate_member},
     record::{DirectoryKey, FileNote, RecordChange},
@@ -116,7 +119,14 @@ impl OpenFolder {
     /// Records how a file is on the disk, while its dots stay.
     pub(super) fn note_as_scanned(&mut self, key: DirectoryKey, name: &str, file: &ScannedFile, digest: EntryDigest) {
         let Some(old) = self.record.file(key, name).cloned() else { return };
-        let note = FileNote { stamp: file.stamp, disk_mode: file.mode, digest: Some(digest), is_hidden: false, ..old };
+        let note = FileNote {
+            size: file.size,
+            stamp: file.stamp,
+            disk_mode: file.mode,
+            digest: Some(digest),
+            is_hidden: false,
+            ..old
+        };
         self.record.change(RecordChange::File(key, name.to_owned(), Some(note)));
     }
 
@@ -189,6 +199,8 @@ pub(super) struct EntryInReading {
     stamp: Option<u64>,
     /// The copies of a database's files as of one moment, by ending.
     captured: HashMap<String, File>,
+    /// The hash of that database after a checkpoint.
+    checkpointed: Option<EntryDigest>,
     /// Whether its files belong together, and are read where programs can change them.
     must_stay: bool,
     /// For each member so far; `None` for a directory.
@@ -277,7 +289,11 @@ impl EntryFeed {
             }
             stamp = stamp.filter(|stamp| *stamp == entry.stamp(&self.disk));
         }
-        Ok(EntryInReading { directory, entry, stamp, captured, must_stay, members: Vec::new() })
+        let checkpointed = match (captured.get(""), captured.get(DatabaseLog::WriteAhead.ending())) {
+            (Some(database), Some(log)) if entry.has_only_log() => checkpoint::hash_checkpointed(database, log)?,
+            _ => None,
+        };
+        Ok(EntryInReading { directory, entry, stamp, captured, checkpointed, must_stay, members: Vec::new() })
     }
 
     /// Returns the next member that is a file to read, after those before it that are not.
@@ -320,7 +336,9 @@ impl EntryFeed {
         // The check below shows that a repository's digest is that of the bytes which were stored.
         let digest = match entry.kind {
             StateKind::Repository => entry.digest(&reading.directory, &job.name)?,
-            StateKind::File | StateKind::Link => group_id(files().map(|(path, read)| (path, read.digest))),
+            StateKind::File | StateKind::Link => {
+                checkpoint::marked(group_id(files().map(|(path, read)| (path, read.digest))), reading.checkpointed)
+            }
         };
         let is_same = |now: DiskEntry| match entry.kind {
             StateKind::Repository => now.stamp(&self.disk) == entry.stamp(&self.disk),

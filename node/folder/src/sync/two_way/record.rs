@@ -13,14 +13,14 @@ use std::{
     sync::OnceLock,
 };
 
-use p2p_node_content::ingest::PATTERN_FILE;
+use p2p_node_content::scanner::{FolderFilter, PATTERN_FILE};
 use p2p_node_fs::tree::TreePath;
 use p2p_protocol::two_way::{ContentId, DirectoryHead, Dot, ShownDirectory, ShownFile, StateKind, VersionVector};
 use serde::{Deserialize, Serialize};
 
 use self::rows::{DISPLACED, INTENT, RecordStorage, numbered};
 pub(super) use self::{file::RecordFile, rows::MIN_REUSED_BYTES};
-use super::{PathFilter, entry::EntryDigest, scan::DirectoryOnDisk, swap::FileSwap};
+use super::{entry::EntryDigest, scan::DirectoryOnDisk, swap::FileSwap};
 
 /// The number of a directory in the record. It stays through a move, which therefore touches nothing inside.
 pub(super) type DirectoryKey = u64;
@@ -182,8 +182,8 @@ pub(super) struct TwoWayRecord {
     pub(super) is_joined: bool,
     /// Covers all dots in it.
     pub(super) seen: VersionVector,
-    /// Has the top, and the parent and children of each.
-    pub(super) directories: BTreeMap<DirectoryKey, NotedDirectory>,
+    /// Has the top, and the parent and children of each. Boxed, because the map's nodes stay half empty.
+    pub(super) directories: BTreeMap<DirectoryKey, Box<NotedDirectory>>,
     /// By their slots in the private directory.
     pub(super) displaced: BTreeMap<u64, DisplacedFile>,
     pub(super) intent: Option<RecordIntent>,
@@ -193,7 +193,7 @@ pub(super) struct TwoWayRecord {
 impl TwoWayRecord {
     /// Returns a record that has nothing, not even a file.
     pub(super) fn in_memory() -> Self {
-        Self { directories: [(TOP, NotedDirectory::default())].into(), ..Self::default() }
+        Self { directories: [(TOP, Box::default())].into(), ..Self::default() }
     }
 
     /// Makes a change, which the next [`flush`](Self::flush) saves together with all others or not at all.
@@ -243,7 +243,10 @@ impl TwoWayRecord {
 
     fn set_file(&mut self, key: DirectoryKey, name: String, new: Option<FileNote>) {
         let old = self.file(key, &name).cloned();
-        let Some(NotedDirectory { files, counts, applied, .. }) = self.directories.get_mut(&key) else { return };
+        let Some(NotedDirectory { files, counts, applied, .. }) = self.directories.get_mut(&key).map(Box::as_mut)
+        else {
+            return;
+        };
         let files = files.get_mut().expect("the look at the old note has loaded them");
         self.storage.set_file(key, &name, old.as_ref(), new.as_ref());
         counts.visible += u64::from(new.as_ref().is_some_and(|new| !new.is_hidden));
@@ -266,7 +269,7 @@ impl TwoWayRecord {
         }
         if let Some(note) = note {
             self.directories.entry(note.parent).or_default().children.insert(note.disk_name.clone(), key);
-            self.directories.insert(key, NotedDirectory { note, applied: None, ..old });
+            self.directories.insert(key, NotedDirectory { note, applied: None, ..*old }.into());
         }
     }
 
@@ -349,7 +352,7 @@ impl TwoWayRecord {
     }
 
     /// Hides the entries of a `scanned` directory that `filter` leaves out.
-    pub(super) fn hide_excluded(&mut self, key: DirectoryKey, scanned: &DirectoryOnDisk, filter: &PathFilter) {
+    pub(super) fn hide_excluded(&mut self, key: DirectoryKey, scanned: &DirectoryOnDisk, filter: &FolderFilter) {
         let files = if scanned.has_recorded_files { None } else { Some(self.visible_files(key)) };
         let files = files.into_iter().flatten().map(|(name, note)| (name, note.kind == StateKind::Repository));
         let children = self.directory(key).children.iter().filter(|(_, child)| !self.directory(**child).note.is_hidden);
@@ -363,7 +366,8 @@ impl TwoWayRecord {
     /// Makes all count as new whose dots are beyond `seen`, because the versions with them are lost.
     pub(super) fn forget_unknown(&mut self, seen: &VersionVector) {
         let mut changes = vec![RecordChange::SeenOnly(seen.clone())];
-        for (key, NotedDirectory { note, .. }) in &self.directories {
+        for (key, noted) in &self.directories {
+            let note = &noted.note;
             if !note.heads.iter().all(|head| seen.has_seen(head.place.dot)) {
                 let heads = note.heads.iter().filter(|head| seen.has_seen(head.id)).cloned().collect();
                 changes.push(RecordChange::Directory(*key, Some(DirectoryNote { heads, ..note.clone() })));

@@ -2,14 +2,13 @@
 
 use std::collections::HashSet;
 
-use p2p_node_content::inspect::LostFiles;
+use p2p_node_content::{inspect::LostFiles, scanner::companion_endings};
 use p2p_node_fs::tree::composed_path;
 use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::catalogue::Publication;
 
 use super::{
     child_path,
-    entry::companion_endings,
     read::EntryToRead,
     round::TwoWayRound,
     scan::{FolderScan, ScanScope},

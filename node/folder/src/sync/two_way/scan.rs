@@ -8,8 +8,11 @@ use std::{
 };
 
 use p2p_node_content::{
-    ingest::{PATTERN_FILE, REPOSITORY_ENTRIES, database_of, is_two_way_directory, may_be_database},
     inspect::MAX_PATH_BYTES,
+    scanner::{
+        DirectoryListing, EntryScanner, EntryVerdict, REPOSITORY_ENTRIES, companion_endings, companions, database_of,
+        is_two_way_directory,
+    },
 };
 use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::{Dir, FileHandle as _, FileKind};
@@ -18,11 +21,11 @@ use p2p_protocol::two_way::{StateKind, StateLayout, is_repository_name};
 
 use super::{
     OpenFolder, child_path,
-    entry::{DiskEntry, companion_endings},
+    entry::DiskEntry,
     read::ReadEntry,
     record::{DirectoryKey, FileNote, NotedFiles, TOP, TwoWayRecord},
 };
-use crate::sync::{changes::ChangedPaths, patterns::file_of_cloud_stub};
+use crate::sync::changes::ChangedPaths;
 
 /// A file whose time is this near counts as being written.
 const BUSY: Duration = Duration::from_millis(400);
@@ -276,44 +279,40 @@ impl OpenFolder {
         expected: Option<DirectoryKey>,
         layout: &StateLayout,
     ) -> io::Result<()> {
-        let listed = directory.entries(usize::MAX)?;
-        scanned.is_empty = listed.is_empty();
+        let listing = DirectoryListing::read(directory)?;
+        scanned.is_empty = listing.entries().is_empty();
         if scanned.only.is_none() {
-            let has_file = listed.iter().any(|(name, _)| name == PATTERN_FILE);
-            self.read_patterns(directory, &scanned.path, scanned.key.or(expected), has_file)?;
-        }
-        let mut names = BTreeMap::new();
-        for (name, kind) in listed {
-            match name.into_string().map_err(|raw| raw.to_string_lossy().into_owned()) {
-                Ok(name) => drop(names.insert(name, kind)),
-                Err(shown) if self.filter.excludes(&scanned.path, &shown, kind == Some(FileKind::Directory)) => {}
-                Err(shown) => self.findings.skip(&scanned.path, &shown, "its name is not UTF-8; rename it"),
-            }
-        }
-        for name in names.keys().filter_map(|stub| file_of_cloud_stub(stub)) {
-            if !names.contains_key(name) && scanned.covers(name) && !self.filter.excludes(&scanned.path, name, false) {
-                self.note_failure(scanned, name, &io::Error::other("it is in iCloud only; download it in Finder"));
-            }
+            let others = self.other_patterns(&scanned.path, scanned.key.or(expected))?;
+            self.scanner(directory, &scanned.path).read_patterns(&listing, &self.watcher.root, others)?;
         }
         let stored = scanned.key.and_then(|key| layout.number_of(self.record.directory(key).note.id()));
         let stored = stored.or_else(|| layout.find(&composed_path(&scanned.path)));
         let known = DirectoryAsKnown { key: scanned.key.or(expected), stored, layout };
-        let mut companions = HashSet::new();
-        for name in names.keys() {
-            if scanned.covers(name) && !companions.contains(name) && !is_two_way_directory(name) {
-                match self.look_at(directory, scanned, name, &names, known) {
-                    Ok(entry) => {
-                        companions.extend(entry.iter().flat_map(DiskEntry::companions).map(|end| [name, end].concat()))
-                    }
-                    Err(why) => {
-                        companions.extend(companion_endings().map(|ending| [name, ending].concat()));
-                        scanned.unsteady.extend(companion_endings().map(|ending| [name, ending].concat()));
-                        self.note_failure(scanned, name, &why);
-                    }
+        let mut taken = HashSet::new();
+        for listed in listing.entries() {
+            let name = &*listed.raw.to_string_lossy();
+            if !scanned.covers(name) || taken.contains(name) || is_two_way_directory(name) {
+                continue;
+            }
+            let added = match self.scanner(directory, &scanned.path).look_at(listed) {
+                Ok(EntryVerdict::Read(kind)) => self.add_entry(directory, scanned, name, kind, &listing, known),
+                Ok(verdict) => self.leave_out(scanned, name, verdict).map(|()| None),
+                Err(why) => Err(why),
+            };
+            match added {
+                Ok(entry) => taken.extend(entry.iter().flat_map(DiskEntry::companions).map(|end| [name, end].concat())),
+                Err(why) => {
+                    // A database's logs must not travel without it.
+                    scanned.unsteady.extend(companions(name));
+                    self.note_failure(scanned, name, &why);
                 }
             }
         }
         Ok(())
+    }
+
+    fn scanner<'a>(&'a self, directory: &'a Dir, path: &'a [String]) -> EntryScanner<'a> {
+        EntryScanner::new(directory, path, &self.filter, &self.disk.reserved)
     }
 
     /// Returns whether the directory `name` is one entry. One that is synced file by file stays so: a machine of version
@@ -342,52 +341,47 @@ impl OpenFolder {
         Ok(!is_stored_apart && REPOSITORY_ENTRIES.iter().all(has) && !has_moved())
     }
 
-    /// Adds one of the listed `names` to `scanned`, and returns it unless it is a directory or is left out.
-    fn look_at(
-        &mut self,
+    /// Hides an entry that is not read. Fails if the user should hear of it.
+    fn leave_out(&self, scanned: &mut DirectoryOnDisk, name: &str, verdict: EntryVerdict) -> io::Result<()> {
+        match verdict {
+            EntryVerdict::Special(FileKind::Junction) => {
+                return Err(io::Error::other("it is a junction or link; sync what it leads to as a folder of its own"));
+            }
+            EntryVerdict::CloudStub => return Err(io::Error::other("it is in iCloud only; download it in Finder")),
+            EntryVerdict::Placeholder => scanned.placeholders += 1,
+            EntryVerdict::Excluded(kind) => {
+                let path = child_path(&scanned.path, name);
+                if self.filter.withholds(&path, kind == FileKind::Directory) {
+                    scanned.withheld.push(path);
+                } else if !self.filter.has_chosen(&path, kind == FileKind::Directory) {
+                    scanned.unchosen.push(path);
+                }
+            }
+            _ => {}
+        }
+        scanned.hidden.insert(name.to_owned());
+        Ok(())
+    }
+
+    /// Adds an entry to `scanned`, and returns it unless it is a directory.
+    fn add_entry(
+        &self,
         directory: &Dir,
         scanned: &mut DirectoryOnDisk,
         name: &str,
-        names: &BTreeMap<String, Option<FileKind>>,
+        kind: FileKind,
+        listing: &DirectoryListing,
         known: DirectoryAsKnown<'_>,
     ) -> io::Result<Option<DiskEntry>> {
-        let kind = names[name].map_or_else(|| directory.status_of(name).map(|status| status.kind), Ok)?;
-        let is_directory = kind == FileKind::Directory;
-        if kind == FileKind::Junction && !self.filter.excludes(&scanned.path, name, true) {
-            return Err(io::Error::other("it is a junction or link; sync what it leads to as a folder of its own"));
-        }
-        if !matches!(kind, FileKind::File | FileKind::Directory | FileKind::Symlink)
-            || self.leaves_out(&scanned.path, name, is_directory)
-            || is_directory && directory.has_store_mounted_on(name)
-            || is_directory && self.disk.is_reserved(name, &directory.status_of(name)?)
-        {
-            scanned.hidden.insert(name.to_owned());
-            let path = child_path(&scanned.path, name);
-            if self.filter.withholds(&path, is_directory) {
-                scanned.withheld.push(path);
-            } else if !self.filter.has_chosen(&path, is_directory) {
-                scanned.unchosen.push(path);
-            }
-            return Ok(None);
-        }
-        if directory.has_placeholder(name.as_ref()) {
-            scanned.placeholders += 1;
-            // A database's logs must not travel without it.
-            let is_database = may_be_database(&directory.status_of(name)?);
-            let logs = companion_endings().map(|ending| [name, ending].concat());
-            scanned.hidden.extend(logs.filter(|log| is_database && names.contains_key(log)));
-            scanned.hidden.insert(name.to_owned());
-            return Ok(None);
-        }
         check_length(&self.record.name, &scanned.path, name)?;
-        if composed(name) != name && names.contains_key(&*composed(name)) {
+        if composed(name) != name && listing.has(&composed(name)) {
             return Err(io::Error::other("another file has this name in another Unicode form; rename one"));
         }
-        if is_directory && !self.is_repository(directory, name, known)? {
+        if kind == FileKind::Directory && !self.is_repository(directory, name, known)? {
             scanned.children.insert(name.to_owned());
             return Ok(None);
         }
-        let entry = DiskEntry::inspect(directory, name, &|other| names.contains_key(other))?;
+        let entry = DiskEntry::inspect(directory, name, &|other| listing.has(other))?;
         let entry = entry.filter(|entry| entry.status().kind == kind).ok_or(io::ErrorKind::NotFound)?;
         let inside = entry.members.iter().filter(|(_, status)| status.kind == FileKind::Directory);
         for (path, _) in inside.filter(|(path, _)| !path.starts_with("objects/")) {

@@ -9,7 +9,10 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_cluster::copies::replicate::ReplicationOptions;
-use p2p_node_content::ingest::{SentCopies, TWO_WAY_DIRECTORY, scratch};
+use p2p_node_content::{
+    ingest::{SentCopies, scratch},
+    scanner::TWO_WAY_DIRECTORY,
+};
 use p2p_node_fs::{FsError, Receipt, folder_base};
 use p2p_node_util::{io_reason::reason, lock};
 use p2p_protocol::{
@@ -23,14 +26,17 @@ use super::{
     disk::DirectoryCursor,
     first_contact::stored_twins,
     overtake::{FinishedReads, LongTransfer},
-    plan::{CommitPlan, FolderLosses, LossHandling, has_moved},
+    plan::{CommitPlan, FolderLosses, has_moved},
     read::{EntryFeed, EntryToRead, ReadEntry, ReadPlace},
     record::{RecordChange, RecordIntent},
     repository::{self, StoredObjects},
     round::{TwoWayOutcome, TwoWayRound, UserAnswer},
     scan::{FolderScan, ScanScope},
 };
-use crate::sync::{FolderSyncError, Result, guard::DeletionCounts};
+use crate::sync::{
+    FolderSyncError, Result,
+    plan::{GuardFacts, LossHandling},
+};
 
 /// How long files are read for one version. It doubles during a long first sync, each part of which outlasts a restart.
 pub(super) const MIN_READ_TIME: Duration = Duration::from_secs(20);
@@ -144,6 +150,7 @@ impl TwoWayRound<'_> {
         let mut scope = ScanScope::whole(self.snapshot.layout.clone());
         scope.distrusted.extend(self.order.closed.iter().cloned());
         let changed = self.order.changed.clone();
+        let inbox = self.worker.inbox.clone();
         let scanned = self.folder.with(move |folder| {
             if !folder.must_scan {
                 scope.changed = changed;
@@ -158,7 +165,7 @@ impl TwoWayRound<'_> {
                 scan = folder.scan(&scope)?;
             }
             // What is missing may have moved to a part that was not listed, or was listed before the move.
-            let meanwhile = lock(&folder.filter.inbox.pending).paths.clone();
+            let meanwhile = lock(&inbox.pending).paths.clone();
             let misses =
                 scan.gone_files(&folder.record).next().is_some() || !scan.gone_directories(&folder.record).is_empty();
             if misses && !(meanwhile.is_empty() && scan.unlisted.is_empty()) {
@@ -317,17 +324,16 @@ impl TwoWayRound<'_> {
             return LossHandling::Wait;
         }
         worker.guard.vanished = losses.count();
-        let counts = DeletionCounts {
-            vanished: losses.count(),
-            deleted_lately: worker.guard.deleted_lately(),
+        let handling = losses.files.handling(GuardFacts {
             left: losses.left,
-        };
-        let handling = match self.order.answer {
-            Some(UserAnswer::Undo) => LossHandling::Undo,
-            Some(UserAnswer::Delete) => LossHandling::Commit,
-            _ if counts.must_wait(worker.record.deletions_wait) => LossHandling::Wait,
-            _ => LossHandling::Commit,
-        };
+            deleted_lately: worker.guard.deleted_lately(),
+            is_asking: worker.record.deletions_wait,
+            answer: match self.order.answer {
+                Some(UserAnswer::Undo) => Some(LossHandling::Undo),
+                Some(UserAnswer::Delete) => Some(LossHandling::Commit),
+                _ => None,
+            },
+        });
         worker.record.deletions_wait = handling == LossHandling::Wait;
         handling
     }

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use p2p_node_content::ingest::{PatternList, TWO_WAY_DIRECTORY};
+use p2p_node_content::scanner::{PatternList, TWO_WAY_DIRECTORY};
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{Dir, sync_file};
 use serde::{Deserialize, Serialize};

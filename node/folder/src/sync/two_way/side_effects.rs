@@ -1,5 +1,5 @@
-//! A side effect yields to work: a new mode, a new empty file or a `git fetch` takes no name from an edit, and undoes
-//! no deletion.
+//! A side effect yields to work: a new mode, a new empty file, a checkpoint or a `git fetch` takes no name from an
+//! edit, and undoes no deletion.
 //!
 //! The merge cannot tell the two apart. So the writer sends a side effect only after it has heard the other machines,
 //! and only if the entry that it has changed still stands.
@@ -9,7 +9,7 @@ use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::two_way::{StateKind, StateLayout};
 
 use super::{
-    OpenFolder,
+    OpenFolder, checkpoint,
     entry::{DiskEntry, EntryDigest},
     record::FileNote,
     repository::{has_only_fetched, has_same_work},
@@ -60,7 +60,7 @@ impl TwoWayRound<'_> {
                     return true;
                 }
                 // A file waits unread, or each try would read all that a `chmod -R` has touched.
-                let must_read = !stands || note.kind == StateKind::Repository;
+                let must_read = !stands || note.kind == StateKind::Repository || had_log(note);
                 match must_read.then(|| folder.weigh(scanned, name, note)) {
                     Some(ChangeWeight::Edit) => true,
                     Some(ChangeWeight::Upkeep) if !stands => {
@@ -83,6 +83,10 @@ impl TwoWayRound<'_> {
         });
         Ok(settled.await?)
     }
+}
+
+fn had_log(note: &FileNote) -> bool {
+    note.digest.as_ref().is_some_and(checkpoint::is_marked)
 }
 
 fn still_stands(note: &FileNote, disk_name: &str, layout: &StateLayout) -> bool {
@@ -112,7 +116,7 @@ impl OpenFolder {
         let file = &scanned.files[name];
         let note = self.record.file(scanned.key?, name)?;
         let is_alike = note.kind == file.kind && note.size == file.size && note.digest.is_some();
-        (is_alike && (file.kind == StateKind::Repository || !note.has_mode(file.mode))).then_some(note)
+        (had_log(note) || is_alike && (file.kind == StateKind::Repository || !note.has_mode(file.mode))).then_some(note)
     }
 
     /// Reads a changed entry. In doubt it is an edit.
@@ -124,6 +128,7 @@ impl OpenFolder {
         let (Some(old), Some(new)) = (note.digest, read()) else { return ChangeWeight::Edit };
         match note.kind {
             _ if old == new => ChangeWeight::SideEffect(new),
+            StateKind::File if checkpoint::has_same_pages(&old, &new) => ChangeWeight::SideEffect(new),
             StateKind::Repository if has_only_fetched(&old, &new) => ChangeWeight::SideEffect(new),
             StateKind::Repository if has_same_work(&old, &new) => ChangeWeight::Upkeep,
             _ => ChangeWeight::Edit,

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex, Weak},
 };
 
-use p2p_node_content::ingest::TWO_WAY_DIRECTORY;
+use p2p_node_content::scanner::TWO_WAY_DIRECTORY;
 use p2p_node_fs::StandInNames;
 use p2p_node_platform::{Dir, FileHandle as _};
 use p2p_node_util::lock;

@@ -11,6 +11,7 @@ use std::{
 };
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_content::scanner::companion_endings;
 use p2p_node_platform::{self as platform, Dir, FileKind};
 use p2p_protocol::two_way::DatabaseLog;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     OpenFolder,
     disk::{DirectoryCursor, remove_all, status_in},
-    entry::{DiskEntry, companion_endings},
+    entry::DiskEntry,
     record::{DirectoryKey, DisplacedFile, FileNote, RecordChange, RecordIntent},
 };
 

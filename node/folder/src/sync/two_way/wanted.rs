@@ -5,7 +5,7 @@ use std::{
     io,
 };
 
-use p2p_node_content::ingest::{PATTERN_FILE, is_two_way_directory};
+use p2p_node_content::scanner::{PATTERN_FILE, is_two_way_directory};
 use p2p_node_platform::FileHandle as _;
 use p2p_protocol::two_way::{Dot, ShownFile, StateFile, StateKind, StateLayout};
 
@@ -116,7 +116,10 @@ impl OpenFolder {
     /// Returns the steps that give a directory these `files`.
     fn compare(&mut self, directory: DirectoryKey, mut files: BTreeMap<String, ShownFile>) -> Vec<WantedFile> {
         let path = self.record.path(directory);
-        files.retain(|name, file| !self.leaves_out(&path, name, file.content().kind == StateKind::Repository));
+        let status_of = |name: &str| self.disk.open_path(&path, None).ok()?.status_of(name).ok();
+        files.retain(|name, file| {
+            !self.filter.leaves_out(&path, name, file.content().kind == StateKind::Repository, &status_of)
+        });
         let noted = self.record.files(directory);
         let mut names_of_dots = None;
         let mut steps = Vec::new();

@@ -1,14 +1,15 @@
-//! Decides what a command answers, and which of a folder's losses count as deleted by the user. Pure.
+//! Decides what a command answers, and explains to the plan what the previous version has and a walk lacks. Pure.
 
 use std::collections::BTreeSet;
 
-use p2p_node_content::ingest::database_of;
-use p2p_node_fs::{
-    is_side_effect,
-    tree::{LossKind, LostEntry, TreePath},
-};
+use p2p_node_content::scanner::database_of;
+use p2p_node_fs::tree::{LossKind, LostEntry, TreePath};
 
-use crate::sync::{SyncDecision, guard::DeletionCounts, record::SyncRecord};
+use crate::sync::{
+    SyncDecision,
+    plan::{DeletionPlan, GuardFacts, LocalLosses, LossCause},
+    record::SyncRecord,
+};
 
 /// What the user has allowed a round to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,9 +47,9 @@ pub(super) struct LocalChanges {
     pub(super) deleted_lately: u64,
 }
 
-/// What becomes of the losses.
+/// What the next version keeps of the previous one.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(super) struct DeletionPlan {
+pub(super) struct RetainedEntries {
     /// The entries that stay until the user confirms.
     pub(super) waiting: Vec<LostEntry>,
     /// The entries that stay because a disk is away.
@@ -60,37 +61,38 @@ pub(super) struct DeletionPlan {
 }
 
 /// Returns `None` if only a walk of the whole folder can tell whether anything is left in it.
-pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<DeletionPlan> {
-    let LocalChanges { mut lost, files: counted, repositories, deleted_lately } = changes;
-    // Some systems remove the mount point together with the disk.
-    let has_mount = |entry: &mut LostEntry| record.mounts.iter().any(|mount| mount.starts_with(&entry.path));
-    let unmounted = lost.extract_if(.., has_mount).collect();
-
-    // Programs delete in a repository and beside a database. What was put back there would damage them.
+pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<RetainedEntries> {
+    let LocalChanges { lost, files: counted, repositories, deleted_lately } = changes;
     let paths: BTreeSet<_> = lost.iter().map(|entry| entry.path.clone()).collect();
-    lost.retain(|LostEntry { path, .. }| {
-        let Some((name, above)) = path.split_last() else { return true };
-        let has_database = database_of(name).is_some_and(|name| !paths.contains(&[above, &[name.to_owned()]].concat()));
-        !has_database && !(0..path.len()).any(|end| repositories.contains(&path[..end]))
-    });
-    lost.retain(|entry| entry.files != 1 || !is_side_effect(&entry.path));
-
-    let count = |kind: Option<LossKind>| -> u64 {
-        lost.iter().filter(|entry| kind.is_none_or(|kind| entry.kind == kind)).map(|entry| entry.files).sum()
+    let has_database = |path: &[String]| {
+        let Some((name, above)) = path.split_last() else { return false };
+        database_of(name).is_some_and(|name| !paths.contains(&[above, &[name.to_owned()]].concat()))
     };
-    let (vanished, emptied) = (count(None), count(Some(LossKind::Emptied)));
-    let left = counted.map(|counted| counted.saturating_sub(emptied));
-    if vanished > 0 && left.is_none() && vanished + deleted_lately >= record.files {
-        return None;
+    let mut losses = LocalLosses::default();
+    for entry in lost {
+        let LostEntry { path, files, .. } = entry.clone();
+        // Some systems remove the mount point together with the disk.
+        let cause = if record.mounts.iter().any(|mount| mount.starts_with(&path)) {
+            LossCause::Unseen
+        } else if has_database(&path) || (0..path.len()).any(|end| repositories.contains(&path[..end])) {
+            LossCause::PartOfGroup
+        } else {
+            LossCause::Unknown
+        };
+        losses.add(entry, &path, files, cause);
     }
-    let counts = DeletionCounts {
-        vanished,
-        deleted_lately,
-        left: left.unwrap_or(record.files.saturating_sub(vanished + deleted_lately)),
+    let vanished = losses.vanished;
+    let gone = vanished + deleted_lately;
+    let emptied = losses.guarded.iter().filter(|entry| entry.kind == LossKind::Emptied).map(|entry| entry.files).sum();
+    let files = match counted {
+        Some(counted) => counted.saturating_sub(emptied) + gone,
+        None if vanished > 0 && gone >= record.files => return None,
+        None => record.files,
     };
-    let files = if left.is_some() { counts.all() } else { record.files };
-    let waits = counts.must_wait(record.deletions_wait);
-    Some(DeletionPlan { waiting: if waits { lost } else { Vec::new() }, unmounted, vanished, files })
+    let left = files.saturating_sub(gone);
+    let handling = losses.handling(GuardFacts { left, deleted_lately, is_asking: record.deletions_wait, answer: None });
+    let DeletionPlan { waiting, kept: unmounted, .. } = losses.plan(handling);
+    Some(RetainedEntries { waiting, unmounted, vanished, files })
 }
 
 #[cfg(test)]
@@ -99,7 +101,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::sync::guard::MIN_UNUSUAL;
+    use crate::sync::plan::MIN_UNUSUAL;
 
     fn split(path: &str) -> TreePath {
         path.split('/').map(str::to_owned).collect()

@@ -4,16 +4,10 @@
 //! Given patterns override files, and deeper files override shallower ones. Names and patterns are compared in composed
 //! Unicode form. Where people mean more than git reads, a line has further [readings](PatternLine).
 
-use std::{
-    collections::BTreeSet,
-    fs::File,
-    io::{self, Read as _},
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path};
 
 use gix_glob::{Pattern, pattern::Case, wildmatch};
-use p2p_node_platform::{self as platform, Dir, FileKind};
+use p2p_node_platform::{self as platform, Dir};
 use p2p_node_util::{
     io_reason::reason,
     plain_text::{self, composed},
@@ -35,7 +29,7 @@ pub fn is_two_way_directory(name: &str) -> bool {
     name.trim_end_matches(['.', ' ']).eq_ignore_ascii_case(TWO_WAY_DIRECTORY)
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct PatternLine {
     text: String,
     is_negated: bool,
@@ -54,7 +48,7 @@ impl PatternLine {
     }
 
     /// Reads a line of the pattern file in the directory `place`. Beyond git's rules, it may have Syncthing's prefixes,
-    /// start with the path of that directory, or end in a comment.
+    /// start with the path of that directory, end in a comment, or have brackets that are part of a name.
     fn of_file(text: &str, place: &Path) -> Self {
         let mut line = Self::new(text, text);
         // A guess must not take private files back in.
@@ -73,6 +67,9 @@ impl PatternLine {
         if meant != text && !meant.starts_with('!') {
             line.readings.extend(Self::new(text, meant).readings);
         }
+        if meant.contains('[') && !meant.starts_with('!') {
+            line.readings.extend(Self::new(text, &meant.replace('[', "[[]")).readings);
+        }
         line
     }
 
@@ -85,7 +82,7 @@ impl PatternLine {
 }
 
 /// The patterns of one file, or those given for a whole tree.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct PatternList(Vec<PatternLine>);
 
 impl PatternList {
@@ -127,22 +124,31 @@ impl PatternList {
     }
 
     /// Returns whether a line spells out the name of the pattern file.
-    pub fn names_pattern_file(&self) -> bool {
+    pub(super) fn names_pattern_file(&self) -> bool {
         self.0.iter().any(|line| line.text.contains(PATTERN_FILE))
     }
 
-    /// Returns whether the list excludes an entry or takes it back in. `path` is relative to the list's directory.
-    pub fn verdict(&self, path: &[impl AsRef<str>], is_directory: bool) -> Option<bool> {
+    /// Returns whether those lines for which `counts` holds exclude an entry or take it back in. `path` is relative to
+    /// the list's directory.
+    pub(super) fn verdict(&self, path: &[&str], is_directory: bool, counts: &dyn Fn(&str) -> bool) -> Option<bool> {
         if self.0.is_empty() {
             return None;
         }
         let path = joined(path);
-        self.0.iter().rev().find(|line| line.matches(&path, is_directory)).map(|line| !line.is_negated)
+        let last = self.0.iter().rev().find(|line| counts(&line.text) && line.matches(&path, is_directory))?;
+        Some(!last.is_negated)
     }
 
-    /// Reads the pattern file of the `directory` at `place`. Blocks.
-    pub fn read(directory: &Dir, place: &Path) -> Result<Self, String> {
-        Ok(Self::of_file(&Self::read_text(directory)?, place))
+    /// Drops the lines that match an entry.
+    pub(super) fn drop_matching(&mut self, path: &[&str], is_directory: bool) {
+        if !self.0.is_empty() {
+            let path = joined(path);
+            self.0.retain(|line| !line.matches(&path, is_directory));
+        }
+    }
+
+    pub(super) fn texts(&self) -> Vec<String> {
+        self.0.iter().map(|line| line.text.clone()).collect()
     }
 
     /// Returns the text of a directory's pattern file. Blocks.
@@ -260,134 +266,9 @@ fn check(pattern: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The patterns that apply to the current directory of a walk.
-#[derive(Debug)]
-pub(super) struct ExcludePatterns {
-    top: PathBuf,
-    given: PatternList,
-    /// Indexes of the given lines that have matched nothing so far.
-    unmatched: Vec<usize>,
-    /// Directory depth and patterns of each active pattern file, outermost first.
-    from_files: Vec<(usize, Arc<PatternList>)>,
-}
-
-impl ExcludePatterns {
-    /// Starts with the patterns that are given for the folder at `top`. Fails if one is invalid.
-    pub(super) fn new(given: &[String], top: &Path) -> Result<Self, String> {
-        PatternList::check(given)?;
-        Ok(Self {
-            top: top.to_owned(),
-            given: PatternList::given(given, top),
-            unmatched: (0..given.len()).collect(),
-            from_files: Vec::new(),
-        })
-    }
-
-    /// Returns where a directory of the walk is on the disk.
-    pub(super) fn place_of(&self, path: &[&str]) -> PathBuf {
-        self.top.join(path.join("/"))
-    }
-
-    /// Adds the pattern file of the directory at `depth`.
-    pub(super) fn enter(&mut self, depth: usize, patterns: Arc<PatternList>) {
-        self.from_files.push((depth, patterns));
-    }
-
-    /// Removes the patterns of the directory at `depth`.
-    pub(super) fn leave(&mut self, depth: usize) {
-        self.from_files.pop_if(|(of, _)| *of == depth);
-    }
-
-    /// Returns whether the entry at `path`, relative to the root of the tree, is excluded.
-    pub(super) fn is_excluded(&mut self, path: &[&str], is_directory: bool) -> bool {
-        if is_directory && path.last() == Some(&TWO_WAY_DIRECTORY) {
-            return true;
-        }
-        if !self.unmatched.is_empty() {
-            let path = joined(path);
-            self.unmatched.retain(|at| !self.given.0[*at].matches(&path, is_directory));
-        }
-        let mut files = self.from_files.iter().rev();
-        let from_files = || files.find_map(|(depth, list)| list.verdict(&path[path.len().min(*depth)..], is_directory));
-        self.given.verdict(path, is_directory).or_else(from_files).unwrap_or(false)
-    }
-
-    /// Returns the given patterns that have matched nothing.
-    pub(super) fn unmatched(&self) -> Vec<String> {
-        self.unmatched.iter().map(|at| self.given.0[*at].text.clone()).collect()
-    }
-}
-
-/// Returns whether a walk of the folder at `root` would not find `path`: a pattern excludes it or a directory above it,
-/// or it is not on the disk. Blocks.
-pub fn is_left_out(root: &Path, exclude: &[String], path: &[String]) -> bool {
-    let Ok(mut patterns) = ExcludePatterns::new(exclude, root) else { return false };
-    let (mut at, path) = (root.to_owned(), Vec::from_iter(path.iter().map(String::as_str)));
-    for (depth, name) in path.iter().enumerate() {
-        let Ok(directory) = Dir::open(&at) else { return false };
-        if let Ok(list) = PatternList::read(&directory, &at) {
-            patterns.enter(depth, list.into());
-        }
-        at.push(name);
-        match directory.status_of(name).map(|found| found.kind == FileKind::Directory) {
-            Ok(is_directory) if patterns.is_excluded(&path[..=depth], is_directory) => return true,
-            Ok(true) => {}
-            Ok(false) => return depth + 1 < path.len(),
-            Err(why) => return why.kind() == io::ErrorKind::NotFound,
-        }
-    }
-    false
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn given(patterns: &[&str], top: &Path) -> Result<ExcludePatterns, String> {
-        ExcludePatterns::new(&Vec::from_iter(patterns.iter().map(|pattern| pattern.to_string())), top)
-    }
-
-    #[test]
-    fn patterns_have_the_rules_of_gitignore() {
-        let mut patterns = given(&["*.tmp", "/cache/", "never"], Path::new("/top")).expect("they are right");
-        patterns.enter(
-            0,
-            PatternList::of_file("*.log\r\n# a comment\r!keep.log\nbuild/\r\n!important.tmp\r\n", Path::new("/top"))
-                .into(),
-        );
-        patterns.enter(
-            1,
-            PatternList::of_file("!loud.log\nZu\u{308}rich\n/here\n#recycle\n#note", Path::new("/top/a")).into(),
-        );
-        for (path, is_directory, expected) in [
-            ("a.tmp", false, true),
-            ("deep/er/a.tmp", false, true),
-            ("important.tmp", false, true), // The command line takes precedence.
-            ("cache", true, true),
-            ("cache", false, false),
-            ("a/cache", true, false),
-            ("a.log", false, true),
-            ("keep.log", false, false),
-            ("a/build", true, true),
-            ("a/loud.log", false, false),
-            ("a/Zürich", false, true),
-            ("a/here", false, true),
-            ("a/b/here", false, false),
-            ("a/#recycle", true, true),
-            ("a/#note", false, false),
-            ("other", false, false),
-        ] {
-            let names: Vec<&str> = path.split('/').collect();
-            assert_eq!(patterns.is_excluded(&names, is_directory), expected, "{path}");
-        }
-        patterns.leave(1);
-        assert!(patterns.is_excluded(&["a", "loud.log"], false));
-        patterns.leave(1);
-        patterns.leave(0);
-        assert!(!patterns.is_excluded(&["a.log"], false));
-        assert_eq!(patterns.unmatched(), ["never"]);
-        assert!(given(&["[z-a]"], Path::new("/top")).expect_err("the range is invalid").contains("[z-a]"));
-    }
 
     #[test]
     fn lines_of_a_file_do_what_people_mean() {
@@ -399,13 +280,15 @@ mod tests {
             (&absolute, "private", "a/private"),
             ("private   # mine", "a/private", "mine"),
             ("track #1", "track #1", "track"),
+            ("tax [2025-01]/", "a/tax [2025-01]", "tax"),
+            ("photos [private]", "photos [private]", "photos"),
             ("a # b", "a # b", "b"),
             ("(?d)(?i)private", "a/PRIVATE", "a"),
             ("(?d)private", "private", "PRIVATE"),
             ("p*\n!./private", "private", "a"),
         ] {
             let list = PatternList::of_file(line, &place);
-            let verdict = |path: &str| list.verdict(&Vec::from_iter(path.split('/')), true);
+            let verdict = |path: &str| list.verdict(&Vec::from_iter(path.split('/')), true, &|_| true);
             assert_eq!((verdict(excluded), verdict(included)), (Some(true), None), "{line}");
         }
     }
@@ -431,10 +314,12 @@ mod tests {
             (&top, "{a,b}", "{a,b}", "a,b"),
             (&top, "a\\{b,c}", "a{b,c}", "ab"),
         ] {
-            let mut patterns = given(&[pattern], top).expect("it is right");
-            let mut is_excluded = |path: &str| patterns.is_excluded(&Vec::from_iter(path.split('/')), true);
+            let list = PatternList::given(&[pattern.to_owned()], top);
+            let is_excluded =
+                |path: &str| list.verdict(&Vec::from_iter(path.split('/')), true, &|_| true) == Some(true);
             assert_eq!((is_excluded(excluded), is_excluded(included)), (true, false), "{pattern}");
         }
+        assert!(check("[z-a]").expect_err("the range is invalid").contains("[z-a]"));
         assert!(alternatives(&"{a,b}".repeat(40)).is_empty());
     }
 }

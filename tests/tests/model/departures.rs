@@ -1,0 +1,63 @@
+//! What leaves a two-way folder was replaced or deleted by a user, or is in a retained version.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use p2p_tests::process::two_way::files_in;
+
+use super::{
+    World,
+    laws::{Verdict, Violation, require, version_reference},
+    two_way::NAME,
+};
+use crate::machines::{LABELS, Machine};
+
+const NO_CONTENT_LEAVES: &str = "two-way, no content leaves a disk that no version has";
+
+/// The saves that each disk had after the last step.
+pub type SavesOnDisks = [BTreeSet<String>; LABELS.len()];
+
+fn saves_on(world: &World, machine: Machine) -> BTreeSet<String> {
+    let folder = world.machines.home(machine, NAME);
+    // A replaced file waits in `.p2p-sync`. The second look finds what a rename has carried past the first.
+    let files = [&folder, &folder.join(".p2p-sync"), &folder].map(|place| files_in(place));
+    files.into_iter().flat_map(BTreeMap::into_values).filter(|content| world.two_way.is_live(content)).collect()
+}
+
+pub async fn check(world: &mut World) -> Verdict {
+    if !world.two_way.is_used() {
+        return Ok(());
+    }
+    for (machine, label) in LABELS.iter().enumerate() {
+        let now = saves_on(world, machine);
+        let before = std::mem::replace(&mut world.two_way.on_disks[machine], now.clone());
+        let gone = before.into_iter().filter(|content| !now.contains(content) && world.two_way.is_live(content));
+        let mut gone: BTreeSet<_> = gone.collect();
+        if drop_stored(world, &mut gone).await {
+            require!(NO_CONTENT_LEAVES, gone.is_empty(), "{gone:?} on {label}");
+        } else {
+            // It is judged once the versions can be read.
+            world.two_way.on_disks[machine].extend(gone);
+        }
+    }
+    Ok(())
+}
+
+/// Drops the `contents` that a version has. Returns `false` if the others may be in one that cannot be read now.
+async fn drop_stored(world: &World, contents: &mut BTreeSet<String>) -> bool {
+    if contents.is_empty() || world.machines.quorum().len() < LABELS.len() {
+        return false;
+    }
+    let mut read = BTreeMap::new();
+    for machine in 0..LABELS.len() {
+        let client = world.machines.client(machine);
+        let Ok(history) = client.history(NAME).await else { return false };
+        for version in history.iter().filter(|version| !version.removed) {
+            let Ok(tree) = client.tree_with(&version_reference(version), &mut read).await else { return false };
+            contents.retain(|content| tree.values().all(|stored| stored != content));
+            if contents.is_empty() {
+                return true;
+            }
+        }
+    }
+    true
+}
