@@ -56,7 +56,7 @@ impl StoreWriter {
 
     /// Returns whether the index should be trimmed now. Call it at regular intervals.
     pub(super) fn poll_index_trim(&self) -> bool {
-        self.can_reclaim() && self.shared.with_index(|table| Ok(table.backend().poll_trim())).unwrap_or(false)
+        self.can_reclaim() && self.shared.with_index(|table| Ok(table.poll_trim())).unwrap_or(false)
     }
 
     /// Returns whether the disk takes writes that are not strictly needed. A failed one would delay removals.

@@ -36,7 +36,7 @@ pub struct EngineOptions {
 
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum EnginePart {
-    /// Resident memory two minutes after a first sync and a save on each side
+    /// Resident memory three minutes after a first sync and a save on each side
     Memory,
     /// All system calls of a daemon during a first sync, counted by strace
     Calls,
@@ -48,7 +48,7 @@ enum EnginePart {
 
 const FILES_PER_FOLDER: u64 = 100;
 /// After many writes, a store compacts its index for a while.
-const HOUSEKEEPING: Duration = Duration::from_secs(120);
+const HOUSEKEEPING: Duration = Duration::from_secs(180);
 const QUIET: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(600);
 

@@ -68,6 +68,10 @@ impl ChangeTracker {
         self.recent.find(hash, key).inspect(|_| self.count_lookup())
     }
 
+    pub(super) fn shrink_cache_at_rest(&self) {
+        self.recent.shrink_at_rest(self.lookups.load(Ordering::Relaxed));
+    }
+
     fn count_lookup(&self) {
         self.lookups.fetch_add(1, Ordering::Relaxed);
     }

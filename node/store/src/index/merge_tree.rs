@@ -461,7 +461,9 @@ impl Index for MergeTree {
         let is_busy = self.is_busy(&progress);
         progress.recent_bytes = 0;
         let allowed_bytes = (self.bloom().keys() * TRIM_BYTES_PER_KEY).max(self.memtable_limit / 12);
-        if !is_busy && progress.logged_bytes.max(progress.memtable_bytes) > allowed_bytes {
+        // The doubled memtable of a large index is for bursts: it takes 40 MiB.
+        let is_grown = progress.memtable_bytes > self.memtable_limit && !progress.is_trimming();
+        if !is_busy && (is_grown || progress.logged_bytes.max(progress.memtable_bytes) > allowed_bytes) {
             progress.trim_to = progress.next;
         }
         !is_busy && (progress.is_trimming() || self.lacks_room(&progress, 2 * ROOM_FRACTION) || self.index.poll_trim())

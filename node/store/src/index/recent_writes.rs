@@ -13,9 +13,12 @@ use crate::segment::LogLocation;
 
 /// Chunks of this size or more are not cached: hashing and sending them costs far more than the lookup.
 const SMALL_BYTES: u32 = 128 * 1024;
-/// Initial (1.5 MiB) and maximum (24 MiB) number of slots.
-const INITIAL_SLOTS: usize = 1 << 16;
+/// Initial (384 KiB) and maximum (24 MiB) number of slots.
+const INITIAL_SLOTS: usize = 1 << 14;
 const MAX_SLOTS: usize = 1 << 20;
+/// Lookups between two polls from which the store is busy, and the quiet polls after which the cache is given up.
+const BUSY_LOOKUPS: u64 = 1024;
+const QUIET_POLLS: u32 = 6;
 /// Slots per set.
 const WAYS: usize = 8;
 
@@ -38,6 +41,8 @@ pub(super) struct RecentWrites {
 struct LocationSlots {
     all: Vec<LocationSlot>,
     used: usize,
+    lookups_at_poll: u64,
+    quiet_polls: u32,
 }
 
 impl Default for RecentWrites {
@@ -58,7 +63,7 @@ fn has_tag(slot: &LocationSlot, tag: [u32; TAG_WORDS]) -> bool {
 impl LocationSlots {
     fn new(count: usize) -> Self {
         // Zeroed pages use no memory until they are written.
-        Self { all: vec![FREE; count], used: 0 }
+        Self { all: vec![FREE; count], used: 0, lookups_at_poll: 0, quiet_polls: 0 }
     }
 
     /// Returns the slots of the set that `tag` maps to.
@@ -116,6 +121,17 @@ impl RecentWrites {
         keys.for_each(|key| slots.remove(tag_of(&key)));
         drop(slots);
         RecentWritesUpdate { cache: self, _guard: guard }
+    }
+
+    /// Gives back the memory of a grown cache once the store rests. `lookups` is its count so far.
+    pub(super) fn shrink_at_rest(&self, lookups: u64) {
+        let mut slots = self.write();
+        let is_busy = lookups >= slots.lookups_at_poll + BUSY_LOOKUPS;
+        slots.lookups_at_poll = lookups;
+        slots.quiet_polls = if is_busy { 0 } else { slots.quiet_polls.saturating_add(1) };
+        if slots.quiet_polls >= QUIET_POLLS && slots.all.len() > INITIAL_SLOTS {
+            *slots = LocationSlots::new(INITIAL_SLOTS);
+        }
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, LocationSlots> {
@@ -188,5 +204,10 @@ mod tests {
         let used = slots.used;
         drop(slots);
         assert_eq!(used, found(0..all), "each counts once");
+        for poll in 0..=QUIET_POLLS {
+            assert!(find(&cache, all - 1).is_some(), "it has gone before poll {poll}");
+            cache.shrink_at_rest(BUSY_LOOKUPS);
+        }
+        assert_eq!(find(&cache, all - 1), None);
     }
 }

@@ -7,11 +7,13 @@
 //! shrink it, and each move causes the next: it rewrites an idle index of a million chunks at 200 KB/s.
 //! Without the thread, sled moves one page for each page that a write replaces.
 
+mod cached_pages;
+
 use std::{
     fs::{File, OpenOptions},
     path::Path,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering},
         mpsc::{self, RecvTimeoutError},
     },
@@ -21,6 +23,7 @@ use std::{
 
 use bytes::Bytes;
 
+use self::cached_pages::{CachedPages, READS_PER_KEY};
 use super::{Index, IndexPair, IndexVisitor, IndexWrite, PredecessorIndex, StoreError};
 use crate::catch_panic::catch_panic;
 
@@ -34,6 +37,9 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// a queued file truncation (spacejam/sled#1269). The limit also bounds memory.
 const MAX_UNFLUSHED: usize = 128;
 
+/// Keys per step of a trim: a few milliseconds.
+const TRIM_STEP_KEYS: usize = 64;
+
 /// How long to wait for a just-closed instance to release its file lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -42,6 +48,7 @@ pub(crate) struct SledIndex {
     // The `Option` lets `drop` catch the panic of a damaged database.
     tree: Option<sled::Db>,
     file: File,
+    cached: Mutex<CachedPages>,
     /// Changes since the last flush.
     unflushed: Arc<AtomicUsize>,
     /// The thread that flushes at intervals. It ends when the sender is dropped.
@@ -70,7 +77,8 @@ impl SledIndex {
             .write(true)
             .open(directory.join("db"))
             .map_err(|error| StoreError::Index(format!("its file cannot be opened: {error}")))?;
-        let mut index = Self { tree: Some(tree), file, unflushed: Arc::default(), flusher: None };
+        let mut index =
+            Self { tree: Some(tree), file, cached: Mutex::default(), unflushed: Arc::default(), flusher: None };
         index.start_flusher()?;
         Ok(index)
     }
@@ -96,6 +104,15 @@ impl SledIndex {
     pub(super) fn file_bytes(&self) -> Result<u64, StoreError> {
         let metadata = self.file.metadata();
         Ok(metadata.map_err(|error| StoreError::Index(format!("its file cannot be examined: {error}")))?.len())
+    }
+
+    fn cached(&self) -> MutexGuard<'_, CachedPages> {
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn copy_pair(&self, (key, value): (sled::IVec, sled::IVec)) -> IndexPair {
+        self.cached().note(&key);
+        (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))
     }
 
     fn tree(&self) -> Result<&sled::Db, StoreError> {
@@ -136,12 +153,7 @@ impl Index for SledIndex {
         if start >= end {
             return Ok(Vec::new());
         }
-        call_sled(|| {
-            tree.range(start..end)
-                .take(limit)
-                .map(|pair| pair.map(|(key, value)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
-                .collect()
-        })
+        call_sled(|| tree.range(start..end).take(limit).map(|pair| pair.map(|pair| self.copy_pair(pair))).collect())
     }
 
     fn walk(&self, start: &[u8], end: &[u8], visit: &mut IndexVisitor<'_>) -> Result<(), StoreError> {
@@ -153,6 +165,7 @@ impl Index for SledIndex {
         call_sled(|| {
             for pair in tree.range(start..end) {
                 let (key, value) = pair?;
+                self.cached().note(&key);
                 seen = visit(&key, &value);
                 if seen.is_err() {
                     break;
@@ -166,6 +179,9 @@ impl Index for SledIndex {
     fn apply(&self, writes: Vec<IndexWrite>) -> Result<(), StoreError> {
         let tree = self.tree()?;
         let count = writes.len();
+        for (key, _) in &writes {
+            self.cached().note(key);
+        }
         call_sled(|| {
             // One write is atomic by itself. A batch costs two more writes to the file, each waking sled's threads.
             match &writes[..] {
@@ -191,13 +207,26 @@ impl Index for SledIndex {
         self.flush()?;
         self.file.sync_data().map_err(|error| StoreError::Index(format!("its file cannot be synced: {error}")))
     }
+
+    fn poll_trim(&self) -> bool {
+        self.cached().poll()
+    }
+
+    fn trim(&self) -> Result<bool, StoreError> {
+        let tree = self.tree()?;
+        let keys = self.cached().take_due(TRIM_STEP_KEYS);
+        for key in &keys {
+            call_sled(|| (0..READS_PER_KEY).try_for_each(|_| tree.get(key).map(drop)))?;
+        }
+        Ok(!keys.is_empty())
+    }
 }
 
 impl PredecessorIndex for SledIndex {
     fn last_in(&self, start: &[u8], key: &[u8]) -> Result<Option<IndexPair>, StoreError> {
         let tree = self.tree()?;
         let found = call_sled(|| tree.range(start..=key).next_back().transpose())?;
-        Ok(found.map(|(key, value)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))))
+        Ok(found.map(|pair| self.copy_pair(pair)))
     }
 }
 

@@ -118,6 +118,12 @@ impl IndexTable {
         &*self.backend
     }
 
+    /// Is called at each check of the disk. See [`Index::poll_trim`].
+    pub(crate) fn poll_trim(&self) -> bool {
+        self.index.shrink_cache_at_rest();
+        self.backend.poll_trim()
+    }
+
     pub(crate) fn position(&self) -> Result<Option<LogPosition>, StoreError> {
         let Some(value) = self.index.get(&[POSITION])? else { return Ok(None) };
         let position = || {

@@ -237,12 +237,12 @@ impl Index for VacuumedIndex {
             self.written_bytes.store(0, Ordering::Relaxed);
             *phase = Some(VacuumPhase::Measuring { from: Vec::new(), live_bytes: 0 });
         }
-        phase.is_some()
+        phase.is_some() || self.with_current(|index| Ok(index.poll_trim())).unwrap_or(false)
     }
 
     fn trim(&self) -> Result<bool, StoreError> {
         let mut phase = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(running) = phase.take() else { return Ok(false) };
+        let Some(running) = phase.take() else { return self.with_current(Index::trim) };
         // A failed vacuum is no reason to rebuild the index. If the index itself is damaged, its next use shows it.
         *phase = self.step(running).unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot copy the index into a fresh file");

@@ -23,6 +23,8 @@ type BloomLine = [AtomicU64; LINE_BITS / 64];
 
 /// Growth factor. It is large because each new filter rereads all blocks.
 const GROWTH: usize = 4;
+/// Capacity (6 MiB) from which a filter only doubles.
+const LARGE_KEYS: usize = 1 << 22;
 
 /// Bloom filter over the keys in blocks and in the memtable. Keys are never removed; a full filter is rebuilt.
 pub(super) struct BloomFilter {
@@ -57,7 +59,8 @@ impl BloomFilter {
 
     /// Returns a larger, empty filter if this one is over capacity.
     pub(super) fn replacement(&self) -> Option<Self> {
-        self.is_full().then(|| Self::new(GROWTH * self.capacity))
+        let growth = if self.capacity < LARGE_KEYS { GROWTH } else { 2 };
+        self.is_full().then(|| Self::new(growth * self.capacity))
     }
 
     pub(super) fn is_full(&self) -> bool {
