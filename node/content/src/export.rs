@@ -79,7 +79,7 @@ use super::{
 use crate::{
     attributes::{AttributeNode, AttributePlace},
     record::RecordedEntry,
-    scanner::is_left_out,
+    scanner::{PATTERN_FILE, is_left_out},
 };
 
 /// Chunk bytes in flight for a lone `get`, from request to disk. Enough for several peers at 20 ms, and a fraction of a
@@ -311,8 +311,8 @@ async fn write<S: ChunkSource>(
         }),
         modes,
         keep_going,
-        keeps_private: existing != OverwritePolicy::Refuse,
-        extras: (existing == OverwritePolicy::Replace).then(Mutex::default),
+        existing,
+        extras: (existing != OverwritePolicy::Refuse).then(Mutex::default),
         unrestored: Arc::default(),
         first_names: FirstNames::default(),
         progress: progress.clone(),
@@ -377,7 +377,7 @@ async fn write<S: ChunkSource>(
 /// Returns the target's entry as far as it is what an earlier `get` wrote. Fails if an update would lose a change.
 async fn survey_target<S: ChunkSource>(job: &ExportJob<S>, target: &ExportTarget) -> Result<Option<RecordedEntry>> {
     // What a version lacks is found only in directories that are compared entry by entry.
-    let is_surveyed = job.record.has_earlier_get() && job.extras.is_none();
+    let is_surveyed = job.record.has_earlier_get() && job.existing != OverwritePolicy::Replace;
     let Some((directory, name)) = target.base().filter(|_| is_surveyed) else { return Ok(None) };
     let (record, path) = (job.record.clone(), target.path());
     match job.run(move || survey::run(&record, &directory, name.as_ref(), path)).await? {
@@ -397,11 +397,13 @@ fn spare_excluded(extras: &mut Vec<PathBuf>, target: &Path, synced: &[(PathBuf, 
         extras.retain(|extra| {
             let path = target.join(extra);
             let Ok(inside) = path.strip_prefix(&top) else { return true };
-            !is_left_out(
-                folder,
-                patterns,
-                &Vec::from_iter(inside.iter().map(|name| name.to_string_lossy().into_owned())),
-            )
+            // Without its patterns, the folder would send what stays.
+            !inside.ends_with(PATTERN_FILE)
+                && !is_left_out(
+                    folder,
+                    patterns,
+                    &Vec::from_iter(inside.iter().map(|name| name.to_string_lossy().into_owned())),
+                )
         });
     }
 }
@@ -479,8 +481,7 @@ struct ExportJob<S> {
     modes: ModePolicy,
     /// See [`GetOptions::keep_going`].
     keep_going: bool,
-    /// Whether what only its owner can use in the destination stays so.
-    keeps_private: bool,
+    existing: OverwritePolicy,
     /// Collects what the destination has beyond the version, if that is to go.
     extras: Option<Mutex<Vec<PathBuf>>>,
     unrestored: Arc<UnrestoredSet>,
@@ -509,6 +510,11 @@ struct ChunkPermit<'a> {
 }
 
 impl<S: ChunkSource> ExportJob<S> {
+    /// Returns whether a private file (0600) stays private when it is replaced.
+    fn keeps_private(&self) -> bool {
+        self.existing != OverwritePolicy::Refuse
+    }
+
     /// Runs a blocking job and tracks it in `steps`.
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, BlockingError> {
         let step = self.steps.token();

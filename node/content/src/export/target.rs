@@ -32,7 +32,10 @@ use super::{
     wanted::{UnrestoredSet, WantedState},
     write_error,
 };
-use crate::inspect::ResolvedNode;
+use crate::{
+    inspect::ResolvedNode,
+    scanner::{companions, is_database_log},
+};
 
 /// The longest file name that all common file systems accept.
 const MAX_FILE_NAME_BYTES: usize = 255;
@@ -410,10 +413,18 @@ impl ExportTarget {
             done => return done.map(|()| None),
         }
         let aside = self.aside_name();
+        // A database's logs go with it. They would damage the one that takes its name.
+        let mut has_logs = false;
+        for (log, kept) in companions(&self.name).zip(companions(&aside)) {
+            if is_database_log(&self.parent, &log) {
+                self.parent.rename_new(&log, &kept)?;
+                has_logs = true;
+            }
+        }
         self.swap(&aside)?;
         // The old file is kept if the comparison fails.
         let is_same = replace::is_same(&self.parent, aside.as_ref(), &self.parent, self.name.as_ref()).unwrap_or(false);
-        Ok((!is_same || self.parent.remove_file(&aside).is_err()).then_some(aside))
+        Ok((has_logs || !is_same || self.parent.remove_file(&aside).is_err()).then_some(aside))
     }
 
     /// Returns an unused name for replaced files.

@@ -284,7 +284,7 @@ async fn oversized_leaf_is_rejected_before_it_is_queued() {
     let cid = fixture.add("file", ReadOptions::default());
     let job = ExportJob {
         keep_going: false,
-        keeps_private: false,
+        existing: OverwritePolicy::Refuse,
         extras: None,
         unrestored: Arc::default(),
         first_names: FirstNames::default(),

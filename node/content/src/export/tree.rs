@@ -28,10 +28,14 @@ use p2p_protocol::{
 };
 
 pub(super) use self::hard_links::FirstNames;
-use super::{ExportError, ExportJob, Result, WINDOW_ENTRIES, modes::unlock, names::NameRules, wanted::WantedState};
+use super::{
+    ExportError, ExportJob, OverwritePolicy, Result, WINDOW_ENTRIES, modes::unlock, names::NameRules,
+    wanted::WantedState,
+};
 use crate::{
     attributes::AttributeNode,
     record::{PathId, RecordedBlock, RecordedDirectory, RecordedEntry, RecordedPiece},
+    scanner::{database_of, is_database_log},
 };
 
 /// Directory descriptors kept open; far below the usual limit of 1024 per process.
@@ -488,7 +492,14 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
         let Some(extras) = &self.job.extras else { return Ok(()) };
         let Some(destination) = dir.open_destination() else { return Ok(()) };
         let (mut names, above) = (destination.names()?, dir.path(""));
-        names.retain(|name| !name.to_str().is_some_and(|name| dir.contents().names.contains(&self.names.key(name))));
+        let is_in_version = |name: &str| dir.contents().names.contains(&self.names.key(name));
+        names.retain(|name| !name.to_str().is_some_and(is_in_version));
+        if self.job.existing == OverwritePolicy::Merge {
+            // Such a log would damage the database of the version.
+            let is_stale =
+                |name: &str| database_of(name).is_some_and(is_in_version) && is_database_log(&destination, name);
+            names.retain(|name| name.to_str().is_some_and(is_stale));
+        }
         lock(extras).extend(names.into_iter().map(|name| Path::new(&above).join(name)));
         Ok(())
     }

@@ -10,7 +10,7 @@ use p2p_node_platform::FileStatus;
 use p2p_node_util::{lock, plain_text::composed};
 
 use super::{
-    PATTERN_FILE, PatternList, database_of, groups::HISTORY_ENTRIES, is_two_way_directory, litter::is_litter,
+    PATTERN_FILE, PatternList, database_of, groups::VITAL_ENTRIES, is_two_way_directory, litter::is_litter,
     may_be_database,
 };
 
@@ -52,11 +52,13 @@ struct FilterQuery<'a> {
     is_directory: bool,
     /// Whether pattern files count that another machine has replaced.
     obeys_replaced: bool,
+    /// The depth of the repository that it is in, if that is read as one entry.
+    repository: Option<usize>,
 }
 
 impl<'a> FilterQuery<'a> {
     fn new(directory: &'a [String], name: &'a str, is_directory: bool) -> Self {
-        Self { directory, name, is_directory, obeys_replaced: true }
+        Self { directory, name, is_directory, obeys_replaced: true, repository: None }
     }
 
     fn at(path: &'a [String], is_directory: bool) -> Self {
@@ -91,11 +93,12 @@ impl FilterRules {
         // `build` must not take a branch of that name out of a repository, nor `*.idx` the index of a pack.
         let repository = self
             .above(query.directory)
-            .find(|(depth, rules)| rules.is_repository && HISTORY_ENTRIES.contains(&path[*depth]))
-            .map(|(depth, _)| depth);
+            .find(|(depth, rules)| rules.is_repository && VITAL_ENTRIES.contains(&path[*depth]))
+            .map(|(depth, _)| depth)
+            .or(query.repository);
         let ask = |list: &PatternList, depth: usize| {
             let counts = |line: &str| match repository {
-                Some(end) if depth < end => line.contains(".git/") || line.contains(&[path[end - 1], "/"].concat()),
+                Some(end) if depth < end => names_directory(line, path[end - 1]),
                 _ => true,
             };
             list.verdict(&path[depth..], query.is_directory, &counts)
@@ -137,6 +140,11 @@ impl FilterRules {
         };
         self.only.iter().any(|only| path.starts_with(only) || is_above(only))
     }
+}
+
+/// Returns whether a pattern has the repository `name` as a part of its path.
+fn names_directory(line: &str, name: &str) -> bool {
+    line.trim_end_matches('/').rsplit('/').skip(1).any(|part| part == name || part.ends_with(".git"))
 }
 
 fn composed_names(path: &[impl AsRef<str>]) -> Vec<String> {
@@ -214,6 +222,17 @@ impl FolderFilter {
         };
         self.excludes(directory, name, is_directory)
             || !is_directory && database_of(name).is_some_and(is_excluded_database)
+    }
+
+    /// Returns whether patterns leave out a repository's `HEAD`, and so all of it.
+    pub fn excludes_repository(&self, path: &[String]) -> bool {
+        lock(&self.0).excludes(FilterQuery::new(path, "HEAD", false))
+    }
+
+    /// Returns whether a pattern that names the repository at `path[..depth]` excludes the entry at `path`.
+    pub fn excludes_member(&self, path: &[String], depth: usize, is_directory: bool) -> bool {
+        let query = FilterQuery { repository: Some(depth), ..FilterQuery::at(path, is_directory) };
+        lock(&self.0).verdict(query, None) == Some(true)
     }
 
     /// Returns whether `--only` includes an entry.
@@ -308,7 +327,8 @@ mod tests {
             ("build", "refs/heads/build", false),
             ("*.idx", "objects/pack/a.idx", false),
             ("**/bare/objects", "objects", true),
-            ("config", "config", true),
+            ("modules/", "modules/lib/HEAD", false),
+            ("*.key", "stray.key", true),
             ("*\n!*/\n!*.jpg", "objects/ab/cd", true),
         ] {
             let filter = FolderFilter::default();

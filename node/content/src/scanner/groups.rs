@@ -1,6 +1,6 @@
 //! The files that are of use only together: an SQLite database with its logs, and a git repository.
 
-use p2p_node_platform::{FileKind, FileStatus};
+use p2p_node_platform::{Dir, FileKind, FileStatus, PositionedIo as _};
 use p2p_protocol::two_way::DatabaseLog;
 
 /// The ending of the index of a database's log, which SQLite rebuilds.
@@ -8,8 +8,9 @@ pub const DATABASE_INDEX: &str = "-shm";
 pub(crate) const OBJECTS: &str = "objects";
 /// The entries by which git knows a repository.
 pub const REPOSITORY_ENTRIES: [&str; 3] = ["HEAD", "refs", OBJECTS];
-/// The entries that hold its history. Any gap in them damages it.
-pub(super) const HISTORY_ENTRIES: [&str; 5] = ["refs", "packed-refs", "reftable", "shallow", OBJECTS];
+/// Beside `HEAD`, the entries in which any gap damages it.
+pub(super) const VITAL_ENTRIES: [&str; 10] =
+    ["config", "index", "logs", "modules", OBJECTS, "packed-refs", "refs", "reftable", "shallow", "worktrees"];
 
 /// Returns the endings of the names that can belong to a database.
 pub fn companion_endings() -> impl Iterator<Item = &'static str> {
@@ -30,6 +31,17 @@ pub fn database_of(name: &str) -> Option<&str> {
 pub fn may_be_database(status: &FileStatus) -> bool {
     const MIN_PAGE_BYTES: u64 = 512;
     status.kind == FileKind::File && status.size.is_multiple_of(MIN_PAGE_BYTES)
+}
+
+/// Returns whether SQLite would apply the file `name` to whatever database it finds beside it.
+pub(crate) fn is_database_log(directory: &Dir, name: &str) -> bool {
+    /// The first word of a rollback journal, and of a write-ahead log of either byte order.
+    const MAGICS: [u32; 3] = [0xd9d5_05f9, 0x377f_0682, 0x377f_0683];
+    let mut start = [0; 4];
+    database_of(name).is_some()
+        && directory.status_of(name).is_ok_and(|found| found.kind == FileKind::File)
+        && directory.open_file(name).and_then(|file| file.read_exact_at(&mut start, 0)).is_ok()
+        && MAGICS.contains(&u32::from_be_bytes(start))
 }
 
 /// Returns whether git removes a file at this path inside a repository when its command ends. A lock that came back

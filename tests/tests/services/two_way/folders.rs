@@ -199,14 +199,18 @@ async fn a_save_does_not_read_the_whole_tree_however_many_folders_are_in_use() {
     let home = Household::found(2).await;
     home.sh(DESK, &format!("for n in $(seq {FILES}); do echo $n >$n; done"));
     home.sync(DESK).await;
+    let lookups_of = async |save| {
+        tokio::time::sleep(super::MERGE_TIME).await;
+        let before = home.machines.store(DESK).lookups();
+        home.change(DESK, save).await;
+        home.machines.store(DESK).lookups() - before
+    };
+    let alone = lookups_of("put 1 new").await;
     for number in 0..5 {
         let other = format!("other{number}");
         home.sh(DESK, &format!("mkdir ../{other}; cd ../{other}; for n in $(seq 40); do echo {other} $n >$n; done"));
         home.sync_with(DESK, json!({ "path": home.machines.home(DESK, &other) })).await.expect("it is synced");
     }
-    tokio::time::sleep(super::MERGE_TIME).await;
-    let before = home.machines.store(DESK).lookups();
-    home.change(DESK, "put 1 new").await;
-    let lookups = home.machines.store(DESK).lookups() - before;
-    assert!(lookups < FILES, "{lookups}");
+    let among_others = lookups_of("put 1 newer").await;
+    assert!(among_others < alone + FILES * 3 / 4, "{among_others} against {alone}");
 }

@@ -147,3 +147,24 @@ async fn patterns_behind_a_link_hold_like_others() {
     assert!(home.sync(PI).await.confirm.is_some());
     assert!(home.on(NAS).cat("docs/secret").await.is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_excluded_file_travels_as_a_member_of_a_group() {
+    for (patterns, files, skipped) in [
+        (r"*\n!*/\n!k", "put .git/HEAD 1; put .git/config secret", 0),
+        (".git/config", "put .git/HEAD 1; put .git/config secret", 1),
+        ("my-journal", "put my 1; put my-journal secret", 1),
+    ] {
+        let home = Household::two_way(&format!("put k 0; printf '{patterns}' >.p2pignore")).await;
+        assert_eq!(home.change(PI, files).await.skipped.len(), skipped, "{patterns}");
+        home.change(DESK, "rm .p2pignore").await;
+        assert!(home.sync(PI).await.confirm.is_some(), "{patterns}");
+        assert_eq!(home.stored_docs().await, "k=0");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_sync_asks_nothing_about_the_files_that_it_has_fetched() {
+    let home = Household::two_way("put m/.p2pignore '*.key'; put m/n/.p2pignore '!*.key'; put m/n/a.key 0").await;
+    assert_eq!(home.sync(PI).await.state, SyncState::InStep);
+}

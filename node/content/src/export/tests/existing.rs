@@ -125,3 +125,28 @@ async fn the_partial_of_a_private_file_is_private() {
         ExportTarget::open(&TargetSpec::of(&found), &GetOptions { umask: Some(0), ..fixture.options() }).expect("free");
     assert_eq!(fs::metadata(target.partial_path()).expect("it was made").mode() & 0o777, 0o600);
 }
+
+#[tokio::test]
+async fn a_replaced_database_takes_its_log_along() {
+    for (existing, target, aside) in [
+        (OverwritePolicy::Merge, "tree", "tree.replaced/db-wal"),
+        (OverwritePolicy::Replace, "tree", "tree.replaced/db-wal"),
+        (OverwritePolicy::Merge, "tree/db", "tree/db.replaced-wal"),
+    ] {
+        let fixture = ExportFixture::new();
+        let folder = fixture.out().join("tree");
+        for (place, database) in [(&fixture.path("tree"), "old"), (&folder, "new")] {
+            fs::create_dir_all(place).and_then(|()| fs::write(place.join("db"), database)).expect("a file");
+        }
+        fs::write(folder.join("db-wal"), b"\x37\x7f\x06\x82").expect("a file");
+        fs::write(folder.join("db-journal"), "a diary").expect("a file");
+        fs::write(folder.join(".p2pignore"), "db-*").expect("a file");
+        let root = fixture.add(target, ReadOptions::default());
+        let output = (target != "tree").then(|| fixture.out().join(target));
+        let options = GetOptions { existing, output, synced: vec![(folder.clone(), Vec::new())], ..fixture.options() };
+        fixture.get_with(root, "tree", options).await.expect("it is replaced");
+        assert!(fixture.out().join(aside).exists() && !folder.join("db-wal").exists(), "{existing:?} {target}");
+        let kept = ["tree/db", "tree/db-journal", "tree/.p2pignore"].map(|name| read(&fixture, name));
+        assert_eq!(kept, ["old", "a diary", "db-*"]);
+    }
+}

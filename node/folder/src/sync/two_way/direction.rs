@@ -153,7 +153,9 @@ impl TwoWayWorker {
             report.receipt = outcome.as_ref().ok().and_then(|outcome| outcome.receipt.clone()).or(report.receipt);
             repeats += usize::from(!has_more);
             if !has_more && (!is_overtaken || repeats > MAX_REPEATS) {
-                report.notes.extend(self.missing_choices().await);
+                if !self.record.deletions_wait {
+                    report.notes.extend(self.missing_choices().await);
+                }
                 match self.direction.placeholders {
                     0 => {}
                     1 => report.notes.push("left out: 1 online-only item".to_owned()),

@@ -183,12 +183,28 @@ impl OpenFolder {
         keys.into_iter().try_for_each(|key| self.keep_patterns_of(key))
     }
 
+    fn has_only_synced_entries(&self, top: DirectoryKey) -> bool {
+        self.record.below(top, |_| true).into_iter().all(|key| {
+            let is_synced = |name: &str| match self.record.file(key, name) {
+                Some(note) => !note.is_hidden,
+                None => self.record.directory(key).children.contains_key(name),
+            };
+            let names = self.open(key).and_then(|directory| directory.names());
+            names.is_ok_and(|names| names.iter().all(|name| name.to_str().is_some_and(is_synced)))
+        })
+    }
+
     fn keep_patterns_of(&mut self, key: DirectoryKey) -> io::Result<()> {
         let above = self.open(key)?;
         let text = match PatternList::read_text(&above) {
             Ok(text) => text,
             // What a file that cannot be used was meant to hide is unknown.
             Err(_) if above.status_of(PATTERN_FILE).is_ok_and(|found| found.kind == FileKind::File) => "*".to_owned(),
+            // As at a first sync, all that a `!` could expose is in the store already.
+            Err(_) if self.has_only_synced_entries(key) => {
+                self.findings.revisit = ChangedPaths::everything();
+                return Ok(());
+            }
             Err(_) => String::new(),
         };
         let directory = self.record.directory(key).note.id();

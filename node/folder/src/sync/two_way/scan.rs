@@ -11,7 +11,7 @@ use p2p_node_content::{
     inspect::MAX_PATH_BYTES,
     scanner::{
         DirectoryListing, EntryScanner, EntryVerdict, REPOSITORY_ENTRIES, companion_endings, companions, database_of,
-        is_two_way_directory,
+        is_two_way_directory, may_be_database,
     },
 };
 use p2p_node_fs::tree::{TreePath, composed_path};
@@ -347,19 +347,53 @@ impl OpenFolder {
             EntryVerdict::Special(FileKind::Junction) => {
                 return Err(io::Error::other("it is a junction or link; sync what it leads to as a folder of its own"));
             }
+            EntryVerdict::Special(_) if scanned.key.is_some_and(|key| self.record.file(key, name).is_some()) => {
+                return Err(io::Error::other("a pipe, socket or device has taken its place"));
+            }
             EntryVerdict::CloudStub => return Err(io::Error::other("it is in iCloud only; download it in Finder")),
             EntryVerdict::Placeholder => scanned.placeholders += 1,
             EntryVerdict::Excluded(kind) => {
                 let path = child_path(&scanned.path, name);
-                if self.filter.withholds(&path, kind == FileKind::Directory) {
-                    scanned.withheld.push(path);
-                } else if !self.filter.has_chosen(&path, kind == FileKind::Directory) {
+                if self.filter.has_chosen(&path, kind == FileKind::Directory) {
+                    self.note_withheld(scanned, path, kind == FileKind::Directory);
+                } else {
                     scanned.unchosen.push(path);
                 }
             }
             _ => {}
         }
         scanned.hidden.insert(name.to_owned());
+        Ok(())
+    }
+
+    fn note_withheld(&self, scanned: &mut DirectoryOnDisk, path: TreePath, is_directory: bool) {
+        if self.filter.withholds(&path, is_directory) {
+            scanned.withheld.push(path);
+        }
+    }
+
+    /// Fails if an entry, which is sent whole or not at all, has a member that must stay here.
+    fn check_members(&self, scanned: &mut DirectoryOnDisk, name: &str, entry: &DiskEntry) -> io::Result<()> {
+        // The log of a real database is a part of its content.
+        if entry.size() > 0 && may_be_database(entry.status()) || !self.filter.has_patterns() {
+            return Ok(());
+        }
+        for (member, status) in &entry.members[1..] {
+            let is_directory = status.kind == FileKind::Directory;
+            let is_inside = entry.kind == StateKind::Repository;
+            let shown = [name, member].join(if is_inside { "/" } else { "" });
+            let path: TreePath = scanned.path.iter().cloned().chain(shown.split('/').map(str::to_owned)).collect();
+            let is_excluded = match is_inside {
+                true => self.filter.excludes_member(&path, scanned.path.len() + 1, is_directory),
+                false => self.filter.excludes(&scanned.path, &shown, false),
+            };
+            if is_excluded {
+                self.note_withheld(scanned, path, is_directory);
+                let why =
+                    format!("it can be synced only together with {shown}, which is excluded; exclude both or neither");
+                return Err(io::Error::other(why));
+            }
+        }
         Ok(())
     }
 
@@ -381,8 +415,14 @@ impl OpenFolder {
             scanned.children.insert(name.to_owned());
             return Ok(None);
         }
+        if kind == FileKind::Directory && self.filter.excludes_repository(&child_path(&scanned.path, name)) {
+            self.note_withheld(scanned, child_path(&child_path(&scanned.path, name), "HEAD"), false);
+            scanned.hidden.insert(name.to_owned());
+            return Ok(None);
+        }
         let entry = DiskEntry::inspect(directory, name, &|other| listing.has(other))?;
         let entry = entry.filter(|entry| entry.status().kind == kind).ok_or(io::ErrorKind::NotFound)?;
+        self.check_members(scanned, name, &entry)?;
         let inside = entry.members.iter().filter(|(_, status)| status.kind == FileKind::Directory);
         for (path, _) in inside.filter(|(path, _)| !path.starts_with("objects/")) {
             self.watcher.watch(

@@ -118,7 +118,9 @@ impl OpenFolder {
         let path = self.record.path(directory);
         let status_of = |name: &str| self.disk.open_path(&path, None).ok()?.status_of(name).ok();
         files.retain(|name, file| {
-            !self.filter.leaves_out(&path, name, file.content().kind == StateKind::Repository, &status_of)
+            let is_repository = file.content().kind == StateKind::Repository;
+            let has_no_head = is_repository && self.filter.excludes_repository(&super::child_path(&path, name));
+            !has_no_head && !self.filter.leaves_out(&path, name, is_repository, &status_of)
         });
         let noted = self.record.files(directory);
         let mut names_of_dots = None;
