@@ -36,7 +36,7 @@ pub struct EngineOptions {
 
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum EnginePart {
-    /// Resident memory three minutes after a first sync and a save on each side
+    /// Resident memory at rest, after a first sync and a save on each side
     Memory,
     /// All system calls of a daemon during a first sync, counted by strace
     Calls,
@@ -47,8 +47,10 @@ enum EnginePart {
 }
 
 const FILES_PER_FOLDER: u64 = 100;
-/// After many writes, a store compacts its index for a while.
-const HOUSEKEEPING: Duration = Duration::from_secs(180);
+/// A store indexes and compacts for minutes after a first sync, and keeps its caches for one more.
+const REST: Duration = Duration::from_secs(70);
+/// One percent of a core for each machine.
+const REST_CPU_SECONDS: f64 = 2.1;
 const QUIET: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -99,8 +101,7 @@ fn memory(setup: Setup, work: &ScratchDir, options: &EngineOptions) {
     for side in 0..2 {
         save(&folders, side);
     }
-    sleep(HOUSEKEEPING);
-    network.settle(QUIET);
+    network.settle_below(REST, REST_CPU_SECONDS);
     for (node, role) in network.nodes.iter().zip(["sender", "receiver", "machine without the folder"]) {
         let resident = output(command("ps", ["-o", "rss=", "-p", &node.pid().to_string()]));
         let kibibytes: u64 = resident.trim().parse().expect("a number");

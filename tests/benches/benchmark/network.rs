@@ -68,10 +68,15 @@ impl Network {
 
     /// Waits until the daemons have been quiet for `period`.
     pub fn settle(&self, period: Duration) {
+        self.settle_below(period, QUIET_CPU_SECONDS);
+    }
+
+    /// Waits for a `period` in which they use no more than `cpu_seconds` together.
+    pub fn settle_below(&self, period: Duration, cpu_seconds: f64) {
         loop {
             let before = self.cpu_seconds();
             sleep(period);
-            if self.cpu_seconds() - before <= QUIET_CPU_SECONDS {
+            if self.cpu_seconds() - before <= cpu_seconds {
                 return;
             }
         }
