@@ -207,7 +207,9 @@ pub fn is_left_out(top: &Path, exclude: &[String], path: &[String]) -> bool {
         let own = PatternList::of_file(&PatternList::read_text(&directory).unwrap_or_default(), &place);
         let is_repository = REPOSITORY_ENTRIES.iter().all(|entry| directory.status_of(entry).is_ok());
         filter.set_directory(above, DirectoryRules { own, others: Vec::new(), is_repository });
-        if let Some(database) = database_of(name).filter(|_| is_database_log(&directory, name)) {
+        if let Some(database) = database_of(name)
+            && is_database_log(&directory, name)
+        {
             return filter.excludes(above, database, false);
         }
         let entry = ListedName { raw: name.into(), kind: None, is_stub: false };

@@ -139,7 +139,8 @@ pub(super) async fn compare<S: ChunkSource>(
 ) -> Result<FileComparison> {
     let Some(existing) = existing else { return Ok(FileComparison::Different(None)) };
     let node = decode(root).map_err(|why| job.dag_error(why))?;
-    let (state, unrestored) = (wanted.clone(), job.keeps_private().then(|| job.unrestored.clone()));
+    let state = wanted.clone();
+    let unrestored = job.keeps_private().then(|| job.unrestored.clone());
     let examine = move || {
         let state = state.over(&existing.file, unrestored.as_deref());
         (state.is_met(&existing.file, &existing.status), state, Arc::new(existing))

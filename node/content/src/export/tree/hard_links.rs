@@ -62,7 +62,9 @@ pub(super) async fn write<S: ChunkSource>(
             return Ok(outcome);
         };
         drop(locked);
-        let (entry, begun, keeps_private) = (first.entry.clone(), writer.begun, job.keeps_private());
+        let entry = first.entry.clone();
+        let begun = writer.begun;
+        let keeps_private = job.keeps_private();
         let link = move |dir: Arc<OutputDir>, name: &str| Ok(link(&first, &dir, name, begun, keeps_private).ok());
         if let Some(in_partial) = writer.on_disk(link).await? {
             return Ok(EntryOutcome::Kept { entry, in_partial });
