@@ -414,17 +414,19 @@ impl ExportTarget {
         }
         let aside = self.aside_name();
         // A database's logs go with it. They would damage the one that takes its name.
-        let mut has_logs = false;
-        for (log, kept) in companions(&self.name).zip(companions(&aside)) {
-            if is_database_log(&self.parent, &log) {
-                self.parent.rename_new(&log, &kept)?;
-                has_logs = true;
+        let mut logs: Vec<_> = companions(&self.name).zip(companions(&aside)).collect();
+        logs.retain(|(log, _)| is_database_log(&self.parent, log));
+        let moved = logs.iter().try_for_each(|(log, kept)| self.parent.rename_new(log, kept));
+        if let Err(why) = moved.and_then(|()| self.swap(&aside)) {
+            // The old database stays, and needs them.
+            for (log, kept) in &logs {
+                let _was_not_moved = self.parent.rename_new(kept, log);
             }
+            return Err(why);
         }
-        self.swap(&aside)?;
         // The old file is kept if the comparison fails.
         let is_same = replace::is_same(&self.parent, aside.as_ref(), &self.parent, self.name.as_ref()).unwrap_or(false);
-        Ok((has_logs || !is_same || self.parent.remove_file(&aside).is_err()).then_some(aside))
+        Ok((!logs.is_empty() || !is_same || self.parent.remove_file(&aside).is_err()).then_some(aside))
     }
 
     /// Returns an unused name for replaced files.
