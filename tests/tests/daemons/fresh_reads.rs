@@ -54,6 +54,13 @@ fn local_version(node: &Daemon) -> u64 {
 /// Waits until every node can serve fresh reads. Until then `add` prints a warning about `--fresh`.
 #[track_caller]
 fn wait_for_quorum(cluster: &Cluster, file: &Path) {
+    // One quorum is not enough: it may include the node that the test stops, without which another stays incomplete.
+    for node in &cluster.nodes {
+        wait_until("the node counts towards a quorum", TIMEOUT, || {
+            let status = node.json(["status"]);
+            if status["complete"] == true { Ok(()) } else { Err(status.to_string()) }
+        });
+    }
     wait_until("an add reaches a quorum", TIMEOUT, || {
         let stderr = publish(&cluster[0], file, "first");
         if stderr.contains("--fresh") { Err(stderr) } else { Ok(()) }
