@@ -12,7 +12,8 @@ make_tree() {
     for number in {1..30}; do echo "$number" >"$1/many/$number"; done
 }
 
-same_trees() { diff -r -q -x .p2p-sync "$1" "$2"; }
+# A repository's config has each disk's own settings for modes, links and case.
+same_trees() { diff -r -q -x .p2p-sync -x config "$1" "$2"; }
 
 # check_cid ARGUMENT...: adds on the guest, and compares with the CID that the host computes.
 check_cid() {

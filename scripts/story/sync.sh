@@ -117,6 +117,7 @@ sync_git_repository() {
     local machine
     mkdir desk/Shared/code
     quietly git_on desk init --template=
+    git_on desk config story.origin desk
     for machine in desk guest desk; do
         echo "$machine" >>"$machine/Shared/code/file"
         quietly git_on "$machine" add file
@@ -125,6 +126,8 @@ sync_git_repository() {
     done
     quietly git_on guest fsck --strict
     prints 3 git_on guest rev-list --count HEAD
+    prints desk git_on guest config story.origin
+    prints true git_on desk config core.filemode
     ok "two-way: a git repository takes commits on both machines"
 }
 
