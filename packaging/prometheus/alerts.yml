@@ -55,7 +55,7 @@ groups:
           summary: The disk of {{ $labels.instance }} has damaged chunks that were not repaired
           description: Run `p2p-node verify` there. Replace the disk if this happens again (docs/disk-dies.md).
       - alert: P2pNodeNearlyFull
-        expr: p2p_node_chunks_bytes > 0.9 * p2p_node_capacity_bytes
+        expr: p2p_node_chunks_disk_bytes > 0.9 * p2p_node_capacity_bytes
         for: 1h
         labels: {severity: warning}
         annotations:

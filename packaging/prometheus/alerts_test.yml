@@ -118,7 +118,7 @@ tests:
   - name: a disk fills up, and then files are removed
     interval: 1m
     input_series:
-      - {series: 'p2p_node_chunks_bytes{instance="nas"}', values: "80x9 95x89 80x60"}
+      - {series: 'p2p_node_chunks_disk_bytes{instance="nas"}', values: "80x9 95x89 80x60"}
       - {series: 'p2p_node_capacity_bytes{instance="nas"}', values: "100x160"}
     alert_rule_test:
       - {alertname: P2pNodeNearlyFull, eval_time: 69m}

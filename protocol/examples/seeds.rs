@@ -48,6 +48,7 @@ fn main() -> io::Result<()> {
             "audit" => audits(),
             "archive" => archives(),
             "two_way" => two_way_states(),
+            "compression" => zstd_frames(),
             other => return Err(io::Error::other(format!("{other} has no seeds"))),
         };
         for (number, input) in inputs.iter().enumerate() {
@@ -56,6 +57,14 @@ fn main() -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// A text, its frame, and the frame of the largest chunk.
+fn zstd_frames() -> Vec<Vec<u8>> {
+    let text: Vec<u8> = (0..200).flat_map(|line| format!("line {line}\n").into_bytes()).collect();
+    let zeros = vec![0; p2p_protocol::MAX_CHUNK_BYTES];
+    let frames = [&text, &zeros].map(|bytes| p2p_protocol::compression::compress(bytes));
+    frames.into_iter().flatten().chain([text]).collect()
 }
 
 /// A state with a directory that is inside itself, and a conflict between two databases in it.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::{
     cid::{Cid, Codec},
+    compression,
     key::Key,
     seal::WrongKey,
 };
@@ -28,10 +29,37 @@ impl ChunkRef {
 }
 
 /// Content-addressed bytes. Invariant: the bytes match the CID, or did before they were decrypted.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Eq, Debug)]
 pub struct Chunk {
     cid: Cid,
     bytes: Bytes,
+    /// The compressed form of `bytes`, which goes along so that a chunk is compressed only once.
+    frame: Option<Bytes>,
+}
+
+impl PartialEq for Chunk {
+    fn eq(&self, other: &Self) -> bool {
+        self.cid == other.cid && self.bytes == other.bytes
+    }
+}
+
+/// A verified chunk as it is stored and sent, without the memory of its plain bytes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PackedChunk {
+    entry: ChunkRef,
+    payload: Bytes,
+}
+
+impl PackedChunk {
+    /// Returns the chunk's CID and plain length.
+    pub fn entry(&self) -> ChunkRef {
+        self.entry
+    }
+
+    /// See [`Chunk::payload`].
+    pub fn payload(&self) -> &Bytes {
+        &self.payload
+    }
 }
 
 impl Chunk {
@@ -39,7 +67,7 @@ impl Chunk {
     pub fn new(codec: Codec, bytes: impl Into<Bytes>) -> Result<Self, ChunkError> {
         let bytes = bytes.into();
         check_length(&bytes)?;
-        Ok(Self { cid: Cid::of(codec, &bytes), bytes })
+        Ok(Self { cid: Cid::of(codec, &bytes), bytes, frame: None })
     }
 
     /// Creates a chunk if `bytes` hash to `cid`.
@@ -49,7 +77,46 @@ impl Chunk {
         if cid.hash.code.digest(&bytes) != cid.hash.digest {
             return Err(ChunkError::Mismatch { cid });
         }
-        Ok(Self { cid, bytes })
+        Ok(Self { cid, bytes, frame: None })
+    }
+
+    /// Creates a chunk if the untrusted `payload` is that of `entry`: a shorter one is a zstd frame.
+    pub fn unpack(entry: ChunkRef, payload: impl Into<Bytes>) -> Result<Self, ChunkError> {
+        let payload = payload.into();
+        let length = entry.length as usize;
+        if payload.len() == length {
+            return Self::verify(entry.cid, payload);
+        }
+        let mismatch = ChunkError::Mismatch { cid: entry.cid };
+        if compression::unpacked_length(&payload) != Some(length) {
+            return Err(mismatch);
+        }
+        let bytes = compression::decompress(&payload).ok_or(mismatch)?;
+        Ok(Self { frame: Some(payload), ..Self::verify(entry.cid, bytes)? })
+    }
+
+    /// Gives the chunk a compressed payload, if it has none and that pays. Blocks like [`compression::compress`].
+    #[must_use]
+    pub fn compressed(mut self) -> Self {
+        if self.frame.is_none() {
+            self.frame = compression::compress(&self.bytes).map(Bytes::from);
+        }
+        self
+    }
+
+    /// Returns whether its payload is a zstd frame.
+    pub fn is_compressed(&self) -> bool {
+        self.frame.is_some()
+    }
+
+    /// Returns what is stored and sent: its bytes, or a zstd frame that is shorter.
+    pub fn payload(&self) -> &Bytes {
+        self.frame.as_ref().unwrap_or(&self.bytes)
+    }
+
+    /// Returns the chunk with only its payload.
+    pub fn packed(&self) -> PackedChunk {
+        PackedChunk { entry: self.to_ref(), payload: self.payload().clone() }
     }
 
     /// Decrypts this chunk with `open` and labels the result with the link's `cid`. The verified hash covers the
@@ -62,14 +129,14 @@ impl Chunk {
         if cid.hash != self.cid.hash {
             return Err(WrongKey);
         }
-        Ok(Self { cid, bytes: open(self.bytes)? })
+        Ok(Self { cid, bytes: open(self.bytes)?, frame: None })
     }
 
     /// Wraps the plaintext of the encrypted chunk `cid`, which the local daemon has verified and decrypted. No hash is
     /// checked here: the result is for readers only and is never stored or sent to a peer.
     pub fn decrypted_by_daemon(cid: Cid, bytes: Bytes) -> Result<Self, ChunkError> {
         check_length(&bytes)?;
-        Ok(Self { cid, bytes })
+        Ok(Self { cid, bytes, frame: None })
     }
 
     /// Returns the chunk's CID.

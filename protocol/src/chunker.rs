@@ -4,9 +4,12 @@
 //! fixed-size chunker therefore never copies the bytes of a large file. FastCDC copies the bytes after the last cut
 //! when its buffer is full, each at most once. Cuts depend only on the content, never on read sizes.
 
+mod style;
+
 use bytes::{Bytes, BytesMut};
 use fastcdc::v2020::{self, Normalization};
 
+pub use self::style::{CutStyle, HEAD_BYTES, SMALL_CUTS_END};
 use crate::chunk::MAX_CHUNK_BYTES;
 
 /// The leaf size of the `unixfs-v1-2025` profile (IPIP-499): 1 MiB.
@@ -39,6 +42,15 @@ pub enum ChunkerKind {
     /// Content-defined chunks, so that versions of a file share most chunks. The parameters are fixed (SPEC.md), so
     /// equal files get equal CIDs on every node.
     FastCdc,
+    /// Each file is cut in the [`CutStyle`] that suits it.
+    Adaptive,
+}
+
+impl ChunkerKind {
+    /// Returns the kind for files that will have versions. The lengths of encrypted chunks must not tell of content.
+    pub fn for_versions(is_encrypted: bool) -> Self {
+        if is_encrypted { Self::default() } else { Self::Adaptive }
+    }
 }
 
 impl Default for ChunkerKind {
@@ -73,7 +85,11 @@ impl Default for ChunkerKind {
 /// ```
 #[derive(Debug)]
 pub struct Chunker {
-    rule: CutRule,
+    kind: ChunkerKind,
+    /// Of an adaptive chunker, once the stream's first bytes have decided it.
+    style: Option<CutStyle>,
+    /// The bytes of the stream that are cut.
+    offset: u64,
     /// Fully initialised buffer. The first `filled` bytes are stream data that has not been cut yet.
     buffer: BytesMut,
     filled: usize,
@@ -82,22 +98,26 @@ pub struct Chunker {
 #[derive(Clone, Copy, Debug)]
 enum CutRule {
     Fixed(usize),
-    FastCdc { mask_s: u64, mask_l: u64 },
+    FastCdc { min: usize, average: usize, max: usize },
 }
 
 impl CutRule {
+    const FASTCDC: Self =
+        Self::FastCdc { min: FASTCDC_MIN_BYTES, average: FASTCDC_AVERAGE_BYTES, max: FASTCDC_MAX_BYTES };
+    const SMALL_FASTCDC: Self = Self::FastCdc { min: 32 * 1024, average: 64 * 1024, max: 256 * 1024 };
+
     /// Returns the number of buffered bytes that guarantees a cut which further input cannot change.
     fn window(self) -> usize {
         match self {
             Self::Fixed(bytes) => bytes,
-            Self::FastCdc { .. } => FASTCDC_MAX_BYTES,
+            Self::FastCdc { max, .. } => max,
         }
     }
 
     fn buffer_size(self) -> usize {
         match self {
             Self::Fixed(bytes) => bytes,
-            Self::FastCdc { .. } => FASTCDC_BUFFER_BYTES,
+            Self::FastCdc { max, .. } => (4 * max).min(FASTCDC_BUFFER_BYTES),
         }
     }
 
@@ -105,17 +125,9 @@ impl CutRule {
     fn first_cut(self, bytes: &[u8]) -> usize {
         match self {
             Self::Fixed(size) => size.min(bytes.len()),
-            Self::FastCdc { mask_s, mask_l } => {
-                let (_, end) = v2020::cut(
-                    bytes,
-                    FASTCDC_MIN_BYTES,
-                    FASTCDC_AVERAGE_BYTES,
-                    FASTCDC_MAX_BYTES,
-                    mask_s,
-                    mask_l,
-                    mask_s << 1,
-                    mask_l << 1,
-                );
+            Self::FastCdc { min, average, max } => {
+                let (mask_s, mask_l) = v2020::select_masks(average, Normalization::Level1);
+                let (_, end) = v2020::cut(bytes, min, average, max, mask_s, mask_l, mask_s << 1, mask_l << 1);
                 end
             }
         }
@@ -125,30 +137,39 @@ impl CutRule {
 impl Chunker {
     /// Creates an empty chunker. The first call to [`spare`](Self::spare) allocates the buffer.
     pub fn new(kind: ChunkerKind) -> Result<Self, ChunkerError> {
-        let rule = match kind {
-            ChunkerKind::Fixed { bytes } if (MIN_FIXED_BYTES..=MAX_FIXED_BYTES).contains(&bytes) => {
-                CutRule::Fixed(bytes as usize)
-            }
-            ChunkerKind::Fixed { bytes } => return Err(ChunkerError::Size { bytes }),
-            ChunkerKind::FastCdc => {
-                let (mask_s, mask_l) = v2020::select_masks(FASTCDC_AVERAGE_BYTES, Normalization::Level1);
-                CutRule::FastCdc { mask_s, mask_l }
-            }
-        };
-        Ok(Self { rule, buffer: BytesMut::new(), filled: 0 })
+        if let ChunkerKind::Fixed { bytes } = kind
+            && !(MIN_FIXED_BYTES..=MAX_FIXED_BYTES).contains(&bytes)
+        {
+            return Err(ChunkerError::Size { bytes });
+        }
+        Ok(Self { kind, style: None, offset: 0, buffer: BytesMut::new(), filled: 0 })
+    }
+
+    fn rule(&self) -> CutRule {
+        match self.kind {
+            ChunkerKind::Fixed { bytes } => CutRule::Fixed(bytes as usize),
+            ChunkerKind::FastCdc => CutRule::FASTCDC,
+            ChunkerKind::Adaptive => self.style.unwrap_or(CutStyle::Standard).rule_at(self.offset),
+        }
+    }
+
+    /// Has an adaptive chunker cut the stream that begins now in this `style`.
+    pub fn set_style(&mut self, style: CutStyle) {
+        self.style = Some(style);
     }
 
     /// Makes the first buffer of a new chunker small, for input that is often short.
     #[must_use]
     pub fn starting_small(self) -> Self {
-        Self { buffer: BytesMut::zeroed(SMALL_BUFFER_BYTES.min(self.rule.window())), filled: 0, ..self }
+        Self { buffer: BytesMut::zeroed(SMALL_BUFFER_BYTES.min(self.rule().window())), filled: 0, ..self }
     }
 
     /// Returns the next chunk's length if it is fixed and nothing is buffered. A caller that has that many bytes can
     /// bypass the chunker.
     pub fn next_length(&self) -> Option<usize> {
-        match self.rule {
-            CutRule::Fixed(bytes) if self.filled == 0 => Some(bytes),
+        let is_constant = self.kind != ChunkerKind::Adaptive || self.style == Some(CutStyle::Standard);
+        match self.rule() {
+            CutRule::Fixed(bytes) if self.filled == 0 && is_constant => Some(bytes),
             _ => None,
         }
     }
@@ -156,8 +177,8 @@ impl Chunker {
     /// Returns buffer space to read into; report the bytes written with [`advance`](Self::advance). Empty only while a
     /// chunk is waiting for [`next_chunk`](Self::next_chunk).
     pub fn spare(&mut self) -> &mut [u8] {
-        if self.buffer.len() == self.filled && self.filled < self.rule.window() {
-            let mut next = BytesMut::zeroed(self.rule.buffer_size());
+        if self.buffer.len() == self.filled && self.filled < self.rule().window() {
+            let mut next = BytesMut::zeroed(self.rule().buffer_size());
             next[..self.filled].copy_from_slice(&self.buffer[..self.filled]);
             self.buffer = next;
         }
@@ -167,6 +188,9 @@ impl Chunker {
     /// Marks the first `bytes` bytes of the last [`spare`](Self::spare) as filled, clamped to its length.
     pub fn advance(&mut self, bytes: usize) {
         self.filled = self.filled.saturating_add(bytes).min(self.buffer.len());
+        if self.kind == ChunkerKind::Adaptive && self.style.is_none() && self.filled > HEAD_BYTES {
+            self.style = Some(CutStyle::of(&self.buffer[..self.filled]));
+        }
     }
 
     /// Copies `bytes` into the buffer and returns how many fit. To bound memory, the rest is accepted only after
@@ -182,11 +206,11 @@ impl Chunker {
 
     /// Returns the next chunk if enough bytes are buffered to determine its end. Call until it returns `None`.
     pub fn next_chunk(&mut self) -> Option<Bytes> {
-        let window = self.rule.window();
+        let window = self.rule().window();
         if self.filled < window {
             return None;
         }
-        let end = self.rule.first_cut(&self.buffer[..window]);
+        let end = self.rule().first_cut(&self.buffer[..window]);
         Some(self.split(end))
     }
 
@@ -196,14 +220,15 @@ impl Chunker {
     pub fn finish(&mut self) -> Vec<Bytes> {
         // A small remainder is copied, because a slice would keep the whole buffer alive. A large remainder takes
         // ownership of the buffer.
-        let copy = self.filled <= self.rule.buffer_size() / 4;
+        let copy = self.filled <= self.rule().buffer_size() / 4;
         let mut chunks = Vec::new();
         let mut start = 0;
         while start < self.filled {
-            let length = self.rule.first_cut(&self.buffer[start..self.filled]);
+            let length = self.rule().first_cut(&self.buffer[start..self.filled]);
             if copy {
                 chunks.push(Bytes::copy_from_slice(&self.buffer[start..start + length]));
                 start += length;
+                self.offset += length as u64;
             } else {
                 chunks.push(self.split(length));
             }
@@ -212,11 +237,14 @@ impl Chunker {
             self.buffer = BytesMut::new();
         }
         self.filled = 0;
+        self.offset = 0;
+        self.style = None;
         chunks
     }
 
     fn split(&mut self, bytes: usize) -> Bytes {
         self.filled -= bytes;
+        self.offset += bytes as u64;
         self.buffer.split_to(bytes).freeze()
     }
 }

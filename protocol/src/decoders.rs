@@ -3,6 +3,7 @@
 //! Each accepts arbitrary bytes and panics only if an invariant is violated: accepted input round-trips, a file walk
 //! has no gaps, a session makes progress.
 
+mod compression;
 mod prefix_tree;
 mod two_way;
 
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use bytes::Bytes;
 use libp2p_identity::Keypair;
 
-pub use self::{prefix_tree::prefix_tree, two_way::two_way};
+pub use self::{compression::compression, prefix_tree::prefix_tree, two_way::two_way};
 use crate::{
     Chunk, Cid, Codec, HashCode, Key, MAX_CHUNK_BYTES, Multihash,
     admission::{
@@ -37,7 +38,7 @@ use crate::{
 pub type FuzzDecoder = (&'static str, fn(&[u8]));
 
 /// All fuzzed decoders.
-pub const DECODERS: [FuzzDecoder; 12] = [
+pub const DECODERS: [FuzzDecoder; 13] = [
     ("admission", admission),
     ("address", address),
     ("dag", dag),
@@ -50,6 +51,7 @@ pub const DECODERS: [FuzzDecoder; 12] = [
     ("audit", audit),
     ("archive", archive),
     ("two_way", two_way),
+    ("compression", compression),
 ];
 
 /// Network name used to verify publications.

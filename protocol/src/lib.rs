@@ -13,6 +13,7 @@ pub mod catch_up;
 pub mod chunk;
 pub mod chunker;
 pub mod cid;
+pub mod compression;
 pub mod dag;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod decoders;
@@ -38,7 +39,7 @@ pub mod token_bucket;
 pub mod two_way;
 pub mod wire;
 
-pub use chunk::{Chunk, ChunkError, ChunkRef, MAX_CHUNK_BYTES};
+pub use chunk::{Chunk, ChunkError, ChunkRef, MAX_CHUNK_BYTES, PackedChunk};
 pub use cid::{Cid, CidError, Codec, HashCode, Multihash};
 pub use key::{Distance, Key};
 pub use label::Label;

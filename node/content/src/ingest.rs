@@ -22,6 +22,7 @@ mod read_failures;
 mod repository;
 mod scan;
 mod stage;
+mod standard_root;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -45,7 +46,7 @@ use p2p_node_cluster::copies::{
     baseline::BaselineQuery,
     replicate::{ReplicateService, ReplicationJob, ReplicationOptions, ReplicationReport},
 };
-use p2p_node_store::{PutOutcome, StoreError};
+use p2p_node_store::StoreError;
 use p2p_node_util::{
     blocking::BlockingPool,
     boxed,
@@ -75,7 +76,7 @@ pub use self::{
     dag::{BlockSource, CompleteDag},
     database::{DatabaseFile, MAGIC as DATABASE_MAGIC, capture_database, is_database, is_database_locked},
     error::AddError,
-    feed::FileFeed,
+    feed::{FedFile, FileFeed},
     forwarded::{ForwardedTree, archive, forward_path},
     previous_version::{NoPreviousVersion, PreviousEntry, PreviousVersion},
     scan::{ScanOptions, TreeScan},
@@ -86,7 +87,7 @@ use super::{distinct_chunks::DistinctChunks, record::SCANS};
 
 /// Chunk bytes in flight from the reader to the store: enough to keep a disk busy while the next batch is read.
 const IN_FLIGHT_BYTES: usize = 24 << 20;
-/// Chunks in flight. Small files arrive by the hundred, and the store commits up to 256 at once.
+/// Chunks in flight. Two batches keep the job busy.
 const IN_FLIGHT_CHUNKS: usize = 512;
 
 /// Which files are read, and how they become chunks.
@@ -172,23 +173,23 @@ pub struct IngestOutcome {
 
 /// Destination of newly created chunks.
 pub trait ChunkSink: Sync {
-    /// Stores a chunk and returns whether it was new to this node. Waits while too much is in flight. Cancel-safe.
-    fn submit(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send;
-    /// Does the same with a chunk that has no file content.
-    fn submit_node(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send {
-        self.submit(chunk)
+    /// Stores chunks and returns how many were new to this node. Waits while too much is in flight.
+    fn submit_all(&self, chunks: Vec<Chunk>) -> impl Future<Output = Result<u64, StoreError>> + Send;
+    /// Does the same with chunks that have no file content.
+    fn submit_nodes(&self, chunks: Vec<Chunk>) -> impl Future<Output = Result<u64, StoreError>> + Send {
+        self.submit_all(chunks)
     }
     /// Copies that other peers acknowledged so far.
     fn copies(&self) -> u64;
 }
 
 impl ChunkSink for ReplicationJob {
-    fn submit_node(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send {
-        self.submit_node(chunk)
+    fn submit_nodes(&self, chunks: Vec<Chunk>) -> impl Future<Output = Result<u64, StoreError>> + Send {
+        self.submit_nodes(chunks)
     }
 
-    fn submit(&self, chunk: Chunk) -> impl Future<Output = Result<PutOutcome, StoreError>> + Send {
-        self.submit(chunk)
+    fn submit_all(&self, chunks: Vec<Chunk>) -> impl Future<Output = Result<u64, StoreError>> + Send {
+        self.submit_all(chunks)
     }
 
     fn copies(&self) -> u64 {
@@ -524,6 +525,7 @@ async fn submit_content<R: BatchReader, S: ChunkSink>(
     blocking: &BlockingPool,
 ) -> Result<SubmittedContent> {
     let mut in_flight = FuturesUnordered::new();
+    let mut in_flight_chunks = 0;
     let mut in_flight_bytes = 0;
     let (mut chunks_new, mut has_unsent) = (0, false);
     // The reader and the chunk set are `None` while a running step owns them.
@@ -531,7 +533,7 @@ async fn submit_content<R: BatchReader, S: ChunkSink>(
     let mut counting = Some(chunk_set);
     let mut reading = None;
     loop {
-        let has_space = in_flight_bytes < IN_FLIGHT_BYTES && in_flight.len() < IN_FLIGHT_CHUNKS;
+        let has_space = in_flight_bytes < IN_FLIGHT_BYTES && in_flight_chunks < IN_FLIGHT_CHUNKS;
         if has_space
             && let Some(reader) = idle.take_if(|reader| !reader.done())
             && let Some(chunk_set) = counting.take()
@@ -553,20 +555,24 @@ async fn submit_content<R: BatchReader, S: ChunkSink>(
                     progress.current = reader.current().or(progress.current.take());
                 });
                 idle = Some(reader);
-                for chunk in batch.chunks {
-                    let bytes = chunk.len();
+                let (nodes, content) = batch.chunks.into_iter().partition(|chunk| batch.nodes.contains(chunk.cid()));
+                for (chunks, are_nodes) in [(content, false), (nodes, true)] {
+                    let count = Vec::len(&chunks);
+                    let bytes: usize = chunks.iter().map(Chunk::len).sum();
+                    in_flight_chunks += count;
                     in_flight_bytes += bytes;
-                    let is_node = batch.nodes.contains(chunk.cid());
                     in_flight.push(async move {
-                        (bytes, if is_node { sink.submit_node(chunk).await } else { sink.submit(chunk).await })
+                        let new = if are_nodes { sink.submit_nodes(chunks).await } else { sink.submit_all(chunks).await };
+                        (count, bytes, new)
                     });
                 }
             }
-            Some((bytes, put)) = in_flight.next(), if !in_flight.is_empty() => {
+            Some((count, bytes, new)) = in_flight.next(), if !in_flight.is_empty() => {
+                in_flight_chunks -= count;
                 in_flight_bytes -= bytes;
-                chunks_new += u64::from(put.map_err(|why| store_error(shown, &why))? == PutOutcome::New);
+                chunks_new += new.map_err(|why| store_error(shown, &why))?;
                 progress.send_modify(|progress| {
-                    progress.chunks += 1;
+                    progress.chunks += count as u64;
                     progress.copies = sink.copies();
                 });
             }

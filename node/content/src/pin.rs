@@ -12,7 +12,7 @@ use p2p_node_cluster::copies::{
         pins::{PinContent, PinTarget},
     },
 };
-use p2p_node_store::{Store, StoreError, StoreUsage};
+use p2p_node_store::{Store, StoreError, StoreUsage, space_needed};
 use p2p_node_util::{
     blocking::{BlockingError, BlockingPool},
     boxed,
@@ -28,6 +28,8 @@ use super::inspect::{ContentPathForm, Inspect, Pinnable, PublicationChunks, Read
 
 /// Chunks checked per batch.
 const BATCH: usize = 1024;
+/// Chunks that are fetched to see whether content fits once it is compressed.
+const SAMPLE_CHUNKS: u64 = 16;
 /// Interval between checks for newly arrived chunks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without progress after which a missing chunk is requested from all peers. Longer than it takes to detect a dead
@@ -308,6 +310,7 @@ impl PinService {
         job.chunk(content.root).await.map_err(|why| fetch_error(reference, &why))?;
         let mut listed = PublicationChunks::new(content, reference, &job);
         let mut missing = 0;
+        let mut sample = Vec::new();
         loop {
             let batch = listed.next(BATCH).await?;
             if batch.is_empty() {
@@ -315,9 +318,16 @@ impl PinService {
             }
             let lacking = self.repair.pin_backlog(&batch).await?.missing;
             missing += lacking.iter().map(|entry| u64::from(entry.length)).sum::<u64>();
+            // The list is in the order of hashes, so a full batch is a fair sample.
+            if length_of(&lacking) > length_of(&sample) {
+                sample = lacking;
+            }
         }
         let usage = self.store.usage();
         let available = available_bytes(&usage);
+        if missing > available && !usage.full {
+            missing = (missing as f64 * compressed_share(&self.store, &job, sample).await).ceil() as u64;
+        }
         if missing > 0 && (usage.full || missing > available) {
             return Err(PinError::NoSpace { reference: reference.to_owned(), missing, available });
         }
@@ -398,7 +408,9 @@ impl PinWaiter<'_> {
                 PinContent::Unknown => {}
             }
             let usage = self.pin.store.usage();
-            if !left.missing.is_empty() && (usage.full || length_of(&left.missing) > usage.free_bytes) {
+            if !left.missing.is_empty()
+                && (usage.full || left.missing.iter().any(|entry| space_needed(entry.length) > usage.free_bytes))
+            {
                 return Err(PinError::Full { reference: self.reference.to_owned() });
             }
             if left.missing.len() < fewest {
@@ -441,12 +453,36 @@ fn clear_removed(content: &Publication) -> Publication {
     Publication { removed: false, ..content.clone() }
 }
 
+/// Estimates the part of their length that `chunks` take on a disk, from those at even steps through their bytes.
+async fn compressed_share(store: &Store, job: &FetchJob, mut chunks: Vec<ChunkRef>) -> f64 {
+    // Chunks of one kind of file have similar lengths, so each kind gets its part of the sample.
+    chunks.sort_by_key(|entry| entry.length);
+    let total = length_of(&chunks);
+    let mut passed = 0;
+    let mut unsampled = 0;
+    let mut stored = 0.0;
+    for entry in chunks.into_iter().filter(|entry| entry.length > 0) {
+        passed += u64::from(entry.length);
+        unsampled += u64::from(entry.length);
+        if unsampled * SAMPLE_CHUNKS >= total || passed == total {
+            let payload = match job.entry_chunk(entry).await {
+                // The cache and earlier releases give plain chunks.
+                Ok(chunk) => store.compress(chunk).await.payload().len(),
+                Err(_) => entry.length as usize,
+            };
+            stored += unsampled as f64 * payload as f64 / f64::from(entry.length);
+            unsampled = 0;
+        }
+    }
+    stored / total.max(1) as f64
+}
+
 fn length_of(entries: &[ChunkRef]) -> u64 {
     entries.iter().map(|entry| u64::from(entry.length)).sum()
 }
 
 /// Returns the bytes that can be added before the store counts as full.
 fn available_bytes(usage: &StoreUsage) -> u64 {
-    let most = usage.bytes.saturating_add(usage.free_bytes) as f64 * FULL_THRESHOLD;
-    (most as u64).saturating_sub(usage.bytes)
+    let most = usage.disk_bytes.saturating_add(usage.free_bytes) as f64 * FULL_THRESHOLD;
+    (most as u64).saturating_sub(usage.disk_bytes)
 }

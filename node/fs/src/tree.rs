@@ -9,6 +9,7 @@ mod attributes;
 pub mod diff;
 #[doc(hidden)]
 pub mod draft;
+mod file_bytes;
 mod losses;
 mod store;
 #[doc(hidden)]

@@ -34,7 +34,7 @@ pub use self::{
     content::{EntryReader, RepositoryMember, StoredMember},
 };
 pub(crate) use self::{
-    content::{DescribedLink, describe_root},
+    content::{DescribedLink, describe_root, is_same_content},
     fronts::acknowledged,
     groups::{continue_repositories, repositories_in},
     merge::MergedState,

@@ -1,6 +1,6 @@
 //! Stores a file or folder whose bytes arrive piece by piece, and may pause for long. No copy of it is kept.
 //!
-//! An [`UploadStage`] makes the same chunks as an add. The result gets its [`place`] afterwards, when it can be compared
+//! An [`UploadStage`] cuts files as a synced folder does. The result gets its [`place`] afterwards, when it can be compared
 //! with what is there. Chunks that never get one are freed after the grace period.
 
 mod place;
@@ -12,13 +12,13 @@ use p2p_node_cluster::copies::{
     fetch::FetchJob,
     replicate::{ReplicationJob, ReplicationReport},
 };
-use p2p_node_content::{ingest::ReadOptions, inspect::MAX_PATH_BYTES};
+use p2p_node_content::inspect::MAX_PATH_BYTES;
 use p2p_node_store::PutOutcome;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Chunk,
     catalogue::{ContentKind, check_name},
-    chunker::Chunker,
+    chunker::{Chunker, ChunkerKind},
     dag::{ChildLink, DirectoryEditor, FileBuilder, FileMetadata, check_new_name},
     seal::ContentKey,
 };
@@ -77,6 +77,7 @@ pub struct UploadStage {
     job: ReplicationJob,
     replicas: u8,
     preserves: bool,
+    cuts: ChunkerKind,
     file: Option<ArrivingFile>,
     /// Set if the upload is a single file, once that has ended.
     root: Option<ChildLink>,
@@ -110,7 +111,13 @@ impl Fs {
             _ => return Err(FsError::BadPath { path: path.join("/"), why: "it is not one file name".to_owned() }),
         };
         let replicas = transaction.replicas();
+        let cuts = match target {
+            // It has no versions, and gets the CID of an add.
+            UploadTarget::Unnamed => ChunkerKind::default(),
+            _ => ChunkerKind::for_versions(transaction.key().is_some()),
+        };
         Ok(UploadStage {
+            cuts,
             nodes: self.new_nodes(&path.join("/"), replicas, transaction.key()),
             job: self.begin_job(CopyWait::default().replication(replicas)).await?,
             path,
@@ -158,7 +165,7 @@ impl UploadStage {
     /// Begins a file. With an empty path that is the upload itself. Fails if the path is invalid.
     pub fn begin_file(&mut self, inside: &[String], metadata: FileMetadata) -> Result<()> {
         check_path(inside)?;
-        let chunker = Chunker::new(ReadOptions::default().chunker).map_err(|_| self.too_large())?.starting_small();
+        let chunker = Chunker::new(self.cuts).map_err(|_| self.too_large())?.starting_small();
         let builder = FileBuilder::with_profile(metadata, self.nodes.profile());
         self.file = Some(ArrivingFile { inside: inside.to_vec(), chunker, builder });
         Ok(())

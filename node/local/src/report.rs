@@ -33,7 +33,7 @@ pub use self::{
         DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,
         NetworkMember, NetworkReport, NewIdentity, RotatedKey,
     },
-    past::{DiffLine, ForgetReport, PathEvent, RemovedPathLine, UsageLine, VersionChanges},
+    past::{DiffLine, DiskUsageReport, ForgetReport, PathEvent, RemovedPathLine, UsageLine, VersionChanges},
     status::{
         MachineReport, MachineState, ReplicationStatus, SafetyLevel, SafetyReport, StatusReport, TaskReport,
         TransferTotals,

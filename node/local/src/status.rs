@@ -81,6 +81,7 @@ impl NodeStatus<'_> {
             known_peers: services.locate.reachable(),
             chunks: usage.chunks,
             bytes: usage.bytes,
+            disk_bytes: usage.disk_bytes,
             capacity: usage.capacity_bytes,
             replication: ReplicationStatus {
                 factor: services.replicas,
@@ -153,8 +154,8 @@ impl NodeStatus<'_> {
     pub fn space(self) -> Option<StoreSpace> {
         let usage = self.services.store.usage();
         self.services.store.takes_copies().then_some(StoreSpace {
-            used_bytes: usage.bytes,
-            free_bytes: usage.capacity_bytes.saturating_sub(usage.bytes),
+            used_bytes: usage.disk_bytes,
+            free_bytes: usage.capacity_bytes.saturating_sub(usage.disk_bytes),
         })
     }
 }

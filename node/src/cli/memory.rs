@@ -6,7 +6,7 @@ use std::{
 };
 
 /// Rare enough that a busy daemon does not pay for page faults.
-const INTERVAL: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Call this when a thread runs out of work. mimalloc itself collects a thread's pages only while that allocates.
 pub(super) fn release_free_pages() {

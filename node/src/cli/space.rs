@@ -3,11 +3,11 @@
 use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
-    commands::space::{ForgetPreviewRequest, ForgetRequest, UsageRequest},
+    commands::space::{DiskUsageRequest, ForgetPreviewRequest, ForgetRequest, UsageRequest},
 };
 use p2p_node_local::{
     error::{Error, Kind},
-    report::ForgetReport,
+    report::{DiskUsageReport, ForgetReport},
     settings::units::human_size,
 };
 
@@ -25,6 +25,9 @@ pub struct DuArgs {
     /// Name to show [default: everything, with the trash]
     #[arg(value_name = "NAME")]
     pub reference: Option<String>,
+    /// Show only what this machine's disk is used for, and what compression and sharing save
+    #[arg(long, conflicts_with = "reference")]
+    pub disk: bool,
 }
 
 /// Arguments of `forget`.
@@ -46,11 +49,16 @@ pub struct ForgetArgs {
 
 /// Prints one line per name, and their sum.
 pub(super) async fn du(
-    DuArgs { reference }: DuArgs,
+    DuArgs { reference, disk }: DuArgs,
     client: &ApiClient,
     global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
+    if disk {
+        let usage = disk_usage(client).await?;
+        return if output.is_json() { output.json(&usage) } else { output.text(&disk_lines(&usage)) };
+    }
+    let shows_all = reference.is_none();
     let mut lines = client.call(&UsageRequest { reference }).await?;
     warn_version_mismatch(lines.version_difference());
     let row = |name: &str, sizes: [u64; 3]| {
@@ -83,12 +91,44 @@ pub(super) async fn du(
         output::note(match names {
             0 => "nothing is stored",
             _ => {
-                "these are the sizes of one copy; `status` counts the copies on a machine's disk, with what waits for \
-                  --gc-grace. `p2p-node forget NAME --before DATE` frees old versions"
+                "these are the sizes of one copy before compression. `p2p-node forget NAME --before DATE` frees old \
+                 versions"
             }
         });
+        // Standard output stays one table. A daemon of an earlier release does not know the request.
+        if shows_all
+            && let Ok(usage) = disk_usage(client).await
+            && usage.disk_bytes > 0
+        {
+            disk_lines(&usage).lines().for_each(output::note);
+        }
     }
     Ok(())
+}
+
+pub(super) async fn disk_usage(client: &ApiClient) -> Result<DiskUsageReport, CliFailure> {
+    Ok(single_result(client.call(&DiskUsageRequest {}).await?, |_| {}).await?)
+}
+
+/// Returns the rows that `du` and `status` share, without the figures that are zero.
+pub(super) fn disk_rows(usage: &DiskUsageReport) -> Vec<(&'static str, String)> {
+    let list = |parts: &[(u64, &str)]| {
+        let parts = parts.iter().filter(|(bytes, _)| *bytes > 0);
+        Vec::from_iter(parts.map(|(bytes, word)| format!("{} {word}", human_size(*bytes)))).join(", ")
+    };
+    let shares = [
+        (usage.copies, "copies"),
+        (usage.pins, "pinned"),
+        (usage.unpublished, "not published"),
+        (usage.to_free, "to be freed"),
+    ];
+    let savings = [(usage.saved_by_compression, "by compression"), (usage.saved_by_sharing.unwrap_or(0), "by sharing")];
+    [("Used for", list(&shares)), ("Saved", list(&savings))].into_iter().filter(|(_, text)| !text.is_empty()).collect()
+}
+
+fn disk_lines(usage: &DiskUsageReport) -> String {
+    let stored = ("Stored", format!("{} on this machine", human_size(usage.disk_bytes)));
+    [stored].into_iter().chain(disk_rows(usage)).map(|(title, text)| format!("{title:10}{text}\n")).collect()
 }
 
 /// Drops old versions, and says what that frees.

@@ -10,7 +10,8 @@ use p2p_node_api::{
 use p2p_node_local::{
     error::{Error, Kind},
     report::{
-        AlertReceiverLine, DiskState, DiskStatus, MachineReport, MachineState, SafetyLevel, StatusReport, TaskReport,
+        AlertReceiverLine, DiskState, DiskStatus, DiskUsageReport, MachineReport, MachineState, SafetyLevel,
+        StatusReport, TaskReport,
     },
     settings::{
         MachineRole,
@@ -21,7 +22,7 @@ use p2p_node_local::{
 use super::{
     local_time,
     output::{CliFailure, Printer, single_result, warn, warn_version_mismatch},
-    text,
+    space, text,
 };
 
 /// Width of the output in columns.
@@ -33,6 +34,9 @@ const MAX_MACHINES: usize = 20;
 /// How often `--exit-code` asks while the copies are being checked, and the pause between.
 const CHECKS: u32 = 10;
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
+
+/// How long the shares of the disk are waited for. With millions of chunks, only `du` shows them.
+const SHARES_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Arguments of `status`.
 #[derive(Args, Clone, Copy, Debug)]
@@ -70,7 +74,12 @@ pub(super) async fn run(args: StatusArgs, client: &ApiClient, output: &mut Print
             status = single_result(client.call(&request).await?, |_| {}).await?;
         }
     }
-    let printed = if output.is_json() { output.json(&status) } else { output.text(&format_status(&status)) };
+    let printed = if output.is_json() {
+        output.json(&status)
+    } else {
+        let usage = tokio::time::timeout(SHARES_TIMEOUT, space::disk_usage(client)).await;
+        output.text(&format_status(&status, usage.ok().and_then(Result::ok).as_ref()))
+    };
     let is_well = level(&status) <= SafetyLevel::Empty && status.alerts.is_empty();
     if args.exit_code && !is_well { Err(CliFailure::Reported(Kind::UnderReplicated)) } else { printed }
 }
@@ -143,7 +152,7 @@ pub(super) async fn with_isolation(mut outcome: Result<(), CliFailure>, client: 
     outcome
 }
 
-fn format_status(status: &StatusReport) -> String {
+fn format_status(status: &StatusReport, usage: Option<&DiskUsageReport>) -> String {
     let mut machines: Vec<_> = status.machines.iter().collect();
     if machines.len() > MAX_MACHINES {
         machines.sort_by_key(|machine| (!machine.this, machine.repair_at.is_none(), !machine.connected));
@@ -178,7 +187,7 @@ fn format_status(status: &StatusReport) -> String {
         }
     }
     page += "\nDetails\n";
-    page.extend(details(status).iter().map(|(key, value)| wrap(&format!("{key:<12}"), value)));
+    page.extend(details(status, usage).iter().map(|(key, value)| wrap(&format!("{key:<12}"), value)));
     page
 }
 
@@ -263,7 +272,7 @@ fn machine_table(machines: &[&MachineReport]) -> String {
         .collect()
 }
 
-fn details(status: &StatusReport) -> Vec<(&'static str, String)> {
+fn details(status: &StatusReport, usage: Option<&DiskUsageReport>) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
     rows.extend(status.alone.as_deref().map(|why| ("Alone", text::escape(why))));
     rows.extend(status.wrong_clock.as_deref().map(|why| ("Clock", text::escape(why))));
@@ -271,8 +280,11 @@ fn details(status: &StatusReport) -> Vec<(&'static str, String)> {
         rows.push(("Identity", "copied or excluded: see `p2p-node network new-identity --help`".to_owned()));
     }
     rows.push(("Network", network_line(status)));
-    let (bytes, capacity) = (human_size(status.bytes), human_size(status.capacity));
+    // A daemon of an earlier release does not compress, and lacks the field.
+    let disk_bytes = if status.disk_bytes == 0 { status.bytes } else { status.disk_bytes };
+    let (bytes, capacity) = (human_size(disk_bytes), human_size(status.capacity));
     rows.push(("Stored", format!("{bytes} of {capacity}, in {}", text::chunks(status.chunks))));
+    rows.extend(usage.into_iter().flat_map(space::disk_rows));
     rows.extend(status.cache_bytes.map(|bytes| ("Cache", human_size(bytes))));
     rows.extend(status.receivers.iter().map(|receiver| ("Alerts", receiver_line(receiver, "nothing to send"))));
     rows.extend(status.disk.as_ref().map(|disk| ("Disk", disk_line(disk, status.capacity))));
@@ -410,14 +422,17 @@ mod tests {
             ..MachineReport::default()
         };
         let (summary, advice) = ("laptop is away".to_owned(), vec!["Run `p2p-node network code` now. ".repeat(5)]);
-        let page = format_status(&StatusReport {
-            safety: Some(SafetyReport { level: SafetyLevel::Warning, summary, notes: Vec::new(), advice }),
-            machines: vec![away; MAX_MACHINES + 2],
-            peer_id: "1".repeat(52),
-            listen: vec![format!("/ip4/192.0.2.1/udp/4242/quic-v1/p2p/{}", "1".repeat(52))],
-            alone: Some("no answer ".repeat(20)),
-            ..StatusReport::default()
-        });
+        let page = format_status(
+            &StatusReport {
+                safety: Some(SafetyReport { level: SafetyLevel::Warning, summary, notes: Vec::new(), advice }),
+                machines: vec![away; MAX_MACHINES + 2],
+                peer_id: "1".repeat(52),
+                listen: vec![format!("/ip4/192.0.2.1/udp/4242/quic-v1/p2p/{}", "1".repeat(52))],
+                alone: Some("no answer ".repeat(20)),
+                ..StatusReport::default()
+            },
+            None,
+        );
         assert!(page.starts_with("laptop is away\n") && page.contains("and 2 more") && !page.contains('\u{1b}'));
         assert!(page.lines().all(|line| line.chars().count() <= WIDTH), "{page}");
         assert_eq!(page.matches("`p2p-node network code`").count(), 5, "{page}");
@@ -430,7 +445,7 @@ mod tests {
     fn older_daemon_gets_details_but_no_verdict() {
         let (name, state) = ("scrub".to_owned(), "working".to_owned());
         let scrub = TaskReport { name, title: None, state, done: 3 << 20, total: Some(12 << 20), rate: Some(1024.0) };
-        let page = format_status(&StatusReport { work: vec![scrub], ..StatusReport::default() });
+        let page = format_status(&StatusReport { work: vec![scrub], ..StatusReport::default() }, None);
         assert!(page.starts_with("The daemon is an older version"), "{page}");
         assert!(page.contains("scrub: working, 3.0 MiB of 12.0 MiB, 1.0 KiB a second"), "{page}");
     }

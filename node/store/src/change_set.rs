@@ -24,10 +24,24 @@ pub(super) enum RecordRef {
     Batch(usize),
 }
 
+/// A chunk as it will be indexed.
+#[derive(Clone, Copy)]
+pub(super) struct PlannedChunk {
+    pub(super) entry: ChunkRef,
+    pub(super) payload_bytes: u32,
+    pub(super) at: RecordRef,
+}
+
+impl From<IndexedChunk> for PlannedChunk {
+    fn from(IndexedChunk { location, entry, payload_bytes }: IndexedChunk) -> Self {
+        Self { entry, payload_bytes, at: RecordRef::Log(location) }
+    }
+}
+
 #[derive(Clone, Copy)]
 struct ChunkChange {
     before: Option<IndexedChunk>,
-    after: Option<(ChunkRef, RecordRef)>,
+    after: Option<PlannedChunk>,
     /// Damage mark to store, if the chunk was dropped as damaged.
     damaged: Option<ChunkRef>,
 }
@@ -46,6 +60,8 @@ pub(super) struct ChunkCounters {
     pub(super) chunks: u64,
     /// Total payload bytes.
     pub(super) payload_bytes: u64,
+    /// The bytes by which the payloads are shorter than their chunks.
+    pub(super) saved_bytes: u64,
 }
 
 impl ChunkCounters {
@@ -55,21 +71,23 @@ impl ChunkCounters {
     }
 
     /// Adds a chunk to the totals.
-    pub(super) fn add(&mut self, entry: &ChunkRef) {
+    pub(super) fn add(&mut self, chunk: PlannedChunk) {
         self.chunks += 1;
-        self.payload_bytes += u64::from(entry.length);
+        self.payload_bytes += u64::from(chunk.payload_bytes);
+        self.saved_bytes += u64::from(chunk.entry.length - chunk.payload_bytes);
     }
 
     /// Subtracts a chunk from the totals.
-    pub(super) fn subtract(&mut self, entry: &ChunkRef) {
+    pub(super) fn subtract(&mut self, chunk: PlannedChunk) {
         self.chunks -= 1;
-        self.payload_bytes -= u64::from(entry.length);
+        self.payload_bytes -= u64::from(chunk.payload_bytes);
+        self.saved_bytes -= u64::from(chunk.entry.length - chunk.payload_bytes);
     }
 }
 
 /// Returns the bytes of capacity that a chunk uses.
-pub(super) fn stored_bytes(entry: &ChunkRef) -> u64 {
-    u64::from(entry.length) + HEADER_BYTES as u64
+pub(super) fn stored_bytes(payload_bytes: u32) -> u64 {
+    u64::from(payload_bytes) + HEADER_BYTES as u64
 }
 
 /// Uncommitted changes, layered over the index.
@@ -113,18 +131,24 @@ impl<'a> IndexChangeSet<'a> {
     }
 
     /// Looks a chunk up, taking pending changes into account.
-    pub(super) fn chunk(&mut self, key: &Key) -> Result<Option<(ChunkRef, RecordRef)>, StoreError> {
+    pub(super) fn chunk(&mut self, key: &Key) -> Result<Option<PlannedChunk>, StoreError> {
         if let Some(change) = self.chunks.get(key) {
             return Ok(change.after);
         }
         let indexed = self.table.chunk(key)?;
         self.last_lookup = Some((*key, indexed));
-        Ok(indexed.map(|indexed| (indexed.entry, RecordRef::Log(indexed.location))))
+        Ok(indexed.map(PlannedChunk::from))
     }
 
     /// Adds or moves a chunk.
-    pub(super) fn put_chunk(&mut self, key: Key, entry: ChunkRef, at: RecordRef) -> Result<(), StoreError> {
-        self.set(key, Some((entry, at)), None)
+    pub(super) fn put_chunk(
+        &mut self,
+        key: Key,
+        entry: ChunkRef,
+        payload_bytes: u32,
+        at: RecordRef,
+    ) -> Result<(), StoreError> {
+        self.set(key, Some(PlannedChunk { entry, payload_bytes, at }), None)
     }
 
     /// Removes a chunk. `damaged` marks it for fetching again.
@@ -140,27 +164,22 @@ impl<'a> IndexChangeSet<'a> {
         }
     }
 
-    fn set(
-        &mut self,
-        key: Key,
-        after: Option<(ChunkRef, RecordRef)>,
-        damaged: Option<ChunkRef>,
-    ) -> Result<(), StoreError> {
+    fn set(&mut self, key: Key, after: Option<PlannedChunk>, damaged: Option<ChunkRef>) -> Result<(), StoreError> {
         let before = match (self.chunks.get(&key), self.last_lookup) {
             (Some(change), _) => change.before,
             (None, Some((last, indexed))) if last == key => indexed,
             (None, _) => self.table.chunk(&key)?,
         };
         let current = match self.chunks.get(&key) {
-            Some(change) => change.after.map(|(entry, _)| entry),
-            None => before.map(|indexed| indexed.entry),
+            Some(change) => change.after,
+            None => before.map(PlannedChunk::from),
         };
         if let Some(counters) = &mut self.counters {
-            if let Some(entry) = current {
-                counters.subtract(&entry);
+            if let Some(chunk) = current {
+                counters.subtract(chunk);
             }
-            if let Some((entry, _)) = &after {
-                counters.add(entry);
+            if let Some(chunk) = after {
+                counters.add(chunk);
             }
         }
         self.chunks.insert(key, ChunkChange { before, after, damaged });
@@ -209,14 +228,22 @@ impl<'a> IndexChangeSet<'a> {
         let mut batches = Vec::new();
         let mut deltas = Vec::new();
         for (key, change) in self.chunks {
-            let after = change.after.map(|(entry, at)| IndexedChunk { entry, location: resolve(at) });
+            let after = change.after.map(|PlannedChunk { entry, payload_bytes, at }| IndexedChunk {
+                entry,
+                payload_bytes,
+                location: resolve(at),
+            });
             let mut writes = Vec::new();
             if after != change.before {
                 writes.push((table::chunk_key(&key), after.as_ref().map(table::encode_chunk)));
             }
             if let Some(entry) = change.damaged {
                 // A damage mark has no readable record, so its location is a dummy.
-                let indexed = IndexedChunk { entry, location: LogLocation { segment: 0, offset: 0 } };
+                let indexed = IndexedChunk {
+                    entry,
+                    payload_bytes: entry.length,
+                    location: LogLocation { segment: 0, offset: 0 },
+                };
                 writes.push((table::damaged_key(&key), Some(table::encode_chunk(&indexed))));
             } else if change.before.is_none() && self.table.damaged(&key)?.is_some() {
                 writes.push((table::damaged_key(&key), None));
@@ -230,7 +257,7 @@ impl<'a> IndexChangeSet<'a> {
                 for (indexed, live) in [(change.before, false), (after, true)] {
                     deltas.extend(indexed.map(|h| LiveDelta {
                         location: h.location,
-                        bytes: stored_bytes(&h.entry),
+                        bytes: stored_bytes(h.payload_bytes),
                         live,
                     }));
                 }

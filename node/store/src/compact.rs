@@ -183,14 +183,14 @@ impl Compactor {
         header: RecordHeader,
     ) -> Result<RecordStatus, StoreError> {
         let record = match header {
-            RecordHeader::Chunk(entry) => {
+            RecordHeader::Chunk(entry, payload_bytes) => {
                 let indexed = self.shared.with_index(|table| table.chunk(&entry.key()))?;
                 if indexed.is_none_or(|indexed| indexed.location != location) {
                     return Ok(RecordStatus::Dead);
                 }
-                let payload = walk.read(location.offset + HEADER_BYTES as u64, u64::from(entry.length));
-                match payload.map(|payload| Chunk::verify(entry.cid, payload)) {
-                    Ok(Ok(chunk)) => LogRecord::Chunk(entry, chunk.into_bytes()),
+                let payload = walk.read(location.offset + HEADER_BYTES as u64, payload_bytes.into());
+                match payload.map(|payload| Chunk::unpack(entry, payload)) {
+                    Ok(Ok(chunk)) => LogRecord::compressing(chunk),
                     Ok(Err(_)) | Err(_) => return Ok(RecordStatus::Damaged),
                 }
             }
@@ -257,8 +257,7 @@ impl Compactor {
     fn rescue_chunk(&self, hash: &Multihash, location: LogLocation) -> Result<(), StoreError> {
         match self.shared.read(hash, BlockingMode::Blocking)? {
             ChunkRead::Found(chunk) => {
-                let Some(entry) = self.shared.lookup(hash)? else { return Ok(()) };
-                (self.submit)(WriteRequest::Relocate(vec![(location, LogRecord::Chunk(entry, chunk.into_bytes()))]))
+                (self.submit)(WriteRequest::Relocate(vec![(location, LogRecord::compressing(chunk))]))
             }
             ChunkRead::Missing => Ok(()),
             ChunkRead::Damaged(indexed) => {

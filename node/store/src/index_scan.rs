@@ -50,6 +50,7 @@ impl IndexTotals {
         self.sum ^= other.sum;
         self.counters.chunks += other.counters.chunks;
         self.counters.payload_bytes += other.counters.payload_bytes;
+        self.counters.saved_bytes += other.counters.saved_bytes;
         other.live.iter().for_each(|(segment, bytes)| *self.live.entry(*segment).or_default() += bytes);
         self.lost.extend(other.lost);
         self.lost_values.extend(other.lost_values);
@@ -116,8 +117,8 @@ fn scan_chunks(
             return Err(StoreError::Index("an entry is stored under the wrong key".into()));
         }
         totals.sum ^= fingerprint;
-        if totals.count_live(segments, indexed.location, stored_bytes(&indexed.entry)) {
-            totals.counters.add(&indexed.entry);
+        if totals.count_live(segments, indexed.location, stored_bytes(indexed.payload_bytes)) {
+            totals.counters.add(indexed.into());
         } else {
             totals.lost.push(indexed.entry);
         }

@@ -6,10 +6,10 @@
 use std::{io, ops::RangeBounds, sync::Arc};
 
 use bytes::Bytes;
-use p2p_protocol::{Chunk, Key};
+use p2p_protocol::Key;
 
 use super::{
-    PutOutcome, PutTarget, Store, StoreError,
+    Store, StoreError,
     writer::{WriteReply, WriteRequest},
 };
 
@@ -50,7 +50,7 @@ pub struct TableChange {
 
 impl TableChange {
     /// Fails with [`StoreError::Io`] (`InvalidInput`) if a size limit is exceeded.
-    fn check(&self) -> Result<(), StoreError> {
+    pub(super) fn check(&self) -> Result<(), StoreError> {
         let long = |edit: &TableEdit| match edit {
             TableEdit::Set(value) | TableEdit::Merge(_, value) => value.len() > MAX_TABLE_VALUE_BYTES,
             TableEdit::Remove => false,
@@ -81,30 +81,6 @@ impl Store {
     /// Returns this store's key table.
     pub fn key_table(&self) -> KeyTable {
         KeyTable { store: self.clone() }
-    }
-
-    /// Like [`Store::put`], but on success also applies `change` in the same commit. The flag is as for
-    /// [`KeyTable::commit`]; the chunk is stored either way.
-    ///
-    /// `missing` means that the caller's own lookup found no copy, which saves a lookup here. A copy that exists
-    /// nevertheless is verified after the commit.
-    pub async fn put_with(
-        &self,
-        chunk: Chunk,
-        change: TableChange,
-        missing: bool,
-        target: PutTarget,
-    ) -> Result<(PutOutcome, bool), StoreError> {
-        change.check()?;
-        if !missing {
-            self.verify_before_put(&chunk.cid().hash).await?;
-        }
-        let (put, applied) = self.submit_put(chunk.clone(), Some((change, target))).await?;
-        if missing && put == PutOutcome::Existing {
-            let (put, _) = Box::pin(self.put_with(chunk, TableChange::default(), false, target)).await?;
-            return Ok((put, applied));
-        }
-        Ok((put, applied))
     }
 }
 

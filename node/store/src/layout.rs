@@ -14,8 +14,8 @@ use super::{
 };
 
 /// The newest format. Each format has a fixture in `tests/fixtures`.
-pub const FORMAT: u32 = 3;
-/// The format of a new or converted directory, until [`Store::raise_format`].
+pub const FORMAT: u32 = 4;
+/// The format of a new or converted directory, until it gets a record that older programs would misread.
 pub(super) const BASE_FORMAT: u32 = 2;
 /// Content of the `format` file during conversion. It is not a number, so versions that cannot finish the conversion
 /// refuse the directory.
@@ -28,6 +28,7 @@ pub(super) struct StoreLayout {
     pub(super) segments: PathBuf,
     /// Whether any part of the directory had format 1 when it was opened.
     pub(super) is_format_1: bool,
+    is_raised: bool,
     lock: File,
 }
 
@@ -55,7 +56,8 @@ impl StoreLayout {
             Err(TryLockError::Error(error)) => return Err(io_error("locking", &lock_path, error)),
         }
         let is_format_1 = read_format(root)? == 1;
-        let layout = Self { root: root.to_owned(), segments: root.join("segments"), is_format_1, lock };
+        let layout =
+            Self { root: root.to_owned(), segments: root.join("segments"), is_format_1, is_raised: false, lock };
         match layout.prepare() {
             // An unwritable disk can still serve reads.
             Err(error) if is_disk_fault(&error) && layout.segments.is_dir() => {
@@ -74,6 +76,15 @@ impl StoreLayout {
     /// Records that the conversion is complete.
     pub(super) fn mark_converted(&self) -> Result<(), StoreError> {
         replace(&self.root, "format", &format!("{BASE_FORMAT}\n"))
+    }
+
+    /// As [`Store::raise_format`], for the writer's thread.
+    pub(super) fn raise_format(&mut self) -> Result<(), StoreError> {
+        if !self.is_raised {
+            write_newest_format(&self.root)?;
+            self.is_raised = true;
+        }
+        Ok(())
     }
 
     fn prepare(&self) -> Result<(), StoreError> {
@@ -100,10 +111,7 @@ impl Store {
         let raise = || async {
             let root = root.clone();
             let written = tokio::task::spawn_blocking(move || write_newest_format(&root)).await;
-            written.map_err(|_| StoreError::Closed)?.map_err(|error| match WriteFault::from_store_error(&error) {
-                Some(fault) => fault.to_error(0),
-                None => error,
-            })
+            written.map_err(|_| StoreError::Closed)?
         };
         raised.get_or_try_init(raise).await.copied()
     }
@@ -117,7 +125,12 @@ fn write_newest_format(root: &Path) -> Result<(), StoreError> {
         file.write_all(text.as_bytes())?;
         file.sync_all()
     };
-    overwrite().or_else(|_| replace(root, "format", &text))
+    overwrite().or_else(|_| replace(root, "format", &text)).map_err(|error| {
+        match WriteFault::from_store_error(&error) {
+            Some(fault) => fault.to_error(0),
+            None => error,
+        }
+    })
 }
 
 /// Returns whether a disk fault caused `error`.

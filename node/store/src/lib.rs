@@ -22,6 +22,7 @@ mod log;
 mod memory;
 mod opening;
 mod prefix_scan;
+mod put;
 mod range_read;
 mod read;
 mod read_only;
@@ -82,6 +83,7 @@ pub use self::{
     },
     layout::FORMAT,
     memory::StoreImage,
+    put::ChunkPut,
     scrub::{ScrubCursor, ScrubStep},
     shared::StoreTimings,
     usage::{BoundedRead, OUTBOX_BYTES, PutOutcome, PutTarget, RemovedChunks, StoreUsage, space_needed},
@@ -227,47 +229,6 @@ impl Store {
         Ok(Self { inner: Arc::new(StoreInner { shared, writer }) })
     }
 
-    /// Stores a chunk durably. An existing copy is verified, and rewritten as [`PutOutcome::New`] if damaged.
-    /// Concurrent puts complete in any order. Waits while the queue is full. A cancelled put may still store the chunk.
-    /// [`StoreError::NoSpace`] does not affect other puts.
-    pub async fn put(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
-        self.verify_before_put(&chunk.cid().hash).await?;
-        self.submit_put(chunk, None).await.map(|(put, _)| put)
-    }
-
-    /// Quarantines a damaged copy, which the writer would otherwise acknowledge as existing.
-    async fn verify_before_put(&self, hash: &Multihash) -> Result<(), StoreError> {
-        match self.verify(hash).await {
-            // The writer rebuilds the index first, if the disk has space for it.
-            Err(StoreError::Index(_) | StoreError::NoSpace { .. }) => {
-                self.submit(WriteRequest::Recover, 0).await?;
-                self.verify(hash).await.map(drop)
-            }
-            // An unreadable copy fails the put, because it cannot be acknowledged as intact.
-            verified => verified.map(drop),
-        }
-    }
-
-    async fn submit_put(
-        &self,
-        chunk: Chunk,
-        change: Option<(TableChange, PutTarget)>,
-    ) -> Result<(PutOutcome, bool), StoreError> {
-        let bytes = chunk.to_ref().length;
-        let request = match change {
-            None => WriteRequest::Put(chunk),
-            Some((change, target)) => WriteRequest::PutWith(chunk, change, target),
-        };
-        match self.submit(request, bytes).await? {
-            WriteReply::Put(put) => Ok((put, false)),
-            WriteReply::PutWith(put, changed) => Ok((put, changed)),
-            // `StoreWriter::plan` never returns these replies for a put.
-            WriteReply::Done | WriteReply::Removed(_) | WriteReply::Table(_) => {
-                unreachable!("unexpected reply to a put")
-            }
-        }
-    }
-
     /// Looks a chunk up in the index without reading it. The CID has the codec with which it was first stored.
     pub fn lookup(&self, hash: &Multihash) -> Result<Option<ChunkRef>, StoreError> {
         self.handle_error(self.inner.shared.lookup(hash))
@@ -279,11 +240,19 @@ impl Store {
     }
 
     /// Like [`get`](Self::get), but returns only the length of a chunk over `max_bytes`. Saves a second lookup of small
-    /// chunks for callers that reserve memory before reading.
-    pub async fn get_bounded(&self, hash: &Multihash, max_bytes: u32) -> Result<Option<BoundedRead>, StoreError> {
+    /// chunks for callers that reserve memory before reading. One that `takes_frames` gets a compressed chunk as it is.
+    pub async fn get_bounded(
+        &self,
+        hash: &Multihash,
+        max_bytes: u32,
+        takes_frames: bool,
+    ) -> Result<Option<BoundedRead>, StoreError> {
         let within = move |shared: &StoreState, hash: &Multihash, wait: BlockingMode| {
             shared.read_with(hash, |indexed| match indexed.entry.length {
                 length if length > max_bytes => Ok(Some(BoundedRead::TooLarge(length))),
+                _ if takes_frames && indexed.is_compressed() => {
+                    Ok(shared.read_frame(indexed, wait)?.map(BoundedRead::Frame))
+                }
                 _ => Ok(shared.read_verified(indexed, wait)?.map(BoundedRead::Chunk)),
             })
         };
@@ -365,6 +334,12 @@ impl Store {
     pub fn scan(&self, after: Option<Key>, limit: usize) -> Result<Vec<ChunkRef>, StoreError> {
         let found = self.with_index(|table| table.chunks(after, limit));
         Ok(found?.into_iter().map(|(_, indexed)| indexed.entry).collect())
+    }
+
+    /// Like [`scan`](Self::scan), but returns each chunk's key and its bytes after compression.
+    pub fn scan_disk_bytes(&self, after: Option<Key>, limit: usize) -> Result<Vec<(Key, u32)>, StoreError> {
+        let found = self.with_index(|table| table.chunks(after, limit));
+        Ok(found?.into_iter().map(|(key, indexed)| (key, indexed.payload_bytes)).collect())
     }
 
     /// Returns up to `limit` damaged chunks not yet replaced, in key order, strictly after `after`.
@@ -549,20 +524,30 @@ impl Store {
 
     async fn submit(&self, request: WriteRequest, payload_bytes: u32) -> WriteResult {
         let (reply, answer) = oneshot::channel();
+        self.enqueue(vec![WriteOp { request, reply, permit: None }], payload_bytes.into()).await?;
+        answer.await.map_err(|_| StoreError::Closed)?
+    }
+
+    /// Hands `operations` to the writer as soon as its queue has room for all of them.
+    async fn enqueue(&self, mut operations: Vec<WriteOp>, payload_bytes: u64) -> Result<(), StoreError> {
         match &self.inner.writer {
             WriterAccess::Inline(writer) => {
                 let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
-                let Some(writer) = writer.as_mut() else { return Err(StoreError::Closed) };
-                writer.commit(vec![WriteOp { request, reply, permit: None }]);
+                writer.as_mut().ok_or(StoreError::Closed)?.commit(operations);
             }
             WriterAccess::Thread { sender, queue, .. } => {
-                let share = payload_bytes.saturating_add(OPERATION_BYTES).min(QUEUE_BYTES);
+                let bytes = payload_bytes + u64::from(OPERATION_BYTES) * operations.len() as u64;
+                let share = bytes.min(QUEUE_BYTES.into()) as u32;
                 let permit = Arc::clone(queue).acquire_many_owned(share).await.map_err(|_| StoreError::Closed)?;
-                let operation = WriteOp { request, reply, permit: Some(permit) };
-                sender.send(operation).map_err(|_| StoreError::Closed)?;
+                if let Some(last) = operations.last_mut() {
+                    last.permit = Some(permit);
+                }
+                for operation in operations {
+                    sender.send(operation).map_err(|_| StoreError::Closed)?;
+                }
             }
         }
-        answer.await.map_err(|_| StoreError::Closed)?
+        Ok(())
     }
 
     /// Runs `work` on the index.

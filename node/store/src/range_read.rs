@@ -1,5 +1,5 @@
 //! Verified reads of a byte range of a chunk. The first read verifies the whole chunk and caches its [`Outboard`], so
-//! that later random reads cost only about the bytes requested.
+//! that later random reads cost only about the bytes requested. A compressed chunk is always unpacked whole.
 
 use std::{
     collections::HashMap,
@@ -77,6 +77,10 @@ impl Store {
     pub async fn peek(&self, hash: &Multihash, max_bytes: usize) -> Result<Option<Bytes>, StoreError> {
         let start = move |shared: &StoreState, hash: &Multihash, mode| {
             shared.read_with(hash, |indexed| {
+                if indexed.is_compressed() {
+                    let chunk = shared.read_verified(indexed, mode)?;
+                    return Ok(chunk.map(|chunk| chunk.bytes().slice(..max_bytes.min(chunk.len()))));
+                }
                 Ok(Some(shared.source.payload(
                     indexed.location,
                     0..max_bytes.min(indexed.entry.length as usize),
@@ -100,6 +104,9 @@ impl StoreState {
         self.read_with(hash, |indexed| {
             if u64::from(indexed.entry.length) != length {
                 return Ok(Some(None));
+            }
+            if indexed.is_compressed() {
+                return Ok(self.read_verified(indexed, mode)?.map(|chunk| Some(chunk.bytes().slice(range.clone()))));
             }
             if let Some(outboard) = &cached {
                 let around = outboard.align_range(range);

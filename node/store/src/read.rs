@@ -36,6 +36,16 @@ pub(super) enum BlockingMode {
     NonBlocking,
 }
 
+impl BlockingMode {
+    /// Fails with `WouldBlock` if so many `bytes` take too long for this mode.
+    pub(super) fn allow(self, bytes: usize) -> io::Result<()> {
+        match self {
+            Self::NonBlocking if bytes > MAX_INLINE_READ_BYTES => Err(io::ErrorKind::WouldBlock.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
 /// Where payloads are read from.
 #[derive(Debug)]
 pub(super) enum PayloadSource {
@@ -63,19 +73,7 @@ impl PayloadSource {
                 let payload = payloads.get(&location.offset).ok_or(io::ErrorKind::NotFound)?;
                 Ok(payload.slice(range))
             }
-            Self::Disk(segments) => {
-                if mode == BlockingMode::NonBlocking && range.len() > MAX_INLINE_READ_BYTES {
-                    return Err(io::ErrorKind::WouldBlock.into());
-                }
-                let file = segments.file(location.segment, mode)?;
-                let mut bytes = Buffer::new(range.len());
-                let offset = location.offset + (HEADER_BYTES + range.start) as u64;
-                match mode {
-                    BlockingMode::Blocking => file.read_at(&mut bytes, offset)?,
-                    BlockingMode::NonBlocking => file.read_cached(&mut bytes, offset)?,
-                }
-                Ok(bytes.freeze())
-            }
+            Self::Disk(segments) => segments.read(location, HEADER_BYTES + range.start..HEADER_BYTES + range.end, mode),
         }
     }
 
@@ -130,6 +128,19 @@ impl SegmentFileCache {
             quarantine: quarantine.to_owned(),
             open: Mutex::default(),
         }
+    }
+
+    /// Reads `range` of the record at `location`, counted from the start of its header.
+    pub(super) fn read(&self, location: LogLocation, range: Range<usize>, mode: BlockingMode) -> io::Result<Bytes> {
+        mode.allow(range.len())?;
+        let file = self.file(location.segment, mode)?;
+        let mut bytes = Buffer::new(range.len());
+        let offset = location.offset + range.start as u64;
+        match mode {
+            BlockingMode::Blocking => file.read_at(&mut bytes, offset)?,
+            BlockingMode::NonBlocking => file.read_cached(&mut bytes, offset)?,
+        }
+        Ok(bytes.freeze())
     }
 
     fn file(&self, number: u32, mode: BlockingMode) -> io::Result<Arc<dyn DiskFile>> {

@@ -4,7 +4,7 @@
 //! written. Crafted payload bytes can therefore never be mistaken for a record.
 
 use bytes::Bytes;
-use p2p_protocol::{ChunkRef, Cid, Codec, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
+use p2p_protocol::{Chunk, ChunkRef, Cid, Codec, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
 
 /// Size of the header prefix common to all record kinds. It is enough to verify and skip any record.
 pub(super) const COMMON_BYTES: usize = 24;
@@ -22,6 +22,8 @@ pub(super) const MAX_VALUE_BYTES: usize = 64 * 1024;
 const SUM_AT: usize = 16;
 /// Offset of the origin in a chunk deletion's header.
 const ORIGIN_AT: usize = 66;
+/// Offset of the checksum of frame and hash in a compressed chunk's header.
+const FRAME_SUM_AT: usize = 72;
 
 /// Start of every record. The first and last bytes are not ASCII, so text never matches.
 pub(super) const MAGIC: [u8; 4] = [0xc5, b'p', b'2', 0xa9];
@@ -42,7 +44,7 @@ pub(super) enum DeletionReason {
 /// A record of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum LogRecord {
-    /// A chunk.
+    /// A chunk and its payload, which is compressed if it is shorter than the chunk.
     Chunk(ChunkRef, Bytes),
     /// Deletion of a chunk.
     Deletion(ChunkRef, DeletionReason, DeletionOrigin),
@@ -59,8 +61,8 @@ pub(super) type DeletionOrigin = Option<u32>;
 /// A decoded record header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RecordHeader {
-    /// A chunk; the body is its payload.
-    Chunk(ChunkRef),
+    /// A chunk, and the length of its payload, which is the body.
+    Chunk(ChunkRef, u32),
     /// See [`LogRecord::Deletion`].
     Deletion(ChunkRef, DeletionReason, DeletionOrigin),
     /// A value; the body is key and value.
@@ -103,7 +105,7 @@ impl RecordHeader {
     /// Returns the body length.
     pub(super) fn body_bytes(&self) -> u64 {
         match self {
-            Self::Chunk(entry) => u64::from(entry.length),
+            Self::Chunk(_, payload) => u64::from(*payload),
             Self::Value { key, value, .. } => (key + value) as u64,
             Self::Unset { key, .. } => *key as u64,
             Self::Unknown { body, .. } => u64::from(*body),
@@ -151,7 +153,8 @@ impl RecordHeader {
         let entry = decode_entry(header)?;
         let origin = decode_origin(header, ORIGIN_AT)?;
         match (header[4], header[25], body) {
-            (1, 0, body) if body == entry.length => Some(Self::Chunk(entry)),
+            (1, 0, body) if body == entry.length => Some(Self::Chunk(entry, body)),
+            (1, 1, body) if body < entry.length => Some(Self::Chunk(entry, body)),
             (2, 0, 0) => Some(Self::Deletion(entry, DeletionReason::Removed, origin)),
             (2, 1, 0) => Some(Self::Deletion(entry, DeletionReason::Damaged, origin)),
             _ => None,
@@ -160,6 +163,15 @@ impl RecordHeader {
 }
 
 impl LogRecord {
+    /// Returns the record of a chunk that is being copied, which compresses one of an earlier format. Blocks.
+    pub(super) fn compressing(chunk: Chunk) -> Self {
+        Self::Chunk(chunk.to_ref(), chunk.compressed().payload().clone())
+    }
+
+    pub(super) fn is_compressed(&self) -> bool {
+        matches!(self, Self::Chunk(entry, payload) if payload.len() < entry.length as usize)
+    }
+
     /// Returns the length of header plus body.
     pub(super) fn total_bytes(&self) -> u64 {
         match self {
@@ -174,7 +186,7 @@ impl LogRecord {
     pub(super) fn encode_header(&self, salt: SegmentSalt, offset: u64, out: &mut Vec<u8>) {
         let start = out.len();
         let (kind, length, body) = match self {
-            Self::Chunk(entry, _) => (1, HEADER_BYTES, entry.length),
+            Self::Chunk(_, payload) => (1, HEADER_BYTES, payload.len() as u32),
             Self::Deletion(..) => (2, HEADER_BYTES, 0),
             // The lengths were checked against `MAX_KEY_BYTES` and `MAX_VALUE_BYTES` on entry.
             Self::Value(key, value) => (3, VALUE_HEADER_BYTES, (key.len() + value.len()) as u32),
@@ -187,6 +199,11 @@ impl LogRecord {
         // Four bytes are reserved, and eight hold the checksum.
         out.extend_from_slice(&[0; 12]);
         match self {
+            Self::Chunk(entry, frame) if self.is_compressed() => {
+                encode_entry(entry, 1, out);
+                out.resize(start + FRAME_SUM_AT, 0);
+                out.extend_from_slice(&frame_checksum(entry, frame));
+            }
             Self::Chunk(entry, _) => encode_entry(entry, 0, out),
             Self::Deletion(entry, cause, origin) => {
                 let reason = match cause {
@@ -225,6 +242,17 @@ impl LogRecord {
     }
 }
 
+fn frame_checksum(entry: &ChunkRef, frame: &[u8]) -> [u8; 8] {
+    // The hash comes last, because BLAKE3 is faster on aligned input.
+    body_checksum(frame, &entry.cid.hash.digest)
+}
+
+/// Returns the frame of a compressed chunk's whole `record`, if that is the one which was written for `entry`.
+pub(super) fn intact_frame(entry: &ChunkRef, record: &Bytes) -> Option<Bytes> {
+    let frame = record.get(HEADER_BYTES..)?;
+    (array(record, FRAME_SUM_AT)? == frame_checksum(entry, frame)).then(|| record.slice_ref(frame))
+}
+
 /// Returns the first eight bytes of BLAKE3 over the key and value.
 pub(super) fn body_checksum(key: &[u8], value: &[u8]) -> [u8; 8] {
     first_eight(blake3::Hasher::new().update(key).update(value))
@@ -243,9 +271,9 @@ pub(super) fn first_eight(hasher: &blake3::Hasher) -> [u8; 8] {
     out
 }
 
-fn encode_entry(entry: &ChunkRef, reason: u8, out: &mut Vec<u8>) {
+fn encode_entry(entry: &ChunkRef, variant: u8, out: &mut Vec<u8>) {
     let ChunkRef { cid, length } = entry;
-    out.extend_from_slice(&[cid.codec.code(), reason, 0, 0]);
+    out.extend_from_slice(&[cid.codec.code(), variant, 0, 0]);
     out.extend_from_slice(&length.to_be_bytes());
     out.extend_from_slice(&cid.hash.to_bytes());
 }

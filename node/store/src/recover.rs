@@ -264,11 +264,11 @@ fn rescue_lost(old: &IndexTable, table: &IndexTable, log: &mut SegmentLog) -> Re
                 continue;
             }
             let entry = indexed.entry;
-            let recorded = matches!(lost.read_header(indexed.location), Some(RecordHeader::Chunk(found)) if found.cid == entry.cid);
-            let payload = lost.read_bytes(indexed.location, HEADER_BYTES as u64, u64::from(entry.length));
-            match payload.and_then(|payload| Chunk::verify(entry.cid, payload).ok()) {
+            let recorded = matches!(lost.read_header(indexed.location), Some(RecordHeader::Chunk(found, _)) if found.cid == entry.cid);
+            let payload = lost.read_bytes(indexed.location, HEADER_BYTES as u64, indexed.payload_bytes.into());
+            match payload.and_then(|payload| Chunk::unpack(entry, payload).ok()) {
                 Some(_) if recorded => {}
-                Some(chunk) => drop(lost.add(LogRecord::Chunk(entry, chunk.into_bytes()))?),
+                Some(chunk) => drop(lost.add(LogRecord::Chunk(entry, chunk.payload().clone()))?),
                 None => lost.mark_damaged(entry)?,
             }
         }
@@ -393,7 +393,9 @@ impl<'a> RescueWriter<'a> {
         let mut changes = IndexChangeSet::replay(self.table);
         for (number, record) in records.iter().enumerate() {
             match record {
-                LogRecord::Chunk(entry, _) => changes.put_chunk(entry.key(), *entry, RecordRef::Batch(number))?,
+                LogRecord::Chunk(entry, payload) => {
+                    changes.put_chunk(entry.key(), *entry, payload.len() as u32, RecordRef::Batch(number))?
+                }
                 LogRecord::Deletion(entry, ..) => {
                     changes.drop_chunk(entry.key(), Some(*entry))?;
                 }

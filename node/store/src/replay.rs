@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use bytes::Bytes;
+use p2p_protocol::Chunk;
+
 use super::{
     change_set::{IndexChangeSet, RecordRef},
     disk::DiskFile,
@@ -127,15 +130,15 @@ impl SegmentReplay<'_> {
         let body =
             |from: u64| walk.read(offset + from, head.body_bytes()).map_err(|e| io_error("reading", self.path, e));
         match head {
-            RecordHeader::Chunk(entry) => {
+            RecordHeader::Chunk(entry, payload_bytes) => {
                 if self.verify {
-                    let payload = body(HEADER_BYTES as u64)?;
-                    if entry.cid.hash.code.digest(&payload) != entry.cid.hash.digest {
+                    let payload = Bytes::from(body(HEADER_BYTES as u64)?);
+                    if Chunk::unpack(entry, payload.clone()).is_err() {
                         // An erased payload is not damage: a later record removed or moved the chunk.
                         return Ok(is_erased(&payload));
                     }
                 }
-                changes.put_chunk(entry.key(), entry, RecordRef::Log(location))?;
+                changes.put_chunk(entry.key(), entry, payload_bytes, RecordRef::Log(location))?;
             }
             RecordHeader::Deletion(entry, reason, _) => {
                 changes.drop_chunk(entry.key(), (reason == DeletionReason::Damaged).then_some(entry))?;

@@ -4,11 +4,11 @@
 //! A chunk that compaction moves before the pass reaches it is verified by the compaction, and may be read twice.
 //! Locations only increase, so no chunk can move behind the cursor.
 //!
-//! The pass also overwrites removed chunks (`erase.rs`).
+//! The pass also overwrites removed chunks (`erase.rs`), and compresses those that an earlier format has stored plain.
 
 use std::{io, ops::Range, path::Path, sync::Arc};
 
-use p2p_protocol::{ChunkRef, Key, Multihash};
+use p2p_protocol::{Chunk, ChunkRef, Key, Multihash, compression::compress};
 use tokio::task;
 
 use super::{
@@ -16,13 +16,16 @@ use super::{
     disk::Disk,
     erase::{Eraser, is_erased},
     log::io_error,
-    record::{HEADER_BYTES, RecordHeader, array},
+    record::{HEADER_BYTES, LogRecord, RecordHeader, array},
     segment::{self, LogLocation, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentItem, SegmentReader},
     shared::{StoreState, StoreVolume},
+    writer::WriteRequest,
 };
 
 /// Maximum records per step: about 0.1 s of small records.
 const STEP_RECORDS: usize = 16 * 1024;
+/// Compressed records per commit.
+const MOVED_RECORDS: usize = 256;
 /// Index entries per page when searching for the chunks of an unreadable range.
 const PAGE: usize = 1024;
 
@@ -61,7 +64,7 @@ pub struct ScrubStep {
     pub next: Option<ScrubCursor>,
     /// Number of chunks verified.
     pub chunks: u64,
-    /// Payload bytes verified.
+    /// Their plain bytes.
     pub bytes: u64,
     /// Damaged chunks, which have been quarantined, logged and removed.
     pub damaged: Vec<ChunkRef>,
@@ -75,6 +78,8 @@ struct ScrubFindings {
     pass: ScrubStep,
     /// Chunks that failed verification. They may only have moved.
     suspects: Vec<ChunkRef>,
+    /// The compressed records that can replace plain ones.
+    compressed: Vec<(LogLocation, LogRecord)>,
 }
 
 impl Store {
@@ -101,7 +106,16 @@ impl Store {
             WriterAccess::Inline(_) => step(),
             WriterAccess::Thread { .. } => task::spawn_blocking(step).await.map_err(|_| StoreError::Closed)?,
         };
-        let ScrubFindings { mut pass, suspects } = self.handle_error(found)?;
+        let ScrubFindings { mut pass, suspects, compressed } = self.handle_error(found)?;
+        for records in compressed.chunks(MOVED_RECORDS) {
+            // The plain records take their room until compaction frees it.
+            let needed: u64 = records.iter().map(|(_, record)| record.total_bytes()).sum();
+            if needed < self.inner.shared.free_on_disk()
+                && let Err(error) = self.submit(WriteRequest::Relocate(records.to_vec()), 0).await
+            {
+                tracing::debug!(%error, "chunks stay uncompressed until the next pass");
+            }
+        }
         for entry in suspects {
             // `get` reads the chunk again and quarantines it if it is still bad.
             let hash = entry.cid.hash;
@@ -205,7 +219,9 @@ impl ScrubReader<'_> {
     ) -> Result<Option<u64>, StoreError> {
         for _ in 0..STEP_RECORDS {
             match walk.next_item().map_err(|error| io_error("reading", path, error))? {
-                SegmentItem::Record { offset, header: RecordHeader::Chunk(entry) } => {
+                SegmentItem::Record { offset, header: RecordHeader::Chunk(entry, payload_bytes) } => {
+                    // The length was bounded when the header was decoded.
+                    self.payload.resize(payload_bytes as usize, 0);
                     self.scrub_chunk(walk, LogLocation { segment: number, offset }, entry, eraser)?;
                 }
                 SegmentItem::Record { .. } => {}
@@ -232,12 +248,10 @@ impl ScrubReader<'_> {
         eraser: &mut Eraser<'_>,
     ) -> Result<(), StoreError> {
         let indexed = self.shared.with_index(|table| table.chunk(&entry.key()))?;
-        // The length was bounded when the header was decoded.
-        self.payload.resize(entry.length as usize, 0);
         let at = location.offset + HEADER_BYTES as u64;
         let read = walk.read_into(at, &mut self.payload);
         let Some(indexed) = indexed.filter(|indexed| indexed.location == location) else {
-            self.dead_bytes += u64::from(entry.length);
+            self.dead_bytes += self.payload.len() as u64;
             // An unreadable payload is overwritten too, if possible.
             if read.is_err() || !is_erased(&self.payload) {
                 self.found.pass.erased += eraser.erase(at, self.payload.len());
@@ -247,8 +261,16 @@ impl ScrubReader<'_> {
         let Multihash { code, digest } = indexed.entry.cid.hash;
         self.found.pass.chunks += 1;
         self.found.pass.bytes += u64::from(entry.length);
-        if read.is_err() || code.digest(&self.payload) != digest {
+        let is_intact = match indexed.is_compressed() {
+            true => Chunk::unpack(indexed.entry, self.payload.clone()).is_ok(),
+            false => code.digest(&self.payload) == digest,
+        };
+        if read.is_err() || !is_intact {
             self.found.suspects.push(indexed.entry);
+        } else if !indexed.is_compressed()
+            && let Some(frame) = compress(&self.payload)
+        {
+            self.found.compressed.push((location, LogRecord::Chunk(indexed.entry, frame.into())));
         }
         Ok(())
     }

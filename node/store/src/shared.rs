@@ -22,6 +22,7 @@ use super::{
     index::table::{IndexTable, IndexedChunk, IndexedValue},
     range_read::OutboardCache,
     read::{BlockingMode, PayloadSource},
+    record::{HEADER_BYTES, intact_frame},
     segment::is_unreadable,
     usage::is_full,
     writer::map_full_disk,
@@ -199,8 +200,23 @@ impl StoreState {
 
     /// Reads the chunk at its indexed location. Returns `None` if it fails its hash.
     pub(super) fn read_verified(&self, indexed: &IndexedChunk, mode: BlockingMode) -> io::Result<Option<Chunk>> {
-        let bytes = self.source.payload(indexed.location, 0..indexed.entry.length as usize, mode)?;
-        Ok(Chunk::verify(indexed.entry.cid, bytes).ok())
+        if indexed.is_compressed() {
+            mode.allow(indexed.entry.length as usize)?;
+        }
+        let payload = self.source.payload(indexed.location, 0..indexed.payload_bytes as usize, mode)?;
+        Ok(Chunk::unpack(indexed.entry, payload).ok())
+    }
+
+    /// Reads the frame of a compressed chunk. Its checksum spares unpacking it.
+    pub(super) fn read_frame(&self, indexed: &IndexedChunk, mode: BlockingMode) -> io::Result<Option<Bytes>> {
+        if let PayloadSource::Disk(segments) = &self.source {
+            let record = segments.read(indexed.location, 0..HEADER_BYTES + indexed.payload_bytes as usize, mode);
+            if let Some(frame) = record.ok().and_then(|record| intact_frame(&indexed.entry, &record)) {
+                return Ok(Some(frame));
+            }
+        }
+        // Only the header may be damaged.
+        Ok(self.read_verified(indexed, mode)?.map(|chunk| chunk.payload().clone()))
     }
 
     /// Calls `read` on the chunk's location, retrying if it has moved. `read` returns `None` for wrong bytes.
@@ -264,7 +280,7 @@ impl StoreState {
     /// Logs a damaged chunk and keeps a copy of its record for inspection. Blocks.
     pub(super) fn quarantine(&self, indexed: &IndexedChunk) {
         let cid = indexed.entry.cid;
-        let kept = self.source.quarantine(&cid.to_string(), indexed.location, indexed.entry.length);
+        let kept = self.source.quarantine(&cid.to_string(), indexed.location, indexed.payload_bytes);
         let kept = kept.map_or_else(|| "nowhere".to_owned(), |path| path.display().to_string());
         tracing::warn!(%cid, segment = indexed.location.segment, offset = indexed.location.offset, quarantine = %kept, "a chunk is damaged and was quarantined; it will be fetched again");
     }
@@ -298,6 +314,13 @@ impl StoreState {
         let free_bytes = under_capacity.min(on_disk);
         let full = is_full(self.full.load(Ordering::Relaxed), counters.used_bytes(), free_bytes);
         self.full.store(full, Ordering::Relaxed);
-        StoreUsage { full, chunks: counters.chunks, bytes: counters.payload_bytes, capacity_bytes, free_bytes }
+        StoreUsage {
+            full,
+            chunks: counters.chunks,
+            bytes: counters.payload_bytes + counters.saved_bytes,
+            disk_bytes: counters.payload_bytes,
+            capacity_bytes,
+            free_bytes,
+        }
     }
 }

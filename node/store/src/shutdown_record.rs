@@ -96,11 +96,10 @@ impl ShutdownRecord {
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&self.position.segment.to_be_bytes());
         out.extend_from_slice(&self.position.salt.0);
-        let ChunkCounters { chunks, payload_bytes } = self.counters;
-        for number in [self.position.offset, self.sum, chunks, payload_bytes] {
+        let ChunkCounters { chunks, payload_bytes, saved_bytes } = self.counters;
+        for number in [self.position.offset, self.sum, chunks, payload_bytes, saved_bytes] {
             out.extend_from_slice(&number.to_be_bytes());
         }
-        out.resize(HEADER_BYTES, 0);
         for (number, SegmentStats { length, live, deletions }) in &self.segments {
             out.extend_from_slice(&number.to_be_bytes());
             for bytes in [length, live, deletions] {
@@ -117,7 +116,7 @@ impl ShutdownRecord {
         let (fields, sum) = bytes.split_at_checked(bytes.len().checked_sub(8)?)?;
         let segments = fields.get(HEADER_BYTES..)?;
         let intact = first_eight(blake3::Hasher::new().update(fields)) == sum && fields.starts_with(&MAGIC);
-        if !intact || segments.len() % SEGMENT_BYTES != 0 || fields[60..HEADER_BYTES] != [0; 8] {
+        if !intact || segments.len() % SEGMENT_BYTES != 0 {
             return None;
         }
         let number = |at| array(fields, at).map(u64::from_be_bytes);
@@ -126,8 +125,8 @@ impl ShutdownRecord {
             salt: SegmentSalt(array(fields, 12)?),
             offset: number(28)?,
         };
-        let [sum, chunks, payload_bytes] = [36, 44, 52].map(number);
-        let counters = ChunkCounters { chunks: chunks?, payload_bytes: payload_bytes? };
+        let [sum, chunks, payload_bytes, saved_bytes] = [36, 44, 52, 60].map(number);
+        let counters = ChunkCounters { chunks: chunks?, payload_bytes: payload_bytes?, saved_bytes: saved_bytes? };
         let segment = |bytes: &[u8]| {
             let [length, live, deletions] = [4, 12, 20].map(|at| array(bytes, at).map(u64::from_be_bytes));
             let count = SegmentStats { length: length?, live: live?, deletions: deletions? };

@@ -1,6 +1,7 @@
 //! Store tests: against a model, and with damage, crashes, full disks and compaction.
 
 mod capacity;
+mod compression;
 mod crash;
 mod damage;
 mod disk;
@@ -43,6 +44,12 @@ fn chunk(seed: u64, length: usize) -> Chunk {
     let marked = length.min(8);
     bytes[..marked].copy_from_slice(&mark[8 - marked..]);
     Chunk::new(Codec::Raw, bytes).expect("test chunks are small")
+}
+
+/// Returns a chunk of twice `length` bytes whose payload has about `length`.
+fn compressed_chunk(seed: u64, length: usize) -> Chunk {
+    let bytes: Vec<u8> = chunk(seed, length).bytes().iter().flat_map(|byte| [byte >> 4, byte & 15]).collect();
+    Chunk::new(Codec::Raw, bytes).expect("test chunks are small").compressed()
 }
 
 fn directory() -> tempfile::TempDir {

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use p2p_protocol::Chunk;
 
 use super::Store;
@@ -28,6 +29,8 @@ pub enum PutTarget {
 pub enum BoundedRead {
     /// The verified chunk.
     Chunk(Chunk),
+    /// The zstd frame of a compressed chunk, as it was stored.
+    Frame(Bytes),
     /// The chunk's length in bytes, which exceeds the limit.
     TooLarge(u32),
 }
@@ -55,8 +58,10 @@ pub struct RemovedChunks {
 pub struct StoreUsage {
     /// Number of chunks.
     pub chunks: u64,
-    /// Total payload bytes.
+    /// Their plain bytes.
     pub bytes: u64,
+    /// Their bytes after compression, which the capacity bounds.
+    pub disk_bytes: u64,
     /// Maximum space for chunks.
     pub capacity_bytes: u64,
     /// Space currently available for new chunks.
@@ -80,7 +85,7 @@ impl Store {
 
     /// Returns whether the store is light, and has no more chunks than fit the smallest outbox.
     pub fn is_outbox(&self) -> bool {
-        !self.takes_copies() && self.usage().bytes <= OUTBOX_BYTES
+        !self.takes_copies() && self.usage().disk_bytes <= OUTBOX_BYTES
     }
 }
 

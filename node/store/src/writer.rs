@@ -14,12 +14,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_protocol::{Chunk, Key, Multihash};
+use p2p_protocol::{Chunk, Key, Multihash, PackedChunk};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{
     PutOutcome, RemovedChunks, StoreError, StoreTuning,
-    change_set::{IndexChangeSet, LiveDelta, RecordRef, stored_bytes},
+    change_set::{IndexChangeSet, LiveDelta, PlannedChunk, RecordRef, stored_bytes},
     disk::Disk,
     health::{DiskHealth, DiskState, WriteFault},
     index::table::{IndexTable, LogPosition, ValueInfo},
@@ -58,7 +58,7 @@ pub(super) enum WriteRequest {
     /// Store a chunk.
     Put(Chunk),
     /// Store a chunk and change the key table.
-    PutWith(Chunk, TableChange, PutTarget),
+    PutWith(PackedChunk, TableChange, PutTarget),
     /// Change the key table.
     Table(TableChange),
     /// Sync index changes made outside a commit.
@@ -90,14 +90,25 @@ pub(super) enum WriteRequest {
 
 impl WriteRequest {
     /// Returns the payload size.
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         match self {
-            Self::Put(chunk) | Self::PutWith(chunk, ..) => chunk.len() as u64,
+            Self::Put(chunk) => chunk.payload().len() as u64,
+            Self::PutWith(chunk, ..) => chunk.payload().len() as u64,
             Self::Values(values) | Self::LoggedValues(values) => {
                 let length = |(key, value): &(Bytes, Option<Bytes>)| key.len() + value.as_ref().map_or(0, Bytes::len);
                 values.iter().map(length).sum::<usize>() as u64
             }
             _ => 0,
+        }
+    }
+
+    /// Returns whether it may write a compressed record.
+    pub(super) fn is_compressed(&self) -> bool {
+        match self {
+            Self::Put(chunk) => chunk.is_compressed(),
+            Self::PutWith(chunk, ..) => chunk.payload().len() < chunk.entry().length as usize,
+            Self::Relocate(moved) => moved.iter().any(|(_, record)| record.is_compressed()),
+            _ => false,
         }
     }
 
@@ -359,7 +370,7 @@ impl StoreWriter {
     fn plan(&mut self, plan: &mut BatchPlan<'_>, request: &WriteRequest) -> WriteResult {
         match request {
             WriteRequest::Put(chunk) => {
-                return plan_put(plan, chunk, PutTarget::Copies, plan.disk_bytes).map(WriteReply::Put);
+                return plan_put(plan, &chunk.packed(), PutTarget::Copies, plan.disk_bytes).map(WriteReply::Put);
             }
             WriteRequest::PutWith(chunk, _, target) => {
                 let disk_bytes = match target {
@@ -373,11 +384,11 @@ impl StoreWriter {
                 let mut removed = RemovedChunks::default();
                 for hash in hashes {
                     let key = Key::from(hash);
-                    if let Some((entry, _)) = plan.changes.chunk(&key)? {
+                    if let Some(PlannedChunk { entry, payload_bytes, .. }) = plan.changes.chunk(&key)? {
                         plan.changes.drop_chunk(key, None)?;
                         plan.records.push(LogRecord::Deletion(entry, DeletionReason::Removed, None));
                         removed.chunks += 1;
-                        removed.bytes += stored_bytes(&entry);
+                        removed.bytes += stored_bytes(payload_bytes);
                     } else if let Some(entry) = plan.changes.damaged(&key)? {
                         // The damaged chunk no longer needs to be fetched.
                         plan.changes.drop_chunk(key, None)?;
@@ -404,7 +415,7 @@ impl StoreWriter {
             }
             WriteRequest::Damaged(hash, location) => {
                 let key = Key::from(hash);
-                if let Some((entry, RecordRef::Log(found))) = plan.changes.chunk(&key)?
+                if let Some(PlannedChunk { entry, at: RecordRef::Log(found), .. }) = plan.changes.chunk(&key)?
                     && found == *location
                 {
                     plan.changes.drop_chunk(key, Some(entry))?;
@@ -436,10 +447,11 @@ impl StoreWriter {
         match record {
             LogRecord::Chunk(entry, payload) => {
                 let key = entry.key();
-                if let Some((current, RecordRef::Log(found))) = plan.changes.chunk(&key)?
+                if let Some(PlannedChunk { entry: current, at: RecordRef::Log(found), .. }) =
+                    plan.changes.chunk(&key)?
                     && found == from
                 {
-                    plan.changes.put_chunk(key, current, RecordRef::Batch(plan.records.len()))?;
+                    plan.changes.put_chunk(key, current, payload.len() as u32, RecordRef::Batch(plan.records.len()))?;
                     plan.records.push(LogRecord::Chunk(current, payload.clone()));
                 }
             }
@@ -536,17 +548,18 @@ pub(super) fn map_full_disk(error: StoreError, needed: u64, free_bytes: u64) -> 
 
 fn plan_put(
     plan: &mut BatchPlan<'_>,
-    chunk: &Chunk,
+    chunk: &PackedChunk,
     target: PutTarget,
     disk_bytes: u64,
 ) -> Result<PutOutcome, StoreError> {
-    let key = Key::from(&chunk.cid().hash);
+    let entry = chunk.entry();
+    let key = entry.key();
     // The caller's lookup may predate another put or a removal. Only the writer sees them in order.
     if plan.changes.chunk(&key)?.is_some() {
         return Ok(PutOutcome::Existing);
     }
-    let entry = chunk.to_ref();
-    let needed = stored_bytes(&entry);
+    let payload_bytes = chunk.payload().len() as u32;
+    let needed = stored_bytes(payload_bytes);
     let no_space = |reason: &str| Err(StoreError::NoSpace { needed, reason: reason.into() });
     let limit = match (target, plan.capacity_bytes) {
         (PutTarget::Outbox, 0) => OUTBOX_BYTES,
@@ -561,7 +574,7 @@ fn plan_put(
         return no_space("the disk is nearly full");
     }
     plan.planned_bytes += needed;
-    plan.changes.put_chunk(key, entry, RecordRef::Batch(plan.records.len()))?;
-    plan.records.push(LogRecord::Chunk(entry, chunk.bytes().clone()));
+    plan.changes.put_chunk(key, entry, payload_bytes, RecordRef::Batch(plan.records.len()))?;
+    plan.records.push(LogRecord::Chunk(entry, chunk.payload().clone()));
     Ok(PutOutcome::New)
 }

@@ -17,8 +17,8 @@ use super::{
     writer::{StoreWriter, WriteOp, WriteReply, WriteRequest},
 };
 
-/// Maximum operations per batch. With 64, adding small chunks waits a third longer for the disk.
-const BATCH_OPERATIONS: usize = 256;
+/// Maximum operations per batch. A peer has no more small chunks in flight.
+const BATCH_OPERATIONS: usize = 1024;
 /// Payload bytes per batch: half of the queue, so that the other half fills during the sync.
 pub(super) const BATCH_BYTES: u64 = 16 * 1024 * 1024;
 /// How long a batch waits for the callers of the previous batch. Shorter than a sync.
@@ -82,8 +82,9 @@ impl WriterThread {
                 }
                 Err(RecvTimeoutError::Disconnected) => break None,
             };
-            let (batch, barrier) = self.gather(first, last);
+            let (mut batch, barrier) = self.gather(first, last);
             last = batch.len();
+            self.raise_format_for(&mut batch);
             self.writer.commit(batch);
             match barrier {
                 Some(operation) if matches!(operation.request, WriteRequest::Close) => break Some(operation),
@@ -115,9 +116,21 @@ impl WriterThread {
         }
     }
 
+    /// Keeps older programs out before the first compressed record, which they would take for a lost chunk. If that
+    /// fails, so do the requests that have one.
+    fn raise_format_for(&mut self, batch: &mut Vec<WriteOp>) {
+        if batch.iter().any(|operation| operation.request.is_compressed())
+            && let Err(error) = self.layout.raise_format()
+        {
+            for operation in batch.extract_if(.., |operation| operation.request.is_compressed()) {
+                let _caller_has_gone = operation.reply.send(Err(error.clone()));
+            }
+        }
+    }
+
     /// Collects a batch starting with `first`. Also returns any barrier operation, which must run after the batch.
     fn gather(&self, first: WriteOp, last: usize) -> (Vec<WriteOp>, Option<WriteOp>) {
-        let mut batch = Vec::with_capacity(BATCH_OPERATIONS);
+        let mut batch = Vec::with_capacity(last);
         let mut bytes = 0;
         let mut next = Some(first);
         let deadline = Instant::now() + LINGER;
@@ -129,7 +142,7 @@ impl WriterThread {
                     }
                     // A relocation is large and paced. It ends the batch, so that no request waits behind two.
                     WriteRequest::Relocate(_) => BATCH_BYTES,
-                    WriteRequest::Put(chunk) | WriteRequest::PutWith(chunk, ..) => chunk.len() as u64,
+                    WriteRequest::Put(_) | WriteRequest::PutWith(..) => operation.request.bytes(),
                     _ => 0,
                 };
                 batch.push(operation);

@@ -56,6 +56,24 @@ impl FileAnnotation {
     }
 }
 
+impl FileMetadata {
+    /// Makes a root that has these and all `bytes` of a small file. Returns `None` if that is too long for a chunk.
+    pub fn inline(self, bytes: Bytes, profile: &DagProfile) -> Option<(Chunk, DagLink)> {
+        let size = bytes.len() as u64;
+        let message = UnixFsData {
+            data: Some(bytes),
+            file_size: Some(size),
+            metadata: self,
+            ..UnixFsData::new(UnixFsType::File)
+        };
+        let mut node = Vec::new();
+        put_data(&mut node, &message.encode());
+        let tsize = node.len() as u64;
+        let (cid, chunk) = profile.try_chunk(Codec::DagPb, node.into())?;
+        Some((chunk, DagLink { cid, size, tsize }))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

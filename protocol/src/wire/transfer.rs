@@ -24,6 +24,8 @@ pub const MAX_WANTS: usize = 256;
 pub const MAX_HAVES: usize = 1024;
 /// Maximum number of chunks in a [`TransferMessage::Offer`].
 pub const MAX_OFFERS: usize = 256;
+/// Maximum number of chunks in a [`TransferMessage::PutAll`].
+pub const MAX_PUTS: usize = MAX_OFFERS;
 /// Maximum number of chunks in a [`TransferMessage::Renew`]: one page of the chunks that an add has sent.
 pub const MAX_RENEWALS: usize = 1024;
 /// Maximum length of the reason in a [`TransferMessage::Refused`].
@@ -33,6 +35,7 @@ const GREET: u8 = 0x02;
 const WANT: u8 = 0x10;
 const CHUNK: u8 = 0x11;
 const MISSING: u8 = 0x12;
+const COMPRESSED: u8 = 0x13;
 const HAVE: u8 = 0x20;
 const HOLDINGS: u8 = 0x21;
 const OFFER: u8 = 0x30;
@@ -46,6 +49,7 @@ const RENEWED: u8 = 0x37;
 const TAKE: u8 = 0x38;
 const GIVE_UP: u8 = 0x39;
 const PUT_IN_RESERVE: u8 = 0x3a;
+const PUT_ALL: u8 = 0x3b;
 
 /// Size of a HOLDINGS row, including three reserved bytes.
 const HELD_BYTES: usize = 8;
@@ -93,6 +97,8 @@ pub enum TransferMessage {
     Want(Vec<Multihash>),
     /// The bytes of a requested chunk.
     Chunk(Bytes),
+    /// The zstd frame of a requested chunk.
+    Compressed(Bytes),
     /// The responder does not have the chunk.
     Missing,
     /// Asks which of 1 to [`MAX_HAVES`] chunks the peer holds; answered by a single `Holdings`.
@@ -127,6 +133,9 @@ pub enum TransferMessage {
     },
     /// Like `Put`, for a chunk that a removal needs and that no machine had room for.
     PutInReserve(Cid, Bytes),
+    /// Sends 1 to [`MAX_PUTS`] chunks with their [payloads](crate::Chunk::payload); each is answered like a `Put`.
+    /// Together they unpack to at most [`MAX_CHUNK_BYTES`].
+    PutAll(Vec<(ChunkRef, Bytes)>),
     /// The frame starting at this request id was not understood, and none of it was processed.
     Unsupported,
 }
@@ -137,7 +146,8 @@ pub const fn limit(kind: u8) -> Option<u32> {
         GREETING | UNSUPPORTED => EXTENSIBLE_LIMIT as usize,
         GREET | MISSING | KEPT | SEND | NO_SPACE => 0,
         WANT => MAX_WANTS * MULTIHASH_BYTES,
-        CHUNK => MAX_CHUNK_BYTES,
+        CHUNK | COMPRESSED => MAX_CHUNK_BYTES,
+        PUT_ALL => MAX_PUTS * (OFFER_BYTES + 4) + MAX_CHUNK_BYTES,
         HAVE => MAX_HAVES * MULTIHASH_BYTES,
         HOLDINGS => MAX_HAVES * HELD_BYTES,
         OFFER => MAX_OFFERS * OFFER_BYTES,
@@ -155,17 +165,20 @@ pub const fn limit(kind: u8) -> Option<u32> {
 
 /// Returns whether a frame of `kind` carries a chunk's bytes.
 pub const fn carries_chunk(kind: u8) -> bool {
-    matches!(kind, CHUNK | PUT | PUT_IN_RESERVE)
+    matches!(kind, CHUNK | COMPRESSED | PUT | PUT_IN_RESERVE | PUT_ALL)
 }
 
 /// Returns whether the opener of a stream may send a frame of `kind` after its greeting.
 pub const fn is_request(kind: u8) -> bool {
-    matches!(kind, GREETING | GREET | WANT | HAVE | OFFER | PUT | RENEW | TAKE | GIVE_UP | PUT_IN_RESERVE)
+    matches!(kind, GREETING | GREET | WANT | HAVE | OFFER | PUT | RENEW | TAKE | GIVE_UP | PUT_IN_RESERVE | PUT_ALL)
 }
 
 /// Returns whether the acceptor of a stream may send a frame of `kind`.
 pub const fn is_response(kind: u8) -> bool {
-    matches!(kind, GREETING | CHUNK | MISSING | HOLDINGS | KEPT | SEND | NO_SPACE | REFUSED | RENEWED | UNSUPPORTED)
+    matches!(
+        kind,
+        GREETING | CHUNK | COMPRESSED | MISSING | HOLDINGS | KEPT | SEND | NO_SPACE | REFUSED | RENEWED | UNSUPPORTED
+    )
 }
 
 impl TransferMessage {
@@ -176,6 +189,7 @@ impl TransferMessage {
             Self::Greet => GREET,
             Self::Want(_) => WANT,
             Self::Chunk(_) => CHUNK,
+            Self::Compressed(_) => COMPRESSED,
             Self::Missing => MISSING,
             Self::Have(_) => HAVE,
             Self::Holdings(_) => HOLDINGS,
@@ -190,6 +204,7 @@ impl TransferMessage {
             Self::Take(..) => TAKE,
             Self::GiveUp { .. } => GIVE_UP,
             Self::PutInReserve(..) => PUT_IN_RESERVE,
+            Self::PutAll(_) => PUT_ALL,
             Self::Unsupported => UNSUPPORTED,
         }
     }
@@ -216,7 +231,16 @@ impl TransferMessage {
             Self::Want(hashes) | Self::Have(hashes) | Self::Renew(hashes) => {
                 hashes.iter().for_each(|hash| out.extend_from_slice(&hash.to_bytes()));
             }
-            Self::Chunk(bytes) => payload = bytes.clone(),
+            Self::Chunk(bytes) | Self::Compressed(bytes) => payload = bytes.clone(),
+            Self::PutAll(chunks) => {
+                for (entry, bytes) in chunks {
+                    // Only the last payload is returned.
+                    out.extend_from_slice(&payload);
+                    encode_offer(entry, out);
+                    out.put_u32(bytes.len() as u32);
+                    payload = bytes.clone();
+                }
+            }
             Self::Holdings(holdings) => holdings.iter().for_each(|held| encode_held(*held, out)),
             Self::Offer(offers) => {
                 offers.iter().for_each(|offer| encode_offer(offer, out));
@@ -257,6 +281,8 @@ impl TransferMessage {
             GREET => Self::Greet,
             WANT => Self::Want(decode_hashes(&body)?),
             CHUNK => Self::Chunk(body),
+            COMPRESSED => Self::Compressed(body),
+            PUT_ALL => decode_put_all(&body)?,
             MISSING => Self::Missing,
             HAVE => Self::Have(decode_hashes(&body)?),
             HOLDINGS => Self::Holdings(decode_holdings(&body)?),
@@ -381,6 +407,23 @@ fn decode_put(mut body: Bytes, message: fn(Cid, Bytes) -> TransferMessage) -> Re
     // The frame limit bounds the chunk's size.
     let payload = body.split_off(body.len() - rest.len());
     Ok(message(cid, payload))
+}
+
+fn decode_put_all(body: &Bytes) -> Result<TransferMessage, WireError> {
+    let mut rest = &body[..];
+    let mut chunks = Vec::new();
+    let mut unpacked_bytes = 0;
+    while !rest.is_empty() {
+        if chunks.len() == MAX_PUTS {
+            return Err(WireError::Value { field: "number of chunks", value: MAX_PUTS as u32 + 1 });
+        }
+        let entry = decode_offer(&take(&mut rest)?)?;
+        unpacked_bytes = check_length(unpacked_bytes + entry.length)?;
+        let length = u32::from_be_bytes(take(&mut rest)?);
+        let payload = rest.split_off(..length as usize).ok_or(WireError::Truncated)?;
+        chunks.push((entry, body.slice_ref(payload)));
+    }
+    if chunks.is_empty() { Err(WireError::Empty) } else { Ok(TransferMessage::PutAll(chunks)) }
 }
 
 /// Decodes a refusal reason, replacing control characters because users see it.

@@ -4,6 +4,8 @@
 pub const PREFIX_TREES: u64 = 1;
 /// Feature bit of a node that obeys a timeline's setting of copies.
 pub const COPY_SETTINGS: u64 = 2;
+/// Feature bit of a node that takes compressed chunks, and several chunks in one frame.
+pub const PACKED_CHUNKS: u64 = 4;
 
 /// The versions of a protocol that a node accepts: the newest and its predecessor, if any.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,7 +50,7 @@ impl Default for ProtocolSupport {
             transfer: VersionRange::up_to(1),
             catalogue: VersionRange::up_to(1),
             audit: VersionRange::up_to(1),
-            features: PREFIX_TREES | COPY_SETTINGS,
+            features: PREFIX_TREES | COPY_SETTINGS | PACKED_CHUNKS,
         }
     }
 }

@@ -15,9 +15,11 @@ mod input;
 mod mount;
 mod network;
 mod rclone_mount;
+mod real;
 mod syncthing;
 mod transfer;
 mod two_way;
+mod versions;
 mod writers;
 
 use std::{
@@ -61,6 +63,8 @@ enum Benchmark {
     TwoWay(two_way::TwoWayOptions),
     /// What two-way folders cost: memory, system calls, and a save's wait beside other work
     Engine(engine::EngineOptions),
+    /// Space, traffic and time for a real tree and for versions, beside restic, rsync, Syncthing and another build
+    Real(real::RealOptions),
     /// The mount of a light machine, beside `rclone mount`; needs FUSE
     Mount(mount::MountOptions),
     /// The first screen of a folder of photos, and of a large folder; one run, in Chromium
@@ -94,6 +98,7 @@ fn main() -> ExitCode {
         Benchmark::Folders(options) => folders::run(setup, &options),
         Benchmark::Engine(options) => engine::run(setup, &options),
         Benchmark::TwoWay(options) => two_way::run(setup, &options),
+        Benchmark::Real(options) => real::run(setup, &options),
         Benchmark::Mount(options) => mount::run(setup, &options),
         Benchmark::Dashboard(options) => dashboard::run(setup, &options),
         Benchmark::Compare(options) => compare::run(setup, &options),

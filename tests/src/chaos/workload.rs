@@ -60,15 +60,24 @@ pub fn add(chaos: &ChaosRun, content: u64, node: usize, name: Option<String>) {
     let seed = chaos.config.seed.wrapping_mul(1 << 32).wrapping_add(content);
     let mut rng = chaos.rng(content << 8);
     let source = chaos.scratch.join(format!("source-{content}"));
+    let write = |path: &std::path::Path, seed, length: u64| {
+        // Sabotage searches the disks for plain bytes.
+        if content.is_multiple_of(3) || chaos.config.sabotage {
+            return tree::write_random(path, seed, length);
+        }
+        // The noise keeps even a short last chunk apart from all others.
+        let bytes = [tree::seeded_text(seed, length as usize), tree::seeded_bytes(seed, 16)];
+        fs::write(path, bytes.concat()).expect("there is room for a file");
+    };
     if rng.random_range(0..4) == 0 {
         fs::create_dir_all(source.join("inside")).expect("there is room for a tree");
         for file in 0..rng.random_range(2..12_u64) {
             let folder = if file % 3 == 0 { source.join("inside") } else { source.clone() };
-            tree::write_random(&folder.join(format!("{file}")), seed ^ (file << 48), rng.random_range(0..120_000));
+            write(&folder.join(format!("{file}")), seed ^ (file << 48), rng.random_range(0..120_000));
         }
     } else {
         let length = 1000.0 * (MAX_FILE_BYTES / 1000.0).powf(rng.random_range(0.0..1.0));
-        tree::write_random(&source, seed, length as u64);
+        write(&source, seed, length as u64);
     }
     let mut args = vec!["add".to_owned(), source.to_string_lossy().into_owned()];
     if rng.random_range(0..2) == 0 {

@@ -162,7 +162,9 @@ impl Client {
 
     pub async fn cat(&self, reference: &str) -> Answer<String> {
         let pieces = self.command::<CatRequest>(json!({ "reference": reference, "offset": 0 })).await?;
-        Ok(pieces.iter().map(|piece| text(&piece.0)).collect())
+        // A character can span two pieces.
+        let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &piece.0[..]).collect();
+        Ok(text(&pieces.concat()))
     }
 
     /// Makes a link, and returns its path.

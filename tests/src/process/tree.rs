@@ -21,6 +21,40 @@ pub fn seeded_bytes(seed: u64, length: usize) -> Vec<u8> {
     bytes
 }
 
+/// Returns `length` bytes of UTF-8 that do not compress, for tests that fill a store through helpers that take text.
+pub fn incompressible_text(seed: &str, length: usize) -> String {
+    let mut random = StdRng::from_seed(blake3::hash(seed.as_bytes()).into());
+    let mut text = String::with_capacity(length);
+    while text.len() < length {
+        // Each of the 174 first bytes is as likely as the others, and as each byte that follows one.
+        let character = match random.random_range(0..174) {
+            ..128 => random.random_range('\0'..='\x7f'),
+            128..158 => random.random_range('\u{80}'..='\u{7ff}'),
+            _ => random.random_range('\u{800}'..='\u{ffff}'),
+        };
+        if text.len() + character.len_utf8() <= length {
+            text.push(character);
+        }
+    }
+    text
+}
+
+/// Returns the lines of an SQL dump that `seed` determines. They compress to about a quarter.
+pub fn seeded_text(seed: u64, length: usize) -> Vec<u8> {
+    const WORDS: [&str; 8] = ["paid", "open", "sent by post", "returned", "gift", "in stock", "reminded", "collected"];
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut text = Vec::with_capacity(length);
+    while text.len() < length {
+        let [customer, cents]: [u32; 2] = random.random();
+        let [state, note] = [customer, cents].map(|number| WORDS[number as usize % WORDS.len()]);
+        let line =
+            format!("INSERT INTO orders VALUES ({}, {customer}, {}, '{state}', '{note}');\n", text.len(), cents >> 14);
+        text.extend_from_slice(line.as_bytes());
+    }
+    text.truncate(length);
+    text
+}
+
 /// Writes a file of pseudo-random bytes, using constant memory.
 ///
 /// # Panics

@@ -61,7 +61,10 @@ fn rolling_upgrade(from: Program) {
     let mut added = Vec::new();
     let mut add_and_check = |cluster: &Cluster, index: usize| {
         let file = work.join(format!("{}", added.len()));
-        let root = cluster[index].add_random(&file, 900 + added.len() as u64, 3 * MIB);
+        let seed = 900 + added.len() as u64;
+        let content = [tree::seeded_bytes(seed, MIB as usize), tree::seeded_text(seed, 2 * MIB as usize)].concat();
+        fs::write(&file, content).expect("write file");
+        let root = cluster[index].add_best_effort(&file, &[]);
         added.push((root, file));
         for (root, file) in &added {
             cluster.nodes.iter().for_each(|node| node.assert_serves(root, file));
@@ -274,7 +277,7 @@ fn first_add_of_a_new_cluster_raises_the_format_everywhere() {
     assert!(cluster.nodes.iter().all(|node| format_of(node) == "2"));
     tree::write_random(&work.join("file"), 1, 40 << 10);
     cluster[1].add_best_effort(&work.join("file"), &["--chunker", "size-1024"]);
-    assert!(cluster.nodes.iter().all(|node| format_of(node) == "3"));
+    assert!(cluster.nodes.iter().all(|node| format_of(node) == "4"));
 }
 
 #[test]
@@ -288,27 +291,23 @@ fn mixed_network_moves_nothing_and_switches_after_the_last_upgrade() {
     add_with_manifest(&cluster[3], &work.join("by-old"), 2);
     wait_for_note(&cluster[0], "has been seen on m3.");
     let held = chunks_by_node(&cluster.nodes);
-    // Going back is possible until the switch.
-    for (index, program) in [(0, before), (3, NODE), (0, NODE)] {
-        cluster[index].restart_with_program(program);
-        cluster.wait_for_mesh();
-        wait_for_gc_cycle(&cluster.nodes, 3);
-        assert_eq!(chunks_by_node(&cluster.nodes), held);
-        assert!(cluster.nodes.iter().all(|node| format_of(node) == "2"));
-    }
+    cluster[3].restart_with_program(NODE);
+    cluster.wait_for_mesh();
+    wait_for_gc_cycle(&cluster.nodes, 3);
+    assert_eq!(chunks_by_node(&cluster.nodes), held);
 
     add_with_manifest(&cluster[1], &work.join("tree"), 4);
-    assert_eq!(format_of(&cluster[1]), "3");
+    assert_eq!(format_of(&cluster[1]), "4");
     wait_for_gc_cycle(&cluster.nodes, 5);
     for node in &cluster.nodes {
-        wait_until("the format is raised", TIMEOUT, || check(format_of(node) == "3", "not yet"));
+        wait_until("the format is raised", TIMEOUT, || check(format_of(node) == "4", "not yet"));
         ["by-new", "by-old", "tree"].iter().for_each(|name| node.assert_serves(name, &work.join(name)));
     }
     assert_no_bans(&cluster);
     cluster[0].terminate();
     let refused = before.daemon().network("upgrade").data_dir(cluster[0].data_dir()).try_start();
     let (_, log) = refused.expect_err("the older program refuses the directory");
-    assert!(log.contains("format 3"), "{log}");
+    assert!(log.contains("format 4"), "{log}");
 }
 
 #[tokio::test]
@@ -332,7 +331,7 @@ async fn machine_that_slept_through_the_switch_loses_nothing() {
     cluster[0].wait_for_peers(1);
     // The sleeper's chunks pass from a publication that it can read to one that it cannot.
     add_with_manifest(&cluster[0], &work.join("tree"), 1);
-    assert_eq!(format_of(&cluster[0]), "3");
+    assert_eq!(format_of(&cluster[0]), "4");
     cluster[0].run(["rm", "flat"]).ok();
     wait_for_gc_cycle(&cluster.nodes[..2], 3);
     // Gossip repeats recent messages to a new connection, which a restart prevents.
@@ -395,7 +394,7 @@ fn a_version_of_an_older_program_changes_no_two_way_folder() {
     assert!(new.node.wait_for_sync("apart")["summary"].to_string().contains("older p2p-node"));
     old.node.wait_for_file("docs/a", Some("1\n"));
     new.wait_for_docs("a=1 b=2");
-    DriveClient::of(&old.node.json(["web"])).dav("PUT docs/c", &[], "3", 403);
+    DriveClient::of(&old.node.json(["web"])).dav("PUT docs/c", &[], "4", 403);
     assert_eq!(new.fields("sync --confirm docs", &["state"]), ["in_step"]);
     new.wait_for_docs("a=1 b=2");
 }
@@ -460,4 +459,42 @@ fn both_releases_share_a_repository_and_a_database_and_stay_quiet() {
     new.shell(&format!("rm -r docs; mv {} docs", old.path("docs").display()));
     new.run("sync --two-way docs").ok();
     assert_eq!(new.fields("history docs", &["version"]), versions);
+}
+
+#[test]
+#[ignore = "run by scripts/upgrade.sh"]
+fn new_cuts_make_no_conflict_and_an_upgrade_sends_nothing_again() {
+    let files = "mkdir docs backup; seq 300000 >docs/a; seq 500 >docs/small; seq 2 300000 >backup/b";
+    let mut old = UserHome::new(last_release().daemon().start(), files);
+    old.node.keep_addresses();
+    let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), files);
+    new.node.wait_for_peers(1);
+    old.run("sync backup").ok();
+    let sync = |home: &UserHome| home.fields("sync --two-way docs", &["state", "conflicts"]).concat();
+    assert_eq!([&old, &new].map(sync), ["in_step 0"; 2]);
+
+    // Each release writes the same file, in its own cuts and without contact.
+    old.node.terminate();
+    new.shell("seq 3 300000 >docs/same; seq 4 300000 >docs/new; seq 600 >docs/small");
+    new.run("sync --two-way docs");
+    new.node.signal(rustix::process::Signal::STOP);
+    old.shell("seq 3 300000 >docs/same");
+    old.node.restart();
+    old.run("sync --two-way docs");
+    new.node.signal(rustix::process::Signal::CONT);
+    wait_until("both have all", TIMEOUT, || check(old.shell("cksum docs/*") == new.shell("cksum docs/*"), "not yet"));
+    assert_eq!([&old, &new].map(sync), ["in_step 0"; 2]);
+    assert_eq!(new.shell("echo docs/*").trim(), "docs/a docs/new docs/same docs/small");
+
+    let stored = || new.node.status()["bytes"].as_u64().expect("a number");
+    wait_until("both hold the same", TIMEOUT, || check(old.node.status()["bytes"] == stored(), "not yet"));
+    let before = stored();
+    old.node.restart_with_program(NODE);
+    old.node.wait_for_peers(1);
+    old.shell("touch docs/* backup/*");
+    old.run("sync backup").ok();
+    assert_eq!([&old, &new].map(sync), ["in_step 0"; 2]);
+    assert!(stored() < before + 20_000, "{} after {before}", stored());
+    old.run("verify").ok();
+    assert!(old.node.status()["disk_bytes"].as_u64() < Some(before / 2), "the scrub compresses");
 }

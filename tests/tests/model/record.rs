@@ -228,6 +228,13 @@ impl Record {
         format!("content-{}", self.next_number())
     }
 
+    /// Returns content that is often long enough to be compressed, to have a leaf of its own, or to be cut by content.
+    pub fn new_text(&mut self) -> String {
+        let content = self.new_content();
+        let words = [0, 100, 0, 1500, 0, 100, 40_000][self.counter % 7];
+        (0..words).fold(content, |text, word| text + " " + &word.to_string())
+    }
+
     /// Returns whether the record has the name's exact tree, and the machine has surely heard of all its changes.
     pub fn is_certain(&self, machine: Machine, name: &str) -> bool {
         let knows = |change: &Change| self.knowledge[machine].surely.contains(&change.id);

@@ -195,7 +195,7 @@ pub async fn encrypt(world: &mut World, step: &Step) -> Verdict {
 /// The old content is read through the same descriptor, since a swap can come at any moment.
 pub fn write(world: &mut World, path: &std::path::Path) -> std::io::Result<()> {
     path.parent().map(fs::create_dir_all).transpose()?;
-    let content = world.record.new_content();
+    let content = world.record.new_text();
     let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
     world.two_way.ended.insert(std::io::read_to_string(&file)?);
     std::os::unix::fs::FileExt::write_all_at(&file, content.as_bytes(), 0)?;
@@ -298,7 +298,7 @@ pub async fn mount_edit(world: &mut World, step: &Step) -> Verdict {
     let Ok(old) = mounted.text(file).await else { return Ok(()) };
     save(world, &Step { machine: step.machine % (LABELS.len() - 1) + 1, pace: Pace::Settled, ..*step }).await?;
     world.wait(SETTLE).await;
-    let content = world.record.new_content();
+    let content = world.record.new_text();
     if mounted.rewrite(file, &content).await.is_ok() {
         world.two_way.saved.insert(content);
     }

@@ -19,6 +19,7 @@ use p2p_node::{
     report::AlertEvent,
     settings::MachineRole,
 };
+use p2p_tests::process::tree::incompressible_text;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -75,7 +76,7 @@ async fn summary(home: &Household) -> String {
 /// Adds a folder with enough files to have a manifest.
 async fn add_photos(home: &Household, replicas: u8) {
     for number in 0..100 {
-        home.write(NAS, &format!("photos/{number}"), &format!("{number:01000}"));
+        home.write(NAS, &format!("photos/{number}"), &incompressible_text(&number.to_string(), 1000));
     }
     home.add(NAS, "photos", json!({ "name": "photos", "replicas": replicas })).await;
     sleep(Duration::from_secs(10)).await;
@@ -263,6 +264,18 @@ async fn name_whose_manifest_is_nowhere_never_becomes_safe() {
     home.machines.start(DESK).await;
     inbox.gets(&["Cleared lost nas"]).await;
     until("it is safe", async || home.on(NAS).is_safe().await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn capacity_is_not_exceeded_by_what_compresses_into_it() {
+    let mut home = Household::found(3).await;
+    home.restart_with(PI, |settings| settings.capacity_bytes = Some(30_000)).await;
+    let inbox = Inbox::of(&home, NAS);
+    for number in 0..10 {
+        home.save(NAS, &format!("text{number}"), &format!("{number:010000}")).await;
+    }
+    inbox.gets(&[]).await;
+    assert!(home.on(PI).status().await.bytes > 100_000);
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ use p2p_node::{
     settings::MachineRole,
 };
 use p2p_protocol::{Chunk, Codec};
-use p2p_tests::process::tree::seeded_bytes;
+use p2p_tests::process::tree::{incompressible_text, seeded_bytes};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -57,11 +57,13 @@ async fn leave_room(home: &mut Household, bytes: u64) {
 
 /// Saves a file of two chunks to the drive of `nas` for whose version there is no room, and returns its content.
 async fn save_without_room(home: &mut Household, encrypt: Option<&str>) -> String {
-    for number in 0..200 {
-        home.write(NAS, &format!("work/{number}"), "old");
+    home.write(NAS, "work/7", "old");
+    // Such names keep the directory large when it is compressed.
+    for number in 0..100 {
+        home.write(NAS, &format!("work/{}", blake3::hash(&[number])), "old");
     }
     home.add(NAS, "work", json!({ "name": "work", "replicas": 1, "encrypt": encrypt })).await;
-    let content = "w".repeat(MIB + 1000);
+    let content = incompressible_text("new", MIB + 1000);
     leave_room(home, content.len() as u64 + 2000).await;
     home.on(NAS).http(Login::Drive, "PUT /dav/work/new", content.clone()).await.expect("the file fits");
     sleep(5 * SHORT_GRACE).await;

@@ -9,7 +9,7 @@ use p2p_node::{
     },
     settings::MachineRole,
 };
-use p2p_tests::process::ScratchDir;
+use p2p_tests::process::{ScratchDir, tree::incompressible_text};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -23,7 +23,7 @@ const FILE_BYTES: u64 = 100_000;
 const SETTLE: Duration = Duration::from_secs(10);
 
 fn content(name: &str) -> String {
-    name.chars().cycle().take(FILE_BYTES as usize).collect()
+    incompressible_text(name, FILE_BYTES as usize)
 }
 
 impl Household {
@@ -143,6 +143,23 @@ async fn light_machine_works_offline_within_its_capacity() {
         home.wait_for_file(file, &content(file)).await;
     }
     until("only the pin is left", async || home.bytes(PI).await == FILE_BYTES).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pin_needs_room_for_its_compressed_bytes() {
+    let mut home = Household::found(3).await;
+    home.resize(PI, MachineRole::Light, 15).await;
+    for (name, photos, fits) in [("album", 20, false), ("docs", 10, true)] {
+        for path in (0..photos).map(|number| format!("{name}/photo{number}")) {
+            home.write(NAS, &path, &content(&path));
+        }
+        for number in 0..40 {
+            home.write(NAS, &format!("{name}/text{number}"), &format!("{number:050000}"));
+        }
+        home.add(NAS, name, json!({ "name": name, "replicas": 2 })).await;
+        sleep(SETTLE).await;
+        assert_eq!(home.on(PI).command::<PinRequest>(json!({ "reference": name })).await.is_ok(), fits, "{name}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

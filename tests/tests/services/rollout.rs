@@ -240,25 +240,25 @@ async fn format_is_raised_before_the_first_prefix_tree_is_saved() {
     let (work, mut net) = (ScratchDir::new("rollout"), MixedNetwork::start(&[]).await);
     let files = ["0/format", "1/format"].map(|path| work.join(path));
     let formats = || files.each_ref().map(|file| fs::read_to_string(file).unwrap_or_default());
-    for number in 0..2 {
-        net.join(number, NEW, Store::open(&work.join(number.to_string()), Some(CAPACITY)).expect("it opens")).await;
+    // A compressed chunk raises the format too, so the second node has room for none.
+    for (number, capacity) in [(0, CAPACITY), (1, 1)] {
+        net.join(number, NEW, Store::open(&work.join(number.to_string()), Some(capacity)).expect("it opens")).await;
     }
     let flat = net.add(0, "flat", 20, Flat).await;
     eventually("it spreads", GRACE, || net.has(1, &flat)).await;
     net.nodes[&1].catalogue.flush_migrated().await.expect("it is saved");
-    assert_eq!(formats(), ["2\n", "2\n"]);
+    assert_eq!(formats(), ["4\n", "2\n"]);
 
     // A directory in its place makes the file unwritable, even for root.
     fs::remove_file(&files[1]).and_then(|()| fs::create_dir(&files[1])).expect("it is replaced");
     let tree = net.add(0, "tree", 21, PrefixTree).await;
-    assert_eq!(formats()[0], "3\n");
     eventually("it spreads", GRACE, || net.has(1, &tree)).await;
     assert!(net.nodes[&1].catalogue.flush_migrated().await.is_err());
     let saved = || net.nodes[&1].store.each_record(p2p_node::store::PUBLICATION_PREFIX).count();
     assert_eq!(saved(), 1);
     fs::remove_dir(&files[1]).expect("it is removed");
     eventually("the write is repeated", GRACE, || saved() == 2).await;
-    assert_eq!(formats(), ["3\n", "3\n"]);
+    assert_eq!(formats(), ["4\n", "4\n"]);
     for number in 0..2 {
         net.stop(number).await.close().await.expect("it closes");
     }

@@ -8,6 +8,7 @@ mod backfill;
 mod checkpoint;
 mod coverage;
 mod histories;
+mod put;
 mod quotas;
 mod remains;
 mod spill;
@@ -24,10 +25,10 @@ use std::{
 
 use bytes::Bytes;
 use p2p_node_platform::clock::running;
-use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, PutTarget, Store, StoreError, TableChange, TableEdit};
+use p2p_node_store::{KeyTable, MAX_TABLE_CHANGES, PutOutcome, Store, StoreError, TableChange, TableEdit};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
-    Chunk, ChunkRef, Key, Multihash,
+    ChunkRef, Key, Multihash,
     replication::{
         KeyRange, KeyRangeSet, LocalTime, ReferenceRow, Referrer, RepairConfig, SCAN_ROWS, ScannedRow, key_range,
         references::{RowChange, merge},
@@ -208,43 +209,6 @@ impl ReferenceTable {
     /// Waits until the table is found to be lost and needs a rebuild. Cancel-safe; supports one waiter.
     pub async fn lost(&self) {
         self.inner.lost.notified().await;
-    }
-
-    /// Like [`Store::put`], but records the acknowledgement in the same commit.
-    ///
-    /// # Errors
-    /// Fails if the store fails or is full.
-    pub async fn put(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
-        self.make_room().await;
-        self.put_hinted(chunk, false, PutTarget::Copies).await
-    }
-
-    /// Like [`put`](Self::put). `missing` and `target` are as for [`Store::put_with`].
-    pub(crate) async fn put_hinted(
-        &self,
-        chunk: Chunk,
-        missing: bool,
-        target: PutTarget,
-    ) -> Result<PutOutcome, StoreError> {
-        if missing {
-            self.make_room().await;
-        }
-        let _guard = self.inner.gc_lock.read().await;
-        if !self.is_built() {
-            return Ok(self.inner.store.put_with(chunk, TableChange::default(), missing, target).await?.0);
-        }
-        let entry = chunk.to_ref();
-        if missing {
-            self.promises().expect(&entry, self.local_time(), self.inner.grace);
-        }
-        let (change, clock) = self.build_change(vec![self.renewal(&entry)], Vec::new());
-        let (put, saved) = self.inner.store.put_with(chunk, change, missing, target).await?;
-        self.promises().promise(&entry.key(), THIS_MACHINE, put);
-        self.after_change(clock, saved);
-        if put == PutOutcome::New {
-            self.inner.new_chunks.store(true, Ordering::Relaxed);
-        }
-        Ok(put)
     }
 
     /// Returns whether new chunks were stored since the last call. They may never be referenced.

@@ -17,6 +17,7 @@ mod index_tasks;
 mod indexer_driver;
 pub mod pins;
 mod query;
+pub mod space;
 mod table_check;
 
 use std::{

@@ -3,6 +3,7 @@
 //! This module does not remember missing copies. Once the publication references a chunk, the repair loops of its
 //! replica set fetch it (`copies/repair`).
 
+mod batch;
 mod chain;
 #[cfg(test)]
 mod chain_tests;

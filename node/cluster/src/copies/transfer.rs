@@ -22,6 +22,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::join_all;
 use p2p_node_net::{BAN_DURATION, NetError, Network, StreamAcceptor};
 use p2p_node_store::Store;
 use p2p_node_util::{
@@ -34,7 +35,7 @@ use p2p_protocol::{
     token_bucket::TokenBucket,
     wire::{
         transfer::{MAX_HAVES, MAX_RENEWALS},
-        version::{Hello, ProtocolNames},
+        version::{Hello, PACKED_CHUNKS, ProtocolNames},
     },
 };
 use tokio::{
@@ -201,6 +202,10 @@ impl TransferInner {
 
     fn is_relayed(&self, peer: &PeerId) -> bool {
         self.network.peers().borrow().peers.get(peer).is_some_and(|row| row.relayed)
+    }
+
+    fn packs_chunks_with(&self, peer: &Greeting) -> bool {
+        self.network.protocol_support().features & peer.hello.features & PACKED_CHUNKS != 0
     }
 
     fn own_greeting(&self) -> Greeting {
@@ -406,7 +411,7 @@ impl TransferService {
     ) -> Result<(), TransferError> {
         let session = self.scaled_session(peer).await?;
         if may_exist || is_offered_first(&chunk) {
-            let offer = chunk.to_ref();
+            let offer = session.offer_of(&chunk);
             if session.offer(offer).await? == OfferReply::Kept {
                 return Ok(());
             }
@@ -422,6 +427,29 @@ impl TransferService {
             }
         }
         session.put(chunk).await
+    }
+
+    /// Like [`store_unless_held`](Self::store_unless_held) for small chunks that fit one frame, each with whether it
+    /// may exist on the peer. Returns the outcome of each.
+    pub(crate) async fn store_all(
+        &self,
+        peer: PeerId,
+        chunks: &[(&Chunk, bool)],
+    ) -> Result<Vec<Result<(), TransferError>>, TransferError> {
+        let session = self.scaled_session(peer).await?;
+        let offered: Vec<_> = (0..chunks.len()).filter(|at| chunks[*at].1).collect();
+        let offers = join_all(offered.iter().map(|at| session.offer(session.offer_of(chunks[*at].0)))).await;
+        let mut replies = vec![Ok(OfferReply::Send); chunks.len()];
+        for (at, reply) in offered.into_iter().zip(offers) {
+            replies[at] = reply;
+        }
+        let wanted: Vec<_> = (0..chunks.len()).filter(|at| replies[*at] == Ok(OfferReply::Send)).collect();
+        let sent: Vec<_> = wanted.iter().map(|at| chunks[*at].0).collect();
+        let mut outcomes: Vec<_> = replies.into_iter().map(|reply| reply.map(drop)).collect();
+        for (at, outcome) in wanted.into_iter().zip(session.put_all(&sent).await?) {
+            outcomes[at] = outcome;
+        }
+        Ok(outcomes)
     }
 
     /// Offers a chunk. The peer either renews its existing copy or reports whether it has space. Cancel-safe.

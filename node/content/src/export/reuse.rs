@@ -11,8 +11,8 @@ use p2p_node_cluster::copies::fetch::ChunkSource;
 use p2p_node_platform::{Dir, FileHandle as _, FileKind, FileStatus, PositionedIo as _};
 use p2p_protocol::{
     Chunk, Cid, MAX_CHUNK_BYTES,
-    chunker::{Chunker, ChunkerKind},
-    dag::{DagNode, FileMetadata, FileStep, FileWalker, decode},
+    chunker::{Chunker, ChunkerKind, CutStyle},
+    dag::{FileMetadata, FileStep, FileWalker, decode},
 };
 
 use super::{ExportJob, Result, file::fetch_node, wanted::WantedState};
@@ -21,6 +21,9 @@ use crate::record::{PathId, RecordedEntry, RecordedPiece};
 /// Chunks of a file that are remembered, at 64 bytes each: 256 GiB in chunks of 1 MiB. A file with more is recognised
 /// by its stamp alone.
 const MAX_PIECES: usize = 1 << 18;
+
+/// Chunks of one length that are tried. More have it only where the content offers no cut.
+const MAX_EQUAL_LENGTHS: usize = 8;
 
 /// Collects the pieces of a file, in any order.
 #[derive(Default, Debug)]
@@ -51,7 +54,7 @@ pub(super) struct ExistingFile {
     /// The recorded pieces, with their offsets.
     recorded: HashMap<Cid, (u64, RecordedPiece)>,
     /// Without a record: the offsets of the file's content-defined chunks, by length.
-    cuts: HashMap<u64, u64>,
+    cuts: HashMap<u64, Vec<u64>>,
 }
 
 /// The result of comparing a file in the destination with its new version.
@@ -88,13 +91,13 @@ impl ExistingFile {
         if let Some((offset, piece)) = self.recorded.get(&cid) {
             return read(&self.file, *offset, length).filter(|bytes| piece.matches(bytes));
         }
-        let offsets = self.cuts.get(&length).copied().into_iter().chain([offset]);
+        let offsets = self.cuts.get(&length).into_iter().flatten().copied().take(MAX_EQUAL_LENGTHS).chain([offset]);
         offsets.filter_map(|offset| read(&self.file, offset, length)).find(|bytes| source.matches(cid, bytes.clone()))
     }
 
     /// Fills `cuts`. Blocks.
-    fn cut(&mut self) {
-        let Ok(mut chunker) = Chunker::new(ChunkerKind::FastCdc) else { return };
+    fn cut(&mut self, kind: ChunkerKind) {
+        let Ok(mut chunker) = Chunker::new(kind) else { return };
         let mut lengths = Vec::new();
         while lengths.len() < MAX_PIECES
             && let Ok(read @ 1..) = self.file.read(chunker.spare())
@@ -104,7 +107,7 @@ impl ExistingFile {
         }
         let mut offset = 0;
         for length in lengths.into_iter().chain(chunker.finish().iter().map(|leaf| leaf.len() as u64)) {
-            self.cuts.insert(length, offset);
+            self.cuts.entry(length).or_default().push(offset);
             offset += length;
         }
     }
@@ -153,18 +156,35 @@ pub(super) async fn compare<S: ChunkSource>(
     {
         return Ok(FileComparison::Same(RecordedEntry::file(*root.cid(), &existing.status, wanted.metadata, pieces)));
     }
-    // Parts of odd sizes were cut by content, so they are found again after an insertion.
-    if let DagNode::File { parts, .. } = &node
-        && existing.recorded.is_empty()
-        && parts.iter().rev().skip(1).any(|part| part.size % 1024 != 0)
+    if existing.recorded.is_empty()
+        && let Some(kind) = content_chunker(job, root).await?
     {
         let cut = move || {
-            Arc::get_mut(&mut existing).into_iter().for_each(ExistingFile::cut);
+            Arc::get_mut(&mut existing).into_iter().for_each(|existing| existing.cut(kind));
             existing
         };
         existing = job.run(cut).await?;
     }
     Ok(FileComparison::Different(Some(existing)))
+}
+
+/// Returns the chunker that finds the leaves of the file at `root` again after an insertion. A leaf of an odd size,
+/// other than the last, was cut by content.
+async fn content_chunker<S: ChunkSource>(job: &ExportJob<S>, root: &Chunk) -> Result<Option<ChunkerKind>> {
+    const EXAMINED_BYTES: u64 = 64 << 20;
+    let mut walker = FileWalker::new(root, 0..EXAMINED_BYTES).map_err(|why| job.dag_error(why))?;
+    while let Some(step) = walker.next_step() {
+        match step {
+            FileStep::Inner(cid) => walker.expand(&fetch_node(job, cid).await?).map_err(|why| job.dag_error(why))?,
+            FileStep::Leaf { offset, length, .. } if length % 1024 != 0 && offset + length < walker.size() => {
+                let is_small = CutStyle::of_first_leaf(length) == CutStyle::Content;
+                return Ok(Some(if is_small { ChunkerKind::Adaptive } else { ChunkerKind::FastCdc }));
+            }
+            FileStep::Leaf { .. } => {}
+            FileStep::Bytes { .. } => break,
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the pieces of the file at `root` if `existing` has each in its place.

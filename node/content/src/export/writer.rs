@@ -40,7 +40,8 @@ impl ContentWriter {
         Ok(Self { file, existing_len, len: Mutex::new(existing_len) })
     }
 
-    pub(super) fn file(&self) -> &File {
+    /// Returns the file that it writes.
+    pub fn file(&self) -> &File {
         &self.file
     }
 

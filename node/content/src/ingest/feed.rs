@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use p2p_node_cluster::copies::replicate::{ReplicationOptions, UploadPace};
 use p2p_node_platform::FileHandle as _;
@@ -24,12 +25,29 @@ use super::{
     store_error, submit_content,
 };
 
+/// Up to this size a file is stored inside its root, as one chunk instead of two. A listing reads every root, and equal
+/// files with different times share none, so it is small.
+const MAX_INLINE_BYTES: u64 = 4096;
+
+/// A file that has been read.
+#[derive(Debug)]
+pub struct FedFile {
+    /// Its root, without time or mode.
+    pub link: DagLink,
+    /// The root that it would have with standard cuts.
+    pub standard_root: Cid,
+    /// The BLAKE3 hash of its bytes.
+    pub digest: [u8; 32],
+    /// Its bytes, if they belong into the root that the feed makes. Nothing is stored at `link` then.
+    pub inline: Option<Bytes>,
+}
+
 /// Supplies files, and links them. The chunks that it has `made` are stored too. Every method may block.
 pub trait FileFeed: Send {
     /// Does a piece of work, which may open a file. Its name is shown as progress.
     fn step(&mut self, made: &mut Vec<Chunk>) -> Option<(String, File)>;
-    /// Takes the root of that file, without time or mode, and the BLAKE3 hash of its bytes; or why it was not read.
-    fn take(&mut self, read: Result<(DagLink, [u8; 32]), String>, made: &mut Vec<Chunk>);
+    /// Takes that file, or why it was not read.
+    fn take(&mut self, read: Result<FedFile, String>, made: &mut Vec<Chunk>);
     /// Returns whether no step is left, and no file is being read.
     fn is_done(&self) -> bool;
 }
@@ -37,6 +55,7 @@ pub trait FileFeed: Send {
 struct FeedReader {
     feed: Arc<Mutex<dyn FileFeed>>,
     chunker: Chunker,
+    inlines: bool,
     profile: DagProfile,
     file: Option<OpenFile>,
 }
@@ -51,7 +70,12 @@ impl FeedReader {
                 match file.step(&mut self.chunker, &mut batch) {
                     FileReadStep::More => self.file = Some(file),
                     FileReadStep::Done(link) => {
-                        feed.take(Ok((link, file.digest.unwrap_or_default().finalize().into())), &mut made)
+                        let is_inline = self.inlines && (1..=MAX_INLINE_BYTES).contains(&link.size);
+                        let inline =
+                            batch.chunks.pop_if(|leaf| is_inline && *leaf.cid() == link.cid).map(Chunk::into_bytes);
+                        let standard_root = file.standard_root.map_or(link.cid, |root| root.finish());
+                        let digest = file.digest.unwrap_or_default().finalize().into();
+                        feed.take(Ok(FedFile { link, standard_root, digest, inline }), &mut made)
                     }
                     FileReadStep::Changed => feed.take(Err(KEEPS_CHANGING.to_owned()), &mut made),
                     FileReadStep::Failed(why) => feed.take(Err(why), &mut made),
@@ -100,7 +124,8 @@ impl BatchReader for FeedReader {
 }
 
 impl IngestService {
-    /// Stores the files of `feed`, which messages call `shown`. Without `replication` they are only hashed.
+    /// Stores the files of `feed`, which messages call `shown`. Without `replication` they are only hashed. With
+    /// adaptive `cuts`, small files are [inline](FedFile::inline).
     ///
     /// # Errors
     /// Fails if the store does. A file that cannot be read is the feed's matter.
@@ -109,14 +134,14 @@ impl IngestService {
         &self,
         feed: Arc<Mutex<dyn FileFeed>>,
         shown: &str,
-        profile: DagProfile,
+        (profile, cuts): (DagProfile, ChunkerKind),
         replication: Option<ReplicationOptions>,
         pace: Arc<UploadPace>,
         progress: &watch::Sender<JobProgress>,
     ) -> Result<Option<SentCopies>> {
-        let chunker = Chunker::new(ChunkerKind::default());
+        let chunker = Chunker::new(cuts);
         let chunker = chunker.map_err(|why| AddError::BadChunker { shown: shown.to_owned(), why: why.to_string() })?;
-        let mut reader = FeedReader { feed, chunker, profile, file: None };
+        let mut reader = FeedReader { feed, chunker, inlines: cuts == ChunkerKind::Adaptive, profile, file: None };
         let Some(replication) = replication else {
             while !reader.done() {
                 let (next, batch) = reader.next(self.blocking.clone()).await?;

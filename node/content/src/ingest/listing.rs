@@ -1,6 +1,5 @@
 //! Builds the listing of an add: inline for a few chunks, otherwise a manifest that is stored like other chunks.
 
-use futures::future::try_join_all;
 use p2p_node_util::blocking::BlockingPool;
 use p2p_protocol::{
     Chunk, ChunkRef,
@@ -36,8 +35,5 @@ pub(super) async fn list_in_steps<F: Future<Output = Result<()>>>(
 }
 
 pub(super) async fn submit_nodes<S: ChunkSink>(nodes: Vec<Chunk>, sink: &S, shown: &str) -> Result<()> {
-    try_join_all(nodes.into_iter().map(|node| sink.submit(node)))
-        .await
-        .map(drop)
-        .map_err(|why| store_error(shown, &why))
+    sink.submit_all(nodes).await.map(drop).map_err(|why| store_error(shown, &why))
 }

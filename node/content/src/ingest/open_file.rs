@@ -8,15 +8,21 @@ use std::{
     io::{self, ErrorKind, Read as _, Seek as _},
 };
 
+use bytes::Bytes;
 use p2p_node_platform::{FileHandle as _, FileStatus};
 use p2p_node_util::{buffers::Buffer, io_reason::reason};
 use p2p_protocol::{
-    Cid,
-    chunker::Chunker,
+    Cid, Codec,
+    chunker::{Chunker, CutStyle},
     dag::{DagLink, DagProfile, FileMetadata},
 };
 
-use super::{IngestBatch, chunk_set::IngestMarker, leaves::LeafHasher};
+use super::{
+    IngestBatch,
+    chunk_set::IngestMarker,
+    leaves::LeafHasher,
+    standard_root::{StandardRoot, has_small_cuts},
+};
 
 /// Maximum number of reads of a file that keeps changing.
 const MAX_ATTEMPTS: usize = 4;
@@ -32,6 +38,13 @@ pub(super) struct OpenFile {
     pub(super) rereads: bool,
     /// Hashes the bytes of this attempt, if the caller wants that.
     pub(super) digest: Option<Box<blake3::Hasher>>,
+    /// Goes along with `digest` if the file has small cuts.
+    pub(super) standard_root: Option<Box<StandardRoot>>,
+    /// The standard leaves that it was stored in. It keeps these cuts unless it turns out to have changed.
+    pub(super) stored_leaves: Vec<Cid>,
+    must_cut_anew: bool,
+    /// The leaves of this attempt so far.
+    leaf_count: usize,
     read: u64,
     leaves: LeafHasher,
     metadata: FileMetadata,
@@ -70,6 +83,10 @@ impl OpenFile {
             before,
             rereads: true,
             digest: None,
+            standard_root: None,
+            stored_leaves: Vec::new(),
+            must_cut_anew: false,
+            leaf_count: 0,
             read: 0,
             leaves,
             metadata,
@@ -101,6 +118,14 @@ impl OpenFile {
 
     /// Reads the next piece. `chunker` is empty at the beginning of a file, and again at its end.
     pub(super) fn step(&mut self, chunker: &mut Chunker, batch: &mut IngestBatch) -> FileReadStep {
+        if self.must_cut_anew {
+            drop(chunker.finish());
+            batch.bytes = batch.bytes.saturating_sub(self.read);
+            return self.restart(batch);
+        }
+        if self.read == 0 && !self.stored_leaves.is_empty() {
+            chunker.set_style(CutStyle::Standard);
+        }
         let left = self.before.size.saturating_sub(self.read);
         if left == 0 {
             return self.end(chunker, batch);
@@ -111,7 +136,7 @@ impl OpenFile {
             Some(length) => fill(&mut self.file, Buffer::new(length)).map(|(buffer, read)| {
                 self.digest.iter_mut().for_each(|digest| _ = digest.update(&buffer[..read]));
                 if read == length {
-                    self.leaves.push(buffer.freeze());
+                    self.push_leaf(buffer.freeze());
                 } else {
                     // The file has shrunk, which `end` detects. The chunker has space for less than a chunk.
                     let _ = chunker.push(&buffer[..read]);
@@ -132,7 +157,7 @@ impl OpenFile {
                 self.read += read as u64;
                 batch.bytes += read as u64;
                 while let Some(leaf) = chunker.next_chunk() {
-                    self.leaves.push(leaf);
+                    self.push_leaf(leaf);
                 }
                 FileReadStep::More
             }
@@ -145,10 +170,32 @@ impl OpenFile {
         }
     }
 
+    fn push_leaf(&mut self, leaf: Bytes) {
+        if self.leaf_count == 0 {
+            if !self.stored_leaves.is_empty() && CutStyle::of(&leaf) == CutStyle::Standard {
+                self.stored_leaves.clear();
+            }
+            let is_needed = self.digest.is_some() && has_small_cuts(self.size(), leaf.len() as u64);
+            self.standard_root = is_needed.then(Box::default);
+        }
+        let stored = self.stored_leaves.get(self.leaf_count);
+        self.must_cut_anew |= stored.is_some_and(|stored| *stored != Cid::of(Codec::Raw, &leaf));
+        self.leaf_count += 1;
+        if let Some(root) = &mut self.standard_root {
+            root.update(&leaf);
+        }
+        if !self.must_cut_anew {
+            self.leaves.push(leaf);
+        }
+    }
+
     /// Ends an attempt: accepts the file if it was stable, and otherwise restarts the read.
     fn end(&mut self, chunker: &mut Chunker, batch: &mut IngestBatch) -> FileReadStep {
         for leaf in chunker.finish() {
-            self.leaves.push(leaf);
+            self.push_leaf(leaf);
+        }
+        if self.must_cut_anew {
+            return FileReadStep::More;
         }
         let after = match self.file.status() {
             Ok(status) => status,
@@ -176,17 +223,27 @@ impl OpenFile {
         if self.attempts == MAX_ATTEMPTS {
             return self.fail(KEEPS_CHANGING.to_owned(), batch);
         }
+        // Two readings that differ mean that the file was rewritten: its old length would cut the new content off.
+        let may_have_grown = complete && self.previous_root.is_none();
+        let size = if may_have_grown { self.before.size.min(after.size) } else { after.size };
+        self.before = FileStatus { size, ..after };
+        self.previous_root = (complete && size == self.read).then_some(link.cid);
+        self.attempts += 1;
+        self.restart(batch)
+    }
+
+    fn restart(&mut self, batch: &mut IngestBatch) -> FileReadStep {
         if let Err(why) = self.file.rewind() {
             return self.fail(reason(&why), batch);
         }
         self.discard_emitted(batch);
-        // Two readings that differ mean that the file was rewritten: its old length would cut the new content off.
-        let may_have_grown = complete && self.previous_root.is_none();
-        let size = if may_have_grown { self.before.size.min(after.size) } else { after.size };
-        (self.before, self.read, self.previous_root) =
-            (FileStatus { size, ..after }, 0, (complete && size == self.read).then_some(link.cid));
+        self.leaves = LeafHasher::new(self.metadata, self.profile.clone());
         self.digest.iter_mut().for_each(|digest| _ = digest.reset());
-        self.attempts += 1;
+        self.standard_root = None;
+        self.stored_leaves.clear();
+        self.must_cut_anew = false;
+        self.leaf_count = 0;
+        self.read = 0;
         FileReadStep::More
     }
 

@@ -10,9 +10,13 @@ use std::{
 };
 
 use p2p_node_platform::{FileKind, FileStatus};
-use p2p_protocol::{ChunkRef, Cid, chunker::ChunkerKind, dag::DagLink};
+use p2p_protocol::{
+    ChunkRef, Cid, Codec,
+    chunker::{ChunkerKind, STANDARD_CHUNK_BYTES},
+    dag::DagLink,
+};
 
-use super::{IngestBatch, ReadOptions, batch::BatchPosition, chunk_set::IngestMarker};
+use super::{IngestBatch, ReadOptions, batch::BatchPosition, chunk_set::IngestMarker, standard_root::has_small_cuts};
 use crate::record::{
     FileStamp, FolderRecord, PathId, RecordUse, RecordedBlock, RecordedDirectory, RecordedEntry, RecordedPiece,
 };
@@ -34,6 +38,7 @@ pub struct ScanOptions {
 pub struct TreeScan {
     record: FolderRecord,
     reread: bool,
+    chunker: ChunkerKind,
     reread_period: Duration,
     /// When the walk began, also as Unix time.
     began: (Instant, Duration),
@@ -74,12 +79,18 @@ struct ScanReading {
     renumbered: Option<DagLink>,
 }
 
+fn is_cut_small(file: &RecordedEntry) -> bool {
+    file.pieces.first().is_some_and(|first| has_small_cuts(file.link.size, first.length.into()))
+}
+
 impl TreeScan {
     /// Opens the record of the canonical `path`, for the options that determine its chunks. Blocks.
     pub(super) fn open(scan: &ScanOptions, path: &Path, options: &ReadOptions) -> Option<Self> {
         let chunker = match options.chunker {
             ChunkerKind::Fixed { bytes } => bytes,
             ChunkerKind::FastCdc => 0,
+            // A synced folder goes on from the record of an add or of an earlier release.
+            ChunkerKind::Adaptive => STANDARD_CHUNK_BYTES,
         };
         let flags = [options.preserve, options.key.is_some()].map(u8::from);
         let identity = [b"add", &flags[..], &chunker.to_be_bytes(), path.as_os_str().as_encoded_bytes()].concat();
@@ -89,6 +100,7 @@ impl TreeScan {
             directories: vec![ScannedDirectory::load(&record, record.root())],
             record,
             reread: options.reread,
+            chunker: options.chunker,
             reread_period: scan.reread_period,
             began: (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default()),
             reading: None,
@@ -117,10 +129,22 @@ impl TreeScan {
     ) -> Option<(PathId, RecordedEntry, FileStatus)> {
         let id = self.id_of(name);
         let entry = self.recorded(id).filter(|_| !self.is_due(id))?;
+        // The CID of an add does not depend on whether the folder is synced too.
+        if self.chunker == ChunkerKind::default() && is_cut_small(&entry) {
+            return None;
+        }
         let (before, status) = (entry.stamp?, status()?);
         let stamp = FileStamp::of(&status);
         let is_renumbered = before.attributes == stamp.attributes && self.renumbered >= Some(RENUMBERED_FILES);
         (status.kind == FileKind::File && (before == stamp || is_renumbered)).then_some((id, entry, status))
+    }
+
+    /// Returns the standard leaves of a file that had this `size`, if adaptive cuts would store it again.
+    pub(super) fn standard_leaves(&self, name: &str, size: u64) -> Option<Vec<Cid>> {
+        let directory = self.directories.last().filter(|_| self.chunker == ChunkerKind::Adaptive)?;
+        let entry =
+            directory.old.get(self.id_of(name)).filter(|entry| entry.link.size == size && !is_cut_small(entry))?;
+        Some(entry.pieces.iter().map(|piece| piece.cid).filter(|cid| cid.codec == Codec::Raw).collect())
     }
 
     /// Returns the entry of a file that was found [unchanged](Self::unchanged) before.

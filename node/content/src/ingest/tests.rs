@@ -11,18 +11,26 @@ use p2p_node_util::worker::TaskGroup;
 use p2p_protocol::dag::{self, DagNode};
 
 use super::{batch::BATCH_CHUNKS, chunk_set::IngestMarker, *};
+use p2p_node_store::PutOutcome;
 
 /// Stores chunks in a map after a short delay, so that they complete out of order.
 #[derive(Default)]
 struct MemorySink(Mutex<BTreeMap<Cid, Chunk>>);
 
-impl ChunkSink for MemorySink {
+impl MemorySink {
     async fn submit(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
         for _ in 0..chunk.cid().hash.digest[0] % 4 {
             tokio::task::yield_now().await;
         }
         let known = self.0.lock().expect("not poisoned").insert(*chunk.cid(), chunk).is_some();
         Ok(if known { PutOutcome::Existing } else { PutOutcome::New })
+    }
+}
+
+impl ChunkSink for MemorySink {
+    async fn submit_all(&self, chunks: Vec<Chunk>) -> Result<u64, StoreError> {
+        let outcomes = futures::future::try_join_all(chunks.into_iter().map(|chunk| self.submit(chunk))).await?;
+        Ok(outcomes.into_iter().filter(|put| *put == PutOutcome::New).count() as u64)
     }
 
     fn copies(&self) -> u64 {

@@ -27,8 +27,10 @@ mod scan;
 mod send;
 mod settings;
 mod side_effects;
+mod small_files;
 mod stored_names;
 mod swap;
+mod twins;
 mod wanted;
 
 use std::{

@@ -194,6 +194,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<diff::DiffRequest>();
     registry.register::<removed::LsRemovedInsideRequest>();
     registry.register::<space::UsageRequest>();
+    registry.register::<space::DiskUsageRequest>();
     registry.register::<space::ForgetRequest>();
     registry.register::<space::ForgetPreviewRequest>();
     registry.register::<space::DropPreviewRequest>();

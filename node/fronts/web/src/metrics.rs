@@ -118,6 +118,7 @@ impl Collector for MetricsSnapshot {
         )?;
         writer.gauge("chunks", "Chunks on this disk", status.chunks)?;
         writer.bytes("chunks", "Size of the chunks on this disk", status.bytes)?;
+        writer.bytes("chunks_disk", "Size of the chunks on this disk after compression", status.disk_bytes)?;
         writer.bytes("capacity", "Maximum space for chunks on this disk", status.capacity)?;
         let disk = status.disk.clone().unwrap_or_default();
         writer.gauge("disk_writable", "1 if new chunks can be written to this disk", disk.writable.into())?;

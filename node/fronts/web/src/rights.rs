@@ -60,6 +60,7 @@ const GRANTS: &[Grant] = &[
             "/api/v1/conflicts",
             "/api/v1/diff",
             "/api/v1/du",
+            "/api/v1/du-disk",
             "/api/v1/earlier",
             "/api/v1/entry",
             "/api/v1/export",

@@ -158,6 +158,29 @@ impl Fs {
         Ok(all)
     }
 
+    /// Returns the bytes that all retained versions and snapshots would take if they shared nothing.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    #[boxed]
+    pub async fn unshared_bytes(&self) -> Result<u64> {
+        let mut bytes = 0_u64;
+        for current in self.space_takers(None).await? {
+            let shared = self.deps.catalogue.shared(&current.subject());
+            let Some(line) = shared.timeline_of(&current) else { continue };
+            let (periodic, deletions) = self.deps.catalogue.snapshots_by_purpose(line);
+            let trash_trees = self.trash_trees_of(&current);
+            let mut roots = HashSet::new();
+            for version in [line.versions(), &periodic, &deletions, &trash_trees].into_iter().flatten() {
+                if version.is_content() && roots.insert(version.root) {
+                    bytes = bytes.saturating_add(version.size);
+                }
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(bytes)
+    }
+
     /// Returns what the timeline of `version` takes. Cancel-safe.
     #[boxed]
     pub async fn usage(&self, version: Publication) -> NameUsage {

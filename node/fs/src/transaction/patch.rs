@@ -1,6 +1,6 @@
 //! Stores a changed file. Only the leaves that its writes touch are read and stored again.
 //!
-//! Leaves keep their bounds, so a file in the standard layout gets the CID that an add with modes and times gives it.
+//! Leaves keep their bounds. What is new at the end is cut as in a synced folder, together with the last leaf.
 
 use std::ops::Range;
 
@@ -10,6 +10,7 @@ use p2p_node_cluster::copies::replicate::ReplicationJob;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid, Codec, HashCode,
+    chunker::{CutStyle, HEAD_BYTES, SMALL_CUTS_END},
     dag::{DagLink, DagNode, DagProfile, FileBuilder, FileMetadata},
     seal::MAX_CONTENT_BYTES,
 };
@@ -36,6 +37,7 @@ enum PatchPart {
     OldLeaf(DagLink),
     OldNode(DagLink),
     NewLeaf(Range<u64>),
+    CutLeaf(Bytes),
     ZeroLeaf,
     ZeroNode,
 }
@@ -47,6 +49,8 @@ struct PatchPlan<'a> {
     /// The bytes and the leaves that they cover.
     offset: u64,
     leaves: usize,
+    /// That of the first part.
+    style: Option<CutStyle>,
 }
 
 fn node_bytes() -> u64 {
@@ -57,6 +61,7 @@ impl PatchPlan<'_> {
     fn push(&mut self, part: PatchPart, bytes: u64) {
         let is_node = matches!(part, PatchPart::OldNode(_) | PatchPart::ZeroNode);
         self.leaves += if is_node { DagProfile::STANDARD.width() } else { 1 };
+        self.style.get_or_insert(CutStyle::of_first_leaf(bytes));
         self.offset += bytes;
         self.parts.push(part);
     }
@@ -99,6 +104,29 @@ impl PatchPlan<'_> {
         Err(FsError::TooLarge(name.to_owned()))
     }
 
+    /// Adds the leaves that have small cuts, if the file's style has any.
+    async fn cut_small(&mut self, base: Option<&StoredFile>) -> Result<()> {
+        let rest = self.offset..self.patch.size();
+        // A hole takes no memory, and its standard leaves no space.
+        let has_hole = rest.end - rest.start > self.patch.memory_bytes() + LEAF_BYTES;
+        if has_hole || rest.end <= HEAD_BYTES as u64 || rest.start >= SMALL_CUTS_END {
+            return Ok(());
+        }
+        let style = match self.style {
+            Some(style) => style,
+            None => CutStyle::of(&read_patched(base, self.patch, 0..HEAD_BYTES as u64 + 1).await?),
+        };
+        if style == CutStyle::Standard {
+            return Ok(());
+        }
+        let mut bytes = read_patched(base, self.patch, rest).await?;
+        while !bytes.is_empty() && self.offset < SMALL_CUTS_END {
+            let length = style.next_length(self.offset, &bytes);
+            self.push(PatchPart::CutLeaf(bytes.split_to(length)), length as u64);
+        }
+        Ok(())
+    }
+
     /// Adds leaves of the standard size.
     fn cut_up_to(&mut self, end: u64) {
         while self.offset < end {
@@ -115,6 +143,14 @@ impl PatchPlan<'_> {
             }
         }
     }
+}
+
+async fn read_patched(base: Option<&StoredFile>, patch: &FilePatch, range: Range<u64>) -> Result<Bytes> {
+    let old = match base {
+        Some(base) => base.read_at(patch.base_range(&range)).await?,
+        None => Vec::new(),
+    };
+    Ok(patch.read(range, &old))
 }
 
 /// Makes and stores the chunks of a plan.
@@ -146,13 +182,8 @@ impl PatchWriter<'_> {
     async fn link_to(&self, part: PatchPart) -> Result<DagLink> {
         match part {
             PatchPart::OldLeaf(link) | PatchPart::OldNode(link) => Ok(link),
-            PatchPart::NewLeaf(range) => {
-                let old = match self.base {
-                    Some(base) => base.read_at(self.patch.base_range(&range)).await?,
-                    None => Vec::new(),
-                };
-                self.store_leaf(self.patch.read(range, &old)).await
-            }
+            PatchPart::NewLeaf(range) => self.store_leaf(read_patched(self.base, self.patch, range).await?).await,
+            PatchPart::CutLeaf(bytes) => self.store_leaf(bytes).await,
             PatchPart::ZeroLeaf => {
                 self.zero_leaf.get_or_try_init(|| self.store_leaf(vec![0; LEAF_BYTES as usize].into())).await.copied()
             }
@@ -190,7 +221,7 @@ impl Transaction {
             return Err(FsError::TooLarge(self.name().to_owned()));
         }
         let job = self.fs.deps.replicate.begin_staging(self.staging()).await;
-        let mut plan = PatchPlan { patch, parts: Vec::new(), offset: 0, leaves: 0 };
+        let mut plan = PatchPlan { patch, parts: Vec::new(), offset: 0, leaves: 0, style: None };
         if let Some(base) = base.filter(|base| base.key == self.key()) {
             plan.follow(base, self.name()).await?;
             if is_final && let FileStanding::Staged(origin) = &base.token.standing {
@@ -199,6 +230,9 @@ impl Transaction {
                 nodes.source = nodes.source.impatient();
                 self.fs.confirm_gained(&nodes, (origin.map(Into::into), base.link.cid.into()), (&job, false)).await?;
             }
+        }
+        if self.key().is_none() {
+            plan.cut_small(base).await?;
         }
         plan.cut_up_to(patch.size());
         let writer = PatchWriter {

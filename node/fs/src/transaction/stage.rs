@@ -18,6 +18,7 @@ use p2p_node_util::{boxed, lock, progress::JobProgress};
 use p2p_protocol::{
     Chunk, Cid,
     catalogue::WriterKind,
+    chunker::ChunkerKind,
     dag::{ChildLink, DagLink, DagProfile, DirectoryBuilder, FileAnnotation, FileMetadata, symlink_with_profile},
     seal::ContentKey,
 };
@@ -176,7 +177,8 @@ impl Transaction {
         check_new_path(self.name(), path)?;
         let upload = UploadNote(self.fs.volume(self.name()), composed_path(path));
         lock(&upload.0.uploads).push(upload.1.clone());
-        let options = (ReadOptions { key: self.key(), ..ReadOptions::default() }, self.staging());
+        let chunker = ChunkerKind::for_versions(self.key().is_some());
+        let options = (ReadOptions { chunker, key: self.key(), ..ReadOptions::default() }, self.staging());
         let shown = join_path(self.name(), path);
         let (link, report) = self.fs.deps.ingest.stage_stream(reader, &shown, options, annotation).await?;
         Ok(StagedFile { link, report, _upload: Some(upload) })

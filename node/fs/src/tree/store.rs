@@ -2,7 +2,7 @@
 
 use std::io;
 
-use futures::{StreamExt as _, future::try_join_all, stream};
+use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationJob};
 use p2p_node_content::{distinct_chunks::DistinctChunks, inspect::ReadError};
 use p2p_protocol::{
@@ -190,7 +190,7 @@ async fn edit_manifest(
 }
 
 pub(crate) async fn submit_all(chunks: Vec<Chunk>, job: &ReplicationJob) -> Result<()> {
-    try_join_all(chunks.into_iter().map(|chunk| job.submit_node(chunk))).await?;
+    job.submit_nodes(chunks).await?;
     Ok(())
 }
 

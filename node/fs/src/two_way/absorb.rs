@@ -18,7 +18,7 @@ use p2p_protocol::{
 };
 
 use super::{
-    content::{DescribedLink, describe, with_logs},
+    content::{DescribedLink, describe, is_same_content, with_logs},
     draw::DrawnTree,
 };
 use crate::{
@@ -226,16 +226,21 @@ impl TreeAbsorber<'_> {
         (old, there): (&mut BTreeMap<String, ShownFile>, &BTreeMap<String, ShownFile>),
         write: &mut StateWrite,
     ) -> Vec<Arc<StateFile>> {
-        let is_same = |file: &&ShownFile| matches!(self.author, TreeAuthor::Whole) && file.content().id == content.id;
-        let equal = match old.get(name).filter(is_same) {
+        let equal = match self.if_same(old.get(name), content).await {
             Some(same) if self.keeps_mode(same.content(), content.mode).await => old.remove(name),
             Some(_) => None,
-            None => there.get(name).filter(is_same).cloned(),
+            None => self.if_same(there.get(name), content).await.cloned(),
         };
         equal.map_or_else(
             || vec![write.add_file(directory.id(), name, content.clone())],
             |equal| equal.entries().to_vec(),
         )
+    }
+
+    /// Returns `file` if a whole tree brings the same `content`.
+    async fn if_same<'f>(&self, file: Option<&'f ShownFile>, content: &EntryContent) -> Option<&'f ShownFile> {
+        let file = file.filter(|_| matches!(self.author, TreeAuthor::Whole))?;
+        is_same_content((self.nodes, file.content()), (self.nodes, content)).await.then_some(file)
     }
 
     /// Returns whether the author has left the mode of `seen` alone. A file that was stored without one, as by a drive,

@@ -12,7 +12,9 @@ use p2p_node_content::{
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Codec,
-    dag::{ChildLink, DagLink, DagNode, FileBuilder, FileMetadata, MAX_ENTRIES, decode, symlink_with_profile},
+    dag::{
+        ChildLink, DagLink, DagNode, FileBuilder, FileMetadata, FileWalker, MAX_ENTRIES, decode, symlink_with_profile,
+    },
     seal::ContentKey,
     two_way::{DatabaseLog, EntryContent, StateKind, group_id, is_git_object},
 };
@@ -80,6 +82,21 @@ pub(crate) async fn describe_root(nodes: &DraftNodes<FetchJob>, node: ChildLink)
             entry(StateKind::File, plain.finish(&mut Vec::new()), mode)
         }
     }
+}
+
+/// Returns whether two entries, each with the nodes that hold it, have the same content. Ids of stored files depend on
+/// their cuts.
+pub(crate) async fn is_same_content(
+    (old_nodes, old): (&DraftNodes<FetchJob>, &EntryContent),
+    (new_nodes, new): (&DraftNodes<FetchJob>, &EntryContent),
+) -> bool {
+    old.id == new.id || are_alike(old, new) && old_nodes.has_same_bytes(old.node.cid, new_nodes, new.node.cid).await
+}
+
+/// Returns whether both are single files of one size.
+fn are_alike(one: &EntryContent, other: &EntryContent) -> bool {
+    let is_single = |of: &EntryContent| of.kind == StateKind::File && of.logs.is_empty();
+    is_single(one) && is_single(other) && one.size == other.size && one.size > 0
 }
 
 /// Makes a database and its logs one entry.
@@ -161,6 +178,35 @@ impl EntryReader {
             DescribedLink::Entry(content) => Some(content),
             DescribedLink::Directory(_) => None,
         }
+    }
+
+    /// Returns whether `stored` is the file that was read as `own`, and has these `bytes`, in other cuts.
+    pub async fn is_cut_of(
+        &self,
+        stored: &EntryContent,
+        own: &EntryContent,
+        bytes: BoxStream<'_, Result<Bytes, ()>>,
+    ) -> bool {
+        are_alike(stored, own) && self.nodes.has_bytes(stored.node.cid, bytes).await
+    }
+
+    /// Returns the time, mode and bytes of a file of at most `max_bytes`. For a small one that is much cheaper than
+    /// [`open`](Self::open).
+    ///
+    /// # Errors
+    /// Fails if it is unavailable, longer, or no file.
+    #[boxed]
+    pub async fn read_small(&self, link: ChildLink, max_bytes: u64) -> Result<(FileMetadata, Vec<Bytes>)> {
+        let root = self.nodes.valid(decode(&self.nodes.read(link.cid).await?))?;
+        let mut walker = self.nodes.valid(FileWalker::from_node(&root, link.cid, 0..u64::MAX))?;
+        if walker.size() > max_bytes {
+            return Err(FsError::TooLarge(self.nodes.name.clone()));
+        }
+        let mut pieces = Vec::new();
+        while let Some(piece) = self.nodes.next_bytes(&mut walker).await? {
+            pieces.push(piece);
+        }
+        Ok((root.metadata(), pieces))
     }
 
     /// Opens a file or link.

@@ -2,22 +2,21 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::BytesMut;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationJob};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Chunk, Cid,
     dag::{
-        ChildLink, DagLink, DagNode, DirectoryBuilder, FileAnnotation, FileBuilder, FileMetadata, decode,
+        ChildLink, DagLink, DagNode, DirectoryBuilder, FileAnnotation, FileBuilder, FileMetadata, FileWalker, decode,
         symlink_with_profile,
     },
-    seal::MAX_CONTENT_BYTES,
     two_way::{EntryContent, InvalidState, StateDirectory, StateFile, StateKind, TwoWayState},
 };
 
 use super::content::{DescribedLink, describe, with_logs};
-use crate::{FsError, Result, tree::DraftNodes};
+use crate::{FsError, Result, file::LEAF_BYTES, tree::DraftNodes};
 
 /// Files at once, each with one chunk in memory.
 const CONCURRENT_FILES: usize = 16;
@@ -86,14 +85,7 @@ impl Resealer<'_> {
                 }
                 self.from.valid(directory.finish(&mut |chunk| made.push(chunk)))?
             }
-            DagNode::Leaf(leaf) => self.file(&chunk, self.leaves(leaf.bytes).await?, &mut made)?,
-            DagNode::File { inline, parts, .. } => {
-                let mut links = self.leaves(inline).await?;
-                for part in parts {
-                    links.push(self.dag(part.cid, depth + 1, nodes).await?);
-                }
-                self.file(&chunk, links, &mut made)?
-            }
+            DagNode::Leaf(_) | DagNode::File { .. } => self.file(&chunk, self.leaves(&chunk).await?, &mut made)?,
         };
         for chunk in made {
             nodes.keep(chunk.clone());
@@ -102,16 +94,25 @@ impl Resealer<'_> {
         Ok(link)
     }
 
-    /// Encryption adds a few bytes, so a plain leaf of the greatest size becomes two.
-    async fn leaves(&self, mut bytes: Bytes) -> Result<Vec<DagLink>> {
+    /// Stores a file's bytes in standard cuts, because cuts by content would tell of it.
+    async fn leaves(&self, root: &Chunk) -> Result<Vec<DagLink>> {
+        let mut walker = self.from.valid(FileWalker::new(root, 0..u64::MAX))?;
+        let mut buffer = BytesMut::new();
         let mut links = Vec::new();
-        while !bytes.is_empty() {
-            let leaf = self.to.profile().leaf(bytes.split_to(bytes.len().min(MAX_CONTENT_BYTES)));
+        loop {
+            while buffer.len() < LEAF_BYTES as usize
+                && let Some(more) = self.from.next_bytes(&mut walker).await?
+            {
+                buffer.extend_from_slice(&more);
+            }
+            if buffer.is_empty() {
+                return Ok(links);
+            }
+            let leaf = self.to.profile().leaf(buffer.split_to(buffer.len().min(LEAF_BYTES as usize)).freeze());
             let (link, chunk) = leaf.ok_or_else(|| self.too_large())?;
             self.job.submit(chunk).await?;
             links.push(link);
         }
-        Ok(links)
     }
 
     fn file(&self, old: &Chunk, parts: Vec<DagLink>, made: &mut Vec<Chunk>) -> Result<DagLink> {

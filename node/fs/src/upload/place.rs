@@ -13,7 +13,7 @@ use super::{StagedUpload, UploadTarget};
 use crate::{
     Author, Durability, Fs, FsError, Receipt, Result, TreeParent, TreeRequest, View,
     tree::{EditableTree, TreePath, WhenTaken, composed_path, join_path, numbered_name},
-    two_way::{DescribedLink, describe_root},
+    two_way::{DescribedLink, describe_root, is_same_content},
 };
 
 /// What to do if an upload could be the next version of what has its name.
@@ -274,13 +274,19 @@ impl Fs {
         if link.cid == upload.link.cid {
             return Ok(NameOccupant::Same);
         }
-        let old = match describe_root(&self.nodes(tree), link).await {
+        let old_nodes = self.nodes(tree);
+        let old = match describe_root(&old_nodes, link).await {
             Err(FsError::Read(ReadError::Missing { .. })) => return Ok(NameOccupant::Earlier),
             old => old?,
         };
-        let new = describe_root(&self.new_nodes(&tree.name, upload.replicas, upload.key.clone()), upload.link).await?;
+        let new_nodes = self.new_nodes(&tree.name, upload.replicas, upload.key.clone());
+        let new = describe_root(&new_nodes, upload.link).await?;
         Ok(match (old, new) {
-            (DescribedLink::Entry(old), DescribedLink::Entry(new)) if old.id == new.id => NameOccupant::Same,
+            (DescribedLink::Entry(old), DescribedLink::Entry(new))
+                if is_same_content((&old_nodes, &old), (&new_nodes, &new)).await =>
+            {
+                NameOccupant::Same
+            }
             (DescribedLink::Entry(_), DescribedLink::Entry(_))
             | (DescribedLink::Directory(_), DescribedLink::Directory(_)) => NameOccupant::Earlier,
             _ => NameOccupant::Unrelated,

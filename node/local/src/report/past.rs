@@ -84,6 +84,27 @@ pub struct UsageLine {
     pub incomplete: bool,
 }
 
+/// Output of `du --disk --json`. While nothing is written, the four shares add up to `disk_bytes`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiskUsageReport {
+    /// What the chunks on this machine take after compression, as in `status`.
+    pub disk_bytes: u64,
+    /// The share of names, their versions and the trash, without what is pinned.
+    pub copies: u64,
+    /// The share of this machine's pins.
+    pub pins: u64,
+    /// The share of writes that are under way, wait for a connection or have failed.
+    pub unpublished: u64,
+    /// The share that no version needs any more, and that goes after `--gc-grace`.
+    pub to_free: u64,
+    /// Bytes that compression saves on this machine.
+    pub saved_by_compression: u64,
+    /// Plain bytes that one copy of everything saves because files and versions share chunks. Omitted on a light
+    /// machine, and with more than 13 that store copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saved_by_sharing: Option<u64>,
+}
+
 /// Output of `forget --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForgetReport {

@@ -38,6 +38,9 @@ pub struct StatusReport {
     pub chunks: u64,
     /// Total size of these chunks in bytes.
     pub bytes: u64,
+    /// What they take after compression, in bytes. The capacity bounds this.
+    #[serde(default)]
+    pub disk_bytes: u64,
     /// Maximum space for chunks, in bytes.
     pub capacity: u64,
     /// Replication health of this machine.

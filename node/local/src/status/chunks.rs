@@ -124,7 +124,7 @@ impl NodeStatus<'_> {
     fn space_holders(self, found: &GcOutcome) -> Vec<String> {
         let usage = self.services.store.usage();
         let copies = match self.services.store.takes_copies() {
-            true if usage.bytes <= usage.capacity_bytes => return Vec::new(),
+            true if usage.disk_bytes <= usage.capacity_bytes => return Vec::new(),
             true => {
                 "of copies stays until enough other machines have room for it. Add a machine, or start this one with --role light to do with fewer copies."
             }

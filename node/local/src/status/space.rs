@@ -1,10 +1,34 @@
-//! The room that the whole network has for content with all its copies.
+//! Where this machine's disk went, and the room that the whole network has for content with all its copies.
 
 use std::collections::BTreeSet;
 
+use p2p_protocol::replication::{EXTRA, MARGIN};
+
 use super::{NodeStatus, StoreSpace};
+use crate::{error::Result, report::DiskUsageReport};
 
 impl NodeStatus<'_> {
+    /// Returns what the chunks on this machine are kept for. It reads a row for each, and asks no peer.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn disk_usage(self) -> Result<DiskUsageReport> {
+        let services = self.services;
+        let shares = services.repair.disk_shares().await?;
+        let usage = services.store.usage();
+        let lists_all = services.store.takes_copies() && services.locate.seen() <= 1 + EXTRA + MARGIN;
+        let unshared = if lists_all { Some(services.fs.unshared_bytes().await?) } else { None };
+        Ok(DiskUsageReport {
+            disk_bytes: usage.disk_bytes,
+            copies: shares.copies,
+            pins: shares.pins,
+            unpublished: shares.unpublished,
+            to_free: shares.released,
+            saved_by_compression: usage.bytes - usage.disk_bytes,
+            saved_by_sharing: unshared.map(|bytes| bytes.saturating_sub(shares.listed)),
+        })
+    }
+
     /// Returns the space of all storing machines as they last told it, divided among the copies.
     pub fn network_space(self) -> StoreSpace {
         let services = self.services;

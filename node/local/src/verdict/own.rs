@@ -113,8 +113,8 @@ impl FaultList<'_> {
         let Self { status, subject, place, .. } = &*self;
         // Without capacity, there is still room for the outbox.
         let allowed = if status.capacity == 0 { p2p_node_store::OUTBOX_BYTES } else { status.capacity };
-        if status.bytes > allowed {
-            let [bytes, capacity] = [status.bytes, status.capacity].map(human_size);
+        if status.disk_bytes > allowed {
+            let [bytes, capacity] = [status.disk_bytes, status.capacity].map(human_size);
             let over = report(Warning, format!("{subject} holds {bytes}, more than its capacity of {capacity}"))
                 .note("A copy leaves when enough other machines have it.")
                 .advise(format!("Run `p2p-node gc`{place} to see what holds the space."));

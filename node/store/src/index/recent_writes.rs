@@ -13,7 +13,7 @@ use crate::segment::LogLocation;
 
 /// Chunks of this size or more are not cached: hashing and sending them costs far more than the lookup.
 const SMALL_BYTES: u32 = 128 * 1024;
-/// Initial (384 KiB) and maximum (24 MiB) number of slots.
+/// Initial (448 KiB) and maximum (28 MiB) number of slots.
 const INITIAL_SLOTS: usize = 1 << 14;
 const MAX_SLOTS: usize = 1 << 20;
 /// Lookups between two polls from which the store is busy, and the quiet polls after which the cache is given up.
@@ -22,9 +22,9 @@ const QUIET_POLLS: u32 = 6;
 /// Slots per set.
 const WAYS: usize = 8;
 
-/// Tag (the first twelve bytes of the key), segment, offset, and length with the codec in its top byte.
-type LocationSlot = [u32; 6];
-const FREE: LocationSlot = [0; 6];
+/// Tag (the first twelve bytes of the key), segment, offset, length with the codec in its top byte, payload length.
+type LocationSlot = [u32; 7];
+const FREE: LocationSlot = [0; 7];
 /// Number of words in a slot's tag.
 const TAG_WORDS: usize = 3;
 /// Bits of the length field. A chunk has at most 2 MiB.
@@ -107,11 +107,12 @@ impl RecentWrites {
     pub(super) fn find(&self, hash: &Multihash, key: &Key) -> Option<IndexedChunk> {
         let tag = tag_of(key);
         let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
-        let [.., segment, offset, length] = *slots.all[slots.ways(tag)].iter().find(|slot| has_tag(slot, tag))?;
+        let [.., segment, offset, length, payload_bytes] =
+            *slots.all[slots.ways(tag)].iter().find(|slot| has_tag(slot, tag))?;
         drop(slots);
         let codec = Codec::from_code(u64::from(length >> LENGTH_BITS))?;
         let entry = ChunkRef { cid: Cid { codec, hash: *hash }, length: length & ((1 << LENGTH_BITS) - 1) };
-        Some(IndexedChunk { location: LogLocation { segment, offset: u64::from(offset) }, entry })
+        Some(IndexedChunk { location: LogLocation { segment, offset: u64::from(offset) }, entry, payload_bytes })
     }
 
     /// Evicts `keys` ahead of an index change. They stay uncached until the [commit](RecentWritesUpdate::commit).
@@ -149,13 +150,15 @@ impl RecentWritesUpdate<'_> {
     /// Caches the new locations after the index change has succeeded.
     pub(super) fn commit(self, held: impl Iterator<Item = (Key, IndexedChunk)>) {
         let mut slots = self.cache.write();
-        for (key, IndexedChunk { location, entry }) in held.filter(|(_, held)| held.entry.length < SMALL_BYTES) {
+        for (key, IndexedChunk { location, entry, payload_bytes }) in
+            held.filter(|(_, held)| held.entry.length < SMALL_BYTES)
+        {
             // Segments are shorter than 4 GiB.
             let Ok(offset) = u32::try_from(location.offset) else { continue };
             let length = u32::from(entry.cid.codec.code()) << LENGTH_BITS | entry.length;
             let [first, second, third] = tag_of(&key);
             slots.grow();
-            slots.insert([first, second, third, location.segment, offset, length]);
+            slots.insert([first, second, third, location.segment, offset, length, payload_bytes]);
         }
     }
 }
@@ -171,7 +174,11 @@ mod tests {
         let entry = ChunkRef { cid: Cid { codec: Codec::DagPb, hash }, length: number % SMALL_BYTES };
         (
             Key::from(&hash),
-            IndexedChunk { location: LogLocation { segment: number, offset: u64::from(number) * 7 }, entry },
+            IndexedChunk {
+                location: LogLocation { segment: number, offset: u64::from(number) * 7 },
+                entry,
+                payload_bytes: entry.length / 2,
+            },
         )
     }
 

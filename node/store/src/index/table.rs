@@ -38,6 +38,13 @@ pub(crate) const MAX_TREE_BYTES: usize = 255;
 pub(crate) struct IndexedChunk {
     pub(crate) location: LogLocation,
     pub(crate) entry: ChunkRef,
+    pub(crate) payload_bytes: u32,
+}
+
+impl IndexedChunk {
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.payload_bytes < self.entry.length
+    }
 }
 
 /// Length and checksum of a value, which are needed to read and verify it.
@@ -319,13 +326,16 @@ pub(crate) fn value_write(key: &[u8], value: Option<IndexedValue>) -> IndexWrite
 }
 
 pub(crate) fn encode_chunk(indexed: &IndexedChunk) -> Vec<u8> {
-    let IndexedChunk { location, entry: ChunkRef { cid, length } } = indexed;
-    let mut out = Vec::with_capacity(17 + MULTIHASH_BYTES);
+    let IndexedChunk { location, entry: ChunkRef { cid, length }, payload_bytes } = indexed;
+    let mut out = Vec::with_capacity(21 + MULTIHASH_BYTES);
     out.extend_from_slice(&location.segment.to_be_bytes());
     out.extend_from_slice(&location.offset.to_be_bytes());
     out.extend_from_slice(&length.to_be_bytes());
     out.push(cid.codec.code());
     out.extend_from_slice(&cid.hash.to_bytes());
+    if indexed.is_compressed() {
+        out.extend_from_slice(&payload_bytes.to_be_bytes());
+    }
     out
 }
 
@@ -340,9 +350,11 @@ fn decode_chunk(value: &[u8]) -> Result<IndexedChunk, StoreError> {
             LogLocation { segment: u32::from_be_bytes(array(value, 0)?), offset: u64::from_be_bytes(array(value, 4)?) };
         let length = u32::from_be_bytes(array(value, 12)?);
         let codec = Codec::from_code(u64::from(*value.get(16)?))?;
-        let hash = Multihash::from_bytes(value.get(17..)?).ok()?;
-        let indexed = IndexedChunk { location, entry: ChunkRef { cid: Cid { codec, hash }, length } };
-        (length as usize <= MAX_CHUNK_BYTES).then_some(indexed)
+        let (hash, rest) = value.get(17..)?.split_at_checked(MULTIHASH_BYTES)?;
+        let hash = Multihash::from_bytes(hash).ok()?;
+        let payload_bytes = if rest.is_empty() { length } else { u32::from_be_bytes(rest.try_into().ok()?) };
+        let indexed = IndexedChunk { location, entry: ChunkRef { cid: Cid { codec, hash }, length }, payload_bytes };
+        (payload_bytes <= length && length as usize <= MAX_CHUNK_BYTES).then_some(indexed)
     };
     indexed().ok_or_else(|| StoreError::Index("a chunk entry is malformed".into()))
 }

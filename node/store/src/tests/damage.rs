@@ -244,7 +244,9 @@ fn a_record_inside_a_payload_stays_a_payload() {
         populate(directory.path(), 4).await;
         let store = open(directory.path());
         let inner = Chunk::new(p2p_protocol::Codec::Raw, bytes).expect("it is short");
-        store.put(inner.clone()).await.expect("enough space");
+        // Compression would hide the inner records.
+        let plain = ChunkPut { chunk: inner.packed(), change: TableChange::default(), missing: true };
+        store.put_all(vec![plain], PutTarget::Copies).await.expect("it writes").remove(0).expect("enough space");
         store.put(chunk(50, 10)).await.expect("enough space");
         store.close().await.expect("it closes");
         // A damaged header makes the reader search the payload for records.

@@ -195,7 +195,7 @@ fn run_workload(seed: u64, faults: bool) {
                 let has_entry = now().last().is_some_and(|(_, entries, _)| entries.contains_key(&key(name)));
                 let target = if has_entry && round % 2 == 0 { PutTarget::Outbox } else { PutTarget::Copies };
                 let change = now().change(name, edit(&mut rng));
-                let put = WriteRequest::PutWith(chunk(round, 100), change, target);
+                let put = WriteRequest::PutWith(chunk(round, 100).packed(), change, target);
                 let answer = batch(&store, vec![put]).remove(0);
                 answer.map(|answer| answer == WriteReply::PutWith(PutOutcome::New, true))
             }

@@ -23,7 +23,8 @@ enum StoreOp {
 
 fn named(name: u8) -> Chunk {
     // Sizes range from empty to a quarter of a segment.
-    chunk(u64::from(name), usize::from(name) * 61 % 4096)
+    let make = if name.is_multiple_of(2) { chunk } else { super::compressed_chunk };
+    make(u64::from(name), usize::from(name) * 61 % 4096)
 }
 
 fn step() -> impl Strategy<Value = StoreOp> {

@@ -35,7 +35,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 fn named(name: u8) -> Chunk {
-    chunk(u64::from(name), usize::from(name) * 397 % 2100)
+    let make = if name.is_multiple_of(2) { chunk } else { super::compressed_chunk };
+    make(u64::from(name), usize::from(name) * 397 % 2100)
 }
 
 fn reopen(disk: &TestDisk) -> Result<Store, StoreError> {
@@ -148,7 +149,7 @@ impl WorkloadOp {
         let hash = |name: &u8| named(*name).cid().hash;
         match self {
             Self::Put(name) if name % 3 == 1 => {
-                WriteRequest::PutWith(named(*name), crate::TableChange::default(), crate::PutTarget::Outbox)
+                WriteRequest::PutWith(named(*name).packed(), crate::TableChange::default(), crate::PutTarget::Outbox)
             }
             Self::Put(name) => WriteRequest::Put(named(*name)),
             Self::Remove(name) => WriteRequest::Remove(vec![hash(name)]),

@@ -283,10 +283,9 @@ fn put_replaces_a_damaged_copy_whatever_the_caller_looked_up() {
             }
             let mut new = 0;
             for chunk in &chunks {
-                let (put, _) = store
-                    .put_with(chunk.clone(), TableChange::default(), missing, crate::PutTarget::Copies)
-                    .await
-                    .expect("it fits");
+                let put = crate::ChunkPut { chunk: chunk.packed(), change: TableChange::default(), missing };
+                let mut outcomes = store.put_all(vec![put], crate::PutTarget::Copies).await.expect("it is valid");
+                let (put, _) = outcomes.remove(0).expect("it fits");
                 new += usize::from(put == PutOutcome::New);
             }
             assert_eq!((new, store.damaged(None, 9).expect("it reads")), (1, Vec::new()));

@@ -114,16 +114,20 @@ fn every_kind_has_a_limit_that_its_longest_message_meets() {
             assert_eq!(TransferMessage::decode(kind, Bytes::new()), unknown);
             continue;
         };
-        assert!(max as usize <= MAX_CHUNK_BYTES + CID_BYTES);
+        let headers = if kind == PUT_ALL { MAX_PUTS * (OFFER_BYTES + 4) } else { CID_BYTES };
+        assert!(max as usize <= MAX_CHUNK_BYTES + headers);
         let body = Bytes::from(vec![0; max as usize + 1]);
         assert!(matches!(TransferMessage::decode(kind, body), Err(WireError::Frame(FrameError::TooLong { .. }))));
         let claim = FrameHeader { kind, request: 0, length: u32::MAX }.encode();
         assert!(matches!(FrameHeader::decode(&claim, limit), Err(FrameError::TooLong { .. })), "kind {kind:#x}");
     }
     let cid = Cid::of(Codec::Raw, b"");
+    let share = MAX_CHUNK_BYTES / MAX_PUTS;
     for message in [
         TransferMessage::Put(cid, vec![7; MAX_CHUNK_BYTES].into()),
         TransferMessage::Chunk(vec![7; MAX_CHUNK_BYTES].into()),
+        TransferMessage::Compressed(vec![7; MAX_CHUNK_BYTES].into()),
+        TransferMessage::PutAll(vec![(ChunkRef { cid, length: share as u32 }, vec![7; share].into()); MAX_PUTS]),
         TransferMessage::Want(vec![cid.hash; MAX_WANTS]),
         TransferMessage::Have(vec![cid.hash; MAX_HAVES]),
         TransferMessage::Offer(vec![ChunkRef { cid, length: 0 }; MAX_OFFERS]),

@@ -311,5 +311,6 @@ fn deleted_paths(home: &NasDashboard) {
     browser.wait_for_text("#space li:first-child", "Earlier versions");
     let trash = &home.cluster[NAS].json(["du", "thesis"])["trash"];
     browser.wait_for_text("#space li:last-child", &format!("Trash {trash} B"));
+    browser.wait_for_text("#disk-usage", "Copies");
     home.assert_usable("space");
 }

@@ -1,13 +1,17 @@
 //! Small changes beside a film, at 4 Mbit/s.
 
 use p2p_node::{net::simulated::LinkProfile, settings::MachineRole};
+use p2p_tests::process::tree::incompressible_text;
 
 use crate::{
     household::{DESK, Household, NAS, PI, until},
     machines::{Machine, NEAR},
 };
 
-const FILM: &str = "seq 3000000 >d/film";
+/// Returns the script that writes a film of about so many `megabytes`. Its chunks differ, and none compresses.
+fn film(megabytes: usize) -> String {
+    format!("(printf first; for scene in $(seq {megabytes}); do cat ../scene; done; printf last) >d/film")
+}
 
 impl Household {
     /// The Pi is light, so it fetches a file only once that is in a version.
@@ -18,6 +22,7 @@ impl Household {
             home.restart_with(machine, |settings| settings.duty.grace = std::time::Duration::from_secs(86_400)).await;
         }
         home.restart_with(PI, |settings| settings.role = MachineRole::Light).await;
+        home.write(DESK, "scene", &incompressible_text("scene", 1_050_000));
         home.sh(DESK, "put a 0; put b 0; put d/k 0");
         home.sync(DESK).await;
         home.sync(PI).await;
@@ -32,25 +37,25 @@ impl Household {
 #[tokio::test(start_paused = true)]
 async fn small_saves_pass_an_upload_in_both_directions() {
     let mut home = Household::on_slow_lines().await;
-    let script = format!("{FILM}; put a 1");
+    let script = format!("{}; put a 1", film(22));
     tokio::join!(home.change(DESK, &script), async {
         home.until_changed(PI, "a").await;
         home.change(PI, "put b 1").await;
         home.until_changed(DESK, "b").await;
         assert!(home.stored_docs().await == "a=1 b=1 d/k=0", "the film came first");
     });
-    assert!(home.meet().await.starts_with("a=1 b=1 d/film=1\n2\n"));
+    assert!(home.meet().await.starts_with("a=1 b=1 d/film=first"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_upload_replaces_no_file_that_was_written_meanwhile() {
     let mut home = Household::on_slow_lines().await;
-    let script = format!("{FILM}; put a 1");
+    let script = format!("{}; put a 1", film(22));
     tokio::join!(home.change(DESK, &script), async {
         home.until_changed(PI, "a").await;
         home.change(PI, "put d/film own; mv d e").await;
     });
-    assert!(home.meet().await.ends_with("3000000 e/film(pi)=own e/k=0"));
+    assert!(home.meet().await.ends_with("last e/film(pi)=own e/k=0"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,7 +63,7 @@ async fn a_download_lets_changes_pass_and_follows_them() {
     for (change, films) in [("mv d e", "./e/film"), ("rm -r d", "")] {
         let mut home = Household::on_slow_lines().await;
         // It comes from two holders at once, and each read of a small change waits behind one of its chunks.
-        home.change(DESK, "seq 10000000 >d/film").await;
+        home.change(DESK, &film(75)).await;
         until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record").await;
         home.change(DESK, &format!("put a 1; {change}")).await;
         home.until_changed(PI, "a").await;
@@ -71,11 +76,11 @@ async fn a_download_lets_changes_pass_and_follows_them() {
 #[tokio::test(start_paused = true)]
 async fn a_pause_does_not_wait_for_a_download() {
     let mut home = Household::on_slow_lines().await;
-    home.change(DESK, FILM).await;
+    home.change(DESK, &film(22)).await;
     until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record").await;
     home.pause_docs(PI).await;
     tokio::time::sleep(super::MERGE_TIME).await;
     assert_eq!(home.sh(PI, "ls d"), "k");
     home.change(PI, "put a 1").await;
-    assert!(home.meet().await.starts_with("a=1 b=0 d/film=1\n2\n"));
+    assert!(home.meet().await.starts_with("a=1 b=0 d/film=first"));
 }

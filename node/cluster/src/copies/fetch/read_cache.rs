@@ -209,7 +209,8 @@ impl ReadCache {
     fn limit(&self) -> u64 {
         let usage = self.store.usage();
         // The disk's free space is less by the cache, and the capacity is not.
-        let room = usage.capacity_bytes.saturating_sub(usage.bytes).min(usage.free_bytes.saturating_add(self.bytes()));
+        let room =
+            usage.capacity_bytes.saturating_sub(usage.disk_bytes).min(usage.free_bytes.saturating_add(self.bytes()));
         (*self.max_bytes.borrow()).min(room / 100 * ROOM_PERCENT)
     }
 

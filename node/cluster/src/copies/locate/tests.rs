@@ -133,7 +133,7 @@ async fn status_changes_are_announced_promptly() {
     let mut changes = one.changes();
     changes.mark_unchanged();
     for seed in 0..60_u32 {
-        let chunk = Chunk::new(Codec::Raw, [seed.to_be_bytes().to_vec(), vec![0; 1600]].concat()).expect("it is short");
+        let chunk = crate::copies::noise_chunk(seed, 1604);
         // The last puts fail because the store is full.
         let _ = store.put(chunk).await;
     }

@@ -11,15 +11,15 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use p2p_node_store::{KeyTable, PutOutcome, PutTarget, StoreError, space_needed};
+use p2p_node_store::{KeyTable, PutOutcome, StoreError, space_needed};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
-    Chunk, Key, MAX_CHUNK_BYTES, Multihash, PeerId,
+    Key, MAX_CHUNK_BYTES, Multihash, PeerId,
     replication::{KeyRange, ReferenceRow, SCAN_ROWS, UploaderId, key_range, references::RowChange},
 };
 
@@ -181,61 +181,6 @@ impl UploadQuotas {
 }
 
 impl ReferenceTable {
-    /// Like [`put`](Self::put), but charges an unreferenced chunk to the quota of `peer`.
-    ///
-    /// # Errors
-    /// Fails if the quota or the store is full, or the store fails.
-    pub async fn put_from(&self, peer: &PeerId, chunk: Chunk) -> Result<PutOutcome, StoreError> {
-        self.put_from_into(peer, chunk, PutTarget::Copies).await
-    }
-
-    /// Like [`put_from`](Self::put_from). Only a member may choose the `target`.
-    pub(crate) async fn put_from_into(
-        &self,
-        peer: &PeerId,
-        chunk: Chunk,
-        target: PutTarget,
-    ) -> Result<PutOutcome, StoreError> {
-        let target = if self.are_all_members() { target } else { PutTarget::Copies };
-        self.make_room().await;
-        let _guard = self.inner.gc_lock.read().await;
-        if !self.is_built() {
-            return self.inner.store.put(chunk).await;
-        }
-        let uploader = UploaderId::from(peer);
-        let entry = chunk.to_ref();
-        // Both decide the charge. An offer's lookups cannot be reused, because they were made without the lock.
-        let (row, stored) = (self.row(&entry.key())?, self.inner.store.lookup(&entry.cid.hash)?.is_some());
-        if !stored && row.is_none() {
-            self.promises().expect(&entry, self.local_time(), self.inner.grace);
-        }
-        let (change, charge) = if row.as_ref().is_some_and(ReferenceRow::is_referenced) {
-            (RowChange::Renew(entry, self.local_time()), None)
-        } else {
-            let stored = match row.and_then(|row| row.uploader()) {
-                _ if !stored => ChargeState::Absent,
-                Some(before) => ChargeState::ChargedTo(before),
-                None => ChargeState::Uncharged,
-            };
-            (
-                RowChange::Upload(entry, uploader, self.local_time()),
-                Some(self.charge(uploader, entry.length, stored).await?),
-            )
-        };
-        let (change, clock) = self.build_change(vec![edit(&entry, change)], Vec::new());
-        let (put, made) = self.inner.store.put_with(chunk, change, !stored, target).await?;
-        self.promises().promise(&entry.key(), uploader, put);
-        self.after_change(clock, made);
-        // If a concurrent put stored the chunk first, that put accounts for it.
-        if let Some(charge) = charge.filter(|_| put == PutOutcome::New || stored) {
-            charge.commit();
-        }
-        if put == PutOutcome::New {
-            self.inner.new_chunks.store(true, Ordering::Relaxed);
-        }
-        Ok(put)
-    }
-
     /// Like [`renew`](Self::renew), at a peer's request. Refuses chunks removed more than a grace period ago and
     /// unpublished chunks beyond the peer's quota. The peer must upload those again.
     ///

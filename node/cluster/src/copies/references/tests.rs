@@ -8,7 +8,7 @@ use futures::{
     stream::FuturesUnordered,
 };
 use p2p_protocol::{
-    Codec, PeerId,
+    Chunk, Codec, PeerId,
     replication::{PIN, Referrer, UploaderId},
 };
 
@@ -285,8 +285,7 @@ fn peer() -> PeerId {
 
 /// Returns a chunk of about a hundredth of a MiB.
 fn large(number: u64) -> (Chunk, ChunkRef) {
-    let bytes = number.to_be_bytes().repeat(1310);
-    let chunk = Chunk::new(Codec::Raw, bytes).expect("a small chunk");
+    let chunk = crate::copies::noise_chunk(number as u32, 10_480);
     let entry = chunk.to_ref();
     (chunk, entry)
 }

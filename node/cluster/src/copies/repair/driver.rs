@@ -331,8 +331,8 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
 /// space ends the full state.
 fn space_input(deps: &RepairDeps) -> RepairInput {
     let usage = deps.store.usage();
-    let capacity = usage.capacity_bytes.min(usage.bytes.saturating_add(usage.free_bytes));
-    RepairInput::Space { used: usage.bytes, capacity }
+    let capacity = usage.capacity_bytes.min(usage.disk_bytes.saturating_add(usage.free_bytes));
+    RepairInput::Space { used: usage.disk_bytes, capacity }
 }
 
 async fn scan_rows(deps: RepairDeps, scan: u64, range: KeyRange) -> Option<RepairInput> {

@@ -15,7 +15,7 @@ use std::{
 
 use futures::{
     StreamExt as _, TryStreamExt as _,
-    future::ready,
+    future::{join_all, ready},
     stream::{self, FuturesUnordered},
 };
 use p2p_node_store::{PutOutcome, PutTarget, StoreError};
@@ -27,19 +27,20 @@ use p2p_protocol::{
     wire::transfer::MAX_RENEWALS,
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    sync::{Semaphore, watch},
     time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
     HEDGE_DELAY, ReplicateInner, ReplicationOptions, ReplicationReport,
+    batch::{OutgoingChunk, into_batches},
     give_up::ReceivedPromises,
-    pace::{PacedChunk, UploadPace},
+    pace::UploadPace,
     renew::{CONCURRENT_RESENDS, Renewer, ResendCounts},
     renewal_queue::RenewalQueue,
 };
-use crate::copies::transfer::{TransferError, UNIT_BYTES};
+use crate::copies::transfer::{TransferError, UNIT_BYTES, is_offered_first};
 
 /// Permits for one add's chunks in flight: two session windows, so that neither disk nor link is idle.
 const JOB_UNITS: usize = 32 * 1024;
@@ -95,7 +96,7 @@ pub(super) struct ReplicationJobState {
     units: Arc<Semaphore>,
     /// Number of chunks that do not yet have the awaited copies.
     pending: watch::Sender<u64>,
-    copies: AtomicU64,
+    pub(super) copies: AtomicU64,
     progress: Mutex<ReplicationProgress>,
     pub(super) aborted: CancellationToken,
     /// Cancelled when the job ends, successfully or not.
@@ -127,7 +128,7 @@ impl ReplicationProgress {
     }
 }
 
-/// Counts a chunk as pending until dropped, however its task ends.
+/// Counts a chunk or a batch as pending until dropped, however its task ends.
 struct PendingChunkGuard(Arc<ReplicationJobState>);
 
 impl PendingChunkGuard {
@@ -159,24 +160,29 @@ impl ReplicationJobState {
         self.options.local && (self.local_copies != LocalCopies::Outbox || self.is_all_here.load(Ordering::Acquire))
     }
 
-    /// Stores a chunk on this node, and returns whether it did. A light or full node stores its adds only on peers.
-    async fn put_here(&self, chunk: &Chunk, missing: bool) -> Result<bool, StoreError> {
+    /// Stores chunks on this node as far as they fit. A light or full node stores its adds only on peers.
+    async fn put_here(&self, batch: &mut [OutgoingChunk]) -> Result<(), StoreError> {
         let target = match self.local_copies {
             LocalCopies::Outbox if self.is_all_here.load(Ordering::Acquire) => PutTarget::Outbox,
             _ if self.is_local() || self.shared.takes_copies() => PutTarget::Copies,
-            _ => return Ok(false),
+            _ => return Ok(()),
         };
-        match self.shared.references.put_hinted(chunk.clone(), missing, target).await {
-            Err(StoreError::NoSpace { .. }) if target == PutTarget::Outbox || !self.is_local() => {
-                self.is_all_here.store(false, Ordering::Release);
-                Ok(false)
-            }
-            Err(error) => Err(error),
-            Ok(_) => {
-                self.note_promise(self.shared.locate.local(), chunk.to_ref()).await;
-                Ok(true)
+        let chunks = batch.iter().map(|outgoing| (outgoing.chunk.packed(), outgoing.missing)).collect();
+        let outcomes = self.shared.references.put_all(chunks, target).await.unwrap_or_else(|error| vec![Err(error)]);
+        let mut result = Ok(());
+        for (outgoing, outcome) in batch.iter_mut().zip(outcomes) {
+            match outcome {
+                Err(StoreError::NoSpace { .. }) if target == PutTarget::Outbox || !self.is_local() => {
+                    self.is_all_here.store(false, Ordering::Release);
+                }
+                Err(error) => result = Err(error),
+                Ok(_) => {
+                    self.note_promise(self.shared.locate.local(), outgoing.chunk.to_ref()).await;
+                    outgoing.is_here = true;
+                }
             }
         }
+        result
     }
 
     /// Takes this node out of the candidates for a chunk that it has no room for.
@@ -209,49 +215,55 @@ impl ReplicationJobState {
         self.progress().failed.clone()
     }
 
-    async fn run(
-        self: Arc<Self>,
-        chunk: Chunk,
-        missing: bool,
+    /// Replicates chunks, each with whether this node lacked it.
+    async fn replicate_batch(
+        self: &Arc<Self>,
+        chunks: Vec<(Chunk, bool)>,
         last_resort: PutTarget,
-        permits: (OwnedSemaphorePermit, OwnedSemaphorePermit, Option<PacedChunk>),
         pending: PendingChunkGuard,
     ) {
-        let aborted = self.aborted.clone();
-        tokio::select! {
-            // Cancellation is checked first, so that an aborted job starts no new work.
-            biased;
-            () = aborted.cancelled() => {}
-            placed = self.replicate_chunk(chunk, missing, last_resort, pending) => if let Err(error) = placed {
+        let mut batch = match self.keep_batch(chunks).await {
+            Ok(batch) => batch,
+            Err(error) => {
+                // The error is recorded before the guard drops, because `finish` looks once nothing is pending.
                 self.progress().failed.get_or_insert(error);
-            },
+                return;
+            }
+        };
+        // A batch would make a caller that waits for fewer copies wait for the slowest peer.
+        if batch.len() > 1 && !self.options.local && self.options.wait.is_none() {
+            batch = self.send_batch(batch).await;
         }
-        drop(permits);
+        let alone = |outgoing| self.replicate_chunk(outgoing, last_resort, PendingChunkGuard::new(self));
+        let rest = join_all(batch.into_iter().map(alone));
+        drop(pending);
+        rest.await;
     }
 
-    async fn replicate_chunk(
-        self: &Arc<Self>,
-        chunk: Chunk,
-        missing: bool,
-        last_resort: PutTarget,
-        pending: PendingChunkGuard,
-    ) -> Result<(), StoreError> {
+    /// Compresses `chunks`, stores them here, and queues their renewal.
+    async fn keep_batch(&self, chunks: Vec<(Chunk, bool)>) -> Result<Vec<OutgoingChunk>, StoreError> {
+        let shared = &self.shared;
+        let since = Instant::now();
+        let mut batch = Vec::with_capacity(chunks.len());
+        for (chunk, missing) in chunks {
+            let may_exist =
+                !missing || !shared.takes_copies() || is_offered_first(&chunk) || shared.may_be_published(&chunk);
+            // A large chunk that is here already is seldom sent, and then its receiver compresses it.
+            let chunk = if missing || !is_offered_first(&chunk) { shared.store.compress(chunk).await } else { chunk };
+            batch.push(OutgoingChunk { chunk, missing, may_exist, is_here: false, holders: BTreeSet::new() });
+        }
+        self.put_here(&mut batch).await?;
+        // A chunk is queued after its put, or a renewal could consider it lost.
+        for outgoing in &batch {
+            self.queue_renewal(outgoing.chunk.to_ref(), since).await?;
+        }
+        Ok(batch)
+    }
+
+    async fn replicate_chunk(&self, outgoing: OutgoingChunk, last_resort: PutTarget, pending: PendingChunkGuard) {
+        let OutgoingChunk { chunk, missing, may_exist, is_here, holders } = outgoing;
         let (shared, wanted, hash) = (&self.shared, self.options.wanted, chunk.cid().hash);
         let local = shared.locate.local();
-        let since = Instant::now();
-        let may_exist = !missing
-            || !shared.takes_copies()
-            || crate::copies::transfer::is_offered_first(&chunk)
-            || shared.may_be_published(&chunk);
-        let kept = match self.put_here(&chunk, missing).await {
-            // The chunk is queued after the put, or a renewal could consider it lost.
-            Ok(is_here) => self.queue_renewal(chunk.to_ref(), since).await.map(|()| is_here),
-            Err(error) => Err(error),
-        };
-        // The error is recorded before the guard drops, because `finish` checks for errors once nothing is pending.
-        let is_here = kept.inspect_err(|error| {
-            self.progress().failed.get_or_insert(error.clone());
-        })?;
         if self.options.local && !is_here {
             // There is no room here, and the job has not waited for the peers yet.
             shared.locate.discovered().await;
@@ -259,7 +271,7 @@ impl ReplicationJobState {
         let mut ranked = shared.locate.ranked(&hash, max_candidates(wanted)).await;
         if self.options.local && is_here {
             pending.complete(ranked.iter().take(wanted.into()).any(|peer| *peer == local).into());
-            return Ok(());
+            return;
         }
         if !is_here {
             self.pass_over_self(&mut ranked);
@@ -268,7 +280,7 @@ impl ReplicationJobState {
         // A chunk that is not here needs a copy, however few the caller waits for.
         let wait = self.options.wait.unwrap_or(wanted).min(wanted).max(u8::from(!is_here));
         let mut pending = Some(pending);
-        self.distribute(&mut plan, &chunk, &BTreeSet::new(), may_exist, |plan| {
+        self.distribute(&mut plan, &chunk, &holders, may_exist, |plan| {
             if plan.copies() >= wait
                 && let Some(pending) = pending.take()
             {
@@ -280,15 +292,15 @@ impl ReplicationJobState {
         if !is_here && copies == 0 && last_resort == PutTarget::Reserve {
             copies = self.store_in_reserves(&chunk, missing).await;
         }
-        if !is_here && copies == 0 {
-            self.put_as_last_copy(chunk, missing).await.inspect_err(|error| {
-                self.progress().failed.get_or_insert(error.clone());
-            })?;
+        if !is_here
+            && copies == 0
+            && let Err(error) = self.put_as_last_copy(chunk, missing).await
+        {
+            self.progress().failed.get_or_insert(error);
         }
         if let Some(pending) = pending {
             pending.complete(copies);
         }
-        Ok(())
     }
 
     /// Queues a chunk for renewal in case the add takes long.
@@ -418,7 +430,7 @@ impl ReplicationJob {
         self
     }
 
-    /// Says that the write may be a removal, whose [nodes](Self::submit_node) are stored even if all machines are full.
+    /// Says that the write may be a removal, whose [nodes](Self::submit_nodes) are stored even if all machines are full.
     pub fn allow_reserve(&self) {
         self.has_reserve.store(true, Ordering::Relaxed);
     }
@@ -427,48 +439,67 @@ impl ReplicationJob {
     /// surfaces in a later call, at the latest in [`finish`](Self::finish). Waits while too many bytes are in flight.
     /// Cancel-safe: nothing starts until it returns.
     pub async fn submit(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
-        self.submit_with(chunk, PutTarget::Copies).await
+        let new = self.submit_batch(vec![chunk], PutTarget::Copies).await?;
+        Ok(if new == 0 { PutOutcome::Existing } else { PutOutcome::New })
     }
 
-    /// Like [`submit`](Self::submit), for a chunk without file content, such as a directory or a part of a manifest.
-    pub async fn submit_node(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
+    /// Like [`submit`](Self::submit), but much cheaper for small chunks. Returns how many are new to this node. A
+    /// cancelled call may have queued some.
+    pub async fn submit_all(&self, chunks: Vec<Chunk>) -> Result<u64, StoreError> {
+        self.submit_with(chunks, PutTarget::Copies).await
+    }
+
+    /// Like [`submit_all`](Self::submit_all), for chunks without file content, such as directories and manifests.
+    pub async fn submit_nodes(&self, chunks: Vec<Chunk>) -> Result<u64, StoreError> {
         let last_resort = if self.has_reserve.load(Ordering::Relaxed) { PutTarget::Reserve } else { PutTarget::Copies };
-        self.submit_with(chunk, last_resort).await
+        self.submit_with(chunks, last_resort).await
     }
 
-    async fn submit_with(&self, chunk: Chunk, last_resort: PutTarget) -> Result<PutOutcome, StoreError> {
-        let state = &self.state;
+    async fn submit_with(&self, chunks: Vec<Chunk>, last_resort: PutTarget) -> Result<u64, StoreError> {
+        let mut new = 0;
+        for batch in into_batches(chunks) {
+            new += self.submit_batch(batch, last_resort).await?;
+        }
+        Ok(new)
+    }
+
+    async fn submit_batch(&self, chunks: Vec<Chunk>, last_resort: PutTarget) -> Result<u64, StoreError> {
+        let state = self.state.clone();
         state.shared.transfer.throttle().record_activity();
-        let units = u32::try_from((chunk.len() as u64).div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
-        let units = units.clamp(MIN_UNITS, JOB_UNITS as u32);
+        let units = chunks.iter().map(|chunk| chunk.to_ref().length.div_ceil(UNIT_BYTES as u32).max(MIN_UNITS)).sum();
         let paced = match &self.pace {
-            Some(pace) => Some(pace.admit(chunk.len()).await),
+            Some(pace) => Some(pace.admit(chunks.iter().map(Chunk::len).sum()).await),
             None => None,
         };
         // Neither semaphore is ever closed.
         let own = state.units.clone().acquire_many_owned(units).await.map_err(|_| StoreError::Closed)?;
         let all = state.shared.units.clone().acquire_many_owned(units).await.map_err(|_| StoreError::Closed)?;
-        let hash = chunk.cid().hash;
-        // This lookup gives the result, and tells the put whether there is a copy to verify.
-        let missing = state.shared.store.lookup(&hash)?.is_none();
-        {
-            let mut progress = state.progress();
-            if let Some(error) = &progress.failed {
-                return Err(error.clone());
-            }
-            if !progress.remember(hash) {
-                return Ok(PutOutcome::Existing);
-            }
+        let mut batch = Vec::with_capacity(chunks.len());
+        for chunk in chunks {
+            // This lookup gives the result, and tells the put whether there is a copy to verify.
+            let missing = state.shared.store.lookup(&chunk.cid().hash)?.is_none();
+            batch.push((chunk, missing));
         }
-        // The chunk is counted before its task runs, because `finish` may check first.
-        drop(state.shared.workers.task(state.clone().run(
-            chunk,
-            missing,
-            last_resort,
-            (own, all, paced),
-            PendingChunkGuard::new(state),
-        )));
-        Ok(if missing { PutOutcome::New } else { PutOutcome::Existing })
+        if let Some(error) = state.failed() {
+            return Err(error);
+        }
+        batch.retain(|(chunk, _)| state.progress().remember(chunk.cid().hash));
+        if batch.is_empty() {
+            return Ok(0);
+        }
+        let new = batch.iter().filter(|(_, missing)| *missing).count() as u64;
+        // The batch is counted before its task runs, because `finish` may check first.
+        let pending = PendingChunkGuard::new(&state);
+        drop(self.state.shared.workers.task(async move {
+            let _permits = (own, all, paced);
+            tokio::select! {
+                // Cancellation is checked first, so that an aborted job starts no new work.
+                biased;
+                () = state.aborted.cancelled() => {}
+                () = state.replicate_batch(batch, last_resort, pending) => {}
+            }
+        }));
+        Ok(new)
     }
 
     /// Renews chunks on their replica sets as if they were just sent, and restores missing copies. Returns the chunks

@@ -95,7 +95,7 @@ impl Outbox {
         let store = &self.shared.store;
         let usage = store.usage();
         let allowed = if store.takes_copies() { usage.capacity_bytes } else { 0 };
-        if self.trusts_peers || store.is_outbox() { usage.bytes.saturating_sub(allowed) } else { 0 }
+        if self.trusts_peers || store.is_outbox() { usage.disk_bytes.saturating_sub(allowed) } else { 0 }
     }
 
     async fn run(self) {

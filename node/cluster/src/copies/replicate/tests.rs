@@ -6,7 +6,7 @@ use futures::AsyncWriteExt as _;
 use p2p_node_net::simulated::SimulatedNetwork;
 use p2p_node_store::PutOutcome;
 use p2p_protocol::{
-    Codec, Key, Label, Multihash,
+    Key, Label, Multihash,
     wire::{
         transfer::{Greeting, TransferMessage},
         version::Hello,
@@ -72,13 +72,7 @@ pub(super) async fn nodes(fabric: &SimulatedNetwork, seeds: std::ops::Range<u8>)
 }
 
 pub(super) fn chunks(count: u32, length: usize) -> Vec<Chunk> {
-    (0..count)
-        .map(|seed| {
-            let mut bytes = vec![0; length];
-            blake3::Hasher::new().update(&seed.to_be_bytes()).finalize_xof().fill(&mut bytes);
-            Chunk::new(Codec::Raw, bytes).expect("it is short")
-        })
-        .collect()
+    (0..count).map(|seed| crate::copies::noise_chunk(seed, length)).collect()
 }
 
 /// Returns the seeds of the k nodes nearest to a chunk, without using the node's ranking code.

@@ -39,7 +39,8 @@ pub(super) enum PendingTransfer {
     },
     Kept {
         answer: TransferReplySender<()>,
-        _permit: OwnedSemaphorePermit,
+        /// Shared by the chunks of a frame.
+        _permit: Arc<OwnedSemaphorePermit>,
     },
     Taken {
         answer: TransferReplySender<bool>,

@@ -15,7 +15,7 @@ use p2p_node_net::Stream;
 use p2p_node_store::{BoundedRead, PutTarget, StoreError};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
-    Chunk, ChunkError, ChunkRef, Cid, MAX_CHUNK_BYTES, Multihash, PeerId,
+    Chunk, ChunkError, ChunkRef, MAX_CHUNK_BYTES, Multihash, PackedChunk, PeerId,
     token_bucket::TokenBucket,
     wire::transfer::{HeldChunk, TransferMessage, WireError, carries_chunk, is_request, limit},
 };
@@ -139,13 +139,14 @@ async fn run(shared: &Arc<TransferInner>, peer: PeerId, stream: Stream) -> Resul
     let Some(greeting) = greeting.unwrap_or(Err(FrameStreamError::Stalled))? else {
         return Err(InboundSessionError::Violation("it did not begin with a greeting".into()));
     };
+    let takes_frames = shared.packs_chunks_with(&greeting);
     shared.on_greeting(peer, greeting).await;
 
     let (replies, reply_rx) = mpsc::channel(REPLY_QUEUE);
     let (wants, want_rx) = mpsc::channel(WANT_QUEUE);
     let violation = Arc::new(ViolationSignal::default());
     let reading = read_requests(shared, peer, reader, wants, replies.clone(), violation.clone());
-    let ahead = read_ahead(shared, peer, want_rx, replies);
+    let ahead = read_ahead(shared, peer, takes_frames, want_rx, replies);
     let writing = write_replies(writer, reply_rx);
     // The reader ends with the stream. The other futures end when their queues close, after the last reply is written.
     tokio::select! {
@@ -190,14 +191,21 @@ async fn read_requests<R: AsyncRead + Unpin>(
             Err(error) => return Err(FrameStreamError::Wire(error).into()),
         };
         rate_limit(shared, &peer, &mut limiter, cost(&message)).await;
-        if matches!(message, TransferMessage::Want(_) | TransferMessage::Put(..) | TransferMessage::Take(..)) {
+        if matches!(
+            message,
+            TransferMessage::Want(_)
+                | TransferMessage::Put(..)
+                | TransferMessage::PutAll(_)
+                | TransferMessage::Take(..)
+        ) {
             shared.throttle.record_activity();
         }
         let target = match message {
             TransferMessage::PutInReserve(..) => PutTarget::Reserve,
             _ => PutTarget::Copies,
         };
-        match message {
+        let is_packed = matches!(message, TransferMessage::PutAll(_));
+        match as_batch(message) {
             TransferMessage::Unsupported => {
                 send(&replies, QueuedReply::new(request, TransferMessage::Unsupported)).await
             }
@@ -243,18 +251,26 @@ async fn read_requests<R: AsyncRead + Unpin>(
                     drop(slot);
                 }));
             }
-            TransferMessage::Put(cid, bytes) | TransferMessage::PutInReserve(cid, bytes) => {
-                let slot = permit(&open, 1).await;
+            TransferMessage::PutAll(chunks) => {
+                let slots = permit(&open, chunks.len() as u32).await;
                 let (inner, replies, violation) = (shared.clone(), replies.clone(), violation.clone());
                 let reservations = reservations.clone();
                 drop(shared.workers.task(async move {
-                    let answer = handle_put(&inner, &peer, cid, bytes, target, &violation).await;
-                    reservations.release(&cid.hash);
-                    drop(permits);
-                    if let Some(answer) = answer {
-                        send(&replies, QueuedReply::new(request, answer)).await;
+                    let answers =
+                        handle_puts(&inner, &peer, &chunks, is_packed, target).await.unwrap_or_else(|error| {
+                            // The first reason is kept.
+                            let _ = violation.reason.set(error.to_string());
+                            violation.seen.cancel();
+                            Vec::new()
+                        });
+                    for (entry, _) in chunks {
+                        reservations.release(&entry.cid.hash);
                     }
-                    drop(slot);
+                    drop(permits);
+                    for (at, answer) in (0_u32..).zip(answers) {
+                        send(&replies, QueuedReply::new(request.wrapping_add(at), answer)).await;
+                    }
+                    drop(slots);
                 }));
             }
             TransferMessage::Take(source, offer) => {
@@ -275,6 +291,16 @@ async fn read_requests<R: AsyncRead + Unpin>(
     Ok(())
 }
 
+/// Turns the put of one plain chunk into a batch.
+fn as_batch(message: TransferMessage) -> TransferMessage {
+    match message {
+        TransferMessage::Put(cid, bytes) | TransferMessage::PutInReserve(cid, bytes) => {
+            TransferMessage::PutAll(vec![(ChunkRef { cid, length: bytes.len() as u32 }, bytes)])
+        }
+        other => other,
+    }
+}
+
 /// Waits for `count` tokens. Skips a zero-length sleep, which would still take a timer tick of a millisecond.
 async fn rate_limit(shared: &TransferInner, peer: &PeerId, limiter: &mut TokenBucket, count: u32) {
     let mut wait = limiter.take(now(), count);
@@ -293,6 +319,10 @@ fn cost(message: &TransferMessage) -> u32 {
         TransferMessage::Offer(offers) => offers.len(),
         TransferMessage::Renew(hashes) | TransferMessage::GiveUp { hashes, .. } => hashes.len(),
         TransferMessage::Have(hashes) => hashes.len().div_ceil(8),
+        // A short frame can take long to unpack.
+        TransferMessage::PutAll(chunks) => {
+            chunks.iter().map(|(entry, _)| 1 + (entry.length / SMALL_BYTES) as usize).sum()
+        }
         _ => 1,
     };
     u32::try_from(count).unwrap_or(REQUESTS_BURST)
@@ -406,32 +436,31 @@ async fn handle_renew(shared: &TransferInner, peer: &PeerId, hashes: &[Multihash
     }
 }
 
-/// Verifies and stores a chunk, and returns the reply once it is synced. Returns `None` and ends the session if the
-/// hash is wrong.
-async fn handle_put(
+/// Verifies and stores chunks, and returns the replies once they are synced. It compresses them unless they come from
+/// a frame that `is_packed`, whose sender has tried that.
+async fn handle_puts(
     shared: &TransferInner,
     peer: &PeerId,
-    cid: Cid,
-    bytes: Bytes,
+    chunks: &[(ChunkRef, Bytes)],
+    is_packed: bool,
     target: PutTarget,
-    violation: &ViolationSignal,
-) -> Option<TransferMessage> {
+) -> Result<Vec<TransferMessage>, ChunkError> {
     if !shared.storing {
-        return Some(TransferMessage::Refused("it does not store copies".into()));
+        return Ok(vec![TransferMessage::Refused("it does not store copies".into()); chunks.len()]);
     }
-    match verify_chunk(cid, bytes).await {
-        Err(error) => {
-            // The first reason is kept.
-            let _ = violation.reason.set(error.to_string());
-            violation.seen.cancel();
-            None
+    let mut verified: Vec<PackedChunk> = Vec::with_capacity(chunks.len());
+    for (entry, payload) in chunks {
+        let Some(chunk) = verify_chunk(*entry, payload.clone()).await? else {
+            return Ok(vec![refusal(&StoreError::Closed); chunks.len()]);
+        };
+        verified.push(if is_packed { chunk.packed() } else { shared.store.compress(chunk).await.packed() });
+    }
+    Ok(match shared.references.put_all_from(peer, verified, target).await {
+        Ok(outcomes) => {
+            outcomes.iter().map(|put| put.as_ref().map_or_else(refusal, |_| TransferMessage::Kept)).collect()
         }
-        Ok(None) => Some(TransferMessage::Refused("it is stopping".into())),
-        Ok(Some(chunk)) => Some(match shared.references.put_from_into(peer, chunk, target).await {
-            Ok(_) => TransferMessage::Kept,
-            Err(error) => refusal(&error),
-        }),
-    }
+        Err(error) => vec![refusal(&error); chunks.len()],
+    })
 }
 
 /// Fetches a chunk from `source` and stores it as if `peer` had sent it. Gives up on a slow source, because `peer` can
@@ -466,12 +495,13 @@ async fn handle_take(
     shared.references.put_from(peer, chunk).await.map_or_else(|error| refusal(&error), |_| TransferMessage::Kept)
 }
 
-async fn verify_chunk(cid: Cid, bytes: Bytes) -> Result<Option<Chunk>, ChunkError> {
-    if bytes.len() <= INLINE_HASH_BYTES {
-        return Chunk::verify(cid, bytes).map(Some);
+async fn verify_chunk(entry: ChunkRef, payload: Bytes) -> Result<Option<Chunk>, ChunkError> {
+    // The budgets count a frame, not what it unpacks to. On the runtime's own threads, few are unpacked at once.
+    if payload.len() <= INLINE_HASH_BYTES || payload.len() < entry.length as usize {
+        return Chunk::unpack(entry, payload).map(Some);
     }
     // Spawning fails only during runtime shutdown.
-    tokio::task::spawn_blocking(move || Chunk::verify(cid, bytes)).await.ok().transpose()
+    tokio::task::spawn_blocking(move || Chunk::unpack(entry, payload)).await.ok().transpose()
 }
 
 /// Converts a store error to a reply without revealing local paths.
@@ -491,6 +521,7 @@ fn refusal(error: &StoreError) -> TransferMessage {
 async fn read_ahead(
     shared: &Arc<TransferInner>,
     peer: PeerId,
+    takes_frames: bool,
     mut want_rx: mpsc::Receiver<(u32, Multihash)>,
     replies: mpsc::Sender<QueuedReply>,
 ) {
@@ -499,7 +530,7 @@ async fn read_ahead(
     loop {
         tokio::select! {
             want = want_rx.recv(), if reads.len() < CONCURRENT_READS => match want {
-                Some((request, hash)) => reads.push(read_one(shared, &peer, &reading, request, hash, &replies)),
+                Some((request, hash)) => reads.push(read_one(shared, &peer, &reading, request, hash, takes_frames, &replies)),
                 None => break,
             },
             Some(()) = reads.next() => {}
@@ -514,12 +545,14 @@ async fn read_one(
     budget: &Arc<Semaphore>,
     request: u32,
     hash: Multihash,
+    takes_frames: bool,
     replies: &mpsc::Sender<QueuedReply>,
 ) {
     let mut bytes = SMALL_BYTES;
     let (message, permits) = loop {
         let permits = permits(shared, peer, (budget, &shared.send_budget), u64::from(bytes)).await;
-        match shared.store.get_bounded(&hash, bytes).await {
+        match shared.store.get_bounded(&hash, bytes, takes_frames).await {
+            Ok(Some(BoundedRead::Frame(frame))) => break (TransferMessage::Compressed(frame), Some(permits)),
             Ok(Some(BoundedRead::Chunk(chunk))) => break (TransferMessage::Chunk(chunk.into_bytes()), Some(permits)),
             // The read is retried with enough permits for the chunk.
             Ok(Some(BoundedRead::TooLarge(length))) => bytes = length,

@@ -9,9 +9,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{AsyncReadExt as _, AsyncWrite};
+use futures::{AsyncReadExt as _, AsyncWrite, future::join_all};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Multihash, PeerId,
+    compression::unpacked_length,
     wire::transfer::{Greeting, HeldChunk, MAX_OFFERS, MAX_WANTS, TransferMessage, carries_chunk, is_response, limit},
 };
 use tokio::{
@@ -48,6 +49,9 @@ const WRITE_BATCH: usize = 256;
 /// Chunks up to this size are hashed inline (about 30 µs), larger chunks on a blocking thread.
 pub(super) const INLINE_HASH_BYTES: usize = 32 * 1024;
 
+/// Permits for each small chunk of a batch, which lets 1,024 be in flight on a LAN.
+const BATCHED_UNITS: u32 = 16;
+
 /// The answer to an offer that was not refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OfferReply {
@@ -61,7 +65,7 @@ pub enum OfferReply {
 enum TransferRequest {
     Want(Vec<Cid>, Arc<WantBatch>),
     Offer { offer: ChunkRef, answer: TransferReplySender<OfferReply>, permit: OwnedSemaphorePermit },
-    Put { message: TransferMessage, answer: TransferReplySender<()>, permit: OwnedSemaphorePermit },
+    Put { message: TransferMessage, answers: Vec<TransferReplySender<()>>, permit: OwnedSemaphorePermit },
     Take { source: PeerId, offer: ChunkRef, answer: TransferReplySender<bool>, permit: OwnedSemaphorePermit },
     Have { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<Option<HeldChunk>>> },
     Renew { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<bool>> },
@@ -79,6 +83,8 @@ pub(super) struct TransferSession {
     /// Current window size as a multiple of [`WINDOW_UNITS`].
     window_scale: Mutex<u32>,
     throughput: ThroughputMeter,
+    /// Whether the peer takes compressed chunks and batches.
+    packs_chunks: bool,
 }
 
 impl TransferSession {
@@ -110,11 +116,19 @@ impl TransferSession {
             Err(FrameStreamError::Io(error)) => return Err(session_error(peer, error)),
         };
         tracing::debug!(%peer, version, hello = ?greeting.hello, "a transfer session is open");
+        let packs_chunks = shared.packs_chunks_with(&greeting);
         let state = Arc::new(TransferSessionState::new(peer, activity, greeting));
         let (queue, calls) = mpsc::channel(QUEUE);
         drop(shared.workers.task(run(shared.clone(), state.clone(), reader, writer, calls)));
         let epoch = Mutex::new(shared.epoch(peer));
-        Ok(Arc::new(Self { state, queue, epoch, window_scale: Mutex::new(1), throughput: ThroughputMeter::default() }))
+        Ok(Arc::new(Self {
+            state,
+            queue,
+            epoch,
+            window_scale: Mutex::new(1),
+            throughput: ThroughputMeter::default(),
+            packs_chunks,
+        }))
     }
 
     /// Returns whether the session is alive and matches the peer's current `epoch`.
@@ -193,18 +207,47 @@ impl TransferSession {
         let (cid, length, is_large) = (*chunk.cid(), chunk.len(), is_offered_first(&chunk));
         // Small chunks are not measured, because the disk limits them and not the link.
         let upload = is_large.then(|| self.throughput.start_upload());
-        let message = TransferMessage::Put(cid, chunk.into_bytes());
-        let kept = self.call(|answer| TransferRequest::Put { message, answer, permit }).await;
+        let message = match self.packs_chunks && chunk.is_compressed() {
+            true => TransferMessage::PutAll(vec![(chunk.to_ref(), chunk.payload().clone())]),
+            false => TransferMessage::Put(cid, chunk.into_bytes()),
+        };
+        let kept = self.call(|answer| TransferRequest::Put { message, answers: vec![answer], permit }).await;
         if let Some(upload) = upload.filter(|_| kept.is_ok()) {
             upload.complete(length);
         }
         kept
     }
 
+    /// Returns the offer of a chunk, whose length is the room that it will take on the peer.
+    pub(super) fn offer_of(&self, chunk: &Chunk) -> ChunkRef {
+        let sent = if self.packs_chunks { chunk.payload() } else { chunk.bytes() };
+        ChunkRef { cid: *chunk.cid(), length: sent.len() as u32 }
+    }
+
+    /// Uploads small chunks that fit one [`TransferMessage::PutAll`], and returns the outcome of each.
+    pub(super) async fn put_all(&self, chunks: &[&Chunk]) -> Result<Vec<Result<(), TransferError>>, TransferError> {
+        if !self.packs_chunks || chunks.is_empty() {
+            return Ok(join_all(chunks.iter().map(|chunk| self.put(Chunk::clone(chunk)))).await);
+        }
+        let permit = self.permit(&self.state.puts, chunks.len() as u32 * BATCHED_UNITS).await?;
+        let message =
+            TransferMessage::PutAll(chunks.iter().map(|chunk| (chunk.to_ref(), chunk.payload().clone())).collect());
+        let (answers, answered): (Vec<_>, Vec<_>) = chunks.iter().map(|_| oneshot::channel()).unzip();
+        let asked = async {
+            self.queue.send(TransferRequest::Put { message, answers, permit }).await.map_err(|_| self.state.error())?;
+            let mut outcomes = Vec::with_capacity(answered.len());
+            for answer in answered {
+                outcomes.push(answer.await.map_err(|_| self.state.error())?);
+            }
+            Ok(outcomes)
+        };
+        timeout(REQUEST_TIMEOUT, asked).await.unwrap_or(Err(TransferError::Timeout { peer: self.state.peer }))
+    }
+
     pub(super) async fn put_in_reserve(&self, chunk: Chunk) -> Result<(), TransferError> {
         let permit = self.permit(&self.state.puts, units(chunk.len())).await?;
         let message = TransferMessage::PutInReserve(*chunk.cid(), chunk.into_bytes());
-        self.call(|answer| TransferRequest::Put { message, answer, permit }).await
+        self.call(|answer| TransferRequest::Put { message, answers: vec![answer], permit }).await
     }
 
     pub(super) async fn give_up(&self, hashes: Vec<Multihash>, age_seconds: u32) -> Result<Greeting, TransferError> {
@@ -303,8 +346,16 @@ async fn write<W: AsyncWrite + Unpin>(
                     offers.push((offer, answer, permit));
                     continue;
                 }
-                TransferRequest::Put { message, answer, permit } if !answer.is_closed() => {
-                    (PendingTransfer::Kept { answer, _permit: permit }, message)
+                TransferRequest::Put { message, answers, permit }
+                    if answers.iter().any(|answer| !answer.is_closed()) =>
+                {
+                    let permit = Arc::new(permit);
+                    let asked =
+                        answers.into_iter().map(|answer| PendingTransfer::Kept { answer, _permit: permit.clone() });
+                    let first = next;
+                    next = state.register(first, asked);
+                    writer.push(first, &message).await?;
+                    continue;
                 }
                 TransferRequest::Take { source, offer, answer, permit } if !answer.is_closed() => {
                     (PendingTransfer::Taken { answer, _permit: permit }, TransferMessage::Take(source, offer))
@@ -468,15 +519,15 @@ fn complete_request(
     let peer = state.peer;
     match (pending, message) {
         (PendingTransfer::Chunk(cid, index, batch), TransferMessage::Chunk(bytes)) => {
-            state.record_size(bytes.len());
-            if bytes.len() <= INLINE_HASH_BYTES {
-                verify(state, cid, bytes, index, &batch);
-            } else {
-                let state = state.clone();
-                // The window bounds these jobs, because the batch holds its permit. Only the caller waits for the
-                // thread.
-                tokio::task::spawn_blocking(move || verify(&state, cid, bytes, index, &batch));
-            }
+            receive(state, ChunkRef { cid, length: bytes.len() as u32 }, bytes, index, batch);
+        }
+        (PendingTransfer::Chunk(cid, index, batch), TransferMessage::Compressed(frame)) => {
+            let Some(length) = unpacked_length(&frame) else {
+                let error = state.violation("it sent an invalid zstd frame");
+                batch.fail(error.clone());
+                return Err(error);
+            };
+            receive(state, ChunkRef { cid, length: length as u32 }, frame, index, batch);
         }
         (PendingTransfer::Chunk(_, index, batch), TransferMessage::Missing) => batch.record(index, None),
         (PendingTransfer::Offered { answer, .. }, TransferMessage::Kept) => drop(answer.send(Ok(OfferReply::Kept))),
@@ -513,8 +564,21 @@ fn complete_request(
     Ok(())
 }
 
-fn verify(state: &TransferSessionState, cid: Cid, bytes: Bytes, index: usize, batch: &WantBatch) {
-    match Chunk::verify(cid, bytes) {
+fn receive(state: &Arc<TransferSessionState>, entry: ChunkRef, payload: Bytes, index: usize, batch: Arc<WantBatch>) {
+    state.record_size(entry.length as usize);
+    if !batch.accepts_size(entry.length) {
+        batch.record(index, None);
+    } else if entry.length as usize <= INLINE_HASH_BYTES {
+        verify(state, entry, payload, index, &batch);
+    } else {
+        let state = state.clone();
+        // The window bounds these jobs, because the batch holds its permit. Only the caller waits for the thread.
+        tokio::task::spawn_blocking(move || verify(&state, entry, payload, index, &batch));
+    }
+}
+
+fn verify(state: &TransferSessionState, entry: ChunkRef, payload: Bytes, index: usize, batch: &WantBatch) {
+    match Chunk::unpack(entry, payload) {
         Ok(chunk) => batch.record(index, Some(chunk)),
         Err(error) => {
             let error = state.violation(error.to_string());

@@ -1,5 +1,7 @@
 //! Tests of sessions between simulated nodes, and with peers that lie, stall or send garbage.
 
+mod packed;
+
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;

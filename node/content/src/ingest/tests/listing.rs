@@ -162,7 +162,7 @@ struct BoundedSink {
     capacity: usize,
 }
 
-impl ChunkSink for BoundedSink {
+impl BoundedSink {
     async fn submit(&self, chunk: Chunk) -> Result<PutOutcome, StoreError> {
         let mut kept = self.kept.lock().expect("not poisoned");
         if kept.contains(chunk.cid()) {
@@ -173,6 +173,13 @@ impl ChunkSink for BoundedSink {
         }
         kept.insert(*chunk.cid());
         Ok(PutOutcome::New)
+    }
+}
+
+impl ChunkSink for BoundedSink {
+    async fn submit_all(&self, chunks: Vec<Chunk>) -> Result<u64, StoreError> {
+        let outcomes = futures::future::try_join_all(chunks.into_iter().map(|chunk| self.submit(chunk))).await?;
+        Ok(outcomes.into_iter().filter(|put| *put == PutOutcome::New).count() as u64)
     }
 
     fn copies(&self) -> u64 {

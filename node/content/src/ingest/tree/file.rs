@@ -132,7 +132,10 @@ impl TreeReader {
         self.count_file(name, status, true);
         let has_extended = self.has_attributes().then_some(!attributes.extended.is_empty());
         self.scan.iter_mut().for_each(|scan| scan.begin_file(name, status, has_extended));
-        let file = OpenFile::new(name.to_owned(), content.0, content.1, self.metadata(status), self.profile.clone());
+        let mut file =
+            OpenFile::new(name.to_owned(), content.0, content.1, self.metadata(status), self.profile.clone());
+        file.stored_leaves =
+            self.scan.as_ref().and_then(|scan| scan.standard_leaves(name, status.size)).unwrap_or_default();
         self.file = Some((file, attributes));
     }
 

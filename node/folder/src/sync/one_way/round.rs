@@ -17,6 +17,7 @@ use p2p_node_fs::{
 };
 use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
 use p2p_protocol::catalogue::{BaseVersion, ContentKind, Publication, VersionParent, WriterKind};
+use p2p_protocol::chunker::ChunkerKind;
 use tokio::sync::watch;
 
 use super::{
@@ -239,6 +240,7 @@ impl FolderWorker<OneWayRounds> {
         let top = self.record.path();
         tokio::task::spawn_blocking(move || filter.set_given(&given, &top)).await.map_err(std::io::Error::from)?;
         let read = ReadOptions {
+            chunker: ChunkerKind::for_versions(key.is_some()),
             key,
             exclude,
             preserve,

@@ -183,10 +183,9 @@ impl SlotWriter {
                     Some(begun) => begun,
                     None => ContentWriter::of_empty(writer.create(&path)?.into()),
                 };
-                for piece in &batch {
-                    output.write_at(piece, hasher.count())?;
-                    hasher.update(piece);
-                }
+                append(&output, &mut hasher, &batch)?;
+                // The disk then works while the rest of the batch is fetched.
+                platform::start_writeback(output.file(), hasher.count() - bytes as u64..hasher.count());
                 if is_last {
                     writer.finish(output.finish(hasher.count())?, metadata)?;
                 }
@@ -198,6 +197,15 @@ impl SlotWriter {
                 return Ok(hasher.finalize().into());
             }
         }
+    }
+
+    /// Writes an entry that is one file of these `pieces`. Blocks.
+    pub(super) fn write_whole(&self, pieces: &[Bytes], metadata: FileMetadata) -> io::Result<EntryDigest> {
+        let output = ContentWriter::of_empty(self.create("")?.into());
+        let mut hasher = blake3::Hasher::new();
+        append(&output, &mut hasher, pieces)?;
+        self.finish(output.finish(hasher.count())?, metadata)?;
+        Ok(hasher.finalize().into())
     }
 
     fn create(&self, path: &str) -> io::Result<File> {
@@ -227,6 +235,15 @@ impl SlotWriter {
         self.progress.send_modify(|progress| progress.bytes += bytes);
         self.finish(&copy, metadata).map(|()| digest)
     }
+}
+
+/// Writes `pieces` after the bytes that `hasher` has seen.
+fn append(output: &ContentWriter, hasher: &mut blake3::Hasher, pieces: &[Bytes]) -> io::Result<()> {
+    for piece in pieces {
+        output.write_at(piece, hasher.count())?;
+        hasher.update(piece);
+    }
+    Ok(())
 }
 
 /// Files of an entry, by path.

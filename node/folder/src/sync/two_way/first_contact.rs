@@ -1,10 +1,10 @@
 //! A folder's first meeting with its name, which deletes nothing.
 
-use std::{collections::BTreeMap, fmt};
+use std::fmt;
 
 use p2p_node_fs::tree::composed_path;
 use p2p_node_util::plain_text::composed;
-use p2p_protocol::two_way::{ContentId, StateKind, StateLayout};
+use p2p_protocol::two_way::StateLayout;
 
 use super::{
     record::{DirectoryNote, FileNote, RecordChange, TwoWayRecord},
@@ -56,33 +56,6 @@ impl fmt::Display for FirstContact {
             "{equal} equal, {different} different, {only_here} only in the folder, {only_stored} only in the store"
         )
     }
-}
-
-/// Returns, for those of the `changed` files that may equal a stored one, the ids that would show it. Hashing these
-/// first saves sending them again.
-pub(super) fn stored_twins(
-    record: &TwoWayRecord,
-    scan: &FolderScan,
-    layout: &StateLayout,
-    changed: &[(usize, String)],
-) -> BTreeMap<(usize, String), Vec<ContentId>> {
-    let mut twins = BTreeMap::new();
-    for files in changed.chunk_by(|a, b| a.0 == b.0) {
-        let scanned = &scan.directories[files[0].0];
-        let there = layout.find(&composed_path(&scanned.path)).map(|number| layout.files(number)).unwrap_or_default();
-        for (index, name) in files {
-            let file = &scanned.files[name];
-            let note = scanned.key.and_then(|key| record.file(key, name));
-            let stored = there.get(&*composed(name)).map(|there| there.content()).map(|of| (of.kind, of.size, of.id));
-            let is_alike = |(kind, size, _): &(StateKind, u64, _)| *kind == file.kind && *size == file.size;
-            let alike = stored.into_iter().chain(note.map(|note| (note.kind, note.size, note.id))).filter(is_alike);
-            let ids: Vec<_> = alike.map(|(.., id)| id).collect();
-            if !ids.is_empty() && note.is_none_or(|note| note.digest.is_none()) {
-                twins.insert((*index, name.clone()), ids);
-            }
-        }
-    }
-    twins
 }
 
 impl TwoWayRecord {

@@ -145,14 +145,14 @@ impl LongTransfer {
 /// The stored files of an upload that was overtaken.
 pub(super) struct FinishedReads {
     transfer: Arc<LongTransfer>,
-    reads: HashMap<TreePath, ReadEntry>,
+    reads: HashMap<TreePath, Box<ReadEntry>>,
 }
 
 impl FinishedReads {
     pub(super) fn new(
         transfer: Arc<LongTransfer>,
         scan: &FolderScan,
-        done: Vec<(EntryToRead, io::Result<ReadEntry>)>,
+        done: Vec<(EntryToRead, io::Result<Box<ReadEntry>>)>,
     ) -> Self {
         let mut reads = HashMap::new();
         for (job, read) in done {
@@ -175,7 +175,7 @@ impl FinishedReads {
             if file.stamp != read.stamp {
                 folder.findings.revisit.extend([path]);
             }
-            file.read = Some(read.into());
+            file.read = Some(read);
             false
         });
     }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use p2p_node_content::{
-    ingest::{FileFeed, capture_database, is_database},
+    ingest::{FedFile, FileFeed, capture_database, is_database},
     scanner::may_be_database,
 };
 use p2p_node_fs::tree::TreePath;
@@ -39,6 +39,9 @@ use crate::sync::{busy::MAX_DISTRUSTED_BYTES, view::WorkerView};
 pub(super) struct ReadEntry {
     /// With the mode that the disk has.
     pub(super) content: EntryContent,
+    /// The id that other fronts derive from its root. That of `content` is for standard cuts, on which every release
+    /// agrees.
+    pub(super) id_as_cut: ContentId,
     pub(super) digest: EntryDigest,
     pub(super) stamp: Option<u64>,
     /// Whether its chunks were stored, and not only hashed.
@@ -190,7 +193,7 @@ pub(super) struct EntryFeed {
     pub(super) waiting: VecDeque<EntryToRead>,
     pub(super) open: Option<(EntryToRead, EntryInReading)>,
     /// `NotFound` says that the entry has changed or gone while it was read.
-    pub(super) done: Vec<(EntryToRead, io::Result<ReadEntry>)>,
+    pub(super) done: Vec<(EntryToRead, io::Result<Box<ReadEntry>>)>,
 }
 
 pub(super) struct EntryInReading {
@@ -212,6 +215,7 @@ struct ReadMember {
     node: ChildLink,
     size: u64,
     id: ContentId,
+    id_as_cut: ContentId,
     digest: EntryDigest,
 }
 
@@ -221,6 +225,7 @@ impl ReadMember {
             node: ChildLink { cid: root.cid, tsize: root.tsize },
             size: plain.size,
             id: plain.cid.hash.digest,
+            id_as_cut: plain.cid.hash.digest,
             digest,
         }
     }
@@ -236,7 +241,7 @@ impl FileFeed for EntryFeed {
         let read = match reading {
             Ok(mut reading) => match self.next_member(&job, &mut reading, made) {
                 Ok(Some(file)) => return Some((self.open.insert((job, reading)).0.name.clone(), file)),
-                Ok(None) => self.finish(&job, &reading, made),
+                Ok(None) => self.finish(&job, &reading, made).map(Box::new),
                 Err(why) => Err(why),
             },
             Err(why) => Err(why),
@@ -245,18 +250,23 @@ impl FileFeed for EntryFeed {
         None
     }
 
-    fn take(&mut self, read: Result<(DagLink, [u8; 32]), String>, made: &mut Vec<Chunk>) {
+    fn take(&mut self, read: Result<FedFile, String>, made: &mut Vec<Chunk>) {
         let Some((job, mut reading)) = self.open.take() else { return };
-        let (plain, digest) = match read {
+        let FedFile { link: plain, standard_root, digest, inline } = match read {
             Ok(read) => read,
             Err(why) => return self.done.push((job, Err(io::Error::other(why)))),
         };
         let status = &reading.entry.members[reading.members.len()].1;
         let metadata = FileMetadata { mode: self.disk.mode(status), mtime: Some(status.modified) };
-        let wrapped = FileAnnotation { metadata, ..FileAnnotation::default() }.wrap(plain, &self.profile);
-        let (chunk, root) = wrapped.expect("only attributes can be too long, and it has none");
+        let wrapped = match inline {
+            Some(bytes) => metadata.inline(bytes, &self.profile),
+            None => FileAnnotation { metadata, ..FileAnnotation::default() }.wrap(plain, &self.profile),
+        };
+        let (chunk, root) = wrapped.expect("it has no attributes, and few bytes");
         made.push(chunk);
-        reading.members.push(Some(ReadMember::new(root, plain, digest)));
+        reading
+            .members
+            .push(Some(ReadMember { id: standard_root.hash.digest, ..ReadMember::new(root, plain, digest) }));
         self.open = Some((job, reading));
     }
 
@@ -309,7 +319,13 @@ impl EntryFeed {
                 continue;
             }
             if let Some(stored) = job.objects.get(path).filter(|stored| stored.size >= status.size) {
-                reading.members.push(Some(ReadMember { node: stored.node, size: 0, id: stored.id, digest: [0; 32] }));
+                reading.members.push(Some(ReadMember {
+                    node: stored.node,
+                    size: 0,
+                    id: stored.id,
+                    id_as_cut: stored.id,
+                    digest: [0; 32],
+                }));
                 continue;
             }
             let (directory, name) = locate_member(reading.entry.kind, &reading.directory, &job.name, path)?;
@@ -356,6 +372,7 @@ impl EntryFeed {
         Ok(ReadEntry {
             content: EntryContent { kind: entry.kind, id, size, mode: self.disk.mode(entry.status()), node, logs },
             digest,
+            id_as_cut: group_id(files().map(|(path, read)| (path, read.id_as_cut))),
             stamp: reading.stamp,
             is_stored: self.is_stored,
         })

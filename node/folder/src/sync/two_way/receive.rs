@@ -11,7 +11,7 @@ use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_platform as platform;
 use p2p_node_util::{io_reason::reason, lock};
-use p2p_protocol::two_way::{ContentId, StateKind};
+use p2p_protocol::two_way::{ContentId, EntryContent, StateKind};
 
 use super::{
     OpenFolder,
@@ -22,6 +22,7 @@ use super::{
     overtake::{LongTransfer, SMALL_BYTES, SmallAllowance},
     record::{FileNote, MIN_REUSED_BYTES, RecordChange},
     round::TwoWayRound,
+    small_files,
     swap::{FileSwap, displaced_name},
     wanted::WantedFile,
 };
@@ -36,7 +37,7 @@ const CONCURRENT_FILES: usize = 32;
 const RESERVE_BYTES: u64 = 1 << 20;
 /// The time after which the folder's own changes and commands get their turn.
 const TURN: Duration = Duration::from_secs(30);
-/// Each turn plans all that is left. Lasting this many times as long keeps a first sync linear in its files.
+/// Each turn scans, and plans all that is left. Lasting this many times as long keeps a first sync linear in its files.
 const TURN_PER_PLAN: u32 = 20;
 
 type LocalSources = HashMap<ContentId, Arc<LocalSource>>;
@@ -48,7 +49,17 @@ struct StagedStep {
     digest: Option<EntryDigest>,
 }
 
+type UnfetchedStep = (StagedStep, (SlotWriter, EntryContent));
+type FetchedStep = Result<StagedStep, (WantedFile, String)>;
+
 impl StagedStep {
+    fn with_outcome(self, written: io::Result<EntryDigest>) -> FetchedStep {
+        match written {
+            Ok(digest) => Ok(Self { digest: Some(digest), ..self }),
+            Err(why) => Err((self.step, reason(&why))),
+        }
+    }
+
     fn swap(&self) -> FileSwap {
         let WantedFile { directory, disk_name, file } = &self.step;
         FileSwap {
@@ -77,38 +88,59 @@ impl TwoWayRound<'_> {
         let began = Instant::now();
         let mut turn = None;
         let mut allowance = SmallAllowance::default();
+        let mut defers = self.order.overtakes.is_none();
+        let mut deferred_sizes = HashMap::new();
         loop {
-            let mut wanted = self.plan_steps().await?;
+            let (mut wanted, deferred) = self.plan_steps(defers).await?;
+            let (deferred_files, deferred_bytes) = self.measure(&deferred, &mut deferred_sizes).await;
             if let Some(transfer) = &self.order.overtakes {
                 wanted.retain(|step| transfer.lets_pass(step, &mut allowance));
             }
             tracing::debug!(files = wanted.len(), "planned what to receive");
-            let turn = *turn.get_or_insert_with(|| TURN.max(TURN_PER_PLAN * began.elapsed()));
-            let bytes = wanted.iter().filter_map(WantedFile::size).fold(0, u64::saturating_add);
+            let turn = *turn.get_or_insert_with(|| TURN.max(TURN_PER_PLAN * began.elapsed().max(self.search_time)));
+            let bytes = wanted.iter().filter_map(WantedFile::size).fold(deferred_bytes, u64::saturating_add);
             self.order
                 .progress
                 .send_modify(|progress| progress.total_bytes = Some(progress.bytes.saturating_add(bytes)));
             let mut left = &wanted[..];
             let mut has_advanced = false;
             while !left.is_empty() {
-                self.worker.view.send_modify(|view| view.show_work(left.len() as u64));
+                self.worker.view.send_modify(|view| view.show_work(left.len() as u64 + deferred_files));
                 let length = batch_length(left);
                 let end = self.take_batch(&left[..length], &wanted).await?;
                 left = &left[length..];
                 has_advanced |= matches!(end, BatchEnd::Advanced);
                 if matches!(end, BatchEnd::Overtaken) || has_advanced && !left.is_empty() && began.elapsed() > turn {
-                    lock(&self.folder.0).findings.unwritten += left.len() as u64;
+                    lock(&self.folder.0).findings.unwritten += left.len() as u64 + deferred_files;
                     return Ok(true);
                 }
             }
-            if !has_advanced {
+            if !has_advanced && deferred.is_empty() {
                 return Ok(false);
             }
+            // Files that cannot be written must not keep the others waiting.
+            defers &= has_advanced;
         }
     }
 
-    /// Arranges the directories, and returns the steps for the files.
-    async fn plan_steps(&mut self) -> io::Result<Vec<WantedFile>> {
+    /// Returns the files and bytes of the state's `directories`. Each is decoded once, and then `known`.
+    async fn measure(&self, directories: &[usize], known: &mut HashMap<usize, (u64, u64)>) -> (u64, u64) {
+        let mut files = 0;
+        let mut bytes = 0_u64;
+        for number in directories {
+            let (count, size) = *known.entry(*number).or_insert_with(|| {
+                let entries = self.snapshot.layout.directories[*number].parts.iter().flat_map(|part| part.files());
+                entries.fold((0, 0), |(count, size), file| (count + 1, file.content.size.saturating_add(size)))
+            });
+            files += count;
+            bytes = bytes.saturating_add(size);
+            tokio::task::coop::consume_budget().await;
+        }
+        (files, bytes)
+    }
+
+    /// Arranges the directories, and returns the [steps for the files](OpenFolder::wanted_files).
+    async fn plan_steps(&mut self, defers: bool) -> io::Result<(Vec<WantedFile>, Vec<usize>)> {
         let began = tokio::time::Instant::now();
         let layout = self.snapshot.layout.clone();
         let unread = self.worker.direction.unread.clone();
@@ -122,7 +154,7 @@ impl TwoWayRound<'_> {
             let mut targets = folder.arrange(&layout)?;
             folder.remove_directories(&targets.surplus)?;
             targets.surplus.retain(|key| folder.record.directories.contains_key(key));
-            Ok(folder.wanted_files(&layout, &targets))
+            Ok(folder.wanted_files(&layout, &targets, defers))
         });
         let wanted = plan.await;
         self.search_time = self.search_time.max(began.elapsed());
@@ -149,9 +181,8 @@ impl TwoWayRound<'_> {
         let count = batch.len();
         let first_slot = lock(&self.folder.0).free_slot();
         let slots = first_slot..first_slot + count as u64;
-        let fetches: Vec<_> =
-            slots.clone().zip(batch).map(|(slot, step)| self.fetch(step, slot, syncs, &sources)).collect();
-        let fetching = stream::iter(fetches).buffer_unordered(CONCURRENT_FILES).collect::<Vec<_>>().boxed();
+        let steps = slots.clone().zip(batch).map(|(slot, step)| StagedStep { step, slot, digest: None });
+        let fetching = self.fetch_all(steps.collect(), syncs, &sources);
         let (fetched, overtaken) = self.let_others_pass(fetching, |_| LongTransfer::download(all, slots)).await?;
 
         let mut staged = Vec::new();
@@ -189,7 +220,7 @@ impl TwoWayRound<'_> {
             let old = staged.remove(&step.entry()?.dot)?;
             Some(StagedStep { step, ..old })
         };
-        Ok(self.plan_steps().await?.into_iter().filter_map(renew).collect())
+        Ok(self.plan_steps(false).await?.0.into_iter().filter_map(renew).collect())
     }
 
     /// Swaps what is `staged` of a batch of `count` steps, and returns whether any has succeeded.
@@ -227,35 +258,60 @@ impl TwoWayRound<'_> {
         }
     }
 
-    fn fetch(
+    /// Fills the slots of those `steps` that have a new file.
+    fn fetch_all(
         &self,
-        step: WantedFile,
-        slot: u64,
+        steps: Vec<StagedStep>,
         syncs: bool,
         sources: &LocalSources,
-    ) -> BoxFuture<'static, Result<StagedStep, (WantedFile, String)>> {
-        let Some((name, file)) = step.file.clone() else {
-            return std::future::ready(Ok(StagedStep { step, slot, digest: None })).boxed();
-        };
-        let writer = SlotWriter {
-            disk: lock(&self.folder.0).disk.clone(),
-            reader: self.snapshot.reader.clone(),
-            progress: self.order.progress.clone(),
-            source: sources.get(&file.content().id).cloned(),
-            kind: file.content().kind,
-            slot,
-            syncs,
-        };
+    ) -> BoxFuture<'static, Vec<FetchedStep>> {
+        let disk = lock(&self.folder.0).disk.clone();
+        let mut done = Vec::new();
+        let mut small = Vec::new();
+        let mut large = Vec::new();
+        for staged in steps {
+            let Some(content) = staged.step.entry().map(|entry| entry.content.clone()) else {
+                done.push(Ok(staged));
+                continue;
+            };
+            let writer = SlotWriter {
+                disk: disk.clone(),
+                reader: self.snapshot.reader.clone(),
+                progress: self.order.progress.clone(),
+                source: sources.get(&content.id).cloned(),
+                kind: content.kind,
+                slot: staged.slot,
+                syncs,
+            };
+            let queue = if small_files::is_small(&content) { &mut small } else { &mut large };
+            queue.push((staged, (writer, content)));
+        }
         async move {
-            writer.progress.send_modify(|progress| progress.current = Some(name));
-            // Boxed, so that the files which wait for their turn take little memory.
-            match Box::pin(writer.write(file.content())).await {
-                Ok(digest) => Ok(StagedStep { step, slot, digest: Some(digest) }),
-                Err(why) => Err((step, reason(&why))),
-            }
+            let groups = stream::iter(small).chunks(small_files::GROUP_FILES).map(fetch_group);
+            done.extend(groups.buffer_unordered(small_files::CONCURRENT_GROUPS).concat().await);
+            done.extend(
+                stream::iter(large).map(fetch_one).buffer_unordered(CONCURRENT_FILES).collect::<Vec<_>>().await,
+            );
+            done
         }
         .boxed()
     }
+}
+
+async fn fetch_one((staged, (writer, content)): UnfetchedStep) -> FetchedStep {
+    writer.progress.send_modify(|progress| progress.current = Some(staged.step.disk_name.clone()));
+    staged.with_outcome(writer.write(&content).await)
+}
+
+async fn fetch_group(group: Vec<UnfetchedStep>) -> Vec<FetchedStep> {
+    let (steps, files): (Vec<_>, Vec<_>) = group.into_iter().unzip();
+    let progress = files[0].0.progress.clone();
+    let outcomes = small_files::write_group(files).await;
+    progress.send_modify(|progress| {
+        progress.bytes += steps.iter().filter_map(|staged| staged.step.size()).sum::<u64>();
+        progress.current = Some(steps[0].step.disk_name.clone());
+    });
+    steps.into_iter().zip(outcomes).map(|(staged, outcome)| staged.with_outcome(outcome)).collect()
 }
 
 /// Removals have batches of their own, because a new file may need the name. Small files wait for no large one.

@@ -171,6 +171,10 @@ pub(super) struct NotedDirectory {
 }
 
 impl NotedDirectory {
+    pub(super) fn has_files(&self) -> bool {
+        self.counts.all > 0
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.counts.all == 0 && self.children.is_empty()
     }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use p2p_node_content::{inspect::LostFiles, scanner::companion_endings};
 use p2p_node_fs::tree::composed_path;
 use p2p_node_util::{lock, plain_text::composed};
-use p2p_protocol::catalogue::Publication;
+use p2p_protocol::{catalogue::Publication, chunker::ChunkerKind};
 
 use super::{
     child_path,
@@ -44,17 +44,23 @@ impl TwoWayRound<'_> {
         let scope =
             ScanScope { distrusted: ChangedPaths::everything(), ..ScanScope::whole(self.snapshot.layout.clone()) };
         let scan = &self.folder.with(move |folder| folder.scan(&scope)).await?;
-        let entries = entries_with(&name.mend_directories(version).await?, scan);
-        let to_read = |file: &(usize, String)| EntryToRead::scanned(scan, file);
-        // Each reading ends after a while, with at least one entry.
-        let mut done = 0;
-        while done < entries.len() {
-            let (read, _) = self.read(scan, entries[done..].iter().map(to_read).collect(), true).await?;
-            done += read.len();
+        // Only the cuts that a file was stored in give its chunks again, and earlier releases had the standard ones.
+        let mut all_cuts = vec![self.cuts(), ChunkerKind::default()];
+        all_cuts.dedup();
+        for cuts in all_cuts {
+            let entries = entries_with(&name.mend_directories(version).await?, scan);
+            let to_read = |file: &(usize, String)| EntryToRead::scanned(scan, file);
+            // Each reading ends after a while, with at least one entry.
+            let mut done = 0;
+            while done < entries.len() {
+                let (read, _) = self.read(scan, entries[done..].iter().map(to_read).collect(), true, cuts).await?;
+                done += read.len();
+            }
+            if name.is_whole(version).await? {
+                return Ok(());
+            }
         }
-        if !name.is_whole(version).await? {
-            name.mend_manifest(version).await?;
-        }
+        name.mend_manifest(version).await?;
         Ok(())
     }
 }

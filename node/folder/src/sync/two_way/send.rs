@@ -16,6 +16,7 @@ use p2p_node_content::{
 use p2p_node_fs::{FsError, Receipt, folder_base};
 use p2p_node_util::{io_reason::reason, lock};
 use p2p_protocol::{
+    chunker::ChunkerKind,
     dag::DagProfile,
     two_way::{StateKind, StateLayout},
 };
@@ -24,7 +25,6 @@ use tokio::time::Instant;
 use super::{
     FirstContact, OpenFolder, child_path,
     disk::DirectoryCursor,
-    first_contact::stored_twins,
     overtake::{FinishedReads, LongTransfer},
     plan::{CommitPlan, FolderLosses, has_moved},
     read::{EntryFeed, EntryToRead, ReadEntry, ReadPlace},
@@ -39,8 +39,11 @@ use crate::sync::{
 };
 
 /// How long files are read for one version. It doubles during a long first sync, each part of which outlasts a restart.
-pub(super) const MIN_READ_TIME: Duration = Duration::from_secs(20);
+pub(super) const MIN_READ_TIME: Duration = Duration::from_secs(30);
 const MAX_READ_TIME: Duration = Duration::from_secs(600);
+
+/// Files for one version, each of which takes 1 KiB of memory until it is committed.
+const MAX_READ_FILES: usize = 80_000;
 
 /// What was read of the disk.
 #[derive(Default)]
@@ -62,7 +65,7 @@ pub(super) struct FoundChanges {
 }
 
 /// The entries that a reading has come to, and their copies if all chunks were sent.
-pub(super) type ReadResults = (Vec<(EntryToRead, io::Result<ReadEntry>)>, Option<SentCopies>);
+pub(super) type ReadResults = (Vec<(EntryToRead, io::Result<Box<ReadEntry>>)>, Option<SentCopies>);
 
 impl TwoWayRound<'_> {
     pub(super) async fn send(&mut self, outcome: &mut TwoWayOutcome) -> Result<()> {
@@ -192,27 +195,6 @@ impl TwoWayRound<'_> {
         });
     }
 
-    /// Hashes the new files that may equal stored ones. Those that do are not sent.
-    async fn recognise_stored(&self, scan: &mut FolderScan, changed: &mut Vec<(usize, String)>) -> Result<()> {
-        let twins = stored_twins(&lock(&self.folder.0).record, scan, &self.snapshot.layout, changed);
-        let unproven: Vec<_> = twins
-            .keys()
-            .filter(|(index, name)| {
-                !self.worker.direction.must_store.contains(&child_path(&scan.directories[*index].path, name))
-            })
-            .map(|file| EntryToRead::scanned(scan, file))
-            .collect();
-        for (job, read) in self.read(scan, unproven, false).await?.0 {
-            if let (ReadPlace::Scanned(index), Ok(read)) = (job.place, read)
-                && twins[&(index, job.name.clone())].contains(&read.content.id)
-            {
-                scan.directories[index].files.entry(job.name).and_modify(|file| file.read = Some(read.into()));
-            }
-        }
-        changed.retain(|(index, name)| scan.directories[*index].files[name].read.is_none());
-        Ok(())
-    }
-
     /// Stores the changed files, small ones first. Returns them instead if other rounds have overtaken that.
     async fn store(&mut self, found: &mut FoundChanges) -> Result<Option<FinishedReads>> {
         let mut changed = mem::take(&mut found.changed);
@@ -221,17 +203,19 @@ impl TwoWayRound<'_> {
         let bytes: u64 = changed.iter().map(size).sum();
         self.order.progress.send_modify(|progress| progress.total_bytes = Some(progress.bytes + bytes));
         let mut jobs: Vec<_> = found.changed_slots.iter().copied().map(EntryToRead::displaced).collect();
-        for file in &changed {
+        // Each version scans the whole folder, so their number must not grow with it.
+        let taken = changed.len().min(MAX_READ_FILES.max(changed.len() / 4));
+        let mut unsent = (jobs.len() + changed.len()) as u64;
+        for file in &changed[..taken] {
             let mut job = EntryToRead::scanned(&found.scan, file);
             job.objects = self.stored_objects(&found.scan, file.0, &file.1).await.unwrap_or_default();
             jobs.push(job);
         }
-        let mut unsent = jobs.len() as u64;
         if unsent > 0 {
             self.worker.view.send_modify(|view| view.show_work(unsent));
         }
         let reuses_objects = jobs.iter().any(|job| !job.objects.is_empty());
-        let reading = self.read(&found.scan, jobs, true);
+        let reading = self.read(&found.scan, jobs, true, self.cuts());
         let describe = |folder: &OpenFolder| LongTransfer::upload(&folder.record, &found.scan, &changed);
         let (read, overtaken) = match found.changed_slots.is_empty() {
             true => self.let_others_pass(reading, describe).await?,
@@ -252,14 +236,14 @@ impl TwoWayRound<'_> {
         for (EntryToRead { place, name, .. }, read) in done {
             unsent -= u64::from(read.is_ok());
             match (place, read) {
-                (ReadPlace::Displaced(slot), Ok(read)) => found.displaced.push((slot, read)),
+                (ReadPlace::Displaced(slot), Ok(read)) => found.displaced.push((slot, *read)),
                 (ReadPlace::Displaced(_), Err(why)) => {
                     findings.skip(&[TWO_WAY_DIRECTORY.to_owned()], &name, reason(&why))
                 }
                 (ReadPlace::Scanned(index), read) => {
                     let scanned = &mut found.scan.directories[index];
                     match read {
-                        Ok(read) => drop(scanned.files.entry(name).and_modify(|file| file.read = Some(read.into()))),
+                        Ok(read) => drop(scanned.files.entry(name).and_modify(|file| file.read = Some(read))),
                         Err(why) if why.kind() == io::ErrorKind::NotFound => findings.look_again(&scanned.path, &name),
                         Err(why) => findings.skip(&scanned.path, &name, reason(&why)),
                     }
@@ -279,11 +263,16 @@ impl TwoWayRound<'_> {
         Some(repository::stored_objects(&self.snapshot.reader, &members).await)
     }
 
+    pub(super) fn cuts(&self) -> ChunkerKind {
+        ChunkerKind::for_versions(self.snapshot.reader.key().is_some())
+    }
+
     pub(super) fn read(
         &self,
         scan: &FolderScan,
         jobs: Vec<EntryToRead>,
         is_stored: bool,
+        cuts: ChunkerKind,
     ) -> BoxFuture<'static, Result<ReadResults>> {
         if jobs.is_empty() {
             return std::future::ready(Ok((Vec::new(), None))).boxed();
@@ -312,7 +301,7 @@ impl TwoWayRound<'_> {
         let pace = self.pace.clone();
         let progress = self.order.progress.clone();
         async move {
-            let sent = ingest.stage_files(feed.clone(), &name, profile, replication, pace, &progress).await?;
+            let sent = ingest.stage_files(feed.clone(), &name, (profile, cuts), replication, pace, &progress).await?;
             Ok((mem::take(&mut lock(&feed).done), sent))
         }
         .boxed()

@@ -17,6 +17,9 @@ use super::{
     scan::check_length,
 };
 
+/// Steps that are planned at once during a first sync, at 400 bytes each.
+const PLANNED_FILES: usize = 32 * 1024;
+
 /// What is to be at a name on the disk.
 #[derive(Clone, Debug)]
 pub(super) struct WantedFile {
@@ -42,7 +45,13 @@ impl WantedFile {
 
 impl OpenFolder {
     /// Returns the steps that can be taken now: removals first, then small files. What needs no new bytes is done here.
-    pub(super) fn wanted_files(&mut self, layout: &StateLayout, targets: &DirectoryTargets) -> Vec<WantedFile> {
+    /// If it `defers`, and files are only added, it also returns the numbers of empty directories that it has left out.
+    pub(super) fn wanted_files(
+        &mut self,
+        layout: &StateLayout,
+        targets: &DirectoryTargets,
+        defers: bool,
+    ) -> (Vec<WantedFile>, Vec<usize>) {
         let mut wanted = Vec::new();
         for key in &targets.surplus {
             // Without their patterns, the ignored files that stay would be sent, and bring the directory back.
@@ -52,15 +61,25 @@ impl OpenFolder {
             steps.retain(|step| step.disk_name != PATTERN_FILE || is_last());
             wanted.extend(steps);
         }
-        for (key, number) in &targets.shown {
+        let mut directories = Vec::from_iter(&targets.shown);
+        directories.sort_by_key(|(key, _)| (!self.record.directory(**key).has_files(), **key));
+        let mut deferred = Vec::new();
+        // A file that leaves its name must be planned together with its new place.
+        let mut only_adds = wanted.is_empty();
+        for (key, number) in directories {
             let shown = &layout.directories[*number];
             if self.record.directory(*key).applied.as_ref().is_some_and(|applied| applied.has_same_files(shown)) {
+                continue;
+            }
+            if defers && only_adds && wanted.len() >= PLANNED_FILES && !self.record.directory(*key).has_files() {
+                deferred.push(*number);
                 continue;
             }
             let files = layout.files(*number);
             let conflicts = files.iter().filter(|(name, file)| **name != file.entry().name).count() as u64;
             let unwritten = self.findings.unwritten;
             let steps = self.compare(*key, files);
+            only_adds &= steps.iter().all(|step| self.record.file(*key, &step.disk_name).is_none());
             let is_done = steps.is_empty() && unwritten == self.findings.unwritten;
             self.record.directories.entry(*key).and_modify(|noted| {
                 noted.applied = is_done.then(|| shown.clone());
@@ -72,7 +91,7 @@ impl OpenFolder {
         self.hold_back_twins(&mut wanted, targets);
         self.hold_back_moved(&mut wanted);
         wanted.sort_by_cached_key(|step| (step.size().map(|size| size >> 16), step.directory));
-        wanted
+        (wanted, deferred)
     }
 
     /// Leaves a moved file under its old name until the new one is written, so that a lost connection cannot leave the

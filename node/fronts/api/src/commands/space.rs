@@ -4,7 +4,7 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use p2p_node_fs::{ForgetMode, Forgotten, NameUsage, RemovalTarget};
 use p2p_node_local::{
     node::LocalNode,
-    report::{ForgetReport, LabelledPeer, UsageLine, rfc3339, rfc3339_in},
+    report::{DiskUsageReport, ForgetReport, LabelledPeer, UsageLine, rfc3339, rfc3339_in},
 };
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +36,20 @@ impl ApiCommand for UsageRequest {
             Ok(lines.boxed())
         }
         .boxed()
+    }
+}
+
+/// `du --disk`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiskUsageRequest {}
+
+impl ApiCommand for DiskUsageRequest {
+    const PATH: &'static str = "du-disk";
+    const READ_ONLY: bool = true;
+    type Answer = DiskUsageReport;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DiskUsageReport> {
+        async move { Ok(single_item(node.status().disk_usage().await?)) }.boxed()
     }
 }
 

@@ -86,7 +86,7 @@ function showDetails() {
   const copies = Object.entries(replication.copies).reverse().map(([count, chunks]) => `${plural(chunks, 'chunk')} on ${plural(Number(count), 'machine')}`);
   if (replication.missing) copies.push(`${replication.missing} to fetch, at least ${formatDuration(replication.eta_seconds ?? 0)}`);
   update(byId('cards'), [
-    card('Stored here', formatSize(status.bytes), `of ${formatSize(status.capacity)}, in ${plural(status.chunks, 'chunk')}`),
+    card('Stored here', formatSize(status.disk_bytes), `of ${formatSize(status.capacity)}, in ${plural(status.chunks, 'chunk')}`),
     card('Copies wanted', String(replication.factor), copies.length ? `Estimate: ${copies.join(', ')}` : ''),
     card('Transfers', `${formatSize(sent)}/s ↑ ${formatSize(received)}/s ↓`, `${formatSize(transfers.sent_bytes)} sent, ${formatSize(transfers.received_bytes)} received`, trafficChart()),
   ]);

@@ -8,6 +8,16 @@ import { address } from './route.js';
 
 /** @type {[keyof Sizes, string][]} */
 const PARTS = [['current', 'Current files'], ['versions', 'Earlier versions'], ['trash', 'Trash']];
+/** The fields of `du --disk`. */
+const DISK_FIGURES = {
+  disk_bytes: 'Stored',
+  copies: 'Copies',
+  pins: 'Pinned',
+  unpublished: 'Not published',
+  to_free: 'To be freed',
+  saved_by_compression: 'Saved by compression',
+  saved_by_sharing: 'Saved by sharing',
+};
 
 const extent = { shown: 50 };
 const view = h('div', { class: 'stack' });
@@ -41,17 +51,34 @@ function usageRow(line, largest) {
   });
 }
 
+/** Returns the section on this machine's disk, without the figures that are zero. */
+async function diskSection() {
+  /** @type {Record<string, number>[]} */
+  const [usage] = await get('du-disk');
+  if (!usage.disk_bytes) return [];
+  const figures = Object.entries(DISK_FIGURES).filter(([field]) => usage[field]);
+  const terms = figures.map(([field, title]) => h('div', {},
+    h('dt', {}, title),
+    h('dd', {}, formatSize(usage[field]))));
+  return [h('h2', {}, 'On this machine'), h('dl', { class: 'usage-totals', id: 'disk-usage' }, terms)];
+}
+
 export const reloadSpace = reloader(view, async () => {
   /** @type {Usage[]} */
   const lines = (await get('du')).sort((a, b) => totalOf(b) - totalOf(a));
-  if (!lines.length) return [blankState('Nothing is stored yet.', 'This page shows how much space each folder takes.')];
+  const disk = await diskSection();
+  if (!lines.length && !disk.length) {
+    return [blankState('Nothing is stored yet.', 'This page shows how much space each folder takes.')];
+  }
   const totals = PARTS.map(([part, title]) => h('div', {},
     h('dt', {}, h('span', { 'data-part': part }), title),
     h('dd', {}, formatSize(lines.reduce((sum, line) => sum + line[part], 0)))));
   return [
     h('dl', { class: 'usage-totals' }, totals),
     longList(lines, (line) => usageRow(line, totalOf(lines[0])), extent),
-    note('These are the sizes of one copy. What two folders share counts for both, and is stored once. ',
+    note('These are the sizes of one copy before compression. ',
+      'What two folders share counts for both, and is stored once. ',
       withCode('`p2p-node forget` drops earlier versions.')),
+    ...disk,
   ];
 });

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::MemtableKey;
 use crate::{StoreError, record::array};
 
 /// Target block size; a large entry may exceed it. sled's cost is mostly per block: adding 500,000 chunks of 1 KiB
@@ -91,25 +92,25 @@ pub(super) fn find(block: &[u8], key: &[u8]) -> Result<Option<Bytes>, StoreError
 
 /// Merges sorted, non-empty `changes` into `block`. Returns the resulting blocks with their first keys.
 pub(super) fn merge(block: &[u8], changes: &[BlockEntry<'_, '_>]) -> Result<Vec<KeyedBlock>, StoreError> {
-    let mut merged: Vec<(Vec<u8>, &[u8])> = Vec::new();
+    let mut merged: Vec<(MemtableKey, &[u8])> = Vec::new();
     let mut changes = changes.iter().peekable();
     let mut entries = BlockEntries::of_block(block)?;
     while let Some((key, value)) = entries.next()? {
         while let Some((key, value)) = changes.next_if(|(changed, _)| *changed < key) {
-            merged.extend(value.map(|value| (key.to_vec(), value)));
+            merged.extend(value.map(|value| (MemtableKey::from_slice(key), value)));
         }
         let value = changes.next_if(|(changed, _)| *changed == key).map_or(value, |(_, value)| *value);
-        merged.extend(value.map(|value| (key.to_vec(), value)));
+        merged.extend(value.map(|value| (MemtableKey::from_slice(key), value)));
     }
-    merged.extend(changes.filter_map(|(key, value)| Some((key.to_vec(), (*value)?))));
-    let bytes = |(key, value): &(Vec<u8>, &[u8])| HEADER_BYTES + key.len() + value.len();
+    merged.extend(changes.filter_map(|(key, value)| Some((MemtableKey::from_slice(key), (*value)?))));
+    let bytes = |(key, value): &(MemtableKey, &[u8])| HEADER_BYTES + key.len() + value.len();
     let total: usize = merged.iter().map(bytes).sum();
     let share = total.div_ceil(total.div_ceil(BLOCK_BYTES).max(1));
     let (mut parts, mut part_bytes, mut start) = (Vec::new(), 0, 0);
     for (number, entry) in merged.iter().enumerate() {
         part_bytes += bytes(entry);
         if part_bytes >= share || number + 1 == merged.len() {
-            parts.push((merged[start].0.clone(), encode(&merged[start..=number])?));
+            parts.push((merged[start].0.to_vec(), encode(&merged[start..=number])?));
             (part_bytes, start) = (0, number + 1);
         }
     }
@@ -117,11 +118,12 @@ pub(super) fn merge(block: &[u8], changes: &[BlockEntry<'_, '_>]) -> Result<Vec<
 }
 
 /// Encodes sorted, non-empty `entries` as a block.
-fn encode(entries: &[(Vec<u8>, &[u8])]) -> Result<Vec<u8>, StoreError> {
+fn encode(entries: &[(MemtableKey, &[u8])]) -> Result<Vec<u8>, StoreError> {
     let [first, last] = [entries.first(), entries.last()].map(|entry| entry.map_or(&[][..], |(key, _)| key));
     let shared = first.iter().zip(last).take_while(|(one, other)| one == other).count();
     // The prefix is no longer than a key, so it fits in `u16`.
-    let mut out = (shared as u16).to_be_bytes().to_vec();
+    let mut out = Vec::with_capacity(BLOCK_BYTES);
+    out.extend_from_slice(&(shared as u16).to_be_bytes());
     out.extend_from_slice(&first[..shared]);
     for (key, value) in entries {
         push_entry(&mut out, &key[shared..], Some(value))?;

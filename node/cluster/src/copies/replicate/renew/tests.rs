@@ -275,7 +275,7 @@ async fn a_full_outbox_sends_to_the_peers() {
         let filler = Chunk::new(Codec::Raw, bytes.slice(shorter..)).expect("it is short");
         laptop.references.put_hinted(filler, true, PutTarget::Outbox).await.expect("it fits");
     }
-    let large = [Chunk::new(Codec::Raw, vec![1; 3 << 19]).expect("it is short")];
+    let large = [crate::copies::noise_chunk(1, 3 << 19)];
     let report = submit_all(laptop.replicate.begin_staging(LOCAL).await, &large).await.finish().await;
     assert!(report.is_ok_and(|report| !report.is_here && report.min == 2));
     assert!(holders.iter().all(|holder| holder.store.usage().chunks == 1));

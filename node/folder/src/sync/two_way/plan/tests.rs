@@ -28,7 +28,7 @@ fn read_file(content: u8) -> ScannedFile {
     let node = ChildLink { cid: Cid::of(Codec::Raw, &[content]), tsize: size };
     let digest = [content; 32];
     let content = EntryContent { kind, id: digest, size, mode: None, node, logs: Vec::new() };
-    let read = Some(ReadEntry { content, digest, stamp: None, is_stored: true }.into());
+    let read = Some(ReadEntry { content, id_as_cut: digest, digest, stamp: None, is_stored: true }.into());
     ScannedFile {
         kind,
         size,

@@ -1,0 +1,35 @@
+//! Fetches small files in groups, each of which visits a blocking thread once.
+
+use std::io;
+
+use futures::future::join_all;
+use p2p_protocol::two_way::{EntryContent, StateKind};
+
+use super::{entry::EntryDigest, fetch::SlotWriter, record::MIN_REUSED_BYTES, unblock};
+
+/// Up to 4 MiB.
+pub(super) const GROUP_FILES: usize = 64;
+/// More would only wait for the lock of the directory that they all write to.
+pub(super) const CONCURRENT_GROUPS: usize = 2;
+
+/// Returns whether an entry is one file that is not worth copying from elsewhere on the disk.
+pub(super) fn is_small(content: &EntryContent) -> bool {
+    content.kind == StateKind::File && content.logs.is_empty() && content.size < MIN_REUSED_BYTES
+}
+
+/// Does what [`SlotWriter::write`] does for each of the `files`.
+pub(super) async fn write_group(files: Vec<(SlotWriter, EntryContent)>) -> Vec<io::Result<EntryDigest>> {
+    let reads: Vec<_> =
+        files.iter().map(|(writer, content)| writer.reader.read_small(content.node, MIN_REUSED_BYTES)).collect();
+    let fetched = join_all(reads).await;
+    let count = files.len();
+    let written = unblock(move || {
+        let outcomes = files.into_iter().zip(fetched).map(|((writer, content), fetched)| {
+            let (mut metadata, pieces) = fetched.map_err(io::Error::other)?;
+            metadata.mode = content.mode.or(metadata.mode);
+            writer.write_whole(&pieces, metadata)
+        });
+        Ok(outcomes.collect())
+    });
+    written.await.unwrap_or_else(|why| (0..count).map(|_| Err(io::Error::other(why.to_string()))).collect())
+}

@@ -1,0 +1,140 @@
+//! Compresses a chunk into one zstd frame (RFC 8878), and unpacks untrusted frames (`SPEC.md`, "Compressed chunks").
+
+use std::{
+    cell::RefCell,
+    sync::{Mutex, PoisonError},
+};
+
+use zstd_safe::{CCtx, DCtx};
+
+use crate::MAX_CHUNK_BYTES;
+
+const LEVEL: i32 = 3;
+/// Shorter chunks are mostly hashes, and would save less than their index entry takes.
+const MIN_BYTES: usize = 256;
+/// A frame must save this fraction, or it is not worth unpacking at every read.
+const MIN_SAVING_FRACTION: usize = 16;
+/// Chunks up to this size take about 0.1 ms, and are compressed without a sample.
+pub const QUICK_BYTES: usize = 16 * 1024;
+const SAMPLE_PIECES: usize = 4;
+const SAMPLE_PIECE_BYTES: usize = 2048;
+
+const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+/// The flag of a frame that states its content's size, and has no window apart from that content.
+const SINGLE_SEGMENT: u8 = 0x20;
+
+/// Each takes 1.3 MiB once it is used, which is too much to have one for every blocking thread.
+static LARGE_COMPRESSORS: [Mutex<Option<CCtx<'static>>>; 4] = [const { Mutex::new(None) }; 4];
+
+thread_local! {
+    /// For inputs up to [`QUICK_BYTES`], which must not wait for a large one.
+    static SMALL_COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
+    static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+}
+
+/// Returns whether `bytes` are worth a try. A sample decides for large chunks, so photos and films cost no time.
+pub fn may_compress(bytes: &[u8]) -> bool {
+    if bytes.len() <= QUICK_BYTES {
+        return bytes.len() >= MIN_BYTES;
+    }
+    let mut sample = Vec::with_capacity(SAMPLE_PIECES * SAMPLE_PIECE_BYTES);
+    for part in bytes.chunks_exact(bytes.len() / SAMPLE_PIECES) {
+        // The middle, because the start of a photo is text and padding.
+        sample.extend_from_slice(&part[part.len() / 2..][..SAMPLE_PIECE_BYTES]);
+    }
+    compress(&sample).is_some()
+}
+
+/// Returns the frame of a chunk, if that is clearly shorter. Above [`QUICK_BYTES`] it blocks for milliseconds.
+pub fn compress(bytes: &[u8]) -> Option<Vec<u8>> {
+    if !may_compress(bytes) {
+        return None;
+    }
+    // zstd fails if the frame does not fit.
+    let mut frame = Vec::with_capacity(bytes.len() - bytes.len() / MIN_SAVING_FRACTION);
+    if bytes.len() <= QUICK_BYTES {
+        SMALL_COMPRESSOR.with_borrow_mut(|context| context.compress(&mut frame, bytes, LEVEL)).ok()?;
+    } else {
+        let any = &LARGE_COMPRESSORS[usize::from(bytes[0]) % LARGE_COMPRESSORS.len()];
+        let idle = LARGE_COMPRESSORS.iter().find_map(|context| context.try_lock().ok());
+        let mut context = idle.unwrap_or_else(|| any.lock().unwrap_or_else(PoisonError::into_inner));
+        context.get_or_insert_with(CCtx::create).compress(&mut frame, bytes, LEVEL).ok()?;
+    }
+    frame.shrink_to_fit();
+    (unpacked_length(&frame) == Some(bytes.len())).then_some(frame)
+}
+
+/// Returns the length that `frame` states for its content, or `None` if no chunk may have such a frame.
+pub fn unpacked_length(frame: &[u8]) -> Option<usize> {
+    let flags = frame.strip_prefix(&MAGIC)?.first()?;
+    if flags & SINGLE_SEGMENT == 0 || zstd_safe::find_frame_compressed_size(frame) != Ok(frame.len()) {
+        return None;
+    }
+    let length = usize::try_from(zstd_safe::get_frame_content_size(frame).ok()??).ok()?;
+    (frame.len() < length && length <= MAX_CHUNK_BYTES).then_some(length)
+}
+
+/// Returns the unverified content of `frame`. Whatever that holds, this takes the memory of one chunk at most: in a
+/// single pass, zstd uses the output as its window.
+pub fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
+    let length = unpacked_length(frame)?;
+    let mut bytes = Vec::with_capacity(length);
+    DECOMPRESSOR.with_borrow_mut(|context| context.decompress(&mut bytes, frame)).ok()?;
+    (bytes.len() == length).then_some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Chunk, ChunkError, ChunkRef, Codec};
+
+    fn text(length: usize) -> Vec<u8> {
+        (0..).flat_map(|line| format!("line {line}\n").into_bytes()).take(length).collect()
+    }
+
+    /// Returns a frame with this header, whose `blocks` each repeat one byte 131,072 times.
+    fn run_length_frame(header: &[u8], blocks: usize) -> Vec<u8> {
+        [&MAGIC, header, &[2, 0, 0x10, 7].repeat(blocks - 1), &[3, 0, 0x10, 7]].concat()
+    }
+
+    #[test]
+    fn text_of_every_size_is_compressed_and_noise_is_not() {
+        for length in [MIN_BYTES, QUICK_BYTES, QUICK_BYTES + 1, 200_000, MAX_CHUNK_BYTES] {
+            let mut bytes = text(length);
+            let frame = compress(&bytes).expect("it compresses");
+            assert!(frame.len() < length / 2 && decompress(&frame).as_ref() == Some(&bytes), "{length}");
+            blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+            assert_eq!(compress(&bytes), None);
+            assert_eq!(may_compress(&bytes), length <= QUICK_BYTES);
+        }
+    }
+
+    #[test]
+    fn only_one_frame_of_its_stated_size_is_unpacked() {
+        let full = run_length_frame(&[0xa0, 0, 0, 0x20, 0], 16);
+        assert_eq!(decompress(&full), Some(vec![7; MAX_CHUNK_BYTES]));
+        for (fault, frame) in [
+            ("over a chunk's limit", run_length_frame(&[0xa0, 0, 0, 0x22, 0], 17)),
+            ("a GiB more than it states", run_length_frame(&[0xa0, 0, 0, 0x20, 0], 8208)),
+            ("less than it states", run_length_frame(&[0xa0, 0, 0, 0x20, 0], 15)),
+            ("a window of a GiB", run_length_frame(&[0x80, 20 << 3, 0, 0, 0x20, 0], 16)),
+            ("no size", run_length_frame(&[0, 11 << 3], 16)),
+            ("a dictionary", run_length_frame(&[0xa1, 9, 0, 0, 0x20, 0], 16)),
+            ("two frames", full.repeat(2)),
+            ("cut off", full[..full.len() - 1].to_vec()),
+        ] {
+            assert!(decompress(&frame).is_none(), "{fault}");
+        }
+    }
+
+    #[test]
+    fn frame_with_other_bytes_never_becomes_a_chunk() {
+        let [chunk, other] = [text(1000), vec![0; 1000]].map(|bytes| Chunk::new(Codec::Raw, bytes).expect("short"));
+        let entry = chunk.to_ref();
+        let frame = chunk.clone().compressed().payload().clone();
+        assert_eq!(Chunk::unpack(entry, frame.clone()), Ok(chunk));
+        let mismatch = Err(ChunkError::Mismatch { cid: entry.cid });
+        assert_eq!(Chunk::unpack(entry, other.compressed().payload().clone()), mismatch);
+        assert_eq!(Chunk::unpack(ChunkRef { length: 999, ..entry }, frame), mismatch);
+    }
+}
