@@ -7,28 +7,43 @@ use std::{ffi::c_long, process::ExitCode};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Index of `mi_option_purge_delay`, which the crate does not export: how long freed pages are kept, in milliseconds.
+/// Index of `mi_option_purge_delay`: how long freed pages are kept, in milliseconds.
 const PURGE_DELAY: i32 = 15;
-/// A tenth of mimalloc's default. It saves 20 to 50 MiB after a 1 GiB file at the same speed; at 10 ms, page faults
-/// cost speed.
-const PURGE_DELAY_MILLISECONDS: c_long = 100;
+/// Index of `mi_option_page_reclaim_on_free`: whether a thread that frees a block takes its page over.
+const PAGE_RECLAIM_ON_FREE: i32 = 35;
+/// Index of `mi_option_page_full_retain`: full pages of each size that a thread keeps to itself.
+const PAGE_FULL_RETAIN: i32 = 36;
+
+/// mimalloc's options by index, since the crate does not export them.
+const ALLOCATOR_OPTIONS: [(i32, c_long); 3] = [
+    // It saves 20 to 50 MiB after a 1 GiB file at the same speed; at 10 ms, page faults cost speed.
+    (PURGE_DELAY, 100),
+    // Most blocks are freed by another thread than their maker. With pages that any thread can fill again, a first sync
+    // takes 15 MiB less.
+    (PAGE_RECLAIM_ON_FREE, -1),
+    (PAGE_FULL_RETAIN, 0),
+];
 
 fn main() -> ExitCode {
-    // SAFETY: the call only stores an integer in the allocator's options, which it reads whenever it frees a page.
-    #[allow(unsafe_code)]
-    unsafe {
-        libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MILLISECONDS);
+    for (option, value) in ALLOCATOR_OPTIONS {
+        // SAFETY: the call only stores an integer in the allocator's options.
+        #[allow(unsafe_code)]
+        unsafe {
+            libmimalloc_sys::mi_option_set(option, value);
+        }
     }
     p2p_node_platform::process::run_main(p2p_node::cli::main)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     #[test]
-    fn purge_delay_option_index_is_unchanged() {
+    fn allocator_options_have_their_documented_defaults() {
         // SAFETY: the call only reads an integer.
         #[allow(unsafe_code)]
-        let usual = unsafe { libmimalloc_sys::mi_option_get(super::PURGE_DELAY) };
-        assert_eq!(usual, 1000, "only the purge delay defaults to 1000");
+        let defaults = ALLOCATOR_OPTIONS.map(|(option, _)| unsafe { libmimalloc_sys::mi_option_get(option) });
+        assert_eq!(defaults, [1000, 0, 2], "an index has moved");
     }
 }

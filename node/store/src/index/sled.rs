@@ -23,7 +23,7 @@ use std::{
 
 use bytes::Bytes;
 
-use self::cached_pages::{CachedPages, READS_PER_KEY};
+use self::cached_pages::{CachedPages, KEYS_PER_LEAF, READS_PER_KEY};
 use super::{Index, IndexPair, IndexVisitor, IndexWrite, PredecessorIndex, StoreError};
 use crate::catch_panic::catch_panic;
 
@@ -153,7 +153,7 @@ impl Index for SledIndex {
         if start >= end {
             return Ok(Vec::new());
         }
-        call_sled(|| tree.range(start..end).take(limit).map(|pair| pair.map(|pair| self.copy_pair(pair))).collect())
+        call_sled(|| scan(tree, start, end).take(limit).map(|pair| pair.map(|pair| self.copy_pair(pair))).collect())
     }
 
     fn walk(&self, start: &[u8], end: &[u8], visit: &mut IndexVisitor<'_>) -> Result<(), StoreError> {
@@ -163,7 +163,7 @@ impl Index for SledIndex {
         }
         let mut seen = Ok(());
         call_sled(|| {
-            for pair in tree.range(start..end) {
+            for pair in scan(tree, start, end) {
                 let (key, value) = pair?;
                 self.cached().note(&key);
                 seen = visit(&key, &value);
@@ -216,7 +216,7 @@ impl Index for SledIndex {
         let tree = self.tree()?;
         let keys = self.cached().take_due(TRIM_STEP_KEYS);
         for key in &keys {
-            call_sled(|| (0..READS_PER_KEY).try_for_each(|_| tree.get(key).map(drop)))?;
+            call_sled(|| evict_beside(tree, key))?;
         }
         Ok(!keys.is_empty())
     }
@@ -228,6 +228,22 @@ impl PredecessorIndex for SledIndex {
         let found = call_sled(|| tree.range(start..=key).next_back().transpose())?;
         Ok(found.map(|pair| self.copy_pair(pair)))
     }
+}
+
+/// Makes the cache shard that holds the leaf of `key` obey its limit.
+fn evict_beside(tree: &sled::Db, key: &[u8]) -> sled::Result<()> {
+    (0..READS_PER_KEY).try_for_each(|_| tree.get(key).map(drop))
+}
+
+/// Iterates over `start..end` without leaving every leaf in memory.
+fn scan(tree: &sled::Db, start: &[u8], end: &[u8]) -> impl Iterator<Item = sled::Result<(sled::IVec, sled::IVec)>> {
+    tree.range(start..end).zip(1_usize..).map(|(pair, number)| {
+        let (key, value) = pair?;
+        if number.is_multiple_of(KEYS_PER_LEAF) {
+            evict_beside(tree, &key)?;
+        }
+        Ok((key, value))
+    })
 }
 
 fn call_sled<T>(work: impl FnOnce() -> sled::Result<T>) -> Result<T, StoreError> {

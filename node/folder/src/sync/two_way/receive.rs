@@ -29,7 +29,7 @@ use super::{
 use crate::sync::Result;
 
 /// A batch costs four syncs, and is fetched again after a crash.
-const BATCH_FILES: usize = 1024;
+const BATCH_FILES: usize = 4096;
 const BATCH_BYTES: u64 = 128 << 20;
 /// Files that are fetched at once, each with a descriptor and up to 1 MiB beside the readers' shared read-ahead.
 const CONCURRENT_FILES: usize = 32;

@@ -1,12 +1,14 @@
 //! Makes a resting sled obey its cache limit.
 //!
 //! Its cache has 256 shards, each of which evicts only at every 64th access (`lru.rs`). Up to 16,384 leaves of 30 KiB
-//! thus stay in memory. A busy store gains by that. At rest, a sample of the keys that were used is read over and over.
+//! thus stay in memory. Lookups gain by that. At rest, a sample of the keys that were used is read over and over.
 
 use std::hash::{BuildHasher as _, RandomState};
 
 /// Reads of one key after which its shard has evicted.
 pub(super) const READS_PER_KEY: usize = 65;
+/// sled splits a leaf of 16 keys in half.
+pub(super) const KEYS_PER_LEAF: usize = 8;
 /// So many keys leave hardly a shard out, even if ten neighbours share a leaf.
 const SLOTS: usize = 8192;
 /// Fewer keys stand for under 16 MiB, half of which would stay: each shard keeps a page.
