@@ -68,6 +68,13 @@ pub enum ReachabilityInput<A> {
         /// The peer's address.
         remote_ip: IpAddr,
     },
+    /// A member is connected through a VPN. Members without that VPN reach it only through a relay.
+    ReachedOverVpn {
+        /// This node's listen address in the VPN.
+        address: A,
+        /// Its IP address.
+        local_ip: IpAddr,
+    },
     /// The router's port mappings were updated.
     PortsMapped {
         /// The mapped external addresses. They replace all earlier mappings.
@@ -207,6 +214,19 @@ impl<A: Clone + Eq> Reachability<A> {
         self.outputs.extend((!was_relaying).then_some(ReachabilityOutput::SetRelaying(true)));
     }
 
+    /// The address is of no use outside the VPN, so this node still needs its own reservations.
+    fn on_reached_over_vpn(&mut self, address: A, local_ip: IpAddr) {
+        let was_relaying = self.is_relaying();
+        let is_known = self.external.iter().any(|known| known.address == address);
+        let reported_by = Some(local_ip);
+        let reached =
+            ExternalAddress { address: address.clone(), local_ip, without_nat: false, reported_by, confirmed: true };
+        if !is_known && self.insert_external(reached) {
+            self.outputs.push_back(ReachabilityOutput::Advertise(address));
+            self.outputs.extend((!was_relaying).then_some(ReachabilityOutput::SetRelaying(true)));
+        }
+    }
+
     /// Adds an external address. Returns `false` if the table is full.
     fn insert_external(&mut self, reached: ExternalAddress<A>) -> bool {
         if self.external.len() == MAX_EXTERNAL_ADDRESSES {
@@ -303,6 +323,7 @@ impl<A: Clone + Eq> StateMachine for Reachability<A> {
             ReachabilityInput::Reached { address, local_ip, without_nat, remote_ip } => {
                 self.on_reached(address, local_ip, without_nat, remote_ip)
             }
+            ReachabilityInput::ReachedOverVpn { address, local_ip } => self.on_reached_over_vpn(address, local_ip),
             ReachabilityInput::PortsMapped { addresses, local_ip: to } => self.on_ports_mapped(addresses, to),
             ReachabilityInput::AddressExpired { local_ip } => self.withdraw(|known| known.local_ip == local_ip),
             ReachabilityInput::ClockJumped => {
@@ -375,6 +396,20 @@ mod tests {
         reach.handle(now, ReachabilityInput::Disconnected { peer: relays[0] });
         let nearest = relays[2..].iter().min_by_key(|relay| Key::from(*relay).distance(&reach.local)).copied();
         assert_eq!(outputs(&mut reach), vec![ReachabilityOutput::Reserve { relay: nearest.expect("one of two") }]);
+    }
+
+    #[test]
+    fn node_in_a_vpn_relays_while_it_has_its_address_and_still_reserves() {
+        let (mut reach, now, relay) = (Reachability::new(&peer()), Instant::now(), peer());
+        let local_ip = parse_ip("100.101.1.1");
+        for _ in 0..2 {
+            reach.handle(now, ReachabilityInput::ReachedOverVpn { address: 1, local_ip });
+        }
+        assert_eq!(outputs(&mut reach), [ReachabilityOutput::Advertise(1), ReachabilityOutput::SetRelaying(true)]);
+        reach.handle(now, ReachabilityInput::Connected { peer: relay, is_relay: true });
+        assert_eq!(outputs(&mut reach), [ReachabilityOutput::Reserve { relay }]);
+        reach.handle(now, ReachabilityInput::AddressExpired { local_ip });
+        assert_eq!(outputs(&mut reach), [ReachabilityOutput::Withdraw(1), ReachabilityOutput::SetRelaying(false)]);
     }
 
     #[test]

@@ -72,7 +72,7 @@ impl BandwidthLimiter {
 
     /// Paces a direct connection if `remote` is outside. A relayed one is paced as a stream to its relay.
     pub(super) fn wrap(self, connection: StreamMuxerBox, remote: &Multiaddr) -> StreamMuxerBox {
-        if self.upload.is_none() && self.download.is_none() || is_local(remote, &own_subnets()) {
+        if self.upload.is_none() && self.download.is_none() || is_on_local_network(remote) {
             return connection;
         }
         StreamMuxerBox::new(PacedMuxer { inner: connection, limiter: self })
@@ -82,6 +82,11 @@ impl BandwidthLimiter {
         let pacer = |schedule: &Option<_>| StreamPacer { schedule: schedule.clone(), pause: None };
         PacedStream { inner, reading: pacer(&self.download), writing: pacer(&self.upload) }
     }
+}
+
+/// Returns whether an address is on this machine or beside it.
+pub(super) fn is_on_local_network(address: &Multiaddr) -> bool {
+    is_local(address, &own_subnets())
 }
 
 /// A VPN has a subnet too, but its traffic crosses the internet.

@@ -82,7 +82,7 @@ pub async fn start_tuned(config: NetConfig, tuning: NetTuning) -> Result<(Networ
         dial_limiter,
         peers: PeerTracker::new(membership.id(), PingConfig::from(&tuning), tracker, table),
         discovery: DiscoveryDriver::new(local, &config, &tuning, SeededRng::new(rand::random()), now),
-        reachability: ReachabilityDriver::new(&local, config.relays),
+        reachability: ReachabilityDriver::new(&local, config.relays, membership.is_private()),
         port_mapper: PortMapper::new(&local, config.mdns),
         dht: Dht::new(local),
         gossip: Gossip::default(),

@@ -21,7 +21,10 @@ use libp2p::{
 use p2p_node_util::runner::Runner;
 use p2p_protocol::reachability::{Reachability, ReachabilityInput, ReachabilityOutput, is_global};
 
-use super::{address, behaviour::Behaviour, dialler::new_connection, peers::PeerTracker, port_mapping::PortMappings};
+use super::{
+    address, bandwidth::is_on_local_network, behaviour::Behaviour, dialler::new_connection, peers::PeerTracker,
+    port_mapping::PortMappings,
+};
 
 /// Maximum reservations granted: equal to the connection limit.
 const MAX_RESERVATIONS: usize = 1024;
@@ -67,12 +70,14 @@ pub(super) struct ReachabilityDriver {
     /// The relay of each reservation's listener. Bounded by the state machine.
     reservations: HashMap<ListenerId, PeerId>,
     relay_enabled: Option<bool>,
+    is_private: bool,
 }
 
 impl ReachabilityDriver {
-    /// Creates the driver. If `relay_enabled` is `None`, relaying starts once this node is reached from outside.
-    pub fn new(local: &PeerId, relay_enabled: Option<bool>) -> Self {
-        Self { runner: Runner::new(Reachability::new(local)), reservations: HashMap::new(), relay_enabled }
+    /// Creates the driver. If `relay_enabled` is `None`, relaying starts once this node is reached from outside, or in
+    /// a private network over a VPN.
+    pub fn new(local: &PeerId, relay_enabled: Option<bool>, is_private: bool) -> Self {
+        Self { runner: Runner::new(Reachability::new(local)), reservations: HashMap::new(), relay_enabled, is_private }
     }
 
     /// Waits for the next timeout and handles it. Cancel-safe.
@@ -94,6 +99,9 @@ impl ReachabilityDriver {
                 .handle(ReachabilityInput::Connected { peer, is_relay: info.protocols.contains(&HOP_PROTOCOL_NAME) });
         }
         let observed = address::without_peer(&info.observed_addr);
+        if self.is_private && !address::is_relayed(&observed) {
+            self.detect_vpn(swarm, &observed);
+        }
         let public_ip = address::ip(&observed).filter(is_global).filter(|_| address::is_dialable(&observed));
         if let Some((local_ip, remote_ip)) = swarm.behaviour().unsolicited.unsolicited(connection) {
             // A wildcard QUIC socket does not report the local address of a connection.
@@ -118,6 +126,15 @@ impl ReachabilityDriver {
         } else if public_ip.is_some() && address::is_udp(&observed) && peers.was_dialled(&peer, connection) {
             // QUIC dials from its listen socket, so the observed address is that socket's NAT mapping.
             swarm.behaviour_mut().unsolicited.add_candidate(observed);
+        }
+    }
+
+    /// A listen address that a member has `observed`, and that is neither public nor local, belongs to a VPN.
+    fn detect_vpn(&mut self, swarm: &Swarm<Behaviour>, observed: &Multiaddr) {
+        let Some(local_ip) = address::ip(observed).filter(|ip| !is_global(ip)) else { return };
+        let listener = swarm.listeners().find(|own| address::ip(own) == Some(local_ip) && !address::is_relayed(own));
+        if let Some(address) = listener.filter(|own| !is_on_local_network(own)) {
+            self.runner.handle(ReachabilityInput::ReachedOverVpn { address: address.clone(), local_ip });
         }
     }
 
