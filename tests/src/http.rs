@@ -65,10 +65,13 @@ pub fn request(to: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)
     // The server may respond and close before it has read the whole body.
     let _ = stream.write_all(body);
     let (mut response, mut buffer) = (Vec::new(), vec![0; 1 << 16]);
-    while !is_complete(&response)
-        && let Ok(more @ 1..) = stream.read(&mut buffer)
-    {
-        response.extend_from_slice(&buffer[..more]);
+    while !is_complete(&response) {
+        match stream.read(&mut buffer) {
+            Ok(more @ 1..) => response.extend_from_slice(&buffer[..more]),
+            // A read with a timeout is not restarted after a signal, such as that of another test's child.
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            _ => break,
+        }
     }
     parse_response(&response, method)
 }
