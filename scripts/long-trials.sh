@@ -54,7 +54,8 @@ trial_model() {
 
 trial_simulator() {
     cargo build --quiet --locked --workspace --bin simulate
-    "${CARGO_TARGET_DIR:-target}/debug/simulate" --seed "$seed" --survey $((100 * minutes)) |
+    local survey=("${CARGO_TARGET_DIR:-target}/debug/simulate" --seed "$seed" --survey $((50 * minutes)))
+    { "${survey[@]}" && "${survey[@]}" --homes; } |
         awk '!/ ok$/ { print; failed++ } END { print NR " networks, " failed + 0 " failed"; exit failed > 0 }'
 }
 

@@ -27,6 +27,11 @@ impl Key {
         Distance(out)
     }
 
+    /// Returns the first eight bytes, which tell apart any keys that were not made to collide.
+    pub fn head(&self) -> u64 {
+        u64::from_be_bytes(self.0.as_chunks().0[0])
+    }
+
     /// Returns whether bit `at` is set. Bit 0 is the most significant; bits from 256 on are unset.
     #[inline]
     pub fn bit(&self, at: u32) -> bool {

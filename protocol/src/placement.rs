@@ -13,8 +13,10 @@ use crate::key::Key;
 
 /// Maximum number of copies that a publication may want.
 pub const MAX_REPLICAS: u8 = 16;
-/// Number of peers beyond the k nearest that are tried when a peer refuses.
+/// Number of peers beyond the k nearest that are asked early for a chunk, and always keep a row for it.
 pub const EXTRA_CANDIDATES: usize = 4;
+/// Number of peers beyond the k nearest that may stand in for a full or broken one. Rows end there.
+pub const STAND_INS: usize = 12;
 
 /// A peer with its key computed once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,15 +1,18 @@
 //! Chooses the peers that store a new chunk and counts their acknowledgements.
 //!
 //! A [`ReplicaPlan`] covers one chunk: it asks the k nearest peers, then the next nearest for each refusal or timeout,
-//! up to k + [`EXTRA_CANDIDATES`]. A [`ReplicaTally`] covers a whole add. Both count only acknowledged copies.
+//! up to k + [`STAND_INS`]. A [`ReplicaTally`] covers a whole add. Both count only acknowledged copies.
 
 use libp2p_identity::PeerId;
 
-use crate::placement::EXTRA_CANDIDATES;
+use crate::placement::STAND_INS;
+
+/// The copies after which a background save need not wait for a slow peer.
+pub const QUICK_COPIES: u8 = 2;
 
 /// Returns the maximum number of peers to ask for a chunk with `wanted` copies.
 pub fn max_candidates(wanted: u8) -> usize {
-    usize::from(wanted.max(1)) + EXTRA_CANDIDATES
+    usize::from(wanted.max(1)) + STAND_INS
 }
 
 /// Tracks the requested and acknowledged copies of one chunk.
@@ -31,8 +34,37 @@ impl ReplicaPlan {
     /// this node if it stores.
     pub fn new(wanted: u8, mut ranked: Vec<PeerId>) -> Self {
         let wanted = usize::from(wanted.max(1));
-        ranked.truncate(wanted + EXTRA_CANDIDATES);
+        ranked.truncate(wanted + STAND_INS);
         Self { wanted, ranked, next: 0, in_flight: Vec::new(), overdue: Vec::new(), holders: Vec::new() }
+    }
+
+    /// Leaves the copy of a slow peer to repair, if [`QUICK_COPIES`] remain. Otherwise the peer is asked after all
+    /// others. A request to it no longer counts. Does nothing for a peer that has answered.
+    pub fn put_last(&mut self, peer: &PeerId) {
+        let Some(rank) = self.ranked.iter().position(|other| other == peer) else { return };
+        let is_due = if rank < self.next {
+            if !self.take_request(peer) {
+                return;
+            }
+            self.next -= 1;
+            true
+        } else {
+            rank - self.next + self.holders.len() + self.in_flight.len() < self.wanted
+        };
+        if is_due && self.wanted > QUICK_COPIES.into() {
+            self.wanted = (self.wanted.min(self.ranked.len()) - 1).max(QUICK_COPIES.into());
+        }
+        self.ranked[rank..].rotate_left(1);
+    }
+
+    /// Returns the candidates, in the order in which they are asked.
+    pub fn candidates(&self) -> &[PeerId] {
+        &self.ranked
+    }
+
+    /// Returns the peers whose response is awaited.
+    pub fn awaited_peers(&self) -> &[PeerId] {
+        &self.in_flight
     }
 
     /// Returns the next peer to ask, which may be this node. Returns `None` if enough requests were sent or no
@@ -154,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_fall_back_to_at_most_four_more_peers() {
+    fn refusals_fall_back_to_at_most_twelve_more_peers() {
         let ranked: Vec<PeerId> = (0..20).map(peer).collect();
         let mut plan = ReplicaPlan::new(3, ranked.clone());
         let mut asked = Vec::new();
@@ -173,7 +205,7 @@ mod tests {
         }
         assert!(plan.is_finished() && !plan.is_complete());
         assert_eq!((plan.copies(), plan.holders()), (1, &ranked[..1]));
-        assert_eq!(asked.len(), 3 + 3, "with the one above, seven in all");
+        assert_eq!(asked.len(), 3 + 11, "with the one above, fifteen in all");
     }
 
     #[test]
@@ -213,8 +245,29 @@ mod tests {
         assert_eq!((plan.copies(), plan.overdue_peers()), (2, &[][..]));
     }
 
+    #[test]
+    fn slow_peer_is_left_to_repair_or_replaced_or_waited_for() {
+        let peers: Vec<_> = (0..5).map(|_| PeerId::random()).collect();
+        let holders = |count: usize, slow: &[usize], is_known: bool| {
+            let mut plan = ReplicaPlan::new(3, peers[..count].to_vec());
+            while !is_known && plan.poll_request().is_some() {}
+            slow.iter().for_each(|at| plan.put_last(&peers[*at]));
+            while let Some(peer) = plan.awaited_peers().first().copied().or_else(|| plan.poll_request()) {
+                plan.on_stored(&peer);
+            }
+            assert!(plan.is_finished());
+            (0..count).filter(|at| plan.holders().contains(&peers[*at])).collect::<Vec<_>>()
+        };
+        for is_known in [false, true] {
+            assert_eq!(holders(5, &[1], is_known), [0, 2]);
+            assert_eq!(holders(5, &[4], is_known), [0, 1, 2]);
+            assert_eq!(holders(5, &[0, 1], is_known), [2, 3]);
+            assert_eq!(holders(2, &[0], is_known), [0, 1]);
+        }
+    }
+
     proptest! {
-        /// For any responses in any order, the plan ends, asks at most k + 4 peers once each, nearest first, counts
+        /// For any responses in any order, the plan ends, asks at most k + 12 peers once each, nearest first, counts
         /// exactly the acknowledgements, and is incomplete only if it ran out of candidates.
         #[test]
         fn plan_invariants_hold(count in 0..25_u8, wanted in 1..=16_u8, answers in vec((any::<prop::sample::Index>(), any::<bool>(), any::<bool>()), 60)) {
@@ -241,9 +294,9 @@ mod tests {
             }
             prop_assert!(open.is_empty() && plan.is_finished());
             prop_assert_eq!(&asked[..], &ranked[..asked.len()]);
-            prop_assert!(asked.len() <= usize::from(wanted) + EXTRA_CANDIDATES);
+            prop_assert!(asked.len() <= usize::from(wanted) + STAND_INS);
             if !plan.is_complete() {
-                prop_assert_eq!(asked.len(), ranked.len().min(usize::from(wanted) + EXTRA_CANDIDATES));
+                prop_assert_eq!(asked.len(), ranked.len().min(usize::from(wanted) + STAND_INS));
             }
             prop_assert_eq!(usize::from(plan.copies()), acknowledged.len());
         }

@@ -15,22 +15,25 @@
 //! # Assignment
 //!
 //! A referenced chunk is assigned to this node if fewer than k *credible* peers in view are nearer, and fewer than k +
-//! 4 in total. A peer is credible for a chunk if it was not caught lying and either has the chunk, or is not full and
+//! 12 in total. A peer is credible for a chunk if it was not caught lying and either has the chunk, or is not full and
 //! has not lacked it for the repair delay. A peer is *filling* if each audit finds fewer chunks missing, or equally
 //! many while it reports fetching; it gets up to eight delays before other peers step in. When a full peer has space
 //! again, its missing chunks are forgotten.
 //!
+//! A laptop that is away for longer than the repair delay is *asleep*, and stays in view for three days. Meanwhile
+//! its chunks pass to other peers only as far as they need two copies on running machines, and fill a disk to 85 %.
+//!
 //! As a result, a restart moves nothing, each chunk of a departed peer passes to exactly one other, the chunks of a
 //! full or broken peer have a holder, and partial views cause too many copies, never too few. Pinned chunks are always
-//! assigned. All other stored chunks are cached.
+//! assigned, and on an archive all referenced ones. All other stored chunks are cached.
 //!
 //! # Garbage collection and eviction
 //!
 //! An unreferenced chunk is deleted one grace period after it lost its last reference and after its last
 //! acknowledgement. Every storing peer seen within seven grace periods must also have completed a catch-up that began
 //! after the chunk became unreferenced, so that a partition cannot delete chunks that its other side needs. That wait
-//! ends after seven grace periods. A cached copy is evicted only when space is needed and each of the k nearest peers,
-//! in view for a day, has proved possession.
+//! ends after seven grace periods. A copy is evicted only when space is needed and k nearer peers, past their
+//! probation, have proved possession. All nodes agree on who is nearer, so the k nearest holders never evict.
 //!
 //! # Rules for deletion
 //!
@@ -44,8 +47,9 @@
 //! - A pinned chunk is always assigned.
 //! - A root's publications are re-indexed when its pin ends.
 //! - A draining node is assigned only its pinned chunks, and is not in view.
-//! - Eviction needs low space and k honest holders in view for a day, so it never happens with fewer than k peers.
-//! - All k holders must prove possession. A short response proves nothing.
+//! - An archive evicts nothing.
+//! - Eviction needs low space and k nearer honest holders past their probation.
+//! - All k must prove possession. A short response proves nothing.
 //! - A view change invalidates proofs.
 //! - A peer that failed a proof is not asked again.
 
@@ -85,39 +89,47 @@ pub use view::{PeerFlags, PeerView};
 
 use crate::{ChunkRef, key::Key};
 
-/// Number of peers beyond k that may take a chunk when nearer peers are full or broken.
+/// Ranks beyond k for which a node always has rows. Audits rely on them.
 pub const EXTRA: usize = crate::placement::EXTRA_CANDIDATES;
-/// Ranks beyond k + 4 for which rows are kept, so that an ordinary departure needs no manifest reads (a guess; the
-/// simulator prints the cost).
-pub const MARGIN: usize = 8;
+/// Ranks beyond k + 4 for which rows are kept, so that an ordinary departure needs no manifest reads.
+pub const MARGIN: usize = crate::placement::STAND_INS - EXTRA;
 
 /// Configuration of repair, audits and garbage collection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RepairConfig {
     /// How long a peer may be away before its copies are recreated elsewhere.
     pub repair_delay: Duration,
+    /// The same for a laptop, as long as its chunks have two other copies. Zero treats it like any other peer.
+    pub sleep_delay: Duration,
     /// Rate limit for repair fetches, at least 1.
     pub repair_bytes_per_second: u64,
     /// Initial interval between audits of a neighbour. Doubles up to [`MAX_AUDIT_INTERVAL`] while nothing changes.
     pub audit_interval: Duration,
     /// How long a chunk is kept after it loses its last reference.
     pub grace: Duration,
-    /// How long all k holders must be in view before a cached copy is evicted, and how long a liar is distrusted. Tests
+    /// How long a peer must be known before its proof allows an eviction, and how long a liar is distrusted. Tests
     /// shorten it.
     pub probation: Duration,
     /// How long a storing peer is a stranger and shares the strangers' upload quota. Zero in private networks.
     pub newcomer: Duration,
+    /// Whether peers are admitted members. Probation then runs from the first meeting, and not from the last return.
+    pub is_private: bool,
+    /// Whether every referenced chunk is assigned to this node.
+    pub is_archive: bool,
 }
 
 impl Default for RepairConfig {
     fn default() -> Self {
         Self {
             repair_delay: Duration::from_secs(15 * 60),
+            sleep_delay: Duration::from_secs(3 * 24 * 3600),
             repair_bytes_per_second: 64 << 20,
             audit_interval: Duration::from_secs(10 * 60),
             grace: Duration::from_secs(24 * 3600),
             probation: Duration::from_secs(24 * 3600),
             newcomer: Duration::from_secs(24 * 3600),
+            is_private: false,
+            is_archive: false,
         }
     }
 }
@@ -195,6 +207,10 @@ pub enum RepairInput {
     SourceArrived,
     /// A peer is known from an earlier run but not connected.
     Remembered(PeerId),
+    /// An earlier run first met a peer so long ago.
+    Met(PeerId, Duration),
+    /// A storing peer is a laptop, which has been away for so long. `None` says that it is none any more.
+    Sleeps(PeerId, Option<Duration>),
     /// A peer announced these flags in its greeting.
     Flags(PeerId, PeerFlags),
     /// A peer's last connection ended; it was last seen at the given time.
@@ -241,6 +257,8 @@ pub enum RepairInput {
     Changed(KeyRange),
     /// A few rows changed, none before the given time. Unlike [`Changed`](Self::Changed), this usually needs no scan.
     Edited(Instant, Vec<RowEdit>),
+    /// These missing chunks, which want so many copies, are to be fetched before all others.
+    Hurry(u8, Vec<ChunkRef>),
     /// Stored chunks lost their references, or unreferenced chunks arrived.
     Unreferenced,
     /// Pauses garbage collection until the given time because of unindexed publications. `None` resumes it.
@@ -290,6 +308,6 @@ pub enum RepairOutput {
     CatchUp(PeerId),
     /// Delete these chunks. The driver must check [`ReferenceRow::grace_ends`] again as it deletes.
     Free(Vec<ChunkRef>),
-    /// Evict these cached copies, whose replica sets have proved possession.
+    /// Evict these copies, which enough nearer peers have proved.
     Evict(Vec<ChunkRef>),
 }

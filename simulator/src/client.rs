@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use p2p_protocol::{
     ChunkRef, Key,
+    placement::STAND_INS,
     replication::{EXTRA, RepairInput},
 };
 
@@ -123,13 +124,14 @@ impl World {
     /// Stores a chunk locally and on the k nearest nodes in the adder's view. Returns the number of acknowledgements.
     fn put(&mut self, node: NodeId, key: Key, entry: ChunkRef, copies: u8) -> usize {
         let k = usize::from(copies);
+        let reach = k + if self.nodes[node].traits.is_old { EXTRA } else { STAND_INS };
         let Some(view) = self.view(node) else { return 0 };
         let ranked: Vec<NodeId> = if self.is_large() {
-            let ranked = self.nearest_up(&key, k + EXTRA);
+            let ranked = self.nearest_up(&key, reach);
             self.count_lookups(node, 1);
             ranked
         } else {
-            view.ranking().nearest(&key, k + EXTRA).iter().map(|peer| self.by_peer[peer]).collect()
+            view.ranking().nearest(&key, reach).iter().map(|peer| self.by_peer[peer]).collect()
         };
         let mut acknowledged = 0;
         for to in ranked {

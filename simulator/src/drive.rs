@@ -43,8 +43,8 @@ impl World {
             let Some(running) = &mut self.nodes[id].running else { return };
             if let Some(output) = running.indexer.poll_output() {
                 self.run_indexer_output(id, output);
-            } else if running.discovered && running.rank.as_ref() != Some(running.repair.view().rank()) {
-                let rank = running.repair.view().rank().clone();
+            } else if running.discovered && running.rank.as_ref() != Some(running.repair.indexed_rank()) {
+                let rank = running.repair.indexed_rank().clone();
                 running.rank = Some(rank.clone());
                 running.indexer.handle(now, indexer::IndexerInput::RankChanged(rank));
             } else if running.max_copies != running.indexer.max_copies() {
@@ -104,7 +104,7 @@ impl World {
                 let (wait, peer) = (self.delay(), self.by_peer[&peer]);
                 self.after(wait, Event::Prove { node: id, starts, peer, request, keys });
             }
-            RepairOutput::Pull { entry, .. } if self.nodes[id].liar => {
+            RepairOutput::Pull { entry, .. } if self.nodes[id].liar || self.is_beyond_old_reach(id, &entry.key()) => {
                 self.after(
                     TIMEOUT,
                     Event::Input { node: id, starts, input: RepairInput::Pulled(entry.key(), PullOutcome::Failed) },
@@ -293,11 +293,15 @@ impl World {
             if self.nodes[id].disk.rows.get(&key).is_some_and(|stored| stored.row.is_pinned()) {
                 continue;
             }
+            if self.is_kept_by_old_rule(id, &key) {
+                continue;
+            }
             self.log_event(|| format!("node {id} evicts {key:?}"));
             self.drop_chunk(id, &key);
             self.stats.evicted += 1;
             self.check_copies(&key, "evicted");
             self.check_pinned(id, &key, "evicted");
+            self.check_eviction_at_home(id, &key);
         }
         self.report_space(id);
     }

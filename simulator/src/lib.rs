@@ -4,12 +4,14 @@
 //! [`ManifestIndexer`](p2p_protocol::replication::indexer::ManifestIndexer) over an in-memory disk, on a network with
 //! delays, cuts and losses. [`trace`] generates events from a seed: joins, restarts, nightly sleep, departures, wiped
 //! and full disks, cut links, partitions, adds, edits, removals, pins and liars. [`model`] sees every node and checks
-//! invariants at each step. Runs are deterministic and use no real time, files or sockets.
+//! invariants at each step. [`homes`] runs private networks of unequal machines. Runs are deterministic and use no real
+//! time, files or sockets.
 
 pub mod catalogue;
 pub mod churn;
 pub mod cloned_disks;
 pub mod content;
+pub mod homes;
 pub mod model;
 pub mod node;
 pub mod sampled;

@@ -3,6 +3,7 @@
 use clap::Parser;
 use p2p_simulator::{
     churn::{ChurnPlan, run},
+    homes,
     trace::Trace,
     world::quick_settings,
 };
@@ -52,6 +53,9 @@ struct Options {
     /// Runs this many small random networks instead, from --seed on, and prints a line for each
     #[arg(long, value_name = "SEEDS")]
     survey: Option<u64>,
+    /// Makes the networks of --survey homes: unequal disks, laptops, archives and machines of an older release
+    #[arg(long, requires = "survey")]
+    homes: bool,
 }
 
 /// Runs the test suite's small traces without stopping at a violation.
@@ -63,10 +67,20 @@ fn survey(seeds: impl Iterator<Item = u64>) {
     }
 }
 
+fn survey_homes(seeds: impl Iterator<Item = u64>) {
+    for seed in seeds {
+        match homes::run(seed) {
+            Ok(stats) => println!("seed={seed} fetched={} evicted={} ok", stats.pulls, stats.evicted),
+            Err(violation) => println!("seed={seed} {violation}"),
+        }
+    }
+}
+
 fn main() {
     let options = Options::parse();
     if let Some(count) = options.survey {
-        return survey(options.seed..options.seed.saturating_add(count));
+        let seeds = options.seed..options.seed.saturating_add(count);
+        return if options.homes { survey_homes(seeds) } else { survey(seeds) };
     }
     let usual = ChurnPlan::new(options.nodes.max(1));
     let plan = ChurnPlan {

@@ -134,6 +134,18 @@ pub struct RunningNode {
     pub audit_cache: BTreeMap<NodeId, (AuditCacheKey, Vec<Key>)>,
 }
 
+/// What sets a node apart from the others.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct NodeTraits {
+    /// Whether it was started with `--archive`.
+    pub is_archive: bool,
+    /// Whether its card says that it sleeps.
+    pub is_laptop: bool,
+    /// Whether it follows the rules of release 8fe7affe: it waits for no laptop, stands in up to rank k + 4, and evicts
+    /// only what the k nearest have proved, a day after their last return.
+    pub is_old: bool,
+}
+
 /// A simulated node.
 #[derive(Debug)]
 pub struct Node {
@@ -141,6 +153,8 @@ pub struct Node {
     pub peer: PeerId,
     /// The node's position in the keyspace.
     pub key: Key,
+    /// What kind of machine it is.
+    pub traits: NodeTraits,
     /// State that survives a restart.
     pub disk: Disk,
     /// The last backup of the disk.
@@ -180,6 +194,7 @@ impl Node {
         Self {
             peer,
             key: Key::from(&peer),
+            traits: NodeTraits::default(),
             disk: Disk::default(),
             backup: None,
             running: None,
@@ -205,6 +220,10 @@ impl Node {
     /// Starts the state machines at `now`.
     pub fn start(&mut self, now: Instant, settings: RepairConfig, rng: SeededRng) {
         self.starts += 1;
+        let settings = match self.traits.is_old {
+            true => RepairConfig { sleep_delay: Duration::ZERO, is_private: false, ..settings },
+            false => RepairConfig { is_archive: self.traits.is_archive, ..settings },
+        };
         let repair = RepairLoop::new(self.peer, true, settings, now, self.disk.clock, rng);
         let indexer = ManifestIndexer::new(settings.grace, self.disk.ranges.clone());
         self.running = Some(RunningNode {

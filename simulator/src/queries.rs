@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use p2p_protocol::{
     Key,
-    replication::{EXTRA, indexer::IndexerSource, view::PeerView},
+    placement::STAND_INS,
+    replication::{indexer::IndexerSource, view::PeerView},
 };
 
 use crate::{
@@ -43,9 +44,9 @@ impl World {
         Some(self.nodes[node].running.as_ref()?.repair.view())
     }
 
-    /// Returns the expected holders: the k nearest honest nodes among the k + 4 nearest that are up and not draining.
+    /// Returns the expected holders: the k nearest honest nodes among the k + 12 nearest that are up and not draining.
     pub fn nearest(&self, key: &Key, k: usize) -> Vec<NodeId> {
-        let mut near = self.nearest_up(key, k + EXTRA);
+        let mut near = self.nearest_up(key, k + STAND_INS);
         near.retain(|id| !self.nodes[*id].liar);
         near.truncate(k);
         near

@@ -337,6 +337,7 @@ impl World {
             for other in &known_peers {
                 let peer = self.nodes[*other].peer;
                 self.send(id, RepairInput::Remembered(peer));
+                self.recall(id, *other);
                 let draining = self.nodes[*other].disk.draining;
                 self.send(id, RepairInput::Flags(peer, PeerFlags { storing: true, full: false, draining }));
             }
@@ -411,6 +412,9 @@ impl World {
         let peer = self.nodes[other].peer;
         let full = self.nodes[other].running.as_ref().is_some_and(|running| running.repair.is_full());
         self.send(node, RepairInput::Seen(peer));
+        if self.nodes[other].traits.is_laptop {
+            self.send(node, RepairInput::Sleeps(peer, Some(Duration::ZERO)));
+        }
         let draining = self.nodes[other].disk.draining;
         self.send(node, RepairInput::Flags(peer, PeerFlags { storing: true, full, draining }));
     }

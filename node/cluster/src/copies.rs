@@ -1,5 +1,6 @@
 //! Places, finds, checks and frees the copies of chunks.
 
+pub mod archive;
 pub mod audit;
 pub mod baseline;
 pub mod copy_check;

@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use futures::{StreamExt as _, stream};
 use p2p_node_cluster::{
     copies::{
+        archive::ArchiveRecords,
         fetch::{ChunkSource, FetchService},
         locate::LocateService,
         transfer::TransferService,
@@ -97,6 +98,7 @@ pub struct Inspect {
     replicas: u8,
     /// Keys that decrypt content encrypted for the network's members.
     keyring: Option<Keyring>,
+    archive: Option<ArchiveRecords>,
     scratch: PathBuf,
     blocking: BlockingPool,
 }
@@ -118,7 +120,26 @@ impl Inspect {
         scratch: PathBuf,
         blocking: BlockingPool,
     ) -> Self {
-        Self { network, store, transfer, locate, fetch, catalogue, catch_up, replicas, keyring, scratch, blocking }
+        Self {
+            network,
+            store,
+            transfer,
+            locate,
+            fetch,
+            catalogue,
+            catch_up,
+            replicas,
+            keyring,
+            archive: None,
+            scratch,
+            blocking,
+        }
+    }
+
+    /// Lets `NAME@VERSION` also mean what an archive holds.
+    #[must_use]
+    pub fn with_archive(self, archive: Option<ArchiveRecords>) -> Self {
+        Self { archive, ..self }
     }
 
     /// Resolves a reference: `CID`, `NAME`, `PEER/NAME` or `NAME@VERSION`, with an optional path, and for encrypted

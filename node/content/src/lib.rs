@@ -1,5 +1,6 @@
 //! Turns files, streams and archives into DAGs of stored chunks, and back. Nothing here makes a version.
 
+pub mod archive;
 pub mod attributes;
 pub mod distinct_chunks;
 pub mod export;

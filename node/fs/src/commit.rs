@@ -15,8 +15,10 @@ use p2p_node_cluster::{
     },
 };
 use p2p_protocol::{
+    PeerId,
     catalogue::{Lineage, NamePolicy, Publication, SharedName, SoleWriter, Timeline, VersionParent, VersionTerms},
     placement::EXTRA_CANDIDATES,
+    replicate::QUICK_COPIES,
 };
 
 pub(crate) use self::{
@@ -33,11 +35,17 @@ pub struct CopyWait {
     pub copies: Option<u8>,
     /// Store only on this node, and ask no other.
     pub local: bool,
+    /// As [`ReplicationOptions::leaves_slow`].
+    pub leaves_slow: bool,
 }
 
 impl CopyWait {
-    pub(crate) fn replication(self, wanted: u8) -> ReplicationOptions {
-        ReplicationOptions { wanted, wait: self.copies, local: self.local }
+    /// For a save that no command waits for. Its version is trusted like one that has all copies.
+    pub const BACKGROUND: Self = Self { copies: None, local: false, leaves_slow: true };
+
+    /// Returns the options for a name with `wanted` copies.
+    pub fn replication(self, wanted: u8) -> ReplicationOptions {
+        ReplicationOptions { wanted, wait: self.copies, local: self.local, leaves_slow: self.leaves_slow }
     }
 }
 
@@ -141,7 +149,7 @@ impl NewVersion {
             Some(keep) => RetentionRule::Exactly(keep),
             None => rule.unwrap_or(RetentionRule::of(writer.map(|writer| writer.kind), terms.is_edit)),
         };
-        let wait = CopyWait { copies: None, local: terms.is_uncopied };
+        let wait = CopyWait { local: terms.is_uncopied, ..CopyWait::default() };
         draft.keep = fs.retain(&name, fs.continued(&shared, &draft.parent), rule, policy, time, wait).await?;
         let lineage = Lineage { writer, terms: Some(VersionTerms { policy, ..terms }), ..Lineage::default() };
         // A user who asks for all versions does not mean to lose the oldest.
@@ -178,8 +186,14 @@ impl Fs {
         if !wait.local {
             let (publication, locate) = (&receipt.publication, &self.deps.locate);
             let wanted = publication.replicas.min(wait.copies.unwrap_or(u8::MAX));
-            let candidates = locate.ranked(&publication.key().address(), usize::from(wanted) + EXTRA_CANDIDATES).await;
-            let expected = wanted.min(u8::try_from(locate.seen()).unwrap_or(u8::MAX));
+            let mut candidates =
+                locate.ranked(&publication.key().address(), usize::from(wanted) + EXTRA_CANDIDATES).await;
+            let mut expected = wanted.min(u8::try_from(locate.seen()).unwrap_or(u8::MAX));
+            let is_avoided = |peer: &PeerId| wait.leaves_slow && self.deps.replicate.is_slow(peer);
+            if candidates.iter().any(is_avoided) {
+                candidates.sort_by_cached_key(is_avoided);
+                expected = expected.min(QUICK_COPIES);
+            }
             receipt.confirmation =
                 Some((self.deps.catch_up.confirm(publication, candidates, expected).await, expected));
         }

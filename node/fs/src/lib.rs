@@ -53,8 +53,8 @@ use std::{
 
 use p2p_node_cluster::{
     copies::{
-        baseline::Baselines, fetch::FetchService, locate::LocateService, references::ReferenceTable,
-        replicate::ReplicateService,
+        archive::ArchiveRecords, baseline::Baselines, fetch::FetchService, locate::LocateService,
+        references::ReferenceTable, replicate::ReplicateService,
     },
     names::{catalogue::CataloguePublisher, catch_up::CatchUpService, rollout::ManifestRollout},
 };
@@ -108,6 +108,8 @@ pub struct FsDeps {
     pub network: Network,
     pub store: Store,
     pub references: ReferenceTable,
+    /// Set on an archive.
+    pub archive: Option<ArchiveRecords>,
     pub locate: LocateService,
     pub fetch: FetchService,
     pub replicate: ReplicateService,

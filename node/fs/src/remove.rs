@@ -52,7 +52,14 @@ impl Fs {
                 found => return found,
             }
         }
-        Ok(RemovalTarget::Whole(self.find_after_catch_up(reference, find).await?))
+        match self.find_after_catch_up(reference, find).await {
+            // An archive's versions outlast the trash.
+            Err(ReadError::UnknownName(_)) if now && !self.held(Some(reference))?.is_empty() => {
+                let shared = self.writable(reference);
+                Ok(RemovalTarget::Whole(shared.timelines().iter().map(|line| line.current().clone()).collect()))
+            }
+            found => Ok(RemovalTarget::Whole(found?)),
+        }
     }
 
     /// Moves the timeline of `current` to the trash, with this machine's acknowledged writes. With `now`, this
@@ -62,6 +69,9 @@ impl Fs {
     /// Fails if it was removed already, or if the store fails.
     #[boxed]
     pub async fn remove(&self, current: Publication, now: bool) -> Result<Receipt> {
+        if now {
+            self.release_held(&current.subject(), &|_| true).await?;
+        }
         let Some(name) = current.name.clone() else { return self.withdraw(current, now).await };
         let volume = self.volume(&name);
         let mut publisher = volume.publisher.lock().await;

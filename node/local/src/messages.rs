@@ -436,6 +436,9 @@ impl From<NodeError> for Error {
             NodeError::Rotation(InvalidRotation::WrongSigner) => {
                 Self::refused(message).hint("give the recovery code that was shown when this network was created")
             }
+            NodeError::LightArchive => {
+                Self::refused(message).hint("to give up what only this machine holds, start it with --archive=false")
+            }
             NodeError::Rotation(_) => Self::refused(message),
             NodeError::OtherNetwork { path, .. } => Self::refused(message).hint(format!(
                 "to take the content along into a private network, whose machines can then read it, run `p2p-node \

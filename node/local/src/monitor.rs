@@ -2,9 +2,10 @@
 //!
 //! A [`review`] takes the [verdict](crate::verdict), and writes this machine's part on its [card](cards), which the
 //! [`exchange`] spreads. It opens or closes [`alerts`], whose messages wait for their [`delivery`], and allows the
-//! [`heartbeat`]. The [`census`], the [`dates`] and a weekly [`drill`] add to the facts.
+//! [`heartbeat`]. The [`census`], the [`dates`], the [`archives`] and a weekly [`drill`] add to the facts.
 
 mod alerts;
+mod archives;
 mod cards;
 mod census;
 mod dates;
@@ -28,8 +29,16 @@ use p2p_protocol::{PeerId, admission::Membership};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
 
-use self::{alerts::AlertLedger, cards::CardBoard, census::CensusState, dates::FolderLag, review::ReviewOutcome};
+use self::{
+    alerts::AlertLedger,
+    archives::{ArchiveCard, ArchiveSighting},
+    cards::CardBoard,
+    census::CensusState,
+    dates::FolderLag,
+    review::ReviewOutcome,
+};
 pub(crate) use self::{
+    archives::archive_reports,
     cards::MachineCard,
     census::take_census,
     dates::CardDates,
@@ -64,6 +73,13 @@ struct MonitorRecord {
     lags: BTreeMap<String, FolderLag>,
     /// All pins by name, the incomplete ones with the time since which they are.
     pins: BTreeMap<String, Option<u64>>,
+    /// Set if this machine is an archive.
+    archive: Option<ArchiveCard>,
+    /// Whether it then hears of new files.
+    #[serde(skip)]
+    is_in_contact: bool,
+    /// All archives, by peer id.
+    archives: BTreeMap<String, ArchiveSighting>,
     alerts: AlertLedger,
     drill: Option<DrillReport>,
     /// The time of that drill, or of the first start.

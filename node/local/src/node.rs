@@ -25,7 +25,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use libp2p::{Multiaddr, PeerId, identity::Keypair, multiaddr::Protocol};
 use p2p_node_cluster::{
-    copies::{fetch::ReadCache, locate::LocateService},
+    copies::{archive, fetch::ReadCache, locate::LocateService},
     names::{
         catalogue::{Catalogue, CatalogueStartError},
         catch_up,
@@ -144,6 +144,9 @@ pub enum NodeError {
     /// The network's key could not be changed.
     #[error("the network key was not changed: {0}")]
     Rotation(InvalidRotation),
+    /// The machine is an archive, and is to hold no copies.
+    #[error("An archive cannot be a light machine")]
+    LightArchive,
     /// The store's last writes took too long.
     #[error("the store did not finish its last writes in time")]
     NotClosed,
@@ -317,7 +320,10 @@ impl LocalNode {
         let key_changes = keyring.changes();
         // Admitted members are trusted at once.
         let newcomer = if membership.is_private() { Duration::ZERO } else { settings.duty.newcomer };
-        let replication = replication::RepairConfig { newcomer, ..settings.duty };
+        let is_private = membership.is_private();
+        let is_archive = resolve_archive(settings, &store).await?;
+        let replication = replication::RepairConfig { newcomer, is_private, is_archive, ..settings.duty };
+        let met = known.iter().filter_map(|known| Some((known.peer, known.first_storing_ago?))).collect();
         let default_entries = if membership.is_private() { PRIVATE_ENTRIES } else { MAX_ENTRIES };
         let is_established =
             |known: &&peer_cache::CachedPeer| known.first_storing_ago.is_some_and(|ago| ago >= newcomer);
@@ -384,6 +390,7 @@ impl LocalNode {
             services.catalogue.skip_trash_for_unnamed();
         }
         services.repair.restore_established(established);
+        services.repair.restore_meetings(met);
         services.locate.restore_peers(storing);
         services.locate.restore_labels(labels);
         upgrade::republish(&services, &keypair, &settings.data_dir).await?;
@@ -655,6 +662,18 @@ fn open(settings: &Settings, store: Store) -> Result<OpenedDataDir> {
     let known = peer_cache::load(&store, network_state.saved.admission.membership().id())?;
     let port = store.record(PORT_RECORD)?.and_then(|value| std::str::from_utf8(&value).ok()?.parse().ok());
     Ok(OpenedDataDir { store, keypair, network_state, known, port })
+}
+
+/// Returns whether this machine is an archive. A refused setting is not remembered.
+async fn resolve_archive(settings: &Settings, store: &Store) -> Result<bool> {
+    let is_wanted = match settings.archive {
+        Some(is_wanted) => is_wanted,
+        None => archive::resolve_setting(store, None).await?,
+    };
+    if is_wanted && !store.takes_copies() {
+        return Err(NodeError::LightArchive);
+    }
+    Ok(archive::resolve_setting(store, settings.archive).await?)
 }
 
 /// Returns the bootstrap addresses: from the settings, or else from the join code if no peer is known yet.

@@ -26,7 +26,8 @@ pub(crate) use self::time::{rfc3339_ago, timestamp_now};
 pub use self::{
     access::{LoginCode, LoginLine, MountReport, ShareLine},
     household::{
-        Alert, AlertChange, AlertEvent, AlertReceiverLine, DrillReport, MachineFolder, MachinePin, WhatIfReport,
+        Alert, AlertChange, AlertEvent, AlertReceiverLine, ArchiveReport, DrillReport, MachineFolder, MachinePin,
+        WhatIfReport,
     },
     names::{CopiesLine, OtherVersion, RemovalScope, RemovedLine},
     network::{

@@ -73,7 +73,8 @@ pub struct Settings {
     pub bootstrap: Vec<Multiaddr>,
     /// Whether to look for peers on the local network.
     pub mdns: bool,
-    /// Whether to relay connections between members; `None` enables it once the node is reached from outside.
+    /// Whether to relay connections between members; `None` enables it once the node is reached from outside
+    /// or over a VPN.
     pub relay: Option<bool>,
     /// Default number of copies for content added on this node, 1 to 16.
     pub replicas: u8,
@@ -121,6 +122,8 @@ pub struct Settings {
     pub mount_check: Option<PathBuf>,
     /// Whether this machine holds copies for the others.
     pub role: MachineRole,
+    /// Whether this machine holds everything; `None` leaves it as it was at the last start.
+    pub archive: Option<bool>,
     /// Bytes a second to machines outside the local network; 0 is no limit.
     pub upload_rate: u64,
     /// Bytes a second from such machines; 0 is no limit.
@@ -260,6 +263,8 @@ pub struct PartialSettings {
     pub mount_check: Option<PathBuf>,
     /// As [`Settings::role`].
     pub role: Option<MachineRole>,
+    /// As [`Settings::archive`].
+    pub archive: Option<bool>,
     /// As [`Settings::upload_rate`].
     pub upload_rate: Option<u64>,
     /// As [`Settings::download_rate`].
@@ -308,6 +313,7 @@ impl PartialSettings {
             group: self.group.or(other.group),
             mount_check: self.mount_check.or(other.mount_check),
             role: self.role.or(other.role),
+            archive: self.archive.or(other.archive),
             upload_rate: self.upload_rate.or(other.upload_rate),
             download_rate: self.download_rate.or(other.download_rate),
             on_alert: self.on_alert.or(other.on_alert),
@@ -364,6 +370,8 @@ impl Settings {
             grace: partial.gc_grace.unwrap_or(duty.grace),
             probation: partial.probation.unwrap_or(duty.probation),
             newcomer: partial.probation.unwrap_or(duty.newcomer),
+            sleep_delay: if partial.repair_delay.is_some() { Duration::ZERO } else { duty.sleep_delay },
+            ..duty
         };
         let settings = Self {
             data_dir,
@@ -393,6 +401,7 @@ impl Settings {
             group: partial.group,
             mount_check: partial.mount_check,
             role: partial.role.unwrap_or_default(),
+            archive: partial.archive,
             upload_rate: partial.upload_rate.unwrap_or(0),
             download_rate: partial.download_rate.unwrap_or(0),
             on_alert: partial.on_alert,

@@ -115,6 +115,8 @@ impl NodeStatus<'_> {
             notices: services.fs.notices().iter().map(NoticeLine::from).collect(),
             role: node.role(),
             cache_bytes: services.fetch.read_cache().map(|cache| cache.bytes()),
+            archives: monitor::archive_reports(node),
+            offers_archive: false,
             alerts: node.monitor().open_alerts(),
             receivers: node.monitor().receivers(),
             drill: node.monitor().last_drill(),
@@ -132,7 +134,7 @@ impl NodeStatus<'_> {
         }
         let mut safety = judge(&facts, Voice::ThisMachine).summary();
         safety.notes.extend(upgrade_note(self.services));
-        StatusReport { safety: Some(safety), ..facts.status }
+        StatusReport { safety: Some(safety), offers_archive: facts.offers_archive(), ..facts.status }
     }
 
     /// Checks the copies, and leaves all other trouble out.
@@ -202,6 +204,8 @@ fn task_report(worker: &WorkerSnapshot) -> TaskReport {
 fn task_title(name: &str) -> Option<&'static str> {
     Some(match name {
         "announcing roots" => "announcing files",
+        "archive" => "filling the archive",
+        "archive periods" => "freeing what the archive has held",
         "audits, served" => "answering checks of copies",
         "catalogue records" => "saving the list of files",
         "catch-up" => "updating the list of files",

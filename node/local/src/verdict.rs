@@ -2,6 +2,7 @@
 //!
 //! `status`, the cards, the alerts, the heartbeat and the metrics only show what it returns.
 
+mod archives;
 mod copies;
 mod finding;
 mod machines;
@@ -87,7 +88,7 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
     let mut verdict = Verdict {
         copies: copies::findings(facts),
         names: names::findings(facts),
-        own: own::findings(facts, voice),
+        own: [own::findings(facts, voice), archives::own(facts)].concat(),
         others: machines::findings(facts),
         undecided: undecided(facts),
     };
@@ -153,9 +154,12 @@ impl Facts {
         if self.is_travelling() { Patience::Day } else { Patience::RepairDelay }
     }
 
+    fn seconds_since(&self, time: &str) -> i64 {
+        self.now.as_second() - time.parse::<Timestamp>().unwrap_or_default().as_second()
+    }
+
     fn is_week_old(&self, time: &str) -> bool {
-        let time: Timestamp = time.parse().unwrap_or_default();
-        self.now.as_second() - time.as_second() >= WEEK as i64
+        self.seconds_since(time) >= WEEK as i64
     }
 
     fn is_asleep(&self, machine: &MachineReport) -> bool {

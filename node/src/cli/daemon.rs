@@ -73,9 +73,13 @@ pub struct DaemonArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub no_mdns: Option<bool>,
     /// Relay connections between machines that cannot reach each other [default: on once this machine has been reached
-    /// from outside]
+    /// from outside or over a VPN]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub relay: Option<bool>,
+    /// Hold all files with all their versions, and keep what other machines withdraw for this machine's trash period.
+    /// Remembered until --archive=false, which gives those versions up
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    pub archive: Option<bool>,
     /// Number of copies of content added on this machine, 1 to 16 [default: 3]
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_REPLICAS)))]
     pub replicas: Option<u8>,
@@ -110,7 +114,8 @@ pub struct DaemonArgs {
     /// Show alerts as notifications, if there is a desktop [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub desktop_alerts: Option<bool>,
-    /// How long a machine may be offline before its copies are recreated elsewhere [default: 15m]
+    /// How long a machine may be offline before its copies are recreated elsewhere [default: 15m; for a laptop 3d,
+    /// while two copies are on running machines]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub repair_delay: Option<Duration>,
     /// Maximum download rate for repairs, in bytes per second [default: 64MiB]
@@ -201,6 +206,7 @@ impl DaemonArgs {
             bootstrap: given(&self.bootstrap),
             mdns: self.no_mdns.map(|off| !off),
             relay: self.relay,
+            archive: self.archive,
             replicas: self.replicas,
             keep_going: self.keep_going,
             append_only: self.append_only,

@@ -10,8 +10,8 @@ use p2p_node_api::{
 use p2p_node_local::{
     error::{Error, Kind},
     report::{
-        AlertReceiverLine, DiskState, DiskStatus, DiskUsageReport, MachineReport, MachineState, SafetyLevel,
-        StatusReport, TaskReport,
+        AlertReceiverLine, ArchiveReport, DiskState, DiskStatus, DiskUsageReport, MachineReport, MachineState,
+        SafetyLevel, StatusReport, TaskReport,
     },
     settings::{
         MachineRole,
@@ -160,6 +160,7 @@ fn format_status(status: &StatusReport, usage: Option<&DiskUsageReport>) -> Stri
     }
     let mut page = verdict(status, &machines);
     page.extend(alert_lines(status).iter().map(|line| wrap("Alert: ", &text::escape(line))));
+    page.extend(status.archives.iter().map(|archive| wrap("Archive: ", &text::escape(&archive_line(archive)))));
     page.extend(status.drill.iter().map(|drill| wrap("", &super::verify::describe_drill(drill))));
     if let Some(file) = &status.recovery_file {
         let reminder = "The recovery code would be lost with this machine. Keep it elsewhere, and delete";
@@ -189,6 +190,25 @@ fn format_status(status: &StatusReport, usage: Option<&DiskUsageReport>) -> Stri
     page += "\nDetails\n";
     page.extend(details(status, usage).iter().map(|(key, value)| wrap(&format!("{key:<12}"), value)));
     page
+}
+
+fn archive_line(archive: &ArchiveReport) -> String {
+    let ArchiveReport { label, missing_bytes, .. } = archive;
+    let standing = match &archive.complete_as_of {
+        Some(time) if *missing_bytes == 0 => format!("{label} has everything as of {}.", local_time::format(time)),
+        Some(time) => format!("{label} last had everything at {}.", local_time::format(time)),
+        None => format!("{label} is not known to have everything yet."),
+    };
+    let size = human_size(*missing_bytes);
+    match (missing_bytes, archive.seconds_left) {
+        (0, _) => standing,
+        // The size is not known.
+        (1, _) => format!("{standing} It lacks the latest changes."),
+        (_, Some(seconds)) => {
+            format!("{standing} It lacks {size}, which takes about {}.", human_duration(seconds as f64))
+        }
+        (_, None) => format!("{standing} It lacks about {size}."),
+    }
 }
 
 /// Returns the open alerts, without repeating those that the verdict has.

@@ -13,12 +13,16 @@ use std::collections::BTreeSet;
 use libp2p_identity::PeerId;
 
 use super::{
-    EXTRA, PeerView,
+    PeerView,
     holdings::PeerHoldings,
     prefix_counts::{CopyHistogram, PREFIX_BITS, PrefixCounts},
-    repair_queue::RepairQueue,
+    repair_queue::{RepairQueue, queried_ranks},
 };
-use crate::{key::Key, placement::KeyedPeer, ranking::Ranking};
+use crate::{
+    key::Key,
+    placement::{KeyedPeer, STAND_INS},
+    ranking::Ranking,
+};
 
 /// Assigned chunks by number of existing copies.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -73,13 +77,16 @@ impl CopyCounter<'_> {
     /// Counts a chunk's copies, up to `wanted`. With `known`, also uses the holdings recorded for this chunk.
     fn copies_of(&self, ranking: &Ranking, key: &Key, wanted: u8, known: bool) -> u8 {
         let (mut slots, mut copies) = (usize::from(wanted), 0);
-        for (rank, peer) in ranking.nearest(key, usize::from(wanted) + EXTRA).iter().enumerate() {
+        // A chunk that none of the queried peers has is not assumed to be on a further one.
+        let is_queried = known && self.queue.is_missing(key);
+        let reach = if is_queried { queried_ranks(wanted, self.view.nearer(key)) } else { slots + STAND_INS };
+        for (rank, peer) in ranking.nearest(key, reach).iter().enumerate() {
             let local = *peer == self.view.local();
             let available = (local || self.view.is_connected(peer)) && !self.view.is_liar(peer);
             let lacks = known && if local { self.queue.is_missing(key) } else { self.holdings.is_missing(key, peer) };
             if rank >= slots {
                 // Cached copies are known only for locally missing chunks, whose holders were queried.
-                copies += u8::from(known && available && self.holdings.is_held(key, peer));
+                copies += u8::from(known && available && self.queue.is_holder(key, peer));
             } else if available && !lacks {
                 copies += 1;
             } else if !local && self.is_replaced(key, peer, lacks) {

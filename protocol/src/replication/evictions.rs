@@ -1,4 +1,4 @@
-//! Evicts cached copies once their replica sets have proved possession.
+//! Evicts copies once enough nearer peers have proved possession.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,11 +13,36 @@ use crate::{ChunkRef, key::Key};
 /// Maximum number of copies awaiting proofs: one request's worth per peer.
 const MAX_PROVING: usize = REQUEST_KEYS;
 
+/// The peers whose proofs allow an eviction.
+#[derive(Debug)]
+pub(super) struct EvictionProvers {
+    /// The number of proofs that are needed.
+    needed: usize,
+    /// Peers whose proof is outstanding.
+    awaited: BTreeSet<PeerId>,
+    /// Peers that are asked once the others have proved enough.
+    later: Vec<PeerId>,
+}
+
+impl EvictionProvers {
+    /// Chooses among `likely` holders and `full` peers, if they are enough. Full peers often lack the chunk, and are
+    /// asked first, so that the others do not hash it in vain.
+    pub(super) fn choose(needed: usize, mut likely: Vec<PeerId>, full: Vec<PeerId>) -> Option<Self> {
+        if needed == 0 || likely.len() + full.len() < needed {
+            return None;
+        }
+        if likely.len() < needed {
+            return Some(Self { needed, awaited: full.into_iter().collect(), later: likely });
+        }
+        likely.truncate(needed);
+        Some(Self { needed, awaited: likely.into_iter().collect(), later: Vec::new() })
+    }
+}
+
 #[derive(Debug)]
 struct PendingEviction {
     entry: ChunkRef,
-    /// Peers whose proof is outstanding.
-    awaited: BTreeSet<PeerId>,
+    provers: EvictionProvers,
 }
 
 /// Cached copies that await proofs before eviction.
@@ -64,21 +89,24 @@ impl Evictions {
         self.backoff.get(peer).copied()
     }
 
-    /// Queues a copy for eviction once all `members` have proved it. Does nothing if there are no members.
-    pub(super) fn add(&mut self, key: Key, entry: ChunkRef, members: &[PeerId]) {
-        if members.is_empty() || self.proving.contains_key(&key) {
+    /// Queues a copy for eviction once enough `provers` have proved it.
+    pub(super) fn add(&mut self, key: Key, entry: ChunkRef, provers: EvictionProvers) {
+        if self.proving.contains_key(&key) {
             return;
         }
-        for peer in members {
+        for peer in &provers.awaited {
             self.unsent.entry(*peer).or_default().push(key);
         }
-        self.proving.insert(key, PendingEviction { entry, awaited: members.iter().copied().collect() });
+        self.proving.insert(key, PendingEviction { entry, provers });
     }
 
     /// Returns the next proof request to send, if any.
     pub(super) fn next_request(&mut self, request: u64) -> Option<(PeerId, Vec<ChunkRef>)> {
         let peer = *self.unsent.keys().find(|peer| !self.busy.contains(peer))?;
         let mut keys = self.unsent.remove(&peer)?;
+        if keys.len() > REQUEST_KEYS {
+            self.unsent.insert(peer, keys.split_off(REQUEST_KEYS));
+        }
         keys.retain(|key| self.proving.contains_key(key));
         let entries: Vec<_> = keys.iter().filter_map(|key| self.proving.get(key)).map(|one| one.entry).collect();
         if entries.is_empty() {
@@ -99,22 +127,24 @@ impl Evictions {
         self.busy.remove(&peer);
         let (mut evictable, mut failed) = (Vec::new(), Vec::new());
         for (at, key) in keys.into_iter().enumerate() {
-            let Some(proving) = self.proving.get_mut(&key) else { continue };
+            let Some(PendingEviction { entry, provers }) = self.proving.get_mut(&key) else { continue };
+            if !provers.awaited.remove(&peer) {
+                continue;
+            }
             match proved.map(|proved| proved.get(at).copied().unwrap_or(false)) {
-                Some(true) => {
-                    proving.awaited.remove(&peer);
-                    if proving.awaited.is_empty()
-                        && let Some(proving) = self.proving.remove(&key)
-                    {
-                        evictable.push(proving.entry);
-                    }
-                }
-                Some(false) => {
-                    self.proving.remove(&key);
-                    failed.push(key);
-                }
-                None => {
-                    self.proving.remove(&key);
+                Some(true) => provers.needed -= 1,
+                Some(false) => failed.push(key),
+                None => {}
+            }
+            if provers.needed == 0 {
+                evictable.push(*entry);
+                self.proving.remove(&key);
+            } else if provers.awaited.len() + provers.later.len() < provers.needed {
+                self.proving.remove(&key);
+            } else if provers.awaited.is_empty() {
+                for peer in provers.later.drain(..) {
+                    provers.awaited.insert(peer);
+                    self.unsent.entry(peer).or_default().push(key);
                 }
             }
         }
@@ -129,6 +159,8 @@ impl Evictions {
         }
         self.proving.clear();
         self.unsent.clear();
+        // A proof that is on its way must not count for a later batch.
+        self.requests.values_mut().for_each(|(_, keys)| keys.clear());
     }
 }
 
@@ -149,12 +181,16 @@ mod tests {
         (entry.key(), entry)
     }
 
+    fn all_of(peers: &[PeerId]) -> EvictionProvers {
+        EvictionProvers::choose(peers.len(), peers.to_vec(), Vec::new()).expect("they are enough")
+    }
+
     /// Queues two chunks and sends their proof requests to two peers.
     fn requested() -> (Evictions, [(Key, ChunkRef); 2]) {
         let (mut evictions, chunks) = (Evictions::default(), [chunk("one"), chunk("two")]);
         for (key, entry) in chunks {
-            evictions.add(key, entry, &[peer(1), peer(2)]);
-            evictions.add(key, entry, &[peer(1), peer(2)]);
+            evictions.add(key, entry, all_of(&[peer(1), peer(2)]));
+            evictions.add(key, entry, all_of(&[peer(1), peer(2)]));
         }
         for request in 1..=2 {
             let (_, entries) = evictions.next_request(request).expect("two peers");
@@ -183,17 +219,30 @@ mod tests {
         evictions.on_response(1, None).expect("a known request");
         let (_, evictable, failed) = evictions.on_response(2, Some(&[true, true])).expect("a known request");
         assert!(evictable.is_empty() && failed.is_empty());
-        let (mut evictions, [_, two]) = requested();
+        let (mut evictions, _) = requested();
         evictions.on_response(1, Some(&[true, true])).expect("a known request");
         assert_eq!(evictions.on_response(2, Some(&[])).expect("a known request").1, []);
         let (mut evictions, _) = requested();
         evictions.on_response(1, Some(&[true, true])).expect("a known request");
         evictions.reset(Instant::now());
         assert_eq!(evictions.on_response(2, Some(&[true, true])).expect("a known request").1, []);
-        evictions.add(two.0, two.1, &[]);
-        let now = Instant::now();
-        evictions.schedule(now);
-        assert!(evictions.take_due(now), "a copy without holders does not delay the next scan");
+        assert!(EvictionProvers::choose(0, Vec::new(), Vec::new()).is_none(), "no copy goes without a proof");
+    }
+
+    #[test]
+    fn full_peers_are_asked_first_and_any_of_them_will_do() {
+        let mut evictions = Evictions::default();
+        let [kept, evicted] = [chunk("one"), chunk("two")];
+        for (key, entry) in [kept, evicted] {
+            let provers = EvictionProvers::choose(2, vec![peer(1)], vec![peer(2), peer(3)]);
+            evictions.add(key, entry, provers.expect("three peers"));
+        }
+        for (request, proved) in [(1, [false, false]), (2, [false, true])] {
+            assert_ne!(evictions.next_request(request).expect("a full peer").0, peer(1));
+            assert_eq!(evictions.on_response(request, Some(&proved)).expect("a known request").1, []);
+        }
+        assert_eq!(evictions.next_request(3), Some((peer(1), vec![evicted.1])));
+        assert_eq!(evictions.on_response(3, Some(&[true])).expect("a known request").1, [evicted.1]);
     }
 
     #[test]
@@ -202,7 +251,7 @@ mod tests {
         for at in 0..MAX_PROVING {
             assert!(evictions.has_capacity());
             let (key, entry) = chunk(&at.to_string());
-            evictions.add(key, entry, &[peer(1)]);
+            evictions.add(key, entry, all_of(&[peer(1)]));
         }
         assert!(!evictions.has_capacity());
         assert_eq!(evictions.next_request(1).map(|(_, entries)| entries.len()), Some(REQUEST_KEYS));

@@ -1,7 +1,7 @@
 //! Records which chunks peers are known to hold or lack.
 //!
 //! Only the records that decisions need are kept: since when a peer lacks an assigned chunk, and that a full peer holds
-//! a chunk, so that it is not asked again.
+//! a chunk, so that it is not asked again. Each kind has a bound of its own.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,62 +10,53 @@ use std::{
 
 use libp2p_identity::PeerId;
 
+use super::KeyRange;
 use crate::key::Key;
 
-/// Maximum number of records, about 10 MiB. Dropped records are rediscovered by queries or audits.
+/// Maximum number of missing copies, about 10 MiB. Dropped records are rediscovered by queries or audits.
 const MAX_RECORDS: usize = 65_536;
+/// Maximum number of copies on full peers, about 16 MiB. For further ones, each scan asks again.
+const MAX_HELD: usize = 1 << 20;
 
 /// Number of repair delays for which a filling peer is awaited.
 const MAX_FILL_DELAYS: u32 = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum HoldingRecord {
-    Has,
-    Lacks {
-        since: Instant,
-        /// Start of the repair delay: `since`, or the last audit that found the peer filling.
-        delay_start: Instant,
-    },
+struct MissingCopy {
+    since: Instant,
+    /// Start of the repair delay: `since`, or the last audit that found the peer filling.
+    delay_start: Instant,
 }
 
 /// Bounded record of the chunks that peers hold or lack.
 #[derive(Debug, Default)]
 pub(super) struct PeerHoldings {
-    records: BTreeMap<Key, BTreeMap<PeerId, HoldingRecord>>,
-    count: usize,
-    /// Cached length of [`lacked`](Self::lacked), which is needed after every step and may be in the thousands.
-    lacked: usize,
+    missing: BTreeMap<Key, BTreeMap<PeerId, MissingCopy>>,
+    missing_count: usize,
+    /// The [heads](Key::head) of the keys that each full peer has.
+    held: BTreeMap<PeerId, BTreeSet<u64>>,
     /// Number of chunks that each neighbour lacked in its last audit, if any.
     last_missing: BTreeMap<PeerId, usize>,
     /// Missing chunks not yet returned by [`take_overdue`](Self::take_overdue), by start of their delay.
     timers: BTreeSet<(Instant, Key, PeerId)>,
-    /// Changes since the last [`take_changes`](Self::take_changes), which is called after every update.
-    changes: Vec<HoldingChange>,
-}
-
-/// A possible change in a peer's credibility for a chunk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct HoldingChange {
-    pub(super) key: Key,
-    pub(super) peer: PeerId,
-    /// True if a `Has` record was added or dropped, which matters only for a full peer. False if an overdue `Lacks`
-    /// record was dropped.
-    pub(super) had: bool,
+    /// Keys since the last [`take_changes`](Self::take_changes), which is called after every update.
+    changes: Vec<KeyRange>,
 }
 
 impl PeerHoldings {
-    /// Records that `peer` has the chunk, by proof or by a claim that is safe to believe.
+    /// Records that a full `peer` has the chunk, by proof or by a claim that is safe to believe.
     pub(super) fn set_held(&mut self, key: Key, peer: PeerId) {
-        if !self.is_held(&key, &peer) {
-            self.insert(key, peer, HoldingRecord::Has);
-            self.changes.push(HoldingChange { key, peer, had: true });
+        self.clear_missing(key, &peer);
+        let has_room = self.held.values().map(BTreeSet::len).sum::<usize>() < MAX_HELD;
+        if has_room && self.held.entry(peer).or_default().insert(key.head()) {
+            self.changes.push(KeyRange::single(key));
         }
     }
 
     /// Records that `peer` lacks the chunk. The delay runs from the first report.
     pub(super) fn set_missing(&mut self, now: Instant, key: Key, peer: PeerId) {
-        if !matches!(self.get(&key, &peer), Some(HoldingRecord::Lacks { .. })) {
-            self.insert(key, peer, HoldingRecord::Lacks { since: now, delay_start: now });
+        if !self.is_missing(&key, &peer) {
+            self.insert(key, peer, MissingCopy { since: now, delay_start: now });
         }
     }
 
@@ -77,20 +68,16 @@ impl PeerHoldings {
         let before = self.last_missing.insert(peer, keys.len());
         let fills = before.is_some_and(|before| keys.len() < before || filling && keys.len() == before);
         let keys: BTreeSet<Key> = keys.into_iter().collect();
-        let lacked = |(key, peers): (&Key, &BTreeMap<PeerId, HoldingRecord>)| {
-            let lacks = matches!(peers.get(&peer), Some(HoldingRecord::Lacks { .. }));
-            (lacks && !keys.contains(key)).then_some(*key)
-        };
-        let recovered: Vec<Key> = self.records.iter().filter_map(lacked).collect();
-        recovered.into_iter().for_each(|key| self.remove(key, &peer));
+        for recovered in self.missing_on(&peer).into_iter().filter(|key| !keys.contains(key)) {
+            self.clear_missing(recovered, &peer);
+        }
         for key in keys {
             match self.get(&key, &peer) {
-                Some(HoldingRecord::Lacks { since, delay_start }) if fills => {
+                Some(MissingCopy { since, delay_start }) if fills => {
                     let delay_start = delay_start.max(now.min(since + delay * (MAX_FILL_DELAYS - 1)));
-                    self.insert(key, peer, HoldingRecord::Lacks { since, delay_start });
+                    self.insert(key, peer, MissingCopy { since, delay_start });
                 }
-                Some(HoldingRecord::Lacks { .. }) => {}
-                _ => self.insert(key, peer, HoldingRecord::Lacks { since: now, delay_start: now }),
+                _ => self.set_missing(now, key, peer),
             }
         }
     }
@@ -101,22 +88,19 @@ impl PeerHoldings {
         self.last_missing.retain(|peer, _| neighbours.contains(peer));
     }
 
-    /// Returns whether there is any record for a chunk.
+    /// Returns whether any peer is known to lack a chunk.
     pub(super) fn contains(&self, key: &Key) -> bool {
-        self.records.contains_key(key)
+        self.missing.contains_key(key)
     }
 
-    /// Returns whether `peer` is known to have the chunk.
+    /// Returns whether a full `peer` is known to have the chunk.
     pub(super) fn is_held(&self, key: &Key, peer: &PeerId) -> bool {
-        self.get(key, peer) == Some(HoldingRecord::Has)
+        self.held.get(peer).is_some_and(|held| held.contains(&key.head()))
     }
 
     /// Returns whether `peer` has lacked the chunk for at least `delay`.
     pub(super) fn is_lacking(&self, now: Instant, key: &Key, peer: &PeerId, delay: Duration) -> bool {
-        match self.get(key, peer) {
-            Some(HoldingRecord::Lacks { delay_start, .. }) => now.saturating_duration_since(delay_start) >= delay,
-            Some(HoldingRecord::Has) | None => false,
-        }
+        self.get(key, peer).is_some_and(|missing| now.saturating_duration_since(missing.delay_start) >= delay)
     }
 
     /// Returns the chunks that a peer has now lacked for `delay`. Each is returned once.
@@ -136,102 +120,80 @@ impl PeerHoldings {
         self.timers.first().map(|(counted, ..)| *counted + delay)
     }
 
-    /// Returns the changes since the last call, except those reported by [`take_overdue`](Self::take_overdue).
-    pub(super) fn take_changes(&mut self) -> Vec<HoldingChange> {
+    /// Returns the keys for which a peer's credibility may have changed since the last call, except those reported by
+    /// [`take_overdue`](Self::take_overdue).
+    pub(super) fn take_changes(&mut self) -> Vec<KeyRange> {
         std::mem::take(&mut self.changes)
     }
 
     /// Yields the chunks that some peer is known to lack.
     pub(super) fn lacked(&self) -> impl Iterator<Item = &Key> {
-        self.records.iter().filter(|(_, peers)| is_lacked(peers)).map(|(key, _)| key)
+        self.missing.keys()
     }
 
     /// Returns the number of chunks that some peer is known to lack.
     pub(super) fn lacked_count(&self) -> usize {
-        self.lacked
+        self.missing.len()
     }
 
     /// Returns whether `peer` is known to lack the chunk, however briefly.
     pub(super) fn is_missing(&self, key: &Key, peer: &PeerId) -> bool {
-        matches!(self.get(key, peer), Some(HoldingRecord::Lacks { .. }))
+        self.get(key, peer).is_some()
     }
 
     /// Returns whether [`take_overdue`](Self::take_overdue) has reported the chunk as missing on `peer`.
     pub(super) fn is_overdue(&self, key: &Key, peer: &PeerId) -> bool {
-        match self.get(key, peer) {
-            Some(HoldingRecord::Lacks { delay_start, .. }) => !self.timers.contains(&(delay_start, *key, *peer)),
-            Some(HoldingRecord::Has) | None => false,
-        }
-    }
-
-    /// Drops all records of a chunk.
-    fn forget(&mut self, key: &Key) {
-        let peers = self.records.remove(key).unwrap_or_default();
-        self.lacked -= usize::from(is_lacked(&peers));
-        for (peer, record) in peers {
-            self.on_removed(*key, peer, record);
-        }
+        self.get(key, peer).is_some_and(|missing| !self.timers.contains(&(missing.delay_start, *key, *peer)))
     }
 
     /// Drops all records of a peer, for example after a clean audit.
     pub(super) fn forget_peer(&mut self, peer: &PeerId) {
         self.last_missing.remove(peer);
-        let keys: Vec<_> =
-            self.records.iter().filter(|(_, peers)| peers.contains_key(peer)).map(|(key, _)| *key).collect();
-        keys.into_iter().for_each(|key| self.remove(key, peer));
+        for key in self.missing_on(peer) {
+            self.clear_missing(key, peer);
+        }
+        if self.held.remove(peer).is_some() {
+            self.changes.push(KeyRange::ALL);
+        }
     }
 
-    fn remove(&mut self, key: Key, peer: &PeerId) {
-        let Some(peers) = self.records.get_mut(&key) else { return };
-        let before = is_lacked(peers);
-        let record = peers.remove(peer);
-        self.lacked -= usize::from(before && !is_lacked(peers));
+    /// Drops the record that `peer` lacks a chunk.
+    pub(super) fn clear_missing(&mut self, key: Key, peer: &PeerId) {
+        let Some(peers) = self.missing.get_mut(&key) else { return };
+        let Some(missing) = peers.remove(peer) else { return };
         if peers.is_empty() {
-            self.records.remove(&key);
+            self.missing.remove(&key);
         }
-        if let Some(record) = record {
-            self.on_removed(key, *peer, record);
+        self.missing_count -= 1;
+        let was_overdue = !self.timers.remove(&(missing.delay_start, key, *peer));
+        if was_overdue {
+            self.changes.push(KeyRange::single(key));
         }
     }
 
-    fn get(&self, key: &Key, peer: &PeerId) -> Option<HoldingRecord> {
-        self.records.get(key)?.get(peer).copied()
+    fn missing_on(&self, peer: &PeerId) -> Vec<Key> {
+        self.missing.iter().filter(|(_, peers)| peers.contains_key(peer)).map(|(key, _)| *key).collect()
     }
 
-    fn insert(&mut self, key: Key, peer: PeerId, record: HoldingRecord) {
-        let peers = self.records.entry(key).or_default();
-        let was_lacked = is_lacked(peers);
-        let before = peers.insert(peer, record);
-        self.lacked = self.lacked + usize::from(is_lacked(peers)) - usize::from(was_lacked);
-        if let Some(before) = before {
-            self.on_removed(key, peer, before);
+    fn get(&self, key: &Key, peer: &PeerId) -> Option<MissingCopy> {
+        self.missing.get(key)?.get(peer).copied()
+    }
+
+    fn insert(&mut self, key: Key, peer: PeerId, missing: MissingCopy) {
+        self.clear_missing(key, &peer);
+        if self.held.get_mut(&peer).is_some_and(|held| held.remove(&key.head())) {
+            self.changes.push(KeyRange::single(key));
         }
-        self.count += 1;
-        if let HoldingRecord::Lacks { delay_start, .. } = record {
-            self.timers.insert((delay_start, key, peer));
-        }
-        while self.count > MAX_RECORDS
-            && let Some((key, _)) = self.records.first_key_value()
+        self.missing.entry(key).or_default().insert(peer, missing);
+        self.missing_count += 1;
+        self.timers.insert((missing.delay_start, key, peer));
+        while self.missing_count > MAX_RECORDS
+            && let Some((&lowest, peers)) = self.missing.first_key_value()
+            && let Some((&peer, _)) = peers.first_key_value()
         {
-            self.forget(&key.clone());
+            self.clear_missing(lowest, &peer);
         }
     }
-
-    fn on_removed(&mut self, key: Key, peer: PeerId, record: HoldingRecord) {
-        self.count -= 1;
-        let delay_start = match record {
-            HoldingRecord::Has => true,
-            HoldingRecord::Lacks { delay_start, .. } => !self.timers.remove(&(delay_start, key, peer)),
-        };
-        if delay_start {
-            self.changes.push(HoldingChange { key, peer, had: record == HoldingRecord::Has });
-        }
-    }
-}
-
-/// Returns whether any of a chunk's records marks it as missing.
-fn is_lacked(peers: &BTreeMap<PeerId, HoldingRecord>) -> bool {
-    peers.values().any(|record| *record != HoldingRecord::Has)
 }
 
 #[cfg(test)]
@@ -343,6 +305,19 @@ mod tests {
         assert_eq!(holdings.lacked_count(), 0);
         holdings.set_missing(start, key(1), peer(2));
         assert_eq!(holdings.lacked().collect::<Vec<_>>(), [&key(1)], "forgotten records free their space");
+    }
+
+    #[test]
+    fn copies_on_full_peers_outlast_any_number_of_missing_ones() {
+        let (start, mut holdings) = (Instant::now(), PeerHoldings::default());
+        holdings.set_held(key(0), peer(1));
+        let other = peer(2);
+        for at in 0..=MAX_RECORDS as u32 {
+            let mut key = [1; 32];
+            key[..4].copy_from_slice(&at.to_be_bytes());
+            holdings.set_missing(start, Key(key), other);
+        }
+        assert!(holdings.is_held(&key(0), &peer(1)));
     }
 
     #[test]

@@ -12,20 +12,25 @@ use super::{
     RepairInput, RepairOutput, RowEdit, ScannedRow,
     audit_schedule::AuditSchedule,
     copy_counts::{CopyCounter, CopyCounts},
-    evictions::Evictions,
+    evictions::{EvictionProvers, Evictions},
     gc::{GcAction, GcSchedule},
-    holdings::{HoldingChange, PeerHoldings},
+    holdings::PeerHoldings,
+    peer_rank::PeerRank,
     prefix_counts::{CopyHistogram, PrefixCounts},
     range_scan::RangeScanner,
-    repair_queue::{HoldingsResult, RepairQueue},
+    repair_queue::{HoldingsResult, LocatedChunk, RepairQueue, queried_ranks},
 };
-use crate::{key::Key, rng::SeededRng, state_machine::StateMachine};
+use crate::{ChunkRef, key::Key, placement::STAND_INS, rng::SeededRng, state_machine::StateMachine};
 
 /// Usage fraction at which the store stops accepting chunks, until it drops to [`RESUME_THRESHOLD`].
 pub const FULL_THRESHOLD: f64 = 0.95;
 const RESUME_THRESHOLD: f64 = 0.85;
 /// Usage fraction from which cached copies are evicted.
 const EVICT_THRESHOLD: f64 = 0.90;
+/// Usage fraction up to which a node stands in for a sleeping laptop. Above it, it would evict each morning.
+const STAND_IN_THRESHOLD: f64 = 0.85;
+/// The copies on running machines with which a chunk waits for a sleeping laptop.
+const RUNNING_COPIES: usize = 2;
 /// Backoff after the disk refuses a chunk, and after a peer ignores a proof request.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(600);
 /// Number of audited neighbours, as a multiple of the peers that may share a chunk.
@@ -34,7 +39,7 @@ const NEIGHBOUR_FACTOR: usize = 2;
 /// The role of a chunk on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChunkRole {
-    /// This node should hold the chunk: it is among the nearest, or the chunk is pinned here.
+    /// This node should hold the chunk: it is among the nearest, the chunk is pinned here, or it is an archive.
     Assigned,
     /// The chunk is referenced but assigned to other peers.
     Cached,
@@ -47,6 +52,8 @@ pub enum ChunkRole {
 pub struct RepairLoop {
     settings: RepairConfig,
     view: PeerView,
+    /// Set if the key ranges do not depend on the peers: an archive has all, and a node that stores nothing has none.
+    fixed_rank: Option<PeerRank>,
     holdings: PeerHoldings,
     rng: SeededRng,
     max_copies: u8,
@@ -78,9 +85,14 @@ impl RepairLoop {
         time: LocalTime,
         rng: SeededRng,
     ) -> Self {
+        let view = PeerView::new(local, storing, settings.repair_delay).with_sleep_delay(settings.sleep_delay);
+        // A view without peers ranks this node first for every key.
+        let fixed_rank =
+            if storing { settings.is_archive.then(|| view.rank().clone()) } else { Some(view.rank().excluded()) };
         Self {
             settings,
-            view: PeerView::new(local, storing, settings.repair_delay),
+            view,
+            fixed_rank,
             holdings: PeerHoldings::default(),
             rng,
             max_copies: 1,
@@ -90,7 +102,7 @@ impl RepairLoop {
             draining: false,
             scanner: RangeScanner::new(now),
             scanned_at: now,
-            queue: RepairQueue::new(now, settings.repair_bytes_per_second),
+            queue: RepairQueue::new(Key::from(&local), now, settings.repair_bytes_per_second),
             audits: AuditSchedule::new(settings.audit_interval, settings.repair_delay),
             evictions: Evictions::default(),
             requests: 0,
@@ -108,6 +120,16 @@ impl RepairLoop {
     /// Returns the view of the peers that could hold chunks.
     pub fn view(&self) -> &PeerView {
         &self.view
+    }
+
+    /// Returns the rank from which the indexer takes the key ranges of the rows.
+    pub fn indexed_rank(&self) -> &PeerRank {
+        self.fixed_rank.as_ref().unwrap_or(self.view.rank())
+    }
+
+    /// Returns whether a missing chunk is being fetched or waits for its turn, and not for a retry.
+    pub fn is_fetching(&self, key: &Key) -> bool {
+        self.queue.is_under_way(key)
     }
 
     /// Returns whether the local store is full, as announced in greetings.
@@ -165,25 +187,34 @@ impl RepairLoop {
     fn is_assigned(&self, now: Instant, key: &Key, copies: u8) -> bool {
         let k = usize::from(copies);
         let nearer = self.view.nearer(key);
-        if !self.view.is_storing() || self.draining || nearer >= k + EXTRA {
+        if self.settings.is_archive {
+            return true;
+        }
+        if !self.view.is_storing() || self.draining || nearer >= k + STAND_INS {
             return false;
         }
         // The rank nearly always decides. Nearer peers are examined only if this node may have to replace one.
         if nearer < k || !(self.view.has_unreliable() || self.holdings.contains(key)) {
             return nearer < k;
         }
-        let local = self.view.local();
-        let nearest = self.view.ranking().nearest(key, k + EXTRA);
-        let nearer = nearest.iter().take_while(|peer| **peer != local);
-        nearer.filter(|peer| self.is_credible(now, key, peer)).count() < k
+        let mut credible = self.view.ranking().nearest(key, nearer);
+        credible.retain(|peer| self.is_credible(now, key, peer));
+        let running = credible.iter().filter(|peer| !self.view.is_asleep(peer)).count();
+        credible.len() < k || (running < k.min(RUNNING_COPIES) && self.may_stand_in())
+    }
+
+    fn may_stand_in(&self) -> bool {
+        self.used < STAND_IN_THRESHOLD
     }
 
     fn is_credible(&self, now: Instant, key: &Key, peer: &PeerId) -> bool {
         if self.view.is_liar(peer) {
-            return false;
+            false
+        } else if self.view.is_full(peer) {
+            self.holdings.is_held(key, peer)
+        } else {
+            !self.holdings.is_lacking(now, key, peer, self.settings.repair_delay)
         }
-        self.holdings.is_held(key, peer)
-            || !(self.view.is_full(peer) || self.holdings.is_lacking(now, key, peer, self.settings.repair_delay))
     }
 
     /// Rescans the ranges near the `changed` peers and updates the audit schedule.
@@ -193,12 +224,13 @@ impl RepairLoop {
         }
         self.gc.mark_dirty();
         let count = usize::from(self.max_copies) + EXTRA + 1;
-        let mine = self.view.rank().within(count);
+        let reach = usize::from(self.max_copies) + STAND_INS + 1;
         let mut near = false;
         for key in changed {
-            let common = mine.intersection(&self.view.rank_of(*key).within(count));
-            near |= !common.is_empty();
-            self.scanner.mark_all(&common);
+            let theirs = self.view.rank_of(*key);
+            let common = |ranks| self.view.rank().within(ranks).intersection(&theirs.within(ranks));
+            near |= !common(count).is_empty();
+            self.scanner.mark_all(&common(reach));
         }
         self.evictions.reset(now);
         let neighbours = self.view.neighbours(NEIGHBOUR_FACTOR * count);
@@ -230,7 +262,10 @@ impl RepairLoop {
             }
             match (role, held) {
                 (ChunkRole::Assigned, false) => self.queue_repair(key, row),
-                (ChunkRole::Cached, true) if self.needs_space() => self.queue_eviction(now, key, row),
+                // A stand-in may have become needless without this node knowing.
+                (ChunkRole::Assigned | ChunkRole::Cached, true) if self.needs_space() && !row.is_pinned() => {
+                    self.queue_eviction(now, key, row)
+                }
                 (ChunkRole::Unreferenced, true) if self.gc.may_free(row, time, barrier.unwrap_or_default()) => {
                     free.push(row.entry)
                 }
@@ -269,37 +304,61 @@ impl RepairLoop {
             self.scanner.mark(KeyRange::single(*key));
             return;
         }
-        let local = self.view.local();
-        let mut members = self.view.ranking().nearest(key, usize::from(row.copies()) + EXTRA);
-        members.retain(|peer| *peer != local && self.view.is_connected(peer));
-        self.queue.add(*key, row.entry, (row.copies(), row.is_pinned()), &members);
+        self.queue.add(*key, row.entry, (row.copies(), row.is_pinned()), &self.possible_holders(key, row.copies()));
     }
 
-    /// Queues a cached copy for eviction, which waits for proofs from its replica set.
-    fn queue_eviction(&mut self, now: Instant, key: &Key, row: &ReferenceRow) {
-        let k = usize::from(row.copies());
-        let members = self.view.ranking().nearest(key, k);
-        let eligible = |peer: &PeerId| {
-            *peer != self.view.local()
-                && self.view.is_connected(peer)
-                && !self.view.is_liar(peer)
-                && !self.holdings.is_lacking(now, key, peer, Duration::ZERO)
-        };
-        if members.len() < k || !members.iter().all(eligible) {
+    /// Returns the connected peers to ask for a chunk.
+    fn possible_holders(&self, key: &Key, copies: u8) -> Vec<PeerId> {
+        let mut peers = self.view.ranking().nearest(key, queried_ranks(copies, self.view.nearer(key)));
+        peers.retain(|peer| *peer != self.view.local() && self.view.is_connected(peer));
+        peers
+    }
+
+    fn hurry(&mut self, copies: u8, chunks: Vec<ChunkRef>) {
+        if self.full {
             return;
         }
-        // Every holder must be past its probation and any backoff.
-        let ready = members.iter().filter_map(|peer| {
-            let settled = self.view.since(peer)? + self.settings.probation;
-            Some(settled.max(self.evictions.backoff_until(peer).unwrap_or(settled)))
-        });
-        match ready.max() {
-            Some(at) if at > now => self.evictions.schedule(at),
-            // The current batch must finish first.
-            Some(_) if !self.evictions.has_capacity() => self.evictions.schedule(now),
-            Some(_) => self.evictions.add(*key, row.entry, &members),
-            None => {}
+        for entry in chunks {
+            let key = entry.key();
+            self.queue.add(key, entry, (copies, true), &self.possible_holders(&key, copies));
+            self.queue.hurry(key);
         }
+    }
+
+    /// Queues a copy for eviction, which waits for proofs from k nearer peers.
+    fn queue_eviction(&mut self, now: Instant, key: &Key, row: &ReferenceRow) {
+        let k = usize::from(row.copies());
+        let nearer = self.view.nearer(key);
+        if nearer < k {
+            return;
+        }
+        let mut provers = self.view.ranking().nearest(key, nearer.min(k + STAND_INS));
+        provers.retain(|peer| {
+            self.view.is_connected(peer) && !self.view.is_liar(peer) && !self.holdings.is_missing(key, peer)
+        });
+        let mut ready: Vec<_> = provers.iter().filter_map(|peer| self.may_prove_from(peer)).collect();
+        ready.sort_unstable();
+        match ready.get(k - 1) {
+            None => return,
+            Some(at) if *at > now => return self.evictions.schedule(*at),
+            // The scan goes on from here once the batch has room.
+            Some(_) if !self.evictions.has_capacity() => return self.scanner.mark(KeyRange::single(*key)),
+            Some(_) => {}
+        }
+        provers.retain(|peer| self.may_prove_from(peer).is_some_and(|at| at <= now));
+        let (likely, full) = provers.into_iter().partition(|peer| self.is_credible(now, key, peer));
+        if let Some(provers) = EvictionProvers::choose(k, likely, full) {
+            self.evictions.add(*key, row.entry, provers);
+        }
+    }
+
+    /// Returns when a peer is past its probation and any backoff.
+    fn may_prove_from(&self, peer: &PeerId) -> Option<Instant> {
+        let settled = match self.settings.is_private {
+            true => self.view.known_for(peer, self.settings.probation)?,
+            false => self.view.since(peer)? + self.settings.probation,
+        };
+        Some(settled.max(self.evictions.backoff_until(peer).unwrap_or(settled)))
     }
 
     /// Starts the full scan or the catch-ups that garbage collection needs.
@@ -315,18 +374,28 @@ impl RepairLoop {
         let Some(HoldingsResult { peer, reported, located }) = self.queue.on_response(request, has) else { return };
         for (key, has) in reported {
             match has {
-                Some(true) => self.holdings.set_held(key, peer),
+                Some(true) if self.view.is_full(&peer) => self.holdings.set_held(key, peer),
+                Some(true) => self.holdings.clear_missing(key, &peer),
                 Some(false) => self.on_peer_lacks(now, key, peer),
                 None => {}
             }
         }
         for chunk in located {
-            if chunk.pinned || self.is_assigned(now, &chunk.key, chunk.copies) {
+            if chunk.pinned || self.is_assigned(now, &chunk.key, chunk.copies) && !self.has_nearer_copies(&chunk) {
                 self.queue.mark_ready(chunk.key);
             } else {
                 self.queue.remove(&chunk.key);
             }
         }
+    }
+
+    /// Returns whether k nearer peers have just said that they have a chunk. The record of holdings may have no room
+    /// for their answers.
+    fn has_nearer_copies(&self, chunk: &LocatedChunk) -> bool {
+        let k = usize::from(chunk.copies);
+        let nearer = self.view.ranking().nearest(&chunk.key, self.view.nearer(&chunk.key).min(k + STAND_INS));
+        let holds = |peer: &&PeerId| self.queue.is_holder(&chunk.key, peer) && !self.view.is_liar(peer);
+        !self.settings.is_archive && nearer.iter().filter(holds).count() >= k
     }
 
     /// Records that a queried peer lacks a chunk.
@@ -363,6 +432,7 @@ impl RepairLoop {
 
     fn on_space(&mut self, now: Instant, used: u64, capacity: u64) {
         let needed = self.needs_space();
+        let stood_in = self.may_stand_in();
         self.used = if capacity == 0 { 1.0 } else { used as f64 / capacity as f64 };
         if let Some((_, at)) = &mut self.refused {
             // Usage may have grown further, so freed space is measured from the peak.
@@ -372,11 +442,15 @@ impl RepairLoop {
         if self.needs_space() && !needed {
             self.scanner.start_full_scan(now);
         }
+        if self.may_stand_in() != stood_in && self.view.has_sleepers() {
+            self.queue.clear();
+            self.scanner.start_full_scan(now);
+        }
     }
 
-    /// Returns whether cached copies should be evicted.
+    /// Returns whether copies should be evicted.
     fn needs_space(&self) -> bool {
-        self.used >= EVICT_THRESHOLD || self.full
+        !self.settings.is_archive && (self.used >= EVICT_THRESHOLD || self.full)
     }
 
     /// Updates `full` from the usage and from recent refusals by the disk.
@@ -413,10 +487,8 @@ impl RepairLoop {
         for key in self.holdings.take_overdue(now, delay) {
             self.scanner.mark(KeyRange::single(key));
         }
-        for HoldingChange { key, peer, had } in self.holdings.take_changes() {
-            if !had || self.view.is_full(&peer) {
-                self.scanner.mark(KeyRange::single(key));
-            }
+        for range in self.holdings.take_changes() {
+            self.scanner.mark(range);
         }
         for key in self.queue.take_due(now) {
             self.scanner.mark(KeyRange::single(key));
@@ -440,6 +512,7 @@ impl RepairLoop {
             self.outputs.push_back(RepairOutput::Pull { entry, from });
         }
         if self.queue.has_capacity()
+            && self.evictions.has_capacity()
             && let Some((scan, range)) = self.scanner.begin()
         {
             self.outputs.push_back(RepairOutput::Scan { scan, range });
@@ -465,6 +538,11 @@ impl StateMachine for RepairLoop {
             RepairInput::SourceArrived => self.queue.retry_now(now),
             RepairInput::Remembered(peer) => {
                 let changed = self.view.on_seen(now, peer, false);
+                self.on_view_change(now, &changed);
+            }
+            RepairInput::Met(peer, ago) => self.view.on_met(now, peer, ago),
+            RepairInput::Sleeps(peer, away) => {
+                let changed = self.view.set_sleeper(now, peer, away);
                 self.on_view_change(now, &changed);
             }
             RepairInput::Flags(peer, reported) => {
@@ -514,6 +592,7 @@ impl StateMachine for RepairLoop {
             RepairInput::CaughtUp(peer, begun) => self.gc.on_caught_up(peer, begun),
             RepairInput::Changed(range) => self.scanner.mark(range),
             RepairInput::Edited(begun, edits) => self.on_edited(now, begun, edits),
+            RepairInput::Hurry(copies, chunks) => self.hurry(copies, chunks),
             RepairInput::Unreferenced => self.gc.on_unreferenced(now),
             RepairInput::PauseGc(until) => self.gc.set_pause(until),
             RepairInput::Draining(draining) => {

@@ -1,4 +1,7 @@
 //! Repair queue: finds the holders of missing chunks, then fetches them at a limited rate, fewest copies first.
+//!
+//! Among equals a node begins with the keys nearest to its own. Two nodes behind one slow link so fetch different
+//! chunks over it, and find the rest with each other.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,11 +28,27 @@ struct QueuedRepair {
     entry: ChunkRef,
     copies: u8,
     pinned: bool,
+    is_urgent: bool,
     /// Number of outstanding holdings responses.
     unanswered: usize,
     holders: Vec<PeerId>,
     tries: u32,
     stage: RepairStage,
+}
+
+impl QueuedRepair {
+    fn order(&self, key: Key, local: u64) -> PullOrder {
+        PullOrder { can_wait: !self.is_urgent, holders: self.holders.len(), distance: key.head() ^ local, key }
+    }
+}
+
+/// The lowest is fetched first.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct PullOrder {
+    can_wait: bool,
+    holders: usize,
+    distance: u64,
+    key: Key,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,7 +85,9 @@ pub(super) struct LocatedChunk {
 #[derive(Debug)]
 pub(super) struct RepairQueue {
     missing: BTreeMap<Key, QueuedRepair>,
-    ready: BTreeSet<(usize, Key)>,
+    /// The [head](Key::head) of this node's key.
+    local: u64,
+    ready: BTreeSet<PullOrder>,
     waiting: BTreeSet<(Instant, Key)>,
     /// Keys still to be queried, by peer.
     unsent: BTreeMap<PeerId, Vec<Key>>,
@@ -79,9 +100,16 @@ pub(super) struct RepairQueue {
     next_pull_at: Instant,
 }
 
+/// Returns how many of the nearest peers a node asks for a missing chunk: also all the `nearer` ones that it could stand
+/// in for.
+pub(super) fn queried_ranks(copies: u8, nearer: usize) -> usize {
+    nearer.clamp(usize::from(copies) + super::EXTRA, usize::from(copies) + crate::placement::STAND_INS)
+}
+
 impl RepairQueue {
-    pub(super) fn new(now: Instant, bytes_per_second: u64) -> Self {
+    pub(super) fn new(local: Key, now: Instant, bytes_per_second: u64) -> Self {
         Self {
+            local: local.head(),
             missing: BTreeMap::new(),
             ready: BTreeSet::new(),
             waiting: BTreeSet::new(),
@@ -113,15 +141,35 @@ impl RepairQueue {
         self.missing.get(key).is_some_and(|missing| missing.stage != RepairStage::Querying)
     }
 
+    /// Returns whether `peer` has said that it has a missing chunk.
+    pub(super) fn is_holder(&self, key: &Key, peer: &PeerId) -> bool {
+        self.missing.get(key).is_some_and(|missing| missing.holders.contains(peer))
+    }
+
+    /// Returns whether a chunk is queued, and does not wait for a retry.
+    pub(super) fn is_under_way(&self, key: &Key) -> bool {
+        self.missing.get(key).is_some_and(|missing| !matches!(missing.stage, RepairStage::Backoff(_)))
+    }
+
+    /// Has a queued chunk fetched before those that are not urgent.
+    pub(super) fn hurry(&mut self, key: Key) {
+        let Some(missing) = self.missing.get_mut(&key) else { return };
+        let was_ready = self.ready.remove(&missing.order(key, self.local));
+        missing.is_urgent = true;
+        if was_ready {
+            self.ready.insert(missing.order(key, self.local));
+        }
+    }
+
     pub(super) fn in_flight(&self) -> usize {
         self.pulling
     }
 
     /// Queues a missing chunk, unless it is already queued. `members` are the reachable peers that may hold it.
     pub(super) fn add(&mut self, key: Key, entry: ChunkRef, (copies, pinned): (u8, bool), members: &[PeerId]) {
-        let tries = match self.missing.get(&key) {
-            None => 0,
-            Some(known) if known.stage == RepairStage::Rescanning => known.tries,
+        let (tries, is_urgent) = match self.missing.get(&key) {
+            None => (0, false),
+            Some(known) if known.stage == RepairStage::Rescanning => (known.tries, known.is_urgent),
             Some(_) => return,
         };
         for peer in members {
@@ -129,7 +177,8 @@ impl RepairQueue {
         }
         let unanswered = members.len();
         let stage = RepairStage::Querying;
-        self.missing.insert(key, QueuedRepair { entry, copies, pinned, unanswered, holders: Vec::new(), tries, stage });
+        let holders = Vec::new();
+        self.missing.insert(key, QueuedRepair { entry, copies, pinned, is_urgent, unanswered, holders, tries, stage });
         if unanswered == 0 {
             self.mark_ready(key);
         }
@@ -141,7 +190,7 @@ impl RepairQueue {
         if self.missing.get(key).is_some_and(|missing| missing.stage != RepairStage::Pulling)
             && let Some(missing) = self.missing.remove(key)
         {
-            self.ready.remove(&(missing.holders.len(), *key));
+            self.ready.remove(&missing.order(*key, self.local));
             if let RepairStage::Backoff(until) = missing.stage {
                 self.waiting.remove(&(until, *key));
             }
@@ -201,7 +250,7 @@ impl RepairQueue {
     pub(super) fn mark_ready(&mut self, key: Key) {
         if let Some(missing) = self.missing.get_mut(&key) {
             missing.stage = RepairStage::Ready;
-            self.ready.insert((missing.holders.len(), key));
+            self.ready.insert(missing.order(key, self.local));
         }
     }
 
@@ -210,7 +259,7 @@ impl RepairQueue {
         if self.pulling >= MAX_PULLS || self.bytes >= MAX_PULL_BYTES || self.next_pull_at > now {
             return None;
         }
-        let (_, key) = self.ready.pop_first()?;
+        let key = self.ready.pop_first()?.key;
         let missing = self.missing.get_mut(&key)?;
         missing.stage = RepairStage::Pulling;
         let length = u64::from(missing.entry.length);
@@ -306,7 +355,7 @@ mod tests {
     #[test]
     fn rarest_chunks_are_fetched_first_from_known_holders() {
         let now = Instant::now();
-        let mut queue = RepairQueue::new(now, u64::MAX);
+        let mut queue = RepairQueue::new(Key([0; 32]), now, u64::MAX);
         let chunks = [chunk(1, 10), chunk(2, 10), chunk(3, 10)];
         for (key, entry) in chunks {
             queue.add(key, entry, (3, false), &[peer(1), peer(2)]);
@@ -321,8 +370,27 @@ mod tests {
     }
 
     #[test]
+    fn urgent_chunks_come_first_and_two_nodes_begin_with_different_ones() {
+        let now = Instant::now();
+        let order = |local: u8, urgent: Option<u32>| {
+            let mut queue = RepairQueue::new(Key([local; 32]), now, u64::MAX);
+            for (key, entry) in (0..20).map(|number| chunk(number, 10)) {
+                queue.add(key, entry, (3, false), &[]);
+            }
+            if let Some(number) = urgent {
+                queue.hurry(chunk(number, 10).0);
+            }
+            std::iter::from_fn(|| queue.next_pull(now)).map(|(entry, _)| entry).collect::<Vec<_>>()
+        };
+        assert!(order(0, None).into_iter().eq(order(0xff, None).into_iter().rev()));
+        for number in 0..20 {
+            assert_eq!(order(0, Some(number))[0], chunk(number, 10).1);
+        }
+    }
+
+    #[test]
     fn peer_gets_one_query_at_a_time_without_duplicates() {
-        let mut queue = RepairQueue::new(Instant::now(), u64::MAX);
+        let mut queue = RepairQueue::new(Key([0; 32]), Instant::now(), u64::MAX);
         let (first, second) = (chunk(1, 10), chunk(2, 10));
         queue.add(first.0, first.1, (3, false), &[peer(1)]);
         assert_eq!(queue.next_request(1), Some((peer(1), vec![first.1])));
@@ -343,7 +411,7 @@ mod tests {
     #[test]
     fn failed_fetch_backs_off_until_a_peer_connects() {
         let (start, mut rng) = (Instant::now(), SeededRng::new(1));
-        let (mut now, mut queue, (key, entry)) = (start, RepairQueue::new(start, u64::MAX), chunk(1, 10));
+        let (mut now, mut queue, (key, entry)) = (start, RepairQueue::new(Key([0; 32]), start, u64::MAX), chunk(1, 10));
         let mut waits = Vec::new();
         for _ in 0..10 {
             queue.add(key, entry, (3, false), &[]);
@@ -368,7 +436,7 @@ mod tests {
     #[test]
     fn rate_and_bytes_in_flight_are_bounded() {
         let now = Instant::now();
-        let mut queue = RepairQueue::new(now, 1 << 20);
+        let mut queue = RepairQueue::new(Key([0; 32]), now, 1 << 20);
         for number in 0..MAX_QUEUED as u32 {
             let (key, entry) = chunk(number, 1 << 20);
             queue.add(key, entry, (3, false), &[]);
@@ -380,7 +448,7 @@ mod tests {
             "a MiB a second"
         );
         let later = now + Duration::from_secs(60);
-        let mut fast = RepairQueue::new(now, u64::MAX);
+        let mut fast = RepairQueue::new(Key([0; 32]), now, u64::MAX);
         for number in 0..20 {
             let (key, entry) = chunk(number, if number < 10 { 1 } else { 9 << 20 });
             fast.add(key, entry, (3, false), &[]);
@@ -396,7 +464,7 @@ mod tests {
     #[test]
     fn remove_and_clear_keep_fetches_in_flight() {
         let (now, mut rng) = (Instant::now(), SeededRng::new(1));
-        let mut queue = RepairQueue::new(now, u64::MAX);
+        let mut queue = RepairQueue::new(Key([0; 32]), now, u64::MAX);
         let (first, second) = (chunk(1, 10), chunk(2, 10));
         queue.add(first.0, first.1, (3, false), &[]);
         assert!(queue.next_pull(now).is_some());

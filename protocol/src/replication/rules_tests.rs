@@ -5,7 +5,7 @@ mod copies;
 mod scans;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -13,7 +13,13 @@ use libp2p_identity::{Keypair, PeerId};
 use proptest::{collection::vec, prelude::*};
 
 use super::{repair_loop::ChunkRole, *};
-use crate::{Cid, Codec, placement::KeyedPeer, ranking::Ranking, rng::SeededRng, state_machine::StateMachine as _};
+use crate::{
+    Cid, Codec,
+    placement::{KeyedPeer, STAND_INS},
+    ranking::Ranking,
+    rng::SeededRng,
+    state_machine::StateMachine as _,
+};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -135,8 +141,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     /// Liars are not credible, nor are full peers that are not known to hold the chunk.
     #[test]
-    fn chunk_is_assigned_to_the_k_nearest_credible_peers_within_k_plus_four(
-        count in 1..14_u8, states in vec(0..4_u8, 14), name: u64,
+    fn chunk_is_assigned_to_the_k_nearest_credible_peers_within_k_plus_twelve(
+        count in 1..20_u8, states in vec(prop_oneof![6 => 0..2_u8, 1 => 2..4_u8], 20), name: u64,
     ) {
         let (all, chunk) = (peers(count), entry(&name.to_string()));
         let order = nearest(&all, chunk);
@@ -150,7 +156,7 @@ proptest! {
                 }
             }
             let credible = (0..rank).filter(|at| !unreliable(*at)).count();
-            let assigned = credible < usize::from(K) && rank < usize::from(K) + EXTRA;
+            let assigned = credible < usize::from(K) && rank < usize::from(K) + STAND_INS;
             prop_assert_eq!(node.role(chunk) == ChunkRole::Assigned, assigned, "rank {}", rank);
         }
     }
@@ -255,12 +261,11 @@ fn pinned_chunk_is_fetched_even_if_distant_or_unpublished() {
     let (all, chunk) = (peers(12), entry("a chunk"));
     let order = nearest(&all, chunk);
     for row in [pinned(published(chunk)), pinned(ReferenceRow::new(chunk, LocalTime(0)))] {
-        let members = usize::from(row.copies()) + EXTRA;
         let mut node = LoopFixture::new(&all, order[11]).with(row, false);
         let outputs = node.wait(MINUTE);
         // The queries were already sent during `with`.
         assert!(outputs.is_empty(), "{outputs:?}");
-        let pulls: Vec<RepairOutput> = (1..=members as u64)
+        let pulls: Vec<RepairOutput> = (1..=11)
             .flat_map(|request| node.send(RepairInput::Holdings { request, has: Some(vec![request == 1]) }))
             .collect();
         assert!(
@@ -412,7 +417,8 @@ fn eviction_needs_low_space_and_proofs_from_k_holders_past_probation() {
     let mut node = LoopFixture::new(&all, order[8]).with(published(chunk), true);
     node.wait(25 * HOUR);
     node.send(RepairInput::Audited(order[1], AuditOutcome::Lied(vec![])));
-    assert!(proofs(&node.send(RepairInput::Space { used: 92, capacity: 100 })).is_empty());
+    let asked = proofs(&node.send(RepairInput::Space { used: 92, capacity: 100 }));
+    assert!(asked.len() == 3 && asked.iter().all(|(_, peer)| [order[0], order[2], order[3]].contains(peer)));
 }
 
 /// A peer that failed a proof is known to lack the chunk, and is not asked again.
@@ -420,7 +426,7 @@ fn eviction_needs_low_space_and_proofs_from_k_holders_past_probation() {
 fn copy_stays_after_a_failed_proof_or_with_fewer_than_k_peers() {
     let (all, chunk) = (peers(9), entry("a chunk"));
     let order = nearest(&all, chunk);
-    let mut node = LoopFixture::new(&all, order[8]).with(published(chunk), true);
+    let mut node = LoopFixture::new(&all, order[3]).with(published(chunk), true);
     node.wait(25 * HOUR);
     let asked = proofs(&node.send(RepairInput::Space { used: 92, capacity: 100 }));
     for (at, (request, _)) in asked.into_iter().enumerate() {
@@ -475,22 +481,21 @@ fn full_node_evicts_in_batches_and_backs_off_from_silent_peers() {
     assert!(proofs(&node.wait(9 * MINUTE)).is_empty(), "not asked again at once");
     // The node still counts as full, though it is below the eviction threshold.
     node.send(RepairInput::Space { used: 88, capacity: 100 });
-    let (mut asked, mut gone) = (proofs(&node.wait(2 * MINUTE)), 0);
-    for batch in [REQUEST_KEYS, 10] {
-        assert_eq!(asked.len(), 3, "three prove {batch}");
+    let (mut asked, mut gone) = (proofs(&node.wait(2 * MINUTE)), BTreeSet::new());
+    for _ in 0..3 {
+        assert_eq!(asked.len(), 3);
         let mut next = Vec::new();
         for (request, _) in asked {
-            for output in node.send(RepairInput::Proved { request, proved: Some(vec![true; batch]) }) {
+            for output in node.send(RepairInput::Proved { request, proved: Some(vec![true; REQUEST_KEYS]) }) {
                 match output {
-                    RepairOutput::Evict(entries) => gone += entries.len(),
+                    RepairOutput::Evict(entries) => gone.extend(entries.iter().map(ChunkRef::key)),
                     other => next.extend(proofs(&[other])),
                 }
             }
         }
         asked = next;
     }
-    // The fixture never deletes rows, so requests continue. The two batches covered every chunk.
-    assert_eq!(gone, REQUEST_KEYS + 10);
+    assert_eq!(gone.len(), REQUEST_KEYS + 10);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! A peer stays in view for the repair delay, so a restart moves nothing. Absence counts from when the peer was last
 //! seen, but never from before this node's start, so a node back from a power cut does not consider itself alone. If
 //! over a third of the peers are away, this node is probably the one cut off, and the delay is eight times as long.
+//! After that delay a laptop is *asleep*, and stays in view until the sleep delay has passed.
 
 use std::{
     collections::BTreeMap,
@@ -39,6 +40,12 @@ struct ViewEntry {
     last_seen: Instant,
     /// When the peer last entered the view.
     since: Instant,
+    /// When this run first heard of the peer, and for how long earlier runs had known it then.
+    met: Instant,
+    known_before: Duration,
+    /// For a laptop, the end of its present or last sleep.
+    sleep_ends: Option<Instant>,
+    is_asleep: bool,
     /// Time until which the peer's copies do not count, because it was caught lying.
     distrusted_until: Option<Instant>,
     in_view: bool,
@@ -53,6 +60,7 @@ pub struct PeerView {
     /// Whether this node accepts chunks.
     storing: bool,
     delay: Duration,
+    sleep_delay: Duration,
     peers: BTreeMap<PeerId, ViewEntry>,
     ranking: Ranking,
     /// Incremented whenever `ranking` changes.
@@ -63,7 +71,7 @@ pub struct PeerView {
     cautious: bool,
     /// Next expiry of an absence or of distrust. Recomputed with the other cached fields when a peer changes.
     deadline: Option<Instant>,
-    /// Whether any peer is full or was caught lying.
+    /// Whether any peer is full, asleep or was caught lying.
     has_unreliable: bool,
     /// Peers that left the view or lied, and when. Kept until audits have accounted for their copies.
     departed: BTreeMap<PeerId, Instant>,
@@ -79,6 +87,7 @@ impl PeerView {
             local,
             storing,
             delay,
+            sleep_delay: Duration::ZERO,
             peers,
             ranking,
             version: 0,
@@ -88,6 +97,12 @@ impl PeerView {
             has_unreliable: false,
             departed: BTreeMap::new(),
         }
+    }
+
+    /// Lets laptops be away for so long.
+    #[must_use]
+    pub fn with_sleep_delay(self, sleep_delay: Duration) -> Self {
+        Self { sleep_delay, ..self }
     }
 
     /// Returns this node's id.
@@ -103,19 +118,50 @@ impl PeerView {
             known.last_seen = known.last_seen.max(now);
             return Vec::new();
         }
-        let entry = self.peers.entry(peer).or_insert_with(|| ViewEntry {
-            key: Key::from(&peer),
-            flags: PeerFlags { storing: false, full: false, draining: false },
-            connected,
-            last_seen: now,
-            since: now,
-            distrusted_until: None,
-            in_view: false,
-            complete: false,
-        });
+        let entry = self.entry(now, peer);
         entry.last_seen = entry.last_seen.max(now);
         entry.connected |= connected;
         self.enforce_limit();
+        self.refresh(now)
+    }
+
+    fn entry(&mut self, now: Instant, peer: PeerId) -> &mut ViewEntry {
+        self.peers.entry(peer).or_insert_with(|| ViewEntry {
+            key: Key::from(&peer),
+            flags: PeerFlags { storing: false, full: false, draining: false },
+            connected: false,
+            last_seen: now,
+            since: now,
+            met: now,
+            known_before: Duration::ZERO,
+            sleep_ends: None,
+            is_asleep: false,
+            distrusted_until: None,
+            in_view: false,
+            complete: false,
+        })
+    }
+
+    /// Records that an earlier run first met a peer so long `ago`.
+    pub fn on_met(&mut self, now: Instant, peer: PeerId, ago: Duration) {
+        let entry = self.entry(now, peer);
+        entry.known_before = ago.saturating_sub(now.saturating_duration_since(entry.met));
+        self.enforce_limit();
+    }
+
+    /// Records whether a storing peer is a laptop, and if so for how long it has been `away`. That may reach back
+    /// before this node's start: a desktop that is switched off each night would otherwise wait for ever.
+    pub fn set_sleeper(&mut self, now: Instant, peer: PeerId, away: Option<Duration>) -> Vec<Key> {
+        let left = away.and_then(|away| self.sleep_delay.checked_sub(away)).filter(|left| !left.is_zero());
+        if let Some(left) = left {
+            let entry = self.entry(now, peer);
+            entry.sleep_ends = Some(now + left);
+            // This run may not have been greeted by it.
+            entry.flags.storing |= !entry.connected;
+            self.enforce_limit();
+        } else if let Some(entry) = self.peers.get_mut(&peer) {
+            entry.sleep_ends = away.map(|_| now);
+        }
         self.refresh(now)
     }
 
@@ -136,6 +182,7 @@ impl PeerView {
         if let Some(entry) = self.peers.get_mut(peer) {
             entry.connected = false;
             entry.last_seen = entry.last_seen.max(last_seen);
+            entry.sleep_ends = entry.sleep_ends.map(|_| entry.last_seen + self.sleep_delay);
         }
         self.refresh(now)
     }
@@ -163,7 +210,9 @@ impl PeerView {
         let (mut changed, mut moved) = (Vec::new(), Vec::new());
         for (id, peer) in &mut self.peers {
             let present = peer.connected || now.saturating_duration_since(peer.last_seen) < delay;
-            let in_view = present && peer.flags.storing && !peer.flags.draining;
+            let may_sleep = peer.sleep_ends.is_some_and(|end| now < end);
+            let in_view = (present || may_sleep) && peer.flags.storing && !peer.flags.draining;
+            let was_asleep = std::mem::replace(&mut peer.is_asleep, in_view && !present);
             if in_view && !peer.in_view {
                 peer.since = now;
             }
@@ -172,7 +221,7 @@ impl PeerView {
                 peer.distrusted_until = None;
                 self.departed.remove(id);
             }
-            if forgiven || in_view != peer.in_view {
+            if forgiven || in_view != peer.in_view || was_asleep != peer.is_asleep {
                 changed.push(peer.key);
             }
             if in_view != peer.in_view {
@@ -203,15 +252,17 @@ impl PeerView {
 
     /// Recomputes `cautious`, `deadline` and `has_unreliable`.
     fn update_derived(&mut self) {
-        let viewed = self.peers.values().filter(|peer| peer.in_view);
+        let viewed = self.peers.values().filter(|peer| peer.in_view && !peer.is_asleep);
         let (all, away) = viewed.fold((0, 0), |(all, away), peer| (all + 1, away + usize::from(!peer.connected)));
         self.cautious = away * 3 > all;
         let delay = self.delay();
+        let absent = self.peers.values().filter(|peer| peer.in_view && !peer.connected);
         let leaves =
-            self.peers.values().filter(|peer| peer.in_view && !peer.connected).map(|peer| peer.last_seen + delay);
+            absent.filter_map(|peer| if peer.is_asleep { peer.sleep_ends } else { Some(peer.last_seen + delay) });
         let forgiven = self.peers.values().filter_map(|peer| peer.distrusted_until);
         self.deadline = leaves.chain(forgiven).min();
-        self.has_unreliable = self.peers.values().any(|peer| peer.flags.full || peer.distrusted_until.is_some());
+        self.has_unreliable =
+            self.peers.values().any(|peer| peer.flags.full || peer.is_asleep || peer.distrusted_until.is_some());
     }
 
     /// Returns how long a peer may currently be away before it leaves the view.
@@ -227,7 +278,10 @@ impl PeerView {
     /// Yields the peers in view, each with the time at which it leaves the view if it is away from `now` on.
     pub fn expiries(&self, now: Instant) -> impl Iterator<Item = (PeerId, Instant)> + '_ {
         let viewed = self.peers.iter().filter(|(_, peer)| peer.in_view);
-        viewed.map(move |(id, peer)| (*id, if peer.connected { now } else { peer.last_seen } + self.delay()))
+        viewed.map(move |(id, peer)| {
+            let leaves = if peer.connected { now } else { peer.last_seen } + self.delay();
+            (*id, peer.sleep_ends.filter(|_| !peer.connected).map_or(leaves, |end| end.max(leaves)))
+        })
     }
 
     /// Returns when to call [`update`](Self::update) next.
@@ -235,7 +289,7 @@ impl PeerView {
         self.deadline
     }
 
-    /// Returns whether any peer is full or distrusted. If not, per-peer checks can be skipped.
+    /// Returns whether any peer is full, asleep or distrusted. If not, per-peer checks can be skipped.
     pub fn has_unreliable(&self) -> bool {
         self.has_unreliable
     }
@@ -302,6 +356,21 @@ impl PeerView {
     /// Returns whether `peer` reports a full store.
     pub fn is_full(&self, peer: &PeerId) -> bool {
         self.peers.get(peer).is_some_and(|peer| peer.flags.full)
+    }
+
+    /// Returns whether `peer` is a laptop that has been away for longer than the repair delay, and is still awaited.
+    pub fn is_asleep(&self, peer: &PeerId) -> bool {
+        self.peers.get(peer).is_some_and(|peer| peer.is_asleep)
+    }
+
+    /// Returns whether any peer is [asleep](Self::is_asleep).
+    pub(super) fn has_sleepers(&self) -> bool {
+        self.has_unreliable && self.peers.values().any(|peer| peer.is_asleep)
+    }
+
+    /// Returns when `peer` will have been known for `time`. A time that has passed may be given as a later one.
+    pub(super) fn known_for(&self, peer: &PeerId, time: Duration) -> Option<Instant> {
+        self.peers.get(peer).map(|peer| peer.met + time.saturating_sub(peer.known_before))
     }
 
     /// Returns whether `peer` was recently caught lying.

@@ -2,6 +2,7 @@
 
 mod churn;
 mod histories;
+mod homes;
 mod pins;
 mod scenarios;
 mod small;

@@ -2,6 +2,7 @@
 //! and other programs. The scripts `bench.sh`, `again.sh` and so on each run one of its commands.
 
 mod again;
+mod archive;
 mod commands;
 mod compare;
 mod dashboard;
@@ -65,6 +66,8 @@ enum Benchmark {
     Engine(engine::EngineOptions),
     /// Space, traffic and time for a real tree and for versions, beside restic, rsync, Syncthing and another build
     Real(real::RealOptions),
+    /// An archive behind a slow link, and what a large tree costs it; needs root and iproute2
+    Archive(archive::ArchiveOptions),
     /// The mount of a light machine, beside `rclone mount`; needs FUSE
     Mount(mount::MountOptions),
     /// The first screen of a folder of photos, and of a large folder; one run, in Chromium
@@ -99,6 +102,7 @@ fn main() -> ExitCode {
         Benchmark::Engine(options) => engine::run(setup, &options),
         Benchmark::TwoWay(options) => two_way::run(setup, &options),
         Benchmark::Real(options) => real::run(setup, &options),
+        Benchmark::Archive(options) => archive::run(setup, &options),
         Benchmark::Mount(options) => mount::run(setup, &options),
         Benchmark::Dashboard(options) => dashboard::run(setup, &options),
         Benchmark::Compare(options) => compare::run(setup, &options),

@@ -57,6 +57,12 @@ impl Network {
         self.nodes.push(light);
     }
 
+    /// Adds a member whose options have passed through `configure`.
+    pub fn add(&mut self, configure: impl FnOnce(DaemonOptions) -> DaemonOptions) {
+        self.nodes.push(configure(self.member.clone()).start());
+        self.nodes.iter().for_each(|node| node.wait_for_peers(self.nodes.len() - 1));
+    }
+
     pub fn cpu_seconds(&self) -> f64 {
         self.nodes.iter().map(cpu_seconds).sum()
     }

@@ -155,14 +155,34 @@ impl Lan {
     /// If the kernel does not list the device.
     #[track_caller]
     pub fn sent_bytes(&self, index: usize, device: &str) -> u64 {
-        let machine = &self.machines[index];
-        // /sys/class/net would show the devices of the namespace that mounted it.
-        let output = Command::new("ip").args(["netns", "exec", machine, "cat", "/proc/net/dev"]).output();
-        let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-        let line = text.lines().find_map(|line| line.trim().strip_prefix(device)?.strip_prefix(':'));
-        // The first eight columns are receive counters.
-        let sent = line.and_then(|line| line.split_whitespace().nth(8)).and_then(|bytes| bytes.parse().ok());
-        sent.unwrap_or_else(|| panic!("no {device} in {text:?}"))
+        sent_bytes_in(&self.machines[index], device)
+    }
+
+    /// Limits what a machine receives to a rate such as `8mbit`, with the queue of a home's router. Needs `tc`.
+    ///
+    /// # Panics
+    /// If the kernel has no token bucket filter.
+    #[track_caller]
+    pub fn limit(&self, index: usize, rate: &str) {
+        let device = ["netns", "exec", &self.bridge, "tc", "qdisc", "replace", "dev", &port(index)];
+        run_ip(&[&device[..], &["root", "tbf", "rate", rate, "burst", "32k", "latency", "100ms"]].concat());
+    }
+
+    /// Joins two machines by a cable of their own, called `device` on both, with these addresses.
+    #[track_caller]
+    pub fn add_cable(&self, device: &str, ends: [(usize, &str); 2]) {
+        let [one, other] = ends.map(|(index, _)| &*self.machines[index]);
+        run_ip(&["-n", one, "link", "add", device, "type", "veth", "peer", "name", device, "netns", other]);
+        for (index, address) in ends {
+            self.change_address(index, "add", address, device);
+            run_ip(&["-n", &self.machines[index], "link", "set", device, "up"]);
+        }
+    }
+
+    /// Returns the bytes, including headers, that the bridge has passed on to a machine.
+    #[track_caller]
+    pub fn received_bytes(&self, index: usize) -> u64 {
+        sent_bytes_in(&self.bridge, &port(index))
     }
 
     /// Disconnects a machine by taking its bridge port down. The machine keeps its addresses.
@@ -207,6 +227,17 @@ impl Drop for Lan {
             }
         }
     }
+}
+
+#[track_caller]
+fn sent_bytes_in(namespace: &str, device: &str) -> u64 {
+    // /sys/class/net would show the devices of the namespace that mounted it.
+    let output = Command::new("ip").args(["netns", "exec", namespace, "cat", "/proc/net/dev"]).output();
+    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let line = text.lines().find_map(|line| line.trim().strip_prefix(device)?.strip_prefix(':'));
+    // The first eight columns are receive counters.
+    let sent = line.and_then(|line| line.split_whitespace().nth(8)).and_then(|bytes| bytes.parse().ok());
+    sent.unwrap_or_else(|| panic!("no {device} in {text:?}"))
 }
 
 fn port(index: usize) -> String {

@@ -401,6 +401,28 @@ fn a_version_of_an_older_program_changes_no_two_way_folder() {
 
 #[test]
 #[ignore = "run by scripts/upgrade.sh"]
+fn archive_outlasts_a_house_of_the_last_release() {
+    let mut cluster = Cluster::start(last_release(), 4);
+    let work = ScratchDir::new("upgrade");
+    cluster.join(NODE.daemon().arguments(["--archive"]));
+    write_in_every_way(&cluster[0], "old", 0, &work);
+    cluster[1].add_random(&work.join("film"), 1, 8 * MIB);
+    wait_for_every_way(&cluster.nodes[1..2], "old", 0..1);
+    let listed = cluster[1].json_lines(["ls"]);
+    let archive = cluster.nodes.pop().expect("it has joined");
+    wait_until("the archive is complete", TIMEOUT, || {
+        let is_listed = archive.json_lines(["ls"]).iter().map(|of| &of["cid"]).eq(listed.iter().map(|of| &of["cid"]));
+        let archives = archive.status()["archives"].clone();
+        check(is_listed && archives[0]["missing_bytes"] == 0, archives)
+    });
+    drop(cluster);
+    for (index, line) in listed.iter().enumerate() {
+        archive.get(line["cid"].as_str().expect("a CID"), &work.join(format!("copy-{index}")));
+    }
+}
+
+#[test]
+#[ignore = "run by scripts/upgrade.sh"]
 fn both_releases_share_a_two_way_folder_and_their_status() {
     let old = UserHome::new(last_release().daemon().start(), "mkdir docs; echo 1 >docs/a; echo 2 >docs/b");
     let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), "mkdir docs");

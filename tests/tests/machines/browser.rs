@@ -30,6 +30,7 @@ pub fn trials() -> Vec<Trial> {
         trial("files_machines_and_verdict_are_shown", browse_catalogue),
         trial("phone_has_an_address_for_each_file_and_keeps_actions_in_view", phone_navigation),
         trial("role_is_offered_with_its_effect_and_outlasts_a_restart", change_role),
+        trial("archive_is_offered_and_then_shown", archive),
         trial("many_tabs_do_not_exhaust_connections", many_tabs),
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
     ];
@@ -106,6 +107,20 @@ fn change_role() {
     });
     cluster.nodes[0].restart();
     assert_eq!(cluster[0].status()["role"], "light");
+}
+
+fn archive() {
+    let mut cluster = NODE.cluster(2);
+    let work = ScratchDir::new("browser");
+    fs::write(work.join("file"), "text").expect("write file");
+    cluster[0].run(["add", "--replicas", "1", utf8(&work.join("file"))]).ok();
+    let browser = Browser::start(&work.join("profile"), 1200, 800);
+    browser.open(&text(&cluster[0].json(["web"])["url"]));
+    browser.click("nav a", "Machines");
+    browser.wait_for_text("#archives", "No single machine has everything.");
+    cluster.join(NODE.daemon().arguments(["--archive", "--label", "<b>pi"]));
+    browser.wait_for_text("#archives", "Archive: <b>pi has everything as of ");
+    browser.assert_accessible("archive");
 }
 
 fn browse_catalogue() {

@@ -3,6 +3,7 @@
 
 mod addresses;
 mod alerts;
+mod archive;
 mod bad_input;
 mod browser;
 mod clients;
@@ -56,6 +57,7 @@ fn main() -> ExitCode {
     let trials = [
         idle::trials(),
         two_way::trials(),
+        archive::trials(),
         mount::trials(),
         alerts::trials(),
         full_disks::trials(),

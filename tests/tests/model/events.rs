@@ -76,6 +76,12 @@ pub async fn light(world: &mut World, step: &Step) -> Verdict {
     restart(world, &Step { machine: LAPTOP, ..*step }).await
 }
 
+/// Restarts the machine as an archive.
+pub async fn archive(world: &mut World, step: &Step) -> Verdict {
+    world.machines.settings(step.machine).archive = Some(true);
+    restart(world, step).await
+}
+
 pub async fn image(world: &mut World, step: &Step) -> Verdict {
     world.record.take_image(step.machine, world.machines.image(step.machine));
     Ok(())

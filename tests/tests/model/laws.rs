@@ -385,6 +385,9 @@ pub async fn at_the_end(world: &mut World, seed: u64) -> Verdict {
             break;
         }
     }
+    if !client.status().await.archives.is_empty() {
+        world.wait(TRASH_PERIOD + GRACE * 6).await;
+    }
     for (machine, label) in LABELS.into_iter().enumerate() {
         let client = world.machines.client(machine);
         let status = client.status().await;

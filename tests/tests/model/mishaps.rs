@@ -208,6 +208,28 @@ pub async fn burglary(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
+/// All disks but that of the machine, an archive, are destroyed. The new ones must get every version from it.
+pub async fn fire(world: &mut World, step: &Step) -> Verdict {
+    events::reunite(world).await;
+    let witness = world.machines.client(neighbour(step));
+    let archives = witness.status().await.archives;
+    require!(SURVIVORS_CAN_BE_READ, archives[0].missing_bytes == 0, "the archive has not caught up: {archives:?}");
+    let mut versions = Vec::new();
+    for line in witness.ls().await.into_iter().filter(|line| super::steps::is_name(&line.name)) {
+        let history = witness.history(&format!("{}/{}", line.publisher, line.name)).await.unwrap_or_default();
+        for reference in history.iter().filter(|version| !version.removed).map(laws::version_reference) {
+            versions.push((readable(SURVIVORS_CAN_BE_READ, &reference, witness.tree(&reference).await)?, reference));
+        }
+    }
+    events::lose_others(world, step).await?;
+    world.wait(SETTLE).await;
+    for (files, reference) in versions {
+        let read = world.machines.client(neighbour(step)).tree(&reference).await;
+        require!(SURVIVORS_CAN_BE_READ, read.as_ref().ok() == Some(&files), "{reference} is {read:?}, not {files:?}");
+    }
+    Ok(())
+}
+
 /// The machine pins the name, and all other disks die. The new ones must get the name from that pin.
 pub async fn only_a_pin_survives(world: &mut World, step: &Step) -> Verdict {
     let client = world.machines.client(step.machine);

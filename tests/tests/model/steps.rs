@@ -131,10 +131,12 @@ static TABLE: &[Row] = table![
     "fill-disk"       Machine     1  events::fill_disk,
     "no-capacity"     Machine     1  events::no_capacity,
     "light"           Machine     2  events::light,
+    "archive"         Machine     0  events::archive,
     "image"           Machine     2  events::image,
     "put-back"        Machine     2  events::put_back,
     "wipe"            Machine     1  events::wipe,
     "lose-others"     Machine     0  events::lose_others,
+    "fire"            Machine     0  mishaps::fire,
     "burglary"        Machine     0  mishaps::burglary,
     "sleep"           Machine     3  events::sleep,
     "holiday"         Machine     1  mishaps::holiday,
@@ -218,7 +220,11 @@ fn parse_step(text: &str) -> Option<Step> {
     Some(step)
 }
 
-/// Returns the trace of a seed. Every third ends in a disaster.
+fn has_archive(seed: u64) -> bool {
+    seed % 3 == 2
+}
+
+/// Returns the trace of a seed. Every third ends in a disaster, and so does every second with an archive.
 pub fn draw(seed: u64) -> Vec<Step> {
     let mut trace = draw_from(seed, "nas add docs/a; desk add photos/b", |row| row.target != Target::TwoWay);
     if seed.is_multiple_of(3) {
@@ -229,6 +235,8 @@ pub fn draw(seed: u64) -> Vec<Step> {
             _ => "pin-survives photos; nas watch",
         };
         trace.extend(parse(&format!("nas heal; {survivor} {disaster}; {survivor} watch")));
+    } else if has_archive(seed) && seed.is_multiple_of(2) {
+        trace.extend(parse("nas heal; pi fire"));
     }
     trace
 }
@@ -249,7 +257,8 @@ pub fn draw_two_way(seed: u64) -> Vec<Step> {
 fn draw_from(seed: u64, start: &str, is_drawn: impl Fn(&Row) -> bool) -> Vec<Step> {
     let mut rng = StdRng::seed_from_u64(seed);
     let capacity = if seed.is_multiple_of(2) { "laptop no-capacity;" } else { "" };
-    let mut trace = parse(&format!("{capacity} {start}"));
+    let archive = if has_archive(seed) { "pi archive;" } else { "" };
+    let mut trace = parse(&format!("{capacity} {archive} {start}"));
     trace.extend(LABELS.iter().flat_map(|label| parse(&format!("{label} image hurried"))));
     // With all rows in every trace, a claim or a namesake would soon refuse most operations.
     let rows: Vec<_> = TABLE.iter().filter(|row| is_drawn(row) && (row.weight > 4 || rng.random_bool(0.5))).collect();

@@ -14,6 +14,9 @@ macro_rules! stories {
 stories! {
     restored_machine_does_not_set_restic_back:
         "nas restic-backup; nas image; nas restic-backup; nas put-back; nas restic-look hurried",
+    archive_that_was_put_back_catches_up_before_the_fire:
+        "pi archive; nas add docs/a; pi image; desk restic-backup; laptop sync photos/a; nas drive-put docs/b;
+         pi put-back; nas add-into docs/c; nas heal; pi fire",
     restored_drive_adds_to_the_real_head:
         "nas add docs/a; nas drive-put docs/b; nas image; nas drive-put docs/c; nas put-back; nas drive-put docs/a",
     restored_add_does_not_hide_another_machine:

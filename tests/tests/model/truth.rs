@@ -28,7 +28,8 @@ const SILENCE_IS_TROUBLE: &str = "law 13, silence is trouble";
 /// Repair delays within which an alert is due: eight while many machines are away, a review and the alert's own wait.
 const ALERT_DELAYS: u32 = 16;
 
-/// Law 12: with "Safe on N", each chunk of each head is on N disks, so it outlasts any N - 1 machines.
+/// Law 12: with "Safe on N", each chunk of each head is on N disks, so it outlasts any N - 1 machines. An archive that
+/// is said to lack nothing has them all.
 pub async fn safe_has_evidence(world: &World, machine: Machine) -> Verdict {
     if !world.machines.is_running(machine) {
         return Ok(());
@@ -36,7 +37,15 @@ pub async fn safe_has_evidence(world: &World, machine: Machine) -> Verdict {
     let client = world.machines.client(machine);
     // The verdict does not speak of a version that arrives after it.
     let heads = all_heads(&client).await;
-    let safety = client.status().await.safety.expect("a verdict");
+    let status = client.status().await;
+    for archive in status.archives.iter().filter(|archive| archive.missing_bytes == 0) {
+        let is_present = status.machines.iter().any(|of| of.peer_id == archive.peer_id && of.connected);
+        if let Some(at) = LABELS.iter().position(|label| *label == archive.label).filter(|_| is_present) {
+            let claim = format!("{} says that {} has everything", LABELS[machine], archive.label);
+            require_copies(&client, heads.clone(), &[world.machines.store(at)], 1, &claim).await?;
+        }
+    }
+    let safety = status.safety.expect("a verdict");
     if safety.level != SafetyLevel::Safe {
         return Ok(());
     }

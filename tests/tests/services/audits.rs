@@ -128,7 +128,7 @@ async fn add_file(node: &Services, rng: &mut StdRng) -> Vec<Multihash> {
 
 /// Adds `content` as a file, checks that it is replicated, and publishes it.
 async fn add(node: &Services, content: Vec<u8>) {
-    let replication = ReplicationOptions { wanted: K as u8, wait: None, local: false };
+    let replication = ReplicationOptions { wanted: K as u8, wait: None, local: false, leaves_slow: false };
     let options = ReadOptions { chunker: ChunkerKind::Fixed { bytes: 4096 }, ..ReadOptions::default() };
     let progress = tokio::sync::watch::Sender::new(JobProgress::default());
     let reader = Box::new(std::io::Cursor::new(content));

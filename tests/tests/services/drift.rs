@@ -72,7 +72,7 @@ async fn start_with_chunks(seed: u64, chunks: u32) -> DriftFixture {
     let content: Vec<u8> = (0..chunks * 256).flat_map(u32::to_le_bytes).collect();
     let options = ReadOptions { chunker: ChunkerKind::Fixed { bytes: 1024 }, ..ReadOptions::default() };
     let (replication, progress) = (
-        ReplicationOptions { wanted: 3, wait: None, local: false },
+        ReplicationOptions { wanted: 3, wait: None, local: false, leaves_slow: false },
         tokio::sync::watch::Sender::new(JobProgress::default()),
     );
     let added = services.ingest.add_stream(Box::new(Cursor::new(content)), replication, options, &progress).await;

@@ -163,7 +163,7 @@ async fn a_chunk_that_another_write_was_promised_stays() {
     for (failing, other) in [(NAS, NAS), (DESK, DESK), (NAS, DESK), (DESK, NAS)] {
         let home = small_nas(LONG_GRACE).await;
         let [own, shared] = [1, 2].map(|seed| Chunk::new(Codec::Raw, seeded_bytes(seed, 20_000)).expect("it is short"));
-        let options = ReplicationOptions { wanted: 1, wait: None, local: false };
+        let options = ReplicationOptions { wanted: 1, wait: None, local: false, leaves_slow: false };
         let failing = home.on(failing).library.services().replicate.begin(options).await;
         for chunk in [&own, &shared] {
             failing.submit(chunk.clone()).await.expect("it fits");

@@ -51,7 +51,7 @@ async fn count_lookups(chunk_bytes: u32) -> [u64; 2] {
     let content: Vec<_> = (0..CHUNKS).map(|number| number.to_be_bytes().repeat(chunk_bytes as usize / 4)).collect();
     let content = Box::new(Cursor::new(content.concat()));
     let options = ReadOptions { chunker: ChunkerKind::Fixed { bytes: chunk_bytes }, ..ReadOptions::default() };
-    let replication = ReplicationOptions { wanted: 2, wait: None, local: false };
+    let replication = ReplicationOptions { wanted: 2, wait: None, local: false, leaves_slow: false };
     let added = nodes[0].ingest.add_stream(content, replication, options, &watch::Sender::default()).await;
     let added = added.expect("it is added");
 

@@ -3,6 +3,7 @@
 //! To run one module: `cargo test --workspace --test services simulation::`.
 
 mod alerts;
+mod archive;
 mod audit_budgets;
 mod audits;
 mod contract;

@@ -131,7 +131,7 @@ impl RetentionCluster {
         let mut content = vec![0; chunks * CHUNK_BYTES];
         StdRng::seed_from_u64(number as u64).fill(&mut content[..]);
         let before: BTreeSet<Multihash> = stored_hashes(node).collect();
-        let replication = ReplicationOptions { wanted: self.copies, wait: None, local: false };
+        let replication = ReplicationOptions { wanted: self.copies, wait: None, local: false, leaves_slow: false };
         let options =
             ReadOptions { chunker: ChunkerKind::Fixed { bytes: CHUNK_BYTES as u32 }, ..ReadOptions::default() };
         let reader = Box::new(std::io::Cursor::new(content));

@@ -86,7 +86,8 @@ impl MixedNetwork {
     /// Adds the first `chunks` KiB of one random file on this node alone, as the only version of `name`.
     async fn add(&self, number: u64, name: &str, chunks: usize, form: ManifestForm) -> Publication {
         let node = &self.nodes[&number];
-        let plan = AddPlan { form, ..ReplicationOptions { wanted: 3, wait: None, local: true }.into() };
+        let plan =
+            AddPlan { form, ..ReplicationOptions { wanted: 3, wait: None, local: true, leaves_slow: false }.into() };
         let options = ReadOptions { chunker: ChunkerKind::Fixed { bytes: 1024 }, ..ReadOptions::default() };
         let reader = Box::new(std::io::Cursor::new(seeded_bytes(1, chunks * 1024)));
         let added = node.ingest.add_stream(reader, plan, options, &watch::Sender::default()).await.expect("added");

@@ -211,7 +211,11 @@ async fn every_chunk_is_on_exactly_its_k_closest_and_outlives_its_adder(seed: u6
     let all_peers = net.alive();
 
     let added = chunks(&mut rng, 200);
-    let job = net.node(0).replicate.begin(ReplicationOptions { wanted: K, wait: None, local: false }).await;
+    let job = net
+        .node(0)
+        .replicate
+        .begin(ReplicationOptions { wanted: K, wait: None, local: false, leaves_slow: false })
+        .await;
     for chunk in &added {
         job.submit(chunk.clone()).await.expect("kept");
     }
@@ -236,7 +240,11 @@ async fn any_two_machines_may_die(seed: u64) {
     net.join(12).await;
     net.wait_for_greetings(11).await;
     let added = chunks(&mut rng, 60);
-    let job = net.node(3).replicate.begin(ReplicationOptions { wanted: K, wait: None, local: false }).await;
+    let job = net
+        .node(3)
+        .replicate
+        .begin(ReplicationOptions { wanted: K, wait: None, local: false, leaves_slow: false })
+        .await;
     for chunk in &added {
         job.submit(chunk.clone()).await.expect("kept");
     }
@@ -288,7 +296,11 @@ async fn placement_uses_lookups_without_a_full_mesh(seed: u64) {
     net.wait_for_greetings(1).await;
     let all_peers = net.alive();
     let added = chunks(&mut rng, 100);
-    let job = net.node(20).replicate.begin(ReplicationOptions { wanted: K, wait: None, local: false }).await;
+    let job = net
+        .node(20)
+        .replicate
+        .begin(ReplicationOptions { wanted: K, wait: None, local: false, leaves_slow: false })
+        .await;
     for chunk in &added {
         job.submit(chunk.clone()).await.expect("kept");
     }
@@ -357,7 +369,11 @@ async fn full_peer_is_skipped_for_the_next_nearest(seed: u64) {
     net.join(2).await;
     net.wait_for_greetings(6).await;
     let added = chunks(&mut rng, 120);
-    let job = net.node(0).replicate.begin(ReplicationOptions { wanted: K, wait: None, local: false }).await;
+    let job = net
+        .node(0)
+        .replicate
+        .begin(ReplicationOptions { wanted: K, wait: None, local: false, leaves_slow: false })
+        .await;
     for chunk in &added {
         job.submit(chunk.clone()).await.expect("kept");
     }
@@ -375,7 +391,7 @@ async fn long_add_renews_its_chunks_and_abandoned_add_is_freed(seed: u64) {
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::LAN).with_grace(2);
     net.join(7).await;
     net.wait_for_greetings(6).await;
-    let replication = ReplicationOptions { wanted: K, wait: None, local: false };
+    let replication = ReplicationOptions { wanted: K, wait: None, local: false, leaves_slow: false };
     let (sent, dropped) = (chunks(&mut rng, 30), chunks(&mut rng, 30));
     let job = net.node(0).replicate.begin(replication).await;
     let other = net.node(1).replicate.begin(replication).await;
@@ -428,7 +444,10 @@ async fn services_stop_and_restart_on_the_same_network_and_store(seed: u64) {
         let services = net.node(0).clone();
         let names: Vec<_> = services.workers.list().iter().map(|worker| worker.name).collect();
         assert!(names.contains(&"greeting") && names.contains(&"catch-up"), "{names:?}");
-        let job = services.replicate.begin(ReplicationOptions { wanted: K, wait: None, local: false }).await;
+        let job = services
+            .replicate
+            .begin(ReplicationOptions { wanted: K, wait: None, local: false, leaves_slow: false })
+            .await;
         for chunk in &added {
             job.submit(chunk.clone()).await.expect("kept");
         }
@@ -459,7 +478,11 @@ async fn renewed_chunks_outlive_the_grace_period_and_lost_chunks_are_reported(se
     net.join(7).await;
     net.wait_for_greetings(6).await;
     let added = chunks(&mut rng, 30);
-    let job = net.node(0).replicate.begin(ReplicationOptions { wanted: K, wait: None, local: false }).await;
+    let job = net
+        .node(0)
+        .replicate
+        .begin(ReplicationOptions { wanted: K, wait: None, local: false, leaves_slow: false })
+        .await;
     for chunk in &added {
         job.submit(chunk.clone()).await.expect("kept");
     }
@@ -511,7 +534,7 @@ async fn add(
     let mut content = vec![0; bytes];
     rng.fill(&mut content[..]);
     let node = net.node(number);
-    let replication = ReplicationOptions { wanted: K, wait: None, local };
+    let replication = ReplicationOptions { wanted: K, wait: None, local, leaves_slow: false };
     let options = ReadOptions { chunker: ChunkerKind::Fixed { bytes: 1024 }, ..ReadOptions::default() };
     let progress = tokio::sync::watch::Sender::new(JobProgress::default());
     let reader = Box::new(std::io::Cursor::new(content));

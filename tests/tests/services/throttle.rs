@@ -28,7 +28,7 @@ async fn start(fabric: &SimulatedNetwork, seed: u64) -> Services {
 async fn add_file(node: &Services) {
     let content: Vec<u8> = (0..CHUNKS * 128).flat_map(u64::to_le_bytes).collect();
     let options = ReadOptions { chunker: ChunkerKind::Fixed { bytes: 1024 }, ..ReadOptions::default() };
-    let replication = ReplicationOptions { wanted: 2, wait: None, local: true };
+    let replication = ReplicationOptions { wanted: 2, wait: None, local: true, leaves_slow: false };
     let progress = watch::Sender::new(JobProgress::default());
     let added =
         node.ingest.add_stream(Box::new(Cursor::new(content)), replication, options, &progress).await.expect("add");

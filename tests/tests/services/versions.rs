@@ -80,7 +80,11 @@ impl VersionedNode {
     /// Stores a chunk on both nodes and publishes it. Returns the chunk and its publication.
     async fn add(&self, content: &str) -> (Chunk, Publication) {
         let chunk = Chunk::new(Codec::Raw, content.repeat(5000).into_bytes()).expect("short");
-        let job = self.services.replicate.begin(ReplicationOptions { wanted: 2, wait: None, local: false }).await;
+        let job = self
+            .services
+            .replicate
+            .begin(ReplicationOptions { wanted: 2, wait: None, local: false, leaves_slow: false })
+            .await;
         job.submit(chunk.clone()).await.expect("it is kept");
         let report = job.finish().await.expect("it is kept");
         assert_eq!((report.min, &report.failures), (2, &Vec::new()), "{content}");

@@ -457,10 +457,11 @@ struct FetchDeps {
 }
 
 impl FetchDeps {
-    /// Returns the first `limit` peers, excluding this node.
-    fn without_local(&self, mut peers: Vec<PeerId>, limit: usize) -> Vec<PeerId> {
+    /// Returns the first `limit` peers, excluding this node. Those on its own network come first.
+    fn candidates(&self, mut peers: Vec<PeerId>, limit: usize) -> Vec<PeerId> {
         peers.retain(|peer| *peer != self.fetch.network.local());
         peers.truncate(limit);
+        peers.sort_by_cached_key(|peer| self.fetch.transfer.is_far(*peer));
         peers
     }
 
@@ -489,12 +490,12 @@ impl FetchPeers for FetchDeps {
     async fn ranked(&self, hash: Multihash, limit: usize) -> Vec<PeerId> {
         // The list may include this node, so one extra peer is requested.
         let ranked = self.fetch.locate.first_sources(&hash, limit.saturating_add(1)).await;
-        self.without_local(ranked, limit)
+        self.candidates(ranked, limit)
     }
 
     fn nearest(&self, hash: &Multihash, limit: usize) -> Option<Vec<PeerId>> {
         let nearest = self.fetch.locate.try_sources(hash, limit.saturating_add(1))?;
-        Some(self.without_local(nearest, limit))
+        Some(self.candidates(nearest, limit))
     }
 
     async fn fallbacks(&self, hash: Multihash) -> Vec<PeerId> {

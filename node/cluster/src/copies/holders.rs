@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use p2p_protocol::{Key, Multihash, PeerId, placement::EXTRA_CANDIDATES};
+use p2p_protocol::{Key, Multihash, PeerId, replicate::max_candidates};
 
 use super::{locate::LocateService, transfer::TransferService};
 
@@ -36,7 +36,7 @@ impl HolderFinder {
             // then.
             self.locate.ranked(first, 1).await;
         }
-        let limit = usize::from(copies) + EXTRA_CANDIDATES;
+        let limit = max_candidates(copies);
         let locate = self.locate.clone();
         let near = |hash: &Multihash| locate.ranked_cached(&Key::from(hash), limit);
         let queries = group_by_peer((0..).zip(hashes).map(|(at, hash)| (at, near(hash))));

@@ -9,6 +9,7 @@ mod diff_cache;
 pub mod drain;
 mod driver;
 pub mod gc;
+mod held_pins;
 mod history_job;
 mod index_job;
 mod index_progress;
@@ -44,6 +45,7 @@ use tokio::{
     time::Duration,
 };
 
+pub(super) use self::index_source::short_hash;
 use self::{
     driver::RepairDriver, index_progress::SharedIndexProgress, indexer_driver::IndexerDriver, query::RepairQuery,
     table_check::RepairSenders,
@@ -53,6 +55,7 @@ pub use self::{
     table_check::{MissingReplicas, TableDrift},
 };
 use super::{
+    archive::ArchiveRecords,
     audit::AuditService,
     fetch::FetchService,
     locate::LocateService,
@@ -105,6 +108,16 @@ pub struct RepairService {
     /// Incremented whenever the pin records change.
     pins: Arc<watch::Sender<u64>>,
     index_progress: SharedIndexProgress,
+    acquaintances: Arc<watch::Sender<PeerAcquaintance>>,
+}
+
+/// What is known of the peers from before this run, or from other machines.
+#[derive(Clone, Default, Debug)]
+struct PeerAcquaintance {
+    /// For how long each had been known as a storing peer when this run began.
+    met: BTreeMap<PeerId, Duration>,
+    /// The laptops, each with the time for which it has been away.
+    sleepers: BTreeMap<PeerId, Duration>,
 }
 
 /// Errors of the repair service.
@@ -149,6 +162,8 @@ pub struct RepairDeps {
     pub catch_up: CatchUpService,
     /// Audits neighbours and requests proofs.
     pub audit: AuditService,
+    /// Set on an archive.
+    pub archive: Option<ArchiveRecords>,
     /// Runs blocking work.
     pub blocking: BlockingPool,
 }
@@ -184,6 +199,8 @@ impl RepairService {
         let task_pins = pins.clone();
         let index_progress = SharedIndexProgress::default();
         let task_progress = index_progress.clone();
+        let acquaintances = Arc::new(watch::Sender::default());
+        let task_acquaintances = acquaintances.subscribe();
         workers.spawn("upkeep", |work| async move {
             let (deps, mut rng) = (task_deps, SeededRng::new(seed));
             loop {
@@ -192,6 +209,7 @@ impl RepairService {
                     senders: &task_senders,
                     pins: &task_pins,
                     index_progress: &task_progress,
+                    acquaintances: task_acquaintances.clone(),
                 };
                 let ended = run_until_lost(&deps, settings, storing, &mut rng, channels, &mut query_rx, &work).await;
                 if let Err(error) = ended {
@@ -200,7 +218,7 @@ impl RepairService {
                 }
             }
         });
-        Self { health, deps, settings, queries, senders, pins, index_progress }
+        Self { health, deps, settings, queries, senders, pins, index_progress, acquaintances }
     }
 
     /// Returns how long fetching `bytes` takes at the repair rate limit.
@@ -237,6 +255,16 @@ impl RepairService {
     pub fn restore_established(&self, peers: impl IntoIterator<Item = PeerId>) {
         self.deps.references.restore_established(peers);
     }
+
+    /// Says how long ago earlier runs first met these storing peers, so that their probation outlasts a restart.
+    pub fn restore_meetings(&self, met: BTreeMap<PeerId, Duration>) {
+        self.acquaintances.send_modify(|known| known.met = met);
+    }
+
+    /// Names the storing peers that are laptops, each with the time for which it has been away.
+    pub fn set_sleepers(&self, sleepers: BTreeMap<PeerId, Duration>) {
+        self.acquaintances.send_if_modified(|known| std::mem::replace(&mut known.sleepers, sleepers) != known.sleepers);
+    }
 }
 
 /// What the service shares with each run of the state machines.
@@ -245,6 +273,7 @@ struct RepairShared<'a> {
     senders: &'a Mutex<Option<RepairSenders>>,
     pins: &'a watch::Sender<u64>,
     index_progress: &'a SharedIndexProgress,
+    acquaintances: watch::Receiver<PeerAcquaintance>,
 }
 
 /// Runs both state machines until the reference table is lost, or their clock has left that of the table.
@@ -253,7 +282,7 @@ async fn run_until_lost(
     settings: RepairConfig,
     storing: bool,
     rng: &mut SeededRng,
-    RepairShared { health, senders, pins, index_progress }: RepairShared<'_>,
+    RepairShared { health, senders, pins, index_progress, acquaintances }: RepairShared<'_>,
     queries: &mut mpsc::Receiver<RepairQuery>,
     work: &WorkerHandle,
 ) -> Result<(), StoreError> {
@@ -291,8 +320,8 @@ async fn run_until_lost(
     let copy_rules = catalogue.ledger().copy_rules.subscribe();
     let receivers = indexer_driver::IndexerReceivers { liveness, copy_rules, ranks, checks, pins: pins.subscribe() };
     let indexer_driver = IndexerDriver::new(deps.clone(), inputs.clone(), receivers, previous, index_progress.clone())?;
-    let channels = (inputs, incoming);
-    let driver = RepairDriver::new(deps.clone(), settings, channels, rank, health.clone(), queries, work);
+    let channels = driver::RepairChannels { inputs, incoming, rank, acquaintances };
+    let driver = RepairDriver::new(deps.clone(), settings, channels, health.clone(), queries, work);
     // Both state machines are dropped together, so the repair loop's channel is open while the indexer runs.
     tokio::select! {
         () = runner::run(indexer, indexer_driver) => {}

@@ -7,6 +7,7 @@ mod batch;
 mod chain;
 #[cfg(test)]
 mod chain_tests;
+mod distribute;
 mod give_up;
 mod job;
 mod outbox;
@@ -14,6 +15,7 @@ mod pace;
 mod renew;
 mod renewal_queue;
 mod reserve;
+mod slow;
 #[cfg(test)]
 mod tests;
 
@@ -35,7 +37,7 @@ use tokio::{
     time::Instant,
 };
 
-use self::{chain::ChainPosition, job::LocalCopies, outbox::OutboxWriters};
+use self::{chain::ChainPosition, job::LocalCopies, outbox::OutboxWriters, slow::SlowPeers};
 pub use self::{job::ReplicationJob, pace::UploadPace};
 use super::{
     locate::LocateService,
@@ -76,6 +78,8 @@ pub struct ReplicationOptions {
     pub wait: Option<u8>,
     /// Store only on this node. The replica set fetches the content once it is published.
     pub local: bool,
+    /// Whether two copies will do if the others would take long. Repair brings those.
+    pub leaves_slow: bool,
 }
 
 /// Replication achieved by an add.
@@ -113,6 +117,7 @@ struct ReplicateInner {
     backoffs: Mutex<HashMap<PeerId, ReplicaBackoff>>,
     /// Peers that have stored a chunk for this node since startup.
     proven: Mutex<HashSet<PeerId>>,
+    slow: SlowPeers,
     outbox: OutboxWriters,
     workers: TaskGroup,
     /// As [`p2p_protocol::replication::RepairConfig::grace`].
@@ -292,6 +297,7 @@ impl ReplicateService {
             in_flight: AtomicU64::new(0),
             backoffs: Mutex::default(),
             proven: Mutex::default(),
+            slow: SlowPeers::default(),
             outbox: OutboxWriters::default(),
             workers: workers.clone(),
             grace,
@@ -337,11 +343,16 @@ impl ReplicateService {
         self.shared.locate.discovered().await;
         let job = ReplicationJob::new(
             self.shared.clone(),
-            ReplicationOptions { wanted, wait: None, local: false },
+            ReplicationOptions { wanted, wait: None, local: false, leaves_slow: false },
             LocalCopies::Assigned,
         );
         // Its chunks belong to a version, even if their holders do not know that yet.
         job.never_giving_up()
+    }
+
+    /// Returns whether a peer has lately kept a background save waiting.
+    pub fn is_slow(&self, peer: &PeerId) -> bool {
+        self.shared.slow.contains(peer)
     }
 
     /// Returns the number of copies that adds are currently sending.

@@ -65,6 +65,9 @@ const MAX_SLOTS: usize = 1024;
 const DIRECT_PUT_BYTES: usize = 16 * 1024;
 /// Delay before retrying a session that failed to open, unless the peer reconnects.
 const REOPEN_AFTER: Duration = Duration::from_millis(500);
+/// Round-trip time from which a peer counts as far. A LAN stays below it, even if new connections briefly delay their
+/// first packets.
+pub(crate) const FAR_RTT: Duration = Duration::from_millis(10);
 
 /// Failure of a request to a peer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -489,6 +492,11 @@ impl TransferService {
         let throughput = self.shared.slot(peer).usable_session(None).and_then(|session| session.throughput());
         let relayed = self.shared.is_relayed(&peer);
         LinkStats { latency: self.shared.latency(peer), relayed, throughput }
+    }
+
+    /// Returns whether `peer` seems to be outside the local network.
+    pub fn is_far(&self, peer: PeerId) -> bool {
+        self.shared.is_relayed(&peer) || self.shared.latency(peer).is_some_and(|latency| latency >= FAR_RTT)
     }
 
     /// Returns whether the peer holds each hash, in order. Queries 1024 hashes at a time. Cancel-safe.

@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, ffi::OsStr, path::Path, sync::Arc};
 
+use p2p_node_cluster::copies::archive::HeldVersion;
 use p2p_node_cluster::copies::{
     fetch::{ChunkSource, DecodedChunk, FetchJob},
     repair::pins::load_pins,
@@ -157,6 +158,10 @@ pub(super) trait CatalogueQueries {
     fn pinned(&self) -> Vec<Publication> {
         Vec::new()
     }
+    /// Returns the dropped versions of a name that this machine holds as an archive.
+    fn held(&self, _name: &str) -> Vec<Publication> {
+        Vec::new()
+    }
     /// Returns whether a publisher is this machine or a member of its private network.
     fn trusts(&self, _publisher: &PeerId) -> bool {
         false
@@ -181,6 +186,11 @@ impl CatalogueQueries for Inspect {
     fn pinned(&self) -> Vec<Publication> {
         let pins = load_pins(&self.store).unwrap_or_default().into_iter();
         pins.filter(|pin| pin.name().is_none()).map(|pin| pin.pinned().clone()).collect()
+    }
+
+    fn held(&self, name: &str) -> Vec<Publication> {
+        let held = self.archive.iter().flat_map(|archive| archive.held(Some(name)).unwrap_or_default());
+        held.filter_map(HeldVersion::into_version).collect()
     }
 
     fn trusts(&self, publisher: &PeerId) -> bool {
@@ -281,9 +291,8 @@ pub(super) fn find_by_name(peer: Option<PeerId>, text: &str, names: &impl Catalo
     let mut versions: Vec<Publication> = kept.iter().filter(|entry| entry.version == version).cloned().collect();
     if versions.is_empty() {
         let is_asked = |pin: &Publication| pin.name.as_deref() == Some(name) && pin.version == version;
-        versions.extend(
-            names.pinned().into_iter().filter(|pin| is_asked(pin) && peer.is_none_or(|peer| pin.publisher == peer)),
-        );
+        let pinned = names.pinned().into_iter().chain(names.held(name));
+        versions.extend(pinned.filter(|pin| is_asked(pin) && peer.is_none_or(|peer| pin.publisher == peer)));
     }
     if versions.is_empty() && removals.iter().any(|entry| entry.version == version) {
         return Err(ReadError::Removal { name: name.to_owned(), version });

@@ -13,6 +13,7 @@ use p2p_node_content::ingest::SentCopies;
 use p2p_protocol::{
     Chunk, Cid, Codec,
     catalogue::{ContentKind, Publication, SoleWriter, VersionParent, VersionTerms},
+    replicate::QUICK_COPIES,
     seal::{ContentKey, RootKey},
 };
 
@@ -121,7 +122,8 @@ impl<'a> VersionCommit<'a> {
     /// Says that the writer has `sent` all content beyond the base. If that was recent and made enough copies, the
     /// content is not confirmed again.
     pub(crate) fn rely_on(&mut self, sent: SentCopies) {
-        let possible = self.fs.deps.locate.seen().min(self.target.replicas.into());
+        let awaited = if self.target.wait.leaves_slow { QUICK_COPIES } else { u8::MAX };
+        let possible = self.fs.deps.locate.seen().min(self.target.replicas.min(awaited).into());
         if sent.is_recent(self.fs.deps.grace_period) && usize::from(sent.copies) >= possible {
             self.sent = Some(sent);
         }

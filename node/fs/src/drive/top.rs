@@ -65,7 +65,7 @@ impl Drive {
         if self.lookup(at).await?.is_some() {
             return Err(FsError::Exists(at.shown()));
         }
-        let wait = CopyWait { copies: None, local: true };
+        let wait = CopyWait { local: true, ..CopyWait::default() };
         let request = TreeRequest { name: Some(name), parent: TreeParent::Nothing, wait, ..TreeRequest::default() };
         let mut transaction = self.fs.begin_tree(request, Author::Command).await?;
         transaction.stage_empty_directory(metadata).await?;

@@ -4,7 +4,7 @@ use std::{collections::HashSet, time::Duration};
 
 use p2p_node_content::inspect::ReadError;
 use p2p_node_util::{lock, plain_text::composed};
-use p2p_protocol::catalogue::SoleWriter;
+use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{JournalEntry, WriteStep, unsaved::WrittenFiles};
@@ -31,6 +31,11 @@ const MAX_BATCH: usize = 4096;
 /// Bounds of the doubling pause after a failure. The lower is also the pause while only placeholders wait.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
+
+/// Returns the copies that the writes to a name wait for. restic takes a finished backup to have all of them.
+fn journal_wait(version: &Publication) -> CopyWait {
+    if version.writer_kind() == Some(WriterKind::Restic) { CopyWait::default() } else { CopyWait::BACKGROUND }
+}
 
 impl Volume {
     /// Publishes all writes that were acknowledged so far, and returns the last version that this run made of any. It
@@ -187,7 +192,7 @@ impl Volume {
         source: EditSource<'_>,
     ) -> Result<Receipt> {
         if composed(&tree.name) == self.name {
-            Box::pin(self.commit_edits(publisher, tree, groups, CopyWait::default(), source)).await
+            Box::pin(self.commit_edits(publisher, tree, groups, journal_wait(&tree.head), source)).await
         } else {
             self.fs.forward_edits(tree, groups, source).await
         }
@@ -205,7 +210,8 @@ impl Volume {
     /// Has the peers confirm a version of the journal. Its writes count as unpublished until then.
     async fn confirm_and_count(self, version: Option<Receipt>) {
         if let Some(receipt) = version {
-            self.fs.confirm(receipt, CopyWait::default()).await;
+            let wait = journal_wait(&receipt.publication);
+            self.fs.confirm(receipt, wait).await;
         }
         self.fs.count_journal(&self.name, &self.state.lock().await.journal, None);
     }

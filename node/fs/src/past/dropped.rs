@@ -1,18 +1,22 @@
 //! Law 15: what `forget`, `rm --now` or a lower `--keep` drops can be restored for the grace period.
 //!
 //! The chunks stay that long anyway. Each machine keeps the dropped publications in a list of its own, which no
-//! catch-up or merge sees, so the machine that gave the command cannot erase it.
+//! catch-up or merge sees, so the machine that gave the command cannot erase it. What an archive holds is restored in
+//! the same way.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, HashSet},
 };
 
-use p2p_node_cluster::names::catalogue::{now_milliseconds, trash_tree_name};
+use p2p_node_cluster::{
+    copies::archive::HeldVersion,
+    names::catalogue::{now_milliseconds, trash_tree_name},
+};
 use p2p_node_content::inspect::ReadError;
 use p2p_node_store::StoreError;
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{Lineage, Publication};
+use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -37,7 +41,7 @@ pub struct DroppedVersion {
     pub version: Publication,
     /// When this machine learnt of the drop, in Unix milliseconds.
     pub dropped_milliseconds: u64,
-    /// The end of its grace period, if this machine runs until then.
+    /// The end of its grace period, or on an archive of its trash period, if this machine runs until then.
     pub until_milliseconds: u64,
 }
 
@@ -80,6 +84,27 @@ impl Fs {
             catalogue.announce_drop(name, &dropped).await?;
         }
         Ok(listed?)
+    }
+
+    /// On an archive, lets go of the versions that a command here has `chosen`. They have the grace period still.
+    pub(crate) async fn release_held(
+        &self,
+        subject: &EntrySubject,
+        chosen: &(dyn Fn(&Publication) -> bool + Sync),
+    ) -> Result<()> {
+        let Some(archive) = &self.deps.archive else { return Ok(()) };
+        if let EntrySubject::Name(name) = subject {
+            let held = archive.held(Some(name))?.into_iter().map(|held| held.publication);
+            if let Err(error) = self.list_as_dropped(name, &Vec::from_iter(held.filter(chosen))).await {
+                tracing::warn!(%error, "cannot list the dropped versions, so they may not be restorable");
+            }
+        }
+        Ok(archive.release(subject, chosen).await?)
+    }
+
+    /// Returns what an archive holds of one name or of all content.
+    pub(crate) fn held(&self, name: Option<&str>) -> Result<Vec<HeldVersion>> {
+        Ok(self.deps.archive.as_ref().map(|archive| archive.held(name)).transpose()?.unwrap_or_default())
     }
 
     /// Lists and reports what the users of other machines drop, until the node stops.
@@ -137,6 +162,15 @@ impl Fs {
     /// Returns the listed publications of one name or of all, by name.
     fn load_dropped(&self, name: Option<&str>) -> Result<BTreeMap<String, Vec<DroppedVersion>>> {
         let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        // These come first, because they stay longer than the same version on the list.
+        for HeldVersion { name, publication, withdrawn_milliseconds, left } in self.held(name)? {
+            let Some(name) = name else { continue };
+            found.entry(name).or_default().push(DroppedVersion {
+                version: publication,
+                dropped_milliseconds: withdrawn_milliseconds,
+                until_milliseconds: now_milliseconds().saturating_add(left.as_secs().saturating_mul(1000)),
+            });
+        }
         for (_, record) in DROPPED.load::<DropRecord>(&self.deps.store, name)? {
             if let Some(left) = self.grace_left(&record)
                 && let Ok(version) = Publication::from_unsigned_bytes(&record.publication)
@@ -215,7 +249,8 @@ impl Fs {
         let Some(name) = &current.name else { return u64::from(current.publisher == self.local()) };
         let catalogue = &self.deps.catalogue;
         let goes = |old: &&Publication| old.publisher == self.local() || catalogue.is_excluded(&old.publisher);
-        count_versions(catalogue.kept_for(name).iter().filter(goes))
+        let held = self.held(Some(name)).unwrap_or_default();
+        count_versions(catalogue.kept_for(name).iter().filter(goes).chain(held.iter().map(|held| &held.publication)))
     }
 
     /// Returns how many versions an add under `name` would drop by changing their count to `keep`.

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use p2p_node_cluster::copies::archive::HeldVersion;
 use p2p_node_content::inspect::{ContentPathForm, ReadError};
 use p2p_node_util::boxed;
 use p2p_protocol::{PeerId, catalogue::Publication};
@@ -91,12 +92,17 @@ impl Fs {
 
         let others: BTreeSet<_> =
             dropped.iter().map(|version| version.publisher).filter(|peer| *peer != self.local()).collect();
+        let is_head = |old: &Publication| line.heads().any(|head| head.version_key() == old.version_key());
+        let is_released = |old: &Publication| old.time_milliseconds < milliseconds && !is_head(old);
+        let held = self.held(Some(&name))?.into_iter().filter_map(HeldVersion::into_version);
+        dropped.extend(held.filter(is_released));
         let trash_trees = self.trash_trees_of(line.current());
         let mut request = None;
         if mode == ForgetMode::Drop {
             if !others.is_empty() {
                 request = Some(catalogue.ask_to_forget(line, below).await?);
             }
+            self.release_held(&asked.subject(), &is_released).await?;
             let forget = async {
                 catalogue.forget(line, below, deleted_below).await?;
                 let is_over = |batch: &BatchName| batch.removed_milliseconds < milliseconds;

@@ -75,7 +75,7 @@ impl MachineCard {
     /// Fills in what an older program has left out, from the card before.
     fn inherit(&mut self, earlier: &KnownCard) {
         let Some(before) = &earlier.card.dates else { return };
-        let mut dates = CardDates { pins: before.pins.clone(), ..CardDates::default() };
+        let mut dates = CardDates { pins: before.pins.clone(), archive: before.archive, ..CardDates::default() };
         for folder in &self.folders {
             let is_unchanged = earlier.card.folders.contains(folder);
             match before.folders.get(&folder.name) {
@@ -110,6 +110,16 @@ impl CardBoard {
 
     fn by_peer(&self) -> impl Iterator<Item = (PeerId, &KnownCard)> {
         self.0.iter().filter_map(|(peer, known)| Some((peer.parse().ok()?, known)))
+    }
+
+    pub(super) fn cards(&self) -> impl Iterator<Item = (PeerId, &MachineCard)> {
+        self.by_peer().map(|(peer, known)| (peer, &*known.card))
+    }
+
+    /// Returns the laptops that store copies, each with the time for which it has been away.
+    pub(super) fn sleepers(&self, now: u64) -> BTreeMap<PeerId, Duration> {
+        let laptops = self.by_peer().filter(|(_, known)| known.card.sleeps && known.card.stores);
+        laptops.map(|(peer, known)| (peer, Duration::from_secs(now.saturating_sub(known.seen)))).collect()
     }
 
     pub(super) fn labels(&self) -> BTreeMap<PeerId, Label> {
@@ -201,7 +211,11 @@ mod tests {
         let laptop = PeerId::random().to_string();
         let folder = serde_json::json!({ "name": "mail", "state": "paused", "summary": "paused" });
         let folders = vec![serde_json::from_value(folder).expect("a folder")];
-        let dates = CardDates { folders: [("mail".into(), 5)].into(), pins: [("films".into(), Some(7))].into() };
+        let dates = CardDates {
+            folders: [("mail".into(), 5)].into(),
+            pins: [("films".into(), Some(7))].into(),
+            archive: Some(Default::default()),
+        };
         let mut board = CardBoard::default();
         for (sequence, dates) in [(1, Some(dates.clone())), (2, None)] {
             let card = Arc::new(MachineCard { sequence, dates, folders: folders.clone(), ..MachineCard::default() });

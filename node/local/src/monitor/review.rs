@@ -4,6 +4,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use p2p_node_cluster::copies::copy_check::{CopyFindings, WantedCopies, WantedRevision};
+use p2p_node_content::archive::ArchiveService;
 use p2p_node_platform::machine::{self, has_battery};
 use p2p_protocol::token_bucket::TokenBucket;
 use tokio::time::{Instant, sleep, timeout};
@@ -11,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     DAY, HOUR, MachineCard, Monitor, WEEK,
     alerts::{AlertTimes, Trouble},
+    archives::ArchiveWatch,
     cards::MAX_CARD_ROWS,
 };
 use crate::{
@@ -35,6 +37,8 @@ const LONG_ABSENCE: u64 = 3 * HOUR;
 /// Cards without a new problem are sent in a burst of so many, and then one in so many seconds.
 const ROUTINE_BURST: u32 = 20;
 const ROUTINE_SECONDS: u32 = 60;
+/// The same for an archive, whose card must follow each save.
+const ARCHIVE_SECONDS: u32 = 10;
 
 /// What the heartbeat and the metrics show of the last review.
 #[derive(Default, Debug)]
@@ -57,6 +61,7 @@ struct VitalSigns {
     missing_chunks: usize,
     notices: usize,
     pins: u64,
+    is_filling_archive: bool,
 }
 
 impl VitalSigns {
@@ -73,6 +78,7 @@ impl VitalSigns {
             missing_chunks: services.repair.health().missing,
             notices: services.fs.notices().len(),
             pins: services.repair.pin_changes(),
+            is_filling_archive: services.archive.as_ref().is_some_and(ArchiveService::is_filling),
         }
     }
 }
@@ -88,6 +94,7 @@ struct Reviewer {
     connected: Vec<String>,
     /// The last reading of the catalogue, its revision then, and the earliest time for the next.
     wanted: Option<(WantedCopies, WantedRevision, Instant)>,
+    archives: ArchiveWatch,
     routine: TokenBucket,
     review_at: Instant,
     saved_at: Option<Instant>,
@@ -105,15 +112,24 @@ pub(super) fn start(node: &LocalNode) {
         woke_at: now,
         connected: Vec::new(),
         wanted: None,
+        archives: ArchiveWatch::start(node),
         routine,
         review_at: now,
         saved_at: None,
     };
     reviewer.note_time(node.monitor());
+    name_sleepers(node);
     let facts = node.status().facts(None);
     reviewer.update_dates(node, &facts);
     reviewer.update_card(node, &facts, &judge(&facts, Voice::Label));
     drop(node.tasks().task(reviewer.run(node.downgrade())));
+}
+
+/// Tells the repair which machines it waits longer for.
+fn name_sleepers(node: &LocalNode) {
+    let mut sleepers = node.monitor().record().others.sleepers(node.monitor().now());
+    sleepers.retain(|peer, _| !node.services().catalogue.is_excluded(peer));
+    node.services().repair.set_sleepers(sleepers);
 }
 
 /// Identifies this computer within the network. Machines that were set up from one image differ only in their names.
@@ -131,6 +147,7 @@ impl Reviewer {
             sleep(POLL_INTERVAL).await;
             let node = weak.upgrade()?;
             self.note_time(node.monitor());
+            self.archives.poll(&node);
             let has_news = news.borrow_and_update().has_changed() | peers.borrow_and_update().has_changed();
             let has_changed = signs.replace(VitalSigns::of(&node)).as_ref() != signs.as_ref();
             if has_news || has_changed || self.review_at <= Instant::now() {
@@ -173,6 +190,10 @@ impl Reviewer {
         monitor.record().others.expire(monitor.now(), |peer| {
             membership.is_excluded(peer) || dismissed.iter().any(|key| key.starts_with(&peer.to_string()))
         });
+        name_sleepers(node);
+        if let Some(wait) = self.archives.review(node).await {
+            self.review_within(wait);
+        }
         let check = self.local_findings(node).await;
         let facts = node.status().counted_facts(check, Instant::now() + POLL_INTERVAL).await;
         let connected = facts.status.machines.iter().filter(|machine| machine.connected && !machine.this);
@@ -252,8 +273,9 @@ impl Reviewer {
         if !differs(&record.own, &card) {
             return false;
         }
-        if card.problems == record.own.problems && !self.routine.try_take(Instant::now().into_std(), ROUTINE_SECONDS) {
-            self.review_within(Duration::from_secs(ROUTINE_SECONDS.into()));
+        let seconds = if card.archive().is_some() { ARCHIVE_SECONDS } else { ROUTINE_SECONDS };
+        if card.problems == record.own.problems && !self.routine.try_take(Instant::now().into_std(), seconds) {
+            self.review_within(Duration::from_secs(seconds.into()));
             return false;
         }
         record.own = card;
@@ -309,6 +331,13 @@ fn differs(old: &MachineCard, new: &MachineCard) -> bool {
     new.capacity = settle(old.capacity, new.capacity, new.capacity);
     new.disk.free_bytes = settle(old.disk.free_bytes, new.disk.free_bytes, new.disk.total_bytes);
     new.disk.total_bytes = settle(old.disk.total_bytes, new.disk.total_bytes, new.disk.total_bytes);
+    if let Some(before) = old.archive()
+        && let Some(archive) = new.dates.as_mut().and_then(|dates| dates.archive.as_mut())
+        && archive.catalogue.is_some()
+        && (archive.catalogue, archive.complete_at.is_some()) == (before.catalogue, before.complete_at.is_some())
+    {
+        archive.complete_at = before.complete_at;
+    }
     *old != new
 }
 

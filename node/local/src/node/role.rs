@@ -1,6 +1,6 @@
 //! Changes the role of a running node.
 
-use super::LocalNode;
+use super::{LocalNode, NodeError};
 use crate::{
     error::{Error, Result},
     messages::machines,
@@ -37,6 +37,9 @@ impl LocalNode {
     pub fn request_role(&self, role: MachineRole) -> Result<()> {
         if role == self.role() {
             return Ok(());
+        }
+        if self.services().archive.is_some() {
+            return Err(NodeError::LightArchive.into());
         }
         let has_capacity = self.services().store.usage().capacity_bytes > 0;
         let Some(file) = self.inner.role_file.as_ref().filter(|_| has_capacity) else {

@@ -12,6 +12,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use libp2p::identity::Keypair;
 use p2p_node_cluster::{
     copies::{
+        archive::ArchiveRecords,
         audit,
         audit::AuditService,
         baseline::Baselines,
@@ -27,7 +28,13 @@ use p2p_node_cluster::{
     names::{catalogue::Catalogue, catch_up, catch_up::CatchUpService, rollout::ManifestRollout, trash},
 };
 use p2p_node_content::{
-    export::ExportService, import::ImportService, ingest, ingest::IngestService, inspect::Inspect, pin::PinService,
+    archive::{ArchiveDeps, ArchiveService},
+    export::ExportService,
+    import::ImportService,
+    ingest,
+    ingest::IngestService,
+    inspect::Inspect,
+    pin::PinService,
     record::SCANS,
 };
 use p2p_node_folder::sync::{SyncDeps, SyncService};
@@ -127,6 +134,8 @@ pub struct Services {
     pub audit: AuditService,
     /// Repairs this node's assigned replicas.
     pub repair: RepairService,
+    /// Set on an archive.
+    pub archive: Option<ArchiveService>,
     /// Checks on request whether the neighbours hold their copies.
     pub copy_check: CopyCheck,
     /// Keeps complete local copies for the user.
@@ -198,7 +207,7 @@ impl Services {
             let opened = ReadCache::open(data_dir.join("cache"), cache_bytes, store.clone(), workers.group()).await;
             cache = Some(opened.map_err(StoreError::from)?);
         }
-        replicate.start_outbox(cache.clone(), is_private);
+        replicate.start_outbox(cache.clone(), is_private && !replication.is_archive);
         let fetch =
             FetchService::new(network.clone(), store.clone(), locate.clone(), transfer.clone(), workers.group())
                 .with_read_cache(cache);
@@ -227,7 +236,11 @@ impl Services {
             blocking: blocking.clone(),
         };
         let audit = AuditService::start(network.clone(), audit_deps, network_name, &workers.group()).await?;
+        let archive_records = replication
+            .is_archive
+            .then(|| ArchiveRecords::new(store.clone(), catalogue.clone(), references.clone(), trash_period));
         let repair_deps = RepairDeps {
+            archive: archive_records.clone(),
             store: store.clone(),
             references: references.clone(),
             locate: locate.clone(),
@@ -245,6 +258,19 @@ impl Services {
             locate.set_draining(true);
         }
         let repair = RepairService::start(repair_deps, replication, storing, seed ^ REPAIR_SEED_SALT, &workers.group());
+        let archive = archive_records.clone().map(|records| {
+            let deps = ArchiveDeps {
+                store: store.clone(),
+                records,
+                catalogue: catalogue.clone(),
+                locate: locate.clone(),
+                fetch: fetch.for_purpose(FetchPurpose::Background),
+                repair: repair.clone(),
+                blocking: blocking.clone(),
+                grace_period: replication.grace,
+            };
+            ArchiveService::start(deps, &workers.group())
+        });
         let scrub = ScrubService::start(
             store.clone(),
             repair.clone(),
@@ -266,7 +292,8 @@ impl Services {
             keyring.clone(),
             scratch.clone(),
             blocking.clone(),
-        );
+        )
+        .with_archive(archive_records.clone());
         let pin = PinService::new(store.clone(), repair.clone(), fetch.clone(), inspect.clone(), blocking.clone());
         let export = ExportService::new(
             inspect.clone(),
@@ -291,6 +318,7 @@ impl Services {
             export: export.clone(),
             pin: pin.clone(),
             references,
+            archive: archive_records,
             keyring,
             replicas,
             trash_period,
@@ -334,6 +362,7 @@ impl Services {
             audit,
             copy_check: CopyCheck::new(repair.clone(), top_tasks.clone()),
             repair,
+            archive,
             pin,
             scrub,
             inspect,

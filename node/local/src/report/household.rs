@@ -1,4 +1,4 @@
-//! The JSON about other machines' folders, alerts, drills and `what-if`.
+//! The JSON about other machines' folders, archives, alerts, drills and `what-if`.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,11 +32,29 @@ pub struct MachinePin {
     pub complete_as_of: String,
 }
 
+/// A machine that was started with `--archive`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ArchiveReport {
+    /// The machine's label, or else its peer id.
+    pub label: String,
+    /// The machine's peer id.
+    pub peer_id: String,
+    /// When it was last known to have every version of every file; `null` if it never was.
+    pub complete_as_of: Option<String>,
+    /// An estimate of what it lacks, before compression. It is 0 only if it has all that this machine knows of, and
+    /// 1 if the size is not known.
+    pub missing_bytes: u64,
+    /// The time that this will take at its present speed; `null` if unknown.
+    pub seconds_left: Option<u64>,
+    /// Whether it has stopped for lack of room.
+    pub lacks_room: bool,
+}
+
 /// Trouble that has lasted long enough to tell a person.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alert {
-    /// `away`, `copies`, `lost`, `disk`, `folder`, `pin`, `unsaved`, `dropped`, `rewritten`, `drill`, `setup` or
-    /// `test`. More may be added.
+    /// `away`, `copies`, `lost`, `disk`, `folder`, `pin`, `archive`, `unsaved`, `dropped`, `rewritten`, `drill`,
+    /// `setup` or `test`. More may be added.
     pub kind: String,
     /// The machine that has the trouble. For `copies`, `lost` and `dropped`, the one that sends the alert.
     pub label: String,
@@ -113,6 +131,9 @@ pub struct WhatIfReport {
     pub remaining: usize,
     /// The other machines that store copies and did not answer. Their copies are not counted.
     pub away: Vec<LabelledPeer>,
+    /// True if no single machine has everything, which `daemon --archive` changes. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub offers_archive: bool,
     /// All this in words: `safe` if nothing would be lost, `warning` if only history, and else `critical`.
     #[serde(default)]
     pub safety: Option<SafetyReport>,

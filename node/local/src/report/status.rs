@@ -6,8 +6,8 @@ use p2p_node_store::DiskStatus;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Alert, AlertReceiverLine, DrillReport, IdentityFault, MachineFolder, MachinePin, NoticeLine, SyncLine,
-    UnpublishedReport,
+    Alert, AlertReceiverLine, ArchiveReport, DrillReport, IdentityFault, MachineFolder, MachinePin, NoticeLine,
+    SyncLine, UnpublishedReport,
 };
 use crate::settings::MachineRole;
 
@@ -94,6 +94,12 @@ pub struct StatusReport {
     /// Bytes in a light machine's cache of what it has read. Omitted if it has no cache.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_bytes: Option<u64>,
+    /// The machines that hold everything, this one first.
+    #[serde(default)]
+    pub archives: Vec<ArchiveReport>,
+    /// True if no single machine has everything, which `daemon --archive` changes. Only with `--check`; omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub offers_archive: bool,
     /// The alerts that were raised and not cleared yet, about any machine. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alerts: Vec<Alert>,

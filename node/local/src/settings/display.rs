@@ -38,6 +38,7 @@ impl Settings {
             ("capacity", self.capacity_bytes.map(write_size)),
             ("repair-delay", text(write_duration(self.duty.repair_delay))),
             ("repair-rate", text(write_size(self.duty.repair_bytes_per_second))),
+            ("archive", self.archive.and_then(text)),
             ("upload-rate", text(write_size(self.upload_rate))),
             ("download-rate", text(write_size(self.download_rate))),
             ("on-alert", self.on_alert.as_ref().map_or_else(|| text("none"), text)),

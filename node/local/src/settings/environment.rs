@@ -56,6 +56,7 @@ pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Parti
         group: value(variable, "P2P_NODE_GROUP", |text| Ok(text.to_owned()))?,
         mount_check: value(variable, "P2P_NODE_MOUNT_CHECK", |text| Ok(text.into()))?,
         role: value(variable, "P2P_NODE_ROLE", str::parse)?,
+        archive: value(variable, "P2P_NODE_ARCHIVE", parse_bool)?,
         upload_rate: value(variable, "P2P_NODE_UPLOAD_RATE", parse_rate)?,
         download_rate: value(variable, "P2P_NODE_DOWNLOAD_RATE", parse_rate)?,
         on_alert: value(variable, "P2P_NODE_ON_ALERT", str::parse)?,

@@ -33,6 +33,7 @@ struct SettingsFile {
     #[serde(alias = "no_mdns")]
     no_mdns: Option<bool>,
     relay: Option<bool>,
+    archive: Option<bool>,
     replicas: Option<u8>,
     #[serde(alias = "keep_going")]
     keep_going: Option<bool>,
@@ -196,6 +197,7 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
         bootstrap: file.bootstrap.map(|list| addresses("bootstrap", list)).transpose()?,
         mdns: file.no_mdns.map(|off| !off),
         relay: file.relay,
+        archive: file.archive,
         replicas: file.replicas,
         keep_going: file.keep_going,
         append_only: file.append_only,

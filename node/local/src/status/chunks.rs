@@ -147,6 +147,9 @@ impl NodeStatus<'_> {
         let handed = if cancel {
             repair.set_draining(false).await?;
             DrainOutcome::default()
+        } else if self.services.archive.is_some() {
+            return Err(Error::refused("This machine is an archive, and has versions that no other machine takes")
+                .hint("`p2p-node ls --removed` lists them; to give them up, start the daemon with --archive=false"));
         } else {
             // No peers are known right after a start.
             self.services.locate.discovered().await;

@@ -31,6 +31,7 @@ impl NodeStatus<'_> {
             seconds: time.as_secs_f64(),
             remaining,
             away: with_labels(node, &forecast.silent),
+            offers_archive: self.facts(services.copy_check.findings().await).offers_archive(),
             safety: None,
         };
         Ok(WhatIfReport { safety: Some(report.judge()), ..report })

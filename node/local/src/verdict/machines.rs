@@ -14,6 +14,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     for machine in facts.status.machines.iter().filter(|machine| machine.state != MachineState::Excluded) {
         if !machine.connected && !machine.this {
             found.extend(silence(facts, machine));
+            found.extend(super::archives::behind(facts, machine));
         }
         if !machine.this {
             let reported = facts.reported.get(&machine.peer_id).into_iter().flatten();

@@ -227,12 +227,11 @@ impl FaultList<'_> {
             };
             if notice.kind == "dropped" {
                 // Every machine notices the same drop, which is one alert until each has dismissed it.
-                self.found.push(report(level, &notice.message).advise(advice).alarm(
-                    None,
-                    "dropped",
-                    &notice.name,
-                    Brief,
-                ));
+                let mut dropped = report(level, &notice.message).advise(advice);
+                if let Some(archive) = self.status.archives.first() {
+                    dropped = dropped.note(format!("On the archive {} they stay longer.", archive.label));
+                }
+                self.found.push(dropped.alarm(None, "dropped", &notice.name, Brief));
                 continue;
             }
             if notice.kind == "rewritten" {

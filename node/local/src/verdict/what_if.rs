@@ -25,6 +25,10 @@ impl WhatIfReport {
             let name = peer.label.as_ref().unwrap_or(&peer.peer_id);
             verdict.notes.push(format!("{name} is away, so its copies were not counted."));
         }
+        if self.offers_archive {
+            let offer = "No single machine has everything. For one that does, start its daemon with --archive.";
+            verdict.notes.push(offer.to_owned());
+        }
         verdict
     }
 

@@ -277,8 +277,10 @@ pub(super) async fn prove(
         let rest = &hashes[proved.len()..];
         let proofs = request_proofs(shared, &mut session, challenge, rest).await?;
         for (hash, proof) in rest.iter().zip(proofs) {
-            let own = shared.local_proof(challenge, hash).await?.ok_or(NOT_READY)?;
-            proved.push(proof == Some(own));
+            proved.push(match proof {
+                Some(proof) => proof == shared.local_proof(challenge, hash).await?.ok_or(NOT_READY)?,
+                None => false,
+            });
         }
     }
     session.close().await;

@@ -15,7 +15,8 @@ use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{boxed, progress::JobProgress};
 use p2p_protocol::{
     Key, Multihash, PeerId,
-    replication::{EXTRA, KeyRange, ReferenceRow, ScannedRow},
+    placement::STAND_INS,
+    replication::{KeyRange, ReferenceRow, ScannedRow},
 };
 use tokio::{sync::watch, time::sleep};
 
@@ -174,7 +175,7 @@ impl RepairService {
             let k = usize::from(row.copies());
             // The next nearest peer replaces a full peer.
             let (mut asked, mut with_space) = (Vec::new(), 0);
-            for peer in self.deps.locate.ranked_cached(key, k + EXTRA) {
+            for peer in self.deps.locate.ranked_cached(key, k + STAND_INS) {
                 if with_space == k {
                     break;
                 }

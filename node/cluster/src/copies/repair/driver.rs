@@ -1,7 +1,7 @@
 //! Drives the repair loop: feeds it peer changes and runs its scans, requests, fetches and deletions.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -21,6 +21,7 @@ use p2p_node_util::{
 };
 use p2p_protocol::{
     ChunkRef, Key, PeerId,
+    placement::STAND_INS,
     replication::{
         CopyCounts, KeyRange, PeerFlags, PullOutcome, ReferenceRow, RepairConfig, RepairInput, RepairLoop,
         RepairOutput, UploaderId, peer_rank::PeerRank,
@@ -34,7 +35,7 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
-use super::{RepairDeps, RepairHealth, arrivals::PeerArrivals, query::RepairQuery};
+use super::{PeerAcquaintance, RepairDeps, RepairHealth, arrivals::PeerArrivals, query::RepairQuery};
 use crate::{copies::audit::ViewSnapshot, names::catch_up::CompletedCatchUp};
 
 /// Interval at which the local clock is saved.
@@ -48,6 +49,15 @@ const MAX_SOURCES: usize = 3;
 /// Damaged chunks handled per poll. The next full scan finds the rest missing.
 const MAX_DAMAGED: usize = 4096;
 
+/// The channels of one run of the repair loop.
+pub(super) struct RepairChannels {
+    pub(super) inputs: mpsc::Sender<RepairInput>,
+    pub(super) incoming: mpsc::Receiver<RepairInput>,
+    /// Tells the indexer this node's rank.
+    pub(super) rank: watch::Sender<Option<PeerRank>>,
+    pub(super) acquaintances: watch::Receiver<PeerAcquaintance>,
+}
+
 /// Executes the repair loop's outputs and queues its inputs.
 pub(super) struct RepairDriver<'a> {
     deps: RepairDeps,
@@ -60,6 +70,10 @@ pub(super) struct RepairDriver<'a> {
     rank: watch::Sender<Option<PeerRank>>,
     /// Storing peers as last reported to the repair loop: whether connected, and their flags.
     peers: BTreeMap<PeerId, (bool, PeerFlags)>,
+    acquaintances: watch::Receiver<PeerAcquaintance>,
+    /// The peers that were last reported as laptops.
+    sleepers: BTreeSet<PeerId>,
+    began: Instant,
     pending: VecDeque<RepairInput>,
     /// Operations in flight, bounded by the state machine.
     running: FuturesUnordered<BoxFuture<'static, Option<RepairInput>>>,
@@ -93,14 +107,14 @@ impl<'a> RepairDriver<'a> {
     pub(super) fn new(
         deps: RepairDeps,
         settings: RepairConfig,
-        (inputs, incoming): (mpsc::Sender<RepairInput>, mpsc::Receiver<RepairInput>),
-        rank: watch::Sender<Option<PeerRank>>,
+        RepairChannels { inputs, incoming, rank, mut acquaintances }: RepairChannels,
         health: Arc<Mutex<RepairHealth>>,
         queries: &'a mut mpsc::Receiver<RepairQuery>,
         work: &'a WorkerHandle,
     ) -> Self {
         let (catch_ups, mut topology) = (deps.catch_up.subscribe(), deps.locate.changes());
         topology.mark_changed();
+        acquaintances.mark_changed();
         let (mut clock_timer, mut poll_timer) = (interval(CLOCK_INTERVAL), interval(POLL_INTERVAL));
         clock_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -116,6 +130,9 @@ impl<'a> RepairDriver<'a> {
             topology,
             rank,
             peers: BTreeMap::new(),
+            acquaintances,
+            sleepers: BTreeSet::new(),
+            began: now(),
             pending: VecDeque::new(),
             running: FuturesUnordered::new(),
             reserved: Arc::default(),
@@ -169,6 +186,15 @@ impl<'a> RepairDriver<'a> {
             }
         }
         self.peers = present;
+    }
+
+    fn update_acquaintances(&mut self) {
+        let PeerAcquaintance { met, sleepers } = self.acquaintances.borrow_and_update().clone();
+        let running = now().saturating_duration_since(self.began);
+        self.pending.extend(met.into_iter().map(|(peer, ago)| RepairInput::Met(peer, ago + running)));
+        let before = std::mem::replace(&mut self.sleepers, sleepers.keys().copied().collect());
+        self.pending.extend(before.difference(&self.sleepers).map(|peer| RepairInput::Sleeps(*peer, None)));
+        self.pending.extend(sleepers.into_iter().map(|(peer, away)| RepairInput::Sleeps(peer, Some(away))));
     }
 
     fn poll_store(&mut self) {
@@ -239,6 +265,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                     changed.ok()?;
                     self.update_peers();
                 }
+                Ok(()) = self.acquaintances.changed() => self.update_acquaintances(),
                 compared = self.catch_ups.recv() => match compared {
                     Ok(CompletedCatchUp { peer, started }) => return Some(RepairInput::CaughtUp(peer, started)),
                     // A missed catch-up is repeated if garbage collection needs it.
@@ -248,12 +275,13 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                 Some(input) = self.incoming.recv() => return Some(input),
                 // Answers would be wrong before the peers are known.
                 Some(query) = self.queries.recv(), if self.discovering.is_none() => {
-                    self.pending_queries.push(query);
                     // Any input will do: queries are answered after it is handled.
-                    return Some(space_input(&self.deps));
+                    let input = query.input().unwrap_or_else(|| space_input(&self.deps));
+                    self.pending_queries.push(query);
+                    return Some(input);
                 }
                 Some(done) = self.running.next() => {
-                    if let Some(RepairInput::Pulled(_, PullOutcome::NoSpace)) = done {
+                    if let Some(RepairInput::Pulled(_, PullOutcome::Stored | PullOutcome::NoSpace)) = done {
                         self.pending.push_back(space_input(&self.deps));
                     }
                     self.pending.extend(done);
@@ -276,12 +304,11 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
 
     fn on_idle(&mut self, machine: &RepairLoop) {
         if self.discovering.is_none() {
-            let (rank, storing) = (machine.view().rank(), machine.view().is_storing());
+            let rank = machine.indexed_rank();
             self.rank.send_if_modified(|known| {
-                let changed = if storing { known.as_ref() != Some(rank) } else { known.is_none() };
+                let changed = known.as_ref() != Some(rank);
                 if changed {
-                    // A node that stores nothing for its peers need not read their manifests.
-                    *known = Some(if storing { rank.clone() } else { rank.excluded() });
+                    *known = Some(rank.clone());
                 }
                 changed
             });
@@ -384,6 +411,21 @@ impl Drop for PullReservation {
     }
 }
 
+/// Returns the peers to ask for a chunk in turn. If all its `holders` are far, a near peer may have fetched it from
+/// them meanwhile, and then it need not cross that link again.
+fn sources(deps: &RepairDeps, key: &Key, mut holders: Vec<PeerId>) -> Vec<PeerId> {
+    let is_far = |peer: &PeerId| deps.transfer.is_far(*peer);
+    holders.sort_by_cached_key(is_far);
+    holders.truncate(MAX_SOURCES);
+    if !holders.first().is_some_and(is_far) {
+        return holders;
+    }
+    let mut near = deps.locate.ranked_cached(key, STAND_INS);
+    near.retain(|peer| *peer != deps.locate.local() && !is_far(peer));
+    near.truncate(MAX_SOURCES);
+    [near, holders].concat()
+}
+
 /// Fetches and stores a chunk, trying the holders in `from` before any other peer.
 async fn pull(
     deps: RepairDeps,
@@ -393,8 +435,12 @@ async fn pull(
     repaired: Arc<AtomicU64>,
 ) -> Option<RepairInput> {
     let (key, began) = (entry.key(), now());
+    // An add may have brought it since it was queued.
+    if deps.references.holds(&entry).unwrap_or(false) {
+        return Some(RepairInput::Pulled(key, PullOutcome::Stored));
+    }
     let mut found = None;
-    for peer in from.into_iter().take(MAX_SOURCES) {
+    for peer in sources(&deps, &key, from) {
         if let Ok(Some(chunk)) = deps.transfer.fetch(peer, entry.cid).await {
             found = Some(chunk);
             break;
@@ -426,7 +472,7 @@ async fn pull(
     Some(RepairInput::Pulled(key, outcome))
 }
 
-/// Evicts cached copies that all k holders have proved, unless the view has changed or they are no longer merely
+/// Evicts copies that k nearer peers have proved, unless the view has changed or they are no longer merely
 /// cached.
 async fn evict(deps: RepairDeps, entries: Vec<ChunkRef>, proved: Option<Arc<ViewSnapshot>>) -> Option<RepairInput> {
     // The outbox has its own rule, which also knows the writes that wait (`replicate/outbox.rs`).

@@ -56,7 +56,14 @@ impl<'a> HistoryJob<'a> {
     /// full.
     pub(super) async fn update(&mut self, rebuild: bool) -> Result<bool, StoreError> {
         let (id, catalogue, source) = (self.source.publication, self.deps.catalogue.clone(), self.source.clone());
-        let read = move |table: &ReferenceTable| Ok((table.indexed_history(id)?, live_versions(&catalogue, &source)));
+        let archive = self.deps.archive.clone().filter(|_| source.copies == PIN);
+        let read = move |table: &ReferenceTable| {
+            let versions = match archive.zip(source.entry) {
+                Some((archive, entry)) => Some(archive.history(&entry)?),
+                None => live_versions(&catalogue, &source),
+            };
+            Ok((table.indexed_history(id)?, versions))
+        };
         let (indexed, Some(live)) = self.with_table(read).await? else { return Ok(false) };
         let (saved_epoch, indexed) = indexed.filter(|_| !rebuild).unzip();
         let mut update = HistoryUpdate::new(indexed, live);

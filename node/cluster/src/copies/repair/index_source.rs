@@ -19,7 +19,7 @@ pub(super) fn reference_id(publication: &Publication) -> u64 {
 }
 
 /// Returns the first eight bytes of the BLAKE3 hash. No key is needed: the id protects no secret, and rows are local.
-pub(super) fn short_hash(bytes: &[u8]) -> u64 {
+pub(crate) fn short_hash(bytes: &[u8]) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = Multihash::of(HashCode::Blake3, bytes).digest;
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::{
-    FutureExt as _, StreamExt as _,
+    FutureExt as _, StreamExt as _, TryStreamExt as _,
     future::BoxFuture,
     stream::{self, BoxStream, FuturesUnordered},
 };
@@ -36,6 +36,7 @@ use super::{
     RepairDeps,
     arrivals::PeerArrivals,
     diff_cache::DiffCache,
+    held_pins::{HeldPins, ReplayPage},
     index_job::{IndexMode, IndexerJob, InlineJob, TouchedKeys},
     index_progress::SharedIndexProgress,
     index_source::{index_sources, is_still_live, recounted_id, reference_id},
@@ -86,10 +87,11 @@ pub(super) struct IndexerDriver {
     inputs: VecDeque<IndexerInput>,
     arrivals: PeerArrivals,
     pins: PinTracker,
+    held: HeldPins,
     /// Publications that are re-indexed only to verify their rows.
     verifying: BTreeSet<u64>,
     /// Pages of live publications, while a replay is running.
-    replay: Option<BoxStream<'static, Result<Vec<Publication>, StoreError>>>,
+    replay: Option<BoxStream<'static, Result<ReplayPage, StoreError>>>,
     replay_start: Instant,
     /// Whether the first replay has finished. Nothing is decided before that.
     replayed: bool,
@@ -149,6 +151,7 @@ impl IndexerDriver {
         let sweep_due = Arc::<Notify>::default();
         let sweeper = run_sweeps(deps.clone(), repair_tx.clone(), sweep_due.clone()).boxed();
         let mut driver = Self {
+            held: HeldPins::new(deps.archive.clone()),
             deps,
             repair_tx,
             receivers,
@@ -205,6 +208,10 @@ impl IndexerDriver {
                     self.inputs.push_back(IndexerInput::Gone { publication: id, source: None });
                     self.on_ceased(id);
                 }
+                pins::PinChange::Expired(id) => {
+                    self.inputs.push_back(IndexerInput::Gone { publication: id, source: None });
+                    self.on_ceased(id);
+                }
                 pins::PinChange::NameRemoved(target) => {
                     let store = self.deps.store.clone();
                     let ending = async move {
@@ -220,6 +227,17 @@ impl IndexerDriver {
         }
     }
 
+    /// Reports the changes of an archive's pins. After a failure a replay finds them.
+    fn apply_held(&mut self, changes: Result<Vec<pins::PinChange>, StoreError>) {
+        match changes {
+            Ok(changes) => self.apply_pin_changes(changes),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the list of what this archive holds; trying again");
+                self.request_replay();
+            }
+        }
+    }
+
     /// Re-indexes the publications of a root that is no longer pinned. Outside the assigned ranges, only chunks stored
     /// at indexing time get a reference, so a chunk fetched for the pin would be deleted, though it may be the last
     /// copy.
@@ -230,9 +248,13 @@ impl IndexerDriver {
     }
 
     /// Handles a page of the replay. After the last page, indexed publications that were not replayed count as gone.
-    fn on_replay_page(&mut self, page: Option<Result<Vec<Publication>, StoreError>>) {
+    fn on_replay_page(&mut self, page: Option<Result<ReplayPage, StoreError>>) {
         match page {
-            Some(Ok(page)) => {
+            Some(Ok(ReplayPage::Held(entries))) => {
+                let changes = self.held.refresh(entries);
+                self.apply_held(changes);
+            }
+            Some(Ok(ReplayPage::Live(page))) => {
                 // The indexer ignores publications that are already indexed.
                 page.iter().for_each(|publication| self.on_live(publication));
             }
@@ -240,7 +262,7 @@ impl IndexerDriver {
                 tracing::warn!(%error, "cannot read the catalogue; trying again");
                 self.replay = None;
                 self.start_replay();
-                let later = stream::once(sleep(RETRY_DELAY)).map(|()| Ok(Vec::new()));
+                let later = stream::once(sleep(RETRY_DELAY)).map(|()| Ok(ReplayPage::Live(Vec::new())));
                 self.replay = self.replay.take().map(|pages| later.chain(pages).boxed());
             }
             None if self.replay_again => self.start_replay(),
@@ -342,9 +364,10 @@ impl IndexerDriver {
         };
         self.replay_again = false;
         self.inputs.push_back(IndexerInput::ReplayStart);
-        let pages = self.deps.catalogue.signed_live_pages();
+        // A version that is dropped between the two is held by the event of its drop.
+        let pages = self.held.pages().chain(self.deps.catalogue.signed_live_pages().map_ok(ReplayPage::Live));
         self.replay_start = now() + pause;
-        self.replay = Some(stream::once(sleep(pause)).map(|()| Ok(Vec::new())).chain(pages).boxed());
+        self.replay = Some(stream::once(sleep(pause)).map(|()| Ok(ReplayPage::Live(Vec::new()))).chain(pages).boxed());
     }
 
     fn on_live(&mut self, publication: &Publication) {
@@ -385,6 +408,8 @@ impl IndexerDriver {
                 publication
             }
             LiveChange::Dropped(publication) => {
+                let changes = self.held.on_dropped(&publication);
+                self.apply_held(changes);
                 for source in index_sources(&self.deps.catalogue, &publication) {
                     if is_still_live(&self.deps.catalogue, &publication, &source) {
                         self.queue_live(source);
@@ -503,6 +528,10 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                     if let Err(error) = self.reload_pins() {
                         tracing::warn!(%error, "cannot read the pins");
                     }
+                }
+                entries = self.held.next_thinned(), if replayed => {
+                    let changes = self.held.refresh(entries);
+                    self.apply_held(changes);
                 }
                 Ok(()) = self.receivers.copy_rules.changed() => self.request_replay(),
                 Some(check) = self.receivers.checks.recv(), if replayed => {

@@ -224,6 +224,8 @@ pub(super) enum PinChange {
     Live(IndexerSource),
     /// Id and root of content that is no longer pinned. Publications of the root may still reference its chunks.
     Gone(u64, Cid),
+    /// Id of versions that an archive holds no longer.
+    Expired(u64),
     /// Root of content that a pin has left for a newer version, under the same id.
     Superseded(Cid),
     /// The name was removed, so the pin's record must be deleted.

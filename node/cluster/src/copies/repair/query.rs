@@ -10,8 +10,8 @@ use std::{
 use p2p_node_store::StoreError;
 use p2p_node_util::{boxed, runner::now};
 use p2p_protocol::{
-    Key, Multihash, PeerId,
-    replication::{LocalTime, ReferenceRow, RepairLoop, SCAN_ROWS, repair_loop::ChunkRole},
+    ChunkRef, Key, Multihash, PeerId,
+    replication::{LocalTime, ReferenceRow, RepairInput, RepairLoop, SCAN_ROWS, repair_loop::ChunkRole},
 };
 use tokio::{sync::oneshot, time::timeout};
 
@@ -90,15 +90,28 @@ pub(super) enum RepairQuery {
     Overview(oneshot::Sender<RepairOverview>),
     /// Asks for the role of each row, in order.
     Roles(Vec<ReferenceRow>, oneshot::Sender<Vec<ChunkRole>>),
+    /// Has missing chunks, which want so many copies, fetched first. Asks whether any of them is under way.
+    Hurry(u8, Vec<ChunkRef>, oneshot::Sender<bool>),
 }
 
 impl RepairQuery {
+    /// Returns the input that must precede the reply.
+    pub(super) fn input(&self) -> Option<RepairInput> {
+        match self {
+            Self::Hurry(copies, chunks, _) => Some(RepairInput::Hurry(*copies, chunks.clone())),
+            _ => None,
+        }
+    }
+
     /// Sends the reply, ignoring a closed channel.
     pub(super) fn answer(self, repair_loop: &RepairLoop) {
         let now = now();
         match self {
             Self::GcBarrier(answer) => drop(answer.send(repair_loop.freeable_before(now))),
             Self::Overview(answer) => drop(answer.send(RepairOverview::of(repair_loop, now))),
+            Self::Hurry(_, chunks, answer) => {
+                let _asker_has_gone = answer.send(chunks.iter().any(|chunk| repair_loop.is_fetching(&chunk.key())));
+            }
             Self::Roles(rows, answer) => {
                 let role = |row: &ReferenceRow| repair_loop.role(now, &row.entry.key(), row);
                 drop(answer.send(rows.iter().map(role).collect()));
@@ -124,6 +137,24 @@ impl RepairService {
             _ => (CopyKind::Pending, 0),
         };
         Ok(rows.into_iter().map(kind).collect())
+    }
+
+    /// Has the repair loop fetch missing `chunks` before all others. Returns `false` if none of them can be had now.
+    ///
+    /// # Errors
+    /// Fails if the table is being rebuilt.
+    #[boxed]
+    pub async fn hurry(&self, copies: u8, chunks: Vec<ChunkRef>) -> Result<bool, RepairError> {
+        self.query(|answer| RepairQuery::Hurry(copies, chunks, answer)).await
+    }
+
+    /// Returns whether every known version has been indexed, and no chunk is known to be missing. A full store does not
+    /// look for missing ones.
+    #[boxed]
+    pub async fn is_settled(&self) -> bool {
+        let is_saved = !self.deps.catalogue.has_unsaved();
+        let is_idle = |of: RepairOverview| !of.indexing && !of.lacks_manifest && (of.missing == 0 || of.is_full);
+        is_saved && self.overview().await.is_ok_and(is_idle)
     }
 
     /// Returns the repair loop's current state, once the first discovery round is over.

@@ -49,6 +49,8 @@ pub struct TableDrift {
 pub struct MissingReplicas {
     /// Number of missing chunks.
     pub count: u64,
+    /// Their bytes before compression.
+    pub bytes: u64,
     /// Hashes of at most `MAX_REPORTED` of the missing chunks.
     pub sample: Vec<Multihash>,
 }
@@ -100,13 +102,14 @@ impl RepairService {
             let page = self.deps.rows(range).await?;
             let missing = page.rows.into_iter().filter(|scanned| scanned.row.is_referenced() && !scanned.held);
             let missing: Vec<ReferenceRow> = missing.map(|scanned| scanned.row).collect();
-            let hashes: Vec<Multihash> = missing.iter().map(|row| row.entry.cid.hash).collect();
+            let entries: Vec<_> = missing.iter().map(|row| row.entry).collect();
             let roles = self.roles(missing).await?;
             let found: Vec<_> =
-                hashes.into_iter().zip(roles).filter(|(_, role)| *role == ChunkRole::Assigned).collect();
+                entries.into_iter().zip(roles).filter(|(_, role)| *role == ChunkRole::Assigned).collect();
             lacking.count += found.len() as u64;
+            lacking.bytes += found.iter().map(|(entry, _)| u64::from(entry.length)).sum::<u64>();
             let space = MAX_REPORTED - lacking.sample.len();
-            lacking.sample.extend(found.into_iter().map(|(hash, _)| hash).take(space));
+            lacking.sample.extend(found.into_iter().map(|(entry, _)| entry.cid.hash).take(space));
             next = page.rest;
         }
         Ok(lacking)

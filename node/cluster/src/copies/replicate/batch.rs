@@ -7,10 +7,11 @@ use std::{
     sync::atomic::Ordering,
 };
 
-use futures::future::join_all;
-use p2p_protocol::{Chunk, PeerId, wire::transfer::MAX_PUTS};
+use futures::{StreamExt as _, future::OptionFuture, stream::FuturesUnordered};
+use p2p_protocol::{Chunk, PeerId, replicate::QUICK_COPIES, wire::transfer::MAX_PUTS};
+use tokio::time::{Instant, sleep_until};
 
-use super::{HEDGE_DELAY, InFlightCopy, job::ReplicationJobState};
+use super::{HEDGE_DELAY, InFlightCopy, job::ReplicationJobState, slow::patience_ends};
 use crate::copies::transfer::is_offered_first;
 
 /// Plain bytes of a batch, which holds up a slow link no longer than a large chunk does.
@@ -67,17 +68,14 @@ impl ReplicationJobState {
                 }
             }
         }
-        let stored = join_all(shares.iter().map(|(peer, share)| self.send_share(*peer, share, &batch))).await;
-        for position in stored.iter().flatten() {
-            copies[*position] += 1;
-        }
+        let stored = self.send_shares(&shares, &batch, &mut copies).await;
         let mut short = Vec::new();
         for (position, outgoing) in batch.into_iter().enumerate() {
             if copies[position] == wanted[position] {
                 self.progress().tally.record_chunk(copies[position] as u8);
                 continue;
             }
-            let holders = shares.keys().zip(&stored).filter(|(_, stored)| stored.contains(&position));
+            let holders = stored.iter().filter(|(_, stored)| stored.contains(&position));
             // A silent peer may yet store it.
             short.push(OutgoingChunk {
                 holders: holders.map(|(peer, _)| *peer).collect(),
@@ -86,6 +84,42 @@ impl ReplicationJobState {
             });
         }
         short
+    }
+
+    /// Sends each peer its share, and counts the `copies` by position. Returns the positions that each has acknowledged.
+    async fn send_shares(
+        &self,
+        shares: &BTreeMap<PeerId, Vec<usize>>,
+        batch: &[OutgoingChunk],
+        copies: &mut [usize],
+    ) -> BTreeMap<PeerId, Vec<usize>> {
+        let mut sending = FuturesUnordered::new();
+        for (&peer, share) in shares {
+            let bytes = share.iter().map(|at| batch[*at].chunk.payload().len()).sum();
+            let upload = self.unless_slow(peer, bytes, self.send_share(peer, share, batch));
+            sending.push(async move { (peer, upload.await.unwrap_or_default()) });
+        }
+        let mut stored = BTreeMap::new();
+        let began = Instant::now();
+        let mut patience = None;
+        while !sending.is_empty() {
+            if self.leaves_slow() && patience.is_none() && copies.iter().any(|count| *count >= QUICK_COPIES.into()) {
+                patience = Some(patience_ends(began));
+            }
+            tokio::select! {
+                biased;
+                Some((peer, positions)) = sending.next() => {
+                    positions.iter().for_each(|position| copies[*position] += 1);
+                    stored.insert(peer, positions);
+                }
+                Some(()) = OptionFuture::from(patience.map(sleep_until)) => {
+                    let late = shares.keys().filter(|peer| !stored.contains_key(*peer));
+                    late.for_each(|peer| self.shared.slow.insert(*peer));
+                    patience = None;
+                }
+            }
+        }
+        stored
     }
 
     /// Sends the chunks at the positions `share` to a peer, and returns the positions that it has acknowledged.

@@ -8,24 +8,21 @@
 //! Chains help only if the uplink is the bottleneck. A peer measured faster than [`FAST_LINK_RATE`] always receives
 //! chunks directly.
 
-use std::{cmp::Reverse, time::Duration};
+use std::cmp::Reverse;
 
 use p2p_protocol::PeerId;
 use tokio::sync::oneshot;
 
-use crate::copies::transfer::LinkStats;
+use crate::copies::transfer::{FAR_RTT, LinkStats};
 
 /// Bytes per second above which the endpoints, not the link, limit a copy. A wired LAN with a slow processor reaches
 /// this with three copies.
 const FAST_LINK_RATE: u64 = 40_000_000;
-/// Round-trip time from which an unmeasured link is assumed to be slow. A LAN stays below it, even if new connections
-/// briefly delay their first packets.
-const SLOW_LINK_RTT: Duration = Duration::from_millis(10);
 
 /// Returns whether the link to a peer is the bottleneck of an add.
 fn is_slow(path: &LinkStats) -> bool {
     path.throughput.map_or_else(
-        || path.latency.is_some_and(|latency| latency >= SLOW_LINK_RTT),
+        || path.latency.is_some_and(|latency| latency >= FAR_RTT),
         |throughput| throughput < FAST_LINK_RATE,
     )
 }
@@ -99,9 +96,9 @@ mod tests {
 
     #[test]
     fn only_slow_links_are_chained_with_slowest_and_relayed_last() {
-        let far = LinkStats { latency: Some(SLOW_LINK_RTT), ..LinkStats::default() };
+        let far = LinkStats { latency: Some(FAR_RTT), ..LinkStats::default() };
         let relayed = LinkStats { relayed: true, throughput: Some(2_000_000), ..far };
-        let near = LinkStats { latency: Some(SLOW_LINK_RTT / 2), ..LinkStats::default() };
+        let near = LinkStats { latency: Some(FAR_RTT / 2), ..LinkStats::default() };
         let fast = LinkStats { throughput: Some(FAST_LINK_RATE), ..far };
         let paths = [relayed, near, SLOW, LinkStats { throughput: Some(2_000_000), ..SLOW }, fast];
         let all = (0..5).map(peer).collect();

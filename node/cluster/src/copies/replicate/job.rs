@@ -16,7 +16,7 @@ use std::{
 use futures::{
     StreamExt as _, TryStreamExt as _,
     future::{join_all, ready},
-    stream::{self, FuturesUnordered},
+    stream,
 };
 use p2p_node_store::{PutOutcome, PutTarget, StoreError};
 use p2p_node_util::boxed;
@@ -33,12 +33,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    HEDGE_DELAY, ReplicateInner, ReplicationOptions, ReplicationReport,
+    ReplicateInner, ReplicationOptions, ReplicationReport,
     batch::{OutgoingChunk, into_batches},
     give_up::ReceivedPromises,
     pace::UploadPace,
     renew::{CONCURRENT_RESENDS, Renewer, ResendCounts},
     renewal_queue::RenewalQueue,
+    slow::PeerWindows,
 };
 use crate::copies::transfer::{TransferError, UNIT_BYTES, is_offered_first};
 
@@ -93,6 +94,7 @@ pub(super) struct ReplicationJobState {
     pub(super) resends: watch::Sender<ResendCounts>,
     /// Limits concurrent resends.
     pub(super) resend_permits: Semaphore,
+    pub(super) windows: PeerWindows,
     units: Arc<Semaphore>,
     /// Number of chunks that do not yet have the awaited copies.
     pending: watch::Sender<u64>,
@@ -311,74 +313,6 @@ impl ReplicationJobState {
             source: Arc::new(source),
         })
     }
-
-    /// Sends a chunk to the peers of `plan`, skipping those in `have`. If it `may_exist` there, it is offered
-    /// first, however small it is. Calls `on_step` after each step.
-    pub(super) async fn distribute(
-        &self,
-        plan: &mut ReplicaPlan,
-        chunk: &Chunk,
-        have: &BTreeSet<PeerId>,
-        may_exist: bool,
-        mut on_step: impl FnMut(&ReplicaPlan),
-    ) {
-        let (shared, local) = (&self.shared, self.shared.locate.local());
-        let (mut uploads, mut idle_timers) = (FuturesUnordered::new(), FuturesUnordered::new());
-        loop {
-            let mut asked = Vec::new();
-            while let Some(peer) = plan.poll_request() {
-                if peer == local || have.contains(&peer) {
-                    plan.on_stored(&peer);
-                } else {
-                    asked.push(peer);
-                }
-            }
-            for (peer, position) in shared.build_chain(asked) {
-                let (chunk, (timeout_tx, timeout_rx)) = (chunk.clone(), watch::channel(Some(HEDGE_DELAY)));
-                uploads.push(async move {
-                    let entry = chunk.to_ref();
-                    let answer = shared.store_on_peer(peer, (chunk, may_exist), position, timeout_tx).await;
-                    if answer.is_ok() {
-                        self.note_promise(peer, entry).await;
-                    }
-                    (peer, answer)
-                });
-                idle_timers.push(async move {
-                    shared.wait_until_idle(peer, Duration::MAX, timeout_rx).await;
-                    peer
-                });
-            }
-            on_step(plan);
-            if plan.is_finished() {
-                break;
-            }
-            let (peer, answer) = tokio::select! {
-                biased;
-                Some(answered) = uploads.next() => answered,
-                Some(peer) = idle_timers.next() => {
-                    plan.on_overdue(&peer);
-                    continue;
-                }
-                else => break,
-            };
-            match answer {
-                Ok(()) => {
-                    plan.on_stored(&peer);
-                    self.copies.fetch_add(1, Ordering::Relaxed);
-                }
-                Err(error) => {
-                    plan.on_refused(&peer);
-                    self.progress().tally.record_failure(peer, error.to_string());
-                }
-            }
-        }
-        // Other peers answered meanwhile, so the fault is not in this node's connection.
-        for peer in plan.overdue_peers() {
-            let error = TransferError::Timeout { peer: *peer };
-            shared.start_backoff(*peer, &error);
-            self.progress().tally.record_failure(*peer, error.to_string());
-        }
-    }
 }
 
 impl ReplicationJob {
@@ -399,6 +333,7 @@ impl ReplicationJob {
             renewer: tokio::sync::Mutex::default(),
             resends: watch::Sender::new(ResendCounts::default()),
             resend_permits: Semaphore::new(CONCURRENT_RESENDS),
+            windows: PeerWindows::default(),
             units: Arc::new(Semaphore::new(JOB_UNITS)),
             pending: watch::Sender::new(0),
             copies: AtomicU64::new(0),

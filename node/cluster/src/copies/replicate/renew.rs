@@ -291,8 +291,8 @@ impl ReplicationJobState {
                 self.pass_over_self(&mut peers);
             }
             peers.retain(|peer| !late.contains(peer));
-            for peer in peers.iter().take(wanted).filter(|peer| **peer != shared.locate.local()) {
-                by_peer.entry(*peer).or_default().push(*hash);
+            for peer in self.awaited(&peers).into_iter().filter(|peer| *peer != shared.locate.local()) {
+                by_peer.entry(peer).or_default().push(*hash);
             }
             ranked.push((peers, known));
         }
@@ -307,8 +307,8 @@ impl ReplicationJobState {
             let has = |peer: &PeerId| renewed.get(peer).is_some_and(|which| which.contains(&entry.cid.hash));
             let have: BTreeSet<PeerId> = peers.iter().copied().filter(has).collect();
             peers.retain(|peer| !late.contains(peer));
-            let closest = peers.iter().take(wanted);
-            let count = closest.clone().filter(|peer| if **peer == local { here } else { have.contains(peer) }).count();
+            let closest = self.awaited(&peers);
+            let count = closest.iter().filter(|peer| if **peer == local { here } else { have.contains(peer) }).count();
             // The count is at most `wanted`, which is a u8.
             let copies = u8::try_from(count).unwrap_or(u8::MAX);
             if count < closest.len() || !here && (self.local_copies == LocalCopies::All && !is_full || peers.is_empty())
@@ -322,6 +322,13 @@ impl ReplicationJobState {
             None
         });
         Ok(short.collect())
+    }
+
+    /// Returns those of the `ranked` peers whose copies the job waits for.
+    fn awaited(&self, ranked: &[PeerId]) -> Vec<PeerId> {
+        let mut plan = ReplicaPlan::new(self.options.wanted, ranked.to_vec());
+        ranked.iter().filter(|peer| self.avoids(peer)).for_each(|peer| plan.put_last(peer));
+        std::iter::from_fn(|| plan.poll_request()).collect()
     }
 
     /// Lists the acknowledgements that a renewal of `entries` has got `here` and from the peers.

@@ -17,7 +17,8 @@ use super::*;
 use crate::fixture::{AMPLE_CAPACITY, ServeChunks as _, eventually, peer};
 
 const GRACE: Duration = Duration::from_secs(3600);
-pub(super) const THREE: ReplicationOptions = ReplicationOptions { wanted: 3, wait: None, local: false };
+pub(super) const THREE: ReplicationOptions =
+    ReplicationOptions { wanted: 3, wait: None, local: false, leaves_slow: false };
 
 /// The services of one test node.
 pub(super) struct ReplicateFixture {

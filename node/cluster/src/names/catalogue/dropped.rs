@@ -4,7 +4,7 @@
 //! and the new floors arrive in any order. Every node therefore remembers for a while what other publishers dropped.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeSet, HashMap, VecDeque},
     ops::Range,
     sync::Mutex,
     time::Duration,
@@ -103,6 +103,26 @@ impl Catalogue {
         kept
     }
 
+    /// Returns the entries of all machines that have had content of a subject.
+    pub(crate) fn entries_of(&self, subject: &EntrySubject) -> Vec<EntryKey> {
+        let publications = match subject {
+            EntrySubject::Root(root) => self.all_with_root(root).into_iter().filter(|of| of.name.is_none()).collect(),
+            EntrySubject::Name(name) => {
+                let hidden = ENTRY_KINDS[1..].iter().flat_map(|kind| self.current_with_name(&hidden_name(name, kind)));
+                [self.current_with_name(name), hidden.collect()].concat()
+            }
+        };
+        Vec::from_iter(publications.iter().map(Publication::key).collect::<BTreeSet<_>>())
+    }
+
+    /// Returns the name that a version, snapshot or trash tree belongs to, if it can be told.
+    pub(crate) fn name_behind(&self, publication: &Publication) -> Option<String> {
+        if publication.lineage.snapshot_of.is_none() {
+            return publication.name.clone();
+        }
+        self.name_with_hidden(publication, ENTRY_KINDS[AnnouncedAt::of(publication)?.kind])
+    }
+
     /// Waits for publications that the users of other machines have dropped, and returns them by name, possibly none.
     /// Cancel-safe; supports one waiter.
     #[boxed]
@@ -134,13 +154,18 @@ impl Catalogue {
 
     /// Returns the name that an announcement is about.
     fn subject_of(&self, announcement: &Publication) -> Option<String> {
-        let own_name = announcement.name.as_ref().filter(|_| announcement.removed)?;
-        let is_subject = |name: &str| hidden_name(name, ANNOUNCEMENT) == *own_name;
+        self.name_with_hidden(announcement, ANNOUNCEMENT).filter(|_| announcement.removed)
+    }
+
+    /// Returns the name whose hidden entry of this `kind` has a publication. A long name is found by the root.
+    fn name_with_hidden(&self, hidden: &Publication, kind: &str) -> Option<String> {
+        let own_name = hidden.name.as_ref()?;
+        let is_subject = |name: &str| hidden_name(name, kind) == *own_name;
         let (stem, _) = own_name.rsplit_once('@')?;
         if is_subject(stem) {
             return Some(stem.to_owned());
         }
-        self.all_with_root(&announcement.root).into_iter().filter_map(|of| of.name).find(|name| is_subject(name))
+        self.all_with_root(&hidden.root).into_iter().filter_map(|of| of.name).find(|name| is_subject(name))
     }
 }
 

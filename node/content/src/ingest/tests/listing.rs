@@ -255,7 +255,7 @@ async fn a_manifest_is_placed_like_any_chunks() {
         Some(tree.directory.path().join("data")),
         BlockingPool::new(TaskGroup::detached()),
     );
-    let replication = ReplicationOptions { wanted: 3, wait: None, local: false };
+    let replication = ReplicationOptions { wanted: 3, wait: None, local: false, leaves_slow: false };
     let (progress, _) = watch::channel(JobProgress::default());
     let added = ingest
         .add_path(&tree.path(), "tree", replication, SMALL, Arc::new(NoPreviousVersion), &progress)

@@ -6,13 +6,13 @@ use std::{
     sync::Arc,
 };
 
-use p2p_node_cluster::{copies::replicate::ReplicationOptions, names::catalogue::now_milliseconds};
+use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::{
     ingest::{AddError, NoPreviousVersion, PreviousVersion, ReadOptions, StagedFolder},
     inspect::ReadError,
 };
 use p2p_node_fs::{
-    Author, Durability, FsError, KeyChoice, Receipt, Transaction, TreeParent, TreeRequest, View, folder_base,
+    Author, CopyWait, Durability, FsError, KeyChoice, Receipt, Transaction, TreeParent, TreeRequest, View, folder_base,
     tree::{EditableTree, LossKind, TreePath, WhenTaken},
 };
 use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
@@ -48,6 +48,12 @@ pub(super) struct RoundOrder {
     /// Whether every file is read, because chunks that the folder record names are gone.
     pub(super) reread: bool,
     pub(super) progress: watch::Sender<JobProgress>,
+}
+
+impl RoundOrder {
+    fn copy_wait(&self) -> CopyWait {
+        if self.decision.is_some() { CopyWait::default() } else { CopyWait::BACKGROUND }
+    }
 }
 
 impl FolderWorker<OneWayRounds> {
@@ -96,6 +102,7 @@ impl FolderWorker<OneWayRounds> {
             // A folder that was emptied has had its own question.
             allow_empty: order.allow_empty || !is_first && !takes_over,
             is_resumed: !is_first,
+            wait: order.copy_wait(),
             ..TreeRequest::default()
         };
         let mut transaction = fs.begin_tree(request, Author::Sync(sequence)).await?;
@@ -249,7 +256,8 @@ impl FolderWorker<OneWayRounds> {
             reread: order.reread,
             ..ReadOptions::default()
         };
-        let (path, options) = (self.record.path(), (read, ReplicationOptions { wanted, wait: None, local: false }));
+        let path = self.record.path();
+        let options = (read, order.copy_wait().replication(wanted));
         let staged = match self.deps.ingest.stage_folder(&path, options, (guide.clone(), links), &order.progress).await
         {
             Err(AddError::Unreadable(failures)) => {

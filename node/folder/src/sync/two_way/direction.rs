@@ -96,7 +96,7 @@ impl SyncDirection for TwoWayRounds {
     fn follow(worker: &mut TwoWayWorker, cause: RoundCause) -> BoxFuture<'_, ()> {
         let mut order = match cause {
             RoundCause::Changes => worker.due_order(),
-            RoundCause::Version => TwoWayOrder::default(),
+            RoundCause::Version => TwoWayOrder::background(),
         };
         async move { drop(worker.run_round(&mut order).await) }.boxed()
     }

@@ -229,7 +229,7 @@ impl TwoWayRound<'_> {
             let _upload_rests = self.pace.hold().await;
             let mut order = match cause {
                 RoundCause::Changes => self.worker.take_new_changes().into(),
-                RoundCause::Version => TwoWayOrder::default(),
+                RoundCause::Version => TwoWayOrder::background(),
             };
             order.wishes.encrypts = self.order.wishes.encrypts;
             // A whole round sees to all that this one leaves out, and reports its failures.

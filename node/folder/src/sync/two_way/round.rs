@@ -4,7 +4,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use p2p_node_cluster::copies::replicate::UploadPace;
 use p2p_node_fs::{
-    Receipt,
+    CopyWait, Receipt,
     tree::TreePath,
     two_way::{TwoWaySnapshot, TwoWayWishes},
 };
@@ -51,9 +51,16 @@ pub(super) struct TwoWayOrder {
     pub(super) overtakes: Option<Arc<LongTransfer>>,
 }
 
+impl TwoWayOrder {
+    /// Returns the order of a round that no command waits for.
+    pub(super) fn background() -> Self {
+        Self { wishes: TwoWayWishes { wait: CopyWait::BACKGROUND, ..TwoWayWishes::default() }, ..Self::default() }
+    }
+}
+
 impl From<DueChanges> for TwoWayOrder {
     fn from(due: DueChanges) -> Self {
-        Self { changed: due.paths, closed: due.closed, is_hurried: due.is_hurried, ..Self::default() }
+        Self { changed: due.paths, closed: due.closed, is_hurried: due.is_hurried, ..Self::background() }
     }
 }
 

@@ -8,7 +8,6 @@ use std::{
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
-use p2p_node_cluster::copies::replicate::ReplicationOptions;
 use p2p_node_content::{
     ingest::{SentCopies, scratch},
     scanner::TWO_WAY_DIRECTORY,
@@ -295,8 +294,7 @@ impl TwoWayRound<'_> {
             open: None,
             done: Vec::new(),
         }));
-        let replication =
-            is_stored.then_some(ReplicationOptions { wanted: self.snapshot.replicas, wait: None, local: false });
+        let replication = is_stored.then(|| self.order.wishes.wait.replication(self.snapshot.replicas));
         let name = self.worker.record.name.clone();
         let pace = self.pace.clone();
         let progress = self.order.progress.clone();

@@ -99,7 +99,7 @@ pub(super) fn check_no_folder(options: &AddOptions) -> Result<()> {
 }
 
 pub(super) fn copy_wait(options: &AddOptions) -> CopyWait {
-    CopyWait { copies: options.wait, local: options.local }
+    CopyWait { copies: options.wait, local: options.local, leaves_slow: false }
 }
 
 /// Begins the add of a whole tree, which comes from the local `folder` if there is one.

@@ -1,4 +1,5 @@
 // The table of machines, adding and excluding machines, and the technical details.
+import { showArchives } from './archives.js';
 import { actionButton, notify, openDialog } from './dialog.js';
 import { whatIfButton } from './drill.js';
 import { byId, formatDuration, formatSize, formatTime, get, h, machineName, plural, post, tableRow, update } from './node.js';
@@ -24,6 +25,7 @@ export function showNetwork(snapshot) {
   }
   latest = snapshot;
   setRows('machines', status.machines.map((machine) => machineRow(machine, status.private)));
+  showArchives(status);
   showDetails();
 }
 

@@ -19,7 +19,7 @@ use crate::{
     fixture::{AMPLE_CAPACITY, NETWORK, peer},
 };
 
-const TWO: ReplicationOptions = ReplicationOptions { wanted: 2, wait: None, local: false };
+const TWO: ReplicationOptions = ReplicationOptions { wanted: 2, wait: None, local: false, leaves_slow: false };
 /// Timeout for all nodes to connect, at any latency used here.
 const TIMEOUT: Duration = Duration::from_secs(120);
 

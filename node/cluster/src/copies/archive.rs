@@ -1,0 +1,330 @@
+//! What an archive holds beyond the catalogue: versions that were whole here, and that other machines have withdrawn.
+//!
+//! ```text
+//! live ──whole here──▶ recorded ──withdrawn──▶ held, as a pin ──trash period──▶ record removed
+//!                                       └──▶ not held (`rules.rs`) ───────────▶ record removed
+//! ```
+//!
+//! A version gets its record while it is live, so no event at its withdrawal must be caught: what is held follows from
+//! the records and the catalogue at any time. The repair loop fetches the chunks, and the indexer references them.
+
+mod expiry;
+mod record;
+mod rules;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::{boxed, lock};
+use p2p_protocol::{
+    catalogue::{EntryKey, EntrySubject, Publication},
+    replication::{PIN, history::HistoryVersions, indexer::IndexerSource},
+};
+use tokio::sync::Notify;
+
+use self::{
+    record::{ArchiveRecord, PREFIX, entry_prefix},
+    rules::{HeldAs, held_as},
+};
+use super::{references::ReferenceTable, repair::short_hash};
+use crate::names::catalogue::{Catalogue, now_milliseconds};
+
+/// The record by which a store remembers that it is an archive.
+const IS_ARCHIVE: &[u8] = b"archive/on";
+/// Records that are read at a time: about a millisecond.
+const PAGE_RECORDS: usize = 128;
+
+/// A withdrawn version that the archive holds.
+#[derive(Clone, Debug)]
+pub struct HeldVersion {
+    /// The name that it belongs to. A snapshot or trash tree has another in its publication.
+    pub name: Option<String>,
+    /// The version, snapshot or trash tree.
+    pub publication: Publication,
+    /// When the archive noticed the withdrawal, in Unix milliseconds.
+    pub withdrawn_milliseconds: u64,
+    /// The running time for which it stays at least.
+    pub left: Duration,
+}
+
+impl HeldVersion {
+    /// Returns it under the name and number by which a user knows it. A trash tree has none.
+    pub fn into_version(self) -> Option<Publication> {
+        let version = self.publication.lineage.snapshot_of.unwrap_or(self.publication.version);
+        (version > 0).then_some(Publication { name: self.name, version, floor: version, ..self.publication })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum RecordFate {
+    Live,
+    Held(HeldAs),
+    /// It is withdrawn, and not held.
+    Surplus,
+}
+
+/// The versions that have been whole on this archive. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ArchiveRecords(Arc<ArchiveRecordsInner>);
+
+#[derive(Debug)]
+struct ArchiveRecordsInner {
+    store: Store,
+    catalogue: Catalogue,
+    references: ReferenceTable,
+    trash_period: Duration,
+    /// Held from the reading of a record until its change is written.
+    changing: tokio::sync::Mutex<()>,
+    /// The entries that may have withdrawn versions.
+    withdrawn: Mutex<BTreeSet<EntryKey>>,
+    /// The entries that have lost records since the indexer last asked.
+    thinned: Mutex<BTreeSet<EntryKey>>,
+    has_thinned: Notify,
+}
+
+/// Returns whether a store is an archive. A `setting` decides that, and is remembered.
+///
+/// # Errors
+/// Fails if the store does.
+#[boxed]
+pub async fn resolve_setting(store: &Store, setting: Option<bool>) -> Result<bool, StoreError> {
+    let remembered = store.record(IS_ARCHIVE)?.is_some();
+    match setting {
+        Some(true) if !remembered => {
+            // An older program would free what only the archive holds.
+            store.raise_format().await?;
+            store.put_record(Bytes::from_static(IS_ARCHIVE), Bytes::new()).await?;
+        }
+        Some(false) if remembered => {
+            store.remove_records(PREFIX).await?;
+            store.remove_record(Bytes::from_static(IS_ARCHIVE)).await?;
+        }
+        _ => {}
+    }
+    Ok(setting.unwrap_or(remembered))
+}
+
+impl ArchiveRecords {
+    /// Opens the records. Withdrawn versions are held for `trash_period`.
+    pub fn new(store: Store, catalogue: Catalogue, references: ReferenceTable, trash_period: Duration) -> Self {
+        Self(Arc::new(ArchiveRecordsInner {
+            store,
+            catalogue,
+            references,
+            trash_period,
+            changing: tokio::sync::Mutex::default(),
+            withdrawn: Mutex::default(),
+            thinned: Mutex::default(),
+            has_thinned: Notify::new(),
+        }))
+    }
+
+    /// Returns whether a version was found to be whole. Blocks on the disk.
+    ///
+    /// # Errors
+    /// Fails if the store does, as do all methods here.
+    pub fn is_whole(&self, version: &Publication) -> Result<bool, StoreError> {
+        Ok(self.record_of(version)?.is_some())
+    }
+
+    /// Returns a whole version of the same entry, which is likely to share most chunks with `version`.
+    pub fn whole_neighbour(&self, version: &Publication) -> Result<Option<Publication>, StoreError> {
+        let neighbour = match self.below(version)? {
+            Some(below) => Some(below),
+            None => self.highest(&version.key(), 1)?.pop(),
+        };
+        Ok(neighbour.map(|record| record.publication))
+    }
+
+    /// Records that this machine has all chunks of a version. Durable on return.
+    #[boxed]
+    pub async fn note_whole(&self, version: &Publication) -> Result<(), StoreError> {
+        let _changing = self.0.changing.lock().await;
+        let mut record = ArchiveRecord::new(version, self.0.catalogue.name_behind(version), self.now());
+        // A restored machine can use a number twice. It publishes one of the two again, under a new number.
+        if self.0.store.record(&record.key())?.is_some() {
+            return Ok(());
+        }
+        let mut below = self.below(version)?;
+        rules::place(&mut record, below.as_mut(), self.highest(&version.key(), 1)?.first());
+        let changes = below.iter().chain([&record]).map(|record| (record.key(), Some(record.encode())));
+        self.0.store.change_records(changes.collect()).await?;
+        if !self.is_live(version) {
+            self.on_thinned(version.key());
+        }
+        Ok(())
+    }
+
+    /// Returns the held versions of one name, or of all content. Blocks on the disk.
+    pub fn held(&self, name: Option<&str>) -> Result<Vec<HeldVersion>, StoreError> {
+        let entries = match name {
+            Some(name) => self.0.catalogue.entries_of(&EntrySubject::Name(name.to_owned())),
+            None => lock(&self.0.withdrawn).iter().copied().collect(),
+        };
+        let mut held = Vec::new();
+        for entry in entries {
+            for (record, _) in self.held_in(&entry)? {
+                held.push(HeldVersion {
+                    withdrawn_milliseconds: record.withdrawal.map_or_else(now_milliseconds, |at| at.milliseconds),
+                    left: self.time_left(&record),
+                    name: record.name,
+                    publication: record.publication,
+                });
+            }
+        }
+        Ok(held)
+    }
+
+    /// Lets go of the versions of a subject that are `chosen`: of the withdrawn ones now, and of the others when they
+    /// are withdrawn. Only a command on this machine may ask for that.
+    #[boxed]
+    pub async fn release(
+        &self,
+        subject: &EntrySubject,
+        chosen: &(dyn Fn(&Publication) -> bool + Sync),
+    ) -> Result<(), StoreError> {
+        let _changing = self.0.changing.lock().await;
+        for entry in self.0.catalogue.entries_of(subject) {
+            let mut records = self.highest(&entry, usize::MAX)?;
+            records.retain(|record| !record.is_released && chosen(&record.publication));
+            let release = |record| ArchiveRecord { is_released: true, ..record };
+            let changes = records.into_iter().map(release).map(|record| (record.key(), Some(record.encode())));
+            self.0.store.change_records(changes.collect()).await?;
+            self.on_thinned(entry);
+        }
+        Ok(())
+    }
+
+    /// Notes that the catalogue has dropped a version, and returns whether the archive holds it.
+    pub(super) fn on_dropped(&self, version: &Publication) -> Result<bool, StoreError> {
+        let Some(record) = self.record_of(version)? else { return Ok(false) };
+        lock(&self.0.withdrawn).insert(version.key());
+        let above = self.highest(&version.key(), rules::LATEST)?.iter().position(|other| *other == record);
+        Ok(held_as(&record, above.unwrap_or(usize::MAX)).is_some())
+    }
+
+    /// Returns the entries with a withdrawn version among the records after `cursor`, which it advances. Returns `None`
+    /// at the end. Blocks on the disk.
+    pub(super) fn next_withdrawn(&self, cursor: &mut Option<Bytes>) -> Result<Option<BTreeSet<EntryKey>>, StoreError> {
+        let page = self.0.store.records(PREFIX, cursor.as_deref(), PAGE_RECORDS)?;
+        let Some((last, _)) = page.last() else { return Ok(None) };
+        *cursor = Some(last.clone());
+        let records = page.iter().filter_map(|(_, value)| ArchiveRecord::decode(value));
+        let withdrawn = records.filter(|record| !self.is_live(&record.publication));
+        let entries: BTreeSet<_> = withdrawn.map(|record| record.publication.key()).collect();
+        lock(&self.0.withdrawn).extend(&entries);
+        Ok(Some(entries))
+    }
+
+    /// Waits for entries whose held versions have changed without a change of the catalogue. Cancel-safe; supports one
+    /// waiter.
+    pub(super) async fn next_thinned(&self) -> BTreeSet<EntryKey> {
+        self.0.has_thinned.notified().await;
+        std::mem::take(&mut lock(&self.0.thinned))
+    }
+
+    /// Returns the pins that reference the held versions of an entry, by id. Blocks on the disk.
+    pub(super) fn sources(&self, entry: &EntryKey) -> Result<BTreeMap<u64, IndexerSource>, StoreError> {
+        let mut sources = BTreeMap::new();
+        // A later version replaces an earlier one with the same id.
+        for (record, how) in self.held_in(entry)?.into_iter().rev() {
+            let Publication { listing, chunks, publisher, version, .. } = record.publication;
+            let has_tree = listing.prefix_tree(chunks).is_some();
+            let (role, entry_of_history) = match how {
+                _ if !has_tree => (version.to_be_bytes().to_vec(), None),
+                HeldAs::History => (b"history".to_vec(), Some(*entry)),
+                HeldAs::Latest => (b"latest".to_vec(), None),
+            };
+            let id = short_hash(&[&entry_prefix(entry)[..], &role].concat());
+            let publisher = Some(publisher);
+            let source =
+                IndexerSource { publication: id, listing, chunks, copies: PIN, publisher, entry: entry_of_history };
+            sources.insert(id, source);
+        }
+        Ok(sources)
+    }
+
+    /// Returns the manifests of the held versions that form an entry's history. Blocks on the disk.
+    pub(super) fn history(&self, entry: &EntryKey) -> Result<HistoryVersions, StoreError> {
+        let held = self.held_in(entry)?.into_iter().filter(|(_, how)| *how == HeldAs::History);
+        let manifest = |of: Publication| Some((of.version, of.listing.prefix_tree(of.chunks)?));
+        Ok(held.filter_map(|(record, _)| manifest(record.publication)).collect())
+    }
+
+    /// Returns the held versions of an entry, highest first.
+    fn held_in(&self, entry: &EntryKey) -> Result<Vec<(ArchiveRecord, HeldAs)>, StoreError> {
+        let held = |(record, fate)| if let RecordFate::Held(how) = fate { Some((record, how)) } else { None };
+        Ok(self.fates(entry)?.into_iter().filter_map(held).collect())
+    }
+
+    /// Returns all records of an entry, highest first.
+    fn fates(&self, entry: &EntryKey) -> Result<Vec<(ArchiveRecord, RecordFate)>, StoreError> {
+        let mut fates = Vec::new();
+        let mut has_latest = false;
+        for (above, record) in self.highest(entry, usize::MAX)?.into_iter().enumerate() {
+            let fate = match held_as(&record, above) {
+                _ if self.is_live(&record.publication) => RecordFate::Live,
+                Some(HeldAs::Latest) if has_latest => RecordFate::Surplus,
+                Some(how) => RecordFate::Held(how),
+                None => RecordFate::Surplus,
+            };
+            has_latest |= fate == RecordFate::Held(HeldAs::Latest);
+            fates.push((record, fate));
+        }
+        Ok(fates)
+    }
+
+    /// Returns up to `limit` records of an entry, highest first.
+    fn highest(&self, entry: &EntryKey, limit: usize) -> Result<Vec<ArchiveRecord>, StoreError> {
+        let prefix = entry_prefix(entry);
+        let mut records = Vec::new();
+        let mut after = None::<Bytes>;
+        loop {
+            let count = PAGE_RECORDS.min(limit - records.len());
+            let page = self.0.store.records(&prefix, after.as_deref(), count)?;
+            records.extend(page.iter().filter_map(|(_, value)| ArchiveRecord::decode(value)));
+            if page.len() < count || records.len() == limit {
+                return Ok(records);
+            }
+            after = page.last().map(|(key, _)| key.clone());
+        }
+    }
+
+    /// Returns the record with the next lower number.
+    fn below(&self, version: &Publication) -> Result<Option<ArchiveRecord>, StoreError> {
+        let page = self.0.store.records(&entry_prefix(&version.key()), Some(&record::key(version)), 1)?;
+        Ok(page.first().and_then(|(_, value)| ArchiveRecord::decode(value)))
+    }
+
+    fn record_of(&self, version: &Publication) -> Result<Option<ArchiveRecord>, StoreError> {
+        let record = self.0.store.record(&record::key(version))?.and_then(|value| ArchiveRecord::decode(&value));
+        Ok(record.filter(|record| record.publication.root == version.root))
+    }
+
+    /// Returns whether the catalogue has a version. One that cannot be read counts as withdrawn, and so is held.
+    pub fn is_live(&self, version: &Publication) -> bool {
+        let live = self.0.catalogue.version(&version.publisher, &version.key(), version.version);
+        live.is_some_and(|live| !live.removed && live.root == version.root)
+    }
+
+    fn on_thinned(&self, entry: EntryKey) {
+        lock(&self.0.withdrawn).insert(entry);
+        lock(&self.0.thinned).insert(entry);
+        self.0.has_thinned.notify_one();
+    }
+
+    /// Returns the seconds that this machine has run. No date can move them.
+    fn now(&self) -> u64 {
+        self.0.references.local_time().0
+    }
+
+    fn time_left(&self, record: &ArchiveRecord) -> Duration {
+        let passed = record.withdrawal.map_or(0, |at| self.now().saturating_sub(at.since));
+        self.0.trash_period.saturating_sub(Duration::from_secs(passed))
+    }
+}

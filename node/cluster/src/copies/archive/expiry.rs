@@ -1,0 +1,94 @@
+//! Dates the withdrawn versions of an archive, and removes the records of those that it holds no longer.
+
+use std::time::Duration;
+
+use p2p_node_store::StoreError;
+use p2p_node_util::{boxed, lock, worker::WorkerHandle};
+use p2p_protocol::catalogue::EntryKey;
+use tokio::time::{Instant, sleep_until};
+
+use super::{
+    ArchiveRecords, RecordFate,
+    record::{ArchiveRecord, Withdrawal},
+};
+use crate::names::catalogue::now_milliseconds;
+
+/// Passes in a trash period, each of which may prolong it, and the bounds of the time between two.
+const PASSES_PER_PERIOD: u32 = 24;
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(3600);
+/// The time of the first pass. A machine that never runs for an hour must end its periods too.
+const FIRST_PASS: Duration = Duration::from_secs(60);
+
+impl ArchiveRecords {
+    /// Ends the periods of withdrawn versions, until the node stops. A full store changes nothing about that.
+    #[boxed]
+    pub async fn expire(self, work: WorkerHandle) {
+        let interval = (self.0.trash_period / PASSES_PER_PERIOD).clamp(MIN_INTERVAL, MAX_INTERVAL);
+        let mut next = Instant::now() + interval.min(FIRST_PASS);
+        loop {
+            work.waiting(next);
+            sleep_until(next).await;
+            let entries = lock(&self.0.withdrawn).clone();
+            for entry in entries {
+                if let Err(error) = self.expire_in(entry).await {
+                    tracing::warn!(%error, "cannot update the list of what this archive holds");
+                    lock(&self.0.withdrawn).insert(entry);
+                    break;
+                }
+                tokio::task::yield_now().await;
+            }
+            next = Instant::now() + interval;
+        }
+    }
+
+    async fn expire_in(&self, entry: EntryKey) -> Result<(), StoreError> {
+        let _changing = self.0.changing.lock().await;
+        // A version that is dropped from now on puts the entry back.
+        lock(&self.0.withdrawn).remove(&entry);
+        let now = Withdrawal { since: self.now(), milliseconds: now_milliseconds() };
+        let mut changes = Vec::new();
+        for (above, (record, fate)) in self.fates(&entry)?.into_iter().enumerate() {
+            let withdrawal = match fate {
+                RecordFate::Live => None,
+                // The clock goes back if the index is rebuilt.
+                RecordFate::Held(_) => Some(record.withdrawal.filter(|at| at.since <= now.since).unwrap_or(now)),
+                RecordFate::Surplus => {
+                    changes.push((record.key(), None));
+                    continue;
+                }
+            };
+            if withdrawal.is_some() {
+                lock(&self.0.withdrawn).insert(entry);
+            }
+            if withdrawal != record.withdrawal {
+                changes.push((record.key(), Some(ArchiveRecord { withdrawal, ..record }.encode())));
+            } else if withdrawal.is_some() && self.is_over(&record, above)? {
+                changes.push((record.key(), None));
+            }
+        }
+        let has_removals = changes.iter().any(|(_, value)| value.is_none());
+        self.0.store.change_records(changes).await?;
+        if has_removals {
+            self.on_thinned(entry);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a held version may go. An entry's last whole one stays until the current one is whole.
+    fn is_over(&self, record: &ArchiveRecord, above: usize) -> Result<bool, StoreError> {
+        if !self.time_left(record).is_zero() {
+            return Ok(false);
+        }
+        if above > 0 {
+            return Ok(true);
+        }
+        let shared = self.0.catalogue.shared(&record.publication.subject());
+        for head in shared.active().flat_map(|line| line.heads()).filter(|head| head.is_content()) {
+            if !self.is_whole(head)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,85 @@
+//! The record of a version that has been whole on an archive (`SPEC.md`, "Archives").
+
+use bytes::Bytes;
+use p2p_protocol::catalogue::{EntryKey, Publication};
+use serde::{Deserialize, Serialize};
+
+pub(super) const PREFIX: &[u8] = b"archive/version/";
+const DAY_SECONDS: u64 = 24 * 3600;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct ArchiveRecord {
+    #[serde(with = "unsigned")]
+    pub(super) publication: Publication,
+    /// As [`HeldVersion::name`](super::HeldVersion::name).
+    pub(super) name: Option<String>,
+    /// The day of the archive's running time on which it became whole.
+    pub(super) day: u64,
+    /// Its place among the entry's versions of that day, from 1.
+    pub(super) place: u64,
+    /// Whether a higher version became whole on that day too.
+    pub(super) is_followed: bool,
+    /// Whether a command on the archive has let it go.
+    pub(super) is_released: bool,
+    pub(super) withdrawal: Option<Withdrawal>,
+}
+
+/// When the archive noticed that a version had left the catalogue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Withdrawal {
+    /// In seconds of its running time.
+    pub(super) since: u64,
+    /// In Unix milliseconds, for display.
+    pub(super) milliseconds: u64,
+}
+
+pub(super) fn entry_prefix(entry: &EntryKey) -> Vec<u8> {
+    [PREFIX, &entry.0].concat()
+}
+
+/// Returns the key of a version's record. The highest number of an entry sorts first.
+pub(super) fn key(version: &Publication) -> Bytes {
+    [&entry_prefix(&version.key())[..], &(!version.version).to_be_bytes()].concat().into()
+}
+
+impl ArchiveRecord {
+    /// Returns the record of the first version of a day. `now` is the running time in seconds.
+    pub(super) fn new(version: &Publication, name: Option<String>, now: u64) -> Self {
+        Self {
+            publication: version.clone(),
+            name,
+            day: now / DAY_SECONDS,
+            place: 1,
+            is_followed: false,
+            is_released: false,
+            withdrawal: None,
+        }
+    }
+
+    pub(super) fn key(&self) -> Bytes {
+        key(&self.publication)
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        postcard::to_allocvec(self).expect("what was signed can be encoded").into()
+    }
+
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        postcard::from_bytes(value).ok()
+    }
+}
+
+/// A publication as its bytes without the signature.
+mod unsigned {
+    use serde::{Deserialize as _, Deserializer, Serializer, de, ser};
+
+    use super::Publication;
+
+    pub(super) fn serialize<S: Serializer>(publication: &Publication, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&publication.to_unsigned_bytes().map_err(ser::Error::custom)?)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Publication, D::Error> {
+        Publication::from_unsigned_bytes(<&[u8]>::deserialize(deserializer)?).map_err(de::Error::custom)
+    }
+}

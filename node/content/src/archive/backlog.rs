@@ -1,0 +1,114 @@
+//! The versions that wait to become whole, and their order.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use p2p_protocol::catalogue::{EntryKey, Publication};
+
+/// Current versions that are filled at once, so that a film does not hold up a letter.
+const MAX_CURRENT: usize = 4;
+
+/// An entry has one version under way at a time, and finishes it before it begins a newer one.
+#[derive(Default, Debug)]
+pub(super) struct ArchiveBacklog {
+    /// The newest version of each entry.
+    current: BTreeMap<EntryKey, Publication>,
+    /// The keys of `current`, the longest waiting first.
+    turns: VecDeque<EntryKey>,
+    /// Ascending, so that each shares most chunks with the one before.
+    past: BTreeMap<(EntryKey, u64), Publication>,
+    under_way: BTreeSet<EntryKey>,
+}
+
+impl ArchiveBacklog {
+    pub(super) fn len(&self) -> usize {
+        self.current.len() + self.past.len()
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.len() == 0 && self.under_way.is_empty()
+    }
+
+    pub(super) fn add_past(&mut self, version: Publication) {
+        self.past.insert((version.key(), version.version), version);
+    }
+
+    pub(super) fn drop_past(&mut self) {
+        self.past.clear();
+    }
+
+    pub(super) fn add_current(&mut self, version: Publication) {
+        let entry = version.key();
+        match self.current.get(&entry).map(|waiting| waiting.version) {
+            None => self.turns.push_back(entry),
+            Some(waiting) if waiting > version.version => return self.add_past(version),
+            Some(_) => {}
+        }
+        if let Some(replaced) = self.current.insert(entry, version) {
+            self.add_past(replaced);
+        }
+    }
+
+    /// Returns a version to begin now. Past ones are taken singly, and only while no current one waits.
+    pub(super) fn begin(&mut self) -> Option<Publication> {
+        let next = if self.current.is_empty() && self.under_way.is_empty() {
+            self.past.pop_first()?.1
+        } else if self.under_way.len() < MAX_CURRENT {
+            let turn = self.turns.iter().position(|entry| !self.under_way.contains(entry))?;
+            self.current.remove(&self.turns.remove(turn)?)?
+        } else {
+            return None;
+        };
+        self.under_way.insert(next.key());
+        Some(next)
+    }
+
+    pub(super) fn end(&mut self, entry: &EntryKey) {
+        self.under_way.remove(entry);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use p2p_protocol::{Cid, Codec, PeerId, catalogue::ContentKind, manifest::ChunkListing};
+
+    use super::*;
+
+    #[test]
+    fn version_is_finished_before_the_newest_and_the_past_comes_last() {
+        let publisher = PeerId::random();
+        let version = |name: &str, version| Publication {
+            publisher,
+            name: Some(name.to_owned()),
+            label: name.to_owned(),
+            root: Cid::of(Codec::Raw, b""),
+            kind: ContentKind::File,
+            size: 0,
+            replicas: 3,
+            chunks: 0,
+            listing: ChunkListing::Inline(Vec::new()),
+            version,
+            floor: 1,
+            time_milliseconds: 0,
+            removed: false,
+            wrapped_key: None,
+            lineage: Default::default(),
+        };
+        let mut backlog = ArchiveBacklog::default();
+        backlog.add_past(version("photos", 1));
+        backlog.add_current(version("photos", 2));
+        assert_eq!(backlog.begin(), Some(version("photos", 2)));
+        for newer in [version("photos", 4), version("photos", 5), version("photos", 3), version("letters", 1)] {
+            backlog.add_current(newer);
+        }
+        assert_eq!(backlog.begin(), Some(version("letters", 1)));
+        backlog.end(&version("letters", 1).key());
+        for number in [5, 1, 3, 4] {
+            assert_eq!(backlog.begin(), None);
+            backlog.end(&version("photos", 1).key());
+            assert_eq!(backlog.begin(), Some(version("photos", number)));
+        }
+        assert!(!backlog.is_done());
+        backlog.end(&version("photos", 1).key());
+        assert!(backlog.is_done());
+    }
+}

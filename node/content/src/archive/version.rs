@@ -1,0 +1,177 @@
+//! Makes one version whole. Only its difference from a whole version of the same entry is looked at.
+
+use std::time::Duration;
+
+use p2p_node_cluster::copies::{
+    fetch::{FetchError, FetchJob},
+    repair::RepairError,
+};
+use p2p_node_store::StoreError;
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    ChunkRef,
+    catalogue::Publication,
+    manifest::{ManifestDiff, ManifestRef},
+    replication::KeyRangeSet,
+};
+use tokio::time::{Instant, sleep};
+
+use super::ArchiveDeps;
+use crate::inspect::{PublicationChunks, ReadError};
+
+/// The chunks that one version has hurried at a time. Small pages let the versions under way take turns.
+const PAGE_CHUNKS: usize = 1024;
+const PAGE_BYTES: u64 = 32 << 20;
+/// Bounds of the time between two looks at a page.
+const MIN_POLL: Duration = Duration::from_millis(10);
+const MAX_POLL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+enum FillError {
+    #[error("it has been withdrawn")]
+    Withdrawn,
+    #[error("a part is on no connected machine")]
+    Unavailable,
+    #[error("there is no room")]
+    Full,
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Repair(#[from] RepairError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+struct VersionFill<'a> {
+    deps: &'a ArchiveDeps,
+    version: &'a Publication,
+    /// The last time at which the catalogue had it.
+    live_at: Instant,
+    has_gaps: bool,
+}
+
+/// Returns whether nothing is left to do for `version`.
+#[boxed]
+pub(super) async fn fill(deps: &ArchiveDeps, version: &Publication) -> bool {
+    match (VersionFill { deps, version, live_at: Instant::now(), has_gaps: false }).run().await {
+        Ok(()) | Err(FillError::Withdrawn) => true,
+        Err(why) => {
+            tracing::debug!(root = %version.root, %why, "a version is not whole in the archive yet");
+            false
+        }
+    }
+}
+
+impl VersionFill<'_> {
+    async fn run(mut self) -> Result<(), FillError> {
+        let Self { deps: ArchiveDeps { records, fetch, .. }, version, .. } = self;
+        if records.is_whole(version)? {
+            return Ok(());
+        }
+        if !records.is_live(version) {
+            return Err(FillError::Withdrawn);
+        }
+        let job = fetch.begin(version.root, vec![version.publisher], version.replicas);
+        match version.listing.prefix_tree(version.chunks) {
+            Some(tree) => {
+                let base = records.whole_neighbour(version)?.and_then(|base| base.listing.prefix_tree(base.chunks));
+                // The part that cannot be read may be the base's.
+                let is_read = base.is_some() && self.fetch_difference(&job, base, tree).await?
+                    || self.fetch_difference(&job, None, tree).await?;
+                self.has_gaps |= !is_read;
+            }
+            None => self.fetch_all(&job).await?,
+        }
+        if self.has_gaps {
+            return Err(FillError::Unavailable);
+        }
+        self.check_live()?;
+        Ok(records.note_whole(version).await?)
+    }
+
+    /// Returns whether both manifests could be read.
+    async fn fetch_difference(
+        &mut self,
+        job: &FetchJob,
+        base: Option<ManifestRef>,
+        tree: ManifestRef,
+    ) -> Result<bool, FillError> {
+        let mut diff = ManifestDiff::new(base, Some(tree), KeyRangeSet::all());
+        while let Some(changes) = job.next_changes(&mut diff).await? {
+            self.fetch(changes.into_iter().filter(|change| change.added).map(|change| change.chunk).collect()).await?;
+        }
+        Ok(!diff.has_gaps() && !diff.is_malformed())
+    }
+
+    async fn fetch_all(&mut self, job: &FetchJob) -> Result<(), FillError> {
+        let mut chunks = PublicationChunks::new(self.version, &self.version.label, job);
+        loop {
+            let page = chunks.next(PAGE_CHUNKS).await?;
+            if page.is_empty() {
+                return Ok(());
+            }
+            self.fetch(page).await?;
+        }
+    }
+
+    async fn fetch(&mut self, chunks: Vec<ChunkRef>) -> Result<(), FillError> {
+        let mut missing = self.missing(chunks).await?;
+        while !missing.is_empty() {
+            let mut bytes = 0;
+            let fits = |chunk: &&ChunkRef| {
+                bytes += u64::from(chunk.length);
+                bytes <= PAGE_BYTES
+            };
+            let count = missing.iter().take(PAGE_CHUNKS).take_while(fits).count().max(1);
+            self.fetch_page(missing.drain(..count).collect()).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until each chunk is stored or cannot be had.
+    async fn fetch_page(&mut self, mut page: Vec<ChunkRef>) -> Result<(), FillError> {
+        let began = Instant::now();
+        loop {
+            self.check_live()?;
+            let is_coming = self.deps.repair.hurry(self.version.replicas, page.clone()).await?;
+            if is_coming {
+                sleep((began.elapsed() / 8).clamp(MIN_POLL, MAX_POLL)).await;
+            }
+            page = self.missing(page).await?;
+            match page.is_empty() {
+                true => return Ok(()),
+                false if is_coming => {}
+                false if self.deps.repair.health().is_full => return Err(FillError::Full),
+                false => {
+                    self.has_gaps = true;
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    /// A version that is withdrawn meanwhile is finished, or a busy name would never have a whole one. That holds
+    /// only while no chunk that was seen here can have been freed.
+    fn check_live(&mut self) -> Result<(), FillError> {
+        if self.deps.records.is_live(self.version) {
+            self.live_at = Instant::now();
+        }
+        if self.live_at.elapsed() <= self.deps.grace_period / 2 { Ok(()) } else { Err(FillError::Withdrawn) }
+    }
+
+    async fn missing(&self, chunks: Vec<ChunkRef>) -> Result<Vec<ChunkRef>, StoreError> {
+        let store = self.deps.store.clone();
+        let look = move || {
+            let mut missing = Vec::new();
+            for chunk in chunks {
+                if store.lookup(&chunk.cid.hash)?.is_none() {
+                    missing.push(chunk);
+                }
+            }
+            Ok(missing)
+        };
+        self.deps.blocking.run(look).await?
+    }
+}

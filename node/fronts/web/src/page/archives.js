@@ -1,0 +1,30 @@
+// How each archive stands, and the offer of one.
+import { byId, formatDuration, formatSize, formatTime, h, update } from './node.js';
+
+/**
+ * @typedef {object} Archive
+ * @property {string} label
+ * @property {string | null} complete_as_of
+ * @property {number} missing_bytes 1 if the size is not known.
+ * @property {number | null} seconds_left
+ */
+
+/** @param {Archive} archive */
+function describe({ label, complete_as_of: time, missing_bytes: missing, seconds_left: seconds }) {
+  if (time && missing === 0) return `${label} has everything as of ${formatTime(time)}.`;
+  const standing = time
+    ? `${label} last had everything at ${formatTime(time)}.`
+    : `${label} is not known to have everything yet.`;
+  if (missing === 0) return standing;
+  if (missing === 1) return `${standing} It lacks the latest changes.`;
+  if (seconds === null) return `${standing} It lacks about ${formatSize(missing)}.`;
+  return `${standing} It lacks ${formatSize(missing)}, which takes about ${formatDuration(seconds)}.`;
+}
+
+/** @param {{ archives: Archive[], offers_archive?: boolean }} status */
+export function showArchives({ archives, offers_archive: isOffered }) {
+  const lines = archives.map((archive) => h('p', {}, h('strong', {}, 'Archive: '), describe(archive)));
+  const offer = h('p', { class: 'muted' }, 'No single machine has everything. For one that does, start it with ',
+    h('code', {}, 'p2p-node daemon --archive'));
+  update(byId('archives'), isOffered ? [offer] : lines);
+}

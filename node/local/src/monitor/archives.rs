@@ -1,0 +1,247 @@
+//! Keeps track of when each archive last had everything. Times are Unix seconds.
+//!
+//! An archive's card names the catalogue of which it has all. A machine with another catalogue does not take it to be
+//! complete, so a file that was added a moment ago is never called archived.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures::TryStreamExt as _;
+use p2p_node_cluster::names::{catalogue::Catalogue, catch_up::CompletedCatchUp};
+use p2p_node_store::StoreError;
+use p2p_protocol::{PeerId, catalogue::Publication};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::broadcast::{self, error::TryRecvError},
+    time::{Instant, timeout},
+};
+
+use super::{MachineCard, MonitorRecord};
+use crate::{
+    node::LocalNode,
+    report::{ArchiveReport, rfc3339_ago},
+};
+
+/// The repair loop answers at once, except while the node starts.
+const SHORTFALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bounds of the seconds until an incomplete archive is looked at again: as long as it has been so.
+const MIN_WAIT: u64 = 1;
+const MAX_WAIT: u64 = 30;
+/// Reading a large catalogue takes about a thousandth of the time. A small one is read at each review.
+const FREE_READING: Duration = Duration::from_millis(20);
+
+/// What an archive says of itself.
+#[derive(Clone, Copy, PartialEq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ArchiveCard {
+    /// When it last had everything. It is left to age while `catalogue` stays, so that an idle archive sends no cards.
+    pub(super) complete_at: Option<u64>,
+    /// The fingerprint of its catalogue, if it has all of that.
+    pub(super) catalogue: Option<[u8; 16]>,
+    missing_bytes: u64,
+    seconds_left: Option<u64>,
+}
+
+/// What this machine knows of an archive beyond its card.
+#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ArchiveSighting {
+    /// When it was last connected, and had all of this machine's catalogue.
+    complete_at: Option<u64>,
+    /// By how much the names have grown since, while it is not connected.
+    newer_bytes: u64,
+}
+
+/// An archive, which may be this machine.
+struct KnownArchive {
+    peer: PeerId,
+    card: ArchiveCard,
+    sighting: ArchiveSighting,
+    is_connected: bool,
+    lacks_room: bool,
+}
+
+impl KnownArchive {
+    fn has_catalogue_of(&self, node: &LocalNode) -> bool {
+        self.card.catalogue == Some(node.services().catalogue.fingerprint().0)
+    }
+
+    fn complete_at(&self) -> Option<u64> {
+        self.card.complete_at.max(self.sighting.complete_at)
+    }
+}
+
+impl MachineCard {
+    pub(super) fn archive(&self) -> Option<ArchiveCard> {
+        self.dates.as_ref()?.archive
+    }
+}
+
+fn known_archives(node: &LocalNode, record: &MonitorRecord) -> Vec<KnownArchive> {
+    let services = node.services();
+    let table = services.network.peers().borrow().clone();
+    let known = |peer: PeerId, card, is_connected, lacks_room| KnownArchive {
+        peer,
+        card,
+        sighting: record.archives.get(&peer.to_string()).copied().unwrap_or_default(),
+        is_connected,
+        lacks_room,
+    };
+    let own = record
+        .archive
+        .map(|card| known(services.network.local(), card, record.is_in_contact, services.repair.health().is_full));
+    let others = record.others.cards().filter(|(peer, _)| !services.catalogue.is_excluded(peer));
+    let others = others.filter_map(|(peer, card)| {
+        let is_connected = table.peers.get(&peer).is_some_and(|row| row.connected);
+        Some(known(peer, card.archive()?, is_connected, card.lacks_room))
+    });
+    own.into_iter().chain(others).collect()
+}
+
+/// Returns how each archive stands. It causes no traffic.
+pub(crate) fn archive_reports(node: &LocalNode) -> Vec<ArchiveReport> {
+    let archives = known_archives(node, &node.monitor().record());
+    let unpublished = node.fs().unpublished();
+    let now = node.monitor().now();
+    let report = |archive: KnownArchive| {
+        let KnownArchive { peer, card, sighting, .. } = archive;
+        let has_all = archive.has_catalogue_of(node) && unpublished.writes == 0;
+        let complete_at = if has_all && archive.is_connected { Some(now) } else { archive.complete_at() };
+        ArchiveReport {
+            label: node.services().locate.display_name(&peer),
+            peer_id: peer.to_string(),
+            complete_as_of: complete_at.map(|at| rfc3339_ago(Duration::from_secs(now.saturating_sub(at)))),
+            missing_bytes: if has_all {
+                0
+            } else {
+                card.missing_bytes.max(sighting.newer_bytes).saturating_add(unpublished.bytes).max(1)
+            },
+            seconds_left: card.seconds_left.filter(|_| archive.is_connected && !archive.lacks_room),
+            lacks_room: archive.lacks_room,
+        }
+    };
+    archives.into_iter().map(report).collect()
+}
+
+/// The reviewer's part in this.
+pub(super) struct ArchiveWatch {
+    catch_ups: broadcast::Receiver<CompletedCatchUp>,
+    /// The connected peers whose catalogue this archive has fetched.
+    informants: BTreeSet<PeerId>,
+    estimate_at: Instant,
+}
+
+impl ArchiveWatch {
+    pub(super) fn start(node: &LocalNode) -> Self {
+        let mut record = node.monitor().record();
+        // What it had before the restart is looked at again.
+        let unchecked = ArchiveCard { catalogue: None, seconds_left: None, ..record.archive.unwrap_or_default() };
+        record.archive = node.services().archive.is_some().then_some(unchecked);
+        Self {
+            catch_ups: node.services().catch_up.subscribe(),
+            informants: BTreeSet::new(),
+            estimate_at: Instant::now(),
+        }
+    }
+
+    /// Notes which archives have everything now. It takes microseconds.
+    pub(super) fn poll(&mut self, node: &LocalNode) {
+        let is_in_contact = node.services().archive.is_some() && self.is_in_contact(node);
+        let now = node.monitor().now();
+        let archives = {
+            let mut record = node.monitor().record();
+            record.is_in_contact = is_in_contact;
+            known_archives(node, &record)
+        };
+        let sighting = |archive: KnownArchive| match archive.is_connected {
+            true if archive.has_catalogue_of(node) => {
+                (archive.peer.to_string(), ArchiveSighting { complete_at: Some(now), newer_bytes: 0 })
+            }
+            true => (archive.peer.to_string(), ArchiveSighting { newer_bytes: 0, ..archive.sighting }),
+            false => (archive.peer.to_string(), archive.sighting),
+        };
+        let sightings = archives.into_iter().map(sighting).collect();
+        node.monitor().record().archives = sightings;
+    }
+
+    /// Returns whether this machine would have heard of new files.
+    fn is_in_contact(&mut self, node: &LocalNode) -> bool {
+        loop {
+            match self.catch_ups.try_recv() {
+                Ok(done) => drop(self.informants.insert(done.peer)),
+                Err(TryRecvError::Lagged(_)) => {}
+                Err(_) => break,
+            }
+        }
+        let table = node.services().network.peers().borrow().clone();
+        let connected = BTreeSet::from_iter(table.peers.iter().filter(|(_, row)| row.connected).map(|(peer, _)| *peer));
+        self.informants.retain(|peer| connected.contains(peer));
+        if self.informants.is_empty() {
+            connected.iter().for_each(|peer| node.services().catch_up.request(*peer));
+        }
+        let is_only_machine = node.expected_peers().is_none() && table.peers.is_empty();
+        is_only_machine || !self.informants.is_empty()
+    }
+
+    /// Brings all that is known of the archives up to date. Returns when that is due again.
+    pub(super) async fn review(&mut self, node: &LocalNode) -> Option<Duration> {
+        let began = Instant::now();
+        let wait = self.review_own(node).await;
+        if began < self.estimate_at {
+            return Some(wait.unwrap_or(Duration::MAX).min(self.estimate_at - began));
+        }
+        let began = Instant::now();
+        estimate_absent(node).await;
+        self.estimate_at = began + 1000 * began.elapsed().saturating_sub(FREE_READING);
+        wait
+    }
+
+    async fn review_own(&mut self, node: &LocalNode) -> Option<Duration> {
+        let services = node.services();
+        let catalogue = services.catalogue.fingerprint().0;
+        let Ok(shortfall) = timeout(SHORTFALL_TIMEOUT, services.archive.as_ref()?.shortfall()).await else {
+            return Some(SHORTFALL_TIMEOUT);
+        };
+        let monitor = node.monitor();
+        monitor.record().archive = Some(ArchiveCard {
+            complete_at: None,
+            catalogue: shortfall.is_none().then_some(catalogue),
+            missing_bytes: shortfall.map_or(0, |lacking| lacking.bytes),
+            seconds_left: shortfall.and_then(|lacking| Some(lacking.time?.as_secs() + 1)),
+        });
+        self.poll(node);
+        let mut record = monitor.record();
+        let complete_at = record.archives.get(&services.network.local().to_string())?.complete_at;
+        record.archive.as_mut()?.complete_at = complete_at;
+        let behind = complete_at.map_or(node.uptime().as_secs(), |at| monitor.now().saturating_sub(at));
+        (shortfall.is_some() || !record.is_in_contact).then(|| Duration::from_secs(behind.clamp(MIN_WAIT, MAX_WAIT)))
+    }
+}
+
+/// Estimates what each archive lacks that cannot say so.
+async fn estimate_absent(node: &LocalNode) {
+    let catalogue = &node.services().catalogue;
+    let archives = known_archives(node, &node.monitor().record());
+    for archive in archives.iter().filter(|archive| !archive.is_connected && archive.peer != node.fs().local()) {
+        if !archive.has_catalogue_of(node)
+            && let Ok(bytes) = growth_since(catalogue, archive.complete_at().unwrap_or(0)).await
+        {
+            node.monitor().record().archives.entry(archive.peer.to_string()).or_default().newer_bytes = bytes;
+        }
+    }
+}
+
+/// Returns by how many bytes the names have grown since a time. What was overwritten is not counted.
+async fn growth_since(catalogue: &Catalogue, time: u64) -> Result<u64, StoreError> {
+    let is_newer = |version: &Publication| version.time_milliseconds >= time.saturating_mul(1000);
+    let mut bytes = 0_u64;
+    let mut names = catalogue.list();
+    while let Some(current) = names.try_next().await? {
+        if is_newer(&current) {
+            let shared = catalogue.shared(&current.subject());
+            let versions = shared.timeline_of(&current).into_iter().flat_map(|line| line.versions());
+            let before = versions.into_iter().find(|version| version.is_content() && !is_newer(version));
+            bytes = bytes.saturating_add(current.size.saturating_sub(before.map_or(0, |version| version.size)));
+        }
+    }
+    Ok(bytes)
+}
