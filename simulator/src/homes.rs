@@ -119,6 +119,13 @@ impl World {
         }
     }
 
+    /// Returns whether a node takes it that a nearer one of the older release stands in, beyond that one's reach.
+    fn relies_on_old(&self, id: NodeId, key: &Key) -> bool {
+        let has_room = |other: NodeId| self.nodes[other].running.as_ref().is_some_and(|running| !running.full);
+        let mut nearer = self.nearest_up(key, self.nodes.len()).into_iter().take_while(|other| *other != id);
+        nearer.any(|other| has_room(other) && self.is_beyond_old_reach(other, key))
+    }
+
     /// Checks that an archive with room has everything, and that no other machine with room leaves a copy missing.
     fn check_home_settled(&mut self) {
         let live: Vec<(Key, u8)> = self.model.live().map(|(key, copies)| (*key, copies)).collect();
@@ -126,7 +133,9 @@ impl World {
             if node.running.as_ref().is_none_or(|running| running.repair.is_full()) {
                 continue;
             }
-            let is_due = |key: &Key, copies: u8| node.traits.is_archive || self.model.copies(key) < usize::from(copies);
+            let is_due = |key: &Key, copies: u8| {
+                node.traits.is_archive || self.model.copies(key) < usize::from(copies) && !self.relies_on_old(id, key)
+            };
             if let Some((key, _)) = live.iter().find(|(key, copies)| !node.disk.holds(key) && is_due(key, *copies)) {
                 let copies = self.model.copies(key);
                 return self
