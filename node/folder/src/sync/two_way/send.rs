@@ -42,7 +42,7 @@ pub(super) const MIN_READ_TIME: Duration = Duration::from_secs(30);
 const MAX_READ_TIME: Duration = Duration::from_secs(600);
 
 /// Files for one version, each of which takes 1 KiB of memory until it is committed.
-const MAX_READ_FILES: usize = 50_000;
+const MAX_READ_FILES: usize = 36_000;
 
 /// What was read of the disk.
 #[derive(Default)]
@@ -203,7 +203,7 @@ impl TwoWayRound<'_> {
         self.order.progress.send_modify(|progress| progress.total_bytes = Some(progress.bytes + bytes));
         let mut jobs: Vec<_> = found.changed_slots.iter().copied().map(EntryToRead::displaced).collect();
         // Each version scans the whole folder, so their number must not grow with it.
-        let taken = changed.len().min(MAX_READ_FILES.max(changed.len() / 6));
+        let taken = changed.len().min(MAX_READ_FILES.max(changed.len() / 8));
         let mut unsent = (jobs.len() + changed.len()) as u64;
         for file in &changed[..taken] {
             let mut job = EntryToRead::scanned(&found.scan, file);
