@@ -109,7 +109,8 @@ fn tree(program: Program, files: u64) {
     network.add(|options| options.arguments(["--archive"]));
     output(network[0].command(["add", "--name", "tree", utf8(&work.join("tree"))]));
     wait_for_archive(&network[0]);
-    network.settle_below(Duration::from_secs(10), 0.2);
+    // After a rest each store tidies its index, which is no part of a save.
+    network.settle_below(Duration::from_secs(45), 1.0);
 
     // The first machine makes the saves.
     let observed = &network.nodes[1..];
