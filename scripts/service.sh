@@ -84,7 +84,7 @@ boot() {
     (
         for group in "${groups[@]}"; do echo "$BASHPID" >"$group/cgroup.procs"; done
         exec systemd-nspawn --quiet --register=no --keep-unit --boot --directory="$root" \
-            --network-bridge=lan --bind="$work/disk:/mnt/disk" --bind=/dev/fuse
+            --network-bridge=lan --bind="$work/disk:/mnt/disk" --bind="$work/fuse:/dev/fuse"
     ) </dev/null >>"$work/console" 2>&1 &
     nspawn=$!
     leader=
@@ -160,6 +160,8 @@ inside() {
     mount -t overlay -o "lowerdir=$debian,upperdir=$work/changes,workdir=$work/scratch" none "$root"
     mount -t tmpfs -o size=300m none "$work/disk"
     mkdir "$work/disk/data"
+    # On Debian, udev opens the device to all users. The container has no udev, and the host may have none either.
+    mknod -m 666 "$work/fuse" c 10 229
 
     echo nas >"$root/etc/hostname"
     ip link set lo up
