@@ -13,7 +13,7 @@ use libp2p_identity::PeerId;
 use super::KeyRange;
 use crate::key::Key;
 
-/// Maximum number of missing copies, about 10 MiB. Dropped records are rediscovered by queries or audits.
+/// Maximum number of missing copies, about 25 MiB. Dropped records are rediscovered by queries or audits.
 const MAX_RECORDS: usize = 65_536;
 /// Maximum number of copies on full peers, about 16 MiB. For further ones, each scan asks again.
 const MAX_HELD: usize = 1 << 20;
@@ -31,7 +31,8 @@ struct MissingCopy {
 /// Bounded record of the chunks that peers hold or lack.
 #[derive(Debug, Default)]
 pub(super) struct PeerHoldings {
-    missing: BTreeMap<Key, BTreeMap<PeerId, MissingCopy>>,
+    /// A map of one or two peers would take over 1 KiB.
+    missing: BTreeMap<Key, Vec<(PeerId, MissingCopy)>>,
     missing_count: usize,
     /// The [heads](Key::head) of the keys that each full peer has.
     held: BTreeMap<PeerId, BTreeSet<u64>>,
@@ -160,7 +161,8 @@ impl PeerHoldings {
     /// Drops the record that `peer` lacks a chunk.
     pub(super) fn clear_missing(&mut self, key: Key, peer: &PeerId) {
         let Some(peers) = self.missing.get_mut(&key) else { return };
-        let Some(missing) = peers.remove(peer) else { return };
+        let Some(position) = peers.iter().position(|(known, _)| known == peer) else { return };
+        let (_, missing) = peers.remove(position);
         if peers.is_empty() {
             self.missing.remove(&key);
         }
@@ -172,11 +174,12 @@ impl PeerHoldings {
     }
 
     fn missing_on(&self, peer: &PeerId) -> Vec<Key> {
-        self.missing.iter().filter(|(_, peers)| peers.contains_key(peer)).map(|(key, _)| *key).collect()
+        let lacked = self.missing.iter().filter(|(_, peers)| peers.iter().any(|(known, _)| known == peer));
+        lacked.map(|(key, _)| *key).collect()
     }
 
     fn get(&self, key: &Key, peer: &PeerId) -> Option<MissingCopy> {
-        self.missing.get(key)?.get(peer).copied()
+        self.missing.get(key)?.iter().find(|(known, _)| known == peer).map(|(_, missing)| *missing)
     }
 
     fn insert(&mut self, key: Key, peer: PeerId, missing: MissingCopy) {
@@ -184,12 +187,14 @@ impl PeerHoldings {
         if self.held.get_mut(&peer).is_some_and(|held| held.remove(&key.head())) {
             self.changes.push(KeyRange::single(key));
         }
-        self.missing.entry(key).or_default().insert(peer, missing);
+        let peers = self.missing.entry(key).or_default();
+        peers.reserve_exact(1);
+        peers.push((peer, missing));
         self.missing_count += 1;
         self.timers.insert((missing.delay_start, key, peer));
         while self.missing_count > MAX_RECORDS
             && let Some((&lowest, peers)) = self.missing.first_key_value()
-            && let Some((&peer, _)) = peers.first_key_value()
+            && let Some(peer) = peers.iter().map(|(peer, _)| *peer).min()
         {
             self.clear_missing(lowest, &peer);
         }

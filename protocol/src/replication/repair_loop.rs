@@ -400,6 +400,12 @@ impl RepairLoop {
 
     /// Records that a queried peer lacks a chunk.
     fn on_peer_lacks(&mut self, now: Instant, key: Key, peer: PeerId) {
+        // An archive asks for every chunk, and each is rightly absent from the further peers. Its role does not depend
+        // on that, so it keeps only what the count of copies needs.
+        let is_holder = || self.view.ranking().nearest(&key, self.max_copies.into()).contains(&peer);
+        if self.settings.is_archive && !self.view.has_unreliable() && !is_holder() {
+            return;
+        }
         self.holdings.set_missing(now, key, peer);
         // The peer may be fetching the chunk, and only an audit shows that it has arrived.
         self.audits.expedite(now, &peer, &mut self.rng);

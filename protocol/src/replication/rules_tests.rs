@@ -582,6 +582,26 @@ fn full_peer_is_credible_for_chunks_it_holds() {
 }
 
 #[test]
+fn archive_notes_a_missing_chunk_only_for_the_peers_that_should_have_it() {
+    let all = peers(9);
+    let chunk = entry("a chunk");
+    let order = nearest(&all, chunk);
+    for (holders, lacked) in [(3, 0), (2, 1)] {
+        let settings = RepairConfig { is_archive: true, ..RepairConfig::default() };
+        let mut node = LoopFixture::with_config(settings, &all, order[8]);
+        let key = chunk.key();
+        node.rows.insert(key, ScannedRow { key, row: published(chunk), held: false });
+        let asked = node.send(RepairInput::Changed(KeyRange::single(key)));
+        assert!(queries(&asked) > 3);
+        for output in asked {
+            let RepairOutput::Query { request, peer, .. } = output else { panic!("{output:?}") };
+            node.send(RepairInput::Holdings { request, has: Some(vec![order[..holders].contains(&peer)]) });
+        }
+        assert_eq!(node.repair.backlog().2, lacked);
+    }
+}
+
+#[test]
 fn refused_write_marks_the_node_full_for_ten_minutes() {
     let (all, chunk) = (peers(3), entry("a chunk"));
     let mut node = LoopFixture::new(&all, all[0]).with(published(chunk), false);
