@@ -41,8 +41,8 @@ use crate::sync::{
 pub(super) const MIN_READ_TIME: Duration = Duration::from_secs(30);
 const MAX_READ_TIME: Duration = Duration::from_secs(600);
 
-/// Files for one version, each of which takes 1 KiB of memory until it is committed.
-const MAX_READ_FILES: usize = 36_000;
+/// Files for one version, each of which takes 4 KiB of memory until it is committed.
+const MAX_READ_FILES: usize = 43_000;
 
 /// What was read of the disk.
 #[derive(Default)]
