@@ -23,6 +23,7 @@ mod typed;
 
 mod add;
 mod alerts;
+mod backup;
 mod cat;
 mod completions;
 mod conflicts;
@@ -106,7 +107,7 @@ fn normalise_args(args: &[OsString]) -> Vec<OsString> {
                 args.push("--help".into());
             }
             "version" => args[at] = "--version".into(),
-            _ if matches!(word, "network" | "service") || word.starts_with('-') => at += 1,
+            _ if matches!(word, "network" | "service" | "backup") || word.starts_with('-') => at += 1,
             _ => break,
         }
     }
@@ -187,6 +188,7 @@ fn run_client_command(mut command: CliCommand, global: &GlobalOptions) -> Result
             CliCommand::Verify(arguments) => verify::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Network(arguments) => network::run(arguments, client, global, &mut output).await,
             CliCommand::Status(arguments) => status::run(arguments, &client()?, &mut output).await,
+            CliCommand::Backup(arguments) => backup::run(arguments, &client()?, global, &mut output).await,
             CliCommand::WhatIf(arguments) => what_if::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Service(arguments) => service::run(arguments, global, &mut output).await,
             CliCommand::Stop => Ok(stop::run(&client()?).await?),

@@ -25,9 +25,9 @@ pub struct AttributePlace {
 
 /// What the attribute tree says of an entry.
 #[derive(Default, Debug)]
-pub(crate) struct AttributeNode {
+pub struct AttributeNode {
     /// With the inherited owner if it has no other.
-    pub(crate) own: EntryAttributes,
+    pub own: EntryAttributes,
     entries: BTreeMap<String, ChildLink>,
     /// The chunks that were read, and who sent them.
     pub(crate) chunks: Vec<(Chunk, PeerId)>,
@@ -35,7 +35,7 @@ pub(crate) struct AttributeNode {
 
 impl AttributeNode {
     /// Returns the place of an entry of this directory.
-    pub(crate) fn child(&self, name: &str) -> AttributePlace {
+    pub fn child(&self, name: &str) -> AttributePlace {
         AttributePlace { link: self.entries.get(&*attribute_name(name)).copied(), inherited: self.own.owner }
     }
 }
@@ -68,7 +68,10 @@ impl AttributePlace {
     }
 
     /// Reads the entry's part. A leaf that a later release has made says nothing.
-    pub(crate) async fn read(&self, source: &impl ChunkSource, reference: &str) -> Result<AttributeNode, ReadError> {
+    ///
+    /// # Errors
+    /// Fails if it is unavailable.
+    pub async fn read(&self, source: &impl ChunkSource, reference: &str) -> Result<AttributeNode, ReadError> {
         let (mut node, mut leaf) = (AttributeNode::default(), self.link);
         let fetch =
             |cid, bytes| async move { source.chunk(cid, bytes).await.map_err(|why| fetch_error(reference, &why)) };

@@ -73,6 +73,11 @@ impl Fs {
         let _earlier = self.shared.synced.set(Box::new(lookup));
     }
 
+    /// Returns the folders that this machine syncs.
+    pub fn synced_sources(&self) -> Vec<SyncedSource> {
+        self.shared.synced.get().map(|lookup| lookup()).unwrap_or_default()
+    }
+
     pub(crate) fn synced_source(&self, head: &Publication) -> Option<SyncedSource> {
         let is_synced_here = self.is_synced_one_way_here(head);
         self.shared.synced.get().filter(|_| is_synced_here)?()

@@ -93,8 +93,10 @@ pub use self::{
     repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
     rewrites::{RewriteUndo, VersionMark},
     side_effects::is_side_effect,
-    transaction::{AddSource, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest},
-    view::{FsEntry, View, ViewedEntry},
+    transaction::{
+        AddSource, ChunkStaging, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest,
+    },
+    view::{FsEntry, View, ViewedEntry, WalkedEntry},
     what_if::LossForecast,
 };
 use self::{journal::JournalTotals, search::SearchService, tree::UseCache, volume::VolumeShared};

@@ -35,6 +35,24 @@ impl Fs {
         self.deps.catalogue.list()
     }
 
+    /// Returns a current version of a name, after asking the peers for one.
+    #[boxed]
+    pub async fn current_named(&self, name: &str) -> Option<Publication> {
+        self.deps.inspect.wait_for_catalogue().await;
+        self.deps.catch_up.refresh(name).await;
+        self.writable(&self.published_form(name)).active().next().map(|line| line.current().clone())
+    }
+
+    /// Returns whether a name that this machine does not know is in fact not stored.
+    pub fn knows_all_names(&self) -> bool {
+        self.deps.catch_up.is_complete() && !self.deps.catalogue.has_overflowed()
+    }
+
+    /// Returns the seconds that this machine has run. No date can move them.
+    pub fn running_seconds(&self) -> u64 {
+        self.deps.references.local_time().0
+    }
+
     /// Returns the timelines in the trash, in no order.
     #[boxed]
     pub async fn trashed(&self) -> Vec<Timeline> {

@@ -4,6 +4,7 @@
 //! would refuse, so that no content is read in vain. Content is [`stage`]d with the name's key and copies.
 
 mod begin;
+mod chunks;
 mod patch;
 mod stage;
 
@@ -19,6 +20,7 @@ use p2p_protocol::{
 
 pub use self::{
     begin::{KeyChoice, TreeParent, TreeRequest},
+    chunks::ChunkStaging,
     stage::{AddSource, StagedFile},
 };
 use crate::{
@@ -238,7 +240,7 @@ impl Transaction {
 
     /// Makes a stored file or folder with the file name `label` the whole tree.
     pub(crate) fn set_upload(&mut self, root: Cid, kind: ContentKind, label: String) {
-        self.change_whole(|whole| whole.root = NewRoot::Upload { root, kind, label });
+        self.set_staged(root, None, kind, label);
     }
 
     /// Gives a whole tree a time in Unix milliseconds, in place of that of its commit.

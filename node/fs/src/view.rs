@@ -3,6 +3,7 @@
 mod dates;
 mod entry;
 mod located;
+mod walk;
 
 use std::{
     collections::HashMap,
@@ -20,7 +21,7 @@ use p2p_protocol::{
 };
 use tokio::time::timeout;
 
-pub use self::{entry::FsEntry, located::ViewedEntry};
+pub use self::{entry::FsEntry, located::ViewedEntry, walk::WalkedEntry};
 use crate::{
     Fs, FsError, Result,
     read::PUBLISH_TIMEOUT,

@@ -1,6 +1,7 @@
 //! This node: its settings and identity, the start and stop of all layers below, and what it reports of itself.
 
 pub mod accounts;
+pub mod backups;
 pub mod error;
 pub mod identity;
 pub mod messages;

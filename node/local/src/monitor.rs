@@ -2,10 +2,12 @@
 //!
 //! A [`review`] takes the [verdict](crate::verdict), and writes this machine's part on its [card](cards), which the
 //! [`exchange`] spreads. It opens or closes [`alerts`], whose messages wait for their [`delivery`], and allows the
-//! [`heartbeat`]. The [`census`], the [`dates`], the [`archives`] and a weekly [`drill`] add to the facts.
+//! [`heartbeat`]. The [`census`], the [`dates`], the [`archives`], the [`backups`] and a weekly [`drill`] add to
+//! the facts.
 
 mod alerts;
 mod archives;
+mod backups;
 mod cards;
 mod census;
 mod dates;
@@ -39,6 +41,7 @@ use self::{
 };
 pub(crate) use self::{
     archives::archive_reports,
+    backups::backup_lines,
     cards::MachineCard,
     census::take_census,
     dates::CardDates,

@@ -24,6 +24,7 @@ use std::{
 use bytes::Bytes;
 use futures::StreamExt as _;
 use libp2p::{Multiaddr, PeerId, identity::Keypair, multiaddr::Protocol};
+use p2p_node_backup::{BackupDeps, BackupService};
 use p2p_node_cluster::{
     copies::{archive, fetch::ReadCache, locate::LocateService},
     names::{
@@ -71,6 +72,7 @@ pub use self::{
     services::{ServiceConfig, Services},
 };
 use crate::{
+    backups::NodeBackups,
     identity,
     identity::{IdentityError, logins::DeviceLogins, network::SavedNetwork, web::ReplacedAccess},
     monitor::{self, Monitor},
@@ -186,6 +188,7 @@ impl WeakNode {
 struct NodeInner {
     monitor: Arc<Monitor>,
     shares: Shares,
+    backups: BackupService,
     logins: Arc<DeviceLogins>,
     /// As [`Settings::role_file`].
     role_file: Option<PathBuf>,
@@ -249,12 +252,12 @@ impl LocalNode {
     #[boxed]
     pub async fn start(settings: Settings) -> Result<Self> {
         let store = network_move::open_store(&settings.data_dir, settings.capacity_bytes).await?;
-        let bandwidth = net::BandwidthLimits {
+        let bandwidth = net::BandwidthLimiter::new(net::BandwidthLimits {
             upload: NonZeroU64::new(settings.upload_rate),
             download: NonZeroU64::new(settings.download_rate),
-        };
-        let tuning = net::NetTuning { bandwidth, ..net::NetTuning::default() };
-        Self::start_on(settings, store, rand::random(), |config| net::start_tuned(config, tuning)).await
+        });
+        let tuning = net::NetTuning { bandwidth: bandwidth.clone(), ..net::NetTuning::default() };
+        Self::start_on(settings, store, rand::random(), bandwidth, |config| net::start_tuned(config, tuning)).await
     }
 
     /// Starts a whole node on a simulated network and the given store. The data directory must exist, and holds the
@@ -268,13 +271,14 @@ impl LocalNode {
         seed: u64,
     ) -> Result<Self> {
         let connect = |config: net::NetConfig| std::future::ready(Ok(network.start(config.keypair.public().into())));
-        Self::start_on(settings, store, seed, connect).await
+        Self::start_on(settings, store, seed, net::BandwidthLimiter::default(), connect).await
     }
 
     async fn start_on<F: Future<Output = Result<(Network, NetDriver), NetError>>>(
         settings: Settings,
         store: Store,
         seed: u64,
+        bandwidth: net::BandwidthLimiter,
         connect: impl FnOnce(net::NetConfig) -> F,
     ) -> Result<Self> {
         if settings.role == MachineRole::Light {
@@ -295,7 +299,7 @@ impl LocalNode {
                     .map_err(NodeError::from)?;
             }
             let opened = OpenedDataDir { store: store.clone(), keypair, network_state, known, port };
-            Self::join(&settings, opened, seed, connect).await
+            Self::join(&settings, opened, seed, bandwidth, connect).await
         };
         let started = match joining.await {
             Ok(node) => node,
@@ -312,6 +316,7 @@ impl LocalNode {
         settings: &Settings,
         OpenedDataDir { store, keypair, network_state, known, port }: OpenedDataDir,
         seed: u64,
+        bandwidth: net::BandwidthLimiter,
         connect: impl FnOnce(net::NetConfig) -> F,
     ) -> Result<Self> {
         let ResolvedNetwork { saved: SavedNetwork { admission, founded }, membership, founded_now, .. } = network_state;
@@ -434,10 +439,19 @@ impl LocalNode {
         services
             .top_tasks
             .spawn("announcing roots", |work| announce(network, services.locate.clone(), catalogue, work));
+        let backups = BackupService::start(BackupDeps {
+            fs: services.fs.clone(),
+            data_dir: settings.data_dir.clone(),
+            scratch: p2p_node_content::ingest::scratch(Some(&settings.data_dir)),
+            network_id: membership.id().to_owned(),
+            bandwidth,
+            tasks: services.top_tasks.clone(),
+        });
         let node = Self {
             inner: Arc::new(NodeInner {
                 monitor: Monitor::open(settings, &membership, &services).await,
                 shares: Shares::open(settings, membership.id()).await,
+                backups,
                 logins: Arc::new(DeviceLogins::open(&settings.data_dir).await),
                 role_file: settings.role_file.clone(),
                 requested_role: watch::Sender::default(),
@@ -528,6 +542,11 @@ impl LocalNode {
     /// Returns the file system, through which the fronts read and change names.
     pub fn fs(&self) -> &Fs {
         &self.inner.services.fs
+    }
+
+    /// Returns the backups outside the network.
+    pub fn backups(&self) -> NodeBackups<'_> {
+        NodeBackups { node: self, service: &self.inner.backups }
     }
 
     /// Returns the synced folders.

@@ -4,6 +4,7 @@
 //! UTC, peer ids in base58, and CIDs are CIDv1 in base32. Fields may be added but are never renamed.
 
 mod access;
+mod backups;
 mod got;
 mod household;
 mod names;
@@ -25,6 +26,10 @@ pub use self::ConfirmedCopies as Copies;
 pub(crate) use self::time::{rfc3339_ago, timestamp_now};
 pub use self::{
     access::{LoginCode, LoginLine, MountReport, ShareLine},
+    backups::{
+        BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupState,
+        BackupVerifyReport,
+    },
     household::{
         Alert, AlertChange, AlertEvent, AlertReceiverLine, ArchiveReport, DrillReport, MachineFolder, MachinePin,
         WhatIfReport,

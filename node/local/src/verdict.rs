@@ -3,6 +3,7 @@
 //! `status`, the cards, the alerts, the heartbeat and the metrics only show what it returns.
 
 mod archives;
+mod backups;
 mod copies;
 mod finding;
 mod machines;
@@ -88,8 +89,8 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
     let mut verdict = Verdict {
         copies: copies::findings(facts),
         names: names::findings(facts),
-        own: [own::findings(facts, voice), archives::own(facts)].concat(),
-        others: machines::findings(facts),
+        own: [own::findings(facts, voice), archives::own(facts), backups::own(facts)].concat(),
+        others: [machines::findings(facts), backups::others(facts)].concat(),
         undecided: undecided(facts),
     };
     let is_dismissed = |finding: &Finding| finding.key().is_some_and(|key| facts.dismissed.contains(&key));
@@ -283,7 +284,7 @@ pub(crate) fn sentence(summary: &str) -> String {
 }
 
 /// Returns "a", "a and b", "a, b and c", or the first five "and others".
-fn listed(mut names: Vec<String>) -> String {
+pub(crate) fn listed(mut names: Vec<String>) -> String {
     const MAX_NAMED: usize = 5;
     if names.len() > MAX_NAMED {
         names.truncate(MAX_NAMED);

@@ -40,6 +40,7 @@ pub struct BandwidthLimits {
 }
 
 /// One direction's schedule, as in the generic cell rate algorithm (ITU-T I.371).
+#[derive(Debug)]
 struct RateSchedule {
     rate: NonZeroU64,
     /// When the bytes so far would have passed at that rate.
@@ -55,19 +56,44 @@ impl RateSchedule {
         *busy_until = start + Duration::from_secs_f64(bytes as f64 / self.rate.get() as f64);
         *busy_until
     }
+
+    /// Returns the bytes that a stream may move at once.
+    fn turn(&self) -> usize {
+        usize::try_from(self.rate.get().div_ceil(TURNS_PER_SECOND)).unwrap_or(usize::MAX)
+    }
 }
 
-/// The schedules of a node. Clones share them.
-#[derive(Clone)]
-pub(super) struct BandwidthLimiter {
+/// The schedules of a node. Clones share them, so that traffic beside the network counts too.
+#[derive(Clone, Default, Debug)]
+pub struct BandwidthLimiter {
     upload: Option<Arc<RateSchedule>>,
     download: Option<Arc<RateSchedule>>,
 }
 
 impl BandwidthLimiter {
-    pub(super) fn new(limits: BandwidthLimits) -> Self {
+    /// Creates the schedules.
+    pub fn new(limits: BandwidthLimits) -> Self {
         let schedule = |rate| Arc::new(RateSchedule { rate, busy_until: Mutex::new(Instant::now()) });
         Self { upload: limits.upload.map(schedule), download: limits.download.map(schedule) }
+    }
+
+    pub(super) fn download_rate(&self) -> Option<NonZeroU64> {
+        self.download.as_ref().map(|schedule| schedule.rate)
+    }
+
+    /// Waits until some of `wanted` bytes may be sent, and returns how many.
+    pub async fn take_upload_turn(&self, wanted: usize) -> usize {
+        let Some(schedule) = &self.upload else { return wanted };
+        let bytes = wanted.min(schedule.turn());
+        sleep_until(schedule.charge(bytes)).await;
+        bytes
+    }
+
+    /// Books bytes that were received, and waits until more may be read.
+    pub async fn charge_download(&self, bytes: usize) {
+        if let Some(schedule) = &self.download {
+            sleep_until(schedule.charge(bytes)).await;
+        }
     }
 
     /// Paces a direct connection if `remote` is outside. A relayed one is paced as a stream to its relay.
@@ -124,8 +150,7 @@ impl StreamPacer {
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(context));
         }
-        let turn = usize::try_from(schedule.rate.get().div_ceil(TURNS_PER_SECOND)).unwrap_or(usize::MAX);
-        let moved = ready!(transfer(context, wanted.min(turn)))?;
+        let moved = ready!(transfer(context, wanted.min(schedule.turn())))?;
         let resume = schedule.charge(moved);
         self.pause = (resume > Instant::now()).then(|| Box::pin(sleep_until(resume)));
         Poll::Ready(Ok(moved))

@@ -80,7 +80,8 @@ impl HandshakeLimiter {
         let begin = || {
             let mut builder = Builder::new_multi_thread();
             builder.worker_threads(1).thread_name("handshakes").enable_all();
-            builder.on_thread_start(system::lower_thread_priority);
+            // A competing thread gets about 30 times the CPU time.
+            builder.on_thread_start(|| system::lower_thread_priority(15));
             builder.build().ok()
         };
         self.throttled_runtime.get_or_init(begin).as_ref()

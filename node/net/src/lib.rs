@@ -47,7 +47,7 @@ use std::{
 };
 
 pub use admission::Keyring;
-pub use bandwidth::BandwidthLimits;
+pub use bandwidth::{BandwidthLimiter, BandwidthLimits};
 pub use bans::BAN_DURATION;
 use bytes::Bytes;
 pub use dial_limit::DialLimiter;
@@ -108,7 +108,7 @@ pub enum TransportKind {
 #[derive(Clone, Debug)]
 pub struct NetTuning {
     /// The rates for machines outside the local network.
-    pub bandwidth: BandwidthLimits,
+    pub bandwidth: BandwidthLimiter,
     /// Timeout for establishing a connection, including upgrades.
     pub handshake_timeout: Duration,
     /// A peer is pinged after sending nothing for this long.
@@ -132,7 +132,7 @@ pub struct NetTuning {
 impl Default for NetTuning {
     fn default() -> Self {
         Self {
-            bandwidth: BandwidthLimits::default(),
+            bandwidth: BandwidthLimiter::default(),
             // Three round trips and a key exchange: long even for a satellite link (a guess).
             handshake_timeout: Duration::from_secs(10),
             // TCP and QUIC keep-alives detect a dead peer sooner (`transport.rs`, `quic.rs`), so only a relayed peer

@@ -31,7 +31,6 @@ use socket2::{SockRef, TcpKeepalive};
 use super::{
     NetConfig, NetError, NetTuning, TransportKind, address,
     admission::{Keyring, admit},
-    bandwidth::BandwidthLimiter,
     behaviour::{Behaviour, NEVER},
     dial_limit::{DialLimitTransport, DialLimiter},
     handshake_limit::{HandshakeLimitTransport, HandshakeLimiter},
@@ -115,12 +114,12 @@ pub fn build_transport(
             };
             let quic = admission.wrap(
                 DelayedTransport {
-                    inner: QuicTransport::new(keypair, tuning.bandwidth.download).map_err(setup_error)?,
+                    inner: QuicTransport::new(keypair, tuning.bandwidth.download_rate()).map_err(setup_error)?,
                     delay: quic_delay,
                 }
                 .map(track),
             );
-            let bandwidth = BandwidthLimiter::new(tuning.bandwidth);
+            let bandwidth = tuning.bandwidth.clone();
             let paced = OrTransport::new(tcp, quic).map(move |either, point| {
                 let (peer, connection) = either.into_inner();
                 (peer, bandwidth.wrap(connection, point.get_remote_address()))

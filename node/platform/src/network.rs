@@ -18,15 +18,13 @@ pub fn is_expired_datagram(error: &io::Error) -> bool {
     cfg!(windows) && error.raw_os_error() == Some(WSAENETRESET)
 }
 
-/// Lowers the calling thread's priority on Linux. On other Unix systems `nice` affects the whole process.
-pub fn lower_thread_priority() {
+/// Lowers the calling thread's priority on Linux. On other Unix systems `nice` affects the whole process. Each step
+/// gives a competing thread a quarter more of the CPU time.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub fn lower_thread_priority(steps: u8) {
+    // On failure the thread keeps its normal priority.
     #[cfg(target_os = "linux")]
-    {
-        /// A competing thread gets about 30 times the CPU time.
-        const NICE: i32 = 15;
-        // On failure the thread keeps its normal priority.
-        let _ = rustix::process::nice(NICE);
-    }
+    let _ = rustix::process::nice(steps.into());
 }
 
 /// Returns whether the CPU has instructions for both halves of AES-GCM: AES and carry-less multiplication. They are

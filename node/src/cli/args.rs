@@ -4,6 +4,7 @@ use clap::{Parser, Subcommand};
 
 use super::{
     add::AddArgs,
+    backup::BackupArgs,
     cat::CatArgs,
     completions::{CompletionsArgs, ManArgs},
     conflicts::ConflictsArgs,
@@ -179,6 +180,9 @@ pub enum CliCommand {
     /// Say what would be lost or copied if these machines died now
     #[command(after_help = exit_codes(), after_long_help = WHAT_IF)]
     WhatIf(WhatIfArgs),
+    /// Keep an encrypted copy of everything outside the network, or list such backups
+    #[command(after_help = exit_codes(), after_long_help = BACKUP)]
+    Backup(BackupArgs),
     /// Start the daemon at each login, or end that
     #[command(after_help = exit_codes(), after_long_help = SERVICE)]
     Service(ServiceArgs),
@@ -234,6 +238,22 @@ Examples:
   p2p-node what-if nas desk --json
 
 Exit codes: 0 done, whatever the answer; 1 failed; 2 usage (also: unknown machine); 3 no daemon.";
+
+const BACKUP: &str = "\
+A backup is an ordinary restic repository, which restic restores without p2p-node. The machine on which you add it \
+writes it every hour and checks it every week. All machines show how it stands, and raise an alert if it falls behind. \
+The login of a REST server can be given in RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD.
+
+Examples:
+  p2p-node backup add usb /media/usb/backup      prints a password: keep it outside the house
+  p2p-node backup add cloud rclone:b2:bucket
+  p2p-node backup run usb
+  p2p-node backup
+  p2p-node backup restore /media/usb/backup --password-file password.txt
+
+Exit codes: 0 done; 1 failed (also: the backup is damaged); 2 usage; 3 no daemon; 4 unknown backup, or its disk is not \
+plugged in; 5 the run left files out; 6 wrong password, or the target is full or refuses; 7 some names were not \
+restored in full.";
 
 const SERVICE: &str = "\
 Installs a service of your own user, and needs no root or administrator rights. It replaces a daemon that you started \

@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 3] = [
             "share",
         ],
     ),
-    ("Versions", &["history", "diff", "restore", "conflicts", "du", "forget"]),
+    ("Versions", &["history", "diff", "restore", "conflicts", "du", "forget", "backup"]),
     ("Machines", &["daemon", "service", "stop", "network", "peers", "copies", "what-if", "verify", "drain"]),
 ];
 

@@ -24,7 +24,8 @@ fn filter(global: &GlobalOptions, daemon: bool) -> String {
         (2, _) => "debug,p2p_node=trace,p2p_protocol=trace",
         (3.., _) => "trace",
     };
-    chosen.to_owned()
+    // The library of backups names files, which may be encrypted, and warns of what the backup's own result says.
+    if level < -1 { chosen.to_owned() } else { format!("{chosen},rustic_core=off") }
 }
 
 /// Keeps each event on one line, whatever file names it has. The formatter writes an event in one call.

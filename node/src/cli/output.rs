@@ -142,6 +142,18 @@ pub(super) async fn single_result<T: DeserializeOwned>(
     }
 }
 
+/// Reads all results of a response.
+pub(super) async fn all_results<T: DeserializeOwned>(
+    mut answer: EventStream<T>,
+    mut progress: impl FnMut(&ProgressReport),
+) -> Result<Vec<T>> {
+    let mut results = Vec::new();
+    while let Some(result) = answer.next(&mut progress).await? {
+        results.push(result);
+    }
+    Ok(results)
+}
+
 /// The JSON form of an error.
 #[derive(Serialize)]
 struct JsonError {

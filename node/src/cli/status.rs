@@ -161,6 +161,7 @@ fn format_status(status: &StatusReport, usage: Option<&DiskUsageReport>) -> Stri
     let mut page = verdict(status, &machines);
     page.extend(alert_lines(status).iter().map(|line| wrap("Alert: ", &text::escape(line))));
     page.extend(status.archives.iter().map(|archive| wrap("Archive: ", &text::escape(&archive_line(archive)))));
+    page.extend(status.backups.iter().map(|it| wrap("Backup: ", &text::escape(&super::backup::words::standing(it)))));
     page.extend(status.drill.iter().map(|drill| wrap("", &super::verify::describe_drill(drill))));
     if let Some(file) = &status.recovery_file {
         let reminder = "The recovery code would be lost with this machine. Keep it elsewhere, and delete";

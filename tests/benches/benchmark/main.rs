@@ -3,6 +3,7 @@
 
 mod again;
 mod archive;
+mod backup;
 mod commands;
 mod compare;
 mod dashboard;

@@ -13,7 +13,7 @@ use p2p_tests::process::{
 };
 
 use crate::{
-    Setup,
+    Setup, backup,
     commands::{command, output, require, seconds, sync_disk, timed},
     figures::{Figures, MIB, row, row_with_goal},
     input::{compare_and_remove, make_file, make_files, nested_folder, warm},
@@ -46,6 +46,8 @@ enum RealPart {
     Versions,
     /// One first two-way sync of generated files of 1 KB
     Small,
+    /// A backup of the tree and 1 GiB of random bytes, beside restic
+    Backup,
     /// Add and get of 512 MiB: random bytes, and the start of the tree as a tar archive
     Stream,
 }
@@ -66,6 +68,7 @@ pub fn run(setup: Setup, options: &RealOptions) {
         match part {
             RealPart::Tree => tree(setup.program, &options.tree, work),
             RealPart::Syncthing => tree_by_syncthing(&options.tree, work),
+            RealPart::Backup => backup::run(setup.program, &options.tree, work),
             RealPart::Versions => versions::run(setup.program),
             RealPart::Small => small_files(&programs, options.files, work),
             RealPart::Stream => streams(&programs, &options.tree, setup.rounds, work),

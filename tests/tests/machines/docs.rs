@@ -1,6 +1,7 @@
 //! Runs the `sh` blocks of the README and of the users' pages as they are written, each page against its own daemons.
 //!
-//! A page is one script for `bash -e`. Only the dashboard's port, the date and printed placeholders are filled in.
+//! A page is one script for `bash -e`. Only the dashboard's port, the date, a disk and printed placeholders are
+//! filled in.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
@@ -58,6 +59,15 @@ const LAST_DISK: &str = r#"
     : >disk/data/network.toml
     LC_ALL=C sed -i s/sector-is-fine/sector-is-gone/ disk/data/segments/*.seg"#;
 
+/// Keeps the printed password, and lets the house burn before the restore: only the disk is left.
+const FIRE: &str = r#"
+    mkdir -p media/usb
+    p2p-node() {
+        if [ "$1 $2" = "backup restore" ]; then rm -r Documents; export P2P_NODE_DATA_DIR=$NEW_NETWORK; fi
+        if [ "$1 $2 $#" != "backup add 4" ]; then command p2p-node "$@"; return; fi
+        command p2p-node "$@" | sed -n 's/^  Password  //p' >password.txt
+    }"#;
+
 /// Returns what a page takes for granted, and a check of what it has done. A new page needs neither.
 fn story(page: &str) -> (&'static str, &'static str) {
     match page {
@@ -68,6 +78,7 @@ fn story(page: &str) -> (&'static str, &'static str) {
         }
         "drive" => ("", "rclone check --download Music store:Music"),
         "editing" => ("", "p2p-node cat documents/old/a.pdf; p2p-node cat documents/2026/scans/beach.pdf"),
+        "fire" => (FIRE, "test -s Documents/taxes/2025.ods; diff -r Documents/taxes rescued/Documents/taxes"),
         "getting-back" => (
             "for n in 1 2 3; do echo $n >Documents/notes.txt; [ $n != 3 ] || rm -r Documents/taxes; p2p-node sync Documents; done
             versions holiday 2 holiday; p2p-node rm holiday/2024",
@@ -134,6 +145,8 @@ fn run(page: &str, script: &str) -> Result<(), String> {
     }
     symlink(NODE.0, work.join("bin/p2p-node")).expect("link the program");
     let script = script.replace("127.0.0.1:4280", &DriveClient::new(&cluster[0]).address.to_string());
+    let script = script.replace("/media/usb", "~/media/usb");
+    let new_network = before.contains("NEW_NETWORK").then(|| NODE.daemon().network("new").start());
     let mut shell = local_command("bash", &work.join("home"));
     // restic would ask for its password on a terminal.
     shell
@@ -142,6 +155,7 @@ fn run(page: &str, script: &str) -> Result<(), String> {
         .envs(std::env::var_os("TZ").map(|zone| ("TZ", zone)));
     shell.env("P2P_NODE_DATA_DIR", cluster[0].data_dir());
     shell.envs(cluster.nodes.get(1).map(|other| ("OTHER", other.data_dir())));
+    shell.envs(new_network.as_ref().map(|machine| ("NEW_NETWORK", machine.data_dir())));
     shell.args(["-ec", &format!("PATH=$TMPDIR/bin:$PATH\n{HOME}\n{before}\nset -x\n{script}{after}")]);
     CommandOutput::run(shell).ok();
     Ok(())

@@ -4,6 +4,7 @@
 mod addresses;
 mod alerts;
 mod archive;
+mod backup;
 mod bad_input;
 mod browser;
 mod clients;
@@ -58,6 +59,7 @@ fn main() -> ExitCode {
         idle::trials(),
         two_way::trials(),
         archive::trials(),
+        backup::trials(),
         mount::trials(),
         alerts::trials(),
         full_disks::trials(),

@@ -6,6 +6,7 @@
 
 pub mod add;
 pub mod add_into;
+pub mod backup;
 pub mod cat;
 pub mod conflicts;
 pub mod connect;
@@ -213,6 +214,13 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<status::TestAlertRequest>();
     registry.register::<verify::DrillRequest>();
     registry.register::<what_if::WhatIfRequest>();
+    registry.register::<backup::BackupListRequest>();
+    registry.register::<backup::BackupAddRequest>();
+    registry.register::<backup::BackupRunRequest>();
+    registry.register::<backup::BackupVerifyRequest>();
+    registry.register::<backup::BackupPruneRequest>();
+    registry.register::<backup::BackupRmRequest>();
+    registry.register::<backup::BackupRestoreRequest>();
     registry.register::<machine::RoleRequest>();
     registry.register::<machine::StopRequest>();
     registry.register::<machine::CommandLineRequest>();

@@ -15,7 +15,7 @@ use axum::{
 use p2p_node_api::request_tracing;
 use p2p_node_local::{
     node::LocalNode,
-    report::{StatusReport, SyncLine, SyncState},
+    report::{BackupLine, BackupState, StatusReport, SyncLine, SyncState},
     status::NodeCounters,
 };
 use p2p_node_platform::process::ProcessStats;
@@ -91,6 +91,36 @@ impl MetricsWriter<'_> {
 }
 
 impl MetricsWriter<'_> {
+    fn backups(&mut self, backups: &[BackupLine]) -> fmt::Result {
+        let seconds = |time: &Option<String>| {
+            time.as_ref().and_then(|time| time.parse::<jiff::Timestamp>().ok()).unwrap_or_default().as_second()
+        };
+        let complete = |backup: &BackupLine| seconds(&backup.complete_as_of);
+        self.per_backup("backup_complete_timestamp_seconds", "Start of the last complete run", backups, complete)?;
+        let checked = |backup: &BackupLine| seconds(&backup.checked);
+        self.per_backup("backup_checked_timestamp_seconds", "Time of the last check that passed", backups, checked)?;
+        let is_ailing = |backup: &BackupLine| !matches!(backup.state, BackupState::Ok | BackupState::New);
+        self.per_backup("backup_attention", "1 if the backup needs attention", backups, |it| is_ailing(it).into())
+    }
+
+    fn per_backup(
+        &mut self,
+        name: &str,
+        help: &str,
+        backups: &[BackupLine],
+        value: impl Fn(&BackupLine) -> i64,
+    ) -> fmt::Result {
+        let name = format!("{PREFIX}_{name}");
+        let mut encoder = self.0.encode_descriptor(&name, help, None, ConstGauge::new(0_i64).metric_type())?;
+        // The library writes the value of a label as it is.
+        let escaped = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        for backup in backups {
+            let labels = [("backup", escaped(&backup.name)), ("writer", escaped(&backup.label))];
+            ConstGauge::new(value(backup)).encode(encoder.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+
     fn transfers(&mut self, by_path: [(u64, u64); 2]) -> fmt::Result {
         let (name, unit) = (format!("{PREFIX}_transfer"), Some(&Unit::Bytes));
         let counter = ConstCounter::new(0_u64).metric_type();
@@ -172,6 +202,7 @@ impl Collector for MetricsSnapshot {
         )?;
         let unpublished = status.unpublished.stuck.len() as u64;
         writer.gauge("unpublished_names", "Names whose acknowledged writes cannot be published", unpublished)?;
+        writer.backups(&status.backups)?;
         writer.gauge("alerts", "Open alerts, about any machine", status.alerts.len() as u64)?;
         let [warning, critical] = counters.findings.map(|count| ConstGauge::new(count as i64));
         let levels: [(&str, &dyn EncodeMetric); 2] = [("warning", &warning), ("critical", &critical)];

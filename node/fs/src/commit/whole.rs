@@ -40,7 +40,7 @@ pub(crate) enum NewRoot {
     /// confirmed unless it was `sent`.
     Folder { root: TreeRoots, old: Option<Box<EditableTree>>, sent: Option<SentCopies> },
     /// A stored file or folder with the file name `label`.
-    Upload { root: Cid, kind: ContentKind, label: String },
+    Upload { root: TreeRoots, kind: ContentKind, label: String },
     /// The content of a version of another name.
     Copy(Box<Publication>),
 }
@@ -157,7 +157,7 @@ impl<'a> WholeCommit<'a> {
             }
             NewRoot::Upload { root, kind, label } => {
                 let nodes = fs.new_nodes(label, whole.replicas, whole.key.clone());
-                let (mut draft, report) = commit.store(&nodes, (*root).into(), *kind).await?;
+                let (mut draft, report) = commit.store(&nodes, *root, *kind).await?;
                 draft.label = self.label_for(&draft, label);
                 return Ok((draft, report));
             }

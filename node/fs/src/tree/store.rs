@@ -119,13 +119,22 @@ impl Fs {
         replicas: u8,
     ) -> Result<()> {
         let job = self.begin_job(CopyWait::default().replication(replicas)).await?;
+        self.confirm_in(nodes, link, &job).await?;
+        Ok(job.finish().await.map(drop)?)
+    }
+
+    /// Does that as a part of `job`.
+    pub(crate) async fn confirm_in(
+        &self,
+        nodes: &DraftNodes<FetchJob>,
+        link: ChildLink,
+        job: &ReplicationJob,
+    ) -> Result<()> {
         if link.cid.codec == Codec::Raw {
             let (cid, length) = nodes.stored(link.cid, link.tsize);
-            confirm(vec![ChunkRef { cid, length }], &nodes.name, &job).await?;
-        } else {
-            self.confirm_gained(nodes, (None, link.cid.into()), (&job, false)).await?;
+            return confirm(vec![ChunkRef { cid, length }], &nodes.name, job).await;
         }
-        Ok(job.finish().await.map(drop)?)
+        self.confirm_gained(nodes, (None, link.cid.into()), (job, false)).await.map(drop)
     }
 
     /// Has the use counts of `tree` ready for its next version.

@@ -68,14 +68,14 @@ impl MachineCard {
 
     /// Returns whether an alert can rest on this card, which must then not end by age.
     fn is_watched(&self) -> bool {
-        let has_pins = self.dates.as_ref().is_some_and(|dates| !dates.pins.is_empty());
-        self.stores || has_pins || !self.folders.is_empty() || !self.problems.is_empty()
+        let has_dates = self.dates.as_ref().is_some_and(|dates| !dates.pins.is_empty() || !dates.backups.is_empty());
+        self.stores || has_dates || !self.folders.is_empty() || !self.problems.is_empty()
     }
 
     /// Fills in what an older program has left out, from the card before.
     fn inherit(&mut self, earlier: &KnownCard) {
         let Some(before) = &earlier.card.dates else { return };
-        let mut dates = CardDates { pins: before.pins.clone(), archive: before.archive, ..CardDates::default() };
+        let mut dates = CardDates { folders: BTreeMap::new(), ..before.clone() };
         for folder in &self.folders {
             let is_unchanged = earlier.card.folders.contains(folder);
             match before.folders.get(&folder.name) {
@@ -215,6 +215,7 @@ mod tests {
             folders: [("mail".into(), 5)].into(),
             pins: [("films".into(), Some(7))].into(),
             archive: Some(Default::default()),
+            backups: [("usb".into(), Default::default())].into(),
         };
         let mut board = CardBoard::default();
         for (sequence, dates) in [(1, Some(dates.clone())), (2, None)] {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use p2p_node_content::pin::ResolvedPin;
 use serde::{Deserialize, Serialize};
 
-use super::{ArchiveCard, MonitorRecord, cards::MAX_CARD_ROWS};
+use super::{ArchiveCard, MonitorRecord, backups::BackupCard, cards::MAX_CARD_ROWS};
 use crate::{report::SyncState, verdict::Facts};
 
 /// A folder that is not up to date, and has made no complete version since then.
@@ -23,6 +23,8 @@ pub(crate) struct CardDates {
     pub(crate) pins: BTreeMap<String, Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) archive: Option<ArchiveCard>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) backups: BTreeMap<String, BackupCard>,
 }
 
 pub(super) fn pin_name(pin: &ResolvedPin) -> String {
@@ -70,6 +72,7 @@ impl MonitorRecord {
             folders: self.lags.iter().map(|(name, lag)| (name.clone(), lag.since)).collect(),
             pins: pins.into_iter().take(MAX_CARD_ROWS).map(|(name, since)| (name.clone(), *since)).collect(),
             archive: self.archive,
+            backups: BTreeMap::new(),
         }
     }
 }

@@ -10,14 +10,15 @@ use p2p_protocol::token_bucket::TokenBucket;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    DAY, HOUR, MachineCard, Monitor, WEEK,
+    CardDates, DAY, HOUR, MachineCard, Monitor, WEEK,
     alerts::{AlertTimes, Trouble},
     archives::ArchiveWatch,
+    backups::{backup_lines, own_cards},
     cards::MAX_CARD_ROWS,
 };
 use crate::{
     node::{LocalNode, WeakNode},
-    report::{Alert, DiskState, MachineFolder, SafetyLevel},
+    report::{Alert, BackupLine, DiskState, MachineFolder, SafetyLevel},
     verdict::{Facts, Finding, Patience, Verdict, Voice, judge, report, sentence},
 };
 
@@ -37,8 +38,8 @@ const LONG_ABSENCE: u64 = 3 * HOUR;
 /// Cards without a new problem are sent in a burst of so many, and then one in so many seconds.
 const ROUTINE_BURST: u32 = 20;
 const ROUTINE_SECONDS: u32 = 60;
-/// The same for an archive, whose card must follow each save.
-const ARCHIVE_SECONDS: u32 = 10;
+/// The same for an archive and the writer of a backup, whose cards must follow each save and each run.
+const PRESSING_SECONDS: u32 = 10;
 
 /// What the heartbeat and the metrics show of the last review.
 #[derive(Default, Debug)]
@@ -62,6 +63,7 @@ struct VitalSigns {
     notices: usize,
     pins: u64,
     is_filling_archive: bool,
+    backups: Vec<BackupLine>,
 }
 
 impl VitalSigns {
@@ -79,6 +81,7 @@ impl VitalSigns {
             notices: services.fs.notices().len(),
             pins: services.repair.pin_changes(),
             is_filling_archive: services.archive.as_ref().is_some_and(ArchiveService::is_filling),
+            backups: backup_lines(node).into_iter().map(|line| BackupLine { progress: None, ..line }).collect(),
         }
     }
 }
@@ -251,6 +254,8 @@ impl Reviewer {
         let status = &facts.status;
         // The date of a complete folder moves all the time, and would make each card a new one.
         let undated = |folder: &MachineFolder| MachineFolder { complete_as_of: None, ..folder.clone() };
+        let backups = own_cards(node);
+        let is_pressing = node.services().archive.is_some() || !backups.is_empty();
         let mut record = monitor.record();
         let mut card = MachineCard {
             sequence: record.own.sequence.saturating_add(1).max(now),
@@ -265,7 +270,7 @@ impl Reviewer {
             disk: status.disk.clone().unwrap_or_default(),
             folders: status.machines[0].folders.iter().take(MAX_CARD_ROWS).map(undated).collect(),
             problems: card_problems(facts, verdict, &record.own.problems),
-            dates: Some(record.dates()),
+            dates: Some(CardDates { backups, ..record.dates() }),
             computer: self.computer.clone(),
             share_origin: node.shares().origin(),
         };
@@ -273,7 +278,7 @@ impl Reviewer {
         if !differs(&record.own, &card) {
             return false;
         }
-        let seconds = if card.archive().is_some() { ARCHIVE_SECONDS } else { ROUTINE_SECONDS };
+        let seconds = if is_pressing { PRESSING_SECONDS } else { ROUTINE_SECONDS };
         if card.problems == record.own.problems && !self.routine.try_take(Instant::now().into_std(), seconds) {
             self.review_within(Duration::from_secs(seconds.into()));
             return false;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LabelledPeer, SafetyReport, SyncState};
+use super::{BackupLine, LabelledPeer, SafetyReport, SyncState};
 
 /// A synced folder, as its machine last reported it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -53,8 +53,8 @@ pub struct ArchiveReport {
 /// Trouble that has lasted long enough to tell a person.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alert {
-    /// `away`, `copies`, `lost`, `disk`, `folder`, `pin`, `archive`, `unsaved`, `dropped`, `rewritten`, `drill`,
-    /// `setup` or `test`. More may be added.
+    /// `away`, `copies`, `lost`, `disk`, `folder`, `pin`, `archive`, `backup`, `unsaved`, `dropped`, `rewritten`,
+    /// `drill`, `setup` or `test`. More may be added.
     pub kind: String,
     /// The machine that has the trouble. For `copies`, `lost` and `dropped`, the one that sends the alert.
     pub label: String,
@@ -134,6 +134,9 @@ pub struct WhatIfReport {
     /// True if no single machine has everything, which `daemon --archive` changes. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offers_archive: bool,
+    /// The backups outside the network, which do not count as copies. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<BackupLine>,
     /// All this in words: `safe` if nothing would be lost, `warning` if only history, and else `critical`.
     #[serde(default)]
     pub safety: Option<SafetyReport>,

@@ -6,8 +6,8 @@ use p2p_node_store::DiskStatus;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Alert, AlertReceiverLine, ArchiveReport, DrillReport, IdentityFault, MachineFolder, MachinePin, NoticeLine,
-    SyncLine, UnpublishedReport,
+    Alert, AlertReceiverLine, ArchiveReport, BackupLine, DrillReport, IdentityFault, MachineFolder, MachinePin,
+    NoticeLine, SyncLine, UnpublishedReport,
 };
 use crate::settings::MachineRole;
 
@@ -97,6 +97,9 @@ pub struct StatusReport {
     /// The machines that hold everything, this one first.
     #[serde(default)]
     pub archives: Vec<ArchiveReport>,
+    /// The backups outside the network, this machine's first.
+    #[serde(default)]
+    pub backups: Vec<BackupLine>,
     /// True if no single machine has everything, which `daemon --archive` changes. Only with `--check`; omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offers_archive: bool,

@@ -32,6 +32,7 @@ impl NodeStatus<'_> {
             remaining,
             away: with_labels(node, &forecast.silent),
             offers_archive: self.facts(services.copy_check.findings().await).offers_archive(),
+            backups: node.backups().list(),
             safety: None,
         };
         Ok(WhatIfReport { safety: Some(report.judge()), ..report })

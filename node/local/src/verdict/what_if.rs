@@ -4,6 +4,7 @@ use super::{report, sentence};
 use crate::{
     messages::machines,
     report::{
+        BackupLine, BackupState,
         SafetyLevel::{Critical, Safe, Warning},
         SafetyReport, WhatIfReport,
     },
@@ -25,6 +26,7 @@ impl WhatIfReport {
             let name = peer.label.as_ref().unwrap_or(&peer.peer_id);
             verdict.notes.push(format!("{name} is away, so its copies were not counted."));
         }
+        verdict.notes.extend(self.backups.iter().map(backup_note));
         if self.offers_archive {
             let offer = "No single machine has everything. For one that does, start its daemon with --archive.";
             verdict.notes.push(offer.to_owned());
@@ -56,4 +58,13 @@ impl WhatIfReport {
             ),
         }
     }
+}
+
+fn backup_note(BackupLine { name, label, complete_as_of, state, .. }: &BackupLine) -> String {
+    let standing = match complete_as_of.as_deref().and_then(|time| time.split('T').next()) {
+        _ if *state == BackupState::Damaged => "is damaged".to_owned(),
+        Some(day) => format!("was complete on {day}"),
+        None => "has no complete run yet".to_owned(),
+    };
+    format!("The backup {name}, which {label} writes, {standing}. It is not counted as a copy.")
 }

@@ -1,5 +1,6 @@
 // The table of machines, adding and excluding machines, and the technical details.
 import { showArchives } from './archives.js';
+import { showBackups } from './backups.js';
 import { actionButton, notify, openDialog } from './dialog.js';
 import { whatIfButton } from './drill.js';
 import { byId, formatDuration, formatSize, formatTime, get, h, machineName, plural, post, tableRow, update } from './node.js';
@@ -26,6 +27,7 @@ export function showNetwork(snapshot) {
   latest = snapshot;
   setRows('machines', status.machines.map((machine) => machineRow(machine, status.private)));
   showArchives(status);
+  showBackups(status);
   showDetails();
 }
 

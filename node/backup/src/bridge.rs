@@ -1,0 +1,92 @@
+//! Runs a job on a thread of its own, and lets it wait for the node.
+//!
+//! `rustic_core` blocks, and pulls its input from threads that it starts itself. The node's blocking pool cannot have
+//! such work, because its jobs must never wait for an async task.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
+
+use p2p_node_platform::network::lower_thread_priority;
+use p2p_node_util::worker::TaskGroup;
+use tokio::{runtime::Handle, sync::oneshot, task::JoinHandle, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::{BackupError, Result};
+
+/// How long a stopping node waits for a job to remove its lock. All its services together have two seconds.
+const STOP_PATIENCE: Duration = Duration::from_secs(1);
+
+/// A sync gets three times the CPU time, and a backup still advances on a machine that is always busy.
+const NICE_STEPS: u8 = 5;
+/// A restore has some frames for each level of a tree.
+const STACK_BYTES: usize = 32 << 20;
+
+/// A job's way to the runtime. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct RuntimeBridge {
+    runtime: Handle,
+    tasks: TaskGroup,
+    cancelled: CancellationToken,
+}
+
+/// A future that runs beside the job's thread.
+pub(crate) struct BridgedTask<T>(JoinHandle<Option<Option<T>>>);
+
+impl<T> BridgedTask<T> {
+    /// Blocks until it ends, or the job is cancelled.
+    pub(crate) fn wait(mut self) -> Result<T> {
+        futures::executor::block_on(&mut self.0).ok().flatten().flatten().ok_or(BackupError::Stopped)
+    }
+}
+
+impl<T> Drop for BridgedTask<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl RuntimeBridge {
+    pub(crate) fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> BridgedTask<T> {
+        let _entered = self.runtime.enter();
+        BridgedTask(self.tasks.graceful_task(self.cancelled.clone().run_until_cancelled_owned(work)))
+    }
+
+    pub(crate) fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> Result<T> {
+        self.spawn(work).wait()
+    }
+
+    /// Returns a bridge that outlasts the job's cancellation, for cleaning up.
+    pub(crate) fn uncancelled(&self) -> Self {
+        Self { cancelled: CancellationToken::new(), ..self.clone() }
+    }
+
+    pub(crate) fn check(&self) -> Result<()> {
+        if self.cancelled.is_cancelled() { Err(BackupError::Stopped) } else { Ok(()) }
+    }
+}
+
+/// Runs `work` at a low priority, which the threads that it starts inherit. Dropping the future cancels the job.
+pub(crate) async fn run_job<T: Send + 'static>(
+    tasks: &TaskGroup,
+    work: impl FnOnce(RuntimeBridge) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let cancelled = CancellationToken::new();
+    let _cancel_on_drop = cancelled.clone().drop_guard();
+    let bridge = RuntimeBridge { runtime: Handle::current(), tasks: tasks.clone(), cancelled: cancelled.clone() };
+    let (sender, mut outcome) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("backup".to_owned()).stack_size(STACK_BYTES).spawn(move || {
+        lower_thread_priority(NICE_STEPS);
+        let panicked = |_| Err(BackupError::Internal("an internal error has ended it; see the log".to_owned()));
+        let _not_awaited = sender.send(catch_unwind(AssertUnwindSafe(|| work(bridge))).unwrap_or_else(panicked));
+    });
+    thread.map_err(|why| BackupError::Internal(format!("cannot start a thread: {why}")))?;
+    let ending = tasks.graceful_task(async move {
+        match cancelled.run_until_cancelled(&mut outcome).await {
+            Some(outcome) => outcome.ok(),
+            None => timeout(STOP_PATIENCE, outcome).await.ok()?.ok(),
+        }
+    });
+    ending.await.ok().flatten().flatten().unwrap_or(Err(BackupError::Stopped))
+}

@@ -1,0 +1,88 @@
+//! Backups outside the network: ordinary restic repositories, which restic restores alone (`docs/dev/backup.md`).
+//!
+//! The [`BackupService`] has this machine's backups, and starts each [`job`] on a thread of its own ([`bridge`]). A
+//! [`run`] writes a [`snapshot`] for each version of the [`selection`], a [`check`] reads them back, [`prune`] frees
+//! space, and [`restore`] fills a network. All reach their [`storage`] through a [`session`], whose [`backend`] guards
+//! against what `rustic_core` lets pass.
+
+mod backend;
+mod bridge;
+mod check;
+mod cipher;
+mod error;
+mod job;
+mod lock;
+mod node;
+mod packs;
+mod place;
+mod prune;
+mod record;
+mod restore;
+mod retention;
+mod run;
+mod selection;
+mod service;
+mod session;
+mod snapshot;
+mod storage;
+mod target;
+
+use std::path::PathBuf;
+
+use p2p_node_fs::Fs;
+use p2p_node_net::BandwidthLimiter;
+use p2p_node_util::worker::TaskGroup;
+
+use self::{bridge::RuntimeBridge, session::TargetConnection};
+pub use self::{
+    check::CheckOutcome,
+    error::BackupError,
+    prune::{PruneMode, PruneOutcome},
+    restore::{BackupRestoreOptions, NameRestoral, RestoredName},
+    run::RunOutcome,
+    service::{AddedBackup, BackupService, BackupStanding, NewBackup},
+    target::BackupTarget,
+};
+
+type Result<T, E = BackupError> = std::result::Result<T, E>;
+
+/// What backups are built on.
+#[derive(Debug)]
+#[allow(missing_docs)] // The types document the fields.
+pub struct BackupDeps {
+    pub fs: Fs,
+    pub data_dir: PathBuf,
+    /// Directory for what a job needs only while it runs.
+    pub scratch: PathBuf,
+    /// The id of the network.
+    pub network_id: String,
+    /// The limits that the traffic with the other machines has too.
+    pub bandwidth: BandwidthLimiter,
+    pub tasks: TaskGroup,
+}
+
+impl BackupDeps {
+    /// Returns the directory that has one for each backup.
+    fn directory(&self) -> PathBuf {
+        self.data_dir.join("backups")
+    }
+
+    /// Returns what marks this network's snapshots, and does not reveal its id.
+    fn network(&self) -> String {
+        short_hash(&self.network_id)
+    }
+
+    /// Reaches a target for the backup with this `name`.
+    fn connect(&self, target: &BackupTarget, name: &str, bridge: RuntimeBridge) -> Result<TargetConnection> {
+        TargetConnection::new(target, short_hash(&format!("{}/{name}", self.fs.local())), bridge, &self.bandwidth)
+    }
+}
+
+fn short_hash(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex()[..12].to_owned()
+}
+
+/// Returns the date in Unix seconds.
+fn now() -> u64 {
+    p2p_node_cluster::date::since_epoch().as_secs()
+}

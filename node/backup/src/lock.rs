@@ -1,0 +1,169 @@
+//! restic's locks, which `rustic_core` neither takes nor heeds (restic's references, "Locks").
+
+use std::{
+    sync::{
+        Arc, Mutex,
+        mpsc::{self, RecvTimeoutError},
+    },
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+use p2p_node_platform::machine::host_name;
+use p2p_node_util::lock;
+use rustic_core::jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    BackupError, Result,
+    cipher::RepositoryCipher,
+    storage::{RepositoryFile, RepositoryPart, RepositoryStorage},
+};
+
+/// As in restic: a lock is replaced every five minutes, and is stale after thirty.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+const STALE_SECONDS: i64 = 1800;
+/// Listings after which locks that keep vanishing count as a conflict.
+const MAX_LOOKS: usize = 5;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LockMode {
+    /// For adding and reading. It keeps `restic prune` out.
+    Shared,
+    /// For deleting.
+    Exclusive,
+}
+
+#[derive(Serialize, Deserialize)]
+struct LockFile {
+    time: Timestamp,
+    exclusive: bool,
+    #[serde(default)]
+    hostname: String,
+    #[serde(default)]
+    username: String,
+    #[serde(default)]
+    pid: u32,
+    /// Marks the locks that a killed run of the same backup has left. restic ignores it.
+    #[serde(default)]
+    p2p_writer: String,
+}
+
+struct LockHolder {
+    storage: Arc<dyn RepositoryStorage>,
+    cipher: RepositoryCipher,
+    writer: String,
+    mode: LockMode,
+    /// Locked while the file is looked at or replaced. `None` once the lock is lost.
+    file: Mutex<Option<RepositoryFile>>,
+}
+
+/// Holds a lock until it is dropped.
+pub(crate) struct HeldRepositoryLock {
+    holder: Arc<LockHolder>,
+    refresher: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
+}
+
+impl HeldRepositoryLock {
+    /// Takes the lock. A `writer` must hold at most one at a time.
+    pub(crate) fn take(
+        storage: Arc<dyn RepositoryStorage>,
+        cipher: RepositoryCipher,
+        writer: &str,
+        mode: LockMode,
+    ) -> Result<Self> {
+        let holder = Arc::new(LockHolder { storage, cipher, writer: writer.to_owned(), mode, file: Mutex::default() });
+        // A first look keeps a lock that cannot be had from disturbing the program that has it.
+        holder.check_others(None)?;
+        *lock(&holder.file) = Some(holder.write()?);
+        let mut held = Self { holder: holder.clone(), refresher: None };
+        // Of two programs that lock at once, at least one now sees the other.
+        held.confirm()?;
+        let (stop, stopped) = mpsc::channel();
+        let refresh = move || {
+            while stopped.recv_timeout(REFRESH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if let Err(error) = holder.refresh() {
+                    tracing::debug!(%error, "cannot refresh the lock of a backup");
+                }
+            }
+        };
+        let thread = thread::Builder::new().name("backup lock".to_owned()).spawn(refresh);
+        held.refresher = Some((stop, thread.map_err(|why| BackupError::Internal(why.to_string()))?));
+        Ok(held)
+    }
+
+    /// Checks that the lock has been there all the time, and that no other program has disregarded it.
+    pub(crate) fn confirm(&self) -> Result<()> {
+        let own = lock(&self.holder.file);
+        self.holder.check_others(Some(own.ok_or(BackupError::LockLost)?))
+    }
+}
+
+impl Drop for HeldRepositoryLock {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.refresher.take() {
+            drop(stop);
+            let _panic_is_logged = thread.join();
+        }
+        if let Some(file) = lock(&self.holder.file).take()
+            && let Err(error) = self.holder.storage.remove(file)
+        {
+            tracing::debug!(%error, "the lock of a backup stays until the next run");
+        }
+    }
+}
+
+impl LockHolder {
+    fn write(&self) -> Result<RepositoryFile> {
+        let bytes = self.cipher.seal_json(&LockFile {
+            time: Timestamp::now(),
+            exclusive: self.mode == LockMode::Exclusive,
+            hostname: host_name(),
+            username: "p2p-node".to_owned(),
+            pid: std::process::id(),
+            p2p_writer: self.writer.clone(),
+        })?;
+        let file = RepositoryPart::Locks.file_for(&bytes);
+        self.storage.write(file, vec![bytes])?;
+        Ok(file)
+    }
+
+    fn refresh(&self) -> Result<()> {
+        let mut own = lock(&self.file);
+        let old = own.ok_or(BackupError::LockLost)?;
+        let new = self.write()?;
+        // After a sleep, `restic unlock` may have taken the old one for stale. A new one must not hide that.
+        if self.storage.read(old, None)?.is_none() {
+            *own = None;
+            self.storage.remove(new)?;
+            return Err(BackupError::LockLost);
+        }
+        *own = Some(new);
+        self.storage.remove(old)
+    }
+
+    /// Fails if `own` is gone, or another lock conflicts. It removes this writer's earlier ones.
+    fn check_others(&self, own: Option<RepositoryFile>) -> Result<()> {
+        'look: for _ in 0..MAX_LOOKS {
+            let listed = self.storage.list(RepositoryPart::Locks)?;
+            let files = Vec::from_iter(listed.into_iter().map(|(id, _)| RepositoryPart::Locks.file(id)));
+            if own.is_some_and(|own| !files.contains(&own)) {
+                return Err(BackupError::LockLost);
+            }
+            for file in files.into_iter().filter(|file| Some(*file) != own) {
+                // It may have been replaced by one that the listing lacks.
+                let Some(bytes) = self.storage.read(file, None)? else { continue 'look };
+                // An interrupted upload leaves a lock that cannot be read, and that no program holds.
+                let Some(other) = self.cipher.open_json::<LockFile>(&bytes) else { continue };
+                let is_stale = Timestamp::now().as_second() - other.time.as_second() > STALE_SECONDS;
+                if other.p2p_writer == self.writer {
+                    self.storage.remove(file)?;
+                } else if !is_stale && (other.exclusive || self.mode == LockMode::Exclusive) {
+                    return Err(BackupError::Locked { host: format!("{:.64}", other.hostname), pid: other.pid });
+                }
+            }
+            return Ok(());
+        }
+        Err(BackupError::Locked { host: "another machine".to_owned(), pid: 0 })
+    }
+}

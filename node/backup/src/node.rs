@@ -1,0 +1,128 @@
+//! Turns an entry of a version into a node of restic's trees, and back (restic's references, "Trees and Data").
+
+use std::path::Path;
+
+use p2p_node_fs::WalkedEntry;
+use p2p_node_platform::os_str;
+use p2p_protocol::{
+    Cid,
+    catalogue::ContentKind,
+    dag::{EntryAttributes, FileMetadata},
+};
+use rustic_core::{
+    jiff::Timestamp,
+    repofile::{Metadata, Node, NodeType},
+};
+use serde_json::json;
+
+const PERMISSIONS: u32 = 0o777;
+const SET_IDS: u32 = 0o6000;
+/// The set-user-id, set-group-id and sticky bits, in POSIX and in Go's `fs.FileMode`.
+const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
+const GO_DIRECTORY: u32 = 1 << 31;
+const GO_SYMLINK: u32 = 1 << 27;
+/// The start of the 34 years over which content ids are spread, in 2001. Every zone's offset is whole minutes there.
+const FIRST_STAMP_SECOND: i64 = 1_000_000_000;
+/// The years 1 to 9999, less a day for the zone. restic cannot read a tree with another.
+const VALID_SECONDS: std::ops::RangeInclusive<i64> = -62_135_510_400..=253_402_100_000;
+
+/// Returns a time of change that stands for content. The library tells changed files by it, and restic restores none.
+pub(crate) fn content_stamp(content: &Cid, salt: u8) -> Timestamp {
+    let hash = blake3::Hasher::new().update(&content.hash.digest).update(&[salt]).finalize();
+    let bits = hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
+    let seconds = FIRST_STAMP_SECOND + (bits >> 34) as i64;
+    Timestamp::new(seconds, ((bits & ((1 << 34) - 1)) % 1_000_000_000) as i32).unwrap_or_default()
+}
+
+/// Quotes a name as Go does, as far as its reader needs that. The library does not on Windows.
+pub(crate) fn quote_name(name: &str) -> String {
+    name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
+/// Returns the name of a node, or `None` if it is not UTF-8.
+pub(crate) fn name_of(node: &Node) -> Option<String> {
+    if cfg!(windows) {
+        // JSON has the same three escapes.
+        return serde_json::from_str(&format!("\"{}\"", node.name)).ok().or_else(|| Some(node.name.clone()));
+    }
+    node.name().to_str().map(str::to_owned)
+}
+
+/// Returns the node of a directory that only the snapshot has.
+pub(crate) fn plain_directory(name: &str, time: Timestamp) -> Node {
+    let meta =
+        Metadata { mode: Some(GO_DIRECTORY | 0o755), mtime: Some(time), atime: Some(time), ..Metadata::default() };
+    Node { name: quote_name(name), node_type: NodeType::Dir, meta, content: None, subtree: None }
+}
+
+/// Returns the node from which restic restores what `get` would write. An entry without a time gets `undated`.
+pub(crate) fn to_node(name: &str, walked: &WalkedEntry, stamp: Timestamp, undated: Timestamp) -> Node {
+    let entry = walked.entry();
+    let FileMetadata { mode, mtime } = entry.annotation.metadata;
+    let attributes = walked.attributes();
+    let (node_type, kind_bit, default_mode) = match (entry.kind, &entry.target) {
+        (ContentKind::Directory, _) => (NodeType::Dir, GO_DIRECTORY, 0o755),
+        (_, Some(target)) => (NodeType::from_link(Path::new(&os_str(target))), GO_SYMLINK, 0o777),
+        _ => (NodeType::File, 0, 0o644),
+    };
+    let allowed = match attributes {
+        None => PERMISSIONS,
+        // Such a program would run as the user who restores it.
+        Some(EntryAttributes { owner: None, .. }) => !SET_IDS,
+        Some(_) => u32::MAX,
+    };
+    let mode = mode.unwrap_or(default_mode) & allowed;
+    let special = SPECIAL_BITS.iter().filter(|(posix, _)| mode & posix != 0).map(|(_, go)| go).sum::<u32>();
+    let time = mtime.and_then(|(seconds, nanoseconds)| {
+        Timestamp::new(seconds.clamp(*VALID_SECONDS.start(), *VALID_SECONDS.end()), nanoseconds.cast_signed()).ok()
+    });
+    let owner = attributes.and_then(|attributes| attributes.owner);
+    let link_group = walked.link_group();
+    let mut meta = Metadata {
+        mode: Some(kind_bit | special | mode & PERMISSIONS),
+        mtime: time.or(Some(undated)),
+        atime: time.or(Some(undated)),
+        ctime: Some(stamp),
+        uid: owner.map(|(user, _)| user),
+        gid: owner.map(|(_, group)| group),
+        // Two disks, or two machines, can have given the same number to different files.
+        inode: link_group.unwrap_or(0),
+        size: if node_type == NodeType::File { entry.content.size } else { 0 },
+        // restic only asks whether there are several.
+        links: if link_group.is_some() { 2 } else { 0 },
+        ..Metadata::default()
+    };
+    for (name, value) in attributes.iter().flat_map(|attributes| &attributes.extended) {
+        // The library does not export the type.
+        let value = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, value);
+        let attribute = serde_json::from_value(json!({ "name": String::from_utf8_lossy(name), "value": value }));
+        meta.extended_attributes.extend(attribute.ok());
+    }
+    Node { name: quote_name(name), node_type, meta, content: None, subtree: None }
+}
+
+pub(crate) fn metadata_of(node: &Node) -> FileMetadata {
+    let to_posix = |mode: u32| {
+        mode & PERMISSIONS | SPECIAL_BITS.iter().filter(|(_, go)| mode & go != 0).map(|(posix, _)| posix).sum::<u32>()
+    };
+    let split = |time: Timestamp| {
+        let nanoseconds = time.as_nanosecond();
+        (nanoseconds.div_euclid(1_000_000_000) as i64, nanoseconds.rem_euclid(1_000_000_000) as u32)
+    };
+    FileMetadata { mode: node.meta.mode.map(to_posix), mtime: node.meta.mtime.map(split) }
+}
+
+/// Returns the attributes of a node, always with its owner if it has one.
+pub(crate) fn attributes_of(Node { meta, .. }: &Node) -> EntryAttributes {
+    let extended = meta.extended_attributes.iter();
+    EntryAttributes {
+        owner: meta.uid.zip(meta.gid),
+        hard_link: (meta.links > 1).then_some(meta.inode),
+        extended: extended.map(|it| (it.name.clone().into_bytes(), it.value.clone().unwrap_or_default())).collect(),
+    }
+}
+
+pub(crate) fn link_target(node: &Node) -> Option<Vec<u8>> {
+    let NodeType::Symlink { linktarget, linktarget_raw } = &node.node_type else { return None };
+    Some(linktarget_raw.clone().unwrap_or_else(|| linktarget.clone().into_bytes()))
+}

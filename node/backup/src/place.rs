@@ -1,0 +1,82 @@
+//! Refuses the targets at which a backup would contain itself, or be lost with the files.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use p2p_node_fs::{Fs, REPOSITORY_CONFIG};
+use p2p_node_platform::is_in_store_mount;
+use p2p_protocol::catalogue::{Publication, WriterKind};
+
+use crate::{BackupDeps, BackupError, BackupTarget, Result, run::reader::bytes_of, session::TargetConnection};
+
+/// Resolves the links in the part of a path that exists.
+fn resolved(path: &Path) -> PathBuf {
+    let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
+}
+
+impl BackupDeps {
+    /// Fails for a directory that p2p-node itself keeps. Blocks.
+    pub(crate) fn check_place(&self, target: &BackupTarget) -> Result<()> {
+        let Some(path) = target.local_path().map(resolved) else { return Ok(()) };
+        let inside = |place: String| Err(BackupError::TargetInside { target: target.to_string(), place });
+        if path.starts_with(resolved(&self.data_dir)) {
+            return inside("the data directory".to_owned());
+        }
+        if path.ancestors().find(|above| above.exists()).is_some_and(is_in_store_mount) {
+            return inside("a mount of p2p-node".to_owned());
+        }
+        match self.fs.synced_sources().into_iter().find(|folder| path.starts_with(resolved(&folder.path))) {
+            Some(folder) => inside(format!("the synced folder {}", folder.name)),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails for a server that is a machine of this network. No address shows that, but its repository is a name here.
+    pub(crate) fn check_server(&self, connection: &TargetConnection) -> Result<()> {
+        if matches!(connection.target, BackupTarget::Directory(_)) {
+            return Ok(());
+        }
+        let configs = connection.bridge.run(repository_configs(self.fs.clone()))?;
+        if !configs.is_empty() && connection.config()?.is_some_and(|config| configs.contains(&config)) {
+            let target = connection.target.to_string();
+            return Err(BackupError::TargetInside { target, place: "this network".to_owned() });
+        }
+        Ok(())
+    }
+
+    /// Returns whether a target is known to be on the file system of the data directory. Blocks.
+    pub(crate) fn shares_disk(&self, target: &BackupTarget) -> bool {
+        target.local_path().and_then(device_of).is_some_and(|device| device_of(&self.data_dir) == Some(device))
+    }
+}
+
+#[cfg(unix)]
+fn device_of(path: &Path) -> Option<u64> {
+    Some(std::os::unix::fs::MetadataExt::dev(&path.metadata().ok()?))
+}
+
+#[cfg(not(unix))]
+fn device_of(path: &Path) -> Option<std::ffi::OsString> {
+    Some(path.canonicalize().ok()?.components().next()?.as_os_str().to_owned())
+}
+
+/// Returns the file `config` of each repository that restic writes into this network, as far as it can be read.
+async fn repository_configs(fs: Fs) -> Vec<Bytes> {
+    /// One has some hundred bytes.
+    const MAX_BYTES: u64 = 4096;
+    let is_repository = |version: &Publication| {
+        std::future::ready(version.lineage.writer.is_some_and(|writer| writer.kind == WriterKind::Restic))
+    };
+    let repositories: Vec<_> = fs.all_names().await.try_filter(is_repository).try_collect().await.unwrap_or_default();
+    let mut configs = Vec::new();
+    for name in repositories.into_iter().filter_map(|version| version.name) {
+        let read = async {
+            let entry = fs.view(&name).await.ok()?.lookup(&[REPOSITORY_CONFIG.to_owned()]).await.ok()??;
+            bytes_of(fs.clone(), entry, 0, MAX_BYTES).try_collect::<Vec<_>>().await.ok()
+        };
+        configs.extend(read.await.map(|pieces| Bytes::from(pieces.concat())));
+    }
+    configs
+}

@@ -1,0 +1,236 @@
+//! Removes snapshots and frees their space: by itself within a budget, or on a person's word.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use rustic_core::{
+    Id, LimitOption, PruneOptions, PrunePlan, TreeId,
+    repofile::{BlobType, IndexFile, IndexPack},
+};
+
+use crate::{
+    BackupError, Result,
+    job::BackupJob,
+    lock::{HeldRepositoryLock, LockMode},
+    retention::{AgedSnapshot, DAY_SECONDS, local_day, retained},
+    selection::BackupSelection,
+    session::RepositorySession,
+    snapshot::{SnapshotList, VersionSnapshot},
+    storage::RepositoryPart,
+};
+
+/// Within this period, thinning frees at most one part in so many.
+const BUDGET_SECONDS: u64 = 30 * DAY_SECONDS;
+const BUDGET_DIVISOR: u64 = 5;
+
+/// What a prune has removed, or would remove.
+#[derive(Clone, Default, Debug)]
+pub struct PruneOutcome {
+    /// The number of snapshots.
+    pub snapshots: u64,
+    /// The names that are no longer stored, and lose all their snapshots.
+    pub names: Vec<String>,
+    /// About the space that comes free.
+    pub freed_bytes: u64,
+}
+
+/// Whether a prune changes anything.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PruneMode {
+    /// It only says what would go.
+    DryRun,
+    /// It removes that.
+    Remove,
+}
+
+/// Removes the snapshots whose time is over, at most once a day, unless that frees too much.
+pub(crate) fn thin(job: &BackupJob, session: &RepositorySession, snapshots: &SnapshotList) -> Result<()> {
+    let now = job.fs().running_seconds();
+    let expired = expired(job, snapshots);
+    let ledger = job.ledger();
+    let is_due = ledger.thinned_at.is_none_or(|at| now.abs_diff(at) >= DAY_SECONDS);
+    // The earlier snapshots of a damaged backup may be the ones that are whole.
+    if expired.is_empty() || !is_due || ledger.damage.is_some() {
+        return Ok(());
+    }
+    match session.check_deletions() {
+        Err(BackupError::AppendOnly(_)) => {
+            job.note(|ledger| ledger.thinned_at = Some(now));
+            return Ok(());
+        }
+        probed => probed?,
+    }
+    let lock = session.lock(LockMode::Exclusive)?;
+    let plan = plan(session, &expired, Repacking::Some)?;
+    let mut freed = ledger.freed;
+    freed.retain(|(at, _)| now.saturating_sub(*at) < BUDGET_SECONDS);
+    let earlier: u64 = freed.iter().map(|(_, bytes)| bytes).sum();
+    let sizes = plan.stats.size_sum();
+    // What stays in partly used packs is out of reach too once its snapshots are gone.
+    let is_within_budget = earlier + sizes.unused <= (earlier + sizes.total()) / BUDGET_DIVISOR;
+    if is_within_budget {
+        freed.push((now, sizes.remove + sizes.repackrm));
+    }
+    job.note(|ledger| {
+        ledger.thinned_at = Some(now);
+        ledger.freed = freed;
+        ledger.waiting_bytes = if is_within_budget { 0 } else { sizes.unused };
+    });
+    if is_within_budget { remove(job, session, &lock, &expired, plan) } else { Ok(()) }
+}
+
+/// Removes the snapshots whose time is over, and those of what is no longer stored.
+pub(crate) fn prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
+    let session = job.open()?;
+    session.check_deletions()?;
+    let lock = session.lock(if mode == PruneMode::Remove { LockMode::Exclusive } else { LockMode::Shared })?;
+    let snapshots = SnapshotList::read(&session)?;
+    let BackupSelection { stored, .. } = job.selection()?;
+    let mut doomed = expired(job, &snapshots);
+    let mut names = Vec::new();
+    // A name may also be unknown because this machine has not heard of it again.
+    if job.fs().knows_all_names() {
+        for (path, all) in snapshots.by_path.iter().filter(|(path, _)| !stored.contains(*path)) {
+            let own = own(job, all);
+            if !own.is_empty() {
+                names.push(path.rsplit('/').next().unwrap_or_default().to_owned());
+                doomed.extend(own.iter().map(|snapshot| snapshot.id));
+            }
+        }
+    }
+    let plan = plan(&session, &doomed, Repacking::Some)?;
+    let sizes = plan.stats.size_sum();
+    let freed_bytes = sizes.remove + sizes.repackrm + plan.stats.size_unref;
+    if mode == PruneMode::Remove {
+        remove(job, &session, &lock, &doomed, plan)?;
+        job.note(|ledger| {
+            ledger.freed.clear();
+            ledger.waiting_bytes = 0;
+        });
+    }
+    Ok(PruneOutcome { snapshots: doomed.len() as u64, names, freed_bytes })
+}
+
+/// Returns the snapshots of this network. Those of an earlier one may be all that is left of it.
+fn own<'a>(job: &BackupJob, all: &'a [VersionSnapshot]) -> Vec<&'a VersionSnapshot> {
+    all.iter().filter(|snapshot| snapshot.tags.network == job.deps.network()).collect()
+}
+
+/// Notes when each snapshot was first seen, and returns those that the retention rule lets go.
+fn expired(job: &BackupJob, snapshots: &SnapshotList) -> BTreeSet<Id> {
+    let now = job.fs().running_seconds();
+    let before = job.ledger().seen;
+    let mut seen = BTreeMap::new();
+    let mut expired = BTreeSet::new();
+    for all in snapshots.by_path.values() {
+        let own = own(job, all);
+        let mut aged = Vec::new();
+        for snapshot in &own {
+            // The running time goes back if the store's index is rebuilt.
+            let since = before.get(&snapshot.id).map_or(now, |since| now.min(*since));
+            seen.insert(snapshot.id, since);
+            let day = local_day(snapshot.time);
+            aged.push(AgedSnapshot { day, age: now - since, is_complete: snapshot.tags.is_complete });
+        }
+        let kept = retained(&aged);
+        expired.extend(own.iter().enumerate().filter(|(at, _)| !kept.contains(at)).map(|(_, snapshot)| snapshot.id));
+    }
+    if seen != before {
+        job.note(|ledger| ledger.seen = seen);
+    }
+    expired
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Repacking {
+    /// Only packs that are wholly unused go, which needs hardly any room.
+    None,
+    /// Until at most 5 % are unused, as restic does.
+    Some,
+}
+
+/// With an exclusive lock no writer can need an unused pack, so the library's day of waiting is left out.
+fn options(without: &BTreeSet<Id>, repacking: Repacking) -> PruneOptions {
+    let limit = if repacking == Repacking::Some { LimitOption::Unlimited } else { LimitOption::Percentage(0) };
+    let without = Vec::from_iter(without.iter().map(|id| (*id).into()));
+    PruneOptions::default().instant_delete(true).fast_repack(true).max_repack(limit).ignore_snaps(without)
+}
+
+fn plan(session: &RepositorySession, without: &BTreeSet<Id>, repacking: Repacking) -> Result<PrunePlan> {
+    session.backend.outcome(session.repository.prune_plan(&options(without, repacking)))
+}
+
+fn remove(
+    job: &BackupJob,
+    session: &RepositorySession,
+    lock: &HeldRepositoryLock,
+    snapshots: &BTreeSet<Id>,
+    planned: PrunePlan,
+) -> Result<()> {
+    let mut staying = SnapshotList::read(session)?.trees;
+    staying.retain(|id, _| !snapshots.contains(id));
+    let staying = Vec::from_iter(staying.into_values());
+    lock.confirm()?;
+    snapshots.iter().try_for_each(|id| session.storage().remove(RepositoryPart::Snapshots.file(*id)))?;
+    job.note(|ledger| ledger.has_indexed_all = false);
+    match free(session, lock, &staying, planned) {
+        Err(BackupError::Full(_)) => {
+            for repacking in [Repacking::None, Repacking::Some] {
+                // The first session keeps its failure.
+                let session = job.open()?;
+                free(&session, lock, &staying, plan(&session, &BTreeSet::new(), repacking)?)?;
+            }
+        }
+        freed => freed?,
+    }
+    job.note(|ledger| ledger.has_indexed_all = true);
+    Ok(())
+}
+
+/// Writes the new packs and index, and deletes the old ones only if the `staying` trees are whole without them.
+fn free(session: &RepositorySession, lock: &HeldRepositoryLock, staying: &[TreeId], plan: PrunePlan) -> Result<()> {
+    let ambiguous = ambiguous_packs(session)?;
+    session.backend.outcome(session.repository.prune(&options(&BTreeSet::new(), Repacking::Some), plan))?;
+    let mut doomed = session.backend.doomed();
+    let spared = ambiguous.into_iter().filter(|pack| doomed.remove(&RepositoryPart::Data.file(*pack.id)));
+    let spared = IndexFile { packs: spared.collect(), ..IndexFile::default() };
+    if !spared.packs.is_empty() {
+        session.save(RepositoryPart::Index, &spared)?;
+    }
+    if doomed.is_empty() {
+        return Ok(());
+    }
+    session.backend.set_doomed(doomed);
+    session.check_structure(staying.to_vec())?;
+    session.delete_doomed(lock)
+}
+
+/// Returns a pack for each tree that has the same bytes as a file's content, and one for that content. The library takes
+/// the two for duplicates, and would drop one.
+fn ambiguous_packs(session: &RepositorySession) -> Result<Vec<IndexPack>> {
+    let each_pack = |visit: &mut dyn FnMut(IndexPack)| -> Result<()> {
+        for index in session.backend.outcome(session.repository.stream_files::<IndexFile>())? {
+            session.backend.outcome(index)?.1.packs.into_iter().for_each(&mut *visit);
+        }
+        Ok(())
+    };
+    let ids = |pack: &IndexPack, kind| Vec::from_iter(pack.blobs.iter().filter(|it| it.tpe == kind).map(|it| it.id));
+    let mut trees = HashSet::new();
+    each_pack(&mut |pack| trees.extend(ids(&pack, BlobType::Tree)))?;
+    let mut twins = HashSet::new();
+    let mut packs = BTreeMap::new();
+    each_pack(&mut |pack| {
+        let known = twins.len();
+        twins.extend(ids(&pack, BlobType::Data).into_iter().filter(|id| trees.contains(id)));
+        if twins.len() > known {
+            packs.insert(pack.id, pack);
+        }
+    })?;
+    if !twins.is_empty() {
+        each_pack(&mut |pack| {
+            if ids(&pack, BlobType::Tree).iter().filter(|id| twins.remove(id)).count() > 0 {
+                packs.insert(pack.id, pack);
+            }
+        })?;
+    }
+    Ok(packs.into_values().collect())
+}

@@ -1,0 +1,71 @@
+//! One pass of the library over a version, and the proof that the repository has all of its result.
+
+use std::{path::PathBuf, sync::Arc};
+
+use p2p_node_util::lock;
+use rustic_core::{BackupOptions, ParentOptions, TreeId, repofile::SnapshotFile};
+
+use super::source::{PassContext, PassFindings, PassPlan, VersionSource};
+use crate::{
+    Result,
+    job::BackupJob,
+    session::{IndexedRepository, RepositorySession},
+    storage::RepositoryPart,
+};
+
+/// Stores the packs and the index for a version, and returns a snapshot that is not saved.
+pub(super) fn archive(
+    job: &BackupJob,
+    session: &RepositorySession,
+    repository: &Arc<IndexedRepository>,
+    plan: PassPlan,
+) -> Result<(SnapshotFile, PassFindings)> {
+    // The library takes parents only as snapshots, and a checkpoint is none.
+    let mut parents = Vec::new();
+    for tree in &plan.parents {
+        let bytes = session.cipher.seal_json(&SnapshotFile { tree: *tree, ..SnapshotFile::default() })?;
+        let file = RepositoryPart::Snapshots.file_for(&bytes);
+        session.backend.offer(file, bytes);
+        parents.push(file.id.to_hex().to_string());
+    }
+    let parents = ParentOptions::default().force(parents.is_empty()).parents(parents);
+    let options = BackupOptions::default().no_scan(true).parent_opts(parents);
+    let path = PathBuf::from(format!("/{}", plan.path));
+    let context = Arc::new(PassContext {
+        fs: job.fs().clone(),
+        bridge: job.bridge.clone(),
+        backend: session.backend.clone(),
+        progress: job.progress.clone(),
+        findings: Default::default(),
+    });
+    let source = VersionSource::new(context.clone(), repository.clone(), plan);
+    let archived = repository.archive(&options, &source, SnapshotFile::default(), &[path]);
+    session.backend.withdraw_offers();
+    let snapshot = session.backend.outcome(archived)?;
+    let findings = std::mem::take(&mut *lock(&context.findings));
+    Ok((snapshot, findings))
+}
+
+/// Returns the number of nodes below a tree, or `None` unless all its trees can be read and all its content is indexed.
+pub(super) fn count_nodes(
+    session: &RepositorySession,
+    repository: &IndexedRepository,
+    top: TreeId,
+) -> Result<Option<u64>> {
+    let mut unread = vec![top];
+    let mut nodes = 0;
+    while let Some(id) = unread.pop() {
+        let tree = repository.get_tree(&id);
+        session.backend.check()?;
+        let Ok(tree) = tree else { return Ok(None) };
+        for node in tree {
+            let is_indexed = node.content.iter().flatten().all(|blob| repository.get_index_entry(blob).is_ok());
+            if !is_indexed || node.is_file() && node.content.is_none() {
+                return Ok(None);
+            }
+            unread.extend(node.subtree);
+            nodes += 1;
+        }
+    }
+    Ok(Some(nodes))
+}

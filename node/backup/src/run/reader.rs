@@ -1,0 +1,127 @@
+//! Reads one stored file for the library, which drops a file that fails and would keep one that ends early.
+
+use std::{
+    io::{self, Read},
+    sync::Arc,
+};
+
+use bytes::{Buf as _, Bytes};
+use futures::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use p2p_node_fs::{Fs, FsEntry};
+use p2p_node_util::lock;
+
+use super::source::PassContext;
+use crate::bridge::BridgedTask;
+
+/// Files up to this size are fetched ahead. The library reads only one for each core at a time.
+pub(super) const PREFETCH_FILE_BYTES: u64 = 256 << 10;
+/// The bytes that one step fetches, while the library works on those before.
+const STEP_BYTES: usize = 2 << 20;
+
+type FileBytes = BoxStream<'static, Result<Bytes, String>>;
+/// Some pieces, and the stream unless it has ended.
+type FetchedPieces = Result<(Vec<Bytes>, Option<FileBytes>), String>;
+
+/// It fetches nothing before it is read.
+pub(super) struct VersionFile {
+    context: Arc<PassContext>,
+    path: String,
+    /// Taken when the first step begins.
+    entry: Option<FsEntry>,
+    step: Option<BridgedTask<FetchedPieces>>,
+    /// The last comes first.
+    pieces: Vec<Bytes>,
+    /// The bytes that have not been fetched.
+    left: u64,
+}
+
+pub(crate) fn bytes_of(fs: Fs, entry: FsEntry, offset: u64, length: u64) -> FileBytes {
+    let opened = stream::once(async move { fs.open(&entry, offset, length).await });
+    opened.try_flatten().map_err(|why| why.to_string()).boxed()
+}
+
+async fn fetch_step(mut bytes: FileBytes) -> FetchedPieces {
+    let mut pieces = Vec::new();
+    let mut length = 0;
+    while length < STEP_BYTES {
+        let Some(piece) = bytes.try_next().await? else { return Ok((pieces, None)) };
+        length += piece.len();
+        pieces.push(piece);
+    }
+    Ok((pieces, Some(bytes)))
+}
+
+impl VersionFile {
+    pub(super) fn new(context: Arc<PassContext>, path: String, entry: FsEntry) -> Self {
+        Self { context, path, left: entry.content.size, entry: Some(entry), step: None, pieces: Vec::new() }
+    }
+
+    pub(super) fn prefetch(&mut self) {
+        if let Some(entry) = self.entry.take() {
+            let mut findings = lock(&self.context.findings);
+            findings.read_files += 1;
+            findings.read_bytes += self.left;
+            let bytes = bytes_of(self.context.fs.clone(), entry, 0, u64::MAX);
+            self.step = Some(self.context.bridge.spawn(fetch_step(bytes)));
+        }
+    }
+
+    /// Waits for the next pieces. Returns `false` at the end of the file.
+    fn advance(&mut self) -> Result<bool, String> {
+        self.prefetch();
+        let Some(step) = self.step.take() else { return Ok(false) };
+        self.context.backend.check().map_err(|why| why.to_string())?;
+        let (pieces, rest) = step.wait().map_err(|why| why.to_string())??;
+        let length = pieces.iter().map(|piece| piece.len() as u64).sum();
+        self.left = remaining(self.left, length, rest.is_none())?;
+        self.step = rest.map(|rest| self.context.bridge.spawn(fetch_step(rest)));
+        self.pieces = pieces.into_iter().rev().collect();
+        self.context.progress.send_modify(|progress| progress.bytes += length);
+        Ok(true)
+    }
+}
+
+/// Returns the bytes that are left of a file after `length` more, unless that contradicts its size.
+fn remaining(left: u64, length: u64, is_last: bool) -> Result<u64, String> {
+    let left = left.checked_sub(length).filter(|left| !is_last || *left == 0);
+    left.ok_or_else(|| "it has another size than its folder says".to_owned())
+}
+
+impl Read for VersionFile {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            if let Some(piece) = self.pieces.last_mut() {
+                let length = piece.len().min(buffer.len());
+                piece.copy_to_slice(&mut buffer[..length]);
+                self.pieces.pop_if(|piece| piece.is_empty());
+                if length > 0 || buffer.is_empty() {
+                    return Ok(length);
+                }
+                continue;
+            }
+            match self.advance() {
+                Ok(true) => {}
+                Ok(false) => return Ok(0),
+                Err(why) => {
+                    lock(&self.context.findings).nodes -= 1;
+                    self.context.note_lacking(&self.path, &why);
+                    return Err(io::Error::other(why));
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_that_ends_early_or_late_is_an_error() {
+        assert_eq!([remaining(10, 4, false), remaining(6, 6, true)], [Ok(6), Ok(0)]);
+        assert!(remaining(10, 4, true).is_err() && remaining(10, 11, false).is_err());
+    }
+}

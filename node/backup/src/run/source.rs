@@ -1,0 +1,284 @@
+//! Presents one version to the library as the files to back up, depth first and sorted by the bytes of their names.
+//!
+//! The library reads a file unless a parent snapshot has it with the same size and times. The walk makes the same
+//! comparison, so that it can fetch the changed small files ahead, and touches no other.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use p2p_node_fs::{Fs, FsError, WalkedEntry};
+use p2p_node_util::{lock, progress::JobProgress};
+use p2p_protocol::{catalogue::ContentKind, dag::ChildLink};
+use rustic_core::{ReadSource, ReadSourceEntry, RusticResult, TreeId, jiff::Timestamp, repofile::Node};
+use tokio::sync::watch::Sender;
+
+use super::reader::{PREFETCH_FILE_BYTES, VersionFile};
+use crate::{
+    backend::GuardedBackend,
+    bridge::RuntimeBridge,
+    node::{content_stamp, plain_directory, quote_name, to_node},
+    session::IndexedRepository,
+};
+
+/// Entries that are described at once, and that wait for the library. With their files they take up to 32 MiB.
+const PAGE_ENTRIES: usize = 128;
+/// A slice goes on for so many times as long as it took to reach its first changed file.
+const SLICE_FACTOR: u32 = 10;
+/// The paths that a snapshot lists as lacking. It counts all.
+const MAX_LISTED: usize = 1000;
+
+/// What one pass over a version has come across.
+#[derive(Default, Debug)]
+pub(super) struct PassFindings {
+    /// The nodes that the snapshot must have.
+    pub(super) nodes: u64,
+    pub(super) lacking_count: u64,
+    /// Below the top, which is the empty path.
+    pub(super) lacking: Vec<String>,
+    pub(super) has_metadata: bool,
+    /// The number of entries after which it has ended early.
+    pub(super) cut_at: Option<u64>,
+    pub(super) read_files: u64,
+    pub(super) read_bytes: u64,
+}
+
+/// What the walk and the readers of its files share.
+pub(super) struct PassContext {
+    pub(super) fs: Fs,
+    pub(super) bridge: RuntimeBridge,
+    pub(super) backend: Arc<GuardedBackend>,
+    pub(super) progress: Sender<JobProgress>,
+    pub(super) findings: Mutex<PassFindings>,
+}
+
+impl PassContext {
+    pub(super) fn note_lacking(&self, path: &str, why: &dyn std::fmt::Display) {
+        // After a stop or a failure of the target, nothing can be read any more.
+        if self.backend.check().is_ok() {
+            tracing::debug!(%why, "an entry is left out of a backup");
+        }
+        let mut findings = lock(&self.findings);
+        findings.lacking_count += 1;
+        if findings.lacking.len() < MAX_LISTED {
+            findings.lacking.push(path.to_owned());
+        }
+    }
+}
+
+/// How one pass goes.
+pub(super) struct PassPlan {
+    /// The path of the version in the snapshot.
+    pub(super) path: String,
+    pub(super) top: WalkedEntry,
+    pub(super) parents: Vec<TreeId>,
+    /// The time for an entry that has none, unless a parent has the same content there.
+    pub(super) undated: Timestamp,
+    /// Makes every directory differ from those of the parents.
+    pub(super) salt: u8,
+    /// The pass ends early after this time, once it is beyond so many entries.
+    pub(super) slice: Duration,
+    pub(super) done_before: u64,
+}
+
+pub(super) struct VersionSource(Mutex<Option<VersionWalk>>);
+
+/// What a parent snapshot has under a name.
+struct EarlierNode {
+    stamp: Option<Timestamp>,
+    time: Option<Timestamp>,
+    size: u64,
+    subtree: Option<TreeId>,
+}
+
+/// A directory that is being walked.
+struct WalkLevel {
+    /// `None` for those above the version's top.
+    directory: Option<Arc<WalkedEntry>>,
+    /// Below the version's top.
+    path: String,
+    /// The library would split a name at a backslash on Windows. It needs only paths that differ, so they are numbers.
+    numbered: PathBuf,
+    /// By quoted name.
+    earlier: HashMap<String, Vec<EarlierNode>>,
+    links: std::vec::IntoIter<(String, ChildLink)>,
+    described: VecDeque<(String, Result<WalkedEntry, FsError>)>,
+}
+
+pub(super) struct VersionWalk {
+    context: Arc<PassContext>,
+    repository: Arc<IndexedRepository>,
+    plan: PassPlan,
+    levels: Vec<WalkLevel>,
+    ready: VecDeque<ReadSourceEntry<VersionFile>>,
+    position: u64,
+    began: Instant,
+    /// Set at the first changed file.
+    deadline: Option<Instant>,
+}
+
+impl VersionSource {
+    pub(super) fn new(context: Arc<PassContext>, repository: Arc<IndexedRepository>, plan: PassPlan) -> Self {
+        let mut walk = VersionWalk {
+            context,
+            repository,
+            plan,
+            levels: Vec::new(),
+            ready: VecDeque::new(),
+            position: 0,
+            began: Instant::now(),
+            deadline: None,
+        };
+        walk.begin();
+        Self(Mutex::new(Some(walk)))
+    }
+}
+
+impl ReadSource for VersionSource {
+    type Open = VersionFile;
+    type Iter = std::iter::Flatten<std::option::IntoIter<VersionWalk>>;
+
+    fn size(&self) -> RusticResult<Option<u64>> {
+        Ok(None)
+    }
+
+    fn entries(&self) -> Self::Iter {
+        lock(&self.0).take().into_iter().flatten()
+    }
+}
+
+impl Iterator for VersionWalk {
+    type Item = RusticResult<ReadSourceEntry<VersionFile>>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        // The library would go on through every file, and fail at each.
+        self.context.backend.check().ok()?;
+        while self.ready.len() < PAGE_ENTRIES && !self.levels.is_empty() {
+            self.step();
+        }
+        self.ready.pop_front().map(Ok)
+    }
+}
+
+impl VersionWalk {
+    fn begin(&mut self) {
+        let path = self.plan.path.clone();
+        let mut names = Vec::from_iter(path.split('/'));
+        let top = (names.pop().unwrap_or_default().to_owned(), Ok(self.plan.top.clone()));
+        let mut level = self.level(None, String::new(), PathBuf::new(), &self.plan.parents);
+        for name in names {
+            let subtrees = level.subtrees(name);
+            let numbered = level.numbered.join("0");
+            let mut node = plain_directory(name, self.plan.undated);
+            node.meta.ctime = Some(content_stamp(&self.plan.top.entry().link.cid, self.plan.salt));
+            self.emit(numbered.clone(), node, None);
+            level = self.level(None, String::new(), numbered, &subtrees);
+        }
+        level.described.push_back(top);
+        self.levels.push(level);
+    }
+
+    fn level(&self, directory: Option<Arc<WalkedEntry>>, path: String, numbered: PathBuf, of: &[TreeId]) -> WalkLevel {
+        let mut earlier = HashMap::<_, Vec<_>>::new();
+        // The files of a parent that cannot be read are read again.
+        for Node { name, meta, subtree, .. } in of.iter().flat_map(|id| self.repository.get_tree(id)).flatten() {
+            let node = EarlierNode { stamp: meta.ctime, time: meta.mtime, size: meta.size, subtree };
+            earlier.entry(name).or_default().push(node);
+        }
+        WalkLevel { directory, path, numbered, earlier, links: Vec::new().into_iter(), described: VecDeque::new() }
+    }
+
+    fn emit(&mut self, path: PathBuf, node: Node, open: Option<VersionFile>) {
+        lock(&self.context.findings).nodes += 1;
+        self.ready.push_back(ReadSourceEntry { path, node, open });
+    }
+
+    /// Takes the next entry of the deepest directory, or leaves that.
+    fn step(&mut self) {
+        let Some(mut level) = self.levels.pop() else { return };
+        if let Some(directory) = level.directory.clone().filter(|_| level.described.is_empty()) {
+            let page = Vec::from_iter(level.links.by_ref().take(PAGE_ENTRIES));
+            if !page.is_empty() {
+                let described = self.context.bridge.run(async move { directory.describe(page).await });
+                level.described = described.unwrap_or_default().into();
+            }
+        }
+        let Some((name, described)) = level.described.pop_front() else { return };
+        if self.position > self.plan.done_before && self.deadline.is_some_and(|at| at <= Instant::now()) {
+            lock(&self.context.findings).cut_at = Some(self.position);
+            self.levels.clear();
+            return;
+        }
+        self.position += 1;
+        let path = match &level.directory {
+            None => String::new(),
+            Some(_) if level.path.is_empty() => name.clone(),
+            Some(_) => format!("{}/{name}", level.path),
+        };
+        let below = match described {
+            Ok(walked) => self.visit(&level, &name, path, walked),
+            Err(why) => {
+                self.context.note_lacking(&path, &why);
+                None
+            }
+        };
+        self.levels.push(level);
+        self.levels.extend(below);
+    }
+
+    /// Emits an entry of `level`. Returns the level of a directory.
+    fn visit(&mut self, level: &WalkLevel, name: &str, path: String, walked: WalkedEntry) -> Option<WalkLevel> {
+        let entry = walked.entry();
+        let is_directory = entry.kind == ContentKind::Directory;
+        let stamp = content_stamp(&entry.content.cid, if is_directory { self.plan.salt } else { 0 });
+        let earlier = level.earlier.get(&quote_name(name)).into_iter().flatten();
+        let alike = Vec::from_iter(earlier.filter(|earlier| earlier.stamp == Some(stamp)));
+        // With the time of each new version, a file that has none would be read again at every run.
+        let undated = alike.iter().find_map(|earlier| earlier.time).unwrap_or(self.plan.undated);
+        let node = to_node(name, &walked, stamp, undated);
+        let numbered = level.numbered.join(self.position.to_string());
+        lock(&self.context.findings).has_metadata |= !entry.annotation.metadata.is_empty();
+        if let Some(why) = walked.lost_attributes() {
+            self.context.note_lacking(&path, why);
+        }
+        if is_directory {
+            let directory = Arc::new(walked);
+            let listed = directory.clone();
+            let links = match self.context.bridge.run(async move { listed.links().await }).ok()? {
+                Ok(links) => links,
+                Err(why) => {
+                    self.context.note_lacking(&path, &why);
+                    return None;
+                }
+            };
+            self.emit(numbered.clone(), node, None);
+            let below = self.level(Some(directory), path, numbered, &level.subtrees(name));
+            return Some(WalkLevel { links: links.into_iter(), ..below });
+        }
+        let mut file = node.is_file().then(|| VersionFile::new(self.context.clone(), path, entry.clone()));
+        let is_unchanged = alike.iter().any(|it| it.time == node.meta.mtime && it.size == node.meta.size);
+        if is_unchanged {
+            self.context.progress.send_modify(|progress| progress.bytes += node.meta.size);
+        } else if let Some(file) = &mut file {
+            let slice = self.plan.slice.max(SLICE_FACTOR * self.began.elapsed());
+            self.deadline.get_or_insert(self.began + slice);
+            if node.meta.size <= PREFETCH_FILE_BYTES {
+                file.prefetch();
+            }
+        }
+        self.emit(numbered, node, file);
+        None
+    }
+}
+
+impl WalkLevel {
+    fn subtrees(&self, name: &str) -> Vec<TreeId> {
+        let earlier = self.earlier.get(&quote_name(name)).into_iter().flatten();
+        let mut subtrees = Vec::from_iter(earlier.filter_map(|earlier| earlier.subtree));
+        subtrees.dedup();
+        subtrees
+    }
+}

@@ -1,0 +1,254 @@
+//! The backups that this machine writes, and the commands on them.
+
+mod add;
+mod schedule;
+
+use std::{
+    collections::BTreeMap,
+    fmt, fs, io,
+    sync::{Arc, Mutex},
+};
+
+use p2p_node_util::{boxed, lock, plain_text::composed, progress::JobProgress};
+use tokio::sync::watch::Sender;
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
+use zeroize::Zeroizing;
+
+pub use self::add::{AddedBackup, NewBackup};
+use crate::{
+    BackupDeps, BackupError, BackupRestoreOptions, CheckOutcome, PruneMode, PruneOutcome, RestoredName, Result,
+    RunOutcome,
+    bridge::run_job,
+    check,
+    job::BackupJob,
+    now, prune,
+    record::{self, BackupLedger, BackupSettings, SETTINGS_FILE, STATE_FILE, record_error},
+    restore,
+};
+
+/// Handle to the backups of this machine. Cheap to clone.
+#[derive(Clone)]
+pub struct BackupService {
+    deps: Arc<BackupDeps>,
+    /// One whose settings cannot be read stays, so that it does not end in silence.
+    backups: Arc<Mutex<BTreeMap<String, Result<Arc<OwnBackup>>>>>,
+    /// Held while a backup is added or removed.
+    changing: Arc<tokio::sync::Mutex<()>>,
+    restoring: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl fmt::Debug for BackupService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupService").finish_non_exhaustive()
+    }
+}
+
+struct OwnBackup {
+    deps: Arc<BackupDeps>,
+    name: String,
+    settings: Arc<BackupSettings>,
+    ledger: Arc<Mutex<BackupLedger>>,
+    /// Held by the thread of a job until that has ended, also after a cancellation.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    progress: Sender<JobProgress>,
+    /// Why the last run did not come to its end.
+    failure: Mutex<Option<BackupError>>,
+    /// Cancelled when it is removed, or gets other settings.
+    ended: CancellationToken,
+}
+
+/// How a backup of this machine stands. Times are Unix seconds. It has no secret.
+#[derive(Clone, Default, Debug)]
+pub struct BackupStanding {
+    /// What the user calls it.
+    pub name: String,
+    /// Where it is.
+    pub target: String,
+    /// The start of the last run that left nothing out.
+    pub complete_at: Option<u64>,
+    /// When it was last read back without a fault.
+    pub checked_at: Option<u64>,
+    /// From when on it counts as behind, unless a run completes.
+    pub behind_at: u64,
+    /// Set while a job works on it.
+    pub progress: Option<JobProgress>,
+    /// The stored names of which the last run left something out.
+    pub lacking: Vec<String>,
+    /// What a check has found wrong.
+    pub damage: Option<String>,
+    /// Why the last run failed.
+    pub failure: Option<BackupError>,
+    /// The bytes of old snapshots that are too many to go without a person.
+    pub waiting_bytes: u64,
+}
+
+impl BackupService {
+    /// Takes up the backups that the data directory has. Blocks.
+    pub fn start(deps: BackupDeps) -> Self {
+        let service =
+            Self { deps: Arc::new(deps), backups: Arc::default(), changing: Arc::default(), restoring: Arc::default() };
+        for entry in fs::read_dir(service.deps.directory()).into_iter().flatten().flatten() {
+            let settings = entry.path().join(SETTINGS_FILE);
+            // The settings are written last and removed first.
+            if let Ok(name) = entry.file_name().into_string()
+                && entry.path().is_dir()
+                && !matches!(settings.try_exists(), Ok(false))
+            {
+                let ledger = record::load(&entry.path().join(STATE_FILE)).unwrap_or_default();
+                match record::load(&settings) {
+                    Ok(settings) => service.insert(name, settings, ledger),
+                    Err(why) => drop(lock(&service.backups).insert(name, Err(why))),
+                }
+            }
+        }
+        service
+    }
+
+    fn insert(&self, name: String, settings: BackupSettings, ledger: BackupLedger) {
+        let backup = Arc::new(OwnBackup {
+            deps: self.deps.clone(),
+            name: name.clone(),
+            settings: Arc::new(settings),
+            ledger: Arc::new(Mutex::new(ledger)),
+            turn: Arc::default(),
+            progress: Sender::default(),
+            failure: Mutex::default(),
+            ended: CancellationToken::new(),
+        });
+        lock(&self.backups).insert(name, Ok(backup.clone()));
+        let schedule = backup.ended.clone().run_until_cancelled_owned(schedule::keep(backup));
+        // It outlasts the request that has added it.
+        drop(self.deps.tasks.task(schedule.instrument(tracing::info_span!(parent: None, "backup"))));
+    }
+
+    fn find(&self, name: &str) -> Result<Arc<OwnBackup>> {
+        let found = lock(&self.backups).get(&*composed(name.trim())).cloned();
+        found.unwrap_or_else(|| Err(BackupError::Unknown(name.to_owned())))
+    }
+
+    /// Returns how each backup stands, by name. It takes microseconds.
+    pub fn standings(&self) -> Vec<BackupStanding> {
+        let standing = |(name, backup): (&String, &Result<Arc<OwnBackup>>)| match backup {
+            Ok(backup) => backup.standing(),
+            Err(why) => BackupStanding { name: name.clone(), failure: Some(why.clone()), ..BackupStanding::default() },
+        };
+        lock(&self.backups).iter().map(standing).collect()
+    }
+
+    /// Brings a backup up to date, after the job that works on it now. It goes on if the future is dropped.
+    #[boxed]
+    pub async fn run(&self, name: &str, progress: &Sender<JobProgress>) -> Result<RunOutcome> {
+        let backup = self.find(name)?;
+        let running = backup.clone();
+        let task = self.deps.tasks.task(async move { running.run().await });
+        backup.showing(progress, task).await.ok().flatten().unwrap_or(Err(BackupError::Stopped))
+    }
+
+    /// Reads all of a backup back. Fails with [`BackupError::Damaged`] unless it is whole.
+    #[boxed]
+    pub async fn verify(&self, name: &str, progress: &Sender<JobProgress>) -> Result<CheckOutcome> {
+        let backup = self.find(name)?;
+        backup.showing(progress, backup.job(check::verify)).await
+    }
+
+    /// Frees the space of old snapshots, and of what is no longer stored.
+    #[boxed]
+    pub async fn prune(&self, name: &str, mode: PruneMode) -> Result<PruneOutcome> {
+        self.find(name)?.job(move |job| prune::prune(job, mode)).await
+    }
+
+    /// Stops writing a backup, and leaves its target as it is. Returns its password if this program has made that.
+    #[boxed]
+    pub async fn remove(&self, name: &str) -> Result<Option<Zeroizing<String>>> {
+        let _changing = self.changing.lock().await;
+        let name = composed(name.trim()).into_owned();
+        let backup = match self.find(&name) {
+            Err(why @ BackupError::Unknown(_)) => return Err(why),
+            found => found.ok(),
+        };
+        let directory = self.deps.directory().join(&name);
+        let settings = directory.join(SETTINGS_FILE);
+        match fs::remove_file(&settings) {
+            Err(why) if why.kind() != io::ErrorKind::NotFound => return Err(record_error(&settings, &why)),
+            _ => lock(&self.backups).remove(&name),
+        };
+        if let Some(backup) = &backup {
+            backup.end().await;
+        }
+        // Without the settings, the rest is only a cache.
+        let _left_over = tokio::fs::remove_dir_all(directory).await;
+        Ok(backup.filter(|backup| backup.settings.is_password_made).map(|backup| backup.settings.password.clone()))
+    }
+
+    /// Stores the names that a repository has in this network. A later call goes on where this one was ended.
+    #[boxed]
+    pub async fn restore(
+        &self,
+        options: BackupRestoreOptions,
+        progress: Sender<JobProgress>,
+    ) -> Result<Vec<RestoredName>> {
+        let turn = self.restoring.clone().lock_owned().await;
+        let deps = self.deps.clone();
+        let work = move |bridge| {
+            let _turn = turn;
+            restore::restore(&deps, &bridge, &options, &progress)
+        };
+        run_job(&self.deps.tasks, work).await
+    }
+}
+
+impl OwnBackup {
+    fn standing(&self) -> BackupStanding {
+        let ledger = lock(&self.ledger);
+        // A date from a clock that ran ahead would hide that it has stopped.
+        let complete_at = ledger.complete_at.filter(|at| *at <= now() + self.settings.warn_after);
+        BackupStanding {
+            name: self.name.clone(),
+            target: self.settings.target.to_string(),
+            complete_at,
+            checked_at: ledger.checked_at,
+            behind_at: complete_at.unwrap_or(self.settings.added_at).saturating_add(self.settings.warn_after),
+            progress: self.turn.try_lock().is_err().then(|| self.progress.borrow().clone()),
+            lacking: ledger.lacking.keys().cloned().collect(),
+            damage: ledger.damage.as_ref().map(|damage| damage.what.clone()),
+            failure: lock(&self.failure).clone(),
+            waiting_bytes: ledger.waiting_bytes,
+        }
+    }
+
+    /// Does `work` when the jobs before it have ended. Dropping the future cancels it.
+    async fn job<T: Send + 'static>(&self, work: impl FnOnce(&BackupJob) -> Result<T> + Send + 'static) -> Result<T> {
+        let run = async {
+            let turn = self.turn.clone().lock_owned().await;
+            self.progress.send_replace(JobProgress::default());
+            let Self { deps, name, settings, ledger, progress, .. } = self;
+            let parts = (deps.clone(), name.clone(), settings.clone(), ledger.clone(), progress.clone());
+            let work = move |bridge| {
+                let _turn = turn;
+                let (deps, name, settings, ledger, progress) = parts;
+                work(&BackupJob { deps, name, settings, ledger, progress, bridge, began: now() })
+            };
+            run_job(&self.deps.tasks, work).await
+        };
+        self.ended.run_until_cancelled(run).await.unwrap_or(Err(BackupError::Stopped))
+    }
+
+    /// Waits for `work`, and passes on the progress of whichever job has the turn.
+    async fn showing<T>(&self, progress: &Sender<JobProgress>, work: impl Future<Output = T>) -> T {
+        let mut changes = self.progress.subscribe();
+        let mut work = std::pin::pin!(work);
+        loop {
+            tokio::select! {
+                done = &mut work => return done,
+                Ok(()) = changes.changed() => drop(progress.send_replace(changes.borrow_and_update().clone())),
+            }
+        }
+    }
+
+    /// Ends its schedule and its jobs, and waits until no thread works on it.
+    async fn end(&self) {
+        self.ended.cancel();
+        drop(self.turn.lock().await);
+    }
+}

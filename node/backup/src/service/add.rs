@@ -1,0 +1,193 @@
+//! `backup add`: the only maker of repositories.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use p2p_node_platform::create_private_directory;
+use p2p_node_util::{boxed, lock, plain_text::composed};
+use rand::seq::IndexedRandom as _;
+use rustic_core::repofile::MasterKey;
+use zeroize::Zeroizing;
+
+use super::{BackupService, OwnBackup};
+use crate::{
+    BackupDeps, BackupError, BackupTarget, Result,
+    bridge::{RuntimeBridge, run_job},
+    now,
+    record::{self, BackupLedger, BackupSettings, CACHE_DIRECTORY, SETTINGS_FILE, STATE_FILE, record_error},
+};
+
+/// All of them are on this machine's card.
+const MAX_BACKUPS: usize = 16;
+const MAX_NAME_BYTES: usize = 64;
+const DEFAULT_EVERY: u64 = 3600;
+const DEFAULT_WARN_AFTER: u64 = 3 * 24 * 3600;
+/// Without the characters that are mistaken for others on paper. Seven groups of four have 137 bits.
+const PASSWORD_ALPHABET: &[u8] = b"23456789abcdefghjkmnpqrstvwxyz";
+const PASSWORD_GROUPS: usize = 7;
+
+/// What a user asks of a backup. What is left out stays as it is in a backup that is added again.
+#[derive(Clone)]
+pub struct NewBackup {
+    /// What to call it.
+    pub name: String,
+    /// Where it is.
+    pub target: BackupTarget,
+    /// Without one, a new repository gets a random password.
+    pub password: Option<Zeroizing<String>>,
+    /// The time between two runs.
+    pub every: Option<Duration>,
+    /// The time without a complete run after which it is behind.
+    pub warn_after: Option<Duration>,
+    /// The stored names that it is to have, or none for everything. This is always replaced.
+    pub only: Vec<String>,
+}
+
+/// A backup whose first run has begun.
+#[derive(Clone)]
+pub struct AddedBackup {
+    /// Its name, in composed Unicode form.
+    pub name: String,
+    /// Its password, if this program has made that.
+    pub password: Option<Zeroizing<String>>,
+    /// Whether the repository is new.
+    pub is_new: bool,
+    /// Whether it is on the disk of the data directory.
+    pub shares_disk: bool,
+    /// The time between two runs.
+    pub every: Duration,
+}
+
+impl fmt::Debug for NewBackup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NewBackup").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for AddedBackup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AddedBackup").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl BackupService {
+    /// Makes or takes over a repository, and begins to write it. With its name and target, it changes a backup.
+    #[boxed]
+    pub async fn add(&self, new: NewBackup) -> Result<AddedBackup> {
+        // A repository must not be left with a password that was never saved.
+        let service = self.clone();
+        let added = self.deps.tasks.task(async move { service.add_in_turn(new).await });
+        added.await.ok().flatten().unwrap_or(Err(BackupError::Stopped))
+    }
+
+    async fn add_in_turn(&self, new: NewBackup) -> Result<AddedBackup> {
+        let name = valid_name(&new.name)?;
+        let _changing = self.changing.lock().await;
+        let mut others = Vec::from_iter(lock(&self.backups).values().flatten().cloned());
+        // Some disks take two such names for one directory.
+        let earlier = others.extract_if(.., |other| other.name.to_lowercase() == name.to_lowercase()).next();
+        match &earlier {
+            Some(earlier) if earlier.name != name || earlier.settings.target.to_string() != new.target.to_string() => {
+                return Err(earlier.exists());
+            }
+            None if others.len() >= MAX_BACKUPS => return Err(BackupError::TooMany(MAX_BACKUPS)),
+            _ => {}
+        }
+        let directory = self.deps.directory().join(&name);
+        create_private_directory(&directory).map_err(|why| record_error(&directory, &why))?;
+        let deps = self.deps.clone();
+        let before = earlier.as_ref().map(|earlier| earlier.settings.clone());
+        let new = NewBackup { name: name.clone(), ..new };
+        let opened = run_job(&self.deps.tasks, move |bridge| open(&deps, bridge, new, before)).await;
+        let (settings, added) = opened.inspect_err(|_| drop(std::fs::remove_dir(&directory)))?;
+        if let Some(twin) = others.iter().find(|other| is_same(&other.settings.key, &settings.key)) {
+            return Err(twin.exists());
+        }
+        record::save(&directory.join(SETTINGS_FILE), &settings)?;
+        if let Some(earlier) = &earlier {
+            earlier.end().await;
+        }
+        let _never_made = tokio::fs::remove_dir_all(directory.join(CACHE_DIRECTORY)).await;
+        let continued = earlier.filter(|earlier| is_same(&earlier.settings.key, &settings.key));
+        let ledger = continued.map(|earlier| lock(&earlier.ledger).clone()).unwrap_or_default();
+        let ledger = BackupLedger { ran_at: None, ..ledger };
+        let saved = record::save(&directory.join(STATE_FILE), &ledger);
+        self.insert(name, settings, ledger);
+        saved.map(|()| added)
+    }
+}
+
+impl OwnBackup {
+    fn exists(&self) -> BackupError {
+        BackupError::Exists { name: self.name.clone(), target: self.settings.target.to_string() }
+    }
+}
+
+/// Opens or makes the repository. One that this backup had `before` is not made again: its disk may be missing.
+fn open(
+    deps: &BackupDeps,
+    bridge: RuntimeBridge,
+    NewBackup { name, target, password, every, warn_after, only }: NewBackup,
+    before: Option<Arc<BackupSettings>>,
+) -> Result<(BackupSettings, AddedBackup)> {
+    deps.check_place(&target)?;
+    let connection = deps.connect(&target, &name, bridge)?;
+    let is_new = before.is_none()
+        && match connection.config() {
+            Err(BackupError::NotPluggedIn(_)) => true,
+            config => config?.is_none(),
+        };
+    let (password, is_password_made) = match (password, &before) {
+        (Some(password), _) => (password, false),
+        (None, Some(before)) => (before.password.clone(), before.is_password_made),
+        (None, None) if is_new => (make_password(), true),
+        (None, None) => return Err(BackupError::NeedsPassword(target.to_string())),
+    };
+    let key = if is_new { connection.create(&password)? } else { connection.unlock(&password)? };
+    deps.check_server(&connection)?;
+    let seconds = |time: Duration| time.as_secs().max(1);
+    let every = every.map(seconds).or(before.as_ref().map(|before| before.every)).unwrap_or(DEFAULT_EVERY);
+    let usual = before.as_ref().map_or(DEFAULT_WARN_AFTER, |before| before.warn_after);
+    let added = AddedBackup {
+        name,
+        password: is_password_made.then(|| password.clone()),
+        is_new,
+        shares_disk: deps.shares_disk(&target),
+        every: Duration::from_secs(every),
+    };
+    let warn_after = warn_after.map_or(usual.max(every.saturating_mul(2)), seconds);
+    let added_at = before.map_or_else(now, |before| before.added_at);
+    Ok((BackupSettings { target, password, is_password_made, key, every, warn_after, only, added_at }, added))
+}
+
+fn is_same(one: &MasterKey, other: &MasterKey) -> bool {
+    one.encrypt == other.encrypt
+}
+
+/// It is also the name of a directory.
+fn valid_name(typed: &str) -> Result<String> {
+    let name = composed(typed.trim());
+    let is_valid = name.starts_with(char::is_alphanumeric)
+        && !name.ends_with('.')
+        && name.len() <= MAX_NAME_BYTES
+        && name.chars().all(|it| it.is_alphanumeric() || " ._-".contains(it));
+    if is_valid { Ok(name.into_owned()) } else { Err(BackupError::BadName(typed.chars().take(80).collect())) }
+}
+
+fn make_password() -> Zeroizing<String> {
+    let character = |_| PASSWORD_ALPHABET.choose(&mut rand::rng()).copied().map(char::from);
+    let group = |_| String::from_iter((0..4).filter_map(character));
+    Zeroizing::new(Vec::from_iter((0..PASSWORD_GROUPS).map(group)).join("-"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_is_composed_and_can_be_that_of_a_directory() {
+        assert_eq!(valid_name(" Bu\u{308}ro 2 ").ok().as_deref(), Some("Büro 2"));
+        for name in ["", ".", "..", "a/b", "a\\b", "-a", "a.", "a\nb", &"a".repeat(65)] {
+            assert!(valid_name(name).is_err(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The files of a repository, wherever they are (restic's references, "Repository Layout").
+//!
+//! `rustic_backend` cannot reach `locks`, makes the directories of an unplugged disk again, and has no rate limit.
+
+mod directory;
+mod http;
+mod rclone;
+mod rest;
+
+use std::{fmt, ops::Range, sync::Arc};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
+use p2p_node_net::BandwidthLimiter;
+use rustic_core::{FileType, Id};
+use serde::{Deserialize, Serialize};
+
+use self::{directory::DirectoryStorage, rest::RestStorage};
+use crate::{BackupTarget, Result, bridge::RuntimeBridge};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RepositoryPart {
+    Config,
+    Data,
+    Index,
+    Keys,
+    Locks,
+    Snapshots,
+}
+
+impl RepositoryPart {
+    pub(crate) const FOLDERS: [Self; 5] = [Self::Data, Self::Index, Self::Keys, Self::Locks, Self::Snapshots];
+
+    pub(crate) fn name(self) -> &'static str {
+        ["config", "data", "index", "keys", "locks", "snapshots"][self as usize]
+    }
+
+    pub(crate) fn file(self, id: Id) -> RepositoryFile {
+        RepositoryFile { part: self, id }
+    }
+
+    /// Returns the file that has these bytes. All but the configuration are named after their SHA-256.
+    pub(crate) fn file_for(self, bytes: &[u8]) -> RepositoryFile {
+        self.file(Id::new(digest(&SHA256, bytes).as_ref().try_into().unwrap_or_default()))
+    }
+}
+
+impl From<FileType> for RepositoryPart {
+    fn from(kind: FileType) -> Self {
+        match kind {
+            FileType::Config => Self::Config,
+            FileType::Index => Self::Index,
+            FileType::Key => Self::Keys,
+            FileType::Snapshot => Self::Snapshots,
+            FileType::Pack => Self::Data,
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct RepositoryFile {
+    pub(crate) part: RepositoryPart,
+    pub(crate) id: Id,
+}
+
+impl RepositoryFile {
+    pub(crate) fn config() -> Self {
+        RepositoryPart::Config.file(Id::default())
+    }
+}
+
+/// Its path in the REST protocol. On a disk, a pack is one directory deeper.
+impl fmt::Display for RepositoryFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.part {
+            RepositoryPart::Config => f.write_str("config"),
+            part => write!(f, "{}/{}", part.name(), self.id.to_hex().as_str()),
+        }
+    }
+}
+
+/// Every method blocks.
+pub(crate) trait RepositoryStorage: Send + Sync {
+    /// Makes the folders of a new repository. No other method makes its top.
+    fn create(&self) -> Result<()>;
+    /// Returns the files of a folder with their sizes. It never takes a failure for an empty folder.
+    fn list(&self, folder: RepositoryPart) -> Result<Vec<(Id, u32)>>;
+    /// Returns a file, or as much of a range as it has. `None` means that it does not exist.
+    fn read(&self, file: RepositoryFile, range: Option<Range<u32>>) -> Result<Option<Bytes>>;
+    /// Writes a file, which is whole and durable on return, and absent or whole after a crash.
+    fn write(&self, file: RepositoryFile, pieces: Vec<Bytes>) -> Result<()>;
+    /// Removes a file. One that does not exist is no error.
+    fn remove(&self, file: RepositoryFile) -> Result<()>;
+    /// Removes what an interrupted write of this writer has left.
+    fn tidy(&self) {}
+}
+
+/// `writer` tells this backup's temporary files from those of other machines.
+pub(crate) fn connect(
+    target: &BackupTarget,
+    writer: &str,
+    bridge: &RuntimeBridge,
+    bandwidth: &BandwidthLimiter,
+) -> Result<Arc<dyn RepositoryStorage>> {
+    let client = match target {
+        BackupTarget::Directory(path) => return Ok(Arc::new(DirectoryStorage::new(path.clone(), writer))),
+        BackupTarget::Rest(_) => http::RestClient::to_server(target, bandwidth.clone())?,
+        BackupTarget::Rclone(remote) => {
+            let process = bridge.run(rclone::RcloneProcess::start(remote.clone()))??;
+            http::RestClient::to_rclone(target, process, bandwidth.clone())
+        }
+    };
+    Ok(Arc::new(RestStorage::new(client, bridge.clone())))
+}

@@ -1,0 +1,209 @@
+//! A repository in a directory, on a disk that may be pulled at any moment.
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _},
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use p2p_node_platform::{self as platform, sync_directory};
+use p2p_node_util::io_reason::reason;
+use rustic_core::Id;
+
+use super::{RepositoryFile, RepositoryPart, RepositoryStorage};
+use crate::{BackupError, Result};
+
+/// What the top of a new disk has, beside hidden entries.
+const SYSTEM_ENTRIES: [&str; 4] = ["lost+found", "System Volume Information", "$RECYCLE.BIN", "@eaDir"];
+
+pub(super) struct DirectoryStorage {
+    top: PathBuf,
+    /// The start of the names of temporary files. They lie at the top, which restic does not list.
+    temporary: String,
+}
+
+impl DirectoryStorage {
+    pub(super) fn new(top: PathBuf, writer: &str) -> Self {
+        Self { top, temporary: format!(".p2p-node-{writer}-") }
+    }
+
+    fn path(&self, file: RepositoryFile) -> PathBuf {
+        let id = file.id.to_hex();
+        let folder = self.top.join(file.part.name());
+        match file.part {
+            RepositoryPart::Config => folder,
+            RepositoryPart::Data => folder.join(&id.as_str()[..2]).join(id.as_str()),
+            _ => folder.join(id.as_str()),
+        }
+    }
+
+    /// A repository has this folder from its first moment, and an empty mount point has not.
+    fn is_present(&self) -> bool {
+        self.top.join(RepositoryPart::Keys.name()).is_dir() || self.path(RepositoryFile::config()).is_file()
+    }
+
+    fn error(&self, why: &io::Error) -> BackupError {
+        let target = self.top.display().to_string();
+        match why.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => BackupError::Full(target),
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
+                BackupError::Refused { target, why: reason(why) }
+            }
+            _ if !self.is_present() => BackupError::NotPluggedIn(target),
+            _ => BackupError::Unreachable { target, why: reason(why) },
+        }
+    }
+
+    /// Turns the absence of a file or folder into `None`, unless the whole disk is gone.
+    fn unless_absent<T>(&self, outcome: io::Result<T>) -> Result<Option<T>> {
+        match outcome {
+            Err(why) if why.kind() == ErrorKind::NotFound && self.is_present() => Ok(None),
+            outcome => outcome.map(Some).map_err(|why| self.error(&why)),
+        }
+    }
+
+    /// Makes a folder inside a repository that is there.
+    fn make_folder(&self, folder: &Path) -> io::Result<()> {
+        if folder.is_dir() {
+            return Ok(());
+        }
+        let above = folder.parent().filter(|_| folder != self.top && self.is_present()).ok_or(ErrorKind::NotFound)?;
+        self.make_folder(above)?;
+        make_directory(folder)
+    }
+
+    fn write_through(&self, temporary: &Path, path: &Path, pieces: &[Bytes]) -> io::Result<()> {
+        let folder = path.parent().ok_or(ErrorKind::NotFound)?;
+        self.make_folder(folder)?;
+        let mut output = io::BufWriter::with_capacity(256 << 10, File::create(temporary)?);
+        pieces.iter().try_for_each(|piece| output.write_all(piece))?;
+        platform::sync_file(&output.into_inner()?)?;
+        platform::retry_while_open(|| fs::rename(temporary, path))?;
+        sync_folder(folder)
+    }
+}
+
+fn make_directory(path: &Path) -> io::Result<()> {
+    match fs::create_dir(path) {
+        Err(why) if why.kind() == ErrorKind::AlreadyExists => Ok(()),
+        made => made.and_then(|()| sync_folder(path.parent().unwrap_or(path))),
+    }
+}
+
+/// Network shares cannot sync a directory.
+fn sync_folder(path: &Path) -> io::Result<()> {
+    match sync_directory(path) {
+        Err(why) if platform::is_unsupported(&why) || why.kind() == ErrorKind::InvalidInput => Ok(()),
+        synced => synced,
+    }
+}
+
+fn list_into(folder: &Path, has_subfolders: bool, files: &mut Vec<(Id, u32)>) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let status = match entry.metadata() {
+            // Other programs' locks come and go.
+            Err(why) if why.kind() == ErrorKind::NotFound => continue,
+            status => status?,
+        };
+        if status.is_dir() && has_subfolders {
+            list_into(&entry.path(), false, files)?;
+        } else if let Some(id) = entry.file_name().to_str().and_then(|name| name.parse().ok()) {
+            files.push((id, u32::try_from(status.len()).unwrap_or(u32::MAX)));
+        }
+    }
+    Ok(())
+}
+
+fn read_range(path: &Path, range: Range<u32>) -> io::Result<Vec<u8>> {
+    let mut file = File::open(path)?;
+    file.seek(SeekFrom::Start(range.start.into()))?;
+    let mut bytes = Vec::with_capacity(range.len());
+    file.take(range.len() as u64).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+impl RepositoryStorage for DirectoryStorage {
+    fn create(&self) -> Result<()> {
+        let failed = |why: io::Error| self.error(&why);
+        // A missing directory above it is most likely the mount point of a disk that is not there.
+        make_directory(&self.top).map_err(failed)?;
+        for entry in fs::read_dir(&self.top).map_err(failed)? {
+            let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
+            let is_own = RepositoryPart::FOLDERS.iter().any(|folder| folder.name() == name);
+            if !is_own && !name.starts_with('.') && !SYSTEM_ENTRIES.contains(&&*name) {
+                return Err(BackupError::NotEmpty(self.top.display().to_string()));
+            }
+        }
+        RepositoryPart::FOLDERS.iter().try_for_each(|it| make_directory(&self.top.join(it.name()))).map_err(failed)
+    }
+
+    fn list(&self, folder: RepositoryPart) -> Result<Vec<(Id, u32)>> {
+        let path = self.top.join(folder.name());
+        let mut files = Vec::new();
+        // A copy of a repository may lack its empty folders.
+        if self.unless_absent(fs::metadata(&path))?.is_some() {
+            list_into(&path, folder == RepositoryPart::Data, &mut files).map_err(|why| self.error(&why))?;
+        }
+        Ok(files)
+    }
+
+    fn read(&self, file: RepositoryFile, range: Option<Range<u32>>) -> Result<Option<Bytes>> {
+        let path = self.path(file);
+        let read = match range {
+            Some(range) => read_range(&path, range),
+            None => fs::read(&path),
+        };
+        match read {
+            Err(why) if why.kind() == ErrorKind::NotFound && file.part == RepositoryPart::Config => Ok(None),
+            read => Ok(self.unless_absent(read)?.map(Bytes::from)),
+        }
+    }
+
+    fn write(&self, file: RepositoryFile, pieces: Vec<Bytes>) -> Result<()> {
+        let temporary = self.top.join(format!("{}{:016x}", self.temporary, rand::random::<u64>()));
+        self.write_through(&temporary, &self.path(file), &pieces).map_err(|why| {
+            let _never_made = fs::remove_file(&temporary);
+            self.error(&why)
+        })
+    }
+
+    fn remove(&self, file: RepositoryFile) -> Result<()> {
+        let path = self.path(file);
+        // An index must be gone for good before its packs go.
+        let removed = fs::remove_file(&path).and_then(|()| sync_folder(path.parent().unwrap_or(&path)));
+        self.unless_absent(removed).map(drop)
+    }
+
+    fn tidy(&self) {
+        for entry in fs::read_dir(&self.top).into_iter().flatten().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(&self.temporary) {
+                let _stays_until_next_time = fs::remove_file(entry.path());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_written_to_an_empty_mount_point() -> Result<()> {
+        let disk = tempfile::tempdir().expect("a directory");
+        let storage = DirectoryStorage::new(disk.path().to_owned(), "nas");
+        let pack = RepositoryPart::Data.file_for(b"pack");
+        let write = || storage.write(pack, vec![Bytes::from_static(b"pack")]);
+        assert!(matches!(write(), Err(BackupError::NotPluggedIn(_))));
+        assert!(matches!(storage.list(RepositoryPart::Snapshots), Err(BackupError::NotPluggedIn(_))));
+        assert_eq!(fs::read_dir(disk.path()).expect("it is there").count(), 0);
+
+        storage.create()?;
+        write()?;
+        assert_eq!(storage.list(RepositoryPart::Data)?, [(pack.id, 4)]);
+        assert_eq!(storage.read(pack, Some(2..9))?.as_deref(), Some(&b"ck"[..]));
+        Ok(())
+    }
+}

@@ -1,0 +1,137 @@
+//! A repository behind restic's REST protocol, version 2 (restic's references, "REST Backend").
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use hyper::{Method, StatusCode};
+use rustic_core::Id;
+use serde::Deserialize;
+use tokio::time::sleep;
+
+use super::{
+    RepositoryFile, RepositoryPart, RepositoryStorage,
+    http::{RestAnswer, RestClient, RestRequest},
+};
+use crate::{BackupError, Result, bridge::RuntimeBridge};
+
+/// The pauses between the attempts at a request. They bridge a dropped connection; the schedule retries the rest.
+const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(3)];
+
+pub(super) struct RestStorage {
+    client: Arc<RestClient>,
+    bridge: RuntimeBridge,
+}
+
+#[derive(Deserialize)]
+struct ListedFile {
+    name: String,
+    size: u64,
+}
+
+impl RestStorage {
+    pub(super) fn new(client: RestClient, bridge: RuntimeBridge) -> Self {
+        Self { client: Arc::new(client), bridge }
+    }
+
+    fn call(&self, request: RestRequest) -> Result<Option<RestAnswer>> {
+        // A cancelled job still removes its lock.
+        let is_unlocking = request.method == Method::DELETE && request.path.starts_with(RepositoryPart::Locks.name());
+        let bridge = if is_unlocking { self.bridge.uncancelled() } else { self.bridge.clone() };
+        bridge.run(call(self.client.clone(), request))?
+    }
+
+    fn unexpected(&self, why: &str) -> BackupError {
+        BackupError::Unreachable { target: self.client.target.to_string(), why: why.to_owned() }
+    }
+}
+
+fn request(method: Method, path: String) -> RestRequest {
+    RestRequest { method, path, range: None, pieces: Vec::new() }
+}
+
+/// Returns a successful answer, or `None` for status 404.
+async fn call(client: Arc<RestClient>, request: RestRequest) -> Result<Option<RestAnswer>> {
+    let target = client.target.to_string();
+    let mut pauses = RETRY_PAUSES.into_iter();
+    loop {
+        let (status, why) = match client.send(request.clone()).await {
+            Ok(answer) if answer.status.is_success() => return Ok(Some(answer)),
+            Ok(RestAnswer { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
+            Ok(RestAnswer { status: status @ StatusCode::RANGE_NOT_SATISFIABLE, .. }) => {
+                return Ok(Some(RestAnswer { status, body: Bytes::new() }));
+            }
+            Ok(RestAnswer { status, body }) => {
+                let text = String::from_utf8_lossy(&body[..body.len().min(4096)]);
+                let is_news = !text.trim().is_empty() && Some(text.trim()) != status.canonical_reason();
+                let detail = if is_news { format!(": {text}") } else { String::new() };
+                (Some(status), format!("it answered {status}{detail}"))
+            }
+            Err(why) => (None, why),
+        };
+        let why = client.explain(&why).await;
+        match status {
+            Some(StatusCode::INSUFFICIENT_STORAGE) => return Err(BackupError::Full(target)),
+            // rclone answers 500 for a full disk.
+            _ if why.contains("no space left on device") => return Err(BackupError::Full(target)),
+            Some(StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS) => {}
+            // A redirect could take the login to another host.
+            Some(status) if !status.is_server_error() => return Err(BackupError::Refused { target, why }),
+            _ => {}
+        }
+        sleep(pauses.next().ok_or_else(|| BackupError::Unreachable { target: target.clone(), why })?).await;
+    }
+}
+
+impl RepositoryStorage for RestStorage {
+    fn create(&self) -> Result<()> {
+        let created = self.call(request(Method::POST, "?create=true".to_owned()))?;
+        created.map(drop).ok_or_else(|| self.unexpected("it answered 404 Not Found"))
+    }
+
+    fn list(&self, folder: RepositoryPart) -> Result<Vec<(Id, u32)>> {
+        let Some(answer) = self.call(request(Method::GET, format!("{}/", folder.name())))? else {
+            // A copy of a repository may lack this folder. Of any other, older versions of rclone say so on any failure.
+            return if folder == RepositoryPart::Locks {
+                Ok(Vec::new())
+            } else {
+                Err(self.unexpected(&format!("it does not list the folder {}", folder.name())))
+            };
+        };
+        let files: Option<Vec<ListedFile>> = serde_json::from_slice(&answer.body)
+            .map_err(|_| self.unexpected("it does not speak version 2 of restic's REST protocol"))?;
+        let parse = |file: ListedFile| Some((file.name.parse().ok()?, file.size.try_into().unwrap_or(u32::MAX)));
+        Ok(files.into_iter().flatten().filter_map(parse).collect())
+    }
+
+    fn read(&self, file: RepositoryFile, range: Option<Range<u32>>) -> Result<Option<Bytes>> {
+        if range.as_ref().is_some_and(Range::is_empty) {
+            return Ok(Some(Bytes::new()));
+        }
+        let answer = self.call(RestRequest { range: range.clone(), ..request(Method::GET, file.to_string()) })?;
+        Ok(answer.map(|RestAnswer { status, body }| match range {
+            // A server may ignore the range.
+            Some(range) if status == StatusCode::OK => {
+                body.slice(body.len().min(range.start as usize)..body.len().min(range.end as usize))
+            }
+            _ => body,
+        }))
+    }
+
+    fn write(&self, file: RepositoryFile, pieces: Vec<Bytes>) -> Result<()> {
+        match self.call(RestRequest { pieces: pieces.clone(), ..request(Method::POST, file.to_string()) }) {
+            Ok(Some(_)) => Ok(()),
+            Ok(None) => Err(BackupError::NoRepository(self.client.target.to_string())),
+            // Servers refuse to write a file twice, so an attempt whose answer was lost makes the next one fail.
+            Err(BackupError::Refused { .. })
+                if self.read(file, None).is_ok_and(|found| found.is_some_and(|found| found == pieces.concat())) =>
+            {
+                Ok(())
+            }
+            Err(why) => Err(why),
+        }
+    }
+
+    fn remove(&self, file: RepositoryFile) -> Result<()> {
+        self.call(request(Method::DELETE, file.to_string())).map(drop)
+    }
+}

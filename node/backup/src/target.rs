@@ -1,0 +1,205 @@
+//! Where a repository is, as restic writes it: a directory, `rest:URL` or `rclone:REMOTE`.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use percent_encoding::percent_decode_str;
+use serde::{Deserialize, Serialize};
+use url::Url;
+
+use crate::{BackupError, Result};
+
+/// restic's other kinds of location, all of which rclone reaches.
+const OTHER_SCHEMES: [&str; 6] = ["s3", "b2", "sftp", "azure", "gs", "swift"];
+/// Shorter parts of a login would match inside any word of a message.
+const MIN_SECRET_BYTES: usize = 4;
+
+/// The place of a repository. It may hold a login, which neither `Display` nor `Debug` shows.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupTarget {
+    /// An absolute path on this machine.
+    Directory(PathBuf),
+    /// The address of a server of restic's REST protocol, which ends in a slash.
+    Rest(String),
+    /// What rclone takes for a remote with a path.
+    Rclone(String),
+}
+
+impl BackupTarget {
+    /// Reads a target as it is typed. A relative path refers to `directory`.
+    ///
+    /// # Errors
+    /// Fails for an invalid address, and for a kind of location that needs rclone. The text is not repeated.
+    pub fn parse(typed: &str, directory: &Path) -> Result<Self> {
+        let invalid = |why: &str| Err(BackupError::BadTarget(why.to_owned()));
+        let typed = typed.trim();
+        let (scheme, rest) = typed.split_once(':').unwrap_or_default();
+        match &*scheme.to_ascii_lowercase() {
+            _ if typed.is_empty() => invalid("it is empty"),
+            "rest" => parse_address(rest),
+            "http" | "https" => parse_address(typed),
+            "rclone" if rest.is_empty() => invalid("a remote must follow rclone:"),
+            "rclone" => Ok(Self::Rclone(rest.to_owned())),
+            "local" => Ok(Self::Directory(directory.join(rest).components().collect())),
+            other if OTHER_SCHEMES.contains(&other) => invalid("such storage is reached as rclone:REMOTE:PATH"),
+            // One letter is a drive of Windows.
+            other if other.len() > 1 && !other.contains(['/', '\\']) => {
+                invalid("write rest:URL, rclone:REMOTE:PATH, or ./ before a directory that has a colon")
+            }
+            _ => Ok(Self::Directory(directory.join(typed).components().collect())),
+        }
+    }
+
+    /// Gives a server's address this login, unless it has one.
+    #[must_use]
+    pub fn with_login(self, user: &str, password: &str) -> Self {
+        let Some(mut url) = self.url().filter(|url| url.username().is_empty() && url.password().is_none()) else {
+            return self;
+        };
+        // The setters take a percent sign for the start of an escape.
+        let is_set = url.set_username(&user.replace('%', "%25")).is_ok()
+            && url.set_password(Some(&password.replace('%', "%25"))).is_ok();
+        if is_set { Self::Rest(url.into()) } else { self }
+    }
+
+    pub(crate) fn url(&self) -> Option<Url> {
+        if let Self::Rest(address) = self { address.parse().ok() } else { None }
+    }
+
+    /// Returns its directory on this machine, if it is known to have one.
+    pub(crate) fn local_path(&self) -> Option<&Path> {
+        match self {
+            Self::Directory(path) => Some(path),
+            Self::Rclone(remote) => Some(Path::new(remote.trim_start_matches(":local:"))).filter(|it| it.is_absolute()),
+            Self::Rest(_) => None,
+        }
+    }
+
+    /// Makes one line of a server's or a program's `text`, without any part of the login.
+    pub(crate) fn redact(&self, text: &str) -> String {
+        let mut secrets = Vec::new();
+        if let Some(url) = self.url() {
+            for part in [url.username(), url.password().unwrap_or_default()] {
+                secrets.extend([part.to_owned(), percent_decode_str(part).decode_utf8_lossy().into_owned()]);
+            }
+        } else if let Self::Rclone(remote) = self {
+            let values = split_remote(remote).options.into_iter().filter_map(|option| option.split_once('='));
+            secrets.extend(values.map(|(_, value)| value.trim_matches(['"', '\'']).to_owned()));
+        }
+        let mut text = text.trim().replace(char::is_control, " ");
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        for secret in secrets.iter().filter(|secret| secret.len() >= MIN_SECRET_BYTES) {
+            text = text.replace(secret, "…");
+        }
+        text.chars().take(300).collect()
+    }
+}
+
+fn parse_address(text: &str) -> Result<BackupTarget> {
+    let invalid = |why: String| BackupError::BadTarget(format!("its address is invalid ({why})"));
+    let mut url = Url::parse(text).map_err(|why| invalid(why.to_string()))?;
+    if !matches!(url.scheme(), "http" | "https") {
+        return Err(invalid("it must begin with http:// or https://".to_owned()));
+    }
+    // Such a character in a password ends the host early, and the rest of the password would be shown as a path.
+    if url.query().is_some() || url.fragment().is_some() || url.path().contains('@') {
+        return Err(invalid("in a password, write / as %2F, ? as %3F and # as %23".to_owned()));
+    }
+    url.set_path(&format!("{}/", url.path().trim_end_matches('/')));
+    Ok(BackupTarget::Rest(url.into()))
+}
+
+/// The parts of `NAME,OPTION=VALUE,…:PATH` (rclone's manual, "Connection strings").
+struct RemoteParts<'a> {
+    name: &'a str,
+    options: Vec<&'a str>,
+    path: Option<&'a str>,
+}
+
+fn split_remote(remote: &str) -> RemoteParts<'_> {
+    let mut fields = Vec::new();
+    let mut start = 0;
+    let mut quote = None;
+    let mut path = None;
+    // A leading colon belongs to the name.
+    for (at, character) in remote.char_indices().skip(1) {
+        match character {
+            _ if quote == Some(character) => quote = None,
+            _ if quote.is_some() => {}
+            '"' | '\'' => quote = Some(character),
+            ',' => {
+                fields.push(&remote[start..at]);
+                start = at + 1;
+            }
+            ':' => {
+                path = Some(at + 1);
+                break;
+            }
+            _ => {}
+        }
+    }
+    fields.push(&remote[start..path.map_or(remote.len(), |after| after - 1)]);
+    RemoteParts { name: fields.remove(0), options: fields, path: path.map(|at| &remote[at..]) }
+}
+
+impl fmt::Display for BackupTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(path) => path.display().fmt(f),
+            Self::Rest(_) => match self.url() {
+                Some(url) => write!(f, "rest:{}{}", url.origin().ascii_serialization(), url.path()),
+                None => f.write_str("rest:"),
+            },
+            Self::Rclone(remote) => match split_remote(remote) {
+                // An unquoted value with a colon, such as an endpoint, makes the later options a part of the path.
+                RemoteParts { name, path: Some(path), .. } if !path.contains('=') => write!(f, "rclone:{name}:{path}"),
+                RemoteParts { name, .. } => write!(f, "rclone:{name}"),
+            },
+        }
+    }
+}
+
+impl fmt::Debug for BackupTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    fn parse(typed: &str) -> Result<BackupTarget> {
+        BackupTarget::parse(typed, Path::new("/home/me"))
+    }
+
+    #[test]
+    fn targets_are_read_as_typed_and_shown_without_logins() {
+        for (typed, shown) in [
+            (" usb/backup/ ", "/home/me/usb/backup"),
+            ("local:/media/a:b", "/media/a:b"),
+            ("./a:b", "/home/me/a:b"),
+            ("rest:https://ann:hunter2@example.org:8000/repo", "rest:https://example.org:8000/repo/"),
+            ("http://ann:hun@ter2@[::1]:4280", "rest:http://[::1]:4280/"),
+            ("rclone:b2:bucket/home", "rclone:b2:bucket/home"),
+            ("rclone::s3,endpoint='http://a:1',secret_access_key=hunter2:bucket", "rclone::s3:bucket"),
+            ("rclone::s3,endpoint=http://a:1,secret_access_key=hunter2:bucket", "rclone::s3"),
+        ] {
+            assert_eq!(format!("{:?}", parse(typed).expect(typed)), shown);
+        }
+        for typed in ["", "s3:hunter2", "nas:backup", "rest:nas", "rest:http://ann:123/hunter2@nas/", "rclone:"] {
+            assert!(!parse(typed).expect_err(typed).to_string().contains("hunter2"));
+        }
+    }
+
+    #[test]
+    fn messages_lose_the_login() {
+        let server = parse("rest:http://nas/").expect("it is valid").with_login("anne", "hunter%2/");
+        assert_eq!(server.redact("anne:hunter%2/\nhunter%252%2F"), "…:… …");
+        let bucket = parse("rclone::b2,key=\"hunter:2\":bucket").expect("it is valid");
+        assert_eq!(bucket.redact("key hunter:2 is wrong"), "key … is wrong");
+    }
+}

@@ -1,0 +1,76 @@
+//! Stores a whole tree whose author makes its chunks.
+
+use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationJob};
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Chunk, Cid,
+    catalogue::ContentKind,
+    dag::{ChildLink, DagLink, DagProfile},
+};
+
+use super::Transaction;
+use crate::{
+    Fs, Result,
+    commit::NewRoot,
+    tree::{DraftNodes, TreeRoots},
+};
+
+/// Takes the chunks of a tree, and keeps them from being freed until it is finished or dropped.
+pub struct ChunkStaging {
+    fs: Fs,
+    nodes: DraftNodes<FetchJob>,
+    job: ReplicationJob,
+}
+
+impl std::fmt::Debug for ChunkStaging {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ChunkStaging").field("name", &self.nodes.name).finish_non_exhaustive()
+    }
+}
+
+impl Transaction {
+    /// Begins to store chunks with the key and the copies of the name. Fails if the store takes no writes.
+    #[boxed]
+    pub async fn stage_chunks(&self) -> Result<ChunkStaging> {
+        self.fs.deps.locate.discovered().await;
+        let job = self.fs.begin_job(self.wait.replication(self.replicas())).await?;
+        Ok(ChunkStaging {
+            fs: self.fs.clone(),
+            nodes: self.fs.new_nodes(self.name(), self.replicas(), self.key()),
+            job,
+        })
+    }
+
+    /// Makes a staged file, link or folder with the file name `label` the whole tree.
+    pub fn set_staged(&mut self, content: Cid, attributes: Option<Cid>, kind: ContentKind, label: String) {
+        let root = TreeRoots { content, attributes };
+        self.change_whole(|whole| whole.root = NewRoot::Upload { root, kind, label });
+    }
+}
+
+impl ChunkStaging {
+    /// Returns the profile with which the chunks must be made.
+    pub fn profile(&self) -> DagProfile {
+        self.nodes.profile()
+    }
+
+    /// Stores chunks. It waits while many copies are under way.
+    #[boxed]
+    pub async fn submit(&self, chunks: Vec<Chunk>) -> Result<()> {
+        self.job.submit_all(chunks).await?;
+        Ok(())
+    }
+
+    /// Returns whether all below a link is still stored from an earlier attempt, and keeps it if so.
+    #[boxed]
+    pub async fn adopt(&self, link: DagLink) -> bool {
+        self.fs.confirm_in(&self.nodes, ChildLink { cid: link.cid, tsize: link.tsize }, &self.job).await.is_ok()
+    }
+
+    /// Waits for the copies.
+    #[boxed]
+    pub async fn finish(self) -> Result<()> {
+        self.job.finish().await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,108 @@
+//! Walks a whole version together with its attribute tree, and keeps no directory that it has left.
+
+use std::sync::Arc;
+
+use futures::{StreamExt as _, stream};
+use p2p_node_content::attributes::{AttributeNode, AttributePlace};
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    catalogue::Publication,
+    dag::{ChildLink, EntryAttributes},
+};
+
+use super::{FsEntry, ViewedEntry};
+use crate::{Fs, FsError, Result};
+
+const CONCURRENT_READS: usize = 64;
+
+/// A file, directory or symbolic link with its owner, hard links and extended attributes. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct WalkedEntry {
+    viewed: ViewedEntry,
+    attributes: Option<Arc<AttributeNode>>,
+    link_group: Option<u64>,
+    lost_attributes: Option<FsError>,
+}
+
+impl Fs {
+    /// Returns the top of a version. Fails if that cannot be read, or if its key is missing.
+    #[boxed]
+    pub async fn walk(&self, version: Publication) -> Result<WalkedEntry> {
+        // A two-way name has its state there.
+        let attributes = version.lineage.attributes.filter(|_| !version.lineage.has_state);
+        let viewed = self.view_in(version, Vec::new()).await?;
+        let place = match attributes {
+            Some(root) => Some(AttributePlace::find(&viewed.view.source, root, &[], &viewed.entry.name).await?),
+            None => None,
+        };
+        Ok(WalkedEntry::read(viewed, place).await)
+    }
+}
+
+impl WalkedEntry {
+    async fn read(viewed: ViewedEntry, place: Option<AttributePlace>) -> Self {
+        let mut walked = Self { viewed, attributes: None, link_group: None, lost_attributes: None };
+        let Some(place) = place else { return walked };
+        match place.read(&walked.viewed.view.source, &walked.viewed.entry.name).await {
+            Ok(node) => {
+                walked.link_group = node.own.hard_link.and(place.link).map(|leaf| walked.group_with(leaf));
+                walked.attributes = Some(Arc::new(node));
+            }
+            Err(why) => walked.lost_attributes = Some(why.into()),
+        }
+        walked
+    }
+
+    fn group_with(&self, leaf: ChildLink) -> u64 {
+        let hash = blake3::hash(&[self.entry().link.cid.hash.digest, leaf.cid.hash.digest].concat());
+        // Programs that keep the number as a signed one must not find it negative, or 0.
+        hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes) >> 1 | 1
+    }
+
+    /// Returns the entry itself.
+    pub fn entry(&self) -> &FsEntry {
+        &self.viewed.entry
+    }
+
+    /// Returns its attributes, with the owner that it inherits, or `None` if its version has none.
+    pub fn attributes(&self) -> Option<&EntryAttributes> {
+        self.attributes.as_ref().map(|node| &node.own)
+    }
+
+    /// Returns a number that the names of one file have in common, if it has several.
+    pub fn link_group(&self) -> Option<u64> {
+        self.link_group
+    }
+
+    /// Returns why its attributes, and those of all below it, could not be read.
+    pub fn lost_attributes(&self) -> Option<&FsError> {
+        self.lost_attributes.as_ref()
+    }
+
+    /// Returns the names and links in this directory, sorted by name. Fails if it cannot be read.
+    #[boxed]
+    pub async fn links(&self) -> Result<Vec<(String, ChildLink)>> {
+        let mut links = self.viewed.links().await?;
+        links.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        Ok(links)
+    }
+
+    /// Returns the entries that some of its [`links`](Self::links) lead to, in their order.
+    #[boxed]
+    pub async fn describe(&self, links: Vec<(String, ChildLink)>) -> Vec<(String, Result<Self>)> {
+        let describe = |(name, link): (String, ChildLink)| async move {
+            let place = self.attributes.as_ref().map(|node| node.child(&name));
+            match self.viewed.child(name.clone(), link).await {
+                Ok(viewed) => (name, Ok(Self::read(viewed, place).await)),
+                Err(why) => (name, Err(why)),
+            }
+        };
+        stream::iter(links).map(describe).buffered(CONCURRENT_READS).collect().await
+    }
+
+    /// Returns what is at a path below this. Fails if there is nothing, or it cannot be read.
+    #[boxed]
+    pub async fn below(&self, inside: &[String]) -> Result<FsEntry> {
+        Ok(self.viewed.below(inside).await?.entry)
+    }
+}

@@ -1,0 +1,224 @@
+//! The commands on backups outside the network, with what they report.
+
+use std::{fmt, path::PathBuf, time::Duration};
+
+use p2p_node_backup::{
+    BackupError, BackupRestoreOptions, BackupService, BackupTarget, CheckOutcome, NewBackup, PruneMode, PruneOutcome,
+    RestoredName,
+};
+use p2p_node_util::{boxed, plain_text::composed, progress::JobProgress};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch::Sender;
+
+use crate::{
+    error::{Error, Result},
+    monitor::backup_lines,
+    node::LocalNode,
+    report::{
+        BackupAccess, BackupLine, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupVerifyReport, rfc3339,
+    },
+};
+
+/// A repository as a user gives it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupLocation {
+    /// A directory, `rest:URL` or `rclone:REMOTE`.
+    pub target: String,
+    /// What a relative path refers to.
+    pub directory: PathBuf,
+    /// The user and password for a server whose address has none.
+    pub login: Option<(String, String)>,
+    /// The repository's password.
+    pub password: Option<String>,
+}
+
+impl fmt::Debug for BackupLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupLocation").finish_non_exhaustive()
+    }
+}
+
+impl BackupLocation {
+    fn parse(&self) -> Result<BackupTarget> {
+        let target = BackupTarget::parse(&self.target, &self.directory)?;
+        Ok(self.login.iter().fold(target, |target, (user, password)| target.with_login(user, password)))
+    }
+}
+
+/// The choices of `backup add`.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct BackupChoices {
+    /// The time between two runs.
+    pub every: Option<Duration>,
+    /// The time without a complete run after which it is behind.
+    pub warn_after: Option<Duration>,
+    /// The stored names that it is to have, or none for everything.
+    pub only: Vec<String>,
+}
+
+/// A node's backups.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeBackups<'a> {
+    pub(crate) node: &'a LocalNode,
+    pub(crate) service: &'a BackupService,
+}
+
+impl NodeBackups<'_> {
+    /// Returns the backups of all machines, this one's first. It causes no traffic.
+    pub fn list(&self) -> Vec<BackupLine> {
+        backup_lines(self.node)
+    }
+
+    /// Makes or takes over a repository, and begins to write it.
+    #[boxed]
+    pub async fn add(&self, name: String, location: BackupLocation, choices: BackupChoices) -> Result<BackupAccess> {
+        let target = location.parse()?;
+        let shown = target.to_string();
+        let BackupChoices { every, warn_after, only } = choices;
+        for name in &only {
+            if self.node.fs().current_named(name).await.is_none() {
+                return Err(
+                    Error::not_found(format!("No stored name is called {name}")).hint("`p2p-node ls` lists them")
+                );
+            }
+        }
+        let new = NewBackup { name, target, password: location.password.map(Into::into), every, warn_after, only };
+        let added = self.service.add(new).await?;
+        Ok(BackupAccess {
+            name: added.name,
+            target: shown,
+            password: added.password.map(|password| password.to_string()),
+            created: added.is_new,
+            shares_disk: added.shares_disk,
+            every: added.every.as_secs(),
+        })
+    }
+
+    /// Brings a backup up to date. The run goes on if the future is dropped.
+    #[boxed]
+    pub async fn run(&self, name: &str, progress: &Sender<JobProgress>) -> Result<BackupRunReport> {
+        self.own(name)?;
+        let outcome = self.service.run(name, progress).await?;
+        let backup = self.own(name)?;
+        Ok(BackupRunReport {
+            is_disk: backup.target.as_ref().is_some_and(|target| std::path::Path::new(target).is_absolute()),
+            backup,
+            snapshots: outcome.snapshots,
+            unchanged: outcome.unchanged,
+            read_files: outcome.read_files,
+            read_bytes: outcome.read_bytes,
+            added_bytes: outcome.added_bytes,
+            lacking: outcome.lacking_paths,
+        })
+    }
+
+    /// Reads all of a backup back, and fails unless it is whole.
+    #[boxed]
+    pub async fn verify(&self, name: &str, progress: &Sender<JobProgress>) -> Result<BackupVerifyReport> {
+        let name = self.own(name)?.name;
+        let CheckOutcome { snapshots, bytes, compared_files } = self.service.verify(&name, progress).await?;
+        Ok(BackupVerifyReport { name, snapshots, bytes, compared_files })
+    }
+
+    /// Frees the space of old snapshots and of what is no longer stored, or only says what would go.
+    #[boxed]
+    pub async fn prune(&self, name: &str, dry_run: bool) -> Result<BackupPruneReport> {
+        let name = self.own(name)?.name;
+        let mode = if dry_run { PruneMode::DryRun } else { PruneMode::Remove };
+        let PruneOutcome { snapshots, names, freed_bytes } = self.service.prune(&name, mode).await?;
+        Ok(BackupPruneReport { name, snapshots, names, freed_bytes, dry_run })
+    }
+
+    /// Stops writing a backup, and leaves its target as it is.
+    #[boxed]
+    pub async fn remove(&self, name: &str) -> Result<BackupAccess> {
+        let BackupLine { name, target, .. } = self.own(name)?;
+        let password = self.service.remove(&name).await?.map(|password| password.to_string());
+        Ok(BackupAccess { name, target: target.unwrap_or_default(), password, ..BackupAccess::default() })
+    }
+
+    /// Stores the names of a repository in this network, as they were `at` a time in Unix seconds.
+    #[boxed]
+    pub async fn restore(
+        &self,
+        location: BackupLocation,
+        at: Option<i64>,
+        only: Vec<String>,
+        progress: Sender<JobProgress>,
+    ) -> Result<Vec<BackupRestoreLine>> {
+        let target = location.parse()?;
+        let password = location.password.ok_or_else(|| BackupError::NeedsPassword(target.to_string()))?.into();
+        let restored = self.service.restore(BackupRestoreOptions { target, password, at, only }, progress).await?;
+        Ok(restored.into_iter().map(restore_line).collect())
+    }
+
+    /// Returns a backup that this machine writes, or says which other machine does.
+    fn own(&self, name: &str) -> Result<BackupLine> {
+        match self.list().into_iter().find(|line| line.name == composed(name.trim())) {
+            Some(line) if line.peer_id == self.node.fs().local().to_string() => Ok(line),
+            Some(BackupLine { label, .. }) => Err(Error::refused(format!("{label} writes the backup {name}"))
+                .hint(format!("run the command on {label}, which alone has its password"))),
+            None => Err(BackupError::Unknown(name.to_owned()).into()),
+        }
+    }
+}
+
+fn restore_line(RestoredName { name, time, outcome }: RestoredName) -> BackupRestoreLine {
+    let time = rfc3339(u64::try_from(time).unwrap_or(0).saturating_mul(1000));
+    let line = BackupRestoreLine { name, time, ..BackupRestoreLine::default() };
+    match outcome {
+        Ok(done) => BackupRestoreLine {
+            cid: Some(done.root.to_string()),
+            size: done.size,
+            existed: !done.is_new,
+            complete: done.is_complete,
+            lacking: done.lacking,
+            ..line
+        },
+        Err(why) => BackupRestoreLine { problem: Some(Error::from(why).to_string()), ..line },
+    }
+}
+
+impl From<BackupError> for Error {
+    fn from(error: BackupError) -> Self {
+        let message = error.to_string();
+        match error {
+            BackupError::Fs(why) => why.into(),
+            BackupError::BadName(_) => Self::usage(message),
+            BackupError::BadTarget(_) => Self::usage(message).hint("give a directory, rest:URL or rclone:REMOTE:PATH"),
+            BackupError::TargetInside { .. } => Self::refused(message).hint("choose a disk or a server of its own"),
+            BackupError::Unknown(_) => Self::not_found(message).hint("`p2p-node backup` lists the backups"),
+            BackupError::Exists { .. } => {
+                Self::refused(message).hint("choose another name and target, or run `p2p-node backup rm` first")
+            }
+            BackupError::TooMany(_) => Self::refused(message).hint("run `p2p-node backup rm` for one of them"),
+            BackupError::NotPluggedIn(_) => Self::not_found(message).hint("plug the disk in and mount it there"),
+            BackupError::NoRepository(_) | BackupError::NoSnapshot(_) => Self::not_found(message),
+            BackupError::NotEmpty(_) => Self::refused(message).hint("give a new or an empty directory"),
+            BackupError::NeedsPassword(_) => Self::usage(message).hint("give it with --password-file"),
+            BackupError::WrongPassword(_) | BackupError::AppendOnly(_) => Self::refused(message),
+            BackupError::Refused { .. } => Self::refused(message).hint(
+                "check the login, or that the daemon's user may write there; the packaged service needs \
+                 ReadWritePaths= outside /media and /mnt",
+            ),
+            BackupError::Full(_) => Self::refused(message).hint("free space there, or run `p2p-node backup prune`"),
+            BackupError::NoRclone(_) => Self::failed(message).hint("install rclone on the daemon's machine"),
+            BackupError::Locked { .. } => {
+                Self::failed(message).hint("try again later, or run `restic unlock` if that process has ended")
+            }
+            BackupError::Damaged(_) => Self::failed(message).hint(
+                "after `p2p-node backup verify`, `p2p-node backup run` stores again what is lost; then verify again",
+            ),
+            BackupError::NameInUse(_) => {
+                Self::refused(message).hint("give it another name with `p2p-node mv`, and restore again")
+            }
+            BackupError::NoConfig(_)
+            | BackupError::OtherRepository(_)
+            | BackupError::Unreachable { .. }
+            | BackupError::LockLost
+            | BackupError::Record { .. }
+            | BackupError::Stopped
+            | BackupError::Internal(_) => Self::failed(message),
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! What all machines know of a backup: its dates and its state, and neither its target nor a secret.
+
+use std::collections::BTreeMap;
+
+use p2p_node_backup::BackupStanding;
+use p2p_protocol::PeerId;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    node::LocalNode,
+    report::{BackupLine, BackupProgress, BackupState, rfc3339},
+};
+
+/// Times are Unix seconds.
+#[derive(Clone, Copy, PartialEq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct BackupCard {
+    complete_at: Option<u64>,
+    checked_at: Option<u64>,
+    behind_at: u64,
+    /// Never `behind`: each machine sees that for itself, also when the writer is dead.
+    state: BackupState,
+}
+
+impl BackupCard {
+    fn of(standing: &BackupStanding) -> Self {
+        let state = match standing {
+            BackupStanding { damage: Some(_), .. } => BackupState::Damaged,
+            BackupStanding { failure: Some(why), .. } if !why.may_pass() => BackupState::Failed,
+            BackupStanding { lacking, .. } if !lacking.is_empty() => BackupState::Incomplete,
+            BackupStanding { complete_at: None, .. } => BackupState::New,
+            _ => BackupState::Ok,
+        };
+        let BackupStanding { complete_at, checked_at, behind_at, .. } = *standing;
+        Self { complete_at, checked_at, behind_at, state }
+    }
+
+    fn line(&self, node: &LocalNode, writer: &PeerId, name: &str) -> BackupLine {
+        let date = |seconds: u64| rfc3339(seconds.saturating_mul(1000));
+        let is_behind =
+            matches!(self.state, BackupState::Ok | BackupState::New) && self.behind_at < node.monitor().now();
+        BackupLine {
+            name: name.to_owned(),
+            label: node.services().locate.display_name(writer),
+            peer_id: writer.to_string(),
+            complete_as_of: self.complete_at.map(date),
+            checked: self.checked_at.map(date),
+            state: if is_behind { BackupState::Behind } else { self.state },
+            behind_from: date(self.behind_at),
+            ..BackupLine::default()
+        }
+    }
+}
+
+/// Returns this machine's backups, by name.
+pub(super) fn own_cards(node: &LocalNode) -> BTreeMap<String, BackupCard> {
+    let standings = node.backups().service.standings();
+    standings.iter().map(|standing| (standing.name.clone(), BackupCard::of(standing))).collect()
+}
+
+/// Returns the backups of all machines, this one's first.
+pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
+    let mut lines = Vec::from_iter(node.backups().service.standings().into_iter().map(|own| own_line(node, own)));
+    let mut others = Vec::new();
+    for (peer, card) in node.monitor().record().others.cards() {
+        let backups = card.dates.iter().flat_map(|dates| &dates.backups);
+        others.extend(backups.map(|(name, backup)| (peer, name.clone(), *backup)));
+    }
+    others.sort_by_key(|(peer, ..)| node.services().catalogue.is_excluded(peer));
+    for (peer, name, backup) in others {
+        // Another machine has taken it over.
+        let is_replaced = node.services().catalogue.is_excluded(&peer) && lines.iter().any(|line| line.name == name);
+        if !is_replaced {
+            lines.push(backup.line(node, &peer, &name));
+        }
+    }
+    lines
+}
+
+fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
+    let line = BackupCard::of(&standing).line(node, &node.fs().local(), &standing.name);
+    let BackupStanding { target, progress, lacking, damage, failure, waiting_bytes, .. } = standing;
+    let lacks = (!lacking.is_empty()).then(|| format!("it lacks files of {}", crate::verdict::listed(lacking)));
+    let failure = failure.map(|why| why.to_string());
+    let problem = match line.state {
+        BackupState::Damaged => damage,
+        BackupState::Incomplete => lacks,
+        _ => failure,
+    };
+    BackupLine {
+        target: Some(target),
+        progress: progress.map(|now| BackupProgress { bytes: now.bytes, total_bytes: now.total_bytes }),
+        problem,
+        prunable_bytes: (waiting_bytes > 0).then_some(waiting_bytes),
+        ..line
+    }
+}

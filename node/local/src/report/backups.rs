@@ -1,0 +1,161 @@
+//! The JSON of `backup` and its commands.
+
+use serde::{Deserialize, Serialize};
+
+/// How a backup stands. If several hold, the first of `damaged`, `failed`, `incomplete` and `behind` is given.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupState {
+    /// A run has completed within `--warn-after`.
+    Ok,
+    /// No run has completed yet, and `--warn-after` is not over.
+    New,
+    /// No run has completed within `--warn-after`.
+    Behind,
+    /// The last run left out files that the network could not supply.
+    Incomplete,
+    /// The last run failed for a reason that needs a person, such as a full disk.
+    Failed,
+    /// A check has found a fault, and no whole check has passed since.
+    Damaged,
+    /// A later release has reported it.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// A backup outside the network, as its writer last reported it.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupLine {
+    /// The backup's name on its writer.
+    pub name: String,
+    /// The writer's label, or else its peer id.
+    pub label: String,
+    /// The writer's peer id.
+    pub peer_id: String,
+    /// The start of the last run that left nothing out; `null` before the first.
+    pub complete_as_of: Option<String>,
+    /// When it was last read back without a fault; `null` before that.
+    pub checked: Option<String>,
+    /// How it stands.
+    pub state: BackupState,
+    /// From when on it counts as behind, unless a run completes.
+    pub behind_from: String,
+    /// Where it is, without the login. Only on the writer, like all that follows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// Set while a run or a check works on it. Otherwise its disk can be unplugged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<BackupProgress>,
+    /// What is damaged, why the last run failed, or what it left out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// The bytes of old snapshots that wait for `backup prune`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prunable_bytes: Option<u64>,
+}
+
+/// How far a run or a check is.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct BackupProgress {
+    /// The bytes that are done.
+    pub bytes: u64,
+    /// All bytes; `null` if that is not known yet.
+    pub total_bytes: Option<u64>,
+}
+
+/// Output of `backup add --json` and `backup rm --json`.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct BackupAccess {
+    /// The backup's name.
+    pub name: String,
+    /// Where it is, without the login.
+    pub target: String,
+    /// Its password if p2p-node has made it, and else `null`.
+    pub password: Option<String>,
+    /// True if the repository was made now.
+    pub created: bool,
+    /// True if it is on the disk of the data directory.
+    pub shares_disk: bool,
+    /// The seconds between two runs; 0 after `rm`.
+    pub every: u64,
+}
+
+impl std::fmt::Debug for BackupAccess {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BackupAccess").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// Output of `backup run --json`.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct BackupRunReport {
+    /// The backup after the run.
+    #[serde(flatten)]
+    pub backup: BackupLine,
+    /// The snapshots that were written.
+    pub snapshots: u64,
+    /// The names that the backup had already.
+    pub unchanged: u64,
+    /// The files that were read.
+    pub read_files: u64,
+    /// Their size.
+    pub read_bytes: u64,
+    /// By how much the repository has grown.
+    pub added_bytes: u64,
+    /// The first paths that were left out.
+    pub lacking: Vec<String>,
+    /// True if the target is a directory.
+    pub is_disk: bool,
+}
+
+/// Output of `backup verify --json`.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct BackupVerifyReport {
+    /// The backup's name.
+    pub name: String,
+    /// The snapshots in the repository.
+    pub snapshots: u64,
+    /// The bytes that were read.
+    pub bytes: u64,
+    /// The random files that were restored, and are equal to the stored ones.
+    pub compared_files: u64,
+}
+
+/// Output of `backup prune --json`.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct BackupPruneReport {
+    /// The backup's name.
+    pub name: String,
+    /// The snapshots that go.
+    pub snapshots: u64,
+    /// The names that are no longer stored, and lose all their snapshots.
+    pub names: Vec<String>,
+    /// About the space that comes free.
+    pub freed_bytes: u64,
+    /// True if nothing was changed.
+    pub dry_run: bool,
+}
+
+/// One line of `backup restore --json`.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct BackupRestoreLine {
+    /// The name, or the file name of content without one.
+    pub name: String,
+    /// The time of its snapshot.
+    pub time: String,
+    /// Its root; `null` if it was not restored.
+    pub cid: Option<String>,
+    /// Its content bytes.
+    pub size: u64,
+    /// True if the network had it already.
+    pub existed: bool,
+    /// True if it has all that its version had.
+    pub complete: bool,
+    /// The first paths that are missing, or come from an earlier snapshot.
+    pub lacking: Vec<String>,
+    /// Why it was not restored. Omitted if it was.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}

@@ -1,0 +1,133 @@
+//! The lines that `backup` prints for a person. They are not escaped yet.
+
+use p2p_node_local::{
+    report::{
+        BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupState,
+        BackupVerifyReport,
+    },
+    settings::units::{human_size, write_duration},
+};
+use p2p_node_platform::shell::quote;
+
+use crate::cli::local_time;
+
+const MAX_PATHS: usize = 20;
+
+fn counted(count: u64, thing: &str) -> String {
+    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
+}
+
+pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
+    let BackupLine { name, label, complete_as_of, checked, state, target, progress, problem, .. } = backup;
+    let place = target.as_ref().filter(|it| !it.is_empty()).map(|target| format!(" ({target})")).unwrap_or_default();
+    let trouble = match state {
+        BackupState::Behind => "is behind, and ",
+        BackupState::Incomplete => "is incomplete, and ",
+        BackupState::Failed => "has failed, and ",
+        BackupState::Damaged => "is damaged, and ",
+        BackupState::Ok | BackupState::New | BackupState::Unknown => "",
+    };
+    let date = match complete_as_of.as_deref().map(local_time::format) {
+        Some(time) if trouble.is_empty() => format!("is complete as of {time}"),
+        Some(time) => format!("was last complete at {time}"),
+        None => "has no complete run yet".to_owned(),
+    };
+    let mut sentences = vec![format!("{name} on {label}{place} {trouble}{date}.")];
+    sentences.extend(checked.as_ref().map(|time| format!("Last checked: {}.", local_time::format(time))));
+    sentences.extend(problem.as_ref().map(|problem| format!("Cause: {problem}.")));
+    match progress {
+        Some(BackupProgress { bytes, total_bytes: Some(total) }) => {
+            sentences.push(format!("In use now: {} of {}.", human_size(*bytes), human_size(*total)));
+        }
+        Some(_) => sentences.push("In use now.".to_owned()),
+        None if problem.is_none() && target.as_ref().is_some_and(|it| std::path::Path::new(it).is_absolute()) => {
+            sentences.push("Its disk can be unplugged.".to_owned());
+        }
+        None => {}
+    }
+    sentences.join(" ")
+}
+
+pub(super) fn added(BackupAccess { name, target, password, created, every, .. }: &BackupAccess) -> Vec<String> {
+    let every = write_duration(std::time::Duration::from_secs(*every));
+    let verb = if *created { "Made" } else { "Took over" };
+    vec![
+        format!("{verb} the backup {name}. It runs now, and then every {every}."),
+        format!("`p2p-node backup run {}` waits for it.", quote(name.as_ref())),
+        String::new(),
+        "Keep this on paper outside the house, with the login if the target has one:".to_owned(),
+        String::new(),
+        format!("  Target    {target}"),
+        format!("  Password  {}", password.as_deref().unwrap_or("the one that you gave")),
+        "  Restore   p2p-node backup restore TARGET --password-file FILE".to_owned(),
+        "  or        restic -r TARGET restore latest --path /NAME --target DIRECTORY".to_owned(),
+        String::new(),
+        "Without the password, no one can read the backup.".to_owned(),
+    ]
+}
+
+pub(super) fn ran(report: &BackupRunReport) -> Vec<String> {
+    let BackupRunReport { backup, snapshots, read_files, added_bytes, lacking, is_disk, .. } = report;
+    let work = match snapshots {
+        0 => "nothing more to write".to_owned(),
+        _ => format!(
+            "{}, {} read, {} added",
+            counted(*snapshots, "new snapshot"),
+            counted(*read_files, "file"),
+            human_size(*added_bytes)
+        ),
+    };
+    let mut lines = match lacking.is_empty() {
+        true => vec![format!("The backup {} is up to date: {work}.", backup.name)],
+        false => vec![format!("The backup {} has {work}. It lacks:", backup.name)],
+    };
+    lines.extend(lacking.iter().take(MAX_PATHS).map(|path| format!("  {path}")));
+    if *is_disk && backup.progress.is_none() {
+        lines.push("The disk can be unplugged.".to_owned());
+    }
+    lines
+}
+
+pub(super) fn verified(
+    BackupVerifyReport { name, snapshots, bytes, compared_files }: &BackupVerifyReport,
+) -> Vec<String> {
+    vec![format!(
+        "The backup {name} is whole: {} and {} read, {} compared with the stored ones.",
+        counted(*snapshots, "snapshot"),
+        human_size(*bytes),
+        counted(*compared_files, "file")
+    )]
+}
+
+pub(super) fn pruned(
+    BackupPruneReport { name, snapshots, names, freed_bytes, dry_run }: &BackupPruneReport,
+) -> Vec<String> {
+    let verb = if *dry_run { "Would remove" } else { "Removed" };
+    let count = counted(*snapshots, "snapshot");
+    let mut lines = vec![format!("{verb} {count} of the backup {name}, which frees {}.", human_size(*freed_bytes))];
+    if !names.is_empty() {
+        lines.push(format!("That includes all of {}, which the network no longer has.", names.join(", ")));
+    }
+    lines
+}
+
+pub(super) fn removed(BackupAccess { name, target, password, .. }: &BackupAccess) -> Vec<String> {
+    let mut lines = vec![format!("The backup {name} is no longer written. Nothing was deleted at {target}.")];
+    lines.extend(password.as_ref().map(|password| format!("This machine has forgotten its password: {password}")));
+    lines
+}
+
+pub(super) fn restored(line: &BackupRestoreLine) -> Vec<String> {
+    let BackupRestoreLine { name, time, size, existed, complete, lacking, problem, .. } = line;
+    if let Some(problem) = problem {
+        return vec![format!("{name} was not restored: {problem}")];
+    }
+    let verb = if *existed { "is here already" } else { "is restored" };
+    let ending = match (complete, lacking.is_empty()) {
+        (true, _) => ".",
+        (false, true) => ", but may lack files.",
+        (false, false) => ". These are missing, or come from an earlier snapshot:",
+    };
+    let first = format!("{name} ({}) {verb} as of {}{ending}", human_size(*size), local_time::format(time));
+    [first].into_iter().chain(lacking.iter().take(MAX_PATHS).map(|path| format!("  {path}"))).collect()
+}

@@ -1,0 +1,61 @@
+//! A backup of a real tree and 1 GiB of random bytes on one machine, beside restic on the plain folder.
+
+use std::{fs, path::Path, time::Duration};
+
+use p2p_tests::process::{Program, utf8};
+use serde_json::Value;
+
+use crate::{
+    commands::{command, output, require, seconds, sync_disk},
+    figures::{MIB, mebibytes, row, row_with_goal},
+    input::{make_file, warm},
+    network::Network,
+    versions::{back_up, compare_space},
+};
+
+pub fn run(program: Program, tree: &Path, work: &Path) {
+    require(&["restic"]);
+    let [folder, ours, theirs] = ["folder", "ours", "theirs"].map(|name| work.join(name));
+    output(command("cp", ["-a", utf8(tree), utf8(&folder)]));
+    make_file(&folder.join("random"), 1024 * MIB);
+    let mut network = Network::found(program, 1);
+    let add = |network: &Network| output(network[0].command(["add", "--preserve", "--name", "docs", utf8(&folder)]));
+    add(&network);
+    // The peak is to be the backup's, and not that of the add.
+    network.nodes[0].terminate();
+    network.nodes[0].restart();
+    network.settle_below(Duration::from_secs(10), 0.5);
+    let at_rest = mebibytes(network[0].resident_memory());
+    warm(&folder);
+
+    let run = || -> Value {
+        serde_json::from_str(&output(network[0].command(["backup", "run", "usb", "--json"]))).expect("JSON")
+    };
+    let beside_restic = |time: f64| {
+        sync_disk();
+        let baseline = seconds(|| back_up(&folder, &theirs));
+        format!("{time:.2} / {baseline:.2} = {:.2}", time / baseline)
+    };
+    sync_disk();
+    let first = seconds(|| {
+        output(network[0].command(["backup", "add", "usb", utf8(&ours)]));
+        run()
+    });
+    let peak = mebibytes(network[0].peak_memory());
+    row_with_goal("first backup / restic, s", beside_restic(first), "2.0");
+    compare_space("  its size", &ours, &theirs, "1.1");
+    row_with_goal("  more memory at the peak, MiB", format!("{:.0}", peak - at_rest), "400");
+    network.settle_below(Duration::from_secs(30), 0.5);
+    let afterwards = mebibytes(network[0].resident_memory());
+    row_with_goal("  more at rest afterwards, MiB", format!("{:.0}", afterwards - at_rest), "20");
+
+    let again = |title: &str| {
+        let mut report = Value::Null;
+        let time = seconds(|| report = run());
+        row(&format!("{title} / restic, s; files read"), format!("{}; {}", beside_restic(time), report["read_files"]));
+    };
+    again("nothing changed");
+    fs::write(folder.join("changed"), "changed").expect("a writable folder");
+    add(&network);
+    again("one file changed");
+}

@@ -1,0 +1,222 @@
+//! Backups outside the network. restic is the judge of each: it checks the repository, and restores what `get` gives.
+
+mod faults;
+mod recovery;
+mod servers;
+
+use libtest_mimic::Trial;
+use p2p_tests::process::{TIMEOUT, UserHome, tree, wait::check, wait_until};
+use serde_json::Value;
+
+use crate::{NODE, trial_with};
+
+const MIB: u64 = 1 << 20;
+
+/// Everything that a version can say of a file. `tree` has the bytes of an empty tree, whose id restic gives both.
+const SAMPLE: &str = r#"
+    mkdir -p files/{a,empty,z/deep,%percent}
+    cd files
+    printf '{"nodes":[]}\n' >a/tree
+    echo one >one; ln one z/one-too; echo two >two; ln two z/two-too; : >nothing
+    for name in 'back\slash' 'quo"te' 'Ünï' 'a b' 'a-b' 'a.b' $'new\nline'; do echo "$name" >"z/$name"; done
+    ln -s one link; ln -s $'\x5c/nowhere' odd-link
+    echo program >program; chmod 4751 program; chmod 1777 empty; chmod 700 z/deep
+    python3 -c 'import os; os.setxattr("one", "user.colour", b"\0blue"); os.setxattr("a", "user.kind", b"folder")'
+    [ "$(id -u)" != 0 ] || chown -R 1234:5678 z/deep two
+    touch -d '1969-07-20 20:17:40.5 UTC' nothing; touch -d '2100-01-01 UTC' program
+    cd ..
+    echo secret >password"#;
+
+/// Defines `describe DIRECTORY`, which prints all that a restore must keep. Older restics give a link no time.
+const DESCRIBE: &str = r#"describe() { (
+    cd "$1"
+    find . ! -type l -printf '%p %y %m %U:%G %n %T@\n' | sort; find . -type l -printf '%p %l\n' | sort
+    find . -type f -print0 | sort -z | xargs -0 sha256sum
+    python3 -c 'import glob, os
+print([(p, n, os.getxattr(p, n)) for p in sorted(glob.glob("**", recursive=True)) if not os.path.islink(p)
+    for n in os.listxattr(p) if n.startswith("user.")])'
+); }"#;
+
+pub fn trials() -> Vec<Trial> {
+    let own = [
+        trial("restic_restores_what_get_gives", as_get),
+        trial("only_changed_files_are_read", changes),
+        trial("targets_and_names_that_cannot_work_are_refused", refusals),
+        trial("every_machine_knows_it_also_when_its_writer_is_dead", verdict),
+    ];
+    own.into_iter().chain(faults::trials()).chain(recovery::trials()).chain(servers::trials()).collect()
+}
+
+fn trial(name: &str, body: fn() -> Result<(), String>) -> Trial {
+    trial_with(&format!("backup::{name}"), &["restic", "python3"], body)
+}
+
+/// Starts a machine that has stored the sample as `files`.
+fn with_sample(options: p2p_tests::process::DaemonOptions) -> UserHome {
+    let home = UserHome::new(options.start(), SAMPLE);
+    tree::write_random(&home.path("files/a/large"), 1, 20 * MIB);
+    home.run("add --preserve --name files files").ok();
+    home
+}
+
+/// Adds the backup `usb`, and waits for its first run.
+fn back_up(home: &UserHome, target: &str) {
+    home.run(&format!("backup add usb {target} --password-file password")).ok();
+    home.run("backup run usb").ok();
+}
+
+/// Runs restic on a repository.
+#[track_caller]
+fn restic(home: &UserHome, repository: &str, arguments: &str) -> String {
+    home.shell(&format!("restic --no-cache -p password -r '{repository}' {arguments} 2>&1"))
+}
+
+/// Has restic check all of a repository, and restore the latest snapshot of `files` as `get` gives that name.
+#[track_caller]
+fn judge(home: &UserHome, repository: &str) {
+    home.shell("rm -rf got restored");
+    assert!(restic(home, repository, "check --read-data").contains("no errors were found"));
+    restic(home, repository, "restore latest --path /files --target restored");
+    home.run("get files -o got").ok();
+    assert_same(home, "got", "restored/files");
+}
+
+#[track_caller]
+fn assert_same(home: &UserHome, one: &str, other: &str) {
+    home.shell(&format!("{DESCRIBE}\ndiff -a <(describe {one}) <(describe {other}) >&2"));
+}
+
+fn snapshots(home: &UserHome, repository: &str) -> Vec<Value> {
+    serde_json::from_str(&restic(home, repository, "snapshots --json --no-lock")).expect("a list")
+}
+
+#[track_caller]
+fn wait_for_state(home: &UserHome, state: &str) {
+    wait_until(&format!("the backup is {state}"), TIMEOUT, || {
+        let states = home.fields("backup", &["state"]);
+        check(states == [state], format!("{states:?}"))
+    });
+}
+
+fn as_get() -> Result<(), String> {
+    let home = with_sample(NODE.daemon());
+    home.shell(
+        "mkdir plain; echo plain >plain/file; echo letter >letter.txt; echo unnamed >unnamed; echo hidden >hidden",
+    );
+    for line in
+        ["add --name plain plain", "add --name letter letter.txt", "add unnamed", "add --encrypt --name e hidden"]
+    {
+        home.run(line).ok();
+    }
+    let added = home.text("backup add usb usb");
+    let password = added.lines().find_map(|line| line.strip_prefix("  Password  ")).expect("a password");
+    home.shell(&format!("echo {password} >password"));
+    assert!(home.text("backup run usb").contains("The backup usb is up to date"));
+    judge(&home, "usb");
+    assert_same(&home, "files", "restored/files");
+
+    let all = snapshots(&home, "usb");
+    assert_eq!(all.len(), 5);
+    for snapshot in &all {
+        restic(&home, "usb", &format!("restore {} --target all", snapshot["id"]));
+    }
+    assert_eq!(home.shell("cat all/plain/file all/letter all/*/unnamed all/e"), "plain\nletter\nunnamed\nhidden");
+    // A file without a time of its own has that of its version.
+    assert_eq!(home.shell("find all/plain/file -mmin -60"), "all/plain/file");
+    assert_eq!(all.iter().filter(|snapshot| snapshot["tags"].to_string().contains("encrypted")).count(), 1);
+    assert_eq!(home.shell("grep -rlE 'hidden|letter' usb || true"), "");
+    assert!(home.text("backup verify usb").contains("is whole"));
+    assert!(!home.node.log().contains(password) && !home.text("status --json").contains(password));
+    assert!(home.text("backup rm usb").contains(password));
+    assert_eq!(snapshots(&home, "usb").len(), 5);
+    Ok(())
+}
+
+fn changes() -> Result<(), String> {
+    let home = with_sample(NODE.daemon());
+    back_up(&home, "usb");
+    let run = || home.fields("backup run usb", &["snapshots", "read_files"]);
+    assert_eq!(run(), ["0 0"]);
+    // Neither its size nor its time shows the change.
+    home.shell("touch -r 'files/z/a b' time; echo 'A B' >'files/z/a b'; touch -r time 'files/z/a b'");
+    home.run("add --name files files").ok();
+    assert_eq!(run(), ["1 1"]);
+    judge(&home, "usb");
+
+    // What other programs and other names have stays until a prune, and the former for good.
+    restic(&home, "usb", "backup password");
+    home.run("add --name gone password").ok();
+    home.run("backup run usb").ok();
+    home.run("rm gone").ok();
+    assert_eq!(run(), ["0 0"]);
+    let preview = || home.fields("backup prune usb --dry-run", &["snapshots", "names"]).concat();
+    // A machine that has met no other does not know that the name is gone.
+    assert_eq!(preview(), "0 []");
+    let _other = NODE.daemon().bootstrap(&home.node).start();
+    wait_until("the name may go", TIMEOUT, || check(preview() == r#"1 ["gone"]"#, "it stays"));
+    assert_eq!(snapshots(&home, "usb").len(), 4);
+    home.run("backup prune usb").ok();
+    assert_eq!(snapshots(&home, "usb").len(), 3);
+    judge(&home, "usb");
+    Ok(())
+}
+
+fn refusals() -> Result<(), String> {
+    let home =
+        UserHome::new(NODE.daemon().start(), "mkdir docs full; echo 1 | tee docs/a full/a password; echo 2 >wrong");
+    home.run("sync docs").ok();
+    home.shell("ln -s docs alias; printf '\\xef\\xbb\\xbf1\\r\\n' >windows; : >blank");
+    let data = home.node.data_dir().join("inside");
+    for (line, code, words) in [
+        ("add usb alias/backup", 6, "inside the synced folder docs"),
+        (&format!("add usb {}", data.display()), 6, "inside the data directory"),
+        ("add usb full", 6, "has other files"),
+        ("add usb missing/disk", 4, "not plugged in"),
+        ("add usb s3:bucket", 2, "rclone:"),
+        ("add ../usb usb", 2, "cannot be the name"),
+        ("add usb usb --only unknown", 4, "unknown"),
+        ("add usb usb --password-file blank", 2, "it is empty"),
+        ("run usb", 4, "writes no backup"),
+    ] {
+        let refused = home.run(&format!("backup {line}")).expect_code(code);
+        assert!(refused.stderr.contains(words), "{line}: {}", refused.stderr);
+    }
+    restic(&home, "usb", "init");
+    for (line, code, words) in [("", 2, "needs its password"), (" --password-file wrong", 6, "does not open")] {
+        assert!(home.run(&format!("backup add usb usb{line}")).expect_code(code).stderr.contains(words));
+    }
+    home.run("backup add usb usb --password-file windows").ok();
+    home.run("backup add twin usb --password-file password").expect_code(6);
+    home.run("backup run usb").ok();
+    assert_eq!(restic(&home, "usb", "dump latest /docs/a"), "1");
+    Ok(())
+}
+
+fn verdict() -> Result<(), String> {
+    let options = |label: &str| NODE.daemon().arguments(["--label", label, "--repair-delay", "2s"]);
+    let mut nas = UserHome::new(options("nas").start(), "echo secret >password");
+    let laptop = UserHome::new(options("laptop").bootstrap(&nas.node).start(), "echo 1 >file");
+    laptop.node.wait_for_peers(1);
+    nas.run("backup add usb usb --password-file password --every 1s --warn-after 20s").ok();
+    laptop.run("add --name file file").ok();
+    wait_until("the schedule has written and checked it", TIMEOUT, || {
+        let line = laptop.fields("backup", &["name", "label", "state", "complete_as_of", "checked"]);
+        check(line.first().is_some_and(|it| it.starts_with("usb nas ok") && it.split(' ').count() == 5), line.concat())
+    });
+    wait_until("the file is in it", TIMEOUT, || check(nas.shell("ls usb/snapshots").len() == 64, "no snapshot"));
+    assert!(laptop.node.status_text().contains("Backup: usb on nas is complete as of "));
+    assert!(laptop.text("what-if nas").contains("The backup usb, which nas writes, was complete on "));
+    assert!(laptop.run("backup run usb").expect_code(6).stderr.contains("nas writes the backup usb"));
+    assert!(!laptop.text("status --json").contains(&*nas.path("usb").to_string_lossy()));
+
+    nas.node.kill();
+    wait_for_state(&laptop, "behind");
+    wait_until("there is an alert", TIMEOUT, || {
+        let alerts = laptop.node.status()["alerts"].to_string();
+        check(alerts.contains("The backup usb on nas is behind"), alerts)
+    });
+    nas.node.keep_addresses();
+    nas.node.restart();
+    wait_for_state(&laptop, "ok");
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! After each fault there is a clear message, and the last complete snapshot can be restored.
+
+use libtest_mimic::Trial;
+use p2p_tests::process::{TIMEOUT, UserHome, mounts::SmallDisk, tree, utf8, wait::check, wait_until};
+
+use super::{MIB, back_up, judge, restic, snapshots, trial, wait_for_state, with_sample};
+use crate::NODE;
+
+pub fn trials() -> Vec<Trial> {
+    vec![
+        trial("disk_that_is_pulled_is_not_made_again_and_is_written_when_it_returns", pulled_disk),
+        trial("full_disk_keeps_the_last_snapshot", full_disk),
+        trial("damaged_pack_is_found_and_replaced", damaged_pack),
+        trial("lost_chunk_gives_a_snapshot_that_says_so", lost_chunk),
+    ]
+}
+
+fn pulled_disk() -> Result<(), String> {
+    let home = with_sample(NODE.daemon());
+    back_up(&home, "usb");
+    home.shell("mv usb pocket; mkdir usb; echo new >files/new");
+    home.run("add --name files files").ok();
+    assert!(home.run("backup run usb").expect_code(4).stderr.contains("is not plugged in"));
+    home.run("backup add usb usb").expect_code(4);
+    assert_eq!(home.shell("ls -A usb"), "");
+    home.shell("rmdir usb; mv pocket usb");
+    wait_until("it has run by itself", TIMEOUT, || check(snapshots(&home, "usb").len() == 2, "one snapshot"));
+    wait_until("it is idle", TIMEOUT, || check(home.text("backup").contains("can be unplugged"), "in use"));
+    judge(&home, "usb");
+    Ok(())
+}
+
+fn full_disk() -> Result<(), String> {
+    let disk = SmallDisk::new(30)?;
+    let home = with_sample(NODE.daemon());
+    back_up(&home, utf8(&disk.external_path()));
+    tree::write_random(&home.path("files/more"), 2, 20 * MIB);
+    home.run("add --name files files").ok();
+    assert!(home.run("backup run usb").expect_code(6).stderr.contains("is full"));
+    wait_for_state(&home, "failed");
+    assert!(home.node.status_text().contains("has failed"));
+    home.run("restore files@1").ok();
+    judge(&home, utf8(&disk.external_path()));
+    home.run("backup run usb").ok();
+    wait_for_state(&home, "ok");
+    Ok(())
+}
+
+fn damaged_pack() -> Result<(), String> {
+    let home = with_sample(NODE.daemon());
+    back_up(&home, "usb");
+    home.shell("pack=$(ls -S usb/data/*/* | head -1); printf damage | dd of=$pack bs=1 seek=5000000 conv=notrunc 2>&1");
+    assert!(home.run("backup verify usb").expect_code(1).stderr.contains("The backup is damaged: its file data/"));
+    wait_for_state(&home, "damaged");
+    home.run("backup run usb").ok();
+    wait_for_state(&home, "damaged");
+    home.run("backup verify usb").ok();
+    wait_for_state(&home, "ok");
+    judge(&home, "usb");
+    Ok(())
+}
+
+fn lost_chunk() -> Result<(), String> {
+    let mut home = UserHome::new(NODE.daemon().start(), "mkdir files; echo old >files/bad; echo secret >password");
+    home.run("add --preserve --name files files").ok();
+    back_up(&home, "usb");
+    home.shell("echo sector-is-fine >files/bad; echo good >files/good");
+    home.run("add --name files files").ok();
+    home.node.terminate();
+    home.shell(&format!(
+        "LC_ALL=C sed -i s/sector-is-fine/sector-is-gone/ {}/segments/*.seg",
+        utf8(home.node.data_dir())
+    ));
+    home.node.restart();
+    for _ in 0..2 {
+        assert!(home.run("backup run usb").expect_code(5).text().contains("\n  files/bad\n"));
+    }
+    wait_for_state(&home, "incomplete");
+    assert_eq!(snapshots(&home, "usb").len(), 2);
+    assert_eq!(restic(&home, "usb", "dump --tag complete latest /files/bad"), "old");
+    assert!(restic(&home, "usb", "check --read-data").contains("no errors were found"));
+
+    home.run("mv files broken").ok();
+    assert!(home.run("backup restore usb --password-file password").expect_code(7).text().contains("\n  bad\n"));
+    assert_eq!([home.text("cat files/bad"), home.text("cat files/good")], ["old", "good"]);
+    Ok(())
+}

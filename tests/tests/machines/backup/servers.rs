@@ -1,0 +1,164 @@
+//! Targets behind a server, and runs that are slow enough to be disturbed.
+
+use std::{
+    net::{TcpListener, TcpStream},
+    process::{Child, Command, Stdio},
+};
+
+use libtest_mimic::Trial;
+use p2p_tests::{
+    drive::{DriveClient, local_command},
+    process::{TIMEOUT, UserHome, reaper, tree, wait::check, wait_until},
+};
+
+use super::{MIB, back_up, judge, restic, snapshots, trial, with_sample};
+use crate::{NODE, trial_with};
+
+pub fn trials() -> Vec<Trial> {
+    let with_rclone = |name: &str, body| trial_with(&format!("backup::{name}"), &["restic", "python3", "rclone"], body);
+    vec![
+        with_rclone("rest_server_gets_it_and_its_login_stays_secret", rest_server as fn() -> _),
+        with_rclone("first_run_goes_on_after_kills_and_keeps_a_prune_out", slow_run),
+        with_rclone("version_that_is_removed_during_a_run_is_written_whole", removed_version),
+        trial("friend_who_refuses_deletions_gets_it_and_the_own_network_does_not", friend),
+        trial_with("backup::bucket_gets_it_through_rclone", &["restic", "python3", "rclone", "weed"], bucket),
+    ]
+}
+
+/// A program that ends with the test.
+struct Server(Child);
+
+impl Server {
+    fn start(mut command: Command, port: u16) -> Self {
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("start");
+        reaper::register_process(child.id());
+        let server = Self(child);
+        wait_until("the server listens", TIMEOUT, || TcpStream::connect(("127.0.0.1", port)));
+        server
+    }
+
+    /// Serves the directory `served`. Returns its address.
+    fn rest(home: &UserHome) -> (Self, String) {
+        let [port] = free_ports();
+        let mut command = local_command("rclone", &home.path(""));
+        command.args(["serve", "restic", "served", "--user", "me", "--pass", "login/word"]);
+        command.args(["--addr", &format!("127.0.0.1:{port}")]);
+        (Self::start(command, port), format!("rest:http://me:login%2Fword@127.0.0.1:{port}/"))
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ended = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+fn free_ports<const COUNT: usize>() -> [u16; COUNT] {
+    let listeners = [(); COUNT].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    listeners.map(|listener| listener.local_addr().expect("an address").port())
+}
+
+fn rest_server() -> Result<(), String> {
+    let home = with_sample(NODE.daemon().arguments(["-v"]));
+    let (server, address) = Server::rest(&home);
+    let wrong = home.run(&format!("backup add usb {}", address.replace("word", "wrong"))).expect_code(6).stderr;
+    back_up(&home, &address);
+    home.run("backup verify usb").ok();
+    home.run("backup prune usb").ok();
+    judge(&home, &address);
+    drop(server);
+    let away = home.run("backup run usb").expect_code(1).stderr;
+    assert!(away.contains("cannot be used now"), "{away}");
+    let all = [wrong, away, home.node.log(), home.text("status --json"), home.text("backup")].concat();
+    assert!(!all.contains("Fword") && !all.contains("/word") && !all.contains("Fwrong"), "{all}");
+    Ok(())
+}
+
+fn wait_for_packs(home: &UserHome, count: usize) {
+    wait_until("packs have arrived", TIMEOUT, || {
+        let packs = home.shell("ls served/data/*/* 2>/dev/null | grep -v partial || true");
+        check(packs.lines().count() >= count, packs)
+    });
+}
+
+fn slow_run() -> Result<(), String> {
+    let mut home = with_sample(NODE.daemon().arguments(["--upload-rate", "8MiB"]));
+    for seed in 0..16 {
+        tree::write_random(&home.path(&format!("files/part-{seed}")), 10 + seed, 4 * MIB);
+    }
+    home.run("add --name files files").ok();
+    let (_server, address) = Server::rest(&home);
+    home.run(&format!("backup add usb {address} --password-file password --every 12s")).ok();
+    wait_for_packs(&home, 1);
+    assert!(home.text("backup").contains("In use now"));
+    assert!(restic(&home, &address, "prune 2>&1 || true").contains("already locked"));
+    home.node.kill();
+    home.node.restart();
+    wait_for_packs(&home, 3);
+    assert!(home.node.terminate().0.success());
+    assert_eq!(home.shell("ls served/snapshots 2>/dev/null || true"), "");
+    home.node.restart();
+    home.run("backup run usb").ok();
+    // What was sent before is used again.
+    assert!(home.shell("du -sm served | cut -f1").parse::<u64>().expect("a size") < 84 + 8);
+    home.run("backup rm usb").ok();
+    judge(&home, &address);
+    restic(&home, &address, "prune");
+    Ok(())
+}
+
+fn removed_version() -> Result<(), String> {
+    let options = NODE.daemon().fast_repair("4s").arguments(["--upload-rate", "8MiB"]);
+    let home = UserHome::new(options.start(), "echo secret >password");
+    tree::write_random(&home.path("film"), 1, 160 * MIB);
+    home.run("add --name film film").ok();
+    let (_server, address) = Server::rest(&home);
+    home.run(&format!("backup add usb {address} --password-file password")).ok();
+    wait_for_packs(&home, 1);
+    home.run("rm --now film").ok();
+    home.run("backup run usb").ok();
+    restic(&home, "served", "dump --tag complete latest /film | cmp - film");
+    Ok(())
+}
+
+fn friend() -> Result<(), String> {
+    let home = with_sample(NODE.daemon());
+    let own = home.run(&format!("backup add usb {}", DriveClient::new(&home.node).repository("own")));
+    assert!(own.expect_code(6).stderr.contains("is inside this network"));
+    let friend = NODE.daemon().network("friend").arguments(["--append-only"]).start();
+    let address = DriveClient::with_password(&friend, "restic").repository("guest");
+    back_up(&home, &address);
+    home.shell("echo new >files/new");
+    home.run("add --name files files").ok();
+    home.run("backup run usb").ok();
+    assert!(home.run("backup prune usb").expect_code(6).stderr.contains("refuses deletions"));
+    assert_eq!(home.fields("backup", &["state"]), ["ok"]);
+    assert_eq!(snapshots(&home, &address).len(), 3);
+    judge(&home, &address);
+    Ok(())
+}
+
+fn bucket() -> Result<(), String> {
+    let ports = free_ports::<8>();
+    let remote = format!(
+        "[s3]\ntype = s3\nprovider = Other\naccess_key_id = me\nsecret_access_key = word\nendpoint = http://127.0.0.1:{}\n",
+        ports[0]
+    );
+    let settings = p2p_tests::process::ScratchDir::new("bucket");
+    let config = settings.join("rclone.conf");
+    std::fs::write(&config, remote).expect("write");
+    let home = with_sample(NODE.daemon().environment("RCLONE_CONFIG", &config.to_string_lossy()));
+    home.shell(&format!("mkdir -p .config/rclone; cp {} .config/rclone/", config.display()));
+    let mut command = local_command("weed", settings.path());
+    command.args(["server", "-s3", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.volumeSizeLimitMB=64"]);
+    command.args(["-volume.max=20", "-master.telemetry=false", "-s3.port.iceberg=0"]);
+    command.env("AWS_ACCESS_KEY_ID", "me").env("AWS_SECRET_ACCESS_KEY", "word");
+    let parts = ["s3", "master", "volume", "filer"].map(|part| [format!("-{part}.port"), format!("-{part}.port.grpc")]);
+    command.args(parts.iter().flatten().zip(ports).map(|(option, port)| format!("{option}={port}")));
+    let _server = Server::start(command, ports[0]);
+    home.shell("rclone mkdir s3:bucket");
+    back_up(&home, "rclone:s3:bucket/home");
+    home.run("backup verify usb").ok();
+    judge(&home, "rclone:s3:bucket/home");
+    Ok(())
+}
