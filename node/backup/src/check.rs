@@ -87,7 +87,7 @@ pub(crate) fn verify(job: &BackupJob) -> Result<CheckOutcome> {
             ledger.drilled_at = Some(job.began);
         }),
         Err(BackupError::Damaged(what)) => job.note(|ledger| {
-            files.retain(|file| matches!(file.part, RepositoryPart::Data | RepositoryPart::Index));
+            files.retain(|file| file.part != RepositoryPart::Keys);
             let is_repair_due = !files.is_empty();
             ledger.damage = Some(BackupDamage { what: what.clone(), files, is_repair_due });
             ledger.drilled_at = Some(job.began);

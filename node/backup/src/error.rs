@@ -26,7 +26,7 @@ pub enum BackupError {
     NotEmpty(String),
     #[error("{0} has the files of a restic repository, but not its file `config`")]
     NoConfig(String),
-    #[error("{0} has a restic repository already, which needs its password")]
+    #[error("{0} has a restic repository, which needs its password")]
     NeedsPassword(String),
     #[error("The password does not open the repository at {0}")]
     WrongPassword(String),

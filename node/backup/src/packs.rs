@@ -10,7 +10,7 @@ use rustic_core::{
 
 use crate::{
     Result, cipher::RepositoryCipher, job::BackupJob, lock::LockMode, record::BackupDamage, session::RepositorySession,
-    storage::RepositoryPart,
+    snapshot::SnapshotList, storage::RepositoryPart,
 };
 
 /// Calls `visit` with each pack of the index files that can be read, and the blobs in it.
@@ -73,7 +73,8 @@ pub(crate) fn remove_damage(job: &BackupJob, damage: &BackupDamage) -> Result<()
         }
         Ok(())
     })?;
-    // Reading the index has shown which of its files are damaged now.
+    SnapshotList::read(&session)?;
+    // Reading the index and the snapshots has shown which of their files are damaged now.
     let mut doomed = session.backend.damaged();
     for (pack, blobs) in blobs {
         let file = RepositoryPart::Data.file(pack);

@@ -68,7 +68,7 @@ pub(crate) struct BackupLedger {
 pub(crate) struct BackupDamage {
     /// It names no stored file.
     pub(crate) what: String,
-    /// The packs and index files that a run is to replace. It is also due if only the index is wrong.
+    /// The packs, index files and snapshots that a run is to replace. It is also due if only the index is wrong.
     pub(crate) files: BTreeSet<RepositoryFile>,
     pub(crate) is_repair_due: bool,
 }

@@ -93,14 +93,21 @@ pub(crate) fn restore(
     let session = connection.open(&key, Some(cache.path().to_owned()))?;
     let _lock = session.lock_if_writable()?;
     let snapshots = SnapshotList::read(&session)?;
-    let chosen = choose(&snapshots, options)?;
+    let unreadable = |file| {
+        let why = "this snapshot cannot be read, so one name may be missing or older".to_owned();
+        RestoredName { name: format!("{file}"), time: 0, outcome: Err(BackupError::Damaged(why)) }
+    };
+    let mut restored = Vec::from_iter(session.backend.damaged().into_iter().map(unreadable));
+    let chosen = choose(&snapshots, options).map_err(|why| match restored.len() {
+        0 => why,
+        count => BackupError::Damaged(format!("{count} of its snapshots cannot be read. {why}")),
+    })?;
     let total_bytes = Some(chosen.iter().filter_map(|(_, all)| all.last()).map(|snapshot| snapshot.size).sum());
     progress.send_replace(JobProgress { total_bytes, ..JobProgress::default() });
-    let restore = BackupRestore { deps, repository: session.indexed()?, session, progress };
-    let mut restored = Vec::new();
+    let restore = BackupRestore { deps, repository: session.salvaged_index()?, session, progress };
     for (path, all) in chosen {
         let Some(snapshot) = all.last() else { continue };
-        let name = path.rsplit('/').next().unwrap_or_default().to_owned();
+        let name = shown(path).to_owned();
         progress.send_modify(|progress| progress.current = Some(name.clone()));
         let last_complete = all.iter().rfind(|earlier| earlier.tags.is_complete);
         let outcome = restore.store(path, snapshot, last_complete.copied());
@@ -110,6 +117,11 @@ pub(crate) fn restore(
     Ok(restored)
 }
 
+/// Returns the name, or else the label.
+fn shown(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
+}
+
 /// Returns the wanted paths, each with its snapshots up to the date. Fails if a name has none.
 fn choose<'a>(
     snapshots: &'a SnapshotList,
@@ -117,14 +129,16 @@ fn choose<'a>(
 ) -> Result<Vec<(&'a str, Vec<&'a VersionSnapshot>)>> {
     let only = Vec::from_iter(only.iter().map(|name| composed(name)));
     let mut chosen = Vec::new();
-    for (path, all) in snapshots.by_path.iter().filter(|(path, _)| only.is_empty() || only.contains(&composed(path))) {
+    for (path, all) in
+        snapshots.by_path.iter().filter(|(path, _)| only.is_empty() || only.contains(&composed(shown(path))))
+    {
         let early = Vec::from_iter(all.iter().filter(|snapshot| at.is_none_or(|at| snapshot.time <= at)));
         if !early.is_empty() {
             chosen.push((path.as_str(), early));
         }
     }
     let date = if at.is_some() { " up to that date" } else { "" };
-    match only.iter().find(|name| chosen.iter().all(|(path, _)| path != name)) {
+    match only.iter().find(|name| chosen.iter().all(|(path, _)| composed(shown(path)) != **name)) {
         Some(name) => Err(BackupError::NoSnapshot(format!(" of {name}{date}"))),
         None if chosen.is_empty() => Err(BackupError::NoSnapshot(date.to_owned())),
         None => Ok(chosen),
@@ -160,9 +174,12 @@ impl BackupRestore<'_> {
             if !journal.has_made(existing.root) && !traits.describes(&existing) {
                 return Err(BackupError::NameInUse(path.to_owned()));
             }
-            self.progress.send_modify(|progress| progress.bytes += snapshot.size);
-            let is_complete = snapshot.tags.is_complete && journal.is_complete();
-            return Ok(NameRestoral { is_new: false, is_complete, ..NameRestoral::of(&existing) });
+            // What could not be read the last time may have been repaired.
+            if journal.is_complete() || traits.describes(&existing) {
+                self.progress.send_modify(|progress| progress.bytes += snapshot.size);
+                let is_complete = snapshot.tags.is_complete;
+                return Ok(NameRestoral { is_new: false, is_complete, ..NameRestoral::of(&existing) });
+            }
         }
         let fs = deps.fs.clone();
         let key = journal.key();

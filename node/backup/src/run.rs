@@ -95,12 +95,10 @@ pub(crate) fn run(
     snapshots: &mut SnapshotList,
 ) -> Result<RunOutcome> {
     let lacking = selection.unknown.iter().map(|name| (name.clone(), 0)).collect();
-    let mut run = BackupRun {
-        job,
-        session,
-        snapshots,
-        outcome: RunOutcome { lacking, lacking_paths: selection.unknown.clone(), ..RunOutcome::default() },
-    };
+    let lacking_paths =
+        selection.unknown.iter().map(|name| format!("{name} (no name is called so any more)")).collect();
+    let mut run =
+        BackupRun { job, session, snapshots, outcome: RunOutcome { lacking, lacking_paths, ..RunOutcome::default() } };
     let mut index = session.index_fingerprint()?;
     let is_index_known = job.ledger().index == Some(index);
     let (unchanged, due): (Vec<_>, _) = selection.versions.iter().cloned().partition(|it| run.last_tree(it).is_some());

@@ -21,6 +21,7 @@ use crate::{
     bridge::RuntimeBridge,
     cipher::RepositoryCipher,
     lock::{HeldRepositoryLock, LockMode},
+    packs::each_indexed,
     storage::{self, RepositoryFile, RepositoryPart, RepositoryStorage},
 };
 
@@ -171,11 +172,22 @@ impl RepositorySession {
         }
     }
 
+    /// The library's handle is used up by reading the index.
+    fn reopened(&self) -> Result<Repository<OpenStatus>> {
+        open_with(&self.backend, self.cache.as_deref(), self.repository.key(), self.repository.config().clone())
+    }
+
     /// Reads the index as it is now.
     pub(crate) fn indexed(&self) -> Result<IndexedRepository> {
-        let Self { backend, repository, cache, .. } = self;
-        backend
-            .outcome(open_with(backend, cache.as_deref(), repository.key(), repository.config().clone())?.to_indexed())
+        self.backend.outcome(self.reopened()?.to_indexed())
+    }
+
+    /// Reads the index, and the headers of the packs that its whole files lack. It writes nothing.
+    pub(crate) fn salvaged_index(&self) -> Result<IndexedRepository> {
+        each_indexed(self, |_, _| Ok(()))?;
+        self.backend.set_doomed(self.backend.damaged());
+        // A pack with a damaged header fails the first way.
+        self.backend.outcome(self.reopened()?.to_indexed_checked()).or_else(|_| self.indexed())
     }
 
     /// Returns a value that changes whenever a program changes the index.
@@ -209,7 +221,7 @@ impl RepositorySession {
     pub(crate) fn delete_doomed(&self, lock: &HeldRepositoryLock) -> Result<()> {
         lock.confirm()?;
         let doomed = self.backend.doomed();
-        for part in [RepositoryPart::Index, RepositoryPart::Data] {
+        for part in [RepositoryPart::Snapshots, RepositoryPart::Index, RepositoryPart::Data] {
             for file in doomed.iter().filter(|file| file.part == part) {
                 self.backend.check()?;
                 self.storage().remove(*file)?;

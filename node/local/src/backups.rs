@@ -75,6 +75,7 @@ impl NodeBackups<'_> {
         let target = location.parse()?;
         let shown = target.to_string();
         let BackupChoices { every, warn_after, only } = choices;
+        let only = as_names(&only);
         for name in &only {
             if self.node.fs().current_named(name).await.is_none() {
                 return Err(
@@ -91,6 +92,7 @@ impl NodeBackups<'_> {
             created: added.is_new,
             shares_disk: added.shares_disk,
             every: added.every.as_secs(),
+            only: added.only,
         })
     }
 
@@ -116,7 +118,13 @@ impl NodeBackups<'_> {
     #[boxed]
     pub async fn verify(&self, name: &str, progress: &Sender<JobProgress>) -> Result<BackupVerifyReport> {
         let name = self.own(name)?.name;
-        let CheckOutcome { snapshots, bytes, compared_files } = self.service.verify(&name, progress).await?;
+        let verified = self.service.verify(&name, progress).await.map_err(|why| match why {
+            BackupError::Damaged(_) => {
+                Error::from(why).hint("`p2p-node backup run` stores again what is lost; then verify again")
+            }
+            why => why.into(),
+        });
+        let CheckOutcome { snapshots, bytes, compared_files } = verified?;
         Ok(BackupVerifyReport { name, snapshots, bytes, compared_files })
     }
 
@@ -148,6 +156,7 @@ impl NodeBackups<'_> {
     ) -> Result<Vec<BackupRestoreLine>> {
         let target = location.parse()?;
         let password = location.password.ok_or_else(|| BackupError::NeedsPassword(target.to_string()))?.into();
+        let only = as_names(&only);
         let restored = self.service.restore(BackupRestoreOptions { target, password, at, only }, progress).await?;
         Ok(restored.into_iter().map(restore_line).collect())
     }
@@ -161,6 +170,11 @@ impl NodeBackups<'_> {
             None => Err(BackupError::Unknown(name.to_owned()).into()),
         }
     }
+}
+
+/// `ls` prints a slash after a folder.
+fn as_names(typed: &[String]) -> Vec<String> {
+    typed.iter().map(|name| name.trim_end_matches('/').to_owned()).collect()
 }
 
 fn restore_line(RestoredName { name, time, outcome }: RestoredName) -> BackupRestoreLine {
@@ -206,13 +220,11 @@ impl From<BackupError> for Error {
             BackupError::Locked { .. } => {
                 Self::failed(message).hint("try again later, or run `restic unlock` if that process has ended")
             }
-            BackupError::Damaged(_) => Self::failed(message).hint(
-                "after `p2p-node backup verify`, `p2p-node backup run` stores again what is lost; then verify again",
-            ),
             BackupError::NameInUse(_) => {
                 Self::refused(message).hint("give it another name with `p2p-node mv`, and restore again")
             }
-            BackupError::NoConfig(_)
+            BackupError::Damaged(_)
+            | BackupError::NoConfig(_)
             | BackupError::OtherRepository(_)
             | BackupError::Unreachable { .. }
             | BackupError::LockLost

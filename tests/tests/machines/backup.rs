@@ -185,7 +185,8 @@ fn refusals() -> Result<(), String> {
     for (line, code, words) in [("", 2, "needs its password"), (" --password-file wrong", 6, "does not open")] {
         assert!(home.run(&format!("backup add usb usb{line}")).expect_code(code).stderr.contains(words));
     }
-    home.run("backup add usb usb --password-file windows").ok();
+    home.run("backup add usb usb --password-file windows --only docs/").ok();
+    assert!(home.text("backup add usb usb --every 2h").contains("of only docs. It runs now, and then every 2h"));
     home.run("backup add twin usb --password-file password").expect_code(6);
     home.run("backup run usb").ok();
     assert_eq!(restic(&home, "usb", "dump latest /docs/a"), "1");

@@ -38,7 +38,7 @@ pub struct NewBackup {
     pub every: Option<Duration>,
     /// The time without a complete run after which it is behind.
     pub warn_after: Option<Duration>,
-    /// The stored names that it is to have, or none for everything. This is always replaced.
+    /// The stored names that it is to have, or none for everything.
     pub only: Vec<String>,
 }
 
@@ -55,6 +55,8 @@ pub struct AddedBackup {
     pub shares_disk: bool,
     /// The time between two runs.
     pub every: Duration,
+    /// The stored names that it has, or none for everything.
+    pub only: Vec<String>,
 }
 
 impl fmt::Debug for NewBackup {
@@ -147,7 +149,9 @@ fn open(
     let seconds = |time: Duration| time.as_secs().max(1);
     let every = every.map(seconds).or(before.as_ref().map(|before| before.every)).unwrap_or(DEFAULT_EVERY);
     let usual = before.as_ref().map_or(DEFAULT_WARN_AFTER, |before| before.warn_after);
+    let only = if only.is_empty() { before.iter().flat_map(|before| before.only.clone()).collect() } else { only };
     let added = AddedBackup {
+        only: only.clone(),
         name,
         password: is_password_made.then(|| password.clone()),
         is_new,

@@ -24,7 +24,7 @@ pub enum BackupState {
     Unknown,
 }
 
-/// A backup outside the network, as its writer last reported it.
+/// Output of `backup --json`: one line for each backup outside the network, as its writer last reported it.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupLine {
@@ -65,7 +65,7 @@ pub struct BackupProgress {
     pub total_bytes: Option<u64>,
 }
 
-/// Output of `backup add --json` and `backup rm --json`.
+/// Output of `backup add --json`, and of `backup rm --json`.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BackupAccess {
     /// The backup's name.
@@ -80,6 +80,8 @@ pub struct BackupAccess {
     pub shares_disk: bool,
     /// The seconds between two runs; 0 after `rm`.
     pub every: u64,
+    /// The stored names that it has. Empty for everything.
+    pub only: Vec<String>,
 }
 
 impl std::fmt::Debug for BackupAccess {
@@ -138,7 +140,7 @@ pub struct BackupPruneReport {
     pub dry_run: bool,
 }
 
-/// One line of `backup restore --json`.
+/// Output of `backup restore --json`: one line for each name.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct BackupRestoreLine {
     /// The name, or the file name of content without one.

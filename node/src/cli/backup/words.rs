@@ -48,11 +48,12 @@ pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
     sentences.join(" ")
 }
 
-pub(super) fn added(BackupAccess { name, target, password, created, every, .. }: &BackupAccess) -> Vec<String> {
+pub(super) fn added(BackupAccess { name, target, password, created, every, only, .. }: &BackupAccess) -> Vec<String> {
     let every = write_duration(std::time::Duration::from_secs(*every));
-    let verb = if *created { "Made" } else { "Took over" };
+    let verb = if *created { "Made" } else { "Set up" };
+    let scope = if only.is_empty() { "everything".to_owned() } else { format!("only {}", only.join(", ")) };
     vec![
-        format!("{verb} the backup {name}. It runs now, and then every {every}."),
+        format!("{verb} the backup {name}, of {scope}. It runs now, and then every {every}."),
         format!("`p2p-node backup run {}` waits for it.", quote(name.as_ref())),
         String::new(),
         "Keep this on paper outside the house, with the login if the target has one:".to_owned(),
@@ -60,7 +61,7 @@ pub(super) fn added(BackupAccess { name, target, password, created, every, .. }:
         format!("  Target    {target}"),
         format!("  Password  {}", password.as_deref().unwrap_or("the one that you gave")),
         "  Restore   p2p-node backup restore TARGET --password-file FILE".to_owned(),
-        "  or        restic -r TARGET restore latest --path /NAME --target DIRECTORY".to_owned(),
+        "  or        restic -r TARGET restore latest --path /NAME --tag complete --target DIRECTORY".to_owned(),
         String::new(),
         "Without the password, no one can read the backup.".to_owned(),
     ]
@@ -106,7 +107,10 @@ pub(super) fn pruned(
     let count = counted(*snapshots, "snapshot");
     let mut lines = vec![format!("{verb} {count} of the backup {name}, which frees {}.", human_size(*freed_bytes))];
     if !names.is_empty() {
-        lines.push(format!("That includes all of {}, which the network no longer has.", names.join(", ")));
+        lines.push(format!(
+            "That includes all that this network wrote of {}, which it no longer has.",
+            names.join(", ")
+        ));
     }
     lines
 }

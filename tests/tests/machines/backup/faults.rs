@@ -11,6 +11,7 @@ pub fn trials() -> Vec<Trial> {
         trial("disk_that_is_pulled_is_not_made_again_and_is_written_when_it_returns", pulled_disk),
         trial("full_disk_keeps_the_last_snapshot", full_disk),
         trial("damaged_pack_is_found_and_replaced", damaged_pack),
+        trial("damaged_snapshot_or_index_is_named_by_a_restore_and_replaced_by_a_run", damaged_files),
         trial("lost_chunk_gives_a_snapshot_that_says_so", lost_chunk),
     ]
 }
@@ -57,6 +58,41 @@ fn damaged_pack() -> Result<(), String> {
     home.run("backup verify usb").ok();
     wait_for_state(&home, "ok");
     judge(&home, "usb");
+    Ok(())
+}
+
+fn damaged_files() -> Result<(), String> {
+    let home = UserHome::new(NODE.daemon().start(), "mkdir files; echo 1 >files/a; echo secret >password");
+    let damage = |file: &str| home.shell(&format!("printf damage | dd of={file} bs=1 seek=50 conv=notrunc 2>&1"));
+    home.run("add --preserve --name files files").ok();
+    back_up(&home, "usb");
+    let first = home.shell("ls usb/snapshots/*");
+    home.shell("echo 2 >files/a");
+    home.run("add --name files files").ok();
+    home.run("backup run usb").ok();
+    home.shell("cp -r usb whole");
+    damage(&home.shell(&format!("ls usb/snapshots/* | grep -v {first}")));
+    for file in home.shell("ls usb/index/*").lines() {
+        damage(file);
+    }
+
+    let new = UserHome::new(NODE.daemon().network("new").start(), "echo secret >password");
+    let restore = |name: &str| new.run(&format!("backup restore {} --password-file password", utf8(&home.path(name))));
+    assert!(restore("usb").expect_code(7).text().contains("one name may be missing or older"));
+    assert_eq!(new.text("cat files/a"), "1");
+
+    home.run("backup verify usb").expect_code(1);
+    home.run("backup run usb").ok();
+    home.run("backup verify usb").ok();
+    judge(&home, "usb");
+
+    // A restore that has lacked a file takes it once it is there.
+    new.run("mv files first").ok();
+    home.shell("mkdir aside; for pack in whole/data/*/*; do [ $(stat -c %s $pack) -gt 150 ] || mv $pack aside; done");
+    assert!(restore("whole").expect_code(7).text().contains("\n  a\n"));
+    home.shell("for pack in $(ls aside); do mv aside/$pack whole/data/${pack:0:2}; done");
+    restore("whole").ok();
+    assert_eq!(new.text("cat files/a"), "2");
     Ok(())
 }
 
