@@ -113,7 +113,10 @@ fn lower_layers_name_no_option_or_command() {
     assert!(["\"a larger --capacity\"", "\"with -o\"", "\"`p2p-node ls` shows\""].into_iter().all(names_command_line));
     assert!(!["\"cannot add -: it\"", "\"well-known\", a - b"].into_iter().any(names_command_line));
     for folder in ["node/backup", "node/folder", "node/fs", "node/content", "node/cluster", "node/store", "node/net"] {
-        assert_none(&matching_lines(folder, names_command_line));
+        let mut lines = matching_lines(folder, names_command_line);
+        // These are the options of another program.
+        lines.retain(|line| !line.starts_with("node/backup/src/storage/rclone.rs"));
+        assert_none(&lines);
     }
 }
 

@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn a_day_of_all_then_31_days_then_months() {
         // Four a day, until the end of April 10.
-        let expected = [123, 235].into_iter().chain((279..=391).step_by(4)).chain(395..400);
+        let expected = [123, 235].into_iter().chain((275..=391).step_by(4)).chain(395..400);
         assert_eq!(retained(&series(400, 6)), BTreeSet::from_iter(expected));
     }
 

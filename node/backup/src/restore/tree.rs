@@ -47,7 +47,7 @@ pub(super) struct ReadSnapshot {
 
 /// Where a node is.
 #[derive(Clone, Copy)]
-struct NodePlace<'a> {
+struct SnapshotPlace<'a> {
     /// Below the top, which has the depth 0.
     path: &'a str,
     depth: usize,
@@ -96,7 +96,7 @@ impl<'a> SnapshotReader<'a> {
     }
 
     pub(super) fn read(mut self, top: &Node, earlier: Option<TreeId>) -> Result<ReadSnapshot> {
-        let stored = self.entry(top, NodePlace { path: "", depth: 0, owner: None, earlier })?;
+        let stored = self.entry(top, SnapshotPlace { path: "", depth: 0, owner: None, earlier })?;
         let unreadable = || BackupError::Damaged(format!("{} cannot be read", name_of(top).unwrap_or_default()));
         let RestoredEntry { content, attributes } = stored.ok_or_else(unreadable)?;
         self.submit()?;
@@ -104,7 +104,7 @@ impl<'a> SnapshotReader<'a> {
     }
 
     /// Returns `None` for an entry that the repository has lost. All others are still worth having.
-    fn entry(&mut self, node: &Node, place: NodePlace<'_>) -> Result<Option<RestoredEntry>> {
+    fn entry(&mut self, node: &Node, place: SnapshotPlace<'_>) -> Result<Option<RestoredEntry>> {
         if let Some(stored) = self.journal.find(place.path)
             && self.adopt(stored)?
         {
@@ -119,7 +119,7 @@ impl<'a> SnapshotReader<'a> {
         let mut parts = (node.is_dir() || place.depth == 0).then(Vec::new);
         let content = match (node.subtree.zip(parts.as_mut()), link_target(node)) {
             (Some((tree, parts)), _) => {
-                self.directory(tree, metadata, NodePlace { owner: own.owner, ..place }, parts)?
+                self.directory(tree, metadata, SnapshotPlace { owner: own.owner, ..place }, parts)?
             }
             (None, Some(target)) => {
                 let made = symlink_with_profile(&target, FileMetadata { mode: None, ..metadata }, &self.profile).ok();
@@ -161,7 +161,7 @@ impl<'a> SnapshotReader<'a> {
         &mut self,
         tree: TreeId,
         metadata: FileMetadata,
-        place: NodePlace<'_>,
+        place: SnapshotPlace<'_>,
         parts: &mut Vec<(String, DagLink)>,
     ) -> Result<Option<DagLink>> {
         let Some(mut nodes) = self.nodes(tree).filter(|_| place.depth < MAX_DEPTH) else { return Ok(None) };
@@ -176,7 +176,7 @@ impl<'a> SnapshotReader<'a> {
         let mut builder = DirectoryBuilder::with_profile(metadata, self.profile.clone());
         for (name, node) in nodes {
             let path = path_of(&name);
-            let inside = NodePlace { path: &path, depth: place.depth + 1, earlier: earlier.remove(&name), ..place };
+            let inside = SnapshotPlace { path: &path, depth: place.depth + 1, earlier: earlier.remove(&name), ..place };
             match self.entry(&node, inside)? {
                 Some(stored) if builder.add_entry(name.clone(), stored.content).is_ok() => {
                     parts.extend(stored.attributes.map(|link| (attribute_name(&name).into_owned(), link)));

@@ -41,13 +41,13 @@ const MAX_ANSWER_BYTES: usize = 512 << 20;
 /// Small enough that a slow link shows progress.
 const PIECE_BYTES: usize = 256 << 10;
 
-pub(super) type RequestBody = UnsyncBoxBody<Bytes, Infallible>;
+pub(super) type PacedRequestBody = UnsyncBoxBody<Bytes, Infallible>;
 type TransportFailure = Box<dyn Error + Send + Sync>;
 
 enum RestTransport {
     /// It must work on a system without certificates.
-    Plain(Client<HttpConnector, RequestBody>),
-    Tls(Client<HttpsConnector<HttpConnector>, RequestBody>),
+    Plain(Client<HttpConnector, PacedRequestBody>),
+    Tls(Client<HttpsConnector<HttpConnector>, PacedRequestBody>),
     Rclone(RcloneProcess),
 }
 
@@ -175,7 +175,7 @@ impl RestClient {
         Ok(RestAnswer { status, body: body.freeze() })
     }
 
-    fn paced(&self, mut pieces: Vec<Bytes>, moved_at: Arc<Mutex<Instant>>) -> RequestBody {
+    fn paced(&self, mut pieces: Vec<Bytes>, moved_at: Arc<Mutex<Instant>>) -> PacedRequestBody {
         pieces.retain(|piece| !piece.is_empty());
         pieces.reverse();
         if pieces.is_empty() {

@@ -18,13 +18,13 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::http::RequestBody;
+use super::http::PacedRequestBody;
 use crate::{BackupError, Result};
 
 const MAX_LINE_BYTES: u64 = 4096;
 
 pub(super) struct RcloneProcess {
-    pub(super) requests: SendRequest<RequestBody>,
+    pub(super) requests: SendRequest<PacedRequestBody>,
     /// The last line of its log. Its answers have only a status.
     complaint: Arc<Mutex<String>>,
     _child: Child,

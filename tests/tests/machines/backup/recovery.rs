@@ -37,7 +37,7 @@ fn new_network() -> Result<(), String> {
     nas.run("get files -o got").ok();
     assert_same(&nas, "got", utf8(&old.path("files")));
     assert_eq!([nas.text("cat secret"), nas.text(&format!("cat {unnamed}"))], ["hidden", "unnamed"]);
-    assert!(nas.fields("ls", &["name", "type", "replicas"]).iter().any(|line| line.starts_with("secret encrypted")));
+    assert!(nas.fields("ls", &["name", "kind", "replicas"]).iter().any(|line| line.starts_with("secret encrypted")));
 
     let copy = format!("cp -a {} docs; echo 3 >docs/c", utf8(&old.path("docs")));
     let laptop = UserHome::new(NODE.daemon().bootstrap(&nas.node).start(), &copy);

@@ -147,7 +147,9 @@ fn bucket() -> Result<(), String> {
     let settings = p2p_tests::process::ScratchDir::new("bucket");
     let config = settings.join("rclone.conf");
     std::fs::write(&config, remote).expect("write");
-    let home = with_sample(NODE.daemon().environment("RCLONE_CONFIG", &config.to_string_lossy()));
+    // Debian's rclone cannot use S3 if it is given certificates.
+    let options = NODE.daemon().environment("AWS_CA_BUNDLE", "");
+    let home = with_sample(options.environment("RCLONE_CONFIG", &config.to_string_lossy()));
     home.shell(&format!("mkdir -p .config/rclone; cp {} .config/rclone/", config.display()));
     let mut command = local_command("weed", settings.path());
     command.args(["server", "-s3", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.volumeSizeLimitMB=64"]);
