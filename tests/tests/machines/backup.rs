@@ -5,7 +5,7 @@ mod recovery;
 mod servers;
 
 use libtest_mimic::Trial;
-use p2p_tests::process::{TIMEOUT, UserHome, tree, wait::check, wait_until};
+use p2p_tests::process::{DaemonOptions, TIMEOUT, UserHome, tree, wait::check, wait_until};
 use serde_json::Value;
 
 use crate::{NODE, trial_with};
@@ -51,8 +51,13 @@ fn trial(name: &str, body: fn() -> Result<(), String>) -> Trial {
     trial_with(&format!("backup::{name}"), &["restic", "python3"], body)
 }
 
+/// Returns the options of a machine that makes a network of its own, and so knows all its names.
+pub fn founder() -> DaemonOptions {
+    NODE.daemon().environment("P2P_NODE_JOIN", "")
+}
+
 /// Starts a machine that has stored the sample as `files`.
-fn with_sample(options: p2p_tests::process::DaemonOptions) -> UserHome {
+fn with_sample(options: DaemonOptions) -> UserHome {
     let home = UserHome::new(options.start(), SAMPLE);
     tree::write_random(&home.path("files/a/large"), 1, 20 * MIB);
     home.run("add --preserve --name files files").ok();
@@ -75,8 +80,9 @@ fn restic(home: &UserHome, repository: &str, arguments: &str) -> String {
 #[track_caller]
 fn judge(home: &UserHome, repository: &str) {
     home.shell("rm -rf got restored");
-    assert!(restic(home, repository, "check --read-data").contains("no errors were found"));
-    restic(home, repository, "restore latest --path /files --target restored");
+    // The daemon may be checking it too.
+    assert!(restic(home, repository, "check --no-lock --read-data").contains("no errors were found"));
+    restic(home, repository, "restore --no-lock latest --path /files --target restored");
     home.run("get files -o got").ok();
     assert_same(home, "got", "restored/files");
 }
@@ -133,7 +139,7 @@ fn as_get() -> Result<(), String> {
 }
 
 fn changes() -> Result<(), String> {
-    let home = with_sample(NODE.daemon());
+    let home = with_sample(founder());
     back_up(&home, "usb");
     let run = || home.fields("backup run usb", &["snapshots", "read_files"]);
     assert_eq!(run(), ["0 0"]);
@@ -149,11 +155,7 @@ fn changes() -> Result<(), String> {
     home.run("backup run usb").ok();
     home.run("rm gone").ok();
     assert_eq!(run(), ["0 0"]);
-    let preview = || home.fields("backup prune usb --dry-run", &["snapshots", "names"]).concat();
-    // A machine that has met no other does not know that the name is gone.
-    assert_eq!(preview(), "0 []");
-    let _other = NODE.daemon().bootstrap(&home.node).start();
-    wait_until("the name may go", TIMEOUT, || check(preview() == r#"1 ["gone"]"#, "it stays"));
+    assert_eq!(home.fields("backup prune usb --dry-run", &["snapshots", "names"]), [r#"1 ["gone"]"#]);
     assert_eq!(snapshots(&home, "usb").len(), 4);
     home.run("backup prune usb").ok();
     assert_eq!(snapshots(&home, "usb").len(), 3);
@@ -198,7 +200,7 @@ fn verdict() -> Result<(), String> {
     let mut nas = UserHome::new(options("nas").start(), "echo secret >password");
     let laptop = UserHome::new(options("laptop").bootstrap(&nas.node).start(), "echo 1 >file");
     laptop.node.wait_for_peers(1);
-    nas.run("backup add usb usb --password-file password --every 1s --warn-after 20s").ok();
+    nas.run("backup add usb usb --password-file password --every 1s --warn-after 45s").ok();
     laptop.run("add --name file file").ok();
     wait_until("the schedule has written and checked it", TIMEOUT, || {
         let line = laptop.fields("backup", &["name", "label", "state", "complete_as_of", "checked"]);

@@ -146,7 +146,7 @@ fn run(page: &str, script: &str) -> Result<(), String> {
     symlink(NODE.0, work.join("bin/p2p-node")).expect("link the program");
     let script = script.replace("127.0.0.1:4280", &DriveClient::new(&cluster[0]).address.to_string());
     let script = script.replace("/media/usb", "~/media/usb");
-    let new_network = before.contains("NEW_NETWORK").then(|| NODE.daemon().network("new").start());
+    let new_network = before.contains("NEW_NETWORK").then(|| crate::backup::founder().start());
     let mut shell = local_command("bash", &work.join("home"));
     // restic would ask for its password on a terminal.
     shell

@@ -3,7 +3,7 @@
 use libtest_mimic::Trial;
 use p2p_tests::process::{TIMEOUT, UserHome, mounts::SmallDisk, tree, utf8, wait::check, wait_until};
 
-use super::{MIB, back_up, judge, restic, snapshots, trial, wait_for_state, with_sample};
+use super::{MIB, back_up, founder, judge, restic, snapshots, trial, wait_for_state, with_sample};
 use crate::NODE;
 
 pub fn trials() -> Vec<Trial> {
@@ -76,7 +76,7 @@ fn damaged_files() -> Result<(), String> {
         damage(file);
     }
 
-    let new = UserHome::new(NODE.daemon().network("new").start(), "echo secret >password");
+    let new = UserHome::new(founder().start(), "echo secret >password");
     let restore = |name: &str| new.run(&format!("backup restore {} --password-file password", utf8(&home.path(name))));
     assert!(restore("usb").expect_code(7).text().contains("one name may be missing or older"));
     assert_eq!(new.text("cat files/a"), "1");

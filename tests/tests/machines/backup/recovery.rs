@@ -3,7 +3,7 @@
 use libtest_mimic::Trial;
 use p2p_tests::process::{UserHome, utf8};
 
-use super::{assert_same, back_up, judge, snapshots, trial, with_sample};
+use super::{assert_same, back_up, founder, judge, snapshots, trial, with_sample};
 use crate::NODE;
 
 pub fn trials() -> Vec<Trial> {
@@ -25,7 +25,7 @@ fn new_network() -> Result<(), String> {
     back_up(&old, "usb");
     old.node.kill();
 
-    let nas = UserHome::new(NODE.daemon().start(), "echo secret >password; mkdir docs; echo other >docs/other");
+    let nas = UserHome::new(founder().start(), "echo secret >password; mkdir docs; echo other >docs/other");
     let usb = utf8(&old.path("usb")).to_owned();
     let restore = |options: &str| nas.run(&format!("backup restore {usb} --password-file password{options}"));
     assert!(restore(" --at 2020-01-01").expect_code(4).stderr.contains("up to that date"));
@@ -40,7 +40,8 @@ fn new_network() -> Result<(), String> {
     assert!(nas.fields("ls", &["name", "kind", "replicas"]).iter().any(|line| line.starts_with("secret encrypted")));
 
     let copy = format!("cp -a {} docs; echo 3 >docs/c", utf8(&old.path("docs")));
-    let laptop = UserHome::new(NODE.daemon().bootstrap(&nas.node).start(), &copy);
+    let code = nas.fields("network code", &["code"]).concat();
+    let laptop = UserHome::new(NODE.daemon().environment("P2P_NODE_JOIN", &code).bootstrap(&nas.node).start(), &copy);
     laptop.node.wait_for_peers(1);
     laptop.run("sync --two-way docs").ok();
     nas.node.wait_for_file("docs/c", Some("3\n"));

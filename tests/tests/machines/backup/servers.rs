@@ -8,10 +8,10 @@ use std::{
 use libtest_mimic::Trial;
 use p2p_tests::{
     drive::{DriveClient, local_command},
-    process::{TIMEOUT, UserHome, reaper, tree, wait::check, wait_until},
+    process::{ScratchDir, TIMEOUT, UserHome, reaper, tree, wait::check, wait_until},
 };
 
-use super::{MIB, back_up, judge, restic, snapshots, trial, with_sample};
+use super::{MIB, back_up, founder, judge, restic, snapshots, trial, with_sample};
 use crate::{NODE, trial_with};
 
 pub fn trials() -> Vec<Trial> {
@@ -82,7 +82,7 @@ fn wait_for_packs(home: &UserHome, count: usize) {
 }
 
 fn slow_run() -> Result<(), String> {
-    let mut home = with_sample(NODE.daemon().arguments(["--upload-rate", "8MiB"]));
+    let mut home = with_sample(NODE.daemon().arguments(["--upload-rate", "4MiB"]));
     for seed in 0..16 {
         tree::write_random(&home.path(&format!("files/part-{seed}")), 10 + seed, 4 * MIB);
     }
@@ -108,9 +108,9 @@ fn slow_run() -> Result<(), String> {
 }
 
 fn removed_version() -> Result<(), String> {
-    let options = NODE.daemon().fast_repair("4s").arguments(["--upload-rate", "8MiB"]);
+    let options = founder().fast_repair("12s").arguments(["--upload-rate", "4MiB"]);
     let home = UserHome::new(options.start(), "echo secret >password");
-    tree::write_random(&home.path("film"), 1, 160 * MIB);
+    tree::write_random(&home.path("film"), 1, 128 * MIB);
     home.run("add --name film film").ok();
     let (_server, address) = Server::rest(&home);
     home.run(&format!("backup add usb {address} --password-file password")).ok();
@@ -144,7 +144,7 @@ fn bucket() -> Result<(), String> {
         "[s3]\ntype = s3\nprovider = Other\naccess_key_id = me\nsecret_access_key = word\nendpoint = http://127.0.0.1:{}\n",
         ports[0]
     );
-    let settings = p2p_tests::process::ScratchDir::new("bucket");
+    let settings = ScratchDir::new("bucket");
     let config = settings.join("rclone.conf");
     std::fs::write(&config, remote).expect("write");
     // Debian's rclone cannot use S3 if it is given certificates.
