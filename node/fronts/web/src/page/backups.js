@@ -23,7 +23,9 @@ function describe({ name, label, complete_as_of: time, checked, state, problem, 
   const sentences = [`${name} on ${label} ${trouble ? `${trouble}, and ` : ''}${date}.`];
   if (checked) sentences.push(`Last checked: ${formatTime(checked)}.`);
   if (problem) sentences.push(`Cause: ${problem}.`);
-  if (progress?.total_bytes) sentences.push(`In use now: ${formatSize(progress.bytes)} of ${formatSize(progress.total_bytes)}.`);
+  if (progress?.total_bytes) {
+    sentences.push(`In use now: ${formatSize(progress.bytes)} of ${formatSize(progress.total_bytes)}.`);
+  }
   return sentences.join(' ');
 }
 
