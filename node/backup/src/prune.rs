@@ -209,7 +209,10 @@ fn free(session: &RepositorySession, lock: &HeldRepositoryLock, staying: &[TreeI
 fn ambiguous_packs(session: &RepositorySession) -> Result<Vec<IndexPack>> {
     let each_pack = |visit: &mut dyn FnMut(IndexPack)| -> Result<()> {
         for index in session.backend.outcome(session.repository.stream_files::<IndexFile>())? {
-            session.backend.outcome(index)?.1.packs.into_iter().for_each(&mut *visit);
+            let (_, index) = session.backend.outcome(index)?;
+            for pack in index.packs {
+                visit(pack);
+            }
         }
         Ok(())
     };

@@ -198,11 +198,15 @@ impl BackupRestore<'_> {
         };
         let top =
             self.top(snapshot.tree, path).ok_or_else(|| BackupError::Damaged(format!("{label} cannot be read")))?;
-        let earlier = last_complete.filter(|_| !snapshot.tags.is_complete).and_then(|it| self.top(it.tree, path));
+        let earlier = match last_complete {
+            Some(complete) if !snapshot.tags.is_complete => self.top(complete.tree, path),
+            _ => None,
+        };
         let staging = Arc::new(staging);
         let reader = SnapshotReader::new(self, snapshot, staging.clone(), &mut journal, chunker)?;
         let read = reader.read(&top, earlier.and_then(|top| top.subtree))?;
-        let (content, attributes) = (read.content.cid, read.attributes.map(|link| link.cid));
+        let content = read.content.cid;
+        let attributes = read.attributes.map(|link| link.cid);
         let kind = match (top.is_dir(), top.is_file()) {
             (true, _) => ContentKind::Directory,
             (_, true) => ContentKind::File,

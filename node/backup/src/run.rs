@@ -272,7 +272,7 @@ impl BackupRun<'_> {
             program_version: concat!("p2p-node ", env!("CARGO_PKG_VERSION")).to_owned(),
             hostname: self.job.fs().machine_name(&self.job.fs().local()),
             tags: tags.encode(),
-            description: serde_json::to_string(lacking).ok().filter(|_| !lacking.is_empty()),
+            description: if lacking.is_empty() { None } else { serde_json::to_string(lacking).ok() },
             tree: made.tree,
             paths: made.paths,
             summary: made.summary,

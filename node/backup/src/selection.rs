@@ -33,7 +33,9 @@ impl SelectedVersion {
         let mut content = blake3::Hasher::new();
         content.update(&version.root.hash.digest);
         // That of a two-way name has its state, which changes also when the files do not.
-        if let Some(attributes) = version.lineage.attributes.filter(|_| !version.lineage.has_state) {
+        if !version.lineage.has_state
+            && let Some(attributes) = version.lineage.attributes
+        {
             content.update(&attributes.hash.digest);
         }
         let has_label =

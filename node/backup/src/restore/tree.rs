@@ -164,7 +164,10 @@ impl<'a> SnapshotReader<'a> {
         place: SnapshotPlace<'_>,
         parts: &mut Vec<(String, DagLink)>,
     ) -> Result<Option<DagLink>> {
-        let Some(mut nodes) = self.nodes(tree).filter(|_| place.depth < MAX_DEPTH) else { return Ok(None) };
+        if place.depth >= MAX_DEPTH {
+            return Ok(None);
+        }
+        let Some(mut nodes) = self.nodes(tree) else { return Ok(None) };
         let path_of = |name: &str| if place.depth == 0 { name.to_owned() } else { format!("{}/{name}", place.path) };
         let mut earlier = BTreeMap::new();
         for (name, node) in place.earlier.and_then(|tree| self.nodes(tree)).unwrap_or_default() {
@@ -238,7 +241,8 @@ impl<'a> SnapshotReader<'a> {
 
     /// Makes an entry's part of the attribute tree, which is a directory if there are `parts`.
     fn attributes(&mut self, own: &EntryAttributes, parts: Option<Vec<(String, DagLink)>>) -> Result<Option<DagLink>> {
-        let leaf = own.encode().filter(|_| !own.is_empty()).and_then(|bytes| self.profile.leaf(bytes.into()));
+        let encoded = if own.is_empty() { None } else { own.encode() };
+        let leaf = encoded.and_then(|bytes| self.profile.leaf(bytes.into()));
         let leaf = leaf.map(|(link, chunk)| self.keep(chunk, link));
         let Some(mut parts) = parts else { return Ok(leaf) };
         parts.extend(leaf.map(|leaf| (OWN_ATTRIBUTES.to_owned(), leaf)));

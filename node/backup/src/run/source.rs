@@ -199,7 +199,9 @@ impl VersionWalk {
     /// Takes the next entry of the deepest directory, or leaves that.
     fn step(&mut self) {
         let Some(mut level) = self.levels.pop() else { return };
-        if let Some(directory) = level.directory.clone().filter(|_| level.described.is_empty()) {
+        if level.described.is_empty()
+            && let Some(directory) = level.directory.clone()
+        {
             let page = Vec::from_iter(level.links.by_ref().take(PAGE_ENTRIES));
             if !page.is_empty() {
                 let described = self.context.bridge.run(async move { directory.describe(page).await });

@@ -69,7 +69,10 @@ impl DirectoryStorage {
         if folder.is_dir() {
             return Ok(());
         }
-        let above = folder.parent().filter(|_| folder != self.top && self.is_present()).ok_or(ErrorKind::NotFound)?;
+        if folder == self.top || !self.is_present() {
+            return Err(ErrorKind::NotFound.into());
+        }
+        let above = folder.parent().ok_or(ErrorKind::NotFound)?;
         self.make_folder(above)?;
         make_directory(folder)
     }

@@ -36,7 +36,7 @@ pub struct BackupLine {
     pub peer_id: String,
     /// The start of the last run that left nothing out; `null` before the first.
     pub complete_as_of: Option<String>,
-    /// When it was last read back without a fault; `null` before that.
+    /// When it was last read back without a fault; `null` until then.
     pub checked: Option<String>,
     /// How it stands.
     pub state: BackupState,

@@ -69,7 +69,9 @@ fn behind(facts: &Facts, backup: &BackupLine, writer: Option<&MachineReport>) ->
         None => "it has never been complete".to_owned(),
     };
     let mut behind = report(Warning, format!("The backup {name} on {label} is behind: {since}"));
-    behind.notes.extend(problem.as_deref().filter(|_| backup.state == BackupState::Behind).map(super::sentence));
+    if backup.state == BackupState::Behind {
+        behind.notes.extend(problem.as_deref().map(super::sentence));
+    }
     let advice = match writer {
         Some(writer) if writer.this => {
             format!("Plug in its disk, or check its server. On {label}, `p2p-node backup` says more.")
