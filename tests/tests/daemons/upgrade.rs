@@ -203,9 +203,10 @@ fn an_upgrade_reads_no_folder_again_and_older_machines_keep_attributes() {
     fs::create_dir(&folder).expect("create dir");
     tree::write_random(&work.join("docs/film"), 1, 16 * MIB);
     fs::hard_link(work.join("docs/film"), work.join("docs/same")).expect("link file");
-    // A record trusts no file that is younger than two seconds, so each command runs twice.
+    // A record trusts no file that is younger than two seconds, and rounds its own time down to a second. So each
+    // command runs twice.
     let (sync, get) = (["sync", &folder], ["get", "docs", "-o", &copy]);
-    for pause in [0, 2200] {
+    for pause in [0, 3100] {
         sleep(Duration::from_millis(pause));
         cluster[0].run(sync).ok();
         cluster[0].run(get).ok();
