@@ -47,7 +47,7 @@ impl CopyCounter<'_> {
         let ranking = self.ranking();
         let bits = ranking.significant_bits().min(PREFIX_BITS);
         let (mut found, mut last) = (CopyCounts::default(), None);
-        for (first, wanted, chunks) in self.counts.groups() {
+        for (first, wanted, chunks) in self.counts.groups(bits) {
             // Keys that share `bits` bits rank all peers in the same order.
             let cell = (u16::from_be_bytes([first.0[0], first.0[1]]).checked_shr(PREFIX_BITS - bits), wanted);
             let copies = match last {

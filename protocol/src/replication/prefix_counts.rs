@@ -14,9 +14,19 @@ pub type CopyHistogram = [u64; MAX_REPLICAS as usize + 1];
 /// Length of a key prefix. There are at most 65,536 groups, of about fifteen rows each per million.
 pub(super) const PREFIX_BITS: u32 = 16;
 
+/// Length of the prefixes that are counted as well. They tell a household's machines from each other, in 256 groups.
+const SHORT_BITS: u32 = 8;
+
+/// Non-zero counts by prefix and wanted copies.
+type GroupCounts = BTreeMap<(u16, u8), u32>;
+
 /// Returns the first `PREFIX_BITS` bits of a key.
 fn prefix(key: &Key) -> u16 {
     u16::from_be_bytes([key.0[0], key.0[1]])
+}
+
+fn shortened(prefix: u16) -> u16 {
+    prefix & u16::MAX << (PREFIX_BITS - SHORT_BITS)
 }
 
 /// Returns the lowest key with the same prefix as `key`.
@@ -30,8 +40,8 @@ pub(super) fn first_of_prefix(key: &Key) -> Key {
 #[derive(Debug, Default)]
 pub(super) struct PrefixCounts {
     total: CopyHistogram,
-    /// Non-zero counts by prefix and wanted copies.
-    by_prefix: BTreeMap<(u16, u8), u32>,
+    by_prefix: GroupCounts,
+    by_short_prefix: GroupCounts,
 }
 
 impl PrefixCounts {
@@ -40,9 +50,11 @@ impl PrefixCounts {
         &self.total
     }
 
-    /// Yields each group's lowest key, wanted copies and chunk count, in key order.
-    pub(super) fn groups(&self) -> impl Iterator<Item = (Key, u8, u64)> + '_ {
-        self.by_prefix.iter().map(|((prefix, copies), count)| {
+    /// Yields each group's lowest key, wanted copies and chunk count, in key order. The keys of a group share at least
+    /// `bits` bits, up to [`PREFIX_BITS`].
+    pub(super) fn groups(&self, bits: u32) -> impl Iterator<Item = (Key, u8, u64)> + '_ {
+        let groups = if bits <= SHORT_BITS { &self.by_short_prefix } else { &self.by_prefix };
+        groups.iter().map(|((prefix, copies), count)| {
             let mut first = [0; 32];
             first[..2].copy_from_slice(&prefix.to_be_bytes());
             (Key(first), *copies, u64::from(*count))
@@ -59,12 +71,10 @@ impl PrefixCounts {
     /// nothing, if no chunk of its prefix was counted with `before`.
     pub(super) fn recount(&mut self, key: &Key, before: Option<u8>, after: Option<u8>) -> bool {
         if let Some(copies) = before.map(|copies| copies.min(MAX_REPLICAS)) {
-            let Entry::Occupied(mut count) = self.by_prefix.entry((prefix(key), copies)) else { return false };
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
+            if !self.by_prefix.contains_key(&(prefix(key), copies)) {
+                return false;
             }
-            self.total[usize::from(copies)] -= 1;
+            self.subtract(prefix(key), copies, 1);
         }
         after.into_iter().for_each(|copies| self.add(key, copies));
         true
@@ -73,7 +83,21 @@ impl PrefixCounts {
     fn add(&mut self, key: &Key, copies: u8) {
         let copies = copies.min(MAX_REPLICAS);
         *self.by_prefix.entry((prefix(key), copies)).or_default() += 1;
+        *self.by_short_prefix.entry((shortened(prefix(key)), copies)).or_default() += 1;
         self.total[usize::from(copies)] += 1;
+    }
+
+    /// The group must have so many `chunks`.
+    fn subtract(&mut self, prefix: u16, copies: u8, chunks: u32) {
+        for (groups, prefix) in [(&mut self.by_prefix, prefix), (&mut self.by_short_prefix, shortened(prefix))] {
+            if let Entry::Occupied(mut count) = groups.entry((prefix, copies)) {
+                *count.get_mut() -= chunks;
+                if *count.get() == 0 {
+                    count.remove();
+                }
+            }
+        }
+        self.total[usize::from(copies)] -= u64::from(chunks);
     }
 
     /// Replaces the counts of a range with the scanned keys and their wanted copies. A scan that starts inside a prefix
@@ -87,9 +111,8 @@ impl PrefixCounts {
             // Both values are at most 65,535 here.
             let all = (first as u16, 0)..=(last as u16, u8::MAX);
             let before: Vec<_> = self.by_prefix.range(all).map(|(group, count)| (*group, *count)).collect();
-            for (group, count) in before {
-                self.by_prefix.remove(&group);
-                self.total[usize::from(group.1)] -= u64::from(count);
+            for ((prefix, copies), count) in before {
+                self.subtract(prefix, copies, count);
             }
         }
         found.into_iter().for_each(|(key, copies)| self.add(&key, copies));
@@ -156,6 +179,14 @@ mod tests {
             let mut expected = CopyHistogram::default();
             all.iter().for_each(|key| expected[usize::from(copies(key))] += 1);
             prop_assert_eq!(counts.total(), &expected);
+            for bits in [SHORT_BITS, PREFIX_BITS] {
+                let start = |key: &Key| prefix(key) >> (PREFIX_BITS - bits);
+                for (first, wanted, chunks) in counts.groups(bits) {
+                    let members = all.iter().filter(|key| start(key) == start(&first) && copies(key) == wanted);
+                    prop_assert_eq!(chunks, members.count() as u64);
+                }
+                prop_assert_eq!(counts.groups(bits).map(|(_, _, chunks)| chunks).sum::<u64>(), all.len() as u64);
+            }
             for key in all {
                 prop_assert!(counts.wanted_copies(&key).is_some());
             }

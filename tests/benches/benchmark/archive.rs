@@ -38,7 +38,7 @@ enum ArchivePart {
 const SAVE_BYTES: u64 = 50 * MIB;
 const HOME_MACHINES: usize = 3;
 const FILES_PER_FOLDER: u64 = 100;
-const SAVES: usize = 10;
+const SAVES: usize = 21;
 const PATIENCE: Duration = Duration::from_secs(3600);
 const POLL: Duration = Duration::from_millis(20);
 
@@ -114,15 +114,20 @@ fn tree(program: Program, files: u64) {
 
     // The first machine makes the saves.
     let observed = &network.nodes[1..];
-    let before: Vec<_> = observed.iter().map(ThreadTimes::of).collect();
+    let mut times = Figures::default();
     for number in 0..SAVES {
+        let before: Vec<_> = observed.iter().map(ThreadTimes::of).collect();
         let file = work.join(format!("save-{number}"));
         make_file(&file, 1000);
         output(network[0].command(["add", "--into", "tree", utf8(&file)]));
         wait_for_archive(&network[0]);
+        for (node, before) in observed.iter().zip(&before) {
+            times.record(&node.pid().to_string(), ThreadTimes::of(node).milliseconds_since(before));
+        }
     }
-    let used = |(node, before)| ThreadTimes::of(node).milliseconds_since(before) / SAVES as f64;
-    compare("processor time for one save, ms", observed.iter().zip(&before).map(used).collect());
+    // A mean would count the tidying and the scans that each machine does at times of its own.
+    let medians = observed.iter().map(|node| times.median(&node.pid().to_string()));
+    compare("processor time for one save, ms", medians.collect());
     compare("memory, MiB", observed.iter().map(|node| mebibytes(node.resident_memory())).collect());
     compare("its peak, MiB", observed.iter().map(|node| mebibytes(node.peak_memory())).collect());
 }
