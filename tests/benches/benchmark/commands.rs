@@ -115,3 +115,9 @@ impl Drop for Server {
         reaper::unregister_process(self.child.id());
     }
 }
+
+/// Returns the resident memory of the largest of these processes, in MiB.
+pub fn largest_mebibytes(processes: impl IntoIterator<Item = u32>) -> f64 {
+    let kibibytes = |pid: u32| output(command("ps", ["-o", "rss=", "-p", &pid.to_string()])).parse::<f64>();
+    processes.into_iter().flat_map(kibibytes).fold(0.0, f64::max) / 1024.0
+}

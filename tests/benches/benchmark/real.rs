@@ -8,13 +8,13 @@ use std::{
 };
 
 use p2p_tests::process::{
-    Program, ScratchDir, utf8,
+    Daemon, Program, ScratchDir, utf8,
     wait::{check, poll_until},
 };
 
 use crate::{
     Setup, backup,
-    commands::{command, output, require, seconds, sync_disk, timed},
+    commands::{Server, command, largest_mebibytes, output, require, seconds, sync_disk, timed},
     figures::{Figures, MIB, row, row_with_goal},
     input::{compare_and_remove, make_file, make_files, nested_folder, warm},
     network::Network,
@@ -55,6 +55,8 @@ enum RealPart {
 const MACHINES: usize = 3;
 const FILES_PER_FOLDER: u64 = 100;
 const STREAM_BYTES: u64 = 512 * MIB;
+/// The time after a first sync at which memory is measured.
+const REST: Duration = Duration::from_secs(120);
 const PATIENCE: Duration = Duration::from_secs(3600);
 
 pub fn run(setup: Setup, options: &RealOptions) {
@@ -124,7 +126,9 @@ fn tree(program: Program, tree: &Path, work: &Path) {
     versions::back_up(&folders[0], &repository);
     row("  on the wire, MiB", format!("{:.0}", network.sent_kilobytes() * 1000.0 / MIB as f64));
     // The index gives its spare room back at rest.
+    thread::sleep(REST);
     network.settle_below(Duration::from_secs(10), 0.5);
+    row("  memory at rest, MiB", format!("{:.0}", largest_mebibytes(network.nodes.iter().map(Daemon::pid))));
     versions::compare_space("  a data directory", network[1].data_dir(), &repository, "1.7");
 }
 
@@ -141,6 +145,8 @@ fn tree_by_syncthing(tree: &Path, work: &Path) {
         }
     });
     row("the tree's first sync by Syncthing, s", format!("{time:.0}"));
+    thread::sleep(REST);
+    row("  memory at rest, MiB", format!("{:.0}", largest_mebibytes(servers.iter().map(Server::pid))));
 }
 
 fn small_files(programs: &[Program], files: u64, work: &Path) {

@@ -19,7 +19,7 @@ use p2p_tests::{
 
 use crate::{
     Setup,
-    commands::{command, is_installed, output, seconds, sync_disk},
+    commands::{command, is_installed, largest_mebibytes, output, seconds, sync_disk},
     figures::{Figures, MIB, row},
     input::{make_file, make_files, nested_folder},
     network::Network,
@@ -219,8 +219,7 @@ impl SyncTrial {
 
     fn rest(&mut self) {
         self.record(ROWS[1], 100.0 * self.cpu_during(REST) / REST.as_secs_f64() / MACHINES as f64);
-        let resident = |pid: &u32| output(command("ps", ["-o", "rss=", "-p", &pid.to_string()])).parse::<f64>();
-        self.record(ROWS[2], self.processes.iter().flat_map(resident).fold(0.0, f64::max) / 1024.0);
+        self.record(ROWS[2], largest_mebibytes(self.processes.iter().copied()));
     }
 
     fn save(&self, machine: usize, file: &str) {
