@@ -5,6 +5,7 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
+    sync::OnceLock,
     time::Duration,
 };
 
@@ -22,6 +23,14 @@ const STOP_PATIENCE: Duration = Duration::from_secs(1);
 const NICE_STEPS: u8 = 5;
 /// A restore has some frames for each level of a tree.
 const STACK_BYTES: usize = 32 << 20;
+
+static ON_IDLE: OnceLock<fn()> = OnceLock::new();
+
+/// Has the threads that the library keeps call `on_idle` after each job, so that an allocator can free what it keeps
+/// for them. The first call counts.
+pub fn on_backup_threads_idle(on_idle: fn()) {
+    ON_IDLE.get_or_init(|| on_idle);
+}
 
 /// A job's way to the runtime. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -78,8 +87,14 @@ pub(crate) async fn run_job<T: Send + 'static>(
     let (sender, mut outcome) = oneshot::channel();
     let thread = std::thread::Builder::new().name("backup".to_owned()).stack_size(STACK_BYTES).spawn(move || {
         lower_thread_priority(NICE_STEPS);
+        // The job then reads the runtime's clock.
+        let runtime = bridge.runtime.clone();
+        let _entered = runtime.enter();
         let panicked = |_| Err(BackupError::Internal("an internal error has ended it; see the log".to_owned()));
         let _not_awaited = sender.send(catch_unwind(AssertUnwindSafe(|| work(bridge))).unwrap_or_else(panicked));
+        if let Some(on_idle) = ON_IDLE.get() {
+            rayon_core::spawn_broadcast(|_| on_idle());
+        }
     });
     thread.map_err(|why| BackupError::Internal(format!("cannot start a thread: {why}")))?;
     let ending = tasks.graceful_task(async move {

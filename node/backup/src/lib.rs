@@ -35,6 +35,7 @@ use p2p_node_util::worker::TaskGroup;
 
 use self::{bridge::RuntimeBridge, session::TargetConnection};
 pub use self::{
+    bridge::on_backup_threads_idle,
     check::CheckOutcome,
     error::BackupError,
     prune::{PruneMode, PruneOutcome},

@@ -296,7 +296,9 @@ fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), Cli
     let recent = LogBuffer::default();
     logging::start(global, Some((settings.log_format, &recent)));
     make_private(&settings.data_dir)?;
+    super::memory::use_one_system_heap();
     p2p_node_store::on_writer_idle(super::memory::release_free_pages);
+    p2p_node_backup::on_backup_threads_idle(super::memory::release_free_pages_now);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .max_blocking_threads(blocking_threads())
         .on_thread_park(super::memory::release_free_pages)

@@ -24,8 +24,14 @@ pub fn run(program: Program, tree: &Path, work: &Path) {
     // The peak is to be the backup's, and not that of the add.
     network.nodes[0].terminate();
     network.nodes[0].restart();
-    network.settle_below(Duration::from_secs(10), 0.5);
-    let at_rest = mebibytes(network[0].resident_memory());
+    let memory_at_rest = || {
+        // After a pause the store tidies its index, and then gives that memory back.
+        for _ in 0..2 {
+            network.settle_below(Duration::from_secs(30), 0.2);
+        }
+        mebibytes(network[0].resident_memory())
+    };
+    let at_rest = memory_at_rest();
     warm(&folder);
 
     let run = || -> Value {
@@ -45,9 +51,12 @@ pub fn run(program: Program, tree: &Path, work: &Path) {
     row_with_goal("first backup / restic, s", beside_restic(first), "2.0");
     compare_space("  its size", &ours, &theirs, "1.1");
     row_with_goal("  more memory at the peak, MiB", format!("{:.0}", peak - at_rest), "400");
-    network.settle_below(Duration::from_secs(30), 0.5);
-    let afterwards = mebibytes(network[0].resident_memory());
-    row_with_goal("  more at rest afterwards, MiB", format!("{:.0}", afterwards - at_rest), "20");
+    let afterwards = memory_at_rest();
+    row_with_goal(
+        "  more at rest afterwards, MiB",
+        format!("{afterwards:.0} - {at_rest:.0} = {:.0}", afterwards - at_rest),
+        "20",
+    );
 
     let again = |title: &str| {
         let mut report = Value::Null;

@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use p2p_node_util::lock;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
 
 use super::OwnBackup;
 use crate::{
@@ -58,7 +61,11 @@ impl OwnBackup {
     /// Is true for a target that is no directory.
     async fn is_plugged_in(&self) -> bool {
         let Some(path) = self.settings.target.local_path() else { return true };
-        tokio::fs::try_exists(path.join(RepositoryPart::Config.name())).await.unwrap_or(false)
+        let config = path.join(RepositoryPart::Config.name());
+        let (sender, answer) = oneshot::channel();
+        // The threads of the blocking pool would take turns at this, and so never end and give their memory back.
+        let _dropped_sender_says_no = std::thread::Builder::new().spawn(move || sender.send(config.exists()));
+        answer.await.unwrap_or(false)
     }
 
     pub(super) async fn run(&self) -> Result<RunOutcome> {
