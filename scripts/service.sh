@@ -180,6 +180,7 @@ inside() {
     login_service
     network
     shared_folder
+    backing_up
     mounting
     interruptions
     mistakes
@@ -278,6 +279,30 @@ shared_folder() {
     check "the service stops syncing it" nas p2p-node sync --stop /srv/Family
     check "and so does the second machine" laptop sync --stop "$work/laptop/Family"
 }
+
+# plug_in: mounts a disk after the service has started, as a desktop or an automounter does
+plug_in() { nas mount --bind /srv/usb /media/usb; }
+backing_up() {
+    nas mkdir /media/usb
+    nas install -d -o p2p-node -g p2p-node /srv/usb
+    plug_in
+    check "a member of the group cannot add a backup" exits_with 6 'sudo' as ann p2p-node backup add usb /media/usb/backup
+    check "root adds one" prints 'Password' nas p2p-node backup add usb /media/usb/backup
+    check "the service writes it" prints 'can be unplugged' as ann p2p-node backup run usb
+    check "its disk is unmounted" nas umount /media/usb
+    check "a run then says so" exits_with 4 'not plugged in' as ann p2p-node backup run usb
+    check "a file is added meanwhile" as ann p2p-node add --name letter letters/letter.txt
+    local before
+    before=$(count_snapshots)
+    plug_in
+    eventually "the service writes it when the disk is back" has_more_snapshots "$before"
+    check "and reads it back" prints 'is whole' as ann p2p-node backup verify usb
+    check "root ends the backup" nas p2p-node backup rm usb
+    nas umount /media/usb
+    nas rm -r /srv/usb
+}
+count_snapshots() { nas ls /srv/usb/backup/snapshots | wc -l; }
+has_more_snapshots() { (($(count_snapshots) > $1)); }
 
 mounting() {
     # The mount needs nothing else of fuse3.

@@ -71,8 +71,12 @@ pub(crate) fn verify(job: &BackupJob) -> Result<CheckOutcome> {
     let mut files = BTreeSet::new();
     let verified = BackupCheck::begin(job).and_then(|mut check| {
         files = check.find_damaged()?;
+        let ledger = job.ledger();
         match Vec::from_iter(&files)[..] {
             [] => check.drill().map(|()| check.outcome),
+            [file, ..] if files.iter().all(|file| ledger.is_foreign(file)) => Err(BackupError::Damaged(format!(
+                "its file {file} has changed. Another program may have made it, so it stays until you delete it"
+            ))),
             [file] => Err(BackupError::Damaged(format!("its file {file} has changed or is missing"))),
             [file, ..] => Err(BackupError::Damaged(format!(
                 "{} of its files have changed or are missing, as {file}",
@@ -87,7 +91,7 @@ pub(crate) fn verify(job: &BackupJob) -> Result<CheckOutcome> {
             ledger.drilled_at = Some(job.began);
         }),
         Err(BackupError::Damaged(what)) => job.note(|ledger| {
-            files.retain(|file| file.part != RepositoryPart::Keys);
+            files.retain(|file| file.part != RepositoryPart::Keys && !ledger.is_foreign(file));
             let is_repair_due = !files.is_empty();
             ledger.damage = Some(BackupDamage { what: what.clone(), files, is_repair_due });
             ledger.drilled_at = Some(job.began);

@@ -76,6 +76,8 @@ pub(crate) fn remove_damage(job: &BackupJob, damage: &BackupDamage) -> Result<()
     SnapshotList::read(&session)?;
     // Reading the index and the snapshots has shown which of their files are damaged now.
     let mut doomed = session.backend.damaged();
+    let ledger = job.ledger();
+    doomed.retain(|file| !ledger.is_foreign(file));
     for (pack, blobs) in blobs {
         let file = RepositoryPart::Data.file(pack);
         let Some(bytes) = session.storage().read(file, None)? else { continue };

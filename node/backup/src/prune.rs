@@ -119,7 +119,8 @@ fn own<'a>(job: &BackupJob, all: &'a [VersionSnapshot]) -> Vec<&'a VersionSnapsh
 fn expired(job: &BackupJob, snapshots: &SnapshotList) -> BTreeSet<Id> {
     let now = job.fs().running_seconds();
     let before = job.ledger().seen;
-    let mut seen = BTreeMap::new();
+    // A repair knows by this that a damaged snapshot is its own.
+    let mut seen = BTreeMap::from_iter(snapshots.unreadable.iter().filter_map(|id| Some((*id, *before.get(id)?))));
     let mut expired = BTreeSet::new();
     for all in snapshots.by_path.values() {
         let own = own(job, all);

@@ -13,7 +13,10 @@ use rustic_core::{Id, TreeId, repofile::MasterKey};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
 
-use crate::{BackupError, BackupTarget, Result, storage::RepositoryFile};
+use crate::{
+    BackupError, BackupTarget, Result,
+    storage::{RepositoryFile, RepositoryPart},
+};
 
 pub(crate) const SETTINGS_FILE: &str = "settings.json";
 pub(crate) const STATE_FILE: &str = "state.json";
@@ -61,6 +64,13 @@ pub(crate) struct BackupLedger {
     pub(crate) freed: Vec<(u64, u64)>,
     /// The bytes that thinning would free, and that are too many to go without a person.
     pub(crate) waiting_bytes: u64,
+}
+
+impl BackupLedger {
+    /// Returns whether a file is a snapshot that this machine has never read as one of its network.
+    pub(crate) fn is_foreign(&self, file: &RepositoryFile) -> bool {
+        file.part == RepositoryPart::Snapshots && !self.seen.contains_key(&file.id)
+    }
 }
 
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]

@@ -224,10 +224,11 @@ impl OwnBackup {
             self.progress.send_replace(JobProgress::default());
             let Self { deps, name, settings, ledger, progress, .. } = self;
             let parts = (deps.clone(), name.clone(), settings.clone(), ledger.clone(), progress.clone());
+            let began = now();
             let work = move |bridge| {
                 let _turn = turn;
                 let (deps, name, settings, ledger, progress) = parts;
-                work(&BackupJob { deps, name, settings, ledger, progress, bridge, began: now() })
+                work(&BackupJob { deps, name, settings, ledger, progress, bridge, began })
             };
             run_job(&self.deps.tasks, work).await
         };

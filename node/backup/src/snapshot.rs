@@ -61,6 +61,7 @@ pub(crate) struct SnapshotList {
     pub(crate) by_path: BTreeMap<String, Vec<VersionSnapshot>>,
     /// The trees of all snapshots, also those of other programs.
     pub(crate) trees: BTreeMap<Id, TreeId>,
+    pub(crate) unreadable: Vec<Id>,
 }
 
 impl SnapshotTags {
@@ -103,7 +104,7 @@ impl SnapshotTags {
 }
 
 impl SnapshotList {
-    /// Reads all snapshots. One that is damaged, or has just been removed, is left out.
+    /// Reads all snapshots. One that is damaged, or has just been removed, is only listed as unreadable.
     pub(crate) fn read(session: &RepositorySession) -> Result<Self> {
         let mut list = Self::default();
         // Listing through the library clears its cache of the removed ones.
@@ -115,6 +116,7 @@ impl SnapshotList {
                     // The cache may have the damage, and not the repository.
                     let _noted_if_damaged = session.backend.read_full(FileType::Snapshot, &id);
                     session.backend.check()?;
+                    list.unreadable.push(*id);
                 }
             }
         }

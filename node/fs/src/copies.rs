@@ -77,13 +77,9 @@ impl Fs {
     /// Keeps the chunks of these versions stored until the future is dropped, also if they are withdrawn meanwhile.
     #[boxed]
     pub async fn hold(&self, versions: Vec<Publication>) {
-        let is_live = |version: &Publication| {
-            let live = self.deps.catalogue.version(&version.publisher, &version.key(), version.version);
-            live.is_some_and(|live| !live.removed && live.root == version.root)
-        };
         loop {
             tokio::time::sleep(self.deps.grace_period / 4).await;
-            for version in versions.iter().filter(|version| !is_live(version)) {
+            for version in versions.iter().filter(|version| !self.deps.catalogue.is_live(version)) {
                 if let Err(error) = self.renew(version, |_| true).await {
                     tracing::debug!(%error, root = %version.root, "cannot keep a withdrawn version for its reader");
                 }

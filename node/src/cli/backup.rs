@@ -208,7 +208,8 @@ impl BackupClient<'_> {
             return Ok(());
         }
         self.fail(&Error::new(Kind::UnderReplicated, "The backup is incomplete; its earlier snapshots stay").hint(
-            "start the machines that are off and run it again; `p2p-node verify NAME` shows which files are lost",
+            "start the machines that are off and run it again; `p2p-node verify NAME` shows which files are lost. If a \
+             name has changed, give `backup add` the new one with --only",
         ))
     }
 

@@ -1,11 +1,17 @@
 //! Backups outside the network. restic is the judge of each: it checks the repository, and restores what `get` gives.
 
 mod faults;
+mod interruptions;
 mod recovery;
 mod servers;
 
+use std::time::UNIX_EPOCH;
+
 use libtest_mimic::Trial;
-use p2p_tests::process::{DaemonOptions, TIMEOUT, UserHome, tree, wait::check, wait_until};
+use p2p_tests::{
+    http::request,
+    process::{DaemonOptions, TIMEOUT, UserHome, prometheus, tree, wait::check, wait_until},
+};
 use serde_json::Value;
 
 use crate::{NODE, trial_with};
@@ -44,7 +50,8 @@ pub fn trials() -> Vec<Trial> {
         trial("targets_and_names_that_cannot_work_are_refused", refusals),
         trial("every_machine_knows_it_also_when_its_writer_is_dead", verdict),
     ];
-    own.into_iter().chain(faults::trials()).chain(recovery::trials()).chain(servers::trials()).collect()
+    let modules = [faults::trials(), interruptions::trials(), recovery::trials(), servers::trials()];
+    own.into_iter().chain(modules.into_iter().flatten()).collect()
 }
 
 fn trial(name: &str, body: fn() -> Result<(), String>) -> Trial {
@@ -151,14 +158,18 @@ fn changes() -> Result<(), String> {
 
     // What other programs and other names have stays until a prune, and the former for good.
     restic(&home, "usb", "backup password");
-    home.run("add --name gone password").ok();
+    tree::write_random(&home.path("gone"), 2, 4 * MIB);
+    home.run("add --name gone gone").ok();
     home.run("backup run usb").ok();
     home.run("rm gone").ok();
     assert_eq!(run(), ["0 0"]);
     assert_eq!(home.fields("backup prune usb --dry-run", &["snapshots", "names"]), [r#"1 ["gone"]"#]);
     assert_eq!(snapshots(&home, "usb").len(), 4);
+    let bytes = || home.shell("du -sb usb | cut -f1").parse::<u64>().expect("a size");
+    let before = bytes();
     home.run("backup prune usb").ok();
     assert_eq!(snapshots(&home, "usb").len(), 3);
+    assert!(bytes() + 3 * MIB < before, "the space is free at once");
     judge(&home, "usb");
     Ok(())
 }
@@ -198,7 +209,15 @@ fn refusals() -> Result<(), String> {
 fn verdict() -> Result<(), String> {
     let options = |label: &str| NODE.daemon().arguments(["--label", label, "--repair-delay", "2s"]);
     let mut nas = UserHome::new(options("nas").start(), "echo secret >password");
-    let laptop = UserHome::new(options("laptop").bootstrap(&nas.node).start(), "echo 1 >file");
+    let address = prometheus::fixed_address();
+    let laptop = options("laptop").arguments(["--metrics", &address.to_string()]).bootstrap(&nas.node);
+    let laptop = UserHome::new(laptop.start(), "echo 1 >file");
+    let metric = |name: &str| {
+        let start = format!(r#"p2p_node_backup_{name}{{backup="usb",writer="nas"}} "#);
+        let all = request(address, "GET", "/metrics", &[], b"").text();
+        all.lines().find_map(|line| line.strip_prefix(&start)?.parse::<u64>().ok()).expect(&all)
+    };
+    let began = UNIX_EPOCH.elapsed().expect("a date").as_secs();
     laptop.node.wait_for_peers(1);
     nas.run("backup add usb usb --password-file password --every 1s --warn-after 45s").ok();
     laptop.run("add --name file file").ok();
@@ -207,6 +226,11 @@ fn verdict() -> Result<(), String> {
         check(line.first().is_some_and(|it| it.starts_with("usb nas ok") && it.split(' ').count() == 5), line.concat())
     });
     wait_until("the file is in it", TIMEOUT, || check(nas.shell("ls usb/snapshots").len() == 64, "no snapshot"));
+    let now = UNIX_EPOCH.elapsed().expect("a date").as_secs();
+    for name in ["complete_timestamp_seconds", "checked_timestamp_seconds"] {
+        assert!((began..=now).contains(&metric(name)), "{name}");
+    }
+    assert_eq!(metric("attention"), 0);
     assert!(laptop.node.status_text().contains("Backup: usb on nas is complete as of "));
     assert!(laptop.text("what-if nas").contains("The backup usb, which nas writes, was complete on "));
     assert!(laptop.run("backup run usb").expect_code(6).stderr.contains("nas writes the backup usb"));
@@ -218,6 +242,7 @@ fn verdict() -> Result<(), String> {
         let alerts = laptop.node.status()["alerts"].to_string();
         check(alerts.contains("The backup usb on nas is behind"), alerts)
     });
+    assert_eq!(metric("attention"), 1);
     nas.node.keep_addresses();
     nas.node.restart();
     wait_for_state(&laptop, "ok");

@@ -30,7 +30,7 @@ pub fn trials() -> Vec<Trial> {
         trial("files_machines_and_verdict_are_shown", browse_catalogue),
         trial("phone_has_an_address_for_each_file_and_keeps_actions_in_view", phone_navigation),
         trial("role_is_offered_with_its_effect_and_outlasts_a_restart", change_role),
-        trial("archive_is_offered_and_then_shown", archive),
+        trial("archive_is_offered_and_then_shown_as_is_a_backup", archive),
         trial("many_tabs_do_not_exhaust_connections", many_tabs),
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
     ];
@@ -120,6 +120,8 @@ fn archive() {
     browser.wait_for_text("#archives", "No single machine has everything.");
     cluster.join(NODE.daemon().arguments(["--archive", "--label", "<b>pi"]));
     browser.wait_for_text("#archives", "Archive: <b>pi has everything as of ");
+    cluster[2].run(["backup", "add", "usb", utf8(&work.join("usb"))]).ok();
+    browser.wait_for_text("#backups", "Backup: usb on <b>pi is complete as of ");
     browser.assert_accessible("archive");
 }
 

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, fs};
 
 use p2p_node::{
     api::commands::{
+        backup::{BackupAddRequest, BackupRestoreRequest, BackupRmRequest, BackupRunRequest},
         copies::CopiesRequest,
         edit::MvRequest,
         network::RotateRequest,
@@ -99,6 +100,30 @@ pub async fn forget_and_restore(world: &mut World, step: &Step) -> Verdict {
     world.wait(SETTLE).await;
     let restored = other.command::<RestoreRequest>(json!({ "reference": reference })).await;
     require!(A_WAY_BACK, restored.is_ok(), "{reference} cannot be restored: {restored:?}");
+    world.record.name(step.name).has_policy = false;
+    world.record.apply(neighbour(step), step.name, &fronts::whole(Way::Replace, files), Ending::Acknowledged, true);
+    Ok(())
+}
+
+/// Writes a backup outside the network, removes the name, and restores it from there on another machine.
+pub async fn restore_from_outside(world: &mut World, step: &Step) -> Verdict {
+    let Some(files) = undisturbed(world, step).await else { return Ok(()) };
+    let disk = world.machines.home(step.machine, &format!("usb-{}", world.record.next_number()));
+    fs::create_dir_all(&disk).expect("a writable directory");
+    let location = json!({ "target": disk, "directory": "/", "password": "secret" });
+    let writer = world.machines.client(step.machine);
+    let request = json!({ "name": "usb", "location": location, "choices": { "only": [step.name] } });
+    readable(A_WAY_BACK, "the backup", writer.command::<BackupAddRequest>(request).await)?;
+    let run = writer.command::<BackupRunRequest>(json!({ "name": "usb" })).await;
+    require!(A_WAY_BACK, run.as_ref().is_ok_and(|run| run[0].lacking.is_empty()), "the backup ends with {run:?}");
+    // Simulated time races while a job has its thread, so none may begin by itself.
+    writer.command::<BackupRmRequest>(json!({ "name": "usb" })).await.expect("it was added");
+
+    fronts::rm_name(world, &Step { pace: Pace::Settled, ..*step }).await?;
+    world.wait(SETTLE).await;
+    let other = world.machines.client(neighbour(step));
+    let restored = other.command::<BackupRestoreRequest>(json!({ "location": location, "only": [] })).await;
+    require!(A_WAY_BACK, restored.as_ref().is_ok_and(|lines| lines[0].complete), "the restore ends with {restored:?}");
     world.record.name(step.name).has_policy = false;
     world.record.apply(neighbour(step), step.name, &fronts::whole(Way::Replace, files), Ending::Acknowledged, true);
     Ok(())

@@ -91,6 +91,7 @@ static TABLE: &[Row] = table![
     "unforget"        Folder      3  mishaps::forget_and_restore,
     "look"            Folder      2  mishaps::look,
     "scratch"         Folder      1  mishaps::scratch,
+    "from-outside"    Folder      1  mishaps::restore_from_outside,
     "lose-network"    Folder      1  mishaps::lose_network_file,
     "rm-when-full"    Folder      2  mishaps::remove_when_full,
     "what-if"         Folder      2  truth::forecast_matches_the_disks,

@@ -99,6 +99,9 @@ stories! {
          desk database shared; laptop copy-folder shared; desk only shared/sub/d; desk commit shared; laptop commit shared",
     pattern_that_ends_outside_of_a_choice_still_holds_after_it:
         "desk save shared/sub/d; pi ignore shared; pi only shared/sub/d; nas rm-patterns shared; pi join shared",
+    backup_of_a_light_or_restored_machine_brings_a_name_back:
+        "laptop light; nas add docs/a; desk add-into docs/sub/d; laptop from-outside docs; pi add-into docs/b; pi image;
+         nas add-with-policy photos/a; pi put-back; nas heal; pi from-outside photos; desk add-into photos/c",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }

@@ -6,6 +6,7 @@ mod alerts;
 mod archive;
 mod audit_budgets;
 mod audits;
+mod backups;
 mod contract;
 mod copy_counts;
 mod drift;

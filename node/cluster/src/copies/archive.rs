@@ -308,8 +308,7 @@ impl ArchiveRecords {
 
     /// Returns whether the catalogue has a version. One that cannot be read counts as withdrawn, and so is held.
     pub fn is_live(&self, version: &Publication) -> bool {
-        let live = self.0.catalogue.version(&version.publisher, &version.key(), version.version);
-        live.is_some_and(|live| !live.removed && live.root == version.root)
+        self.0.catalogue.is_live(version)
     }
 
     fn on_thinned(&self, entry: EntryKey) {

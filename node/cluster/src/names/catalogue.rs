@@ -223,6 +223,12 @@ impl Catalogue {
         Some(self.ledger.copy_rules.apply(signed))
     }
 
+    /// Returns whether it has this version. One that cannot be read counts as withdrawn.
+    pub fn is_live(&self, version: &Publication) -> bool {
+        let live = self.version(&version.publisher, &version.key(), version.version);
+        live.is_some_and(|live| !live.removed && live.root == version.root)
+    }
+
     /// Returns an entry's retained versions, newest first, including removals.
     pub fn history(&self, publisher: &PeerId, key: &EntryKey) -> Vec<Publication> {
         self.ledger.copy_rules.apply_all(self.ledger.with_map(|map, stored| map.history(publisher, key, stored)))

@@ -29,7 +29,7 @@ impl Fs {
     #[boxed]
     pub async fn walk(&self, version: Publication) -> Result<WalkedEntry> {
         // A two-way name has its state there.
-        let attributes = version.lineage.attributes.filter(|_| !version.lineage.has_state);
+        let attributes = if version.lineage.has_state { None } else { version.lineage.attributes };
         let viewed = self.view_in(version, Vec::new()).await?;
         let place = match attributes {
             Some(root) => Some(AttributePlace::find(&viewed.view.source, root, &[], &viewed.entry.name).await?),

@@ -12,6 +12,8 @@ pub fn trials() -> Vec<Trial> {
         trial("full_disk_keeps_the_last_snapshot", full_disk),
         trial("damaged_pack_is_found_and_replaced", damaged_pack),
         trial("damaged_snapshot_or_index_is_named_by_a_restore_and_replaced_by_a_run", damaged_files),
+        trial("damaged_snapshot_of_another_program_is_left_to_a_person", foreign_snapshot),
+        trial("empty_directory_a_pack_after_a_file_with_its_bytes_is_kept", twin_tree),
         trial("lost_chunk_gives_a_snapshot_that_says_so", lost_chunk),
     ]
 }
@@ -93,6 +95,37 @@ fn damaged_files() -> Result<(), String> {
     home.shell("for pack in $(ls aside); do mv aside/$pack whole/data/${pack:0:2}; done");
     restore("whole").ok();
     assert_eq!(new.text("cat files/a"), "2");
+    Ok(())
+}
+
+fn foreign_snapshot() -> Result<(), String> {
+    let home = UserHome::new(NODE.daemon().start(), "mkdir files; echo 1 >files/a; echo secret >password");
+    restic(&home, "usb", "init");
+    restic(&home, "usb", "backup password");
+    let foreign = home.shell("ls usb/snapshots/*");
+    home.run("add --preserve --name files files").ok();
+    back_up(&home, "usb");
+    home.shell("for file in usb/snapshots/*; do chmod u+w $file; echo damage >>$file; done");
+    home.run("backup verify usb").expect_code(1);
+    home.run("backup run usb").ok();
+    let message = home.run("backup verify usb").expect_code(1).stderr;
+    assert!(message.contains(&foreign["usb/".len()..]) && message.contains("until you delete it"), "{message}");
+    home.shell(&format!("rm {foreign}"));
+    home.run("backup verify usb").ok();
+    judge(&home, "usb");
+    Ok(())
+}
+
+fn twin_tree() -> Result<(), String> {
+    let setup = r#"mkdir -p files/empty; printf '{"nodes":[]}\n' >files/a; echo secret >password"#;
+    let home = UserHome::new(NODE.daemon().start(), setup);
+    // The library works on the files ahead of the directory, so it takes several packs for the first to be indexed.
+    for seed in 0..12 {
+        tree::write_random(&home.path(&format!("files/between-{seed}")), seed, 8 * MIB);
+    }
+    home.run("add --preserve --name files files").ok();
+    back_up(&home, "usb");
+    judge(&home, "usb");
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use std::{
 use libtest_mimic::Trial;
 use p2p_tests::{
     drive::{DriveClient, local_command},
+    http::request,
     process::{ScratchDir, TIMEOUT, UserHome, reaper, tree, wait::check, wait_until},
 };
 
@@ -15,9 +16,8 @@ use super::{MIB, back_up, founder, judge, restic, snapshots, trial, with_sample}
 use crate::{NODE, trial_with};
 
 pub fn trials() -> Vec<Trial> {
-    let with_rclone = |name: &str, body| trial_with(&format!("backup::{name}"), &["restic", "python3", "rclone"], body);
     vec![
-        with_rclone("rest_server_gets_it_and_its_login_stays_secret", rest_server as fn() -> _),
+        with_rclone("rest_server_gets_it_and_its_login_stays_secret", rest_server),
         with_rclone("first_run_goes_on_after_kills_and_keeps_a_prune_out", slow_run),
         with_rclone("version_that_is_removed_during_a_run_is_written_whole", removed_version),
         trial("friend_who_refuses_deletions_gets_it_and_the_own_network_does_not", friend),
@@ -25,8 +25,12 @@ pub fn trials() -> Vec<Trial> {
     ]
 }
 
+pub fn with_rclone(name: &str, body: fn() -> Result<(), String>) -> Trial {
+    trial_with(&format!("backup::{name}"), &["restic", "python3", "rclone"], body)
+}
+
 /// A program that ends with the test.
-struct Server(Child);
+pub struct Server(Child);
 
 impl Server {
     fn start(mut command: Command, port: u16) -> Self {
@@ -38,7 +42,7 @@ impl Server {
     }
 
     /// Serves the directory `served`. Returns its address.
-    fn rest(home: &UserHome) -> (Self, String) {
+    pub fn rest(home: &UserHome) -> (Self, String) {
         let [port] = free_ports();
         let mut command = local_command("rclone", &home.path(""));
         command.args(["serve", "restic", "served", "--user", "me", "--pass", "login/word"]);
@@ -69,8 +73,19 @@ fn rest_server() -> Result<(), String> {
     drop(server);
     let away = home.run("backup run usb").expect_code(1).stderr;
     assert!(away.contains("cannot be used now"), "{away}");
-    let all = [wrong, away, home.node.log(), home.text("status --json"), home.text("backup")].concat();
-    assert!(!all.contains("Fword") && !all.contains("/word") && !all.contains("Fwrong"), "{all}");
+    // A browser gets the status, and no command that could show a secret.
+    let browser = DriveClient::new(&home.node);
+    let bearer = format!("Bearer {}", browser.password);
+    let headers = [("Authorization", &*bearer), ("Content-Type", "application/json")];
+    let ask =
+        |command: &str, body: &[u8]| request(browser.address, "POST", &format!("/api/v1/{command}"), &headers, body);
+    let shown = ask("status", b"{}").text();
+    assert!(shown.contains(r#""name":"usb""#), "{shown}");
+    for command in ["backup-add", "backup-rm"] {
+        assert_eq!(ask(command, br#"{"name":"usb"}"#).status, 404, "{command}");
+    }
+    let all = [wrong, away, shown, home.node.log(), home.text("status --json"), home.text("backup")].concat();
+    assert!(!["Fword", "/word", "Fwrong", "secret"].iter().any(|secret| all.contains(secret)), "{all}");
     Ok(())
 }
 
@@ -90,13 +105,15 @@ fn slow_run() -> Result<(), String> {
     let (_server, address) = Server::rest(&home);
     home.run(&format!("backup add usb {address} --password-file password --every 12s")).ok();
     wait_for_packs(&home, 1);
-    assert!(home.text("backup").contains("In use now"));
+    home.shell("mkdir docs; echo 1 >docs/a");
+    home.run("sync --two-way docs").ok();
+    assert!(home.text("backup").contains("In use now"), "a sync does not wait for the run");
     assert!(restic(&home, &address, "prune 2>&1 || true").contains("already locked"));
     home.node.kill();
     home.node.restart();
     wait_for_packs(&home, 3);
     assert!(home.node.terminate().0.success());
-    assert_eq!(home.shell("ls served/snapshots 2>/dev/null || true"), "");
+    assert_eq!(restic(&home, "served", "snapshots --json --no-lock --path /files"), "[]");
     home.node.restart();
     home.run("backup run usb").ok();
     // What was sent before is used again.

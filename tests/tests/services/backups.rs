@@ -1,0 +1,63 @@
+//! A backup's thinning, over days of a paused clock.
+
+use std::{fs, time::Duration};
+
+use p2p_node::api::commands::backup::{BackupAddRequest, BackupPruneRequest, BackupRunRequest, BackupVerifyRequest};
+use p2p_tests::process::tree;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::household::{Household, NAS};
+
+const MIB: u64 = 1 << 20;
+const DAY: Duration = Duration::from_secs(86_400);
+
+fn usb() -> Value {
+    json!({ "name": "usb" })
+}
+
+/// Replaces the one file of `docs` that changes, and backs that up.
+async fn back_up(home: &Household, seed: u64, bytes: u64) {
+    tree::write_random(&home.machines.home(NAS, "docs/draft"), seed, bytes);
+    home.add(NAS, "docs", json!({ "name": "docs" })).await;
+    home.on(NAS).command::<BackupRunRequest>(usb()).await.expect("it runs");
+}
+
+/// Returns the snapshots that a run leaves a day later.
+async fn snapshots_tomorrow(home: &Household) -> usize {
+    sleep(DAY + DAY / 24).await;
+    home.on(NAS).command::<BackupRunRequest>(usb()).await.expect("it runs");
+    snapshots(home)
+}
+
+fn snapshots(home: &Household) -> usize {
+    fs::read_dir(home.machines.home(NAS, "usb/snapshots")).expect("a repository").count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn thinning_frees_a_little_by_itself_and_leaves_much_to_a_person() {
+    let home = Household::found(1).await;
+    let client = home.on(NAS);
+    tree::write_random(&home.write(NAS, "docs/film", ""), 1, MIB);
+    let location = json!({ "target": home.machines.home(NAS, "usb"), "directory": "/" });
+    let request = json!({ "name": "usb", "location": location, "choices": { "every": 30 * DAY, "only": [] } });
+    client.command::<BackupAddRequest>(request).await.expect("it is added");
+    for seed in 2..6 {
+        back_up(&home, seed, 1000).await;
+    }
+    assert_eq!(snapshots(&home), 4);
+    // The date is the real one. If its midnight has come between, the last of each day stays.
+    let thinned = snapshots_tomorrow(&home).await;
+    assert!((1..=2).contains(&thinned), "{thinned}");
+
+    for seed in 6..10 {
+        back_up(&home, seed, MIB).await;
+    }
+    let waiting = snapshots(&home);
+    assert_eq!(snapshots_tomorrow(&home).await, waiting);
+    assert!(client.status().await.backups[0].prunable_bytes > Some(2 * MIB));
+    client.command::<BackupPruneRequest>(json!({ "name": "usb", "dry_run": false })).await.expect("it is pruned");
+    assert!((1..=2).contains(&snapshots(&home)));
+    assert_eq!(client.status().await.backups[0].prunable_bytes, None);
+    assert_eq!(client.command::<BackupVerifyRequest>(usb()).await.expect("it is whole")[0].compared_files, 2);
+}
