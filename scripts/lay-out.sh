@@ -16,7 +16,7 @@ put() { install -D -m "$1" -t "$directory/$2" "${@:3}"; }
 
 put 644 . README.md CHANGELOG.md CONTRIBUTING.md SECURITY.md LICENSE-APACHE LICENSE-MIT
 put 644 docs docs/*.md
-for folder in docs/dev docs/pictures docs/reference; do put 644 "$folder" "$folder"/*; done
+for folder in docs/*/; do put 644 "$folder" "$folder"*; done
 put 644 protocol protocol/SPEC.md
 if [[ $program == *.exe ]]; then
     install -m 755 "$program" "$directory/p2p-node.exe"

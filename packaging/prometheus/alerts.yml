@@ -33,13 +33,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write to its disk"
-          description: The disk is read-only, failing or full. Run `p2p-node status` there (docs/disk-dies.md).
+          description: The disk is read-only, failing or full. Run `p2p-node status` there (docs/trouble/disk-dies.md).
       - alert: P2pNodeDiskErrors
         expr: increase(p2p_node_disk_errors_total[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: The disk of {{ $labels.instance }} reports I/O errors
-          description: Other machines have copies of its files. Replace the disk soon (docs/disk-dies.md).
+          description: Other machines have copies of its files. Replace the disk soon (docs/trouble/disk-dies.md).
       - alert: P2pNodeDiskFilling
         expr: p2p_node_disk_free_bytes < 0.05 * p2p_node_disk_size_bytes
         for: 15m
@@ -53,7 +53,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The disk of {{ $labels.instance }} has damaged chunks that were not repaired
-          description: Run `p2p-node verify` there. Replace the disk if this happens again (docs/disk-dies.md).
+          description: Run `p2p-node verify` there. Replace the disk if this happens again (docs/trouble/disk-dies.md).
       - alert: P2pNodeNearlyFull
         expr: p2p_node_chunks_disk_bytes > 0.9 * p2p_node_capacity_bytes
         for: 1h

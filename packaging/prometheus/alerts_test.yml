@@ -70,7 +70,7 @@ tests:
           - exp_labels: {severity: critical, instance: nas}
             exp_annotations:
               summary: "nas cannot write to its disk"
-              description: "The disk is read-only, failing or full. Run `p2p-node status` there (docs/disk-dies.md)."
+              description: "The disk is read-only, failing or full. Run `p2p-node status` there (docs/trouble/disk-dies.md)."
       - {alertname: P2pNodeDiskNotWritable, eval_time: 21m}
   - name: a disk reports an I/O error
     interval: 1m
@@ -84,7 +84,7 @@ tests:
           - exp_labels: {severity: critical, instance: nas}
             exp_annotations:
               summary: "The disk of nas reports I/O errors"
-              description: "Other machines have copies of its files. Replace the disk soon (docs/disk-dies.md)."
+              description: "Other machines have copies of its files. Replace the disk soon (docs/trouble/disk-dies.md)."
       - {alertname: P2pNodeDiskErrors, eval_time: 75m}
   - name: other programs fill a disk and free the space again
     interval: 1m
@@ -113,7 +113,7 @@ tests:
           - exp_labels: {severity: critical, instance: nas}
             exp_annotations:
               summary: "The disk of nas has damaged chunks that were not repaired"
-              description: "Run `p2p-node verify` there. Replace the disk if this happens again (docs/disk-dies.md)."
+              description: "Run `p2p-node verify` there. Replace the disk if this happens again (docs/trouble/disk-dies.md)."
       - {alertname: P2pNodeDiskDamages, eval_time: 41m}
   - name: a disk fills up, and then files are removed
     interval: 1m

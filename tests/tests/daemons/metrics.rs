@@ -47,7 +47,7 @@ fn metrics_match_status_and_are_all_documented() {
     assert!(value("process_resident_memory_bytes") > 1e6 && value("process_cpu_seconds_total") > 0.0);
 
     let text_of = |path: &str| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).expect("read");
-    let docs = text_of("../docs/metrics.md");
+    let docs = text_of("../docs/reference/metrics.md");
     let documented: BTreeSet<String> =
         docs.lines().filter_map(|line| line.strip_prefix("| `")?.split(['`', '{']).next().map(str::to_owned)).collect();
     assert_eq!(types, documented);

@@ -95,9 +95,9 @@ fn household_follows_the_manual_and_replaces_a_lost_laptop() {
     fs::create_dir_all(work.join("nas/Films")).expect("create dir");
     tree::write_random(&work.join("nas/Films/film"), 1, 5 << 20);
     let mut reader = Reader { daemons: BTreeMap::new(), code: String::new(), phone: Webhook::start(None), work };
-    reader.follow(include_str!("../../../docs/tutorial.md"));
+    reader.follow(include_str!("../../../docs/start/tutorial.md"));
     reader.daemons.remove("air");
-    reader.follow(include_str!("../../../docs/new-laptop.md"));
+    reader.follow(include_str!("../../../docs/trouble/new-laptop.md"));
     reader.enter("new", "p2p-node status --exit-code", "Safe on 2 machines … air excluded …");
     let messages =
         reader.phone.messages().into_iter().map(|of| ["event", "kind", "label"].map(|key| text(&of[key])).join(" "));

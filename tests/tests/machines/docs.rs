@@ -88,12 +88,17 @@ fn story(page: &str) -> (&'static str, &'static str) {
             ("versions photos 1 holiday/2024; versions docs 4 scans", "grep -x 3 out/count; test -s old/a.jpg")
         }
         "ignoring" => ("p2p-node sync --two-way Documents", "p2p-node cat Documents/.p2pignore | grep node_modules"),
-        "names" => (
-            "versions documents 1 Documents; versions thesis 2 scans",
+        "names" => ("versions documents 1 Documents", ""),
+        "retention" => (
+            "versions thesis 2 scans",
             "p2p-node ls --removed | grep thesis@1; ! p2p-node ls --removed | grep ^thesis/",
         ),
         "last-disk" => (LAST_DISK, "test ! -e Photos/bad.jpg; grep -x good Photos/good.jpg"),
         "one-way" => ("", "diff -r Documents old"),
+        "space" => (
+            "for n in 1 2 3; do echo $n >Documents/notes.txt; p2p-node sync Documents; done",
+            "p2p-node ls --removed; p2p-node restore Documents@2",
+        ),
         "sync" => ("", "p2p-node cat Documents/taxes/2025.ods"),
         _ => ("", ""),
     }
@@ -101,7 +106,10 @@ fn story(page: &str) -> (&'static str, &'static str) {
 
 pub fn trials() -> Vec<Trial> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let in_docs = fs::read_dir(root.join("docs")).expect("read dir").map(|entry| entry.expect("an entry").path());
+    let parts = ["start", "every-day", "trouble", "reference"].map(|part| root.join("docs").join(part));
+    let entries = parts.iter().flat_map(|part| fs::read_dir(part).expect("read dir"));
+    let is_generated = |path: &Path| ["commands.md", "exit-codes.md", "json.md"].iter().any(|of| path.ends_with(of));
+    let in_docs = entries.map(|entry| entry.expect("an entry").path()).filter(|path| !is_generated(path));
     let pages = in_docs.filter(|path| path.extension().is_some_and(|of| of == "md")).chain([root.join("README.md")]);
     let trial = |path: &Path| {
         let page = path.file_stem()?.to_str()?.to_owned();

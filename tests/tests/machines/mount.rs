@@ -1,4 +1,5 @@
-//! `p2p-node mount` with real daemons and the kernel's FUSE (docs/mount.md). Each home has its mount in `Store`.
+//! `p2p-node mount` with real daemons and the kernel's FUSE (docs/reference/mount.md).
+//! Each home has its mount in `Store`.
 //!
 //! Only child processes open mounted files. A descriptor of this process would be closed, and so its file saved, by
 //! every program that another test starts.

@@ -1,7 +1,7 @@
 //! NAT traversal: daemons in network namespaces behind nftables routers.
 //!
 //! Needs root, iproute2 and nftables. Without them every test is reported as ignored, with the reason.
-//! docs/guarantees.md lists the expected path for each pair.
+//! docs/reference/guarantees.md lists the expected path for each pair.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Uploads (`docs/http-api.md`): the page's [`resumable`] files, and a program's [`tar`] archive.
+//! Uploads (`docs/reference/http-api.md`): the page's [`resumable`] files, and a program's [`tar`] archive.
 //!
 //! Both pass their bytes straight to the [file system](p2p_node_fs::upload). An incomplete upload is never added.
 
