@@ -15,7 +15,7 @@ use p2p_node_cluster::{copies::fetch::FetchService, names::catalogue::Catalogue}
 use p2p_node_content::inspect::{DirectoryItem, ReadError, ResolvedNode};
 use p2p_node_net::Keyring;
 use p2p_node_store::StoreError;
-use p2p_node_util::{blocking::BlockingPool, boxed, plain_text::composed};
+use p2p_node_util::{blocking::BlockingPool, boxed, plain_text::without_accents};
 use p2p_protocol::{
     Cid,
     catalogue::{ContentKind, Publication},
@@ -58,7 +58,7 @@ impl SearchService {
         Self { catalogue, fetch, keyring, blocking, index, searches }
     }
 
-    /// Returns up to `limit` entries below `folder` whose names contain `text`. Cancel-safe.
+    /// Returns up to `limit` entries below `folder` whose names contain each word of `text`. Cancel-safe.
     #[boxed]
     pub async fn find_in(&self, folder: &ResolvedNode, text: &str, limit: usize) -> TreeMatches {
         let _permit = self.searches.acquire().await;
@@ -75,7 +75,7 @@ impl SearchService {
         let _permit = self.searches.acquire().await;
         let (search, text) = (self.index.begin_search(), &fold(text));
         let can_match = |version: &Publication| {
-            ready(version.kind != ContentKind::File || fold(shown_name(version)).contains(text.as_str()))
+            ready(version.kind != ContentKind::File || has_words(&fold(shown_name(version)), text))
         };
         let trees = self.catalogue.list().try_filter(can_match).boxed();
         let trees = trees.map_ok(|version| async move {
@@ -112,7 +112,7 @@ impl SearchService {
         };
         let name = shown_name(version).to_owned();
         // Content without a file name has its CID as its label.
-        if fold(&name).contains(text) && name != root.to_string() {
+        if has_words(&fold(&name), text) && name != root.to_string() {
             matches.found.insert(0, (String::new(), DirectoryItem { name, cid: root, kind, size }));
         }
         matches
@@ -123,12 +123,19 @@ fn shown_name(version: &Publication) -> &str {
     version.name.as_ref().unwrap_or(&version.label)
 }
 
-/// Maps texts that differ only in case or Unicode form to the same text.
+/// Maps texts that differ only in case, accents or Unicode form to the same text.
 pub fn fold(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
     }
-    // The way through upper case equates ß with ss, and ς with σ. Turkish İ leaves a dot behind.
-    let lower: String = composed(text).to_lowercase().to_uppercase().chars().flat_map(char::to_lowercase).collect();
-    composed(&lower.replace("i\u{307}", "i")).into_owned()
+    // The way through upper case equates ß with ss, and ς with σ.
+    let lower: String =
+        without_accents(text).to_lowercase().to_uppercase().chars().flat_map(char::to_lowercase).collect();
+    // Unicode does not count a stroke as an accent.
+    lower.replace('ø', "o").replace('ł', "l").replace('đ', "d")
+}
+
+/// Returns whether `name` contains each word of `text`, in any order. Both are [folded](fold).
+pub fn has_words(name: &str, text: &str) -> bool {
+    text.split_whitespace().all(|word| name.contains(word))
 }

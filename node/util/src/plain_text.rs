@@ -30,6 +30,15 @@ pub fn composed(text: &str) -> Cow<'_, str> {
     ComposingNormalizerBorrowed::new_nfc().normalize(text)
 }
 
+/// Removes the marks that Latin, Greek and Cyrillic letters can carry, and returns the rest in NFC.
+pub fn without_accents(text: &str) -> Cow<'_, str> {
+    if text.is_ascii() {
+        return Cow::Borrowed(text);
+    }
+    let decomposed = DecomposingNormalizerBorrowed::new_nfd().normalize(text);
+    composed(&decomposed.replace(|letter| ('\u{300}'..='\u{36f}').contains(&letter), "")).into_owned().into()
+}
+
 /// Returns `text`, followed by its NFC and NFD forms if they differ from it.
 pub fn unicode_forms(text: &str) -> Vec<String> {
     let mut forms = vec![text.to_owned()];

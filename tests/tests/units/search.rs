@@ -1,6 +1,6 @@
 //! Compares searches with a plain list of paths, and counts their reads.
 
-use p2p_node::fs::search::{INDEX_BYTES, TreeMatches, fold, index::NameIndex, walk::search_tree};
+use p2p_node::fs::search::{INDEX_BYTES, TreeMatches, fold, has_words, index::NameIndex, walk::search_tree};
 use p2p_node_content::memory_source::MemorySource;
 use p2p_protocol::{
     Chunk, Codec,
@@ -42,11 +42,12 @@ async fn finds_what_a_list_has_whatever_fits_in_the_index() {
         let (source, index, mut all) = (MemorySource::default(), NameIndex::new(max_bytes), Vec::new());
         let root = generate(&source, &mut SeededRng::new(seed), "", &mut all).cid;
         all.sort_by(|a, b| a.0.cmp(&b.0));
-        for text in ["tax", "ürich-1", "-7", "0n", "absent"] {
+        for text in ["tax", "urich-1", "-7", "7 tax", "0n", "absent"] {
             index.begin_search();
             source.take_requested();
             let TreeMatches { found, gaps } = search_tree(&index, &source, root, text, usize::MAX).await;
-            let expected = all.iter().filter(|(path, _)| fold(path.rsplit('/').next().expect("a name")).contains(text));
+            let expected =
+                all.iter().filter(|(path, _)| has_words(&fold(path.rsplit('/').next().expect("a name")), text));
             let expected: Vec<_> = expected.map(|(path, link)| (path, link.cid, link.size)).collect();
             assert_eq!(found.iter().map(|(path, item)| (path, item.cid, item.size)).collect::<Vec<_>>(), expected);
             assert_eq!(gaps, []);
@@ -83,7 +84,10 @@ async fn a_gap_is_named_until_it_closes_and_a_new_version_costs_its_changes() {
 }
 
 #[test]
-fn case_and_unicode_form_do_not_count() {
+fn case_accents_and_the_order_of_words_do_not_count() {
+    let finds = |name, text| has_words(&fold(name), &fold(text));
+    assert!(finds("Müller", "muller") && finds("Łódź", "lodz") && finds("Tax return 2025", "2025 tax"));
+    assert!(!finds("Tax return 2025", "tax 2024") && !finds("がっこう", "か"));
     for (a, b) in [("ZU\u{308}RICH", "zürich"), ("Straße", "STRASSE"), ("ΟΔΟΣ", "οδοσ"), ("İzmir", "izmir")]
     {
         assert_eq!(fold(a), fold(b));

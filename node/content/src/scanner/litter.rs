@@ -20,7 +20,8 @@ pub fn is_view_cache(name: &str) -> bool {
     VIEW_CACHES.iter().any(|cache| cache.eq_ignore_ascii_case(name))
 }
 
-pub(super) fn is_litter(name: &str) -> bool {
+/// Returns whether a name is that of something which describes one disk or desktop.
+pub fn is_litter(name: &str) -> bool {
     is_view_cache(name)
         || OTHER_LITTER.iter().any(|litter| litter.eq_ignore_ascii_case(name))
         || name.strip_prefix(".Trash-").is_some_and(|user| user.parse::<u32>().is_ok())

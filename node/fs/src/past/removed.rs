@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     Fs, FsEntry, FsError, Result, View,
-    search::fold,
+    search::{fold, has_words},
     tree::{TreeComparer, TreePath, join_path, take_moves},
 };
 
@@ -245,6 +245,6 @@ impl RemovalSearch<'_> {
     }
 
     fn matches(&self, name: &str) -> bool {
-        self.text.is_some_and(|text| fold(name).contains(text))
+        self.text.is_some_and(|text| has_words(&fold(name), text))
     }
 }

@@ -12,7 +12,7 @@ use p2p_protocol::{
 };
 
 use super::{
-    TreeMatches,
+    TreeMatches, has_words,
     index::{IndexedNode, NameIndex, entries_of, read_node},
 };
 
@@ -42,7 +42,7 @@ struct NodePlace {
     depth: usize,
 }
 
-/// Returns up to `limit` entries below `root` whose folded names contain `text`.
+/// Returns up to `limit` entries below `root` whose folded names contain each word of `text`.
 pub async fn search_tree<S: ChunkSource>(
     index: &NameIndex,
     source: &S,
@@ -52,8 +52,8 @@ pub async fn search_tree<S: ChunkSource>(
 ) -> TreeMatches {
     let (mut hits, mut left) = (Vec::new(), limit);
     let mut matches = walk(index, source, root, |place, node| {
-        if node.names.contains(text) {
-            let matching = node.names.split('/').enumerate().filter(|(_, name)| name.contains(text));
+        if has_words(&node.names, text) {
+            let matching = node.names.split('/').enumerate().filter(|(_, name)| has_words(name, text));
             let positions: Vec<_> = matching.map(|(at, _)| at).take(left).collect();
             left -= positions.len();
             hits.push((place.path.clone(), place.cid, positions));

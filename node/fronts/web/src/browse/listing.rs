@@ -7,9 +7,16 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream};
-use p2p_node_fs::{FsEntry, FsError, ViewedEntry};
+use p2p_node_content::scanner::is_litter;
+use p2p_node_fs::{
+    FsEntry, FsError, ViewedEntry,
+    search::{fold, has_words},
+};
 use p2p_node_local::node::LocalNode;
-use p2p_node_util::{lock, plain_text::composed};
+use p2p_node_util::{
+    lock,
+    plain_text::{composed, without_accents},
+};
 use p2p_protocol::{Cid, catalogue::ContentKind, dag::ChildLink};
 use serde::Deserialize;
 use tokio_util::task::AbortOnDropHandle;
@@ -39,7 +46,7 @@ pub(crate) enum RowOrder {
 pub(crate) struct PageRequest {
     pub(crate) sort: RowOrder,
     pub(crate) descending: bool,
-    /// A part of the names, in any case.
+    /// Words that a name must contain.
     pub(crate) search: String,
     pub(crate) offset: usize,
     pub(crate) limit: usize,
@@ -121,6 +128,8 @@ impl OpenFolders {
         let FolderRows { rows, taken } = &mut *open.lock().await;
         if rows.is_empty() {
             *rows = folder.links().await?.into_iter().map(FolderRow::unread).collect();
+            // macOS keeps the attributes of `a.jpg` in `._a.jpg`.
+            rows.retain(|row| !is_litter(&row.name) && !row.name.starts_with("._"));
             rows.sort_by_cached_key(|row| natural_key(&row.name));
         }
         let mut order: Vec<_> = (0..rows.len()).collect();
@@ -132,8 +141,8 @@ impl OpenFolders {
         if request.sort == RowOrder::Taken {
             undated = taken.get_or_insert_with(|| TimesTaken::start(node, folder, rows)).fill(rows).await;
         }
-        let search = composed(request.search.trim()).to_lowercase();
-        order.retain(|at| search.is_empty() || composed(&rows[*at].name).to_lowercase().contains(&search));
+        let search = fold(&request.search);
+        order.retain(|at| search.is_empty() || has_words(&fold(&rows[*at].name), &search));
         match request.sort {
             RowOrder::Name => {}
             RowOrder::Date => order.sort_by_key(|at| rows[*at].modified),
@@ -195,11 +204,7 @@ async fn describe(folder: &ViewedEntry, rows: &mut [FolderRow], wanted: &[usize]
 
 /// Returns a key that ignores case and accents, and puts `2` before `10`.
 pub fn natural_key(name: &str) -> Vec<u8> {
-    let mut name = name.to_lowercase();
-    if !name.is_ascii() {
-        let decomposed = p2p_node_util::plain_text::unicode_forms(&name).into_iter().max_by_key(String::len);
-        name = decomposed.unwrap_or(name).replace(|letter| ('\u{300}'..='\u{36f}').contains(&letter), "");
-    }
+    let name = without_accents(name).to_lowercase();
     let mut key = Vec::with_capacity(name.len() + 4);
     for mut run in name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {
         if run[0].is_ascii_digit() {

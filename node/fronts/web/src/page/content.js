@@ -1,6 +1,6 @@
 // The searchable list of all files and folders in the network.
 import { addButton, setUploadTarget } from './add-menu.js';
-import { TYPING_PAUSE_MS, searchDeep } from './deep-search.js';
+import { TYPING_PAUSE_MS, fold, searchDeep, wordsTest } from './deep-search.js';
 import { actionButton } from './dialog.js';
 import { newFolder } from './edits.js';
 import { showEntry } from './entry.js';
@@ -103,8 +103,6 @@ export function scheduleLoad() {
   }, all?.length > 5000 ? 3000 : 300);
 }
 
-const fold = (text) => text.toLowerCase().normalize();
-
 /** Returns an entry's searchable text, which is cached. */
 const searchText = (entry) => (entry.searchText ??= fold(`${entry.name} ${entry.publisher_label ?? ''} ${entry.cid}`));
 
@@ -136,8 +134,8 @@ function searchFolders() {
 }
 
 function applySearch() {
-  const words = fold(search.text).split(/\s+/).filter(Boolean);
-  const shown = all.filter((entry) => words.every((word) => searchText(entry).includes(word)));
+  const hasWords = wordsTest(search.text);
+  const shown = search.text ? all.filter((entry) => hasWords(searchText(entry))) : [...all];
   const compare = COMPARISONS[place.sort];
   const sign = place.descending ? -1 : 1;
   shown.sort((a, b) => (b.kind === 'directory') - (a.kind === 'directory') || sign * compare(a, b));

@@ -7,6 +7,28 @@ export const TYPING_PAUSE_MS = 150;
 
 /** @typedef {import('./stored.js').Child & {path: string, reference: string}} Found */
 
+/** @type {Record<string, string>} */
+const PLAIN_LETTERS = { ß: 'ss', ς: 'σ', ı: 'i', ø: 'o', ł: 'l', đ: 'd' };
+
+/**
+ * Drops case and accents, as the daemon's search does.
+ * @param {string} text
+ */
+export function fold(text) {
+  const bare = text.normalize('NFD').replace(/[\u0300-\u036f]/g, '').normalize().toLowerCase();
+  return bare.replace(/[ßςıøłđ]/g, (letter) => PLAIN_LETTERS[letter]);
+}
+
+/**
+ * Returns a test of whether a folded name has each word of the search.
+ * @param {string} search
+ * @returns {(folded: string) => boolean}
+ */
+export function wordsTest(search) {
+  const words = fold(search).split(/\s+/);
+  return (folded) => words.every((word) => folded.includes(word));
+}
+
 /**
  * Returns the matches, and a note if they are incomplete.
  * @param {{text: string, reference?: string}} query

@@ -1,4 +1,5 @@
 // The trash: removed names, dropped versions, and the paths that were deleted inside folders, the latest first.
+import { fold, wordsTest } from './deep-search.js';
 import { actionButton } from './dialog.js';
 import { typeIcon } from './file-types.js';
 import { byId, contentUrl, formatSize, formatTime, get, h, plural, post } from './node.js';
@@ -109,10 +110,9 @@ function row(line) {
 }
 
 function draw() {
-  const fold = (/** @type {string} */ text) => text.toLowerCase().normalize();
-  const wanted = fold(filter.value.trim());
+  const hasWords = wordsTest(filter.value);
   const matches = removed
-    .filter((line) => fold('folder' in line ? `${line.folder.name}/${line.path}` : line.name).includes(wanted))
+    .filter((line) => hasWords(fold('folder' in line ? `${line.folder.name}/${line.path}` : line.name)))
     .sort((a, b) => Date.parse(b.updated) - Date.parse(a.updated));
   filter.hidden = !removed.length;
   list.hidden = !removed.length;
