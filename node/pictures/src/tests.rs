@@ -70,6 +70,9 @@ fn damaged_huge_and_unknown_pictures_are_refused() {
     let mut huge = encode(&marked(8, 8), ImageFormat::Gif);
     huge[6..10].fill(0x20);
     assert_eq!(small(&huge), Err(PictureError::TooLarge));
+    for (width, height) in [(65_536, 1), (1, 65_536)] {
+        assert_eq!(small(&encode(&marked(width, height), ImageFormat::Png)), Err(PictureError::TooLarge));
+    }
     for file in [&b""[..], b"text", b"\0\0\0\x10ftypheic\0\0\0\0"] {
         assert_eq!(small(file), Err(PictureError::UnknownFormat));
     }

@@ -16,6 +16,8 @@ use crate::metadata::orientation;
 
 /// Covers phones with 108 megapixels.
 const MAX_PIXELS: u64 = 120_000_000;
+/// As in a JPEG. Decoders keep several rows beside the picture, which the estimates leave out.
+const MAX_SIDE_PIXELS: u32 = 65_535;
 /// The most memory that the decoding of one picture may take.
 pub const MAX_DECODED_BYTES: u32 = 128 << 20;
 /// The profiles of phones and screens have under 4 KiB.
@@ -174,6 +176,7 @@ impl ThumbnailPlan {
 fn check_limits((width, height): (u32, u32), memory: u64) -> Result<u32> {
     match u64::from(width) * u64::from(height) {
         0 => Err(PictureError::Damaged("it has no pixels".to_owned())),
+        _ if width.max(height) > MAX_SIDE_PIXELS => Err(PictureError::TooLarge),
         1..=MAX_PIXELS if memory <= MAX_DECODED_BYTES.into() => Ok(memory as u32),
         _ => Err(PictureError::TooLarge),
     }
