@@ -31,6 +31,7 @@ pub fn trials() -> Vec<Trial> {
         trial("phone_has_an_address_for_each_file_and_keeps_actions_in_view", phone_navigation),
         trial("role_is_offered_with_its_effect_and_outlasts_a_restart", change_role),
         trial("archive_is_offered_and_then_shown_as_is_a_backup", archive),
+        trial("login_link_works_from_another_site", login_from_elsewhere),
         trial("many_tabs_do_not_exhaust_connections", many_tabs),
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
     ];
@@ -107,6 +108,20 @@ fn change_role() {
     });
     cluster.nodes[0].restart();
     assert_eq!(cluster[0].status()["role"], "light");
+}
+
+fn login_from_elsewhere() {
+    let node = NODE.daemon().start();
+    let work = ScratchDir::new("browser");
+    let link = text(&node.json(["web"])["url"]);
+    let browser = Browser::start(&work.join("profile"), 390, 800);
+    browser.open(link.split("login").next().expect("an origin"));
+    browser.wait_for_text("h1", "You are not logged in");
+    save_screenshot(&browser, "logged-out");
+    // To a browser, these two names of the loopback are different sites.
+    browser.open(link.replace("127.0.0.1", "localhost").split("login").next().expect("an origin"));
+    browser.run(&format!("location = '{link}'"));
+    browser.wait_for_text("nav a", "Files");
 }
 
 fn archive() {

@@ -16,7 +16,7 @@ use std::{
 
 use axum::{
     body::{Body, HttpBody as _},
-    extract::{MatchedPath, Query, Request, State},
+    extract::{MatchedPath, Request, State},
     http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, uri::Authority},
     middleware::Next,
     response::{IntoResponse as _, Response},
@@ -26,7 +26,7 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_api::{
     http::{
         commands::{error_response, owner_only},
-        files::{HttpResult, OwnerRights, ReceivedUri, failure, header_text},
+        files::{HttpResult, OwnerRights, ReceivedUri, failure},
     },
     server::Caller,
 };
@@ -38,11 +38,11 @@ use p2p_node_local::{
     },
     settings::HttpOrigin,
 };
-use serde::Deserialize;
 
 use crate::{
+    login,
     rights::{Credential, credentials_for},
-    session::{BrowserSession, device_label},
+    session::BrowserSession,
 };
 
 /// Content security policy: the page loads only its own files. Inline scripts are forbidden, so injected markup cannot
@@ -153,6 +153,25 @@ impl DashboardGuard {
         let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
         let mut cookies = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
         Some(cookies.find(|(name, _)| *name == self.cookie)?.1)
+    }
+
+    /// Returns the header that keeps a browser logged in with `secret`.
+    pub(super) fn set_cookie(&self, secret: &str, headers: &HeaderMap) -> [(HeaderName, String); 1] {
+        // A proxy that replaces the Host names the browser's scheme. A false claim only restricts the sender's cookie.
+        let forwarded = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
+        let secure = if forwarded || self.is_secure(host(headers)) { "; Secure" } else { "" };
+        let cookie =
+            format!("{}={secret}; HttpOnly; SameSite=Strict; Path=/; Max-Age={LOGIN_SECONDS}{secure}", self.cookie);
+        [(header::SET_COOKIE, cookie)]
+    }
+
+    pub(super) fn is_token(&self, secret: &str) -> bool {
+        self.recognise(secret.as_bytes(), None).is_some()
+    }
+
+    /// Trades a code for the secret of a device. Blocks.
+    pub(super) fn redeem(&self, code: &str, label: String) -> Option<String> {
+        self.logins.as_ref()?.redeem(&self.access().token, code, label)
     }
 
     fn access(&self) -> DashboardAccess {
@@ -276,7 +295,8 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
     let credential = guard.authenticate(request.headers(), front);
     let session = guard.session(&request, credential).filter(|_| front.is_none());
     let Some(shown) = session.as_ref().map(BrowserSession::credential).or(credential) else {
-        return unauthorised(front);
+        let is_person = front.is_none() && login::wants_page(request.headers());
+        return if is_person { login::logged_out() } else { unauthorised(front) };
     };
     let accepted = accepted_credentials(&request);
     if !accepted.contains(&shown) {
@@ -288,13 +308,17 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
     if credential == Some(Credential::Token) {
         request.extensions_mut().insert(OwnerRights);
     }
+    // Each visit renews the cookie, so that a login in use does not expire.
+    let cookie = if request.uri().path() == "/" { guard.cookie(request.headers()) } else { None };
+    let renewal = cookie.map(|secret| guard.set_cookie(secret, request.headers()));
     let revoked = async move {
         match (session, &guard.logins) {
             (Some(BrowserSession::Device(id)), Some(logins)) => logins.ended(&id).await,
             _ => drop(replaced.changed().await),
         }
     };
-    run_until(revoked, next.run(request).map(Ok)).await.map_or_else(|| unauthorised(front), HttpResult::into_response)
+    let answer = run_until(revoked, next.run(request).map(Ok)).await;
+    answer.map_or_else(|| unauthorised(front), |answer| (renewal, answer).into_response())
 }
 
 /// Ends a request, or breaks its answer off, when its secret is `revoked`. Live updates would go on for ever otherwise.
@@ -353,40 +377,4 @@ fn host(headers: &HeaderMap) -> &str {
 
 fn forbidden(why: &'static str) -> Response {
     failure(StatusCode::FORBIDDEN, why).into_response()
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-pub(super) enum LoginQuery {
-    Owner { token: String },
-    Device { code: String },
-}
-
-/// Handles a login link: stores the secret in a cookie and redirects, to keep it out of the address bar and history.
-pub(super) async fn login(
-    State(guard): State<Arc<DashboardGuard>>,
-    Query(query): Query<LoginQuery>,
-    headers: HeaderMap,
-) -> Response {
-    let secret = match query {
-        LoginQuery::Owner { token } if guard.recognise(token.as_bytes(), None).is_some() => token,
-        LoginQuery::Owner { .. } => {
-            return forbidden("this link belongs to another node, or its token was replaced: run `p2p-node web` again");
-        }
-        LoginQuery::Device { code } => {
-            let label = device_label(header_text(&headers, "user-agent").unwrap_or_default());
-            let guard = guard.clone();
-            let redeem = move || guard.logins.as_ref()?.redeem(&guard.access().token, &code, label);
-            match tokio::task::spawn_blocking(redeem).await {
-                Ok(Some(secret)) => secret,
-                _ => return forbidden("this code was used already or has expired: scan a new one"),
-            }
-        }
-    };
-    // A proxy that replaces the Host names the browser's scheme. A false claim only restricts the sender's own cookie.
-    let forwarded = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
-    let secure = if forwarded || guard.is_secure(host(&headers)) { "; Secure" } else { "" };
-    let cookie =
-        format!("{}={secret}; HttpOnly; SameSite=Strict; Path=/; Max-Age={LOGIN_SECONDS}{secure}", guard.cookie);
-    (StatusCode::SEE_OTHER, [(header::SET_COOKIE, cookie.as_str()), (header::LOCATION, "/")]).into_response()
 }

@@ -1,7 +1,12 @@
-//! Puts users' text into HTML and into addresses.
+//! Puts users' text into HTML and into addresses, and frames the pages that need no login.
 
+use axum::{
+    http::StatusCode,
+    response::{Html, IntoResponse as _, Response},
+};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 
+const STYLE: &str = include_str!("html.css");
 /// Characters to percent-encode in a path segment or query value.
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -23,4 +28,19 @@ pub(crate) fn escape_html(text: &str) -> String {
         }
     }
     out
+}
+
+pub(crate) fn document(title: &str, body: &str) -> Response {
+    Html(format!(
+        "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
+         <link rel=icon href=\"data:,\"><title>{}</title><style>{STYLE}</style>{body}</html>\n",
+        escape_html(title)
+    ))
+    .into_response()
+}
+
+/// Returns a page that says one thing. `advice` is HTML.
+pub(crate) fn notice(status: StatusCode, title: &str, advice: &str) -> Response {
+    let body = format!("<main class=notice><h1>{}</h1>{advice}</main>", escape_html(title));
+    (status, document(title, &body)).into_response()
 }

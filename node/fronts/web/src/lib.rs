@@ -23,6 +23,7 @@ pub mod guard;
 mod html;
 #[doc(hidden)]
 pub mod listen;
+mod login;
 mod metrics;
 #[doc(hidden)]
 pub mod page;
@@ -115,7 +116,7 @@ pub fn router(
     let routes = Router::new()
         .route("/health/live", get(|| async { "ok\n" }))
         .route("/health/ready", get(async move || readiness(&probed.status().disk())))
-        .route("/login", get(guard::login))
+        .route("/login", get(login::follow_link))
         .with_state(guard.clone())
         .merge(page::routes())
         .merge(p2p_node_dav::routes(api.clone()))

@@ -1,7 +1,7 @@
 //! Prometheus metrics as OpenMetrics text. Values are read from the node on each scrape, so nothing is counted
 //! twice.
 //!
-//! `docs/reference/metrics.md` lists all metrics, and a test keeps it in step with this file.
+//! `docs/reference/metrics.md` lists all metrics, and a test compares it with this file.
 
 use std::{collections::BTreeMap, fmt};
 

@@ -35,9 +35,13 @@ use crate::{
     zip,
 };
 
-/// In a sandbox some browsers match nothing with `'self'`. The pages link only to their own host.
-const PAGE_POLICY: &str = "sandbox allow-downloads; default-src 'none'; img-src * data:; media-src *; \
+/// In a sandbox some browsers match nothing with `'self'`. The pages link only to their own host. WebKit runs its
+/// player's controls as a script, which the sandbox must allow; `default-src` forbids those of the page.
+const PAGE_POLICY: &str = "sandbox allow-downloads allow-scripts; default-src 'none'; img-src * data:; media-src *; \
     style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// The answers with these statuses name nothing.
+const SHOWN_FAILURES: [StatusCode; 2] = [StatusCode::RANGE_NOT_SATISFIABLE, StatusCode::PAYLOAD_TOO_LARGE];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -68,11 +72,7 @@ pub(crate) fn routes(api: ApiState<LocalNode>) -> Router {
 async fn visit(State(server): State<ShareServer>, request: Request) -> Response {
     let (request, _) = request.into_parts();
     let mut response = match timeout(FIRST_BYTE_TIMEOUT, server.open(&request)).await {
-        Ok(Ok(response))
-            if response.status().as_u16() < 400 || response.status() == StatusCode::RANGE_NOT_SATISFIABLE =>
-        {
-            response
-        }
+        Ok(Ok(response)) if response.status().as_u16() < 400 || SHOWN_FAILURES.contains(&response.status()) => response,
         // The messages are for the owner, and name more than was shared.
         Ok(Err(why)) => pages::failure(why.status),
         Ok(Ok(_)) | Err(_) => pages::failure(StatusCode::SERVICE_UNAVAILABLE),
@@ -120,7 +120,11 @@ impl ShareServer {
         let downloads = is_set(asked.download.as_deref());
         match found.entry.kind {
             ContentKind::Directory if downloads => {
-                Ok(zip::respond(&self.api, &found.entry.name, vec![found.clone()]).await)
+                let entries = vec![found.clone()];
+                if !zip::is_within_limits(&entries).await? {
+                    return Ok(pages::too_large(&zip::beyond_limits().message));
+                }
+                Ok(zip::respond(&self.api, &found.entry.name, entries).await)
             }
             ContentKind::Directory => page.folder(&found, asked.from).await,
             ContentKind::File if downloads || is_set(asked.raw.as_deref()) => {

@@ -30,10 +30,13 @@ use p2p_node_local::{
     node::LocalNode,
 };
 use p2p_node_util::lock;
-use p2p_protocol::catalogue::ContentKind;
-use rawzip::{ZipArchiveWriter, time::UtcDateTime};
+use p2p_protocol::{Codec, catalogue::ContentKind};
+use rawzip::{Header, ZipArchiveWriter, extra_fields::ExtraFieldId, time::UtcDateTime};
 use serde::Deserialize;
-use tokio::{sync::mpsc, time::Instant};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, timeout},
+};
 
 use crate::answer::{JsonAnswer, SentJson, json, lines};
 
@@ -43,6 +46,13 @@ const QUEUE_CAPACITY: usize = 2;
 const MAX_ENTRIES: usize = 500_000;
 /// Exceeds any real tree, and bounds the stack.
 const MAX_DEPTH: usize = 128;
+/// How long a download waits for the check of its limits. A link answers within 30 s.
+const CHECK_TIME: Duration = Duration::from_secs(20);
+/// Roots that the check reads at once, which hides the latency of a slow link.
+const CONCURRENT_READS: usize = 64;
+/// It has a time in UTC, whereas a header's own time has no zone. The library writes it only into the archive's
+/// directory, and unzip and bsdtar read it from the header before each file.
+const TIME_FIELD: ExtraFieldId = ExtraFieldId::EXTENDED_TIMESTAMP;
 /// About 100,000 names.
 const MAX_SELECTION_BYTES: usize = 4 << 20;
 const MAX_SELECTIONS: usize = 8;
@@ -73,7 +83,10 @@ async fn select(
 ) -> JsonAnswer {
     let selection = json(sent)?;
     // The page can show an error now, and not once the browser has the download.
-    selection.find(api.node.fs()).await?;
+    let (_, entries) = selection.find(api.node.fs()).await?;
+    if !is_within_limits(&entries).await? {
+        return Err(beyond_limits().into());
+    }
     let id = rand::random();
     let mut selections = lock(&selections);
     selections.push_front((id, Instant::now(), Arc::new(selection)));
@@ -114,6 +127,45 @@ impl ZipSelection {
         };
         Ok((title.to_owned(), entries))
     }
+}
+
+/// Returns the error for files that no archive can have.
+pub(crate) fn beyond_limits() -> Error {
+    Error::refused(format!(
+        "A ZIP file can have {MAX_ENTRIES} files and folders, {MAX_DEPTH} levels, and paths of {MAX_PATH_BYTES} bytes"
+    ))
+    .hint("download the folders inside one by one")
+}
+
+fn fits(entries: usize, path: &str) -> bool {
+    entries <= MAX_ENTRIES && path.len() <= MAX_PATH_BYTES && path.matches('/').count() <= MAX_DEPTH
+}
+
+/// Walks the folders before their archive begins. What it has not reached in time is checked during the download.
+pub(crate) async fn is_within_limits(tops: &[ViewedEntry]) -> Result<bool> {
+    let walk = async {
+        let is_folder = |found: &ViewedEntry| found.entry.kind == ContentKind::Directory;
+        let mut entries = tops.len();
+        let folders = tops.iter().filter(|top| is_folder(top));
+        let mut unread = Vec::from_iter(folders.map(|top| (top.entry.name.clone(), top.clone())));
+        while let Some((path, folder)) = unread.pop() {
+            let mut links = folder.links().await?;
+            entries += links.len();
+            if !links.iter().all(|(name, _)| fits(entries, &format!("{path}/{name}"))) {
+                return Ok(false);
+            }
+            links.retain(|(_, link)| link.cid.codec != Codec::Raw);
+            let children = stream::iter(links).map(|(name, link)| folder.child(name, link));
+            let mut children = children.buffer_unordered(CONCURRENT_READS).boxed();
+            while let Some(child) = children.try_next().await? {
+                if is_folder(&child) {
+                    unread.push((format!("{path}/{}", child.entry.name), child));
+                }
+            }
+        }
+        Ok(true)
+    };
+    timeout(CHECK_TIME, walk).await.unwrap_or(Ok(true))
 }
 
 /// Answers with the archive `TITLE.zip`. A file that cannot be read breaks the download off.
@@ -185,14 +237,16 @@ impl ZipStreamer {
     fn append(&mut self, path: String, found: ViewedEntry) -> BoxFuture<'_, Result<()>> {
         async move {
             self.entries += 1;
-            if self.entries > MAX_ENTRIES || path.len() > MAX_PATH_BYTES || path.matches('/').count() > MAX_DEPTH {
-                return Err(Error::refused("The folder is too large or too deep for an archive"));
+            if !fits(self.entries, &path) {
+                return Err(beyond_limits());
             }
             if found.entry.kind != ContentKind::Directory {
                 return self.append_file(&path, &found).await;
             }
             let path = path + "/";
             let directory = self.archive.new_dir(&*path).last_modified(time_of(&found));
+            let directory =
+                directory.extra_field(TIME_FIELD, &time_field(&found), Header::LOCAL).map_err(unwritable)?;
             directory.unix_permissions(0o040_755).create().map_err(unwritable)?;
             self.output.send().await?;
             let mut taken = HashSet::new();
@@ -217,6 +271,7 @@ impl ZipStreamer {
             }
         };
         let header = self.archive.new_file(path).last_modified(time_of(found)).unix_permissions(mode);
+        let header = header.extra_field(TIME_FIELD, &time_field(found), Header::LOCAL).map_err(unwritable)?;
         let (entry, checksum) = header.start().map_err(unwritable)?;
         let mut content = checksum.wrap(entry);
         while let Some(piece) = pieces.try_next().await? {
@@ -230,8 +285,17 @@ impl ZipStreamer {
 }
 
 /// The format has 32 bits for a time.
+fn seconds_of(found: &ViewedEntry) -> u32 {
+    found.entry.modified.clamp(0, u32::MAX.into()) as u32
+}
+
 fn time_of(found: &ViewedEntry) -> UtcDateTime {
-    UtcDateTime::from_unix(found.entry.modified.clamp(0, u32::MAX.into()))
+    UtcDateTime::from_unix(seconds_of(found).into())
+}
+
+/// Returns the flag for a time of modification, and that time.
+fn time_field(found: &ViewedEntry) -> Vec<u8> {
+    [&[1], &seconds_of(found).to_le_bytes()[..]].concat()
 }
 
 /// Returns a name that is not `taken` yet, and in which no unpacker sees a path or a drive.

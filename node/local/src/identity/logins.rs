@@ -1,6 +1,7 @@
 //! The dashboard's logins of single devices, each of which can be ended without the others.
 //!
-//! A device trades a short-lived code for a secret of its own. Only that secret's hash is stored.
+//! A device trades a short-lived code for a secret of its own. Only that secret's hash is stored. The code holds until
+//! such a secret is used, because a chat's preview of a link follows it too.
 
 use std::{
     collections::VecDeque,
@@ -21,7 +22,7 @@ use crate::{
 
 /// In the data directory. If it is lost, the devices log in again.
 const FILE: &str = "logins.json";
-/// How long a browser stays logged in.
+/// How long a browser stays logged in after its last visit.
 pub const LOGIN_SECONDS: u64 = 180 * DAY;
 const CODE_SECONDS: u64 = 600;
 /// Beyond these the oldest code, and the login that was idle for longest, end.
@@ -35,6 +36,12 @@ struct DeviceLogin {
     label: String,
     created: u64,
     last_seen: u64,
+    /// The hash of the code that it came from.
+    #[serde(default)]
+    code: String,
+    /// The end of that code, until the first use. Only the latest login of a code waits for that.
+    #[serde(default)]
+    unused_until: Option<u64>,
 }
 
 impl DeviceLogin {
@@ -43,7 +50,7 @@ impl DeviceLogin {
     }
 
     fn is_valid(&self) -> bool {
-        unix_seconds() < self.created.saturating_add(LOGIN_SECONDS)
+        unix_seconds() < self.unused_until.unwrap_or(self.last_seen.saturating_add(LOGIN_SECONDS))
     }
 }
 
@@ -52,7 +59,7 @@ impl DeviceLogin {
 pub struct DeviceLogins {
     directory: PathBuf,
     logins: watch::Sender<Vec<DeviceLogin>>,
-    /// The hash and the end of each unused code. Held while the logins are saved, which keeps two saves in order.
+    /// The hash and the end of each code. Held while the logins are saved, which keeps two saves in order.
     codes: Mutex<VecDeque<(String, u64)>>,
 }
 
@@ -89,19 +96,33 @@ impl DeviceLogins {
         (code, until)
     }
 
-    /// Uses a code up, and returns the device's secret. Blocks. On a disk that fails, the login lasts until a restart.
+    /// Returns a device's secret for a code. Blocks. On a disk that fails, the login lasts until a restart.
     pub fn redeem(&self, token: &str, code: &str, label: String) -> Option<String> {
         let now = unix_seconds();
-        let mut codes = lock(&self.codes);
-        let at = codes.iter().position(|(known, until)| *known == hash(token, code) && now < *until)?;
-        codes.remove(at);
-        drop(codes);
+        let code = hash(token, code);
+        let (_, until) = lock(&self.codes).iter().find(|(known, until)| *known == code && now < *until).cloned()?;
         let secret = new_secret();
-        self.logins.send_modify(|logins| {
+        let login = DeviceLogin {
+            hash: hash(token, &secret),
+            label,
+            created: now,
+            last_seen: now,
+            code,
+            unused_until: Some(until),
+        };
+        let is_added = self.logins.send_if_modified(|logins| {
+            if logins.iter().any(|other| other.code == login.code && other.unused_until.is_none()) {
+                return false;
+            }
+            logins.retain(|other| other.code != login.code && other.is_valid());
             logins.sort_by_key(|login| std::cmp::Reverse(login.last_seen));
             logins.truncate(MAX_LOGINS - 1);
-            logins.push(DeviceLogin { hash: hash(token, &secret), label, created: now, last_seen: now });
+            logins.push(login);
+            true
         });
+        if !is_added {
+            return None;
+        }
         self.save_or_warn();
         Some(secret)
     }
@@ -113,7 +134,8 @@ impl DeviceLogins {
         self.logins.send_if_modified(|logins| {
             if let Some(login) = logins.iter_mut().find(|login| login.hash == hash && login.is_valid()) {
                 let before = std::mem::replace(&mut login.last_seen, unix_seconds());
-                found = Some((login.id().to_owned(), before / HOUR != login.last_seen / HOUR));
+                let is_first = login.unused_until.take().is_some();
+                found = Some((login.id().to_owned(), is_first || before / HOUR != login.last_seen / HOUR));
             }
             false
         });
@@ -136,7 +158,14 @@ impl DeviceLogins {
     /// # Errors
     /// Fails if that cannot be saved. It then holds until a restart.
     pub fn end(&self, id: Option<&str>) -> Result<()> {
-        self.logins.send_modify(|logins| logins.retain(|login| id.is_some_and(|id| login.id() != id)));
+        let mut codes = lock(&self.codes);
+        self.logins.send_modify(|logins| {
+            for ended in logins.extract_if(.., |login| id.is_none_or(|id| login.id() == id)) {
+                // Only its login shows that a code is used.
+                codes.retain(|(code, _)| *code != ended.code);
+            }
+        });
+        drop(codes);
         self.save()
     }
 
@@ -157,5 +186,36 @@ impl DeviceLogins {
         let _in_order = lock(&self.codes);
         let bytes = serde_json::to_vec(&*self.logins.borrow()).unwrap_or_default();
         write_secret(&self.directory, FILE, &bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn login_ends_after_idleness_and_an_unused_one_with_its_code() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let logins = DeviceLogins::open(directory.path()).await;
+        let redeem = || logins.redeem("token", &logins.new_code("token").0, String::new()).expect("it is new");
+        let let_pass = |seconds| {
+            logins.logins.send_modify(|all| {
+                for login in all {
+                    login.created -= seconds;
+                    login.last_seen -= seconds;
+                    login.unused_until = login.unused_until.map(|until| until - seconds);
+                }
+            });
+        };
+        let [phone, preview] = [redeem(), redeem()];
+        assert!(logins.recognise("token", &phone).is_some());
+        let_pass(CODE_SECONDS);
+        assert_eq!(logins.recognise("token", &preview), None);
+        for _ in 0..3 {
+            let_pass(LOGIN_SECONDS - DAY);
+            assert!(logins.recognise("token", &phone).is_some());
+        }
+        let_pass(LOGIN_SECONDS);
+        assert_eq!(logins.recognise("token", &phone), None);
     }
 }

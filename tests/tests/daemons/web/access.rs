@@ -4,7 +4,7 @@ use std::{fs, io::Read as _, net::TcpStream};
 
 use p2p_tests::{
     http::request,
-    process::{ScratchDir, TIMEOUT, text, utf8, wait::check, wait_until},
+    process::{ScratchDir, TIMEOUT, UserHome, text, utf8, wait::check, wait_until},
 };
 use serde_json::json;
 
@@ -27,7 +27,10 @@ fn link_opens_what_was_shared_and_nothing_else() {
         for rest in ["", ".", "/%3Cb%3E.html"].iter().chain(&outside) {
             let page = visit(rest);
             assert_eq!(page.status, if outside.contains(rest) { 404 } else { 200 }, "{rest}");
-            assert!(page.header("content-security-policy").starts_with("sandbox allow-downloads;"));
+            assert!(
+                page.header("content-security-policy")
+                    .starts_with("sandbox allow-downloads allow-scripts; default-src 'none';")
+            );
             assert!(["Private", "<b>", "<script", &cid].iter().all(|text| !page.text().contains(text)), "{rest}");
         }
         assert_eq!(visit("/%3Cb%3E.html?raw=1").header("content-type"), "text/plain; charset=utf-8");
@@ -57,7 +60,11 @@ fn phone_has_a_login_of_its_own() {
     let [first, second] = [0, 1].map(|_| {
         let link = text(&node.json(["web", "--phone"])["url"]).replace("http://localhost", "");
         let scan = || request(client.address, "GET", &link, &[("User-Agent", "(iPhone; like Mac) Safari")], b"");
-        let cookie = scan().header("set-cookie").split(';').next().expect("a cookie").to_owned();
+        let [preview, cookie] =
+            [(); 2].map(|()| scan().header("set-cookie").split(';').next().expect("a cookie").to_owned());
+        let visit = |cookie: &str| request(client.address, "GET", "/", &[("Cookie", cookie)], b"");
+        assert_eq!(visit(&preview).status, 401, "a link's preview neither uses it up nor keeps a login");
+        assert!(visit(&cookie).header("set-cookie").starts_with(&cookie), "a visit renews it");
         assert_eq!(scan().status, 403, "a code works once");
         cookie
     });
@@ -92,6 +99,47 @@ fn phone_has_a_login_of_its_own() {
     assert_eq!(node.json(["web", "--logins"])["id"], logins[1]["id"]);
     node.run(["web", "--new-token"]).ok();
     assert!(node.json_lines(["web", "--logins"]).is_empty());
+}
+
+#[test]
+fn browser_gets_pages_where_a_program_gets_text() {
+    let node = NODE.daemon().start();
+    let client = DashboardClient::new(&node);
+    let open = |path: &str, site| {
+        request(client.address, "GET", path, &[("Accept", "text/html,*/*"), ("Sec-Fetch-Site", site)], b"")
+    };
+    for (path, status, words) in [("/", 401, "Log in a phone"), ("/login?code=0", 403, "Ask for a new")] {
+        let page = open(path, "none");
+        assert_eq!(page.status, status);
+        assert!(page.text().contains(words) && page.text().contains("name=viewport"), "{}", page.text());
+    }
+    let link = format!("/login?token={}", client.token);
+    assert_eq!([open(&link, "none").status, open(&link, "cross-site").status], [303, 200]);
+}
+
+#[test]
+fn zip_has_times_in_any_zone_and_is_refused_before_it_begins() {
+    let home = UserHome::new(
+        NODE.daemon().start(),
+        "mkdir -p Trip/day Deep/$(printf 'd/%.0s' $(seq 130)); echo a >Trip/day/a; touch -d @1777838400 Trip/day{/a,}
+        touch Trip/{.DS_Store,Thumbs.db,._day}",
+    );
+    let client = DashboardClient::new(&home.node);
+    let visit = |name: &str, rest: &str| {
+        home.run(&format!("add --preserve --name {name} {name}")).ok();
+        let url = home.text(&format!("share {name}"));
+        request(client.address, "GET", &format!("{}{rest}", &url[url.find("/s/").expect("a path")..]), &[], b"")
+    };
+    let archive = visit("Trip", "?download=1").body;
+    // The id and length of the field, its flag and the time: before the folder and the file, and in the directory.
+    let field = [&b"UT\x05\0\x01"[..], &1_777_838_400_u32.to_le_bytes()].concat();
+    assert_eq!(archive.windows(field.len()).filter(|bytes| *bytes == field).count(), 4);
+    assert!(visit("Trip", "").text().contains("1 item "), "the systems' litter is not listed");
+
+    let refused = visit("Deep", "?download=1");
+    assert!(refused.status == 413 && refused.text().contains("128 levels"), "{}", refused.text());
+    let json = [("Content-Type", "application/json")];
+    assert_eq!(client.request("POST", "/api/v1/zip", &json, br#"{"reference":"Deep"}"#).status, 403);
 }
 
 #[test]

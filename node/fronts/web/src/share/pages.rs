@@ -2,7 +2,7 @@
 
 use axum::{
     http::{StatusCode, header},
-    response::{Html, IntoResponse as _, Response},
+    response::{IntoResponse as _, Response},
 };
 use jiff::Timestamp;
 use p2p_node_api::http::{content::safe_content_type, files::HttpResult};
@@ -13,11 +13,10 @@ use p2p_protocol::catalogue::ContentKind;
 
 use crate::{
     browse::{FolderPage, FolderRow, OpenFolders, PageRequest, RowOrder},
-    html::{encode_segment, escape_html},
+    html::{document, encode_segment, escape_html, notice},
     thumbnails::read_start,
 };
 
-const STYLE: &str = include_str!("style.css");
 /// Without scripts a browser loads all pictures of a page at once.
 const PAGE_ROWS: usize = 120;
 /// A longer text is only offered for download.
@@ -152,15 +151,6 @@ fn pager(previous: Option<String>, next: Option<String>) -> String {
     format!("<nav>{}{}</nav>", previous.unwrap_or_default(), next.unwrap_or_default())
 }
 
-fn document(title: &str, body: &str) -> Response {
-    Html(format!(
-        "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
-         <link rel=icon href=\"data:,\"><title>{}</title><style>{STYLE}</style>{body}</html>\n",
-        escape_html(title)
-    ))
-    .into_response()
-}
-
 /// Stands in for a thumbnail that cannot be made.
 pub(super) fn file_icon(name: &str) -> Response {
     let icon = format!(
@@ -185,5 +175,10 @@ pub(super) fn failure(status: StatusCode) -> Response {
             "It has expired or was stopped, the file was moved, or the address is incomplete. Ask for a new link.";
         (StatusCode::NOT_FOUND, "This link does not work", advice)
     };
-    (status, document(title, &format!("<main class=notice><h1>{title}</h1><p>{advice}</p></main>"))).into_response()
+    notice(status, title, &format!("<p>{advice}</p>"))
+}
+
+pub(super) fn too_large(limits: &str) -> Response {
+    let advice = format!("<p>{}. Go back, and download the folders inside one by one.</p>", escape_html(limits));
+    notice(StatusCode::PAYLOAD_TOO_LARGE, "This folder is too large for one download", &advice)
 }
