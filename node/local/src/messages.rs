@@ -209,8 +209,8 @@ impl From<FsError> for Error {
 }
 
 /// The hint of the refusal that a terminal turns into a question.
-pub const FIRST_CONTACT_HINT: &str =
-    "--yes merges them: nothing is deleted, and a file of the folder that differs becomes a conflict copy";
+pub const FIRST_CONTACT_HINT: &str = "--yes merges them: nothing is deleted, and a file of the folder that differs becomes a conflict copy. \
+     To store this folder on its own, give it another --name";
 
 impl From<FolderSyncError> for Error {
     fn from(error: FolderSyncError) -> Self {

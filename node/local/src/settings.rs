@@ -14,7 +14,7 @@ pub mod units;
 use std::{
     fmt,
     io::Read,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     str::FromStr,
     time::Duration,
@@ -32,6 +32,7 @@ use p2p_protocol::{
 use zeroize::Zeroizing;
 
 // Version 0.1.0 used these names in the signatures of the library.
+use self::units::{TypedCapacity, TypedRate};
 #[doc(hidden)]
 pub use self::{DisplayedSetting as Shown, ListenSetting as Served, PartialSettings as Partial};
 pub use self::{
@@ -56,6 +57,8 @@ pub const DEFAULT_PORT: u16 = 4242;
 pub const MAX_REPLICAS: u8 = p2p_protocol::placement::MAX_REPLICAS;
 /// The lowest limit of a rate, in bytes a second. A frame of 64 KiB must pass well within a session's timeout.
 const MIN_RATE: u64 = 32 * 1024;
+/// A lower capacity is probably a number that lacks its unit.
+const MIN_LIKELY_CAPACITY: u64 = 1 << 20;
 /// Maximum length of a network name, which is part of every protocol name.
 pub const MAX_NETWORK_BYTES: usize = 64;
 
@@ -138,6 +141,8 @@ pub struct Settings {
     pub desktop_alerts: bool,
     /// The settings file that decides the role, unless an option or the environment does.
     pub role_file: Option<PathBuf>,
+    /// A sentence for each setting that may not mean what its user thinks.
+    pub warnings: Vec<String>,
 }
 
 /// Format of the log.
@@ -195,11 +200,22 @@ impl FromStr for ListenSetting {
     fn from_str(text: &str) -> std::result::Result<Self, String> {
         match text.trim() {
             "off" => Ok(Self::Off),
-            address => address.replacen("localhost:", "127.0.0.1:", 1).parse().map(Self::At).map_err(|_| {
+            address => socket_address(address).map(Self::At).ok_or_else(|| {
                 format!("\"{}\" is neither an address such as 127.0.0.1:4280 nor off", address.escape_debug())
             }),
         }
     }
+}
+
+/// Parses an IP address or `localhost` with a port, or `:PORT` for all addresses.
+fn socket_address(text: &str) -> Option<SocketAddr> {
+    let (host, port) = text.rsplit_once(':')?;
+    let ip = match host {
+        "" => Ipv4Addr::UNSPECIFIED,
+        _ if host.eq_ignore_ascii_case("localhost") => Ipv4Addr::LOCALHOST,
+        _ => return text.parse().ok(),
+    };
+    Some((ip, port.parse().ok()?).into())
 }
 
 /// The settings from one source; `None` means unset.
@@ -235,6 +251,8 @@ pub struct PartialSettings {
     pub trash_period: Option<Duration>,
     /// As [`Settings::capacity_bytes`].
     pub capacity_bytes: Option<u64>,
+    /// The capacity in hundredths of the disk's size. It counts if `capacity_bytes` is unset.
+    pub capacity_percent: Option<u8>,
     /// As [`Settings::catalogue_entries`].
     pub catalogue_entries: Option<usize>,
     /// As [`Settings::network`].
@@ -277,12 +295,40 @@ pub struct PartialSettings {
     pub heartbeat_url: Option<AlertUrl>,
     /// As [`Settings::desktop_alerts`].
     pub desktop_alerts: Option<bool>,
+    /// The options whose rates may have been meant as bits.
+    pub doubtful_rates: Vec<&'static str>,
 }
 
 impl PartialSettings {
+    /// Sets the capacity and the two rates from what was typed.
+    #[must_use]
+    pub fn with_amounts(
+        mut self,
+        capacity: Option<TypedCapacity>,
+        upload: Option<TypedRate>,
+        download: Option<TypedRate>,
+    ) -> Self {
+        match capacity {
+            Some(TypedCapacity::Bytes(bytes)) => self.capacity_bytes = Some(bytes),
+            Some(TypedCapacity::Percent(percent)) => self.capacity_percent = Some(percent),
+            None => {}
+        }
+        self.upload_rate = upload.map(|rate| rate.bytes);
+        self.download_rate = download.map(|rate| rate.bytes);
+        for (option, rate) in [("upload-rate", upload), ("download-rate", download)] {
+            if rate.is_some_and(|rate| rate.may_mean_bits) {
+                self.doubtful_rates.push(option);
+            }
+        }
+        self
+    }
+
     /// Fills the unset fields of `self` from `other`.
     #[must_use]
-    pub fn or(self, other: Self) -> Self {
+    pub fn or(self, mut other: Self) -> Self {
+        if self.capacity_percent.is_some() {
+            other.capacity_bytes = None;
+        }
         Self {
             listen: self.listen.or(other.listen),
             bootstrap: self.bootstrap.or(other.bootstrap),
@@ -299,6 +345,7 @@ impl PartialSettings {
             scrub_period: self.scrub_period.or(other.scrub_period),
             trash_period: self.trash_period.or(other.trash_period),
             capacity_bytes: self.capacity_bytes.or(other.capacity_bytes),
+            capacity_percent: self.capacity_percent.or(other.capacity_percent),
             catalogue_entries: self.catalogue_entries.or(other.catalogue_entries),
             network: self.network.or(other.network),
             label: self.label.or(other.label),
@@ -320,6 +367,7 @@ impl PartialSettings {
             alert_url: self.alert_url.or(other.alert_url),
             heartbeat_url: self.heartbeat_url.or(other.heartbeat_url),
             desktop_alerts: self.desktop_alerts.or(other.desktop_alerts),
+            doubtful_rates: [self.doubtful_rates, other.doubtful_rates].concat(),
         }
     }
 }
@@ -373,6 +421,11 @@ impl Settings {
             sleep_delay: if partial.repair_delay.is_some() { Duration::ZERO } else { duty.sleep_delay },
             ..duty
         };
+        let capacity_bytes = match partial.capacity_percent {
+            Some(percent) if partial.capacity_bytes.is_none() => Some(share_of_disk(&data_dir, percent)?),
+            _ => partial.capacity_bytes,
+        };
+        let warnings = warnings(&partial);
         let settings = Self {
             data_dir,
             duty,
@@ -386,7 +439,7 @@ impl Settings {
             replicas: partial.replicas.unwrap_or(DEFAULT_REPLICAS),
             keep_going: partial.keep_going.unwrap_or(false),
             append_only: partial.append_only.unwrap_or(false),
-            capacity_bytes: partial.capacity_bytes,
+            capacity_bytes,
             catalogue_entries: partial.catalogue_entries,
             network: partial.network,
             label: partial.label.map_or_else(|| Ok(Label::new(&host_name())), |text| check_label(&text))?,
@@ -409,6 +462,7 @@ impl Settings {
             heartbeat_url: partial.heartbeat_url,
             desktop_alerts: partial.desktop_alerts.unwrap_or(true),
             role_file: None,
+            warnings,
         };
         for (option, rate) in [("--upload-rate", settings.upload_rate), ("--download-rate", settings.download_rate)] {
             if (1..MIN_RATE).contains(&rate) {
@@ -447,6 +501,23 @@ impl Settings {
         }
         Ok(settings)
     }
+}
+
+/// Returns so many hundredths of the size of the disk on which `data_dir` is, or will be.
+fn share_of_disk(data_dir: &Path, percent: u8) -> Result<u64> {
+    let space = data_dir.ancestors().find_map(|path| p2p_node_platform::disk_space(path).ok());
+    let total = space.map(|space| space.total_bytes).filter(|total| *total > 0).ok_or_else(|| {
+        Error::usage(format!("The disk of {} does not tell its size", data_dir.display()))
+            .hint("give --capacity a size, such as 500GiB")
+    })?;
+    Ok(total / 100 * u64::from(percent))
+}
+
+fn warnings(partial: &PartialSettings) -> Vec<String> {
+    let rate = |option| format!("{option} is read as bytes a second. Write 10MB for bytes, and 10Mbit for bits.");
+    let capacity = partial.capacity_bytes.filter(|bytes| (1..MIN_LIKELY_CAPACITY).contains(bytes));
+    let capacity = capacity.map(|bytes| format!("capacity is only {bytes} bytes. A size takes a unit, as in 500GiB."));
+    partial.doubtful_rates.iter().map(rate).chain(capacity).collect()
 }
 
 /// Parses an open network's name or a private network's join code.
@@ -543,18 +614,36 @@ pub fn check_dial(address: &Multiaddr) -> Result<()> {
         .hint("give an address such as /ip4/192.0.2.1/tcp/4242 or /dns/example.org/udp/4242/quic-v1, with or without /p2p/PEER at the end"))
 }
 
-/// Parses a multiaddr, with a user-facing error.
+/// Parses a multiaddr, or `HOST:PORT` for TCP, with a user-facing error.
 pub fn multiaddr(text: &str) -> std::result::Result<Multiaddr, String> {
     /// Fits a relayed address with two host names. Decoding a peer id takes time with the square of its length.
     const MAX_BYTES: usize = 1024;
     if text.len() > MAX_BYTES {
         return Err(format!("the address is too long: it has {} bytes, but the limit is {MAX_BYTES}", text.len()));
     }
+    let text = text.trim();
+    if !text.is_empty() && !text.starts_with('/') {
+        return host_and_port(text).ok_or_else(|| {
+            "this is neither HOST:PORT nor a multiaddr; examples: nas.example.org:4242, /ip4/192.0.2.1/tcp/4242"
+                .to_owned()
+        });
+    }
     match text.parse::<Multiaddr>() {
         Ok(address) if !address.is_empty() => Ok(address),
         Ok(_) => Err("the address is empty; example: /ip4/192.0.2.1/tcp/4242".to_owned()),
         Err(error) => Err(format!("this is not a multiaddr ({error}); example: /ip4/192.0.2.1/tcp/4242")),
     }
+}
+
+fn host_and_port(text: &str) -> Option<Multiaddr> {
+    if let Some(address) = socket_address(text) {
+        return Some(Multiaddr::from(address.ip()).with(Protocol::Tcp(address.port())));
+    }
+    let (host, port) = text.rsplit_once(':')?;
+    let is_name = host.bytes().any(|byte| byte.is_ascii_alphabetic())
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    let port = port.parse().ok()?;
+    is_name.then(|| Multiaddr::from(Protocol::Dns(host.into())).with(Protocol::Tcp(port)))
 }
 
 #[cfg(test)]
@@ -567,6 +656,44 @@ mod tests {
     fn environment(pairs: &[(&str, &str)]) -> impl Fn(&str) -> Option<std::ffi::OsString> + use<> {
         let map: HashMap<String, String> = pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         move |name: &str| map.get(name).map(Into::into)
+    }
+
+    #[test]
+    fn addresses_are_read_as_people_type_them() {
+        for (text, expected) in [
+            ("nas.fritz.box:4242", "/dns/nas.fritz.box/tcp/4242"),
+            (" 192.0.2.1:7 ", "/ip4/192.0.2.1/tcp/7"),
+            ("[::1]:7", "/ip6/::1/tcp/7"),
+            ("localhost:7", "/ip4/127.0.0.1/tcp/7"),
+            (":7", "/ip4/0.0.0.0/tcp/7"),
+        ] {
+            assert_eq!(multiaddr(text).map(|address| address.to_string()).as_deref(), Ok(expected));
+        }
+        for text in ["", "nas", "192.0.2.1", "nas:", "nas:70000", "300.0.0.1:7", "http://nas:4242"] {
+            assert!(multiaddr(text).is_err(), "{text}");
+        }
+        assert_eq!(":4280".parse(), Ok(ListenSetting::At(([0, 0, 0, 0], 4280).into())));
+    }
+
+    #[test]
+    fn ambiguous_amounts_keep_their_meaning_and_get_a_warning() -> std::io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        std::fs::write(
+            dir.path().join(CONFIG_FILE),
+            "capacity = 500\nupload-rate = '10Mb/s'\ndownload-rate = '8Mbit'",
+        )?;
+        let load = |pairs| Settings::load(dir.path(), None, PartialSettings::default(), environment(pairs));
+        let settings = load(&[]).map_err(std::io::Error::other)?;
+        assert_eq!([settings.capacity_bytes, Some(settings.upload_rate)], [Some(500), Some(10_000_000)]);
+        let warned = Vec::from_iter(settings.warnings.iter().filter_map(|warning| warning.split(' ').next()));
+        assert_eq!(warned, ["upload-rate", "capacity"]);
+
+        let settings =
+            load(&[("P2P_NODE_CAPACITY", "80 %"), ("P2P_NODE_REPLICAS", "\"2\"")]).map_err(std::io::Error::other)?;
+        let total = p2p_node_platform::disk_space(dir.path())?.total_bytes;
+        assert_eq!((settings.capacity_bytes, settings.replicas), (Some(total / 100 * 80), 2));
+        assert!(load(&[("P2P_NODE_CAPACITY", "101%")]).is_err());
+        Ok(())
     }
 
     #[test]
@@ -652,7 +779,6 @@ mod tests {
             assert_eq!(check_listen(&address).is_ok(), listens, "{address}");
             assert_eq!(check_dial(&address).is_ok(), dials, "{address}");
         }
-        assert!(multiaddr("").is_err() && multiaddr("127.0.0.1:4242").is_err());
     }
 
     #[test]

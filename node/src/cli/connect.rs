@@ -11,7 +11,7 @@ use super::output::{CliFailure, Printer, single_result};
 /// Arguments of `connect`.
 #[derive(Args, Clone, Debug)]
 pub struct ConnectArgs {
-    /// Address of the machine, such as /ip4/192.0.2.1/tcp/4242 or /dns/example.org/udp/4242/quic-v1; a trailing
+    /// Address of the machine, such as nas.example.org:4242 or /dns/example.org/udp/4242/quic-v1; a trailing
     /// /p2p/PEER is optional
     #[arg(value_name = "MULTIADDR", value_parser = settings::multiaddr)]
     pub address: Multiaddr,

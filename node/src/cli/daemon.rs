@@ -22,7 +22,7 @@ use p2p_node_local::{
     settings::{
         AlertCommand, AlertUrl, HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, MachineRole, PartialSettings,
         Settings, admission, multiaddr, read_join_file,
-        units::{parse_duration, parse_period, parse_rate, parse_size},
+        units::{TypedCapacity, TypedRate, parse_duration, parse_period, parse_size},
     },
     system_service,
 };
@@ -93,15 +93,16 @@ pub struct DaemonArgs {
     /// full]
     #[arg(long, value_name = "full|light")]
     pub role: Option<MachineRole>,
-    /// Maximum disk space for stored content [default: 80 % of the free space, adjusted as that changes]
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
-    pub capacity: Option<u64>,
+    /// Maximum disk space for stored content, such as 500GiB, or 80% of the disk's size [default: 80 % of the free
+    /// space, adjusted as that changes]
+    #[arg(long, value_name = "SIZE")]
+    pub capacity: Option<TypedCapacity>,
     /// Bytes a second to all machines outside the local network, at least 32KiB [default: 0, no limit]
-    #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
-    pub upload_rate: Option<u64>,
+    #[arg(long, value_name = "SIZE")]
+    pub upload_rate: Option<TypedRate>,
     /// Bytes a second from all machines outside the local network, at least 32KiB [default: 0, no limit]
-    #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
-    pub download_rate: Option<u64>,
+    #[arg(long, value_name = "SIZE")]
+    pub download_rate: Option<TypedRate>,
     /// Run this program, without a shell, when trouble begins or ends; it gets one line of JSON on standard input
     #[arg(long, value_name = "COMMAND")]
     pub on_alert: Option<AlertCommand>,
@@ -201,7 +202,7 @@ impl DaemonArgs {
         let given = |list: &Vec<Multiaddr>| (!list.is_empty()).then(|| list.clone());
         let code = self.join_file.as_deref().map(read_join_file).transpose().map_err(Error::usage)?;
         let join = self.join.as_deref().or(code.as_ref().map(|code| code.as_str()));
-        Ok(PartialSettings {
+        let partial = PartialSettings {
             listen: given(&self.listen),
             bootstrap: given(&self.bootstrap),
             mdns: self.no_mdns.map(|off| !off),
@@ -214,10 +215,8 @@ impl DaemonArgs {
             repair_rate: self.repair_rate,
             audit_interval: self.audit_interval,
             gc_grace: self.gc_grace,
-            probation: None,
             scrub_period: self.scrub_period,
             trash_period: self.trash_period,
-            capacity_bytes: self.capacity,
             catalogue_entries: self.catalogue_entries,
             network: admission(self.network.as_deref(), join).map_err(Error::usage)?,
             label: self.label.clone(),
@@ -232,13 +231,13 @@ impl DaemonArgs {
             group: self.group.clone(),
             mount_check: self.mount_check.clone(),
             role: self.role,
-            upload_rate: self.upload_rate,
-            download_rate: self.download_rate,
             on_alert: self.on_alert.clone(),
             alert_url: self.alert_url.clone(),
             heartbeat_url: self.heartbeat_url.clone(),
             desktop_alerts: self.desktop_alerts,
-        })
+            ..PartialSettings::default()
+        };
+        Ok(partial.with_amounts(self.capacity, self.upload_rate, self.download_rate))
     }
 }
 
@@ -295,6 +294,9 @@ fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), Cli
     }
     let recent = LogBuffer::default();
     logging::start(global, Some((settings.log_format, &recent)));
+    for warning in &settings.warnings {
+        tracing::warn!("{warning}");
+    }
     make_private(&settings.data_dir)?;
     super::memory::use_one_system_heap();
     p2p_node_store::on_writer_idle(super::memory::release_free_pages);

@@ -16,8 +16,11 @@ fn filter(global: &GlobalOptions, daemon: bool) -> String {
         (..=-2, _) => "off",
         (-1, _) => "error",
         // Two harmless libp2p messages are silenced: Kademlia's warning that a lone node cannot bootstrap, and the mDNS
-        // error on sending from a brand-new address. Another mDNS module still reports unusable interfaces.
-        (0, true) => "warn,libp2p_kad=error,libp2p_mdns::behaviour::iface=off,p2p_node=info,p2p_protocol=info",
+        // error on sending from a brand-new address. Another mDNS module still reports unusable interfaces. QUIC warns
+        // every minute of addresses to which there is no route.
+        (0, true) => {
+            "warn,quinn_udp=error,libp2p_kad=error,libp2p_mdns::behaviour::iface=off,p2p_node=info,p2p_protocol=info"
+        }
         (0, false) => "error",
         (1, true) => "info,p2p_node=debug,p2p_protocol=debug",
         (1, false) => "warn,p2p_node=info",

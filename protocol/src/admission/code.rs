@@ -80,7 +80,7 @@ pub(super) fn encode(prefix: &str, bytes: &[u8]) -> Zeroizing<String> {
 pub(super) fn decode(prefix: &'static str, text: &str) -> Result<Zeroizing<Vec<u8>>, InvalidCode> {
     let mut outcome = decode_exact(prefix, text);
     let is_delimiter = |c: char| {
-        c.is_whitespace() || "\u{feff}\"'`<>()[]{}=,;\u{201c}\u{201d}\u{201e}\u{2018}\u{2019}«»‹›‚「」".contains(c)
+        c.is_whitespace() || "\u{feff}\"'`*_<>()[]{}=,;\u{201c}\u{201d}\u{201e}\u{2018}\u{2019}«»‹›‚「」".contains(c)
     };
     let words: Vec<&str> = text.split(is_delimiter).filter(|word| !word.is_empty()).collect();
     for at in 0..words.len() {
@@ -289,6 +289,8 @@ mod tests {
             format!("\u{feff}{}\r\n", *text),
             format!("\"{}\"", *text),
             format!("\u{201c}{}\u{201d}.", *text),
+            format!("the code is **{}**.", *text),
+            format!("_{}_", *text),
             format!("«\u{a0}{}\u{a0}»", *text),
             format!("> {first}\n> {second}\n"),
             format!("p2p-node daemon --join {} --label nas", *text),

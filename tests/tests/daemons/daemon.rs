@@ -278,7 +278,7 @@ fn status_peers_and_connect_have_the_documented_fields() {
     drop(silent);
     let message = one.run_json(["connect", &format!("/ip4/127.0.0.1/tcp/{port}")]).failure(1, "failed");
     assert!(message.contains(&port.to_string()), "{message}");
-    one.run_json(["connect", "127.0.0.1:4242"]).failure(2, "usage");
+    one.run_json(["connect", "127.0.0.1"]).failure(2, "usage");
     let wrong = format!("/ip4/127.0.0.1/tcp/{}/p2p/{}", two.tcp_port(), one.peer_id());
     assert_ne!(one.run_json(["connect", &wrong]).code, 0, "a node must not connect to itself");
 }

@@ -25,7 +25,7 @@ fn usage_errors_exit_2_and_are_also_reported_as_json() {
         &["add", "a", "b", "--name", "n"],
         &["add", "-", "-"],
         &["cat", "x", "--offset", "1MX"],
-        &["connect", "127.0.0.1:4242"],
+        &["connect", "127.0.0.1"],
         &["connect", "/ip4/127.0.0.1"],
     ];
     for case in cases {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use p2p_tests::process::{CommandOutput, Daemon, ScratchDir, TIMEOUT, text, utf8, wait::check, wait_until};
+use p2p_tests::process::{CommandOutput, Daemon, ScratchDir, TIMEOUT, UserHome, text, utf8, wait::check, wait_until};
 
 use super::NODE;
 
@@ -109,4 +109,18 @@ fn common_unix_flags_and_help_forms_are_accepted() {
         run(line).expect_code(3);
     }
     assert!(run("stauts").expect_code(2).stderr.contains("'status'"));
+}
+
+#[test]
+fn label_in_another_case_works_and_such_a_name_is_suggested() {
+    let nas = NODE.daemon().arguments(["--label", "nas"]).start();
+    let home = UserHome::new(NODE.daemon().start(), "mkdir Photos; echo 1 >Photos/a");
+    home.run(&format!("connect localhost:{}", nas.tcp_port())).ok();
+    home.node.wait_for_peers(1);
+    home.run("add --name Photos Photos").ok();
+    home.run("what-if NAS").ok();
+    for line in ["get photos", "ls PHOTOS/a", "history photos", "rm photos/a", "cat photos@1/a"] {
+        let message = home.run(line).expect_code(4).stderr;
+        assert!(message.contains("did you mean Photos?"), "{line}: {message}");
+    }
 }

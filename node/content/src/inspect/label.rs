@@ -100,8 +100,8 @@ impl Inspect {
         usable.unwrap_or_else(|| peer.to_string())
     }
 
-    /// Adds the matching CIDs to an unknown-name error if the name is the label of unnamed entries. Returns any other
-    /// error unchanged. Cancel-safe.
+    /// Adds the matching CIDs to an unknown-name error if the name is the label of unnamed entries, or else a stored
+    /// name that differs only in case. Returns any other error unchanged. Cancel-safe.
     #[boxed]
     pub async fn suggest_by_label(&self, reference: &str, why: ReadError) -> ReadError {
         let (ReadError::UnknownName(name) | ReadError::InTrash(name)) = &why else { return why };
@@ -110,10 +110,16 @@ impl Inspect {
         };
         let forms = plain_text::unicode_forms(&text);
         let mut roots: Vec<Cid> = Vec::new();
+        let lowered = |name: &str| plain_text::composed(name).to_lowercase();
+        let wanted = lowered(split_version(&text).map_or(text.as_str(), |(name, _)| name));
+        let mut similar = None;
         let mut listed = self.catalogue.list().take(MAX_SCANNED);
         // A read error ends the scan, since the suggestion is optional.
         while let Some(Ok(entry)) = listed.next().await {
             let labelled = entry.name.is_none() && forms.contains(&entry.label);
+            if let Some(stored) = entry.name.filter(|stored| lowered(stored) == wanted && !forms.contains(stored)) {
+                similar = Some(stored);
+            }
             if labelled && peer.is_none_or(|peer| entry.publisher == peer) && !roots.contains(&entry.root) {
                 roots.push(entry.root);
                 if roots.len() == MAX_COUNTED {
@@ -122,10 +128,16 @@ impl Inspect {
             }
         }
         if roots.is_empty() {
-            return why;
+            return match (why, similar) {
+                (ReadError::UnknownName(name), Some(stored)) => {
+                    ReadError::UnknownName(format!("{name} (did you mean {stored}?)"))
+                }
+                (why, _) => why,
+            };
         }
+        let name = name.clone();
         let more = roots.len().saturating_sub(MAX_SHOWN);
         roots.truncate(MAX_SHOWN);
-        ReadError::OnlyLabel { name: name.clone(), roots, more }
+        ReadError::OnlyLabel { name, roots, more }
     }
 }

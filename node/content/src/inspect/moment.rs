@@ -131,7 +131,7 @@ impl fmt::Display for Moment {
     }
 }
 
-/// Reads `3d`, `1h30m`, `2 weeks ago` or `now`. Case counts only in `6M`, which is months, and `6m`, minutes.
+/// Reads `3d`, `1h30m`, `2 weeks ago`, `last week` or `now`. Case counts only in `6M`, which is months, and `6m`, minutes.
 fn age(typed: &str) -> Option<Span> {
     let mut text = String::new();
     for word in typed.split_inclusive(|c: char| !c.is_alphabetic()) {
@@ -144,6 +144,8 @@ fn age(typed: &str) -> Option<Span> {
         return Some(Span::new());
     }
     let text = text.strip_suffix("ago").unwrap_or(&text).trim_end();
+    let unit = ["last ", "a ", "an "].into_iter().find_map(|word| text.strip_prefix(word));
+    let text = unit.map_or_else(|| text.to_owned(), |unit| format!("1 {unit}"));
     let has_unit = text.starts_with(|c: char| c.is_ascii_digit()) && text.ends_with(char::is_alphabetic);
     text.parse().ok().filter(|_| has_unit && !text.contains(':'))
 }
@@ -285,6 +287,9 @@ mod tests {
             ("1y", "2025-05-10T12:30:00.000+02:00"),
             ("1Y1M2d", "2025-04-08T12:30:00.000+02:00"),
             ("1h30m", "2026-05-10T11:00:00.000+02:00"),
+            ("Last week", "2026-05-03T12:30:00.000+02:00"),
+            ("last month", "2026-04-10T12:30:00.000+02:00"),
+            ("an hour ago", "2026-05-10T11:30:00.000+02:00"),
             ("2 weeks ago", "2026-04-26T12:30:00.000+02:00"),
         ]) {
             assert_eq!(

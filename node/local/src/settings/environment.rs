@@ -7,7 +7,7 @@ use p2p_protocol::admission::Admission;
 
 use super::{
     PartialSettings, admission, multiaddr, read_join_file,
-    units::{parse_duration, parse_period, parse_rate, parse_size},
+    units::{parse_duration, parse_period, parse_size},
 };
 use crate::error::{Error, Result};
 
@@ -21,7 +21,7 @@ pub(super) fn config(variable: &impl Fn(&str) -> Option<OsString>) -> Option<Pat
 
 /// Reads all settings from the environment.
 pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<PartialSettings> {
-    Ok(PartialSettings {
+    let partial = PartialSettings {
         listen: value(variable, "P2P_NODE_LISTEN", addresses)?,
         bootstrap: value(variable, "P2P_NODE_BOOTSTRAP", addresses)?,
         mdns: value(variable, "P2P_NODE_NO_MDNS", parse_bool)?.map(|off| !off),
@@ -39,7 +39,6 @@ pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Parti
         probation: value(variable, "P2P_NODE_PROBATION", parse_duration)?,
         trash_period: value(variable, "P2P_NODE_TRASH_PERIOD", parse_period)?,
         scrub_period: value(variable, "P2P_NODE_SCRUB_PERIOD", parse_period)?,
-        capacity_bytes: value(variable, "P2P_NODE_CAPACITY", parse_size)?,
         catalogue_entries: value(variable, "P2P_NODE_CATALOGUE_ENTRIES", |text| {
             text.trim().parse().map_err(|_| format!("\"{}\" is not a number", text.escape_debug()))
         })?,
@@ -57,13 +56,17 @@ pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Parti
         mount_check: value(variable, "P2P_NODE_MOUNT_CHECK", |text| Ok(text.into()))?,
         role: value(variable, "P2P_NODE_ROLE", str::parse)?,
         archive: value(variable, "P2P_NODE_ARCHIVE", parse_bool)?,
-        upload_rate: value(variable, "P2P_NODE_UPLOAD_RATE", parse_rate)?,
-        download_rate: value(variable, "P2P_NODE_DOWNLOAD_RATE", parse_rate)?,
         on_alert: value(variable, "P2P_NODE_ON_ALERT", str::parse)?,
         alert_url: value(variable, "P2P_NODE_ALERT_URL", str::parse)?,
         heartbeat_url: value(variable, "P2P_NODE_HEARTBEAT_URL", str::parse)?,
         desktop_alerts: value(variable, "P2P_NODE_DESKTOP_ALERTS", parse_bool)?,
-    })
+        ..PartialSettings::default()
+    };
+    Ok(partial.with_amounts(
+        value(variable, "P2P_NODE_CAPACITY", str::parse)?,
+        value(variable, "P2P_NODE_UPLOAD_RATE", str::parse)?,
+        value(variable, "P2P_NODE_DOWNLOAD_RATE", str::parse)?,
+    ))
 }
 
 /// Reads the network from the variables for an open network or a join code.
@@ -85,6 +88,8 @@ fn value<T>(
     read: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Option<T>> {
     let Some(text) = variable(name).filter(|text| !text.is_empty()) else { return Ok(None) };
+    // The lists of Compose and the files of `docker run` leave the quotes in.
+    let read = |text: &str| read(text).or_else(|why| read(text.trim().trim_matches(['"', '\''])).map_err(|_| why));
     let outcome = text.to_str().ok_or_else(|| "it is not UTF-8".to_owned()).and_then(read);
     outcome.map(Some).map_err(|why| {
         Error::usage(format!("The environment variable {name} cannot be used: {why}"))

@@ -9,13 +9,13 @@ use std::{
 
 use libp2p::Multiaddr;
 use p2p_node_util::plain_text;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::{
     HttpOrigin, PartialSettings, admission,
     environment::parse_bool,
     multiaddr, read_join_file,
-    units::{parse_duration, parse_period, parse_rate, parse_size},
+    units::{parse_duration, parse_period, parse_size},
 };
 use crate::error::{Error, Result};
 
@@ -30,14 +30,17 @@ const MAX_BYTES: u64 = 1024 * 1024;
 struct SettingsFile {
     listen: Option<OneOrMany>,
     bootstrap: Option<OneOrMany>,
-    #[serde(alias = "no_mdns")]
+    #[serde(alias = "no_mdns", default, deserialize_with = "boolean")]
     no_mdns: Option<bool>,
+    #[serde(default, deserialize_with = "boolean")]
     relay: Option<bool>,
+    #[serde(default, deserialize_with = "boolean")]
     archive: Option<bool>,
+    #[serde(default, deserialize_with = "number")]
     replicas: Option<u8>,
-    #[serde(alias = "keep_going")]
+    #[serde(alias = "keep_going", default, deserialize_with = "boolean")]
     keep_going: Option<bool>,
-    #[serde(alias = "append_only")]
+    #[serde(alias = "append_only", default, deserialize_with = "boolean")]
     append_only: Option<bool>,
     capacity: Option<SizeValue>,
     #[serde(alias = "repair_delay")]
@@ -48,11 +51,11 @@ struct SettingsFile {
     audit_interval: Option<String>,
     #[serde(alias = "gc_grace")]
     gc_grace: Option<String>,
-    #[serde(alias = "scrub_period")]
+    #[serde(alias = "scrub_period", default, deserialize_with = "text")]
     scrub_period: Option<String>,
-    #[serde(alias = "trash_period")]
+    #[serde(alias = "trash_period", default, deserialize_with = "text")]
     trash_period: Option<String>,
-    #[serde(alias = "catalogue_entries")]
+    #[serde(alias = "catalogue_entries", default, deserialize_with = "number")]
     catalogue_entries: Option<usize>,
     network: Option<String>,
     join: Option<String>,
@@ -86,7 +89,7 @@ struct SettingsFile {
     alert_url: Option<String>,
     #[serde(alias = "heartbeat_url")]
     heartbeat_url: Option<String>,
-    #[serde(alias = "desktop_alerts")]
+    #[serde(alias = "desktop_alerts", default, deserialize_with = "boolean")]
     desktop_alerts: Option<bool>,
 }
 
@@ -111,6 +114,24 @@ impl OneOrMany {
 enum SizeValue {
     Bytes(u64),
     Text(String),
+}
+
+/// Reads a value as text, whether or not it is in quotes.
+fn text<'de, D: Deserializer<'de>>(source: D) -> Result<Option<String>, D::Error> {
+    match toml::Value::deserialize(source)? {
+        toml::Value::String(text) => Ok(Some(text)),
+        plain @ (toml::Value::Integer(_) | toml::Value::Boolean(_)) => Ok(Some(plain.to_string())),
+        _ => Err(D::Error::custom("expected one value, in quotes")),
+    }
+}
+
+fn boolean<'de, D: Deserializer<'de>>(source: D) -> Result<Option<bool>, D::Error> {
+    text(source)?.map(|text| parse_bool(&text).map_err(D::Error::custom)).transpose()
+}
+
+fn number<'de, D: Deserializer<'de>, T: FromStr>(source: D) -> Result<Option<T>, D::Error> {
+    let invalid = |text: &str| D::Error::custom(format!("\"{}\" is not a number that fits here", text.escape_debug()));
+    text(source)?.map(|text| text.trim().parse().map_err(|_| invalid(&text))).transpose()
 }
 
 /// Reads the settings file; `None` if it does not exist.
@@ -149,10 +170,11 @@ pub fn save_setting(path: &Path, key: &str, values: &[String]) -> Result<()> {
     };
     let new = match values {
         // Only the parser knows which keys take a number or a boolean.
-        [one] => with(one.clone().into()).or_else(|why| {
+        [one] => {
             let number = one.parse::<i64>().ok().and_then(|number| with(number.into()).ok());
-            number.or_else(|| with(parse_bool(one).ok()?.into()).ok()).ok_or(why)
-        }),
+            let typed = number.or_else(|| with(parse_bool(one).ok()?.into()).ok());
+            typed.map_or_else(|| with(one.clone().into()), Ok)
+        }
         many => with(many.to_vec().into()),
     };
     let new = new.map_err(failed)?;
@@ -183,16 +205,31 @@ fn with_nearest_key(message: &str) -> Option<String> {
     Some(format!("unknown field `{key}`{tip}"))
 }
 
+/// Returns a line as it must be, if its value lacks the quotes of TOML. A value that may be secret is left out.
+fn with_quotes(line: &str) -> Option<String> {
+    /// Every code is longer.
+    const MAX_SHOWN_BYTES: usize = 40;
+    let (key, value) = line.split_once('=')?;
+    let key = key.trim();
+    let value = value.split(" #").next()?.trim().trim_matches(['"', '\'', '“', '”', '„', '‘', '’']);
+    let is_plain = key.bytes().all(|byte| byte.is_ascii_alphabetic() || b"-_".contains(&byte));
+    if !is_plain || value.is_empty() || value.starts_with('[') || line.parse::<toml::Table>().is_ok() {
+        return None;
+    }
+    let is_secret = key == "join" || value.len() > MAX_SHOWN_BYTES || value.contains("://");
+    Some(format!("write it with straight quotes: {key} = {}", toml::Value::from(if is_secret { "…" } else { value })))
+}
+
 fn parse(text: &str) -> Result<PartialSettings, String> {
     let file: SettingsFile = toml::from_str(text).map_err(|error| {
-        let line = error.span().map(|span| 1 + text.bytes().take(span.start).filter(|b| *b == b'\n').count());
-        let message =
-            with_nearest_key(error.message()).unwrap_or_else(|| error.message().trim_end().replace('\n', ", "));
-        line.map_or_else(|| message.clone(), |line| format!("line {line}: {message}"))
+        let above = error.span().map(|span| text.bytes().take(span.start).filter(|b| *b == b'\n').count());
+        let advice = with_nearest_key(error.message()).or_else(|| with_quotes(text.lines().nth(above?)?));
+        let message = advice.unwrap_or_else(|| error.message().trim_end().replace('\n', ", "));
+        above.map_or_else(|| message.clone(), |above| format!("line {}: {message}", above + 1))
     })?;
     let code = file.join_file.as_deref().map(read_join_file).transpose()?;
     let join = file.join.as_deref().or(code.as_ref().map(|code| code.as_str()));
-    Ok(PartialSettings {
+    let partial = PartialSettings {
         listen: file.listen.map(|list| addresses("listen", list)).transpose()?,
         bootstrap: file.bootstrap.map(|list| addresses("bootstrap", list)).transpose()?,
         mdns: file.no_mdns.map(|off| !off),
@@ -207,8 +244,6 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
         gc_grace: duration("gc-grace", file.gc_grace)?,
         scrub_period: period("scrub-period", file.scrub_period)?,
         trash_period: period("trash-period", file.trash_period)?,
-        capacity_bytes: size("capacity", file.capacity)?,
-        probation: None,
         catalogue_entries: file.catalogue_entries,
         network: admission(file.network.as_deref(), join)?,
         label: file.label,
@@ -223,13 +258,17 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
         group: file.group,
         mount_check: file.mount_check,
         role: parsed("role", file.role)?,
-        upload_rate: rate("upload-rate", file.upload_rate)?,
-        download_rate: rate("download-rate", file.download_rate)?,
         on_alert: parsed("on-alert", file.on_alert)?,
         alert_url: parsed("alert-url", file.alert_url)?,
         heartbeat_url: parsed("heartbeat-url", file.heartbeat_url)?,
         desktop_alerts: file.desktop_alerts,
-    })
+        ..PartialSettings::default()
+    };
+    Ok(partial.with_amounts(
+        amount("capacity", file.capacity)?,
+        amount("upload-rate", file.upload_rate)?,
+        amount("download-rate", file.download_rate)?,
+    ))
 }
 
 fn size(key: &str, size: Option<SizeValue>) -> Result<Option<u64>, String> {
@@ -240,11 +279,12 @@ fn size(key: &str, size: Option<SizeValue>) -> Result<Option<u64>, String> {
     }
 }
 
-fn rate(key: &str, rate: Option<SizeValue>) -> Result<Option<u64>, String> {
-    match rate {
-        Some(SizeValue::Text(text)) => parse_rate(&text).map(Some).map_err(|why| format!("{key}: {why}")),
-        bytes => size(key, bytes),
-    }
+fn amount<T: FromStr<Err = String>>(key: &str, value: Option<SizeValue>) -> Result<Option<T>, String> {
+    let text = value.map(|value| match value {
+        SizeValue::Bytes(bytes) => bytes.to_string(),
+        SizeValue::Text(text) => text,
+    });
+    parsed(key, text)
 }
 
 fn parsed<T: FromStr<Err = String>>(key: &str, text: Option<String>) -> Result<Option<T>, String> {
@@ -307,6 +347,8 @@ mod tests {
         assert_eq!(parse("capacity = '2MiB'").map(|p| p.capacity_bytes), Ok(Some(2 << 20)));
         assert_eq!(parse("scrub-period = '0'").map(|p| p.scrub_period), Ok(Some(Duration::ZERO)));
         assert_eq!(parse("scrub-period = '7d'").map(|p| p.scrub_period), Ok(Some(Duration::from_secs(7 * 86_400))));
+        let loose = parse("replicas = '2'\nrelay = 'yes'\ntrash-period = 0").expect("quotes do not count");
+        assert_eq!((loose.replicas, loose.relay, loose.trash_period), (Some(2), Some(true), Some(Duration::ZERO)));
         assert_eq!(parse(""), Ok(PartialSettings::default()));
     }
 
@@ -318,7 +360,10 @@ mod tests {
             ("replicas = 300", "line 1"),
             ("capacity = '10 apples'", "capacity"),
             ("capacity = -1", "a number of bytes"),
-            ("bootstrap = ['localhost:1']", "bootstrap"),
+            ("bootstrap = ['localhost']", "bootstrap"),
+            ("\ntrash-period = 3 months # or so", "line 2: write it with straight quotes: trash-period = \"3 months\""),
+            ("label = “nas”", "label = \"nas\""),
+            ("join = p2p1secret", "join = \"…\""),
             ("[net]\nlisten = 3", "unknown field `net`"),
             ("listen", "line 1"),
         ] {

@@ -1,6 +1,6 @@
 //! Parses and formats sizes and durations.
 
-use std::time::Duration;
+use std::{str::FromStr, time::Duration};
 
 /// Maximum accepted duration, small enough that sums cannot overflow a clock.
 const MAX_DURATION_MILLISECONDS: u64 = 100 * 366 * 86_400_000;
@@ -107,9 +107,53 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     total.ok_or_else(|| format!("\"{}\" is too large", text.escape_debug()))
 }
 
-/// Parses bytes a second: a size, with or without `/s`.
+/// Parses bytes a second: a size, with or without `/s`, or bits such as `10Mbit` or `10Mbps`.
 pub fn parse_rate(text: &str) -> Result<u64, String> {
-    parse_size(text.trim().trim_end_matches("/s"))
+    let size = text.trim().trim_end_matches("/s");
+    if let Some(prefixed) = size.strip_suffix("Bps") {
+        return parse_size(&format!("{prefixed}B"));
+    }
+    let lower = size.to_lowercase();
+    match ["bit", "bits", "bps"].into_iter().find_map(|unit| lower.strip_suffix(unit)) {
+        Some(prefixed) => parse_size(&format!("{prefixed}B")).map(|bits| bits.div_ceil(8)).map_err(|_| malformed(text)),
+        None => parse_size(size),
+    }
+}
+
+/// A rate as it was typed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TypedRate {
+    /// As [`parse_rate`] reads it.
+    pub bytes: u64,
+    /// Whether its unit ends in a small b, with which providers write bits.
+    pub may_mean_bits: bool,
+}
+
+impl FromStr for TypedRate {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Ok(Self { bytes: parse_rate(text)?, may_mean_bits: text.trim().trim_end_matches("/s").ends_with('b') })
+    }
+}
+
+/// A capacity as it was typed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TypedCapacity {
+    /// A size.
+    Bytes(u64),
+    /// So many hundredths of the disk's size.
+    Percent(u8),
+}
+
+impl FromStr for TypedCapacity {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let Some(number) = text.trim().strip_suffix('%') else { return parse_size(text).map(Self::Bytes) };
+        let percent = number.trim().parse().ok().filter(|percent| *percent <= 100);
+        percent.map(Self::Percent).ok_or_else(|| format!("\"{}\" is not a share from 0% to 100%", text.escape_debug()))
+    }
 }
 
 fn malformed(text: &str) -> String {
@@ -209,6 +253,23 @@ mod tests {
             let refused = parse_size(text);
             assert!(refused.is_err_and(|why| !why.contains('\u{1b}')), "{text}");
         }
+    }
+
+    #[test]
+    fn rates_are_bytes_unless_they_say_bits() {
+        for (text, bytes, may_mean_bits) in [
+            ("10Mbit", 1_250_000, false),
+            ("10 Mbit/s", 1_250_000, false),
+            ("10mbps", 1_250_000, false),
+            ("1.5Gbits/s", 187_500_000, false),
+            ("8Mibit", 1 << 20, false),
+            ("10MBps", 10_000_000, false),
+            ("10MB/s", 10_000_000, false),
+            ("10Mb/s", 10_000_000, true),
+        ] {
+            assert_eq!(text.parse(), Ok(TypedRate { bytes, may_mean_bits }), "{text}");
+        }
+        assert!(["bit", "10 rabbits"].iter().all(|text| parse_rate(text).is_err()));
     }
 
     #[test]

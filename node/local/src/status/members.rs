@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use p2p_node_util::plain_text::composed;
 use p2p_protocol::{PeerId, admission::RecoveryCode};
 
 use super::{NodeStatus, peer_label};
@@ -62,8 +63,13 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
         let mut candidates: Vec<PeerId> = match name.parse() {
             Ok(peer) => vec![peer],
             Err(_) => {
-                let has = |(peer, _): &(PeerId, Duration)| peer_label(locate, peer).as_deref() == Some(name);
-                members.iter().filter(|member| has(member)).map(|(peer, _)| *peer).collect()
+                let labelled = |spell: fn(&str) -> String| {
+                    let has =
+                        |peer: &PeerId| peer_label(locate, peer).is_some_and(|label| spell(&label) == spell(name));
+                    Vec::from_iter(members.iter().map(|(peer, _)| *peer).filter(has))
+                };
+                let exact = labelled(str::to_owned);
+                if exact.is_empty() { labelled(|label| composed(label).to_lowercase()) } else { exact }
             }
         };
         // A replacement often has the label of the machine that was lost.

@@ -157,7 +157,7 @@ fn invalid_arguments_exit_with_code_2() {
         "stat x --local",
         "stat --no-placement",
         "stat --local --no-placement",
-        "connect 127.0.0.1:4242",
+        "connect nas",
         "daemon --capacity lots",
         "daemon --audit-interval often",
         "daemon --listen localhost",

@@ -138,8 +138,9 @@ impl ApiCommand for RotateRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RotatedKey> {
         async move {
             let code = RecoveryCode::parse(&self.recovery).map_err(|error| {
-                Error::usage(format!("The recovery code is invalid: {error}"))
-                    .hint("it begins with recover1, and was shown when the network was created")
+                let why = if self.recovery.trim().is_empty() { "it is empty".to_owned() } else { error.to_string() };
+                Error::usage(format!("The recovery code is invalid: {why}"))
+                    .hint("the network's first machine saved it as recovery.txt in its data directory")
             })?;
             Ok(single_item(node.status().rotate_key(&code, &self.without).await?))
         }
