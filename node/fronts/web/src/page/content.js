@@ -146,7 +146,7 @@ function applySearch() {
   byId('empty').hidden = all.length > 0;
   byId('list').hidden = false;
   const bytes = shown.reduce((sum, entry) => sum + entry.size, 0);
-  const count = words.length
+  const count = search.text
     ? [plural(items.total, 'result'), search.note]
     : [plural(all.length, 'item'), formatSize(bytes)];
   listing.show(items, count.filter(Boolean).join(', '), [`No name contains “${search.text}”.`]);
