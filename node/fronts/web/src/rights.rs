@@ -72,6 +72,7 @@ const GRANTS: &[Grant] = &[
             "/api/v1/ls-removed",
             "/api/v1/ls-removed-inside",
             "/api/v1/others",
+            "/api/v1/photos",
             "/api/v1/stat",
             "/api/v1/watch",
             "/api/v1/zip",

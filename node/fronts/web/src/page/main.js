@@ -22,7 +22,8 @@ function showView(event) {
   for (const link of document.querySelectorAll('nav a')) link.ariaCurrent = link.hash === `#${view}` ? 'page' : null;
   document.body.dataset.view = visible;
   document.title = [...path.slice(-1), 'p2p-node'].join(' · ');
-  if (view !== 'content') byId('main').scrollTop = 0;
+  // These two return to where they were left.
+  if (view !== 'content' && view !== 'photos') byId('main').scrollTop = 0;
   // The link that was followed is about to go. The viewer keeps its folder, and returns the focus by itself.
   const isViewer = photo || document.querySelector('.viewer');
   if (event && view === 'content' && !isViewer && !document.activeElement.closest('#notice')) byId('main').focus();

@@ -1,8 +1,8 @@
 // Page addresses: `#content/NAME/folder/file?machine=…`, and `#VIEW` for the other views.
-// A folder's address with `photo=NAME` shows that picture over the folder.
+// A folder's address with `photo=NAME` shows that picture over the folder, and `#photos?photo=PATH` over all photos.
 //
 // The history entries before a file or folder are always its parents, so the browser's Back goes up one level.
-const VIEWS = ['content', 'trash', 'conflicts', 'space', 'links', 'network', 'machine'];
+const VIEWS = ['content', 'photos', 'trash', 'conflicts', 'space', 'links', 'network', 'machine'];
 
 let previous;
 
@@ -43,15 +43,16 @@ export function photoAddress({ path, query }, photo) {
 /** Inserts the parents into the history, unless the current address was reached from its parent. */
 export function recordParents() {
   const { view, path, query, photo } = currentRoute();
-  if (path.length && !history.state) {
-    const steps = [address([]), ...path.map((_, index) => address(path.slice(0, index + 1), query))];
-    if (photo) steps.push(photoAddress({ path, query }, photo));
+  const top = `#${view}`;
+  if ((path.length || photo) && !history.state) {
+    const steps = [top, ...path.map((_, index) => address(path.slice(0, index + 1), query))];
+    if (photo) steps.push(location.hash);
     const first = previous === steps.at(-2) ? steps.length - 1 : 0;
     for (let depth = first; depth < steps.length; depth += 1) {
       history[depth === first ? 'replaceState' : 'pushState']({ depth }, '', steps[depth]);
     }
   }
-  previous = view === 'content' ? address(path, query) : undefined;
+  previous = view === 'content' ? address(path, query) : top;
 }
 
 /** Returns the attributes of a link to the parent at `depth`. */

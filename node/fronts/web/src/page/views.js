@@ -5,12 +5,14 @@ import { drillSection, showDrill } from './drill.js';
 import { reloadLinks } from './links.js';
 import { byId } from './node.js';
 import { phonesSection, reloadLogins } from './phone.js';
+import { reloadPhotos } from './photos-view.js';
 import { reloadSpace } from './space.js';
 import { ownFoldersSection, showSyncStates } from './sync-state.js';
 import { reloadTrash } from './trash-view.js';
 
 /** @type {Record<string, (() => Promise<void>) | undefined>} */
 const RELOADERS = {
+  photos: reloadPhotos,
   trash: reloadTrash,
   conflicts: reloadConflicts,
   space: reloadSpace,
