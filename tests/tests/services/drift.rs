@@ -102,7 +102,23 @@ async fn start_with_chunks(seed: u64, chunks: u32) -> DriftFixture {
     .await;
     let referenced: Vec<_> = rows(&references).iter().map(|row| (row.entry.key(), row.entry)).collect();
     let publication_id = rows(&references)[0].publications().next().expect("the chunk is referenced");
-    DriftFixture { _fabric: fabric, services, references, root, published, chunks: referenced, publication_id, seed }
+    let node = DriftFixture {
+        _fabric: fabric,
+        services,
+        references,
+        root,
+        published,
+        chunks: referenced,
+        publication_id,
+        seed,
+    };
+    // A new node checks its table once by itself, which would race with a test's damage. It saves the digest only when
+    // that check and the indexing have ended.
+    eventually("the indexer is idle", TIMEOUT, || {
+        saved_digest(&node).is_some_and(|saved| saved.digest != PublicationDigest::new(saved.digest.salt()))
+    })
+    .await;
+    node
 }
 
 fn rows(references: &ReferenceTable) -> Vec<ReferenceRow> {
@@ -336,11 +352,6 @@ async fn a_chunk_without_a_row_gets_one() {
 #[tokio::test(start_paused = true)]
 async fn missing_references_are_restored() {
     let node = start(3).await;
-    // A check skips a publication that is still being indexed. The digest is saved only once that has ended.
-    eventually("the indexing has ended", TIMEOUT, || {
-        saved_digest(&node).is_some_and(|saved| saved.digest != PublicationDigest::new(saved.digest.salt()))
-    })
-    .await;
     // A chunk that is neither stored nor referenced loses its whole row.
     let leaf = node.chunks.iter().find(|(_, entry)| entry.length == 1024).expect("it has leaves");
     node.services.store.remove(vec![leaf.1.cid.hash]).await.expect("it is removed");
