@@ -1,6 +1,7 @@
-//! Headless Chromium, controlled through chromedriver (W3C, "WebDriver", 2018).
+//! A browser that is controlled through its driver (W3C, "WebDriver", 2018): headless Chromium, or one of the [`engines`].
 
 mod accessibility;
+pub mod engines;
 
 use std::{
     cell::Cell,
@@ -44,9 +45,8 @@ pub fn is_installed() -> bool {
 /// A browser window. Dropping it stops the browser and its driver.
 #[derive(Debug)]
 pub struct Browser {
-    driver: Child,
-    /// The driver's stdout, kept open so that writing to it does not raise SIGPIPE.
-    _stdout: Lines<BufReader<ChildStdout>>,
+    /// The driver, then the display if the browser needs one.
+    _servers: Vec<BrowserServer>,
     address: SocketAddr,
     session: String,
     /// Width and height of the page, if they differ from the window's.
@@ -82,8 +82,9 @@ impl Browser {
 
     #[track_caller]
     fn launch(program: Option<&Path>, profile: &Path, width: u32, height: u32) -> Self {
-        let (driver, port, stdout) = start_driver();
-        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        // It takes a free port on IPv6, and exits if another process has the same port on IPv4.
+        let start = |_| BrowserServer::start(Command::new("chromedriver").arg("--port=0")).with_port_after("on port ");
+        let (driver, port) = (0..5).find_map(start).expect("chromedriver starts");
         let mut arguments = vec![
             "--headless".to_owned(),
             "--disable-gpu".to_owned(),
@@ -98,12 +99,18 @@ impl Browser {
             // Chromium refuses to run as root otherwise.
             arguments.push("--no-sandbox".to_owned());
         }
-        let mut browser = Self { driver, _stdout: stdout, address, session: String::new(), viewport: Cell::default() };
         let mut options = json!({ "args": arguments });
         if let Some(program) = program {
             options["binary"] = json!(program);
         }
-        let required = json!({"goog:chromeOptions": options, "timeouts": {"script": TIMEOUT.as_secs() * 1000}});
+        Self::connect(vec![driver], port, json!({ "goog:chromeOptions": options }))
+    }
+
+    #[track_caller]
+    fn connect(servers: Vec<BrowserServer>, port: u16, mut required: Value) -> Self {
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        let mut browser = Self { _servers: servers, address, session: String::new(), viewport: Cell::default() };
+        required["timeouts"] = json!({"script": TIMEOUT.as_secs() * 1000});
         let capabilities = json!({"capabilities": {"alwaysMatch": required}});
         let started = browser.send_command("POST", "/session", &capabilities);
         browser.session = started["sessionId"].as_str().expect("a session").to_owned();
@@ -112,12 +119,18 @@ impl Browser {
 
     #[track_caller]
     fn send_command(&self, method: &str, path: &str, body: &Value) -> Value {
+        match self.try_command(method, path, body) {
+            Ok(value) => value,
+            Err(why) => panic!("{why}"),
+        }
+    }
+
+    fn try_command(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
         let path = if self.session.is_empty() { path.to_owned() } else { format!("/session/{}{path}", self.session) };
         let body = if matches!(method, "GET" | "DELETE") { Vec::new() } else { body.to_string().into_bytes() };
         let response = request(self.address, method, &path, &[("Content-Type", "application/json")], &body);
         let value: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        assert_eq!(response.status, 200, "{path}: {value}");
-        value["value"].clone()
+        if response.status == 200 { Ok(value["value"].clone()) } else { Err(format!("{path}: {value}")) }
     }
 
     /// Navigates to `url` and waits for the page to load.
@@ -168,6 +181,16 @@ impl Browser {
         self.wait(&format!("{selector} shows {text}"), &script);
     }
 
+    /// Opens a view of the dashboard by its tab, or through the menu where it has none.
+    #[track_caller]
+    pub fn open_view(&self, title: &str) {
+        self.wait("the page has started", "!!document.getElementById('menu')");
+        if self.run(&format!("return !{}", find_script("nav a", title))) == true {
+            self.click("#menu", "");
+        }
+        self.click("nav a, .popup a", title);
+    }
+
     /// Runs a JavaScript function body in the page and returns its result.
     #[track_caller]
     pub fn run(&self, script: &str) -> Value {
@@ -178,9 +201,12 @@ impl Browser {
     #[track_caller]
     pub fn wait(&self, what: &str, expression: &str) {
         wait_until(what, TIMEOUT, || {
-            let found = self.run(&format!("return {expression}"));
-            let shown = || self.run("return document.body.innerText.slice(0, 2000)").to_string();
-            if found.as_bool() == Some(true) { Ok(()) } else { Err(shown()) }
+            // A script fails if the page is just being left.
+            let run = |script: &str| self.try_command("POST", "/execute/sync", &json!({"script": script, "args": []}));
+            if run(&format!("return {expression}"))? == true {
+                return Ok(());
+            }
+            Err(run("return document.body.innerText.slice(0, 2000)")?.to_string())
         });
     }
 
@@ -208,29 +234,40 @@ impl Browser {
     }
 }
 
-/// Starts chromedriver, and returns it with its port and the rest of its output.
-///
-/// It takes a free port on IPv6, and exits if another process has the same port on IPv4. So it gets several attempts.
-fn start_driver() -> (Child, u16, Lines<BufReader<ChildStdout>>) {
-    let mut printed = Vec::new();
-    for _ in 0..5 {
-        let mut command = Command::new("chromedriver");
-        command.arg("--port=0").stdout(Stdio::piped()).stderr(Stdio::null()).stdin(Stdio::null());
-        let mut driver = command.spawn().expect("spawn");
-        reaper::register_process(driver.id());
-        let mut stdout = BufReader::new(driver.stdout.take().expect("piped stdio")).lines();
-        // The driver first prints the requested port, which is 0.
-        let port = stdout.by_ref().map_while(Result::ok).inspect(|line| printed.push(line.clone())).find_map(|line| {
-            let port: u16 = line.rsplit_once("on port ")?.1.trim_end_matches('.').parse().ok()?;
-            (port != 0).then_some(port)
-        });
-        if let Some(port) = port {
-            return (driver, port, stdout);
-        }
-        driver.wait().expect("the driver has ended");
-        reaper::unregister_process(driver.id());
+/// A driver or a display. Dropping it stops it.
+#[derive(Debug)]
+struct BrowserServer {
+    process: Child,
+    /// Kept open, so that writing to it does not raise SIGPIPE.
+    stdout: Lines<BufReader<ChildStdout>>,
+}
+
+impl BrowserServer {
+    fn start(command: &mut Command) -> Self {
+        let mut process =
+            command.stdout(Stdio::piped()).stderr(Stdio::null()).stdin(Stdio::null()).spawn().expect("spawn");
+        reaper::register_process(process.id());
+        let stdout = BufReader::new(process.stdout.take().expect("piped stdio")).lines();
+        Self { process, stdout }
     }
-    panic!("chromedriver does not start: {printed:#?}");
+
+    /// Waits for the port that it prints after `words`. Returns `None` if it ends first.
+    fn with_port_after(mut self, words: &str) -> Option<(Self, u16)> {
+        // chromedriver first prints the requested port, which is 0.
+        let port = self.stdout.by_ref().map_while(Result::ok).find_map(|line| {
+            let port: u16 = line.rsplit_once(words)?.1.trim_end_matches('.').parse().ok()?;
+            (port != 0).then_some(port)
+        })?;
+        Some((self, port))
+    }
+}
+
+impl Drop for BrowserServer {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+        reaper::unregister_process(self.process.id());
+    }
 }
 
 impl Drop for Browser {
@@ -239,8 +276,5 @@ impl Drop for Browser {
         let ended =
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.send_command("DELETE", "", &Value::Null)));
         drop(ended);
-        let _ = self.driver.kill();
-        let _ = self.driver.wait();
-        reaper::unregister_process(self.driver.id());
     }
 }

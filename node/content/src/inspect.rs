@@ -1,6 +1,7 @@
 //! Inspects DAGs: resolves references, lists directories and finds the copies of chunks.
 
 mod check;
+mod confine;
 mod drill;
 mod error;
 mod label;
@@ -49,6 +50,7 @@ use tokio_util::task::AbortOnDropHandle;
 pub(crate) use self::resolve::resolve_root;
 pub use self::{
     check::{DagCheck, ListingDiff},
+    confine::NameFilter,
     drill::{DRILL_FILES, DrillOutcome},
     error::{ReadError, dag_error, fetch_error},
     lengths::{MAX_PATH_BYTES, check_lengths},

@@ -29,6 +29,11 @@ fn origins(version: &Publication) -> impl Iterator<Item = String> {
 }
 
 impl PathAnchor {
+    /// Returns the name that it is in, unless its content has none.
+    pub fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
     /// Returns whether this is its timeline, and not known only as it was before the anchor.
     fn is_in(&self, line: &Timeline) -> bool {
         let is_related = |version| origins(version).any(|origin| self.origins.contains(&origin));

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::{future::join_all, stream::BoxStream};
 use p2p_node_content::{
     export::{CarOptions, ExportError, ExportOutcome, GetOptions, ReadAheadWindow},
-    inspect::{DagCheck, DagStat, DirectoryItem, ReadError, ResolvedNode},
+    inspect::{DagCheck, DagStat, DirectoryItem, NameFilter, ReadError, ResolvedNode},
     pin::{CompletedPin, PinError, ResolvedPin},
 };
 use p2p_node_store::StoreError;
@@ -222,12 +222,18 @@ impl Fs {
         self.shared.search.find_in(directory, text, limit).await
     }
 
-    /// Finds up to `limit` entries whose names contain `text` in all current versions. Fails if the store does.
+    /// Finds up to `limit` entries whose names contain `text` in the current versions of all names, or `only` of some.
+    /// Fails if the store does.
     #[boxed]
-    pub async fn find(&self, text: &str, limit: usize) -> Result<Vec<(Publication, TreeMatches)>, StoreError> {
+    pub async fn find(
+        &self,
+        text: &str,
+        limit: usize,
+        only: Option<&dyn NameFilter>,
+    ) -> Result<Vec<(Publication, TreeMatches)>, StoreError> {
         self.deps.catalogue.wait_for_first_catch_up().await;
         self.prepare_listing().await;
-        self.shared.search.find(text, limit).await
+        self.shared.search.find(text, limit, only).await
     }
 
     /// Keeps a whole copy of content on this machine. Fails if it cannot be read or has no room.

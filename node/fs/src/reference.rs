@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use p2p_node_content::inspect::{Moment, ReadError};
+use p2p_node_content::inspect::{Moment, NameFilter, ReadError};
 use p2p_node_util::boxed;
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +43,12 @@ impl Fs {
         } else {
             found
         }
+    }
+
+    /// Returns whether a reference can only mean names that are allowed, and never a CID.
+    #[boxed]
+    pub async fn stays_within(&self, reference: &str, only: &dyn NameFilter) -> bool {
+        self.deps.inspect.stays_within(reference, only).await
     }
 
     /// Returns whether `NAME` or `MACHINE/NAME` is known exactly so, also from the trash.

@@ -12,7 +12,7 @@ use std::{collections::HashSet, future::ready, sync::Arc};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use p2p_node_cluster::{copies::fetch::FetchService, names::catalogue::Catalogue};
-use p2p_node_content::inspect::{DirectoryItem, ReadError, ResolvedNode};
+use p2p_node_content::inspect::{DirectoryItem, NameFilter, ReadError, ResolvedNode};
 use p2p_node_net::Keyring;
 use p2p_node_store::StoreError;
 use p2p_node_util::{blocking::BlockingPool, boxed, plain_text::without_accents};
@@ -66,16 +66,23 @@ impl SearchService {
         search_tree(&self.index, &folder.source, *folder.chunk.cid(), &fold(text), limit).await
     }
 
-    /// Searches the names of all current versions, and inside those that this node can open. Cancel-safe.
+    /// Searches the names of all current versions, or `only` of some, and inside those that this node can open.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// Fails if the catalogue cannot be read.
     #[boxed]
-    pub async fn find(&self, text: &str, limit: usize) -> Result<Vec<(Publication, TreeMatches)>, StoreError> {
+    pub async fn find(
+        &self,
+        text: &str,
+        limit: usize,
+        only: Option<&dyn NameFilter>,
+    ) -> Result<Vec<(Publication, TreeMatches)>, StoreError> {
         let _permit = self.searches.acquire().await;
         let (search, text) = (self.index.begin_search(), &fold(text));
         let can_match = |version: &Publication| {
-            ready(version.kind != ContentKind::File || has_words(&fold(shown_name(version)), text))
+            let is_wanted = only.is_none_or(|only| version.name.as_deref().is_some_and(|name| only.allows(name)));
+            ready(is_wanted && (version.kind != ContentKind::File || has_words(&fold(shown_name(version)), text)))
         };
         let trees = self.catalogue.list().try_filter(can_match).boxed();
         let trees = trees.map_ok(|version| async move {
@@ -95,7 +102,9 @@ impl SearchService {
                 return Ok(all);
             }
         }
-        self.index.drop_unused_since(search);
+        if only.is_none() {
+            self.index.drop_unused_since(search);
+        }
         Ok(all)
     }
 

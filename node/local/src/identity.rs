@@ -5,6 +5,7 @@
 
 pub mod logins;
 pub mod network;
+pub mod scope;
 pub mod web;
 
 use std::{

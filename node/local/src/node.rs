@@ -76,7 +76,7 @@ use crate::{
     identity,
     identity::{IdentityError, logins::DeviceLogins, network::SavedNetwork, web::ReplacedAccess},
     monitor::{self, Monitor},
-    settings::{DEFAULT_PORT, MachineRole, Settings},
+    settings::{DEFAULT_PORT, DecidingFiles, MachineRole, SettingChange, Settings},
     shares::{self, Shares},
 };
 
@@ -190,9 +190,8 @@ struct NodeInner {
     shares: Shares,
     backups: BackupService,
     logins: Arc<DeviceLogins>,
-    /// As [`Settings::role_file`].
-    role_file: Option<PathBuf>,
-    requested_role: watch::Sender<Option<MachineRole>>,
+    settings_files: DecidingFiles,
+    requested_change: watch::Sender<Option<SettingChange>>,
     /// Cancelled to ask the daemon to exit.
     exit: CancellationToken,
     services: Services,
@@ -453,8 +452,8 @@ impl LocalNode {
                 shares: Shares::open(settings, membership.id()).await,
                 backups,
                 logins: Arc::new(DeviceLogins::open(&settings.data_dir).await),
-                role_file: settings.role_file.clone(),
-                requested_role: watch::Sender::default(),
+                settings_files: DecidingFiles::of(&settings),
+                requested_change: watch::Sender::default(),
                 exit: CancellationToken::new(),
                 services,
                 admission,

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 pub use self::ConfirmedCopies as Copies;
 pub(crate) use self::time::{rfc3339_ago, timestamp_now};
 pub use self::{
-    access::{LoginCode, LoginLine, MountReport, ShareLine},
+    access::{DevicePassword, LoginCode, LoginKind, LoginLine, MountReport, ShareLine},
     backups::{
         BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupState,
         BackupVerifyReport,

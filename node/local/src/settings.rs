@@ -3,6 +3,7 @@
 //! Each source is read into a [`PartialSettings`]. [`Settings::resolve`] applies the defaults to the merged sources and
 //! validates the result.
 
+mod change;
 mod display;
 mod environment;
 mod file;
@@ -32,10 +33,12 @@ use p2p_protocol::{
 use zeroize::Zeroizing;
 
 // Version 0.1.0 used these names in the signatures of the library.
+pub(crate) use self::change::DecidingFiles;
 use self::units::{TypedCapacity, TypedRate};
 #[doc(hidden)]
 pub use self::{DisplayedSetting as Shown, ListenSetting as Served, PartialSettings as Partial};
 pub use self::{
+    change::SettingChange,
     display::DisplayedSetting,
     environment::DATA_DIR_VARIABLE,
     file::{CONFIG_FILE, save_setting},
@@ -141,6 +144,10 @@ pub struct Settings {
     pub desktop_alerts: bool,
     /// The settings file that decides the role, unless an option or the environment does.
     pub role_file: Option<PathBuf>,
+    /// The same for `http`.
+    pub http_file: Option<PathBuf>,
+    /// The same for `alert_url`.
+    pub alert_url_file: Option<PathBuf>,
     /// A sentence for each setting that may not mean what its user thinks.
     pub warnings: Vec<String>,
 }
@@ -393,8 +400,13 @@ impl Settings {
             None => file::read(&data_dir.join(CONFIG_FILE))?.unwrap_or_default(),
         };
         let given = flags.or(environment);
-        let role_file = given.role.is_none().then(|| named.unwrap_or_else(|| data_dir.join(CONFIG_FILE)));
-        Ok(Self { role_file, ..Self::resolve(data_dir, given.or(file))? })
+        let path = named.unwrap_or_else(|| data_dir.join(CONFIG_FILE));
+        Ok(Self {
+            role_file: given.role.is_none().then(|| path.clone()),
+            http_file: given.http.is_none().then(|| path.clone()),
+            alert_url_file: given.alert_url.is_none().then_some(path),
+            ..Self::resolve(data_dir, given.or(file))?
+        })
     }
 
     /// Returns the default settings for `data_dir`.
@@ -462,6 +474,8 @@ impl Settings {
             heartbeat_url: partial.heartbeat_url,
             desktop_alerts: partial.desktop_alerts.unwrap_or(true),
             role_file: None,
+            http_file: None,
+            alert_url_file: None,
             warnings,
         };
         for (option, rate) in [("--upload-rate", settings.upload_rate), ("--download-rate", settings.download_rate)] {

@@ -20,7 +20,7 @@ pub(crate) use self::table::ShareTable;
 use self::table::{MAX_LINKS, ShareLink, id_of};
 use crate::{
     error::{Error, Result},
-    identity::{web, write_secret},
+    identity::{scope::LoginScope, web, write_secret},
     monitor::{self, DAY},
     node::{LocalNode, WeakNode},
     report::{ShareLine, rfc3339},
@@ -116,10 +116,17 @@ impl LocalNode {
     /// Returns the open links of all machines, those that end first at the top.
     #[boxed]
     pub async fn list_shares(&self) -> Vec<ShareLine> {
+        self.list_shares_in(&LoginScope::default()).await
+    }
+
+    /// Returns those of the [open links](Self::list_shares) that a login sees.
+    #[boxed]
+    pub async fn list_shares_in(&self, scope: &LoginScope) -> Vec<ShareLine> {
         self.refresh_shares().await;
         let (origin, _) = self.share_origin().unwrap_or_default();
         let table = self.shares().table.borrow();
-        let open = table.open(unix_seconds(), self.key_version());
+        let is_seen = |link: &ShareLink| link.anchor.name().map_or(scope.sees_all(), |name| scope.sees(name));
+        let open = table.open(unix_seconds(), self.key_version()).filter(|(link, _)| is_seen(link));
         let line = |(link, until): (&ShareLink, u64)| {
             let is_removed = self.fs().anchored_version(&link.anchor).is_none();
             let warnings = Vec::from_iter(

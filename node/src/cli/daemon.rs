@@ -21,7 +21,7 @@ use p2p_node_local::{
     node::{LocalNode, NodeError, ReadyInfo},
     settings::{
         AlertCommand, AlertUrl, HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, MachineRole, PartialSettings,
-        Settings, admission, multiaddr, read_join_file,
+        SettingChange, Settings, admission, multiaddr, read_join_file,
         units::{TypedCapacity, TypedRate, parse_duration, parse_period, parse_size},
     },
     system_service,
@@ -367,11 +367,11 @@ enum StopReason {
     JoinNetwork(SavedNetwork),
     /// The node restarts with a new identity.
     RenewIdentity,
-    /// The node restarts with this role.
-    ChangeRole(MachineRole),
+    /// The node restarts with this setting.
+    ChangeSetting(SettingChange),
 }
 
-/// Serves until `stop.stopping`, restarting the node when its network, identity or role changes.
+/// Serves until `stop.stopping`, restarting the node when its network, identity or a setting changes.
 async fn daemon(
     mut settings: Settings,
     interactive: [bool; 4],
@@ -386,8 +386,8 @@ async fn daemon(
             StopReason::Shutdown => return Ok(()),
             StopReason::JoinNetwork(network) => network,
             StopReason::RenewIdentity => continue,
-            StopReason::ChangeRole(role) => {
-                settings.role = role;
+            StopReason::ChangeSetting(change) => {
+                change.apply(&mut settings);
                 continue;
             }
         };
@@ -438,7 +438,7 @@ async fn serve_node(
                 () = serving.as_mut() => None,
                 network = node.requested_network() => Some(StopReason::JoinNetwork(network)),
                 () = renewing.cancelled() => Some(StopReason::RenewIdentity),
-                role = node.requested_role() => Some(StopReason::ChangeRole(role)),
+                Some(change) = node.requested_change() => Some(StopReason::ChangeSetting(change)),
                 () = node.exit_request().cancelled() => {
                     tracing::info!("p2p-node is stopping.");
                     Some(StopReason::Shutdown)

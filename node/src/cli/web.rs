@@ -4,11 +4,15 @@ use clap::{ArgGroup, Args, ValueEnum};
 use p2p_node_api::{
     client::ApiClient,
     commands::{
-        logins::{LoginCodeRequest, LoginEndRequest, LoginListRequest},
+        logins::{LoginCodeRequest, LoginEndRequest, LoginListRequest, NewPasswordRequest},
         web::{LinkRequest, NewTokenRequest},
     },
 };
-use p2p_node_local::{error::Error, report::DashboardLink};
+use p2p_node_local::{
+    error::Error,
+    identity::scope::LoginScope,
+    report::{DashboardLink, LoginKind},
+};
 
 use super::{
     columns::Columns,
@@ -17,9 +21,13 @@ use super::{
     qr_code,
 };
 
+/// These take no limits. clap drops a `requires` whose target conflicts with a given option, so it is told both.
+const OTHER_ACTIONS: [&str; 5] = ["open", "password", "new_token", "logins", "end_login"];
+
 /// Arguments of `web`.
 #[derive(Args, Clone, Debug)]
 #[command(group = ArgGroup::new("devices").conflicts_with_all(["open", "password", "new_token"]))]
+#[command(group = ArgGroup::new("new_login").args(["phone", "new_password"]))]
 pub struct WebArgs {
     /// Also open the link in a browser
     #[arg(long)]
@@ -33,10 +41,22 @@ pub struct WebArgs {
     /// Show a QR code that gives one phone a login of its own
     #[arg(long, group = "devices")]
     pub phone: bool,
-    /// List the phones that are logged in to this machine
+    /// The name of that login, such as "Kitchen tablet" [default: its browser and system]
+    #[arg(long, value_name = "TEXT", requires = "phone", conflicts_with_all = OTHER_ACTIONS, conflicts_with = "new_password")]
+    pub label: Option<String>,
+    /// Print a WebDAV password of its own for the device LABEL
+    #[arg(long, value_name = "LABEL", group = "devices")]
+    pub new_password: Option<String>,
+    /// Let the new login or password see only this stored folder; may be repeated [default: all]
+    #[arg(long, value_name = "NAME", requires = "new_login", conflicts_with_all = OTHER_ACTIONS)]
+    pub only: Vec<String>,
+    /// Let the new login or password change and share nothing
+    #[arg(long, requires = "new_login", conflicts_with_all = OTHER_ACTIONS)]
+    pub read_only: bool,
+    /// List the logins and passwords of single devices on this machine
     #[arg(long, group = "devices")]
     pub logins: bool,
-    /// Log one of them out
+    /// End one of them
     #[arg(long, value_name = "ID", group = "devices")]
     pub end_login: Option<String>,
 }
@@ -55,8 +75,12 @@ pub enum PasswordScope {
 
 /// Prints the link.
 pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let scope = LoginScope { only: args.only.clone(), read_only: args.read_only };
     if args.phone {
-        return invite_phone(client, output).await;
+        return invite_phone(&LoginCodeRequest { label: args.label.clone(), scope }, client, output).await;
+    }
+    if let Some(label) = args.new_password.clone() {
+        return make_password(&NewPasswordRequest { label, scope }, client, output).await;
     }
     if args.logins {
         return list_logins(client, output).await;
@@ -97,25 +121,64 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
     Ok(())
 }
 
-async fn invite_phone(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let code = single_result(client.call(&LoginCodeRequest {}).await?, |_| {}).await?;
+async fn invite_phone(request: &LoginCodeRequest, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let code = single_result(client.call(request).await?, |_| {}).await?;
+    // A daemon that was started before an upgrade ignores the limits, and its code would open everything.
+    if code.scope == LoginScope::default() && request.scope != code.scope {
+        return Err(Error::failed("The running daemon is too old to limit a login").hint("restart it").into());
+    }
     if output.is_json() {
         return output.json(&code);
     }
     qr_code::print(&code.url);
-    output::note(&format!("Open this on the phone. It works once, until {}.", local_time::format(&code.until)));
+    for warning in &code.warnings {
+        output::warn(warning);
+    }
+    let until = local_time::format(&code.until);
+    output::note(&format!(
+        "Open this on the phone. It works once, until {until}. The phone then {}.",
+        rights(&code.scope)
+    ));
     output.line(&code.url)
+}
+
+async fn make_password(
+    request: &NewPasswordRequest,
+    client: &ApiClient,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let made = single_result(client.call(request).await?, |_| {}).await?;
+    if output.is_json() {
+        return output.json(&made);
+    }
+    for warning in &made.warnings {
+        output::warn(warning);
+    }
+    let rights = rights(&made.login.scope);
+    output::note(&format!("This password {rights} at {}, with any user name. It is shown only now.", made.url));
+    output.line(&made.password)
+}
+
+fn rights(scope: &LoginScope) -> String {
+    let verb = if scope.read_only { "reads" } else { "reads and changes" };
+    let names = if scope.sees_all() { "all files".to_owned() } else { scope.only.join(", ") };
+    format!("{verb} {names}")
 }
 
 async fn list_logins(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut lines = client.call(&LoginListRequest {}).await?;
-    let mut columns = Columns::new(&['<'; 4]);
+    let mut columns = Columns::new(&['<'; 5]);
     while let Some(line) = lines.next(|_| {}).await? {
         if output.is_json() {
             output.json(&line)?;
         } else {
             let [created, seen] = [line.created, line.last_seen].map(|time| local_time::format(&time));
-            columns.row(vec![line.id, line.label, format!("since {created}"), format!("last seen {seen}")], output)?;
+            let way = if line.kind == LoginKind::Drive { " over WebDAV" } else { "" };
+            let rights = rights(&line.scope) + way;
+            columns.row(
+                vec![line.id, line.label, format!("since {created}"), format!("last seen {seen}"), rights],
+                output,
+            )?;
         }
     }
     columns.finish(output)

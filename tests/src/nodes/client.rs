@@ -24,7 +24,10 @@ use p2p_node::{
         },
         server::ServerShutdown,
     },
-    identity::web::{self, DashboardAccess},
+    identity::{
+        scope::LoginScope,
+        web::{self, DashboardAccess},
+    },
     node::LocalNode,
     report::{CatalogueLine, EntryKind, SafetyLevel, StatusReport, VersionLine},
 };
@@ -74,10 +77,14 @@ pub type Answer<T = ()> = Result<T, Failure>;
 
 /// Whose secret a request carries.
 #[derive(Clone, Copy)]
-pub enum Login {
+pub enum Login<'a> {
     Dashboard,
     Drive,
     Restic,
+    /// The secret in a phone's cookie.
+    Phone(&'a str),
+    /// A device's own password for the drive.
+    App(&'a str),
     /// None.
     Friend,
 }
@@ -114,8 +121,18 @@ impl Client {
     }
 
     /// Sends a request such as `GET /path`, which may go on with the path for `Destination`.
-    pub async fn http(&self, login: Login, line: &str, body: impl Into<Body>) -> Answer<String> {
+    pub async fn http(&self, login: Login<'_>, line: &str, body: impl Into<Body>) -> Answer<String> {
         self.http_with(login, line, None, body.into()).await
+    }
+
+    /// Returns the secrets of a new [`Login::Phone`] and a new [`Login::App`] with these limits.
+    pub fn new_device(&self, only: &[&str], read_only: bool) -> (String, String) {
+        let scope = LoginScope { only: only.iter().map(|name| (*name).to_owned()).collect(), read_only };
+        let logins = self.library.logins();
+        let token = &self.access.token;
+        let (code, _) = logins.new_code(token, None, scope.clone());
+        let cookie = logins.redeem(token, &code, "phone".to_owned()).expect("the code is new");
+        (cookie, logins.new_password(token, "app".to_owned(), scope).expect("a writable data directory").0)
     }
 
     /// Locks a file of the drive, and returns the token.
@@ -129,17 +146,24 @@ impl Client {
         self.http_with(Login::Drive, &format!("PUT /dav/{file}"), Some(token), content.to_owned().into()).await
     }
 
-    async fn http_with(&self, login: Login, line: &str, lock: Option<&str>, body: Body) -> Answer<String> {
+    async fn http_with(&self, login: Login<'_>, line: &str, lock: Option<&str>, body: Body) -> Answer<String> {
         let basic = |password: &str| format!("Basic {}", BASE64_STANDARD.encode(format!("me:{password}")));
         let authorization = match login {
             Login::Dashboard => format!("Bearer {}", *self.access.token),
-            Login::Friend => String::new(),
+            Login::Friend | Login::Phone(_) => String::new(),
+            Login::App(password) => basic(password),
             Login::Drive => basic(&self.access.drive_password()),
             Login::Restic => basic(&self.access.restic_password()),
         };
         let words: Vec<_> = line.split(' ').collect();
         let mut request = Request::builder().method(words[0]).uri(words[1]);
         request = request.header(header::HOST, HOST).header(header::AUTHORIZATION, authorization);
+        if let Login::Phone(secret) = login {
+            request = request.header(header::COOKIE, format!("p2p-node-4280={secret}"));
+        }
+        if words[0] == "PROPFIND" {
+            request = request.header("depth", "1");
+        }
         if let Some(destination) = words.get(2) {
             request = request.header("destination", *destination);
         }

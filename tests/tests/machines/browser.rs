@@ -1,6 +1,8 @@
 //! Tests of the dashboard in a real browser. They are reported as ignored without Chromium and chromedriver.
 
+mod devices;
 mod editing;
+mod engines;
 mod household;
 mod past;
 mod photos;
@@ -35,8 +37,16 @@ pub fn trials() -> Vec<Trial> {
         trial("many_tabs_do_not_exhaust_connections", many_tabs),
         trial("catalogue_of_65536_entries_can_be_scrolled_and_searched", large_catalogue),
     ];
-    let modules = [editing::trials(), household::trials(), past::trials(), photos::trials(), uploads::trials()];
+    let modules = [
+        devices::trials(),
+        editing::trials(),
+        household::trials(),
+        past::trials(),
+        photos::trials(),
+        uploads::trials(),
+    ];
     trials.extend(modules.into_iter().flatten().map(|(name, test)| trial(name, test)));
+    trials.extend(engines::trials());
     trials
 }
 
@@ -95,9 +105,9 @@ fn change_role() {
     cluster[1].run(["sync", utf8(&work.join("<b>Mail"))]).ok();
     let browser = Browser::start(&work.join("profile"), 1200, 800);
     browser.open(&text(&cluster[0].json(["web"])["url"]));
-    browser.click("nav a", "Machines");
+    browser.open_view("Machines");
     browser.wait_for_text("#machines", "<b>Mail: up to date; last saved");
-    browser.click("nav a", "This machine");
+    browser.open_view("This machine");
     browser.click("#role button", "Make it light");
     browser.wait_for_text("dialog", "Files are then on only 1 machine, and 3 copies are wanted.");
     browser.click("dialog button", "Change the role");
@@ -117,7 +127,7 @@ fn login_from_elsewhere() {
     let browser = Browser::start(&work.join("profile"), 390, 800);
     browser.open(link.split("login").next().expect("an origin"));
     browser.wait_for_text("h1", "You are not logged in");
-    save_screenshot(&browser, "logged-out");
+    browser.assert_accessible("logged out");
     // To a browser, these two names of the loopback are different sites.
     browser.open(link.replace("127.0.0.1", "localhost").split("login").next().expect("an origin"));
     browser.run(&format!("location = '{link}'"));
@@ -131,7 +141,7 @@ fn archive() {
     cluster[0].run(["add", "--replicas", "1", utf8(&work.join("file"))]).ok();
     let browser = Browser::start(&work.join("profile"), 1200, 800);
     browser.open(&text(&cluster[0].json(["web"])["url"]));
-    browser.click("nav a", "Machines");
+    browser.open_view("Machines");
     browser.wait_for_text("#archives", "No single machine has everything.");
     cluster.join(NODE.daemon().arguments(["--archive", "--label", "<b>pi"]));
     browser.wait_for_text("#archives", "Archive: <b>pi has everything as of ");
@@ -194,7 +204,7 @@ fn browse_catalogue() {
     browser.click("#notice button", "✕");
 
     browser.set_viewport(1100, 520);
-    browser.click("nav a", "Machines");
+    browser.open_view("Machines");
     browser.wait_for_text("#machines tr:nth-child(2)", "free of 1.0 GiB");
     cluster[1].kill();
     browser.wait_for_text("#state", "laptop is away: the third copy is missing");
@@ -236,7 +246,7 @@ fn phone_navigation() {
     let in_view = "
         const main = document.getElementById('main');
         main.scrollTop = main.scrollHeight;
-        return main.scrollTop > 0 && [...document.querySelectorAll('#state, nav a, #back, #download')].every((element) => {
+        return main.scrollTop > 0 && [...document.querySelectorAll('#state, nav a:not(.occasional), #back, #download')].every((element) => {
             const { x, y, width, height } = element.getBoundingClientRect();
             return x + width <= 360 && element.contains(document.elementFromPoint(x + width / 2, y + height / 2));
         })";

@@ -553,10 +553,17 @@ pub async fn restic_look(world: &mut World, step: &Step) -> Verdict {
     laws::reading_makes_no_version(world, step, &before).await
 }
 
-/// Tries the passwords of restic and the drive where they do not belong.
+/// Tries the passwords of restic and the drive, and logins with limits, where they do not belong.
 pub async fn wrong_password(world: &mut World, step: &Step) -> Verdict {
     let (client, name) = (world.client(step), step.name);
+    let (phone, app) = client.new_device(&["elsewhere"], false);
+    let (_, reader) = client.new_device(&[name], true);
     let requests = [
+        (Login::Phone(&phone), format!("GET /content/{name}/{}", step.path)),
+        (Login::Phone(&phone), format!("GET /api/v1/history?reference={name}")),
+        (Login::App(&app), format!("GET /dav/{name}/{}", step.path)),
+        (Login::App(&app), format!("MOVE /dav/{name} /dav/elsewhere")),
+        (Login::App(&reader), format!("DELETE /dav/{name}")),
         (Login::Restic, format!("POST /restic/{name}/{}", restic_paths("locks", "").0)),
         (Login::Restic, format!("GET /dav/{name}/{}", step.path)),
         (Login::Drive, "GET /api/v1/ls".to_owned()),

@@ -17,6 +17,7 @@ mod household;
 mod introductions;
 mod laptops;
 mod laws;
+mod limited_logins;
 mod lookups;
 mod mounts;
 mod renames;

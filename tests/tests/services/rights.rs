@@ -13,6 +13,8 @@ async fn every_route_is_listed_and_opens_only_to_its_credentials() {
     let client = home.on(NAS);
     let routes = client.routes();
     assert!(routes.contains("/api/v1/rm") && routes.contains("/dav/{*path}"), "{routes:?}");
+    let (phone, app) = client.new_device(&[], false);
+    let (reader, _) = client.new_device(&[], true);
     for route in routes {
         let accepted = credentials_for(&route);
         assert!(!accepted.is_empty(), "{route} is not in the table of node/fronts/web/src/rights.rs");
@@ -20,6 +22,11 @@ async fn every_route_is_listed_and_opens_only_to_its_credentials() {
             (Login::Friend, Credential::Nothing),
             (Login::Drive, Credential::DrivePassword),
             (Login::Restic, Credential::ResticPassword),
+            (Login::App(&app), Credential::DrivePassword),
+            (Login::Phone(&phone), Credential::PhoneLogin),
+            (Login::Phone(&reader), Credential::ReadingLogin),
+            (Login::Phone(&app), Credential::Nothing),
+            (Login::App(&phone), Credential::Nothing),
             (Login::Dashboard, Credential::Token),
         ] {
             // No route has this method, so a request that passes the guard does nothing.

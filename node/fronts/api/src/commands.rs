@@ -191,6 +191,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<sync::SyncStopRequest>();
     registry.register::<find::FindRequest>();
     registry.register::<restore::RestoreRequest>();
+    registry.register::<restore::RestorePathsRequest>();
     registry.register::<history::HistoryRequest>();
     registry.register::<diff::DiffRequest>();
     registry.register::<removed::LsRemovedInsideRequest>();
@@ -231,6 +232,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<web::LinkRequest>();
     registry.register::<web::NewTokenRequest>();
     registry.register::<logins::LoginCodeRequest>();
+    registry.register::<logins::NewPasswordRequest>();
     registry.register::<logins::LoginListRequest>();
     registry.register::<logins::LoginEndRequest>();
     registry.register::<share::ShareRequest>();

@@ -47,6 +47,7 @@ impl DavCall {
         let lists = parse_if(text).ok_or_else(|| failure(StatusCode::BAD_REQUEST, "the If header is malformed"))?;
         for IfList { tag, conditions } in &lists {
             let Ok(path) = tag.map_or_else(|| Ok(self.path.clone()), |tag| self.address.path_of(tag)) else { continue };
+            self.check_scope(&path).await?;
             let needs_entry = !path.is_empty() && conditions.iter().any(|(_, value)| value.starts_with('"'));
             let current = if needs_entry { self.entry(&path).await?.as_ref().and_then(entity_tag) } else { None };
             let is_true = |value: &str| current.as_deref() == Some(value) || self.locks.is_held(&path, value);

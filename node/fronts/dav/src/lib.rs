@@ -16,7 +16,7 @@ mod write;
 pub mod xml;
 
 use axum::{
-    Router,
+    Extension, Router,
     extract::{Request, State},
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::{IntoResponse as _, Response},
@@ -33,7 +33,7 @@ use p2p_node_api::{
     routes::ApiState,
 };
 use p2p_node_fs::{Fs, FsEntry};
-use p2p_node_local::node::LocalNode;
+use p2p_node_local::{identity::scope::LoginScope, node::LocalNode};
 use p2p_protocol::catalogue::ContentKind;
 
 use self::{address::DriveAddress, locks::DavLocks};
@@ -49,6 +49,7 @@ struct DavCall {
     request: Parts,
     body: IncomingBody,
     address: DriveAddress,
+    scope: LoginScope,
     /// The name, then the path in it. The top of the drive has neither.
     path: Vec<String>,
 }
@@ -65,11 +66,15 @@ pub fn capabilities() -> Response {
     [("dav", "1, 2"), ("ms-author-via", "DAV"), ("allow", METHODS)].into_response()
 }
 
-async fn serve(State((api, locks)): State<(ApiState<LocalNode>, DavLocks)>, request: Request) -> HttpResult {
+async fn serve(
+    State((api, locks)): State<(ApiState<LocalNode>, DavLocks)>,
+    Extension(scope): Extension<LoginScope>,
+    request: Request,
+) -> HttpResult {
     let (request, body) = request.into_parts();
     let path = path_below_top(request.uri.path())?;
     let address = DriveAddress::of(&request, &path)?;
-    DavCall { api, locks, request, body: IncomingBody::new(body), address, path }.dispatch().await
+    DavCall { api, locks, request, body: IncomingBody::new(body), address, scope, path }.dispatch().await
 }
 
 /// Returns the name that `path` is in, and the path within it.
@@ -112,6 +117,10 @@ fn with_validators(mut response: Response, file: &FsEntry) -> Response {
 impl DavCall {
     async fn dispatch(&self) -> HttpResult {
         let method = self.request.method.as_str();
+        if self.scope.read_only && !matches!(method, "OPTIONS" | "GET" | "HEAD" | "PROPFIND") {
+            return Err(LoginScope::reading_refusal().into());
+        }
+        self.check_scope(&self.path).await?;
         if matches!(method, "PROPPATCH" | "PUT" | "MKCOL" | "DELETE" | "MOVE" | "LOCK") {
             self.check_may_change(&self.path).await?;
         }
@@ -129,6 +138,12 @@ impl DavCall {
             "UNLOCK" => self.unlock().await,
             _ => Ok((StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, METHODS)]).into_response()),
         }
+    }
+
+    /// Refuses a path outside the names of a device's password.
+    async fn check_scope(&self, path: &[String]) -> HttpResult<()> {
+        let Some(name) = path.first() else { return Ok(()) };
+        Ok(self.scope.check_new(self.fs(), name).await?)
     }
 
     /// Refuses a change of a restic repository with the drive's password, which phones have. It would get round

@@ -10,13 +10,16 @@ use p2p_protocol::catalogue::ContentKind;
 use super::{DavCall, HttpResult, failure, properties::DavResource};
 
 impl DavCall {
-    /// Returns the top, and `with_members` all names.
+    /// Returns the top, and `with_members` all names that the password sees.
     pub(super) async fn top_resources(&self, with_members: bool) -> HttpResult<Vec<DavResource>> {
         let mut names = BTreeMap::new();
         if with_members {
             let mut versions = self.fs().all_names().await;
             while let Some(version) = versions.try_next().await.map_err(FsError::from)? {
                 let Some(name) = version.name.filter(|_| version.kind != ContentKind::Symlink) else { continue };
+                if !self.scope.sees(&name) {
+                    continue;
+                }
                 let (path, size) = (vec![name.clone()], (version.kind == ContentKind::File).then_some(version.size));
                 // Only the root of an encrypted name says what it is.
                 let root =

@@ -227,6 +227,7 @@ impl DavCall {
         if is_within(&to, &self.path) || is_within(&self.path, &to) {
             return Err(failure(StatusCode::FORBIDDEN, "the source and the destination contain each other"));
         }
+        self.check_scope(&to).await?;
         self.check_may_change(&to).await?;
         let entry = self.entry(&self.path).await?.ok_or_else(|| not_found(&self.path))?;
         self.check_validators(Some(&entry))?;

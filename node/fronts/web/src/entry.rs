@@ -3,7 +3,7 @@
 //! An address names a version that was current once. The catalogue's listing cannot say which row continues it.
 
 use axum::{
-    Router,
+    Extension, Router,
     extract::{Query, State},
     response::Response,
     routing::get,
@@ -11,7 +11,7 @@ use axum::{
 use futures::{StreamExt as _, stream};
 use p2p_node_api::{http::commands::stream_response, routes::ApiState};
 use p2p_node_fs::Fs;
-use p2p_node_local::{node::LocalNode, report::LabelledPeer};
+use p2p_node_local::{identity::scope::LoginScope, node::LocalNode, report::LabelledPeer};
 use p2p_node_util::plain_text;
 use p2p_protocol::catalogue::{Publication, Timeline};
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ struct EntryTimeline {
     target: String,
     /// A machine whose own this timeline is. If each publisher has another one, the reference is the CID.
     owner: Option<LabelledPeer>,
-    /// Whether this machine may change it.
+    /// Whether this machine and this login may change it.
     changeable: bool,
     /// The current version, then those that were changed apart.
     heads: Vec<EntryHead>,
@@ -55,12 +55,20 @@ pub(super) fn routes(api: ApiState<LocalNode>) -> Router {
 }
 
 /// Answers with one line, or with none if no timeline matches.
-async fn entry(State(api): State<ApiState<LocalNode>>, Query(query): Query<EntryQuery>) -> Response {
-    let found = plain_text::unicode_forms(&query.name).iter().find_map(|name| find(api.node.fs(), name, &query));
+async fn entry(
+    State(api): State<ApiState<LocalNode>>,
+    Extension(scope): Extension<LoginScope>,
+    Query(query): Query<EntryQuery>,
+) -> Response {
+    let found =
+        plain_text::unicode_forms(&query.name).iter().find_map(|name| find(api.node.fs(), &scope, name, &query));
     stream_response(&api, stream::iter(found.map(Ok)).boxed(), false).await
 }
 
-fn find(fs: &Fs, name: &str, query: &EntryQuery) -> Option<EntryTimeline> {
+fn find(fs: &Fs, scope: &LoginScope, name: &str, query: &EntryQuery) -> Option<EntryTimeline> {
+    if !scope.sees(name) {
+        return None;
+    }
     let shared = fs.named(name);
     let matches = |version: &&Publication| {
         version.is_content()
@@ -85,7 +93,7 @@ fn find(fs: &Fs, name: &str, query: &EntryQuery) -> Option<EntryTimeline> {
         reference: owner.map_or_else(|| line.current().root.to_string(), |owner| format!("{owner}/{name}")),
         target: fs.edit_reference(name, line.current()),
         owner: owner.map(|owner| LabelledPeer { peer_id: owner.to_string(), label: fs.label(&owner) }),
-        changeable: fs.may_change(line.current()),
+        changeable: !scope.read_only && fs.may_change(line.current()),
         heads: [line.current()].into_iter().chain(line.others()).map(head).collect(),
     })
 }

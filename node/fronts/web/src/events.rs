@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, io, time::Duration};
 
 use axum::{
-    Router,
+    Extension, Router,
     body::{Body, Bytes},
     extract::State,
     http::{StatusCode, header},
@@ -20,6 +20,7 @@ use p2p_node_api::{
 };
 use p2p_node_local::{
     error::Result,
+    identity::scope::LoginScope,
     node::LocalNode,
     report::{PeerLine, ProgressReport, StatusReport},
 };
@@ -30,7 +31,7 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::{answer::collect_results, upload::UploadJobs};
+use super::{answer::collect_results, limited::sees_line, upload::UploadJobs};
 
 /// Interval between status snapshots.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,7 +63,10 @@ pub struct KeyspaceShare {
     pub share: f64,
 }
 
-async fn live(State((api, jobs)): State<(ApiState<LocalNode>, UploadJobs)>) -> Response {
+async fn live(
+    State((api, jobs)): State<(ApiState<LocalNode>, UploadJobs)>,
+    Extension(scope): Extension<LoginScope>,
+) -> Response {
     let call = CommandContext { progress: watch::channel(Default::default()).0, content: None };
     let mut updates = start_command(&api, WatchRequest::default(), call).fuse();
     let (events, mut receiver) = mpsc::channel::<io::Result<Bytes>>(QUEUE_CAPACITY);
@@ -75,11 +79,14 @@ async fn live(State((api, jobs)): State<(ApiState<LocalNode>, UploadJobs)>) -> R
                 () = events.closed() => return,
                 () = api.stop.stopping.cancelled() => return,
                 _ = ticks.tick() => match take_snapshot(&api, &jobs, &mut ring).await {
-                    Ok(snapshot) => event("glance", &snapshot),
+                    Ok(snapshot) if scope.sees_all() => event("glance", &snapshot),
+                    // Any of its texts may name another folder.
+                    Ok(snapshot) => event("level", &snapshot.status.safety.map(|safety| safety.level)),
                     Err(_) => return,
                 },
                 update = updates.select_next_some() => match update {
-                    Ok(update) => event("update", &update),
+                    Ok(update) if sees_line(&scope, api.node.fs(), &update.name, &update.cid) => event("update", &update),
+                    Ok(_) => continue,
                     // The browser reconnects and rereads the catalogue.
                     Err(_) => return,
                 },

@@ -1,4 +1,4 @@
-//! Syncs, pauses and stops folders of this machine. Only a [local](crate::session::BrowserSession) browser gets here.
+//! Syncs, pauses and stops folders of this machine. Only a [local](crate::rights::Credential) browser gets here.
 
 use std::{io, path::PathBuf};
 

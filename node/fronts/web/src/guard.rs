@@ -34,15 +34,17 @@ use p2p_node_local::{
     error::Error,
     identity::{
         logins::{DeviceLogins, LOGIN_SECONDS},
+        scope::LoginScope,
         web::{DashboardAccess, ReplacedAccess},
     },
+    report::LoginKind,
     settings::HttpOrigin,
 };
 
 use crate::{
     login,
-    rights::{Credential, credentials_for},
-    session::BrowserSession,
+    rights::{Credential, OWNERS, credentials_for},
+    session::Visitor,
 };
 
 /// Content security policy: the page loads only its own files. Inline scripts are forbidden, so injected markup cannot
@@ -135,18 +137,10 @@ impl DashboardGuard {
         is(&password).then_some(credential)
     }
 
-    /// Looks for a secret in `Authorization` and in the cookie. Browsers send a Basic password (RFC 7617) by
-    /// themselves, so it opens neither the page nor the commands. Any user name goes with it.
+    /// Looks for one of the machine's own secrets in `Authorization` and in the cookie.
     pub fn authenticate(&self, headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Credential> {
-        let authorisation = || {
-            let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-            if scheme.eq_ignore_ascii_case("bearer") {
-                return self.recognise(value.trim().as_bytes(), front);
-            }
-            let encoded = Some(value.trim()).filter(|_| front.is_some() && scheme.eq_ignore_ascii_case("basic"))?;
-            self.recognise(BASE64_STANDARD.decode(encoded).ok()?.rsplit(|byte| *byte == b':').next()?, front)
-        };
-        authorisation().or_else(|| self.recognise(self.cookie(headers)?.as_bytes(), None))
+        let authorised = sent_secret(headers, front).and_then(|secret| self.recognise(&secret, front));
+        authorised.or_else(|| self.recognise(self.cookie(headers)?.as_bytes(), None))
     }
 
     fn cookie<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
@@ -178,25 +172,43 @@ impl DashboardGuard {
         self.replaced.borrow().as_ref().unwrap_or(&self.first).clone()
     }
 
-    /// Returns the session of a request with this `credential`, or else that of the phone whose cookie it has.
-    fn session(&self, request: &Request, credential: Option<Credential>) -> Option<BrowserSession> {
-        if credential == Some(Credential::Token) {
-            return Some(if self.is_local(request) { BrowserSession::Local } else { BrowserSession::Owner });
-        }
+    /// Returns who has sent a request, if it has a valid secret.
+    fn visitor(&self, request: &Request, front: Option<PasswordFront>) -> Option<Visitor> {
+        let credential = match self.authenticate(request.headers(), front) {
+            None => return self.device(request.headers(), front),
+            Some(Credential::Token) if self.is_local(request) && self.has_guests => Credential::GroupToken,
+            Some(Credential::Token) if self.is_local(request) => Credential::LocalToken,
+            Some(credential) => credential,
+        };
+        Some(Visitor { credential, login: None })
+    }
+
+    /// Looks for a device's own cookie, or on the drive for its own password.
+    fn device(&self, headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Visitor> {
+        let (kind, secret) = match front {
+            None => (LoginKind::Browser, self.cookie(headers)?.to_owned()),
+            Some(PasswordFront::Drive) => (LoginKind::Drive, String::from_utf8(sent_secret(headers, front)?).ok()?),
+            Some(PasswordFront::Restic) => return None,
+        };
         let logins = self.logins.clone()?;
-        let (id, is_due) = logins.recognise(&self.access().token, self.cookie(request.headers())?)?;
+        let (login, is_due) = logins.recognise(&self.access().token, &secret, kind)?;
         if is_due {
             drop(tokio::task::spawn_blocking(move || logins.save_or_warn()));
         }
-        Some(BrowserSession::Device(id))
+        let credential = match kind {
+            LoginKind::Drive => Credential::DrivePassword,
+            LoginKind::Browser if login.scope.read_only => Credential::ReadingLogin,
+            LoginKind::Browser => Credential::PhoneLogin,
+        };
+        Some(Visitor { credential, login: Some(login) })
     }
 
-    /// Whether only the daemon's user, on this machine, can have sent a request with the token. A proxy connects from
-    /// the loopback too, and need not say that it is one, so any configured origin rules that out.
+    /// Whether a request comes from this machine. A proxy connects from the loopback too, and need not say that it is
+    /// one, so any configured origin rules that out.
     fn is_local(&self, request: &Request) -> bool {
         let has_proxy =
             !self.names.origins.is_empty() || PROXY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
-        request.extensions().get() == Some(&Caller::Owner) && !has_proxy && !self.has_guests
+        request.extensions().get() == Some(&Caller::Owner) && !has_proxy
     }
 
     /// Whether `host` is this machine's address or a name that cannot resolve elsewhere. A listener on all addresses
@@ -232,6 +244,20 @@ impl DashboardGuard {
         let mut named = self.names.origins.iter().filter(|origin| origin.host().eq_ignore_ascii_case(host)).peekable();
         named.peek().is_some() && named.all(HttpOrigin::is_secure) && !self.is_own_host(host)
     }
+}
+
+/// Returns the secret in `Authorization`. Browsers send a Basic password (RFC 7617) by themselves, so it opens neither
+/// the page nor the commands. Any user name goes with it.
+fn sent_secret(headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Vec<u8>> {
+    let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(value.trim().into());
+    }
+    if front.is_none() || !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let pair = BASE64_STANDARD.decode(value.trim()).ok()?;
+    Some(pair.rsplit(|byte| *byte == b':').next()?.to_vec())
 }
 
 /// Rejects unauthorised requests and adds security headers to every response.
@@ -283,6 +309,10 @@ fn refusal(accepted: &[Credential]) -> Response {
         [Credential::LocalToken] => error_response(
             &Error::refused("Folders are synced only from the machine itself").hint("use `p2p-node sync` there"),
         ),
+        [Credential::GroupToken, Credential::LocalToken] => {
+            error_response(&Error::refused("Settings are changed only in a browser on the machine itself"))
+        }
+        _ if accepted.contains(&Credential::PhoneLogin) => error_response(&LoginScope::reading_refusal()),
         _ => error_response(&owner_only()),
     }
 }
@@ -292,28 +322,25 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
     // Subscribed before the check, so that no replacement falls between the two.
     let mut replaced = guard.replaced.subscribe();
     let front = PasswordFront::serving(request.uri().path());
-    let credential = guard.authenticate(request.headers(), front);
-    let session = guard.session(&request, credential).filter(|_| front.is_none());
-    let Some(shown) = session.as_ref().map(BrowserSession::credential).or(credential) else {
+    let Some(visitor) = guard.visitor(&request, front) else {
         let is_person = front.is_none() && login::wants_page(request.headers());
         return if is_person { login::logged_out() } else { unauthorised(front) };
     };
     let accepted = accepted_credentials(&request);
-    if !accepted.contains(&shown) {
+    if !accepted.contains(&visitor.credential) {
         return refusal(accepted);
     }
-    if let Some(session) = &session {
-        request.extensions_mut().insert(session.clone());
-    }
-    if credential == Some(Credential::Token) {
+    request.extensions_mut().insert(visitor.clone());
+    request.extensions_mut().insert(visitor.scope());
+    if OWNERS.contains(&visitor.credential) {
         request.extensions_mut().insert(OwnerRights);
     }
     // Each visit renews the cookie, so that a login in use does not expire.
     let cookie = if request.uri().path() == "/" { guard.cookie(request.headers()) } else { None };
     let renewal = cookie.map(|secret| guard.set_cookie(secret, request.headers()));
     let revoked = async move {
-        match (session, &guard.logins) {
-            (Some(BrowserSession::Device(id)), Some(logins)) => logins.ended(&id).await,
+        match (visitor.login, &guard.logins) {
+            (Some(login), Some(logins)) => logins.ended(&login.id).await,
             _ => drop(replaced.changed().await),
         }
     };

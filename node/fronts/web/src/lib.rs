@@ -11,6 +11,7 @@ mod answer;
 pub mod archive;
 #[doc(hidden)]
 pub mod browse;
+mod copy;
 mod diagnostics;
 mod entry;
 #[doc(hidden)]
@@ -21,6 +22,7 @@ pub mod gateway;
 #[doc(hidden)]
 pub mod guard;
 mod html;
+mod limited;
 #[doc(hidden)]
 pub mod listen;
 mod login;
@@ -32,6 +34,7 @@ pub mod preview_cache;
 mod qr_code;
 pub mod rights;
 mod session;
+mod settings;
 mod share;
 mod thumbnails;
 mod upload;
@@ -122,6 +125,8 @@ pub fn router(
         .merge(p2p_node_dav::routes(api.clone()))
         .merge(p2p_node_restic::routes(api.clone(), machine.append_only))
         .merge(diagnostics::routes(machine))
+        .merge(settings::routes(api.node.clone(), address.port()))
+        .merge(copy::routes(api.node.clone()))
         .merge(qr_code::routes(api.clone()))
         .merge(session::routes(api.clone()))
         .merge(folders::routes(api.clone()))
@@ -134,6 +139,7 @@ pub fn router(
         .merge(upload::routes(api.clone(), jobs))
         .merge(p2p_node_api::http::commands::routes(api.clone()))
         .fallback(|| async { (StatusCode::NOT_FOUND, "not found\n") })
+        .layer(middleware::from_fn_with_state(api.clone(), limited::confine))
         .layer(middleware::from_fn_with_state(guard, guard::check));
     // The second routing comes before the guard, which thus sees the path that is served.
     let prefixed =

@@ -1,8 +1,11 @@
 //! The one table of which credential opens which route of the dashboard's listener (law 19).
 //!
-//! A route that is not listed is closed, even to the token.
+//! A route that is not listed is closed, even to the token. A login that sees only some names must also pass
+//! [`limited`](crate::limited).
 
-use self::Credential::{DrivePassword, LocalToken, Nothing, PhoneLogin, ResticPassword, Token};
+use self::Credential::{
+    DrivePassword, GroupToken, LocalToken, Nothing, PhoneLogin, ReadingLogin, ResticPassword, Token,
+};
 use crate::page;
 
 /// What a request has shown.
@@ -10,14 +13,18 @@ use crate::page;
 pub enum Credential {
     /// No secret, or a wrong one.
     Nothing,
-    /// The password for WebDAV.
+    /// The machine's or a device's password for WebDAV.
     DrivePassword,
     /// The password for restic.
     ResticPassword,
     /// The cookie of a device's own login.
     PhoneLogin,
+    /// The same, of a login that only reads.
+    ReadingLogin,
     /// The token, from a browser that may be elsewhere.
     Token,
+    /// The token, from this machine, whose other users can have it too.
+    GroupToken,
     /// The token, from the daemon's user on this machine.
     LocalToken,
 }
@@ -28,12 +35,14 @@ struct Grant {
     routes: &'static [&'static str],
 }
 
-const BROWSERS: &[Credential] = &[PhoneLogin, Token, LocalToken];
+pub(crate) const OWNERS: &[Credential] = &[Token, GroupToken, LocalToken];
+const WRITERS: &[Credential] = &[PhoneLogin, Token, GroupToken, LocalToken];
+const BROWSERS: &[Credential] = &[ReadingLogin, PhoneLogin, Token, GroupToken, LocalToken];
 
 const GRANTS: &[Grant] = &[
     // Phones ask for the icons without their cookie. A link has its secret in the address.
     Grant {
-        to: &[Nothing, DrivePassword, ResticPassword, PhoneLogin, Token, LocalToken],
+        to: &[Nothing, DrivePassword, ResticPassword, ReadingLogin, PhoneLogin, Token, GroupToken, LocalToken],
         routes: &[
             "/health/live",
             "/health/ready",
@@ -45,8 +54,8 @@ const GRANTS: &[Grant] = &[
             "/s/{*path}",
         ],
     },
-    Grant { to: &[DrivePassword, Token, LocalToken], routes: &["/dav", "/dav/", "/dav/{*path}"] },
-    Grant { to: &[ResticPassword, Token, LocalToken], routes: &["/restic", "/restic/", "/restic/{*path}"] },
+    Grant { to: &[DrivePassword, Token, GroupToken, LocalToken], routes: &["/dav", "/dav/", "/dav/{*path}"] },
+    Grant { to: &[ResticPassword, Token, GroupToken, LocalToken], routes: &["/restic", "/restic/", "/restic/{*path}"] },
     // Reading files.
     Grant {
         to: BROWSERS,
@@ -81,11 +90,13 @@ const GRANTS: &[Grant] = &[
     },
     // Changes that can be undone. A request to skip the trash needs the token too (`ApiCommand::needs_owner`).
     Grant {
-        to: BROWSERS,
+        to: WRITERS,
         routes: &[
+            "/api/v1/copy-version",
             "/api/v1/mkdir",
             "/api/v1/mv",
             "/api/v1/restore",
+            "/api/v1/restore-paths",
             "/api/v1/rm",
             "/api/v1/share",
             "/api/v1/share-stop",
@@ -101,22 +112,21 @@ const GRANTS: &[Grant] = &[
     Grant {
         to: BROWSERS,
         routes: &[
-            "/api/v1/drill",
             "/api/v1/live",
             "/api/v1/peers",
             "/api/v1/stat-local",
             "/api/v1/status",
             "/api/v1/sync",
-            "/api/v1/test-alert",
             "/api/v1/verify-reference",
             "/api/v1/what-if",
         ],
     },
+    Grant { to: WRITERS, routes: &["/api/v1/drill", "/api/v1/test-alert"] },
     // A phone ends only its own login.
     Grant { to: BROWSERS, routes: &["/api/v1/login-end", "/api/v1/logins", "/api/v1/session"] },
     // These destroy copies or history, silence alerts, or reveal secrets that would outlast a phone's login.
     Grant {
-        to: &[Token, LocalToken],
+        to: OWNERS,
         routes: &[
             "/api/v1/connect",
             "/api/v1/copies",
@@ -128,6 +138,7 @@ const GRANTS: &[Grant] = &[
             "/api/v1/gc",
             "/api/v1/log",
             "/api/v1/login-code",
+            "/api/v1/login-password",
             "/api/v1/network/code",
             "/api/v1/network/new-identity",
             "/api/v1/network/rotate",
@@ -141,6 +152,8 @@ const GRANTS: &[Grant] = &[
             "/join.svg",
         ],
     },
+    // From elsewhere, this could lock its own sender out, or make the machine call any address.
+    Grant { to: &[GroupToken, LocalToken], routes: &["/api/v1/setting"] },
     // These open the files on the machine's own disk.
     Grant {
         to: &[LocalToken],

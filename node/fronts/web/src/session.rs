@@ -1,17 +1,18 @@
-//! Which browser is logged in, and the logins of phones.
+//! Which browser is logged in, and the logins of single devices.
 
 use axum::{
-    Extension, Router,
+    Extension, Json, Router,
+    body::Bytes,
     extract::State,
     response::Response,
     routing::{get, post},
 };
 use p2p_node_api::{
-    commands::logins::{LoginCodeRequest, LoginEndRequest},
+    commands::logins::{LoginCodeRequest, LoginEndRequest, NewPasswordRequest},
     http::commands::{owner_only, run_command},
     routes::ApiState,
 };
-use p2p_node_local::{node::LocalNode, report::LoginLine};
+use p2p_node_local::{identity::scope::LoginScope, node::LocalNode, report::LoginLine};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 
@@ -21,24 +22,21 @@ use crate::{
     rights::Credential,
 };
 
-/// Who has sent a request to the dashboard.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum BrowserSession {
-    /// The daemon's user, on this machine.
-    Local,
-    /// A holder of the token, who may be elsewhere.
-    Owner,
-    /// The device with this login.
-    Device(String),
+/// Who has sent a request that needs a secret.
+#[derive(Clone, Debug)]
+pub(crate) struct Visitor {
+    pub(crate) credential: Credential,
+    /// Set for a device that has a secret of its own.
+    pub(crate) login: Option<LoginLine>,
 }
 
-impl BrowserSession {
-    pub(crate) fn credential(&self) -> Credential {
-        match self {
-            Self::Local => Credential::LocalToken,
-            Self::Owner => Credential::Token,
-            Self::Device(_) => Credential::PhoneLogin,
-        }
+impl Visitor {
+    pub(crate) fn scope(&self) -> LoginScope {
+        self.login.as_ref().map(|login| login.scope.clone()).unwrap_or_default()
+    }
+
+    fn has_login(&self, id: &str) -> bool {
+        self.login.as_ref().is_some_and(|own| own.id == id)
     }
 }
 
@@ -54,36 +52,51 @@ pub(crate) fn routes(api: ApiState<LocalNode>) -> Router {
     Router::new()
         .route("/api/v1/session", get(describe))
         .route("/api/v1/login-code", post(new_code))
+        .route("/api/v1/login-password", post(new_password))
         .route("/api/v1/logins", get(list))
         .route("/api/v1/login-end", post(end))
         .with_state(api)
 }
 
-async fn describe(Extension(session): Extension<BrowserSession>) -> Response {
-    let owner = !matches!(session, BrowserSession::Device(_));
-    lines([serde_json::json!({ "local": session == BrowserSession::Local, "owner": owner })])
+async fn describe(Extension(visitor): Extension<Visitor>) -> Response {
+    lines([serde_json::json!({
+        "local": visitor.credential == Credential::LocalToken,
+        "on_machine": matches!(visitor.credential, Credential::LocalToken | Credential::GroupToken),
+        "owner": visitor.login.is_none(),
+        "login": visitor.login,
+    })])
 }
 
-async fn new_code(State(api): State<ApiState<LocalNode>>) -> JsonAnswer {
-    Ok(lines(collect_results(&api, LoginCodeRequest {}).await?.into_iter().map(|code| {
+/// A request without a body asks for a login without limits.
+async fn new_code(State(api): State<ApiState<LocalNode>>, body: Bytes) -> JsonAnswer {
+    let request = if body.is_empty() { LoginCodeRequest::default() } else { json(Json::from_bytes(&body))? };
+    Ok(lines(collect_results(&api, request).await?.into_iter().map(|code| {
         let picture = render_svg(code.url.as_bytes()).unwrap_or_default();
         let qr = format!("data:image/svg+xml,{}", utf8_percent_encode(&picture, NON_ALPHANUMERIC));
-        serde_json::json!({ "url": code.url, "until": code.until, "qr": qr })
+        serde_json::json!({ "url": code.url, "until": code.until, "qr": qr, "warnings": code.warnings })
     })))
 }
 
-async fn list(State(api): State<ApiState<LocalNode>>, Extension(session): Extension<BrowserSession>) -> Response {
-    let logins = api.node.logins().list().into_iter();
-    lines(logins.map(|login| ListedLogin { current: session == BrowserSession::Device(login.id.clone()), login }))
+async fn new_password(State(api): State<ApiState<LocalNode>>, sent: SentJson<NewPasswordRequest>) -> JsonAnswer {
+    Ok(run_command(api, json(sent)?).await)
+}
+
+async fn list(State(api): State<ApiState<LocalNode>>, Extension(visitor): Extension<Visitor>) -> Response {
+    let mut logins = api.node.logins().list();
+    // The others' lines name their folders.
+    if !visitor.scope().sees_all() {
+        logins.retain(|login| visitor.has_login(&login.id));
+    }
+    lines(logins.into_iter().map(|login| ListedLogin { current: visitor.has_login(&login.id), login }))
 }
 
 async fn end(
     State(api): State<ApiState<LocalNode>>,
-    Extension(session): Extension<BrowserSession>,
+    Extension(visitor): Extension<Visitor>,
     sent: SentJson<LoginEndRequest>,
 ) -> JsonAnswer {
     let request = json(sent)?;
-    if matches!(session, BrowserSession::Device(own) if own != request.id) {
+    if visitor.login.is_some() && !visitor.has_login(&request.id) {
         return Err(owner_only().into());
     }
     Ok(run_command(api, request).await)

@@ -11,7 +11,7 @@ use std::{
 };
 
 use axum::{
-    Router,
+    Extension, Router,
     extract::{DefaultBodyLimit, Path, State},
     http::{HeaderValue, header},
     response::Response,
@@ -27,6 +27,7 @@ use p2p_node_content::inspect::MAX_PATH_BYTES;
 use p2p_node_fs::{Fs, ViewedEntry, tree::numbered_name};
 use p2p_node_local::{
     error::{Error, Result},
+    identity::scope::LoginScope,
     node::LocalNode,
 };
 use p2p_node_util::lock;
@@ -79,11 +80,12 @@ pub(crate) fn routes(api: ApiState<LocalNode>) -> Router {
 
 async fn select(
     State((api, selections)): State<(ApiState<LocalNode>, ZipSelections)>,
+    Extension(scope): Extension<LoginScope>,
     sent: SentJson<ZipSelection>,
 ) -> JsonAnswer {
     let selection = json(sent)?;
     // The page can show an error now, and not once the browser has the download.
-    let (_, entries) = selection.find(api.node.fs()).await?;
+    let (_, entries) = selection.find(api.node.fs(), &scope).await?;
     if !is_within_limits(&entries).await? {
         return Err(beyond_limits().into());
     }
@@ -96,28 +98,33 @@ async fn select(
 
 async fn download(
     State((api, selections)): State<(ApiState<LocalNode>, ZipSelections)>,
+    Extension(scope): Extension<LoginScope>,
     Path(id): Path<u64>,
 ) -> JsonAnswer {
     let found =
         lock(&selections).iter().find(|(own, time, _)| *own == id && time.elapsed() < SELECTION_LIFETIME).cloned();
     let (.., selection) =
         found.ok_or_else(|| Error::not_found("This download has expired").hint("select the files again"))?;
-    let (title, entries) = selection.find(api.node.fs()).await?;
+    let (title, entries) = selection.find(api.node.fs(), &scope).await?;
     Ok(respond(&api, &title, entries).await)
 }
 
 impl ZipSelection {
     /// Returns the archive's name and its top entries.
-    async fn find(&self, fs: &Fs) -> Result<(String, Vec<ViewedEntry>)> {
+    async fn find(&self, fs: &Fs, scope: &LoginScope) -> Result<(String, Vec<ViewedEntry>)> {
         let mut folder = None;
         if let Some(reference) = &self.reference {
+            scope.check(fs, reference).await?;
             folder = Some(fs.view_entry(reference).await?);
         }
         let mut entries = Vec::from_iter(folder.clone().filter(|_| self.names.is_empty()));
         for name in &self.names {
             entries.push(match &folder {
                 Some(folder) => folder.below(std::slice::from_ref(name)).await?,
-                None => fs.view_entry(name).await?,
+                None => {
+                    scope.check(fs, name).await?;
+                    fs.view_entry(name).await?
+                }
             });
         }
         let title = match (&entries[..], &folder) {

@@ -56,6 +56,18 @@ pub(super) fn deletes_into_trash(version: &Publication) -> bool {
     version.writer_kind() != Some(WriterKind::Restic) && (is_timed(version) || !has_count)
 }
 
+/// Takes out of `changes` what has only moved, also over another file, as the chosen side of a conflict does.
+pub(super) fn leave_out_moves(changes: &mut Vec<PathChange>) {
+    take_moves(changes);
+    let replacing = changes.iter().filter(|change| change.old.is_some()).filter_map(|change| change.new);
+    let mut arrived: HashSet<_> = replacing.collect();
+    // Of several equal files that have gone, only one has moved.
+    changes.retain(|change| match (change.old, change.new) {
+        (Some(gone), None) => !arrived.remove(&gone),
+        _ => true,
+    });
+}
+
 impl Fs {
     /// Returns what `new` lacks of `old`, sorted by path.
     #[boxed]
@@ -70,7 +82,7 @@ impl Fs {
             let entries = before.entries(old.root()).await?.into_iter().flatten();
             changes = entries.map(|(name, link)| PathChange { path: vec![name], old: Some(link), new: None }).collect();
         }
-        take_moves(&mut changes);
+        leave_out_moves(&mut changes);
         let (changed, added): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| change.old.is_some());
 
         // 16 bytes for each file, so that a million fit.

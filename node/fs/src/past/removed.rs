@@ -14,13 +14,13 @@ use p2p_protocol::{
 
 use super::{
     CONCURRENT_VERSIONS,
-    deletions::{deletes_into_trash, is_scratch},
+    deletions::{deletes_into_trash, is_scratch, leave_out_moves},
     trash_tree::TrashBatch,
 };
 use crate::{
     Fs, FsEntry, FsError, Result, View,
     search::{fold, has_words},
-    tree::{TreeComparer, TreePath, join_path, take_moves},
+    tree::{TreeComparer, TreePath, join_path},
 };
 
 /// A path that the current version lacks.
@@ -146,7 +146,7 @@ impl RemovalSearch<'_> {
         let [old_nodes, new_nodes] = [&before, &after].map(|view| fs.nodes(view.tree()));
         let start = PathChange { path: top.to_vec(), old: before.link(top).await?, new: after.link(top).await? };
         let mut gone = TreeComparer::new(&old_nodes, &new_nodes).list(vec![start], DiffDepth::Topmost).await?;
-        take_moves(&mut gone);
+        leave_out_moves(&mut gone);
         let time = new.time_milliseconds;
         let mut removed = Vec::new();
         let mut entries = Vec::new();

@@ -1,4 +1,6 @@
-//! Brings one path back: from a version, from the trash, or from a version that a user has dropped.
+//! Brings paths back: from a version, from the trash, or from a version that a user has dropped.
+
+use std::collections::HashSet;
 
 use futures::StreamExt as _;
 use p2p_node_content::{attributes::AttributePlace, ingest::DATABASE_MAGIC, inspect::ContentPathForm};
@@ -10,18 +12,26 @@ use p2p_protocol::{
 
 use super::removed::FormerTree;
 use crate::{
-    Durability, Fs, FsEntry, FsError, Receipt, Result,
+    Durability, Fs, FsEntry, FsError, Receipt, Result, Transaction,
     tree::{TreePath, WhenTaken, join_path},
 };
 
 /// What a reference asks to restore.
 struct PathToRestore {
+    reference: String,
     /// The head that gets it.
     head: Publication,
     path: TreePath,
     source: FormerTree,
     /// Whether the reference names an earlier version, so that it replaces what is there now.
     replaces: bool,
+}
+
+/// The next version of one head, and the paths that it has got back so far.
+struct Restoration {
+    head: Publication,
+    transaction: Transaction,
+    paths: HashSet<TreePath>,
 }
 
 impl Fs {
@@ -41,11 +51,46 @@ impl Fs {
     #[boxed]
     pub async fn restore_path(&self, reference: &str) -> Result<(Receipt, String)> {
         self.refresh(&[reference.to_owned()]).await;
-        let PathToRestore { head, path, source: then, replaces } = self.find_path_to_restore(reference).await?;
+        let mut planned = Vec::new();
+        let restored = self.plan_restore(self.find_path_to_restore(reference).await?, &mut planned).await?;
+        Ok((planned.remove(0).transaction.commit(Durability::Copies).await?, restored))
+    }
+
+    /// Like [`restore_path`](Self::restore_path), with one version for all paths of a name. A version for each would
+    /// push those out of the history that the rest are to come from.
+    ///
+    /// # Errors
+    /// If one path is refused, none is restored.
+    #[boxed]
+    pub async fn restore_paths(&self, references: &[String]) -> Result<Vec<Receipt>> {
+        self.refresh(references).await;
+        let mut found = Vec::new();
+        for reference in references {
+            found.push(self.find_path_to_restore(reference).await?);
+        }
+        // A folder comes before what was deleted from it earlier, and a database before its logs.
+        found.sort_by(|a, b| a.path.cmp(&b.path));
+        let mut planned = Vec::new();
+        for path in found {
+            self.plan_restore(path, &mut planned).await?;
+        }
+        let mut receipts = Vec::new();
+        for restoration in planned {
+            receipts.push(restoration.transaction.commit(Durability::Copies).await?);
+        }
+        Ok(receipts)
+    }
+
+    /// Adds a path to the restoration of its head, and returns the reference that it comes from.
+    async fn plan_restore(&self, asked: PathToRestore, planned: &mut Vec<Restoration>) -> Result<String> {
+        let PathToRestore { reference, head, path, source: then, replaces } = asked;
+        if path.is_empty() {
+            return Err(FsError::NotRemoved(reference));
+        }
         let head = self.open_version(head)?;
         let shown = join_path(&head.name, &path);
         let entry = then.view.lookup(&then.locate(&path)).await?;
-        let entry = entry.ok_or_else(|| FsError::NotFound(reference.to_owned()))?;
+        let entry = entry.ok_or(FsError::NotFound(reference))?;
         let source = then.view.tree();
         let restored = join_path(&then.reference, &path);
         if head.head.writer_kind() == Some(WriterKind::Sync) && self.check_claim(&head.head, None).is_err() {
@@ -61,9 +106,20 @@ impl Fs {
         if source.content_key() != head.content_key() {
             return Err(FsError::OtherKey(restored));
         }
-        let mut transaction = self.begin(head)?;
+        let at = planned.iter().position(|known| known.head == head.head).unwrap_or(planned.len());
+        if at == planned.len() {
+            planned.push(Restoration {
+                head: head.head.clone(),
+                transaction: self.begin(head)?,
+                paths: HashSet::new(),
+            });
+        }
+        let Restoration { transaction, paths, .. } = &mut planned[at];
         transaction.mkdir(&path[..path.len() - 1], true);
         for path in self.with_logs(&path, &entry).await {
+            if !paths.insert(path.clone()) {
+                continue;
+            }
             if now.link(&path).await?.is_some() {
                 transaction.remove(&path);
             }
@@ -77,13 +133,13 @@ impl Fs {
                 }
             }
         }
-        Ok((transaction.commit(Durability::Copies).await?, restored))
+        Ok(restored)
     }
 
     async fn find_path_to_restore(&self, reference: &str) -> Result<PathToRestore> {
         if let Some((head, batch, path)) = self.find_in_trash(reference).await {
             let source = self.former_batch(&head, &batch);
-            return Ok(PathToRestore { head, path, source, replaces: true });
+            return Ok(PathToRestore { reference: reference.to_owned(), head, path, source, replaces: true });
         }
         if self.find_version(reference).is_err()
             && let Some((dropped, path)) = self.find_dropped(reference)?
@@ -91,14 +147,20 @@ impl Fs {
             // For a one-way folder the advice is `get`, which reads no dropped version.
             && self.check_claim(&head, None).is_ok()
         {
-            return Ok(PathToRestore { head, path, source: self.former_version(&dropped)?, replaces: true });
+            return Ok(PathToRestore {
+                reference: reference.to_owned(),
+                head,
+                path,
+                source: self.former_version(&dropped)?,
+                replaces: true,
+            });
         }
         let (asked, path, versions) = self.find_past(reference).await?;
         let head = self.follow(&asked)?;
         let replaces = asked.version_key() != head.version_key();
         let source =
             if replaces { self.former_version(&asked)? } else { self.last_with(&head, &versions, &path).await? };
-        Ok(PathToRestore { head, path, source, replaces })
+        Ok(PathToRestore { reference: reference.to_owned(), head, path, source, replaces })
     }
 
     /// Returns the tree with the last content of `path`. The `versions` are given newest first.

@@ -1,6 +1,6 @@
-//! The dashboard's logins of single devices, each of which can be ended without the others.
+//! The logins and WebDAV passwords of single devices, each of which can be ended without the others.
 //!
-//! A device trades a short-lived code for a secret of its own. Only that secret's hash is stored. The code holds until
+//! A browser trades a short-lived code for a secret of its own. Only that secret's hash is stored. The code holds until
 //! such a secret is used, because a chat's preview of a link follows it too.
 
 use std::{
@@ -14,15 +14,15 @@ use p2p_node_util::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{Result, write_secret};
+use super::{Result, scope::LoginScope, web::typeable_password, write_secret};
 use crate::{
     monitor::{DAY, HOUR},
-    report::{LoginLine, rfc3339},
+    report::{LoginKind, LoginLine, rfc3339},
 };
 
 /// In the data directory. If it is lost, the devices log in again.
 const FILE: &str = "logins.json";
-/// How long a browser stays logged in after its last visit.
+/// How long a login lasts after its last use.
 pub const LOGIN_SECONDS: u64 = 180 * DAY;
 const CODE_SECONDS: u64 = 600;
 /// Beyond these the oldest code, and the login that was idle for longest, end.
@@ -42,6 +42,20 @@ struct DeviceLogin {
     /// The end of that code, until the first use. Only the latest login of a code waits for that.
     #[serde(default)]
     unused_until: Option<u64>,
+    #[serde(default)]
+    kind: LoginKind,
+    #[serde(default)]
+    scope: LoginScope,
+}
+
+/// A code, and the login that it gives.
+#[derive(Clone, Debug)]
+struct OfferedLogin {
+    hash: String,
+    /// Unix seconds.
+    until: u64,
+    label: Option<String>,
+    scope: LoginScope,
 }
 
 impl DeviceLogin {
@@ -52,6 +66,24 @@ impl DeviceLogin {
     fn is_valid(&self) -> bool {
         unix_seconds() < self.unused_until.unwrap_or(self.last_seen.saturating_add(LOGIN_SECONDS))
     }
+
+    fn line(&self) -> LoginLine {
+        LoginLine {
+            id: self.id().to_owned(),
+            label: self.label.clone(),
+            created: rfc3339(self.created.saturating_mul(1000)),
+            last_seen: rfc3339(self.last_seen.saturating_mul(1000)),
+            kind: self.kind,
+            scope: self.scope.clone(),
+        }
+    }
+
+    fn add_to(self, logins: &mut Vec<Self>) {
+        logins.retain(Self::is_valid);
+        logins.sort_by_key(|login| std::cmp::Reverse(login.last_seen));
+        logins.truncate(MAX_LOGINS - 1);
+        logins.push(self);
+    }
 }
 
 /// The devices that are logged in to this machine.
@@ -59,8 +91,8 @@ impl DeviceLogin {
 pub struct DeviceLogins {
     directory: PathBuf,
     logins: watch::Sender<Vec<DeviceLogin>>,
-    /// The hash and the end of each code. Held while the logins are saved, which keeps two saves in order.
-    codes: Mutex<VecDeque<(String, u64)>>,
+    /// Held while the logins are saved, which keeps two saves in order.
+    codes: Mutex<VecDeque<OfferedLogin>>,
 }
 
 /// The hash covers the dashboard's token, so that no secret outlasts that.
@@ -87,37 +119,64 @@ impl DeviceLogins {
     }
 
     /// Returns a code for one login, and the Unix second at which it ends.
-    pub fn new_code(&self, token: &str) -> (String, u64) {
+    pub fn new_code(&self, token: &str, label: Option<String>, scope: LoginScope) -> (String, u64) {
         let code = new_secret();
         let until = unix_seconds() + CODE_SECONDS;
         let mut codes = lock(&self.codes);
-        codes.push_front((hash(token, &code), until));
+        codes.push_front(OfferedLogin { hash: hash(token, &code), until, label, scope });
         codes.truncate(MAX_CODES);
         (code, until)
     }
 
-    /// Returns a device's secret for a code. Blocks. On a disk that fails, the login lasts until a restart.
-    pub fn redeem(&self, token: &str, code: &str, label: String) -> Option<String> {
+    /// Returns a new WebDAV password, and its login. Blocks.
+    ///
+    /// # Errors
+    /// Fails if it cannot be saved: an uploader would stop at the next restart, unnoticed.
+    pub fn new_password(&self, token: &str, label: String, scope: LoginScope) -> Result<(String, LoginLine)> {
+        let password = typeable_password(rand::random()).to_string();
         let now = unix_seconds();
-        let code = hash(token, code);
-        let (_, until) = lock(&self.codes).iter().find(|(known, until)| *known == code && now < *until).cloned()?;
-        let secret = new_secret();
         let login = DeviceLogin {
-            hash: hash(token, &secret),
+            hash: hash(token, &password),
             label,
             created: now,
             last_seen: now,
+            code: String::new(),
+            unused_until: None,
+            kind: LoginKind::Drive,
+            scope,
+        };
+        let line = login.line();
+        self.logins.send_modify(|logins| login.add_to(logins));
+        if let Err(why) = self.save() {
+            self.logins.send_modify(|logins| logins.retain(|login| login.id() != line.id));
+            return Err(why);
+        }
+        Ok((password, line))
+    }
+
+    /// Returns a browser's secret for a code. `label` counts if the code has none. Blocks. On a disk that fails, the
+    /// login lasts until a restart.
+    pub fn redeem(&self, token: &str, code: &str, label: String) -> Option<String> {
+        let now = unix_seconds();
+        let code = hash(token, code);
+        let offer = lock(&self.codes).iter().find(|offer| offer.hash == code && now < offer.until).cloned()?;
+        let secret = new_secret();
+        let login = DeviceLogin {
+            hash: hash(token, &secret),
+            label: offer.label.unwrap_or(label),
+            created: now,
+            last_seen: now,
             code,
-            unused_until: Some(until),
+            unused_until: Some(offer.until),
+            kind: LoginKind::Browser,
+            scope: offer.scope,
         };
         let is_added = self.logins.send_if_modified(|logins| {
             if logins.iter().any(|other| other.code == login.code && other.unused_until.is_none()) {
                 return false;
             }
-            logins.retain(|other| other.code != login.code && other.is_valid());
-            logins.sort_by_key(|login| std::cmp::Reverse(login.last_seen));
-            logins.truncate(MAX_LOGINS - 1);
-            logins.push(login);
+            logins.retain(|other| other.code != login.code);
+            login.add_to(logins);
             true
         });
         if !is_added {
@@ -127,15 +186,17 @@ impl DeviceLogins {
         Some(secret)
     }
 
-    /// Returns the id of the login with this secret, and whether its use is due to be [saved](Self::save_or_warn).
-    pub fn recognise(&self, token: &str, secret: &str) -> Option<(String, bool)> {
+    /// Returns the login with this secret, and whether its use is due to be [saved](Self::save_or_warn).
+    pub fn recognise(&self, token: &str, secret: &str, kind: LoginKind) -> Option<(LoginLine, bool)> {
         let hash = hash(token, secret);
         let mut found = None;
         self.logins.send_if_modified(|logins| {
-            if let Some(login) = logins.iter_mut().find(|login| login.hash == hash && login.is_valid()) {
+            if let Some(login) =
+                logins.iter_mut().find(|login| login.hash == hash && login.kind == kind && login.is_valid())
+            {
                 let before = std::mem::replace(&mut login.last_seen, unix_seconds());
                 let is_first = login.unused_until.take().is_some();
-                found = Some((login.id().to_owned(), is_first || before / HOUR != login.last_seen / HOUR));
+                found = Some((login.line(), is_first || before / HOUR != login.last_seen / HOUR));
             }
             false
         });
@@ -144,13 +205,7 @@ impl DeviceLogins {
 
     /// Returns the logins that work.
     pub fn list(&self) -> Vec<LoginLine> {
-        let line = |login: &DeviceLogin| LoginLine {
-            id: login.id().to_owned(),
-            label: login.label.clone(),
-            created: rfc3339(login.created.saturating_mul(1000)),
-            last_seen: rfc3339(login.last_seen.saturating_mul(1000)),
-        };
-        self.logins.borrow().iter().filter(|login| login.is_valid()).map(line).collect()
+        self.logins.borrow().iter().filter(|login| login.is_valid()).map(DeviceLogin::line).collect()
     }
 
     /// Ends one login, or with `None` all. Blocks.
@@ -162,7 +217,7 @@ impl DeviceLogins {
         self.logins.send_modify(|logins| {
             for ended in logins.extract_if(.., |login| id.is_none_or(|id| login.id() == id)) {
                 // Only its login shows that a code is used.
-                codes.retain(|(code, _)| *code != ended.code);
+                codes.retain(|offer| offer.hash != ended.code);
             }
         });
         drop(codes);
@@ -197,7 +252,11 @@ mod tests {
     async fn login_ends_after_idleness_and_an_unused_one_with_its_code() {
         let directory = tempfile::tempdir().expect("a directory");
         let logins = DeviceLogins::open(directory.path()).await;
-        let redeem = || logins.redeem("token", &logins.new_code("token").0, String::new()).expect("it is new");
+        let redeem = || {
+            logins
+                .redeem("token", &logins.new_code("token", None, LoginScope::default()).0, String::new())
+                .expect("it is new")
+        };
         let let_pass = |seconds| {
             logins.logins.send_modify(|all| {
                 for login in all {
@@ -208,14 +267,14 @@ mod tests {
             });
         };
         let [phone, preview] = [redeem(), redeem()];
-        assert!(logins.recognise("token", &phone).is_some());
+        assert!(logins.recognise("token", &phone, LoginKind::Browser).is_some());
         let_pass(CODE_SECONDS);
-        assert_eq!(logins.recognise("token", &preview), None);
+        assert_eq!(logins.recognise("token", &preview, LoginKind::Browser), None);
         for _ in 0..3 {
             let_pass(LOGIN_SECONDS - DAY);
-            assert!(logins.recognise("token", &phone).is_some());
+            assert!(logins.recognise("token", &phone, LoginKind::Browser).is_some());
         }
         let_pass(LOGIN_SECONDS);
-        assert_eq!(logins.recognise("token", &phone), None);
+        assert_eq!(logins.recognise("token", &phone, LoginKind::Browser), None);
     }
 }

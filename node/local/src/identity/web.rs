@@ -1,6 +1,11 @@
 //! Stores the dashboard's token and address in a file that only the owner can read.
 
-use std::{fmt, net::SocketAddr, path::Path, sync::Mutex};
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    sync::Mutex,
+};
 
 use p2p_node_net::address::own_ip;
 use p2p_node_util::lock;
@@ -34,6 +39,12 @@ pub struct DashboardAccess {
 }
 
 impl DashboardAccess {
+    /// Returns the origin under which other devices reach the dashboard, if they can.
+    pub fn origin_for_others(&self) -> Option<String> {
+        let direct = || Some(format!("http://{}", address_for_others(self.address?)?));
+        self.origins.first().cloned().or_else(direct)
+    }
+
     /// Returns a password that opens restic's repositories and nothing else. It does not reveal the token.
     pub fn restic_password(&self) -> Zeroizing<String> {
         let derived = blake3::derive_key("p2p-node 2026 restic password", self.token.as_bytes());
@@ -41,15 +52,17 @@ impl DashboardAccess {
     }
 
     /// Returns a password of 125 bits that opens the drive and nothing else. It does not reveal the token.
-    ///
-    /// It is typed into phones, so it has five groups of five characters that do not look alike. No Base64 text has its
-    /// 29 characters, so rclone cannot take it for a password that is obscured already.
     pub fn drive_password(&self) -> Zeroizing<String> {
-        const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
-        let derived = blake3::derive_key("p2p-node 2026 drive password", self.token.as_bytes());
-        let character = |at: usize| if at % 6 == 5 { '-' } else { ALPHABET[usize::from(derived[at] % 32)].into() };
-        Zeroizing::new((0..29).map(character).collect())
+        typeable_password(blake3::derive_key("p2p-node 2026 drive password", self.token.as_bytes()))
     }
+}
+
+/// Writes 125 bits of `secret` for typing into a phone: five groups of five characters that do not look alike. No
+/// Base64 text has these 29 characters, so rclone cannot take them for a password that is obscured already.
+pub(super) fn typeable_password(secret: [u8; 32]) -> Zeroizing<String> {
+    const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
+    let character = |at: usize| if at % 6 == 5 { '-' } else { ALPHABET[usize::from(secret[at] % 32)].into() };
+    Zeroizing::new((0..29).map(character).collect())
 }
 
 impl fmt::Debug for DashboardAccess {
@@ -69,8 +82,15 @@ pub fn links(address: SocketAddr, web: &DashboardAccess) -> Vec<String> {
 
 /// Returns the address under which other machines reach a listener, if they can.
 pub fn address_for_others(address: SocketAddr) -> Option<SocketAddr> {
-    let ip = if address.ip().is_unspecified() { own_ip()? } else { address.ip() };
+    let ip = if address.ip().is_unspecified() { own_ip().or_else(interface_ip)? } else { address.ip() };
     (!ip.is_loopback()).then(|| SocketAddr::new(ip, address.port()))
+}
+
+/// Returns an address of this machine in a network that has no default route.
+fn interface_ip() -> Option<IpAddr> {
+    let mut interfaces = if_addrs::get_if_addrs().ok()?.into_iter();
+    let usable = interfaces.find(|of| of.is_oper_up() && !of.is_loopback() && of.ip().is_ipv4())?;
+    Some(usable.ip())
 }
 
 /// Replaces an unspecified listen address with the loopback address.

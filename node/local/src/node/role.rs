@@ -1,11 +1,11 @@
-//! Changes the role of a running node.
+//! Changes the role or another setting of a running node.
 
 use super::{LocalNode, NodeError};
 use crate::{
     error::{Error, Result},
     messages::machines,
     report::MachineState::{Draining, Excluded, NotStoring},
-    settings::{MachineRole, save_setting},
+    settings::{MachineRole, SettingChange},
 };
 
 impl LocalNode {
@@ -41,20 +41,31 @@ impl LocalNode {
         if self.services().archive.is_some() {
             return Err(NodeError::LightArchive.into());
         }
-        let has_capacity = self.services().store.usage().capacity_bytes > 0;
-        let Some(file) = self.inner.role_file.as_ref().filter(|_| has_capacity) else {
-            return Err(Error::refused("The role is fixed by --role, P2P_NODE_ROLE or a capacity of 0")
-                .hint("change that, and start the daemon again"));
-        };
-        save_setting(file, "role", &[role.to_string()])?;
-        self.inner.requested_role.send_replace(Some(role));
+        if self.services().store.usage().capacity_bytes == 0 {
+            return Err(
+                Error::refused("The role is fixed by a capacity of 0").hint("change that, and start the daemon again")
+            );
+        }
+        self.request_change(SettingChange::Role(role))
+    }
+
+    /// Saves a setting in the settings file, and asks the daemon to restart the node with it. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the file does not decide that setting, or cannot be written.
+    pub fn request_change(&self, change: SettingChange) -> Result<()> {
+        // The restart takes only one change along.
+        if self.inner.requested_change.borrow().is_some() {
+            return Err(Error::refused("Another setting is being changed").hint("try again in a moment"));
+        }
+        self.inner.settings_files.save(&change)?;
+        self.inner.requested_change.send_replace(Some(change));
         Ok(())
     }
 
-    /// Waits until another role is requested. Cancel-safe.
-    pub async fn requested_role(&self) -> MachineRole {
-        let mut requested = self.inner.requested_role.subscribe();
-        // The node owns the sender, so the wait cannot fail.
-        requested.wait_for(Option::is_some).await.ok().and_then(|role| *role).unwrap_or_default()
+    /// Waits until a setting is changed. Cancel-safe.
+    pub async fn requested_change(&self) -> Option<SettingChange> {
+        let mut requested = self.inner.requested_change.subscribe();
+        requested.wait_for(Option::is_some).await.ok()?.clone()
     }
 }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::identity::scope::LoginScope;
+
 /// Output of `share --json`: the link that was made or stopped, or one line per open link.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShareLine {
@@ -26,6 +28,38 @@ pub struct LoginCode {
     pub url: String,
     /// When the link ends if it is not used.
     pub until: String,
+    /// What the login may do.
+    #[serde(flatten)]
+    pub scope: LoginScope,
+    /// Warnings, such as that one of its folders does not exist. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// Output of `web --new-password --json`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DevicePassword {
+    /// The password, which cannot be shown again.
+    pub password: String,
+    /// The address of the drive.
+    pub url: String,
+    /// Its line in `web --logins`.
+    #[serde(flatten)]
+    pub login: LoginLine,
+    /// Warnings, such as that one of its folders does not exist. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// What a login opens.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LoginKind {
+    /// The dashboard.
+    #[default]
+    Browser,
+    /// WebDAV.
+    Drive,
 }
 
 /// Output of `web --logins --json`: one line per device. `web --end-login` prints the one that it ends.
@@ -33,12 +67,18 @@ pub struct LoginCode {
 pub struct LoginLine {
     /// The argument for `web --end-login`.
     pub id: String,
-    /// The browser and the kind of device, as the device tells them.
+    /// The name that it was given, or else its browser and the kind of device.
     pub label: String,
     /// When it logged in.
     pub created: String,
-    /// When it last used the dashboard.
+    /// When it was last used.
     pub last_seen: String,
+    /// What it opens.
+    #[serde(default)]
+    pub kind: LoginKind,
+    /// What it may do.
+    #[serde(flatten)]
+    pub scope: LoginScope,
 }
 
 /// Output of `mount --json`, once the files are there.

@@ -153,7 +153,8 @@ pub(super) fn read(path: &Path) -> Result<Option<PartialSettings>> {
     })
 }
 
-/// Sets one key of a settings file to the values of its option, and leaves its other lines as they are.
+/// Sets one key of a settings file to the values of its option, and leaves its other lines as they are. Without
+/// values, the key is removed.
 ///
 /// # Errors
 /// Fails if the file is not valid, before or after, or cannot be written.
@@ -169,6 +170,7 @@ pub fn save_setting(path: &Path, key: &str, values: &[String]) -> Result<()> {
         parse(&new).map(|_| new)
     };
     let new = match values {
+        [] => parse(&others).map(|_| others.clone()),
         // Only the parser knows which keys take a number or a boolean.
         [one] => {
             let number = one.parse::<i64>().ok().and_then(|number| with(number.into()).ok());

@@ -1,6 +1,10 @@
 //! What a friend's link and a phone's login open, and what they do not.
 
-use std::{fs, io::Read as _, net::TcpStream};
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::TcpStream,
+};
 
 use p2p_tests::{
     http::request,
@@ -99,6 +103,48 @@ fn phone_has_a_login_of_its_own() {
     assert_eq!(node.json(["web", "--logins"])["id"], logins[1]["id"]);
     node.run(["web", "--new-token"]).ok();
     assert!(node.json_lines(["web", "--logins"]).is_empty());
+}
+
+#[test]
+fn device_gets_a_name_and_limits_also_in_its_events() {
+    let node = NODE.daemon().arguments(["--http-origin", "http://localhost"]).start();
+    let client = DashboardClient::new(&node);
+    node.run(["mkdir", "Photos", "Secret"]).ok();
+    for wrong in ["--read-only", "--password --only Photos", "--logins --label a", "--phone --only Photos/2026"] {
+        node.run(["web"].into_iter().chain(wrong.split(' '))).expect_code(2);
+    }
+    node.run(["web", "--phone", "--only", ""]).expect_code(2);
+    assert!(node.run(["web", "--phone", "--only", "photos"]).ok().stderr.contains("did you mean Photos?"));
+
+    let password = node.run(["web", "--new-password", "Uploader", "--only", "Photos/"]).ok().text();
+    let app = DashboardClient { address: client.address, token: password.trim().to_owned() };
+    let put = |name: &str| app.request("PUT", &format!("/dav/{name}/a"), &[], b"a").status;
+    assert_eq!([put("Photos"), put("Secret")], [201, 403]);
+    let listed = node.json(["web", "--logins"]);
+    assert_eq!(json!([listed["label"], listed["kind"], listed["only"]]), json!(["Uploader", "drive", ["Photos"]]));
+    node.run(["web", "--end-login", &text(&listed["id"])]).ok();
+    assert_eq!(put("Photos"), 401);
+
+    let link = text(&node.json(["web", "--phone", "--label", "Tablet", "--only", "Later"])["url"]);
+    let scanned = request(client.address, "GET", &link.replace("http://localhost", ""), &[], b"");
+    let cookie = scanned.header("set-cookie").split(';').next().expect("a cookie");
+    assert_eq!(node.json(["web", "--logins"])["label"], "Tablet");
+    for route in ["live", "watch"] {
+        let mut events = TcpStream::connect(client.address).expect("connect");
+        events.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+        write!(events, "GET /api/v1/{route}?since=0 HTTP/1.1\r\nHost: localhost\r\nCookie: {cookie}\r\n\r\n")
+            .expect("write");
+        let mut lines = BufReader::new(events).lines().map(|line| line.expect("an event"));
+        let mut read_until = |word: &str| {
+            let found = lines.find(|line| [word, "Secret", "glance"].iter().any(|word| line.contains(word)));
+            assert!(found.as_ref().is_some_and(|line| line.contains(word)), "{found:?}");
+        };
+        if route == "live" {
+            read_until("level");
+            node.run(["mkdir", "Secret/new", "Later"]).ok();
+        }
+        read_until("Later");
+    }
 }
 
 #[test]

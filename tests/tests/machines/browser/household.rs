@@ -23,7 +23,7 @@ pub(super) fn trials() -> Vec<(&'static str, fn())> {
     ]
 }
 
-fn has_button(browser: &Browser, label: &str) -> bool {
+pub(super) fn has_button(browser: &Browser, label: &str) -> bool {
     let script = format!(
         "return [...document.querySelectorAll('button')].some((e) => e.checkVisibility() && e.textContent == '{label}')"
     );
@@ -68,7 +68,7 @@ fn own_folder(home: &NasDashboard) {
     browser.wait_for_text(".sync-panel", "Paused");
     assert_eq!(home.cluster[NAS].json(["sync"])["state"], "paused");
     home.assert_usable("synced folder");
-    browser.click("nav a", "This machine");
+    browser.open_view("This machine");
     browser.click("#own-folders button", "Resume");
     browser.wait_for_text("#own-folders", "Up to date; last change");
     home.assert_usable("this machine");
@@ -84,7 +84,7 @@ fn other_machine(home: &NasDashboard) {
     browser.wait_for_text(".sync-panel", "This can be settled on laptop only.");
     assert!(!has_button(browser, "Pause"));
 
-    browser.click("nav a", "Machines");
+    browser.open_view("Machines");
     browser.click("#drill button", "Run a drill");
     browser.wait_for_text("#drill .good", "rebuilt without this machine");
     browser.wait_for_text("#alerts li", "Mail on laptop");
@@ -124,8 +124,9 @@ fn guests() {
     let link = shown_link();
     browser.assert_accessible("new link");
     browser.click("dialog button", "Close");
-    browser.click("nav a", "Machines");
+    browser.open_view("Machines");
     browser.click("#phones button", "Log in a phone");
+    browser.click("dialog button", "Show the code");
     let code = shown_link();
     browser.wait("the QR code is shown", "document.querySelector('.login-code').naturalWidth > 0");
     browser.assert_accessible("login code");
@@ -137,14 +138,14 @@ fn guests() {
     open_anew(&code);
     browser.wait_for_text(".row", "Apple pie.txt");
     assert_eq!(status_of(&text(&browser.run("return document.querySelector('[rel=manifest]').href"))), 200);
-    browser.click("nav a", "Machines");
+    browser.open_view("Machines");
     browser.wait_for_text("#phones li", "(this browser)");
     assert!(!has_button(&browser, "Add another machine") && !has_button(&browser, "Log in a phone"));
     let phone_cookies = browser.devtools("Network.getCookies", &json!({}));
 
     open_anew(&owner);
     browser.wait_for_text(".row", "Apple pie.txt");
-    browser.click("nav a", "Links");
+    browser.open_view("Links");
     browser.wait_for_text("#links li", "Apple pie.txt");
     browser.assert_accessible("links");
     assert_eq!(status_of(&link), 200);
@@ -153,7 +154,7 @@ fn guests() {
     browser.wait_for_text("#links", "No links.");
     assert_ne!(status_of(&link), 200);
 
-    browser.click("nav a", "Machines");
+    browser.open_view("Machines");
     browser.click("#phones button", "Log out");
     browser.assert_accessible("ending a login");
     browser.click("dialog button", "Log out");

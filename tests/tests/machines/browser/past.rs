@@ -16,6 +16,8 @@ pub(super) const LAPTOP: usize = 1;
 pub(super) fn trials() -> Vec<(&'static str, fn())> {
     vec![
         ("name_is_one_row_and_either_side_of_a_conflict_can_be_kept", conflicts),
+        ("both_sides_of_a_conflict_can_be_kept", keeping_both),
+        ("several_items_are_restored_at_once", restoring_several),
         ("earlier_and_deleted_files_can_be_restored", restoring),
     ]
 }
@@ -141,8 +143,8 @@ fn conflicting_versions(home: &NasDashboard) {
     assert_eq!(home.read("documents/travel.txt"), "travel");
 }
 
-fn conflicting_files(home: &NasDashboard) {
-    let browser = &home.browser;
+/// Changes two texts and a database of the two-way folder `lists` on both machines.
+fn edit_apart(home: &NasDashboard) {
     let sync = |machine: usize, option: &str| {
         let folder = home.work.join(format!("{machine}/lists"));
         home.cluster[machine].json(["sync", option, utf8(&folder)]);
@@ -164,6 +166,69 @@ fn conflicting_files(home: &NasDashboard) {
     edit(NAS, "apples");
     sync(NAS, "--two-way");
     sync(LAPTOP, "--resume");
+}
+
+fn keeping_both() {
+    let home = NasDashboard::start();
+    let browser = &home.browser;
+    edit_apart(&home);
+    home.add(LAPTOP, "documents", "first/plan.txt", "plan");
+    home.cluster[NAS].get("documents", &home.work.join("second"));
+    home.add(NAS, "documents", "second/budget.txt", "budget");
+    home.add(LAPTOP, "documents", "first/travel.txt", "travel");
+    browser.click("nav a", "Conflicts4");
+    for title in ["lists / shop.txt", "lists / market #1.txt", "lists / app / db", "documents"] {
+        browser.click(&format!("[aria-label='{title}'] button"), "Keep both");
+        let path = title.trim_start_matches("lists / ").replace(" / ", "/");
+        browser.wait_for_text("#notice", &format!("Kept {path}, and beside it"));
+    }
+    browser.wait_for_text("#conflicts", "No conflicts.");
+    assert_eq!([home.read("documents/budget.txt"), home.read("documents (laptop)/travel.txt")], ["budget", "travel"]);
+    let paths = |folder: &str| -> Vec<_> {
+        let lines = home.cluster[NAS].json_lines(["ls", folder]);
+        lines.iter().map(|line| format!("{folder}/{}", text(&line["name"]))).collect()
+    };
+    let mut shops = paths("lists");
+    shops.retain(|path| path.contains("shop") && path.ends_with(".txt") && !path.contains("conflict"));
+    let both: String = shops.iter().map(|path| home.read(path)).collect();
+    assert!(both.contains("apples") && both.contains("pears"), "{shops:?}");
+    let moved = paths(&paths("lists/app")[1]);
+    assert_eq!(moved[1], format!("{}-wal", moved[0]));
+    assert!(home.read(&moved[0]).ends_with(&home.read(&moved[1])), "a database keeps its own log");
+    browser.click("nav a", "Files");
+    browser.wait("the tab has gone", "!document.querySelector('nav [href=\"#conflicts\"]').checkVisibility()");
+}
+
+fn restoring_several() {
+    let home = NasDashboard::start();
+    let browser = &home.browser;
+    // More than the versions that a name retains.
+    let bills: Vec<_> = (0..12).map(|number| format!("papers/bill {number}")).collect();
+    for path in bills.iter().map(String::as_str).chain(["papers/old/first", "papers/old/second"]) {
+        home.write(path, path);
+    }
+    home.add(NAS, "papers", "papers/junk", "junk");
+    home.add(NAS, "thesis", "thesis.txt", "final");
+    home.cluster[NAS].json_lines(["rm", "papers/old/first", "papers/junk", "thesis"]);
+    home.cluster[NAS].json_lines(["rm", "papers/old"].into_iter().chain(bills.iter().map(String::as_str)));
+    browser.click("nav a", "Trash");
+    browser.wait("all are listed", "document.querySelectorAll('#removed li').length == 16");
+    browser.click("label", "Select all");
+    browser.click("[aria-label='Select junk']", "");
+    home.assert_usable("trash with a selection");
+    browser.click("button", "Restore 15 items");
+    browser.wait_for_text("#notice", "Restored 15 items.");
+    for path in ["papers/bill 11", "papers/old/first", "papers/old/second"] {
+        assert_eq!(home.read(path), path);
+    }
+    assert_eq!(home.read("thesis"), "final");
+    assert_eq!(home.cluster[NAS].json_lines(["history", "papers"]).len(), 4, "they make one version");
+    assert_eq!(home.cluster[NAS].json(["ls", "--removed", "papers"])["path"], "junk");
+}
+
+fn conflicting_files(home: &NasDashboard) {
+    let browser = &home.browser;
+    edit_apart(home);
     browser.click("nav a", "Conflicts");
     let side = |file: &str, number: usize| format!("[aria-label='lists / {file}'] .conflict-side:nth-child({number})");
     let marked = |side: &str| {
@@ -188,6 +253,8 @@ fn conflicting_files(home: &NasDashboard) {
     assert_eq!(home.read("lists/market #1.txt"), file_text);
     assert_eq!(home.read("lists/shop.txt"), copy_text);
     assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 3);
+    let trash = home.cluster[NAS].run(["ls", "--removed", "lists"]).ok().text();
+    assert!(trash.contains("market") && !trash.contains("shop"), "the side that was kept is not deleted: {trash}");
     home.undo("Kept shop.txt", "Each side of shop.txt is back");
     assert_ne!(home.read("lists/shop.txt"), copy_text);
     assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 4);
@@ -306,7 +373,7 @@ fn deleted_paths(home: &NasDashboard) {
     browser.wait_for_text("#notice", "Restored taxes.");
     assert_eq!(home.read("papers/taxes/2025.txt"), "2025");
 
-    browser.click("nav a", "Space");
+    browser.open_view("Space");
     browser.wait_for_text("#space li:first-child", "papers");
     browser.wait_for_text("#space li:first-child", "Earlier versions");
     let trash = &home.cluster[NAS].json(["du", "thesis"])["trash"];

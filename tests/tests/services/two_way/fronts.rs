@@ -160,3 +160,19 @@ async fn a_name_that_was_removed_before_a_merge_comes_back_with_both_saves() {
     home.restore(NAS, "docs").await;
     assert_eq!(home.meet().await, "a=1 b=1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn uploader_with_its_own_password_fills_a_folder_that_laptops_edit() {
+    let home = Household::two_way("put a 1").await;
+    let nas = home.on(NAS);
+    let (_, password) = nas.new_device(&["docs"], false);
+    for night in ["1", "2"] {
+        home.sh(DESK, &format!("put a edit{night}"));
+        nas.http(Login::App(&password), &format!("PUT /dav/docs/photo{night}"), night).await.expect("it is saved");
+        home.sync(DESK).await;
+        home.wait_for_file(&format!("docs/photo{night}"), night).await;
+    }
+    home.wait_for_file("docs/a", "edit2\n").await;
+    home.sync(PI).await;
+    assert_eq!(home.sh(PI, "cat *"), "edit2\n12");
+}

@@ -1,12 +1,18 @@
 //! `find`: searches the names of files and folders.
 
 use futures::FutureExt as _;
+use p2p_node_content::inspect::NameFilter;
 use p2p_node_fs::{FsError, search::TreeMatches};
-use p2p_node_local::{error::Error, node::LocalNode, report::FoundLine};
+use p2p_node_local::{
+    error::{Error, Result},
+    node::LocalNode,
+    report::FoundLine,
+};
+use p2p_node_util::boxed;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiCommand, CommandContext, ResponseFuture, item_stream,
+    ApiCommand, CommandContext, ResponseFuture, ResponseStream, item_stream,
     ls::{display_name, entry_kind},
 };
 
@@ -37,31 +43,36 @@ impl ApiCommand for FindRequest {
     type Answer = FoundLine;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<FoundLine> {
-        async move {
-            let fs = node.fs();
-            let text = self.text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}".contains(c));
-            if text.is_empty() || text.contains('/') {
-                return Err(Error::usage("The text to find must be a part of a file name, without a slash"));
-            }
-            let limit = self.limit.unwrap_or(DEFAULT_MATCHES).min(MAX_MATCHES) as usize;
-            if self.removed {
-                return Ok(item_stream(super::removed::find(fs, text, self.reference, limit).await?));
-            }
-            if let Some(reference) = self.reference {
-                let folder = fs.resolve(&reference, false).await?;
-                if !folder.node().is_directory() {
-                    return Err(FsError::NotFolder(reference).into());
-                }
-                let root = reference.trim().trim_end_matches('/').to_owned();
-                return Ok(item_stream(lines(root.clone(), root, fs.find_in(&folder, text, limit).await)));
-            }
+        self.search(node, None).boxed()
+    }
+}
 
-            let trees = fs.find(text, limit).await?;
-            Ok(item_stream(trees.into_iter().flat_map(move |(version, matches)| {
-                lines(display_name(&version), node.fs().short_reference(&version), matches)
-            })))
+impl FindRequest {
+    /// Runs the search. Without a reference it covers all names, or `only` some.
+    #[boxed]
+    pub async fn search(self, node: LocalNode, only: Option<&dyn NameFilter>) -> Result<ResponseStream<FoundLine>> {
+        let fs = node.fs();
+        let text = self.text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}".contains(c));
+        if text.is_empty() || text.contains('/') {
+            return Err(Error::usage("The text to find must be a part of a file name, without a slash"));
         }
-        .boxed()
+        let limit = self.limit.unwrap_or(DEFAULT_MATCHES).min(MAX_MATCHES) as usize;
+        if self.removed {
+            return Ok(item_stream(super::removed::find(fs, text, self.reference, limit, only).await?));
+        }
+        if let Some(reference) = self.reference {
+            let folder = fs.resolve(&reference, false).await?;
+            if !folder.node().is_directory() {
+                return Err(FsError::NotFolder(reference).into());
+            }
+            let root = reference.trim().trim_end_matches('/').to_owned();
+            return Ok(item_stream(lines(root.clone(), root, fs.find_in(&folder, text, limit).await)));
+        }
+
+        let trees = fs.find(text, limit, only).await?;
+        Ok(item_stream(trees.into_iter().flat_map(move |(version, matches)| {
+            lines(display_name(&version), node.fs().short_reference(&version), matches)
+        })))
     }
 }
 

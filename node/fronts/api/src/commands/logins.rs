@@ -1,19 +1,76 @@
-//! `web --phone`, `--logins` and `--end-login`. The dashboard has its own routes for them, which know who asks.
+//! `web --phone`, `--new-password`, `--logins` and `--end-login`. The dashboard has its own routes for them, which know
+//! who asks.
 
 use futures::FutureExt as _;
+use p2p_node_content::inspect::ReadError;
+use p2p_node_fs::Fs;
 use p2p_node_local::{
-    error::Error,
-    identity::web,
+    error::{Error, Result},
+    identity::{scope::LoginScope, web},
     node::LocalNode,
-    report::{LoginCode, LoginLine, rfc3339},
+    report::{DevicePassword, LoginCode, LoginLine, rfc3339},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
 
+const MAX_LABEL_CHARS: usize = 64;
+/// Each request of the login is compared with all of them.
+const MAX_NAMES: usize = 100;
+
+fn valid_label(typed: &str) -> Result<String> {
+    let label = typed.trim();
+    if label.is_empty() || label.chars().count() > MAX_LABEL_CHARS || label.contains(char::is_control) {
+        return Err(Error::usage(format!("A login's name is one line of 1 to {MAX_LABEL_CHARS} characters")));
+    }
+    Ok(label.to_owned())
+}
+
+/// Returns the scope with its names as they are stored, and a warning for each that is not stored yet.
+async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<String>)> {
+    if typed.only.len() > MAX_NAMES {
+        return Err(Error::usage(format!("A login can be limited to {MAX_NAMES} folders at most")));
+    }
+    let mut only = Vec::new();
+    let mut warnings = Vec::new();
+    for name in &typed.only {
+        let is_exact = fs.named(name).active().next().is_some();
+        let name = if is_exact { name } else { name.trim().trim_end_matches('/') };
+        if name.contains('/') {
+            return Err(Error::usage(format!("{name:.300} is a path, and a login is limited to whole stored folders"))
+                .hint("`p2p-node ls` lists them"));
+        }
+        let name = fs.valid_name(name)?;
+        if only.contains(&name) {
+            continue;
+        }
+        if fs.current_named(&name).await.is_none() {
+            // This error knows a name that differs only in case.
+            let why = fs.history(&name).await.err().unwrap_or_else(|| ReadError::UnknownName(name.clone()));
+            warnings.push(format!("The login sees {name} once that exists: {why}"));
+        }
+        only.push(name);
+    }
+    Ok((LoginScope { only, ..typed }, warnings))
+}
+
+fn out_of_reach() -> Error {
+    Error::refused("A phone cannot reach this machine's dashboard").hint(
+        "turn on Phone access under This machine in the dashboard; or start the daemon with `--http 0.0.0.0:4280`, or \
+         behind a proxy with --http-origin",
+    )
+}
+
 /// `web --phone`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct LoginCodeRequest {}
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct LoginCodeRequest {
+    /// The login's name, if not that of its browser.
+    #[serde(default)]
+    pub label: Option<String>,
+    /// What it may do.
+    #[serde(flatten)]
+    pub scope: LoginScope,
+}
 
 impl ApiCommand for LoginCodeRequest {
     const PATH: &'static str = "login-code";
@@ -21,16 +78,58 @@ impl ApiCommand for LoginCodeRequest {
     type Answer = LoginCode;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<LoginCode> {
-        let unreachable = || {
-            Error::refused("A phone cannot reach this machine's dashboard")
-                .hint("start the daemon with `--http 0.0.0.0:4280`, or behind a proxy with --http-origin")
-        };
         async move {
-            let web = web::load(node.data_dir())?.filter(|web| web.served).ok_or_else(unreachable)?;
-            let direct = || Some(format!("http://{}", web::address_for_others(web.address?)?));
-            let origin = web.origins.first().cloned().or_else(direct).ok_or_else(unreachable)?;
-            let (code, until) = node.logins().new_code(&web.token);
-            Ok(single_item(LoginCode { url: format!("{origin}/login?code={code}"), until: rfc3339(until * 1000) }))
+            let label = self.label.as_deref().map(valid_label).transpose()?;
+            let (scope, warnings) = valid_scope(node.fs(), self.scope).await?;
+            let web = web::load(node.data_dir())?.filter(|web| web.served).ok_or_else(out_of_reach)?;
+            let origin = match web.origin_for_others() {
+                Some(origin) => origin,
+                None if web.address.is_some_and(|address| address.ip().is_unspecified()) => {
+                    return Err(Error::refused("This machine has no IPv4 address that a phone could reach")
+                        .hint("connect it to the phone's network, or name its address with --http-origin"));
+                }
+                None => return Err(out_of_reach()),
+            };
+            let (code, until) = node.logins().new_code(&web.token, label, scope.clone());
+            let url = format!("{origin}/login?code={code}");
+            Ok(single_item(LoginCode { url, until: rfc3339(until * 1000), scope, warnings }))
+        }
+        .boxed()
+    }
+}
+
+/// `web --new-password LABEL`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NewPasswordRequest {
+    /// The device's name.
+    pub label: String,
+    /// What it may do.
+    #[serde(flatten)]
+    pub scope: LoginScope,
+}
+
+impl ApiCommand for NewPasswordRequest {
+    const PATH: &'static str = "login-password";
+    const LOCAL_ONLY: bool = true;
+    type Answer = DevicePassword;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DevicePassword> {
+        let not_served = || Error::refused("The daemon serves no WebDAV").hint("start it without `--http off`");
+        async move {
+            let label = valid_label(&self.label)?;
+            let (scope, mut warnings) = valid_scope(node.fs(), self.scope).await?;
+            let web = web::load(node.data_dir())?.filter(|web| web.served).ok_or_else(not_served)?;
+            let origin = match web.origin_for_others() {
+                Some(origin) => origin,
+                None => {
+                    warnings.push("Only this machine reaches the drive until Phone access is on.".to_owned());
+                    format!("http://{}", web::local_address(web.address.ok_or_else(not_served)?))
+                }
+            };
+            let making = tokio::task::spawn_blocking(move || node.logins().new_password(&web.token, label, scope));
+            let (password, login) =
+                making.await.map_err(|why| Error::failed(format!("No password was made: {why}")))??;
+            Ok(single_item(DevicePassword { password, url: format!("{origin}/dav/"), login, warnings }))
         }
         .boxed()
     }

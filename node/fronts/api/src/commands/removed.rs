@@ -1,6 +1,7 @@
 //! `ls --removed NAME` and `find --removed`: the paths that were deleted inside a name.
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use p2p_node_content::inspect::NameFilter;
 use p2p_node_fs::{Fs, RemovedPath, tree::join_path};
 use p2p_node_local::{
     error::Result,
@@ -49,13 +50,21 @@ fn removed_line(removed: &RemovedPath) -> RemovedPathLine {
     }
 }
 
-/// Finds up to `limit` deleted entries whose names contain `text`, below a reference or in all names.
-pub(super) async fn find(fs: &Fs, text: &str, reference: Option<String>, limit: usize) -> Result<Vec<FoundLine>> {
+/// Finds up to `limit` deleted entries whose names contain `text`, below a reference, or else in all names or `only`
+/// in some.
+pub(super) async fn find(
+    fs: &Fs,
+    text: &str,
+    reference: Option<String>,
+    limit: usize,
+    only: Option<&dyn NameFilter>,
+) -> Result<Vec<FoundLine>> {
     let (is_asked, mut references) = (reference.is_some(), Vec::from_iter(reference));
     if !is_asked {
         let mut names = fs.names().await;
         while let Some(version) = names.try_next().await? {
-            if version.name.is_some() && matches!(version.kind, ContentKind::Directory | ContentKind::Sealed) {
+            let is_wanted = version.name.as_deref().is_some_and(|name| only.is_none_or(|only| only.allows(name)));
+            if is_wanted && matches!(version.kind, ContentKind::Directory | ContentKind::Sealed) {
                 references.push(fs.short_reference(&version));
             }
         }

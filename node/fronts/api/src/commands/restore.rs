@@ -1,4 +1,4 @@
-//! `restore`: undoes a removal, or brings an earlier version of a name or of one path back.
+//! `restore`: undoes a removal, or brings an earlier version of a name or of its paths back.
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use p2p_node_local::{
@@ -31,6 +31,26 @@ impl ApiCommand for RestoreRequest {
             }
             let versions = node.fs().find_to_restore(&self.reference).await?;
             Ok(stream::iter(versions).then(move |version| restore(node.clone(), version)).boxed())
+        }
+        .boxed()
+    }
+}
+
+/// Restores several paths, with one version for each name.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RestorePathsRequest {
+    /// References to paths inside names.
+    pub references: Vec<String>,
+}
+
+impl ApiCommand for RestorePathsRequest {
+    const PATH: &'static str = "restore-paths";
+    type Answer = Changed;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
+        async move {
+            let receipts = node.fs().restore_paths(&self.references).await?;
+            Ok(super::item_stream(receipts.into_iter().map(move |made| receipt::plain(node.fs(), &made))))
         }
         .boxed()
     }

@@ -10,9 +10,9 @@ use axum::{
     Json, Router,
     body::{Body, Bytes},
     extract::{DefaultBodyLimit, FromRequest as _, Query, Request, State},
-    http::{StatusCode, header},
+    http::{Method, StatusCode, header},
     response::{IntoResponse as _, Response},
-    routing::{get, post},
+    routing::post,
 };
 use futures::{Stream, StreamExt as _, future::ready, stream};
 use p2p_node_local::{
@@ -44,10 +44,8 @@ impl CommandRegistry for HttpRoutes {
             return;
         }
         let path = ["/api/v1/", V::PATH].concat();
-        let methods =
-            if V::READ_ONLY { post(handle_post::<V>).merge(get(handle_get::<V>)) } else { post(handle_post::<V>) };
-        let limit = if matches!(V::PATH, "rm" | "mv") { MAX_SELECTION_BYTES } else { MAX_REQUEST_BYTES };
-        self.0 = std::mem::take(&mut self.0).route(&path, methods.layer(DefaultBodyLimit::max(limit)));
+        let methods = if V::READ_ONLY { post(handle::<V>).get(handle::<V>) } else { post(handle::<V>) };
+        self.0 = std::mem::take(&mut self.0).route(&path, methods);
     }
 }
 
@@ -58,21 +56,33 @@ pub fn routes(api: ApiState<LocalNode>) -> Router {
     routes.0.with_state(api)
 }
 
-async fn handle_get<V: ApiCommand>(State(api): State<ApiState<LocalNode>>, request: Request) -> Response {
-    match Query::<V>::try_from_uri(request.uri()) {
-        Ok(Query(command)) => run_command(api, command).await,
-        Err(rejection) => error_response(&Error::usage(rejection.body_text())),
+async fn handle<V: ApiCommand>(State(api): State<ApiState<LocalNode>>, request: Request) -> Response {
+    match read_command::<V>(request).await {
+        Ok(command) => run_command(api, command).await,
+        Err(why) => error_response(&why),
     }
 }
 
-async fn handle_post<V: ApiCommand>(State(api): State<ApiState<LocalNode>>, request: Request) -> Response {
+/// Reads a command from the body of a `POST`, or one that changes nothing from the query of a `GET`.
+///
+/// # Errors
+/// Fails if it is malformed, or needs the token and the request lacks that.
+pub async fn read_command<V: ApiCommand>(mut request: Request) -> Result<V, Error> {
     let is_owner = request.extensions().get::<OwnerRights>().is_some();
-    // The JSON content type is required, which a cross-site form cannot send.
-    match Json::<V>::from_request(request, &()).await {
-        Ok(Json(command)) if command.needs_owner() && !is_owner => error_response(&owner_only()),
-        Ok(Json(command)) => run_command(api, command).await,
-        Err(rejection) => error_response(&Error::usage(rejection.body_text())),
-    }
+    let command: V = match *request.method() {
+        Method::POST => {
+            let limit =
+                if matches!(V::PATH, "rm" | "mv" | "restore-paths") { MAX_SELECTION_BYTES } else { MAX_REQUEST_BYTES };
+            DefaultBodyLimit::max(limit).apply(&mut request);
+            // The JSON content type is required, which a cross-site form cannot send.
+            Json::from_request(request, &()).await.map_err(|why| Error::usage(why.body_text()))?.0
+        }
+        Method::GET | Method::HEAD if V::READ_ONLY => {
+            Query::try_from_uri(request.uri()).map_err(|why| Error::usage(why.body_text()))?.0
+        }
+        _ => return Err(Error::usage("This command needs a POST")),
+    };
+    if command.needs_owner() && !is_owner { Err(owner_only()) } else { Ok(command) }
 }
 
 /// Returns the refusal of what only the token may do.

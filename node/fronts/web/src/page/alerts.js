@@ -2,12 +2,12 @@
 import { actionButton, notify } from './dialog.js';
 import { h, plural, post } from './node.js';
 import { note, record, redraw, withCode } from './parts.js';
-import { session } from './permissions.js';
+import { readOnly, session } from './permissions.js';
 
 /** @import { Receiver, Status } from './reports.js' */
 
 /** @type {Record<string, string>} */
-const RECEIVERS = { desktop: 'the desktop', 'alert-url': 'the alert-url', 'on-alert': 'the on-alert program' };
+const RECEIVERS = { desktop: 'the desktop', 'alert-url': 'the alert address', 'on-alert': 'the on-alert program' };
 
 async function sendTest() {
   // A receiver's `error` is a plain string, which `post` throws without a message. The next snapshot has it too.
@@ -34,11 +34,12 @@ export function showAlerts({ alerts = [], notices = [], receivers = [], machines
   const dismissal = hasSilentMachine ? 'Dismiss notices, and alerts about absent machines' : 'Dismiss the notices';
   const unannounced = notices.filter((notice) => !alerts.some(({ message }) => message.includes(notice.message)));
   const rows = [...alerts, ...unannounced].map(({ message }) => record({ text: withCode(message), attention: true }));
-  testButton.hidden = !receivers.length;
+  testButton.hidden = !receivers.length || Boolean(readOnly);
   redraw(body, [
     rows.length ? h('ul', { class: 'records' }, rows) : h('p', {}, 'No alerts.'),
     ...receivers.map((line) => note(h('span', { class: line.error && 'bad' }, receiverText(line)))),
-    receivers.length ? null : note(withCode('Set `alert-url` on this machine to hear of trouble on your phone.')),
+    receivers.length ? null : note('To hear of trouble on your phone, give this machine an ',
+      h('a', { href: '#machine' }, 'alert address'), '.'),
     session.owner && (notices.length || hasSilentMachine) ? actionButton(dismissal, () => post('dismiss')) : null,
   ]);
 }

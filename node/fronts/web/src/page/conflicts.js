@@ -1,9 +1,10 @@
-// Lists what was changed on several machines, with the sides beside each other, and keeps the chosen one.
+// Lists what was changed on several machines, with the sides beside each other, and keeps one or all.
 import { changesOf } from './changes.js';
 import { actionButton, notify } from './dialog.js';
 import { glimpses } from './glimpse.js';
 import { byId, contentUrl, errorText, formatSize, formatTime, get, h, post, publisherName } from './node.js';
 import { blankState, longList, note, reloader } from './parts.js';
+import { seesAll } from './permissions.js';
 import { exactReference, exists, itemAt, timelineOf } from './references.js';
 import { restorePaths, restoreVersion } from './restore.js';
 import { entryAddress, versionAddress } from './versions.js';
@@ -22,6 +23,8 @@ import { entryAddress, versionAddress } from './versions.js';
  * @property {HTMLElement} preview
  * @property {(() => Promise<void>) | null} keep
  */
+
+/** @typedef {{ sides: Side[], keepAll?: () => Promise<void> }} Choice */
 
 /** Conflicts that are loaded at a time. Each takes about six requests. */
 const STEP = 10;
@@ -85,6 +88,56 @@ async function keepFile(name, sides, kept) {
 }
 
 /**
+ * Returns `notes (desk).txt` for `notes.txt`, with a number if that is taken.
+ * @param {string} reference
+ * @param {{ label?: string, hasExtension: boolean }} side
+ */
+async function besideName(reference, { label = 'other', hasExtension }) {
+  const dot = hasExtension ? reference.search(/[^/]\.[^./]+$/) : -1;
+  const end = dot < 0 ? reference.length : dot + 1;
+  // Every system must be able to have this name.
+  const machine = label.replace(/[<>:"/\\|?*]/g, '_');
+  for (let number = 1; ; number += 1) {
+    const free = `${reference.slice(0, end)} (${machine}${number > 1 ? ` ${number}` : ''})${reference.slice(end)}`;
+    if (!await exists(free)) return free;
+  }
+}
+
+/**
+ * Makes each copy an ordinary file.
+ * @param {FileSide[]} sides The first has the file's own path.
+ */
+async function keepAllFiles([file, ...copies]) {
+  const lines = [];
+  const places = [];
+  for (const copy of copies) {
+    const journals = await journalsOf(copy);
+    const hasExtension = copy.item.kind === 'file' && !journals.length;
+    const destination = await besideName(file.reference, { label: copy.label, hasExtension });
+    // A database and its journal must move at the same moment, which only a move into a folder does.
+    if (journals.length) await post('mkdir', { references: [destination] });
+    lines.push(...await post('mv', { sources: [copy.reference, ...journals], destination }));
+    places.push(destination.split('/').at(-1));
+  }
+  notify(`Kept ${file.path}, and beside it ${places.join(' and ')}.`, lines);
+}
+
+/**
+ * Stores each other version under a name of its own, and then keeps the current one.
+ * @param {{ reference: string, version: Version, item: Item }[]} sides
+ */
+async function keepAllVersions([current, ...others]) {
+  const lines = [];
+  for (const { reference, version, item } of others) {
+    const name = await besideName(version.name, { label: publisherName(version), hasExtension: item.kind === 'file' });
+    lines.push(...await post('copy-version', { reference, name }));
+  }
+  const places = lines.map(({ name }) => name).join(' and ');
+  lines.push(...await post('restore', { reference: current.reference }));
+  notify(`Kept ${current.version.name}, and beside it ${places}.`, lines);
+}
+
+/**
  * Returns the machine whose version first had this content, if the history tells.
  * @param {FileSide} file
  */
@@ -96,7 +149,7 @@ async function writerOf({ reference, item }) {
 
 /**
  * @param {FileConflict} conflict
- * @returns {Promise<Side[]>}
+ * @returns {Promise<Choice>}
  */
 async function fileSides({ name, path, copies }) {
   const { reference: timeline, target, heads: [current] } = await timelineOf({ name });
@@ -110,13 +163,14 @@ async function fileSides({ name, path, copies }) {
   const [writer, previews] = await Promise.all([writerOf(sides[0]), glimpses(sides)]);
   // A machine that wrote a copy has only merged the file.
   if (copies.every(({ label }) => label !== writer)) sides[0].label = writer;
-  return sides.map((side, index) => ({
+  const shown = sides.map((side, index) => ({
     ...side,
     time: side.item.modified ?? side.time,
     href: entryAddress(current, side.path.split('/')),
     preview: previews[index],
     keep: side.item.refusal ? null : () => keepFile(name, sides, side),
   }));
+  return { sides: shown, keepAll: () => keepAllFiles(sides) };
 }
 
 /**
@@ -136,7 +190,7 @@ async function ownFiles(own, other) {
 
 /**
  * @param {CatalogueLine} line
- * @returns {Promise<Side[]>}
+ * @returns {Promise<Choice>}
  */
 async function nameSides(line) {
   const timeline = await timelineOf(line);
@@ -148,12 +202,12 @@ async function nameSides(line) {
     const item = await itemAt(reference).catch(() => version);
     return { reference, version, item: { ...item, size: version.size } };
   }));
-  if (sides.length < 2) return [];
+  if (sides.length < 2) return { sides: [] };
   const compare = (/** @type {number} */ index) => ownFiles(sides[index].version, sides[index ? 0 : 1].version);
   const previews = sides.every(({ item }) => item.kind === 'directory')
     ? await Promise.all(sides.map((_, index) => compare(index).catch(errorText)))
     : await glimpses(sides);
-  return sides.map(({ version, item }, index) => ({
+  const shown = sides.map(({ version, item }, index) => ({
     label: publisherName(version),
     time: version.time,
     item,
@@ -161,6 +215,8 @@ async function nameSides(line) {
     preview: previews[index],
     keep: timeline.changeable ? () => restoreVersion(version, []) : null,
   }));
+  // A login that sees only some folders would not see the new one.
+  return { sides: shown, keepAll: seesAll ? () => keepAllVersions(sides) : undefined };
 }
 
 /**
@@ -177,14 +233,19 @@ function sideColumn({ label, time, item, href, preview, keep }, index) {
       keep && actionButton('Keep this one', keep), h('a', { href, class: 'button quiet' }, 'Open')));
 }
 
+/** @param {Choice} choice */
+function cardContent({ sides, keepAll }) {
+  const button = keepAll && sides[0].keep ? actionButton(sides.length > 2 ? 'Keep all' : 'Keep both', keepAll) : null;
+  return [h('div', { class: 'conflict-sides' }, sides.map(sideColumn)), h('div', { class: 'record-actions' }, button)];
+}
+
 /** @param {FileConflict | CatalogueLine} conflict */
 async function conflictCard(conflict) {
   const isFile = 'copies' in conflict;
   const title = isFile ? [conflict.name, ...conflict.path.split('/')].join(' / ') : conflict.name;
-  const columns = await (isFile ? fileSides(conflict) : nameSides(conflict))
-    .then((sides) => sides.map(sideColumn), errorText);
-  return h('article', { class: 'conflict', 'aria-label': title },
-    h('h3', {}, title), h('div', { class: 'conflict-sides' }, columns));
+  const content = await (isFile ? fileSides(conflict) : nameSides(conflict))
+    .then(cardContent, (error) => h('div', { class: 'conflict-sides' }, errorText(error)));
+  return h('article', { class: 'conflict', 'aria-label': title }, h('h3', {}, title), content);
 }
 
 function showMore() {

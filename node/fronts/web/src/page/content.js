@@ -8,10 +8,13 @@ import { downloadAction, downloadZip, editActions, pinAction, shareAction } from
 import { Items, PAGE_ITEMS } from './items.js';
 import { Listing } from './listing.js';
 import { byId, formatSize, get, machineName, plural, publisherName } from './node.js';
+import { blankState } from './parts.js';
+import { readOnly, seesAll, session } from './permissions.js';
 import { placeAt } from './places.js';
 import { currentRoute } from './route.js';
 import { browse, refusalOf } from './stored.js';
 import { syncState } from './sync-state.js';
+import { countConflicts } from './tabs.js';
 import { removeEntry } from './trash.js';
 import { entryAddress, findEntry, ownerOf } from './versions.js';
 import { reloadOtherViews } from './views.js';
@@ -23,6 +26,9 @@ const COMPARISONS = {
   size: (a, b) => a.size - b.size,
 };
 
+/** Why this login makes and removes no stored folder, if so. */
+const topRefusal = readOnly ?? (seesAll ? undefined : 'Open a folder to add files to it.');
+
 const place = placeAt('#content', { sort: 'date', descending: true });
 const listing = new Listing({
   place,
@@ -31,7 +37,7 @@ const listing = new Listing({
   selectionActions: (items) => [
     actionButton('Download ZIP', async () => downloadZip(null, (await entriesOf(items)).map(({ source }) => source))),
     // In an open network, a name may belong to another machine.
-    document.body.dataset.network === 'private'
+    document.body.dataset.network === 'private' && !topRefusal
       && actionButton('Remove', () => removeNames(items), { class: 'removal', 'aria-keyshortcuts': 'Delete' }),
   ],
   menuActions,
@@ -77,6 +83,7 @@ export async function load() {
   named = byName;
   showContent();
   reloadOtherViews();
+  countConflicts(entries);
 }
 
 /** Renders the list and the open file or folder, once the catalogue is loaded. */
@@ -86,7 +93,7 @@ export function showContent() {
   showEntry(all);
   const isVisible = !byId('content').hidden;
   if (isVisible) {
-    setUploadTarget({ into: null });
+    setUploadTarget({ into: null, refusal: topRefusal });
     applySearch();
     if (!wasVisible) listing.list.resume();
   } else if (currentRoute().view !== 'content') {
@@ -209,4 +216,9 @@ async function menuActions(row) {
 listing.search.id = 'search';
 listing.count.id = 'count';
 byId('list').append(listing.element);
-byId('top-actions').append(addButton({ newFolder: () => newFolder(null) }));
+if (topRefusal) {
+  const names = session.login.only.join(', ') || 'Files';
+  byId('empty').replaceChildren(blankState('Nothing is here yet.', `${names} will appear here once stored.`));
+} else {
+  byId('top-actions').append(addButton({ newFolder: () => newFolder(null) }));
+}

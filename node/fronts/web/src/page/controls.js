@@ -85,7 +85,7 @@ function openMenu(button, items) {
     else return;
     event.preventDefault();
   });
-  button.closest('dialog, main')?.append(shield);
+  button.closest('dialog, main, header')?.append(shield);
   const { top, right, bottom } = button.getBoundingClientRect();
   const fitsBelow = bottom + menu.offsetHeight + 2 * MARGIN < innerHeight;
   menu.style.top = `${fitsBelow ? bottom + MARGIN : Math.max(MARGIN, top - menu.offsetHeight - MARGIN)}px`;

@@ -3,7 +3,7 @@ import { actionButton, notify, openDialog } from './dialog.js';
 import {
   copiesText, errorText, formatSize, formatTime, get, h, machineName, post, publisherName, tableRow,
 } from './node.js';
-import { session } from './permissions.js';
+import { seesAll, session } from './permissions.js';
 import { contentReference } from './stored.js';
 
 /**
@@ -62,5 +62,6 @@ export function detailsSection(stored) {
     'Read-only': refusal,
     CID: h('code', {}, item.cid),
   }).flatMap(([term, value]) => (value ? [h('dt', {}, term), h('dd', {}, value)] : []));
-  return h('div', { class: 'particulars' }, h('h3', {}, 'Details'), h('dl', {}, facts), copiesSection(stored));
+  return h('div', { class: 'particulars' }, h('h3', {}, 'Details'), h('dl', {}, facts),
+    seesAll ? copiesSection(stored) : null);
 }

@@ -2,6 +2,7 @@
 import { actionButton } from './dialog.js';
 import { formatSize, formatTime, h, plural, post } from './node.js';
 import { awaited, longList, note, peerNames, redraw, showDialog } from './parts.js';
+import { readOnly } from './permissions.js';
 
 /** @import { Drill, Machine, Status } from './reports.js' */
 
@@ -39,7 +40,8 @@ async function runDrill() {
 
 /** @param {Status} status */
 export function showDrill({ drill, machines }) {
-  runButton.hidden = !machines.some((machine) => !machine.this && machine.connected && storesCopies(machine));
+  const hasSource = machines.some((machine) => !machine.this && machine.connected && storesCopies(machine));
+  runButton.hidden = !hasSource || Boolean(readOnly);
   if (!isRunning) redraw(result, drillReport(drill));
 }
 

@@ -2,7 +2,7 @@
 import { actionButton, notify } from './dialog.js';
 import { move, rename } from './edits.js';
 import { contentUrl, h, post } from './node.js';
-import { session } from './permissions.js';
+import { readOnly, seesAll, session } from './permissions.js';
 import { shareButton } from './share.js';
 import { contentReference, exactReference, lastingReference, nameOf } from './stored.js';
 import { removeEntry, removeInside } from './trash.js';
@@ -33,7 +33,7 @@ export function downloadAction(stored) {
 
 /** @param {Stored} stored */
 export function shareAction(stored) {
-  if (!['file', 'directory'].includes(stored.item.kind)) return null;
+  if (readOnly || !['file', 'directory'].includes(stored.item.kind)) return null;
   return shareButton(stored.entry.isCurrent ? lastingReference(stored) : exactReference(stored), nameOf(stored));
 }
 
@@ -52,6 +52,8 @@ export function pinAction({ entry, inside }) {
 export function editActions(chosen, done) {
   const [{ entry, inside, refusal }] = chosen;
   const isWhole = inside.length === 0;
+  // Under another name, the folder would be out of this login's sight.
+  if (readOnly || (isWhole && !seesAll)) return [];
   const remove = async () => {
     await (isWhole ? removeEntry(entry) : removeInside(entry, inside.slice(0, -1), chosen.map(nameOf)));
     done();

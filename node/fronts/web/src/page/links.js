@@ -2,6 +2,7 @@
 import { actionButton, notify, openDialog } from './dialog.js';
 import { byId, formatTime, get, h, post } from './node.js';
 import { blankState, longList, note, record, reloader } from './parts.js';
+import { readOnly } from './permissions.js';
 
 /** @typedef {{ id: string, url: string, ref: string, until: string, warnings?: string[] }} Link */
 
@@ -14,8 +15,8 @@ byId('links')?.append(view);
  * @param {string} url
  * @returns {HTMLElement}
  */
-export function copyField(url) {
-  const input = h('input', { readonly: true, value: url, 'aria-label': 'Link', onfocus: () => input.select() });
+export function copyField(url, label = 'Link') {
+  const input = h('input', { readonly: true, value: url, 'aria-label': label, onfocus: () => input.select() });
   const copySelection = () => {
     input.select();
     return document.execCommand('copy');
@@ -44,7 +45,7 @@ function linkRow({ id, url, ref, until, warnings }) {
     text: [h('strong', {}, title), note(warnings?.[0] ?? `Works until ${formatTime(until)}`)],
     actions: [
       copyField(url),
-      actionButton('Stop sharing', stop, { class: 'quiet', 'aria-label': `Stop sharing ${title}` }),
+      readOnly ? null : actionButton('Stop sharing', stop, { class: 'quiet', 'aria-label': `Stop sharing ${title}` }),
     ],
   });
 }

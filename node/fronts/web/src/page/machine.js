@@ -2,6 +2,7 @@
 import { actionButton, openDialog } from './dialog.js';
 import { byId, h, post, update } from './node.js';
 import { session } from './permissions.js';
+import { showSettings } from './settings.js';
 
 const REFRESH_MS = 2000;
 let timer;
@@ -26,6 +27,7 @@ export async function showMachine(visible) {
   timer = setInterval(() => refreshLog().catch(() => {}), REFRESH_MS);
   refreshLog().catch(() => {});
   const settings = await (await fetch('/api/v1/settings')).json();
+  showSettings(Object.fromEntries(settings));
   const row = ([name, value]) => h('tr', {}, h('th', { scope: 'row' }, name), value === null ? h('td', { class: 'muted' }, 'automatic') : h('td', {}, value));
   byId('settings').tBodies[0].replaceChildren(...settings.map(row));
 }
@@ -36,13 +38,13 @@ export async function showMachine(visible) {
  */
 export function showRole(role) {
   if (role === shownRole) return;
-  if (shownRole && !byId('machine').hidden) showMachine(true).catch(() => {});
   shownRole = role;
   const other = role === 'full' ? 'light' : 'full';
+  const change = role === 'full' ? 'Make it light' : 'Let it keep copies';
   const offer = async () => {
     const [{ effect }] = await post('role', { role: other });
-    openDialog(`Make this machine ${other}?`, h('p', {}, effect), 'Change the role', () => post('role', { role: other, apply: true }));
+    openDialog(`${change}?`, h('p', {}, effect), 'Change the role', () => post('role', { role: other, apply: true }));
   };
-  const holds = role === 'full' ? 'copies for the others' : 'only its pins, its unsent writes and a cache';
-  update(byId('role'), [`This machine is ${role}: it holds ${holds}. `, session.owner ? actionButton(`Make it ${other}`, offer) : '']);
+  const holds = role === 'full' ? 'keeps copies for the others' : 'is light: it holds only its pins, its unsent writes and a cache';
+  update(byId('role'), [`This machine ${holds}. `, session.owner ? actionButton(change, offer) : '']);
 }

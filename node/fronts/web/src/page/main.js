@@ -4,11 +4,22 @@ import { showNetwork } from './network.js';
 import { scheduleLoad, load, showContent } from './content.js';
 import { invalidateEntry } from './entry.js';
 import { showMachine, showRole } from './machine.js';
+import { session } from './permissions.js';
 import { currentRoute, recordParents } from './route.js';
 import { showOtherView, updateOtherViews } from './views.js';
 
 /** Maximum number of absences described below the verdict. The table of machines has all. */
 const MAX_ABSENCES = 3;
+
+/** The verdict for a login that sees only some folders, and so gets no details. */
+const LEVELS = {
+  safe: 'Safe',
+  empty: 'Nothing is stored yet',
+  unknown: 'The copies are not confirmed yet',
+  warning: 'Not all files are safe yet',
+  critical: 'Files are in danger',
+};
+const ASK_OWNER = 'Something needs attention. If this lasts, tell the person who looks after these files.';
 
 let events;
 /** Which machine syncs which folder. That decides what may be edited, and changes without a new version. */
@@ -53,7 +64,10 @@ function onSnapshot(snapshot) {
   const alerts = (status.alerts ?? []).map(({ message }) => message);
   const explanation = level === 'safe' || level === 'empty' ? alerts : [...notes, ...absences, ...advice];
   const causes = [status.alone, status.wrong_clock].filter(Boolean).map((text) => `${text[0].toUpperCase()}${text.slice(1)}.`);
-  showVerdict(level, summary, [...explanation, ...causes]);
+  const sentences = [...explanation, ...causes];
+  // The advice has commands, which a phone cannot run. It sees them only under Machines.
+  const isSpared = session.login && sentences.length && byId('network').hidden;
+  showVerdict(level, summary, isSpared ? [ASK_OWNER] : sentences);
   document.body.dataset.network = status.private ? 'private' : 'open';
   showNetwork(snapshot);
   showRole(status.role);
@@ -66,11 +80,20 @@ function onSnapshot(snapshot) {
   }
 }
 
+/** @param {string} level */
+function onLevel(level) {
+  update(byId('name'), [session.login.label]);
+  showVerdict(level, LEVELS[level], level === 'warning' || level === 'critical' ? [ASK_OWNER] : []);
+}
+
 function connect() {
   events = new EventSource('/api/v1/live');
   events.addEventListener('glance', (event) => onSnapshot(JSON.parse(event.data)));
+  events.addEventListener('level', (event) => onLevel(JSON.parse(event.data)));
   events.addEventListener('update', scheduleLoad);
   events.addEventListener('open', load);
+  // A changed setting restarts the node.
+  events.addEventListener('open', () => showMachine(!byId('machine').hidden).catch(() => {}));
   events.addEventListener('error', () => {
     showVerdict('warning', 'This machine does not answer; trying again …');
     // An event stream does not tell its status. This request leaves the page if the login has ended.

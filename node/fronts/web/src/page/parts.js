@@ -23,7 +23,7 @@ export const blankState = (title, text) => h('div', { class: 'blank' }, h('stron
 
 /**
  * Returns a row for a list of class `records`. `key` says what its buttons act on, since `update` sees no listeners.
- * @param {{ key?: string, symbol?: Child, text: Child[], actions?: Child[], attention?: boolean }} row
+ * @param {{ key?: string, symbol?: Child | Child[], text: Child[], actions?: Child[], attention?: boolean }} row
  * @returns {HTMLElement}
  */
 export function record({ key, symbol, text, actions = [], attention }) {

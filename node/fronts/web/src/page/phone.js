@@ -1,33 +1,53 @@
-// Lets a phone in by a QR code, and lists and ends such logins.
+// Gives a device a login by a QR code, or a WebDAV password, and lists and ends those.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { copyField } from './links.js';
+import { askLogin, rightsText } from './login-form.js';
 import { formatTime, get, h, post } from './node.js';
-import { note, record, reloader, showDialog, withCode } from './parts.js';
+import { capitalized, note, record, reloader, showDialog, withCode } from './parts.js';
 import { session } from './permissions.js';
+import { askPhoneAccess } from './settings.js';
 
-/** @typedef {{ id: string, label: string, created: string, last_seen: string, current: boolean }} Login */
+/** @import { Login, Scope } from './permissions.js' */
 
 /** How often the dialog asks whether its code was used. */
 const POLL_MS = 1500;
 
 const list = h('div');
 
-async function showCode() {
+/** @param {string[]} [warnings] */
+const warningLines = (warnings = []) => warnings.map((text) => h('p', { class: 'warning' }, text));
+
+/** @param {Error & { hint?: string }} error */
+function showObstacle({ message, hint }) {
+  if (session.on_machine && hint?.includes('Phone access')) askPhoneAccess(true);
+  else showDialog('A phone cannot log in yet', h('p', {}, withCode(message)));
+}
+
+/** @param {Scope} asked */
+async function makeCode(asked) {
   const known = new Set((await get('logins')).map(({ id }) => id));
-  const code = await post('login-code').then(([line]) => line, (error) => error);
-  if (code instanceof Error) {
-    showDialog('A phone cannot log in yet', h('p', {}, withCode(code.message)));
-    return;
-  }
+  return post('login-code', asked).then(
+    ([code]) => () => showCode(code, asked, known),
+    (error) => () => showObstacle(error));
+}
+
+/**
+ * @param {{ url: string, qr: string, until: string, warnings?: string[] }} code
+ * @param {Scope} asked
+ * @param {Set<string>} known The ids of the logins before it.
+ */
+function showCode(code, asked, known) {
   const content = h('div', { 'aria-live': 'polite' },
     h('p', {}, 'Point the phone\'s camera at this code, and open the link.'),
     h('img', { class: 'login-code', src: code.qr, alt: 'The login link as a QR code' }),
     copyField(code.url),
-    note(`It works once, until ${formatTime(code.until)}, and gives access to all files.`));
+    note(`It works once, until ${formatTime(code.until)}. The phone then ${rightsText(asked)}.`),
+    warningLines(code.warnings));
   const dialog = showDialog('Log in a phone', content);
-  const renew = () => {
+  const renew = async () => {
+    const show = await makeCode(asked);
     dialog.close();
-    return showCode();
+    show();
   };
   const timer = setInterval(async () => {
     const login = (await get('logins').catch(() => [])).find(({ id }) => !known.has(id));
@@ -43,22 +63,46 @@ async function showCode() {
   dialog.addEventListener('close', () => clearInterval(timer));
 }
 
+/** @param {Scope} asked */
+async function makePassword(asked) {
+  const [made] = await post('login-password', asked);
+  reloadLogins();
+  return () => showDialog(`Password for ${made.label}`,
+    h('p', {}, 'Give the app this WebDAV address and this password. Any user name works.'),
+    copyField(made.url, 'Address'),
+    copyField(made.password, 'Password'),
+    note(`It ${rightsText(made)}, and is shown only now.`),
+    ...warningLines(made.warnings));
+}
+
 /** @param {Login} login */
-function loginRow({ id, label, created, last_seen: lastSeen, current }) {
-  const end = () => openDialog(`Log out ${label}?`, h('p', {}, 'It then needs a new code.'), 'Log out', async () => {
-    notify(`${label} is logged out.`, await post('login-end', { id }));
-    if (current) location.reload();
-    else reloadLogins();
+export function askToLogOut({ id, label, kind }) {
+  const effect = `It then needs a new ${kind === 'drive' ? 'password' : 'code'}.`;
+  openDialog(`Log out ${label}?`, h('p', {}, effect), 'Log out', async () => {
+    const ending = post('login-end', { id });
+    if (id === session.login?.id) {
+      // The end of a login also breaks off the answer to this request.
+      await ending.finally(() => location.reload());
+      return;
+    }
+    notify(`${label} is logged out.`, await ending);
+    reloadLogins();
   });
-  const button = actionButton('Log out', end, { class: 'quiet', 'aria-label': `Log out ${label}` });
+}
+
+/** @param {Login & { current: boolean }} login */
+function loginRow(login) {
+  const { id, label, kind, created, last_seen: lastSeen, current } = login;
+  const attributes = { class: 'quiet', 'aria-label': `Log out ${label}` };
   return record({
     key: id,
     text: [
       h('strong', {}, label),
       current ? ' (this browser)' : null,
+      note(capitalized(rightsText(login)), kind === 'drive' ? ' over WebDAV' : null),
       note(`Logged in ${formatTime(created)} · last seen ${formatTime(lastSeen)}`),
     ],
-    actions: session.owner || current ? [button] : [],
+    actions: session.owner || current ? [actionButton('Log out', () => askToLogOut(login), attributes)] : [],
   });
 }
 
@@ -68,5 +112,11 @@ export const reloadLogins = reloader(list, async () => {
   return [h('ul', { class: 'records' }, logins.map(loginRow))];
 });
 
+const PHONE = { title: 'Log in a phone', verb: 'Show the code', needsName: false };
+const APP = { title: 'Password for an app', verb: 'Make the password', needsName: true };
+const buttons = h('div', { class: 'record-actions' },
+  actionButton(PHONE.title, () => askLogin(PHONE, makeCode)),
+  actionButton(APP.title, () => askLogin(APP, makePassword)));
+
 export const phonesSection = h('div', { id: 'phones', class: 'topic' },
-  h('h3', {}, 'Phones'), session.owner ? actionButton('Log in a phone', showCode) : null, list);
+  h('h3', {}, 'Phones'), session.owner ? buttons : null, list);

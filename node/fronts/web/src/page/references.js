@@ -1,5 +1,6 @@
 // References to versions, and what they stand for now.
 import { get } from './node.js';
+import { browse } from './stored.js';
 
 /** @import { Item, VersionId } from './reports.js' */
 
@@ -35,10 +36,7 @@ export async function timelineOf({ name, publisher, version }) {
  * @param {string} reference
  * @returns {Promise<Item>}
  */
-export async function itemAt(reference) {
-  const [item] = await get('browse', { reference, limit: 0 });
-  return item;
-}
+export const itemAt = (reference) => browse(reference, { limit: 0 });
 
 /** @param {string} reference */
 export function exists(reference) {

@@ -28,7 +28,7 @@
  * @property {string} kind
  * @property {string} cid
  * @property {number} size
- * @property {string | null} modified
+ * @property {string | null} [modified]
  * @property {string | null} refusal
  */
 

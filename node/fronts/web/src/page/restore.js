@@ -6,14 +6,12 @@ import { exactReference, exists, itemAt, timelineOf } from './references.js';
 /** @import { FoundEntry, Version, VersionId } from './reports.js' */
 
 /**
- * Restores paths one after the other, and returns the daemon's lines.
+ * Restores paths in one version, and returns the daemon's lines.
  * @param {string} version A reference.
  * @param {string[]} paths
  */
-export async function restorePaths(version, paths) {
-  const lines = [];
-  for (const path of paths) lines.push(...await post('restore', { reference: `${version}/${path}` }));
-  return lines;
+export function restorePaths(version, paths) {
+  return post('restore-paths', { references: paths.map((path) => `${version}/${path}`) });
 }
 
 /**

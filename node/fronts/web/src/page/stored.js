@@ -1,5 +1,6 @@
 // Describes a stored file or folder, and makes the references that read, edit and share it.
 import { contentUrl, get } from './node.js';
+import { readOnly, seesAll } from './permissions.js';
 
 /** @typedef {{kind: string, reference: string, target?: string, isCurrent: boolean, editable?: boolean}} Access */
 /** @typedef {import('./reports.js').FoundEntry & Access} Entry A version of a name. */
@@ -43,7 +44,7 @@ import { contentUrl, get } from './node.js';
  */
 export async function browse(reference, query, signal) {
   const [answer] = await get('browse', { reference, ...query }, signal);
-  return answer;
+  return { ...answer, refusal: readOnly ?? answer.refusal };
 }
 
 /**
@@ -70,12 +71,15 @@ export function lastingReference({ entry, inside }) {
   return [entry.target === entry.name ? entry.name : entry.reference, ...inside].join('/');
 }
 
+/** @param {Entry} entry */
+const isReadByCid = ({ kind }) => seesAll && kind !== 'encrypted';
+
 /**
  * The key and the original file name are found only by name. A CID can be cached, and outlasts its version.
  * @param {Stored} stored
  */
 export function contentReference({ entry, inside }) {
-  return [inside.length && entry.kind !== 'encrypted' ? entry.cid : entry.source, ...inside].join('/');
+  return [inside.length && isReadByCid(entry) ? entry.cid : entry.source, ...inside].join('/');
 }
 
 /**
@@ -83,7 +87,7 @@ export function contentReference({ entry, inside }) {
  * @param {Stored} stored
  */
 export function thumbnailUrl(stored) {
-  const reference = stored.entry.kind === 'encrypted' ? exactReference(stored) : stored.item.cid;
+  const reference = isReadByCid(stored.entry) ? stored.item.cid : exactReference(stored);
   return contentUrl(reference, { v: stored.item.cid }).replace('/content/', '/thumbnail/');
 }
 

@@ -4,7 +4,9 @@ import { actionButton } from './dialog.js';
 import { typeIcon } from './file-types.js';
 import { byId, contentUrl, formatSize, formatTime, get, h, plural, post } from './node.js';
 import { blankState, longList, note, peerNames, record, redraw, reloader } from './parts.js';
+import { readOnly } from './permissions.js';
 import { exactReference, exists, itemAt, timelineOf } from './references.js';
+import { choiceBox, offerChoice, selectionBar } from './trash-selection.js';
 import { restore } from './trash.js';
 import { entryAddress } from './versions.js';
 
@@ -30,7 +32,7 @@ const list = h('div');
 const remarks = h('div');
 filter.hidden = true;
 filter.addEventListener('input', draw);
-byId('trash')?.append(h('div', { id: 'removed', class: 'stack' }, filter, list, remarks));
+byId('trash')?.append(h('div', { id: 'removed', class: 'stack' }, filter, selectionBar, list, remarks));
 
 /** @param {RemovedName} line */
 function nameRow(line) {
@@ -42,13 +44,13 @@ function nameRow(line) {
   const fate = Date.parse(line.until) > Date.now() ? ', then freed by' : '; waits for';
   return record({
     key: line.reference,
-    symbol: typeIcon(line),
+    symbol: [choiceBox(line), typeIcon(line)],
     text: [
       h('strong', {}, line.name),
       note(`Removed ${formatTime(line.updated)} · ${formatSize(line.size)} · ${plural(line.versions, 'version')}`),
       note(`Kept until ${formatTime(line.until)}${fate} ${peerNames(line.waits_for)}`),
     ],
-    actions: [actionButton('Restore', onRestore, { 'aria-label': `Restore ${line.name}` })],
+    actions: [readOnly ? null : actionButton('Restore', onRestore, { 'aria-label': `Restore ${line.name}` })],
   });
 }
 
@@ -58,13 +60,13 @@ function versionRow(line) {
   const onRestore = () => restore(line.reference, line.name, caveat);
   return record({
     key: line.reference,
-    symbol: typeIcon(line),
+    symbol: [choiceBox(line), typeIcon(line)],
     text: [
       h('strong', {}, line.name),
       note(`Version dropped ${formatTime(line.updated)} · ${formatSize(line.size)}`),
       note(`Kept until ${formatTime(line.until)}`),
     ],
-    actions: [actionButton('Restore', onRestore, { 'aria-label': `Restore ${line.name}` })],
+    actions: [readOnly ? null : actionButton('Restore', onRestore, { 'aria-label': `Restore ${line.name}` })],
   });
 }
 
@@ -89,12 +91,12 @@ function pathRow(line) {
   };
   return record({
     key: line.reference,
-    symbol: typeIcon(line),
+    symbol: [choiceBox(line), typeIcon(line)],
     text: [
       h('strong', {}, name),
       note(`Deleted ${formatTime(line.updated)} · ${formatSize(line.size)} · from `, place),
       note(Date.parse(line.until) > Date.now() ? `Kept until ${formatTime(line.until)}` : 'Goes with its version'),
-      refusal && note(`Download it to get it back. ${refusal}`),
+      refusal && !readOnly ? note(`Download it to get it back. ${refusal}`) : null,
     ],
     actions: [
       downloadButton(line),
@@ -118,6 +120,7 @@ function draw() {
   list.hidden = !removed.length;
   const rows = longList(matches, row, extent);
   redraw(list, [matches.length ? rows : note('Nothing in the trash has that name.')]);
+  offerChoice(matches);
 }
 
 /**

@@ -4,9 +4,6 @@ import { h, itemsText, post } from './node.js';
 import { exactReference, exists, timelineOf } from './references.js';
 import { restorePaths } from './restore.js';
 
-/** Each restored path makes a version. Beyond this number, one version for all is preferred. */
-const MAX_SINGLE_RESTORES = 8;
-
 /** Restores a removal or a version. Asks first if there is a `caveat`. */
 export async function restore(reference, what, caveat) {
   const run = async () => notify(`Restored ${what}.`, await post('restore', { reference }));
@@ -45,7 +42,7 @@ async function undoRemoval(entry, { cid, undo }, paths, what) {
   const { heads } = await timelineOf(entry);
   const run = async () => notify(`Restored ${what}.`, await restorePaths(undo.reference, paths));
   const isUnchanged = heads.every((head) => head.cid === cid);
-  if (isUnchanged) return paths.length > MAX_SINGLE_RESTORES ? restore(undo.reference, what) : run();
+  if (isUnchanged) return run();
   const taken = [];
   for (const path of paths) if (await exists(exactReference(heads[0], [path]))) taken.push(path);
   if (!taken.length) return run();

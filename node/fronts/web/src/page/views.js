@@ -6,6 +6,7 @@ import { reloadLinks } from './links.js';
 import { byId } from './node.js';
 import { phonesSection, reloadLogins } from './phone.js';
 import { reloadPhotos } from './photos-view.js';
+import { settingsSection } from './settings.js';
 import { reloadSpace } from './space.js';
 import { ownFoldersSection, showSyncStates } from './sync-state.js';
 import { reloadTrash } from './trash-view.js';
@@ -23,7 +24,7 @@ const RELOADERS = {
 let visible = '';
 
 byId('details')?.before(alertsSection, drillSection, phonesSection);
-byId('machine-title')?.after(ownFoldersSection);
+byId('machine-title')?.after(ownFoldersSection, settingsSection);
 
 export function reloadOtherViews() {
   RELOADERS[visible]?.();

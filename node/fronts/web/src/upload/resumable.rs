@@ -7,7 +7,7 @@ use std::{
 };
 
 use axum::{
-    Router,
+    Extension, Router,
     body::Body,
     extract::{Path, State},
     http::StatusCode,
@@ -21,6 +21,7 @@ use p2p_node_fs::{
 };
 use p2p_node_local::{
     error::{Error, Result},
+    identity::scope::LoginScope,
     node::LocalNode,
     report::Added,
 };
@@ -122,6 +123,15 @@ pub(super) fn routes(node: LocalNode) -> Router {
 
 fn target(into: Option<String>) -> UploadTarget {
     into.map_or(UploadTarget::Top, UploadTarget::Folder)
+}
+
+/// At the top each file becomes a name, which a login that is limited to some would not see.
+async fn check_target(scope: &LoginScope, fs: &Fs, into: Option<&str>) -> Result<()> {
+    match into {
+        Some(folder) => scope.check_new(fs, folder).await,
+        None if scope.sees_all() => Ok(()),
+        None => Err(scope.refusal().hint("open one of these folders, and add the files there")),
+    }
 }
 
 impl UploadState {
@@ -254,6 +264,7 @@ impl ResumableUploads {
 
 async fn receive(
     State(uploads): State<ResumableUploads>,
+    Extension(scope): Extension<LoginScope>,
     Path(id): Path<String>,
     file: SentQuery<AnnouncedFile>,
     start: SentQuery<UploadPosition>,
@@ -261,6 +272,7 @@ async fn receive(
 ) -> JsonAnswer {
     check_id(&id)?;
     let file = query(file)?;
+    check_target(&scope, uploads.node.fs(), file.into.as_deref()).await?;
     let start = query(start)?.offset;
     // A request is dropped with its connection, and what it has delivered must stay.
     let appending = uploads.node.tasks().clone().task(async move {
@@ -278,8 +290,13 @@ async fn cancel(State(uploads): State<ResumableUploads>, Path(id): Path<String>)
     StatusCode::NO_CONTENT
 }
 
-async fn commit(State(uploads): State<ResumableUploads>, sent: SentJson<UploadBatch>) -> JsonAnswer {
+async fn commit(
+    State(uploads): State<ResumableUploads>,
+    Extension(scope): Extension<LoginScope>,
+    sent: SentJson<UploadBatch>,
+) -> JsonAnswer {
     let batch = json(sent)?;
+    check_target(&scope, uploads.node.fs(), batch.into.as_deref()).await?;
     if batch.ids.len() > MAX_BATCH {
         return Err(Error::usage(format!("A batch has {MAX_BATCH} files at most")).into());
     }

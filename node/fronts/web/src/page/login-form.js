@@ -1,0 +1,48 @@
+// Asks what a new login is called, and what it may do.
+import { openDialog } from './dialog.js';
+import { get, h } from './node.js';
+
+/** @import { Scope } from './permissions.js' */
+
+/** More than a person chooses from. The command line takes any name. */
+const MAX_OFFERED = 500;
+
+/** @param {Scope} scope */
+export function rightsText({ only, read_only: isReadOnly }) {
+  return `${isReadOnly ? 'reads' : 'reads and changes'} ${only.join(', ') || 'all files'}`;
+}
+
+/**
+ * @param {HTMLInputElement} box
+ * @param {string} text
+ */
+const choice = (box, text) => h('label', { class: 'choice' }, box, text);
+
+/**
+ * @param {{ title: string, verb: string, needsName: boolean }} wording
+ * @param {(login: Scope & { label?: string }) => Promise<() => void>} make Returns what shows its result.
+ */
+export async function askLogin({ title, verb, needsName }, make) {
+  const folders = (await get('ls')).filter(({ kind }) => kind === 'directory' || kind === 'encrypted');
+  const names = [...new Set(folders.map(({ name }) => name))].sort((a, b) => a.localeCompare(b)).slice(0, MAX_OFFERED);
+  const label = h('input', { required: needsName, maxlength: 64, placeholder: 'Kitchen tablet', autocomplete: 'off' });
+  const boxes = names.map((value) => h('input', { type: 'checkbox', value }));
+  const list = h('div', { class: 'choices', hidden: true }, boxes.map((box) => choice(box, box.value)));
+  const limited = h('input', { type: 'checkbox', onchange: () => { list.hidden = !limited.checked; } });
+  const reading = h('input', { type: 'checkbox' });
+  const content = [
+    h('label', { class: 'labelled' }, 'Name of the device', label),
+    choice(reading, 'It may only read'),
+    names.length ? choice(limited, 'It sees only some folders') : null,
+    list,
+  ];
+  openDialog(title, content, verb, async () => {
+    const only = limited.checked ? boxes.filter(({ checked }) => checked).map(({ value }) => value) : [];
+    // To the daemon, no folder means all of them.
+    if (limited.checked && !only.length) throw new Error('Choose at least one folder.');
+    const show = await make({ label: label.value || undefined, only, read_only: reading.checked });
+    // Closed first, so that the next dialog returns the focus to the page.
+    label.closest('dialog').close();
+    show();
+  });
+}

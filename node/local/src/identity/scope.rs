@@ -1,0 +1,63 @@
+//! What a device's login may see and change (law 19).
+
+use p2p_node_content::inspect::NameFilter;
+use p2p_node_fs::Fs;
+use p2p_node_util::{boxed, plain_text::composed};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result};
+
+/// The limits of a login. The default has none.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct LoginScope {
+    /// The stored folders and files that it sees; empty for all.
+    #[serde(default)]
+    pub only: Vec<String>,
+    /// Whether it changes and shares nothing.
+    #[serde(default)]
+    pub read_only: bool,
+}
+
+impl NameFilter for LoginScope {
+    fn allows(&self, name: &str) -> bool {
+        self.sees(name)
+    }
+}
+
+impl LoginScope {
+    /// Returns whether it sees all names, and may read by CID.
+    pub fn sees_all(&self) -> bool {
+        self.only.is_empty()
+    }
+
+    /// Returns whether it sees this name, in any Unicode form.
+    pub fn sees(&self, name: &str) -> bool {
+        self.sees_all() || self.only.iter().any(|own| composed(own) == composed(name))
+    }
+
+    /// Refuses a reference that could mean anything else than its names.
+    #[boxed]
+    pub async fn check(&self, fs: &Fs, reference: &str) -> Result<()> {
+        if self.sees_all() || fs.stays_within(reference, self).await { Ok(()) } else { Err(self.refusal()) }
+    }
+
+    /// Like [`check`](Self::check), for a reference whose first component becomes a name if it means nothing yet.
+    #[boxed]
+    pub async fn check_new(&self, fs: &Fs, reference: &str) -> Result<()> {
+        let first = reference.split('/').next().unwrap_or_default();
+        if !self.sees(first) && fs.find_version(reference).is_err() {
+            return Err(self.refusal());
+        }
+        self.check(fs, reference).await
+    }
+
+    /// Returns the answer to all that lies outside. It does not tell whether that exists.
+    pub fn refusal(&self) -> Error {
+        Error::refused(format!("This login opens only {}", self.only.join(", ")))
+    }
+
+    /// Returns the answer to a change by a login that only reads.
+    pub fn reading_refusal() -> Error {
+        Error::refused("This login only reads")
+    }
+}

@@ -1,0 +1,62 @@
+//! Firefox, and WebKit, the engine of Safari and of all browsers on an iPhone. They lack Chromium's DevTools commands.
+
+use std::{
+    fs,
+    net::{Ipv4Addr, TcpListener, TcpStream},
+    path::Path,
+    process::Command,
+};
+
+use serde_json::json;
+
+use super::{Browser, BrowserServer};
+use crate::process::{TIMEOUT, wait::check, wait_until};
+
+/// The programs for [`firefox`].
+pub const FIREFOX: &[&str] = &["firefox", "geckodriver"];
+/// The programs for [`webkit`].
+pub const WEBKIT: &[&str] = &["WebKitWebDriver", "Xvfb"];
+
+/// Returns a command that keeps its files in `home`, and knows no desktop.
+fn at_home(program: &str, home: &Path) -> Command {
+    fs::create_dir_all(home).expect("create dir");
+    let mut command = Command::new(program);
+    command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    command.env("HOME", home).env("TMPDIR", home).env("XDG_RUNTIME_DIR", home);
+    command.env("DBUS_SESSION_BUS_ADDRESS", "disabled:");
+    command
+}
+
+/// Starts headless Firefox, with its files in `home`.
+///
+/// # Panics
+/// If it does not start.
+pub fn firefox(home: &Path) -> Browser {
+    let server = BrowserServer::start(at_home("geckodriver", home).args(["--port=0", "--websocket-port=0"]));
+    let (driver, port) = server.with_port_after("Listening on 127.0.0.1:").expect("geckodriver starts");
+    // Its own services are then not reached.
+    let options = json!({"args": ["-headless"], "prefs": {"network.dns.forceResolve": "127.0.0.1"}});
+    Browser::connect(vec![driver], port, json!({ "moz:firefoxOptions": options }))
+}
+
+/// Starts WebKitGTK on a display of its own, with its files in `home`.
+///
+/// # Panics
+/// If it does not start.
+pub fn webkit(home: &Path) -> Browser {
+    // With only an abstract socket, it leaves no file behind.
+    let mut display = BrowserServer::start(at_home("Xvfb", home).args(["-displayfd", "1", "-nolisten", "unix"]));
+    let number = display.stdout.next().and_then(Result::ok).expect("Xvfb starts");
+    // This driver cannot choose a port, and exits if another process has taken the one that was free.
+    let start = |_| {
+        let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|socket| socket.local_addr()).expect("a port");
+        let mut command = at_home("WebKitWebDriver", home);
+        command.env("DISPLAY", format!(":{number}")).env("WEBKIT_DISABLE_COMPOSITING_MODE", "1");
+        let mut driver = BrowserServer::start(command.arg("--host=127.0.0.1").arg(format!("--port={}", free.port())));
+        let mut has_ended = || driver.process.try_wait().expect("a child").is_some();
+        wait_until("the driver listens", TIMEOUT, || check(has_ended() || TcpStream::connect(free).is_ok(), "not yet"));
+        if has_ended() { None } else { Some((driver, free.port())) }
+    };
+    let (driver, port) = (0..5).find_map(start).expect("WebKitWebDriver starts");
+    Browser::connect(vec![driver, display], port, json!({}))
+}

@@ -1,0 +1,137 @@
+//! Logins with limits, and the settings that the dashboard changes.
+
+use std::{fs, net::TcpStream};
+
+use p2p_tests::{
+    browser::Browser,
+    photos::Landscape,
+    process::{ScratchDir, TIMEOUT, text, utf8, wait::check, wait_until},
+    webhook::Webhook,
+};
+use serde_json::json;
+
+use super::{NODE, household::has_button};
+
+pub(super) fn trials() -> Vec<(&'static str, fn())> {
+    vec![
+        ("limited_phone_has_three_tabs_and_is_offered_nothing_that_is_refused", limited_phones),
+        ("phone_access_and_the_alert_address_are_set_without_a_file", settings),
+    ]
+}
+
+/// Returns the texts of the visible elements that match `selector`.
+fn shown(browser: &Browser, selector: &str) -> serde_json::Value {
+    browser.run(&format!(
+        "return [...document.querySelectorAll('{selector}')].filter((e) => e.checkVisibility())
+            .map((e) => e.dataset.name ?? e.textContent)"
+    ))
+}
+
+fn limited_phones() {
+    const ORIGIN: &str = "http://nas.invalid";
+    let work = ScratchDir::new("devices");
+    let node = NODE.daemon().arguments(["--http-origin", ORIGIN]).start();
+    let browser = Browser::start(&work.join("profile"), 1200, 800);
+    for (seed, name) in (0..).zip(["Holidays", "Private"]) {
+        fs::create_dir(work.join(name)).expect("create dir");
+        let photo = Landscape::new(seed, 480, 360).draw(&browser);
+        fs::write(work.join(format!("{name}/{name}.jpg")), photo).expect("write file");
+        fs::write(work.join(format!("{name}/old.txt")), name).expect("write file");
+        node.json(["add", "--name", name, utf8(&work.join(name))]);
+        node.json(["rm", &format!("{name}/old.txt")]);
+    }
+    browser.open(&text(&node.json(["web"])["url"]));
+    let origin = text(&browser.run("return location.origin"));
+    browser.open_view("Machines");
+    browser.click("#phones button", "Password for an app");
+    browser.wait_for_text("dialog", "Name of the device");
+    browser.press("Uploader");
+    browser.click("dialog button", "Make the password");
+    browser.wait_for_text("dialog", "Password for Uploader");
+    browser.assert_accessible("new password");
+    browser.click("dialog button", "Close");
+    browser.wait_for_text("#phones li", "Reads and changes all files over WebDAV");
+    browser.click("#phones button", "Log in a phone");
+    browser.click("dialog label", "It sees only some folders");
+    browser.click("dialog button", "Show the code");
+    browser.wait_for_text("dialog", "Choose at least one folder.");
+    browser.click("dialog label", "Holidays");
+    browser.assert_accessible("limits of a login");
+    browser.click("dialog button", "Show the code");
+    browser.wait_for_text("dialog", "reads and changes Holidays.");
+    let writer = text(&browser.run("return document.querySelector('dialog[open] input').value"));
+    let reader =
+        text(&node.json(["web", "--phone", "--label", "<b>Frame", "--only", "Holidays", "--read-only"])["url"]);
+
+    browser.set_viewport(390, 780);
+    for (link, writes) in [(reader, false), (writer, true)] {
+        browser.open(&link.replace(ORIGIN, &origin));
+        browser.wait_for_text("h1", if writes { "Chrome" } else { "<b>Frame" });
+        browser.wait_for_text(".row", "Holidays");
+        assert_eq!(shown(&browser, ".row"), json!(["Holidays"]));
+        assert_eq!(shown(&browser, "nav a"), json!(["Files", "Photos", "Trash"]));
+        browser.click(".row", "Holidays");
+        browser.wait_for_text(".tile:has(.loaded)", "Holidays.jpg");
+        assert_eq!([has_button(&browser, "Add"), has_button(&browser, "Share")], [writes; 2]);
+        if writes {
+            fs::write(work.join("new.txt"), "new").expect("write file");
+            browser.choose_files("#files", &[&work.join("new.txt")]);
+            browser.wait_for_text("#entry", "new.txt");
+            browser.assert_accessible("limited phone");
+        }
+        //PHOTOS
+        browser.click("nav a", "Trash");
+        browser.wait_for_text("#removed li", "old.txt");
+        assert_eq!(shown(&browser, "#removed li a"), json!(["Holidays"]));
+        assert_eq!(has_button(&browser, "Restore"), writes);
+        let refused = "return performance.getEntries().filter((e) => e.responseStatus == 403).map((e) => e.name)";
+        assert_eq!(browser.run(refused), json!([]));
+        browser.click("#menu", "");
+        browser.wait_for_text(".popup", "Log out");
+        assert_eq!(shown(&browser, ".popup a"), json!(["Links", "Conflicts"]));
+        browser.click(".popup button", "Log out");
+        browser.click("dialog button", "Log out");
+        browser.wait_for_text("h1", "You are not logged in");
+    }
+}
+
+fn settings() {
+    let work = ScratchDir::new("devices");
+    let node = NODE.daemon().start();
+    let webhook = Webhook::start(None);
+    let browser = Browser::start(&work.join("profile"), 1200, 800);
+    browser.open(&text(&node.json(["web"])["url"]));
+    let port = text(&browser.run("return location.port"));
+    // A listener on 127.0.0.1 alone refuses this address.
+    let is_open = || TcpStream::connect(format!("127.0.0.2:{port}")).is_ok();
+    let saved = || fs::read_to_string(node.data_dir().join("config.toml")).expect("read file");
+    browser.open_view("This machine");
+    assert!(!is_open());
+    browser.click("#reach button", "Turn on");
+    browser.click("dialog button", "Turn on");
+    browser.wait_for_text("#reach", "On: ");
+    assert!(is_open());
+
+    browser.click("#reach button", "Set an address");
+    browser.press(&format!("{}/topic", webhook.address));
+    browser.click("dialog button", "Save");
+    browser.wait_for_text("dialog", "begins with https://");
+    browser.assert_accessible("alert address");
+    browser.run("const input = document.querySelector('dialog input'); input.value = ` http://${input.value} `");
+    browser.click("dialog button", "Save");
+    browser.wait_for_text("#reach", "Alerts are posted to");
+    browser.assert_accessible("phones and alerts");
+    assert_eq!(saved(), format!("http = \"0.0.0.0:{port}\"\nalert-url = \"http://{}/topic\"\n", webhook.address));
+    browser.open_view("Machines");
+    browser.click("#alerts button", "Send a test alert");
+    wait_until("the alert arrives", TIMEOUT, || check(!webhook.messages().is_empty(), "none has"));
+
+    browser.open_view("This machine");
+    for (verb, state) in [("Remove", "None."), ("Turn off", "Off: ")] {
+        browser.click("#reach button", verb);
+        browser.click("dialog button", verb);
+        browser.wait_for_text("#reach", state);
+    }
+    assert!(!is_open());
+    assert_eq!(saved(), format!("http = \"127.0.0.1:{port}\"\n"));
+}
