@@ -128,3 +128,13 @@ pub fn isolate(command: &mut Command) {
     command.env("P2P_NODE_DESKTOP_ALERTS", "false");
     command.env("P2P_NODE_JOIN", default_join_code().to_text().as_str());
 }
+
+/// Returns a free TCP port for a server that cannot choose one, or that lets go of it for a while. It lies below those
+/// that the system hands out, so that no other test's socket takes it meanwhile.
+///
+/// # Panics
+/// If none is free.
+pub fn spare_port() -> u16 {
+    let mut candidates = (0..100).map(|_| rand::random_range(10_000..32_000));
+    candidates.find(|port| std::net::TcpListener::bind(("0.0.0.0", *port)).is_ok()).expect("a free port")
+}

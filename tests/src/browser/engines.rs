@@ -1,16 +1,11 @@
 //! Firefox, and WebKit, the engine of Safari and of all browsers on an iPhone. They lack Chromium's DevTools commands.
 
-use std::{
-    fs,
-    net::{Ipv4Addr, TcpListener, TcpStream},
-    path::Path,
-    process::Command,
-};
+use std::{fs, net::TcpStream, path::Path, process::Command};
 
 use serde_json::json;
 
 use super::{Browser, BrowserServer};
-use crate::process::{TIMEOUT, wait::check, wait_until};
+use crate::process::{TIMEOUT, spare_port, wait::check, wait_until};
 
 /// The programs for [`firefox`].
 pub const FIREFOX: &[&str] = &["firefox", "geckodriver"];
@@ -47,16 +42,10 @@ pub fn webkit(home: &Path) -> Browser {
     // With only an abstract socket, it leaves no file behind.
     let mut display = BrowserServer::start(at_home("Xvfb", home).args(["-displayfd", "1", "-nolisten", "unix"]));
     let number = display.stdout.next().and_then(Result::ok).expect("Xvfb starts");
-    // This driver cannot choose a port, and exits if another process has taken the one that was free.
-    let start = |_| {
-        let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|socket| socket.local_addr()).expect("a port");
-        let mut command = at_home("WebKitWebDriver", home);
-        command.env("DISPLAY", format!(":{number}")).env("WEBKIT_DISABLE_COMPOSITING_MODE", "1");
-        let mut driver = BrowserServer::start(command.arg("--host=127.0.0.1").arg(format!("--port={}", free.port())));
-        let mut has_ended = || driver.process.try_wait().expect("a child").is_some();
-        wait_until("the driver listens", TIMEOUT, || check(has_ended() || TcpStream::connect(free).is_ok(), "not yet"));
-        if has_ended() { None } else { Some((driver, free.port())) }
-    };
-    let (driver, port) = (0..5).find_map(start).expect("WebKitWebDriver starts");
+    let port = spare_port();
+    let mut command = at_home("WebKitWebDriver", home);
+    command.env("DISPLAY", format!(":{number}")).env("WEBKIT_DISABLE_COMPOSITING_MODE", "1");
+    let driver = BrowserServer::start(command.arg("--host=127.0.0.1").arg(format!("--port={port}")));
+    wait_until("the driver listens", TIMEOUT, || check(TcpStream::connect(("127.0.0.1", port)).is_ok(), "not yet"));
     Browser::connect(vec![driver, display], port, json!({}))
 }

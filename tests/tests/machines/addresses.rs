@@ -21,6 +21,7 @@ pub fn trials() -> Vec<Trial> {
     vec![
         trial("addresses::new_node_finds_all_peers_after_90_address_changes", address_changes),
         trial("addresses::host_with_200_interfaces_and_its_containers_find_their_peers", containers),
+        trial("addresses::phone_gets_a_code_without_a_default_route", no_default_route),
     ]
 }
 
@@ -34,6 +35,15 @@ fn wait_for_mesh(nodes: &[Daemon]) {
             assert!((1..=MAX_ADDRESSES).contains(&addresses), "{addresses} addresses: {peer}");
         }
     }
+}
+
+fn no_default_route() {
+    let lan = Lan::new(1, IpVersion::V4);
+    let node = lan.on(0, NODE.daemon().arguments(["--http", ":4280"])).start();
+    wait_until("the link has the interface's address", TIMEOUT, || {
+        let link = node.run(["web", "--phone"]).text();
+        check(link.starts_with("http://10.94.0.1:4280/login?code="), link)
+    });
 }
 
 fn address_changes() {

@@ -11,9 +11,13 @@ mod uploads;
 use std::{env, fs};
 
 use libtest_mimic::{Completion, Failed, Trial};
+use p2p_protocol::admission::JoinCode;
 use p2p_tests::{
     browser::{Browser, is_installed},
-    process::{Cluster, ScratchDir, TIMEOUT, text, timing::median, tree, utf8, wait::check, wait_until},
+    process::{
+        Cluster, DaemonOptions, ScratchDir, TIMEOUT, default_join_code, text, timing::median, tree, utf8, wait::check,
+        wait_until,
+    },
 };
 
 use crate::NODE;
@@ -56,6 +60,12 @@ fn save_screenshot(browser: &Browser, name: &str) {
         let path = std::path::Path::new(&directory).join(format!("{name}.png.base64"));
         fs::write(path, browser.screenshot()).expect("write file");
     }
+}
+
+/// Puts a daemon into a network with the name that users get, for the pictures.
+fn at_home(options: DaemonOptions) -> DaemonOptions {
+    let code = JoinCode::new(default_join_code().secret().clone(), "home", &[]).expect("a valid name");
+    options.environment("P2P_NODE_JOIN", code.to_text().as_str())
 }
 
 const PAINTED: &str = "performance.getEntriesByName('first-contentful-paint')[0]?.startTime";
@@ -152,7 +162,9 @@ fn archive() {
 
 fn browse_catalogue() {
     let mut cluster = Cluster::start_with(NODE, 3, |index, options| {
-        options.arguments(["--label", ["nas", "laptop", "server"][index]]).capacity(["4GiB", "1GiB", "2GiB"][index])
+        at_home(options)
+            .arguments(["--label", ["nas", "laptop", "server"][index]])
+            .capacity(["4GiB", "1GiB", "2GiB"][index])
     });
     let work = ScratchDir::new("browser");
     let mut entries = Vec::new();
@@ -170,6 +182,7 @@ fn browse_catalogue() {
     browser.set_viewport(1100, 660);
     browser.wait("the catalogue is shown", &format!("{ROWS} >= 10 && !location.search"));
     browser.wait_for_text("[data-level=safe] header #state", "Safe on 3 machines");
+    save_screenshot(&browser, "files");
     browser.assert_accessible("all files");
     print_first_paint(&browser, "a whole browser");
     if let Some(engine) = Browser::start_engine(&work.join("engine"), 1200, 800) {

@@ -5,7 +5,7 @@ use std::{fs, net::TcpStream};
 use p2p_tests::{
     browser::Browser,
     photos::Landscape,
-    process::{ScratchDir, TIMEOUT, text, utf8, wait::check, wait_until},
+    process::{ScratchDir, TIMEOUT, spare_port, text, utf8, wait::check, wait_until},
     webhook::Webhook,
 };
 use serde_json::json;
@@ -97,14 +97,16 @@ fn limited_phones() {
 
 fn settings() {
     let work = ScratchDir::new("devices");
-    let node = NODE.daemon().start();
+    let port = spare_port();
+    let config = work.join("config.toml");
+    fs::write(&config, format!("http = '127.0.0.1:{port}'")).expect("write file");
+    let node = NODE.daemon().arguments(["--config", utf8(&config)]).start();
     let webhook = Webhook::start(None);
     let browser = Browser::start(&work.join("profile"), 1200, 800);
     browser.open(&text(&node.json(["web"])["url"]));
-    let port = text(&browser.run("return location.port"));
     // A listener on 127.0.0.1 alone refuses this address.
     let is_open = || TcpStream::connect(format!("127.0.0.2:{port}")).is_ok();
-    let saved = || fs::read_to_string(node.data_dir().join("config.toml")).expect("read file");
+    let saved = || fs::read_to_string(&config).expect("read file");
     browser.open_view("This machine");
     assert!(!is_open());
     browser.click("#reach button", "Turn on");

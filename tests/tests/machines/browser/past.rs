@@ -8,7 +8,7 @@ use p2p_tests::{
 };
 use serde_json::json;
 
-use super::{NODE, save_screenshot};
+use super::{NODE, at_home, save_screenshot};
 
 pub(super) const NAS: usize = 0;
 pub(super) const LAPTOP: usize = 1;
@@ -33,7 +33,7 @@ impl NasDashboard {
     pub(super) fn start() -> Self {
         let work = ScratchDir::new("past");
         let cluster = Cluster::start_with(NODE, 2, |index, options| {
-            let options = options.environment("HOME", utf8(&work.join("home")));
+            let options = at_home(options).environment("HOME", utf8(&work.join("home")));
             options.arguments(["--label", ["nas", "laptop"][index], "--replicas", "2"])
         });
         let browser = Browser::start(&work.join("profile"), 500, 900);
