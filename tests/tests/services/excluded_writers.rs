@@ -1,6 +1,6 @@
 //! Law 16: the other machines drop what an excluded machine would have dropped of its own versions.
 
-use p2p_node::api::commands::{network::RotateRequest, space::ForgetRequest};
+use p2p_node::api::commands::{network::RotateRequest, space::ForgetRequest, sync::SyncStartRequest};
 use serde_json::json;
 
 use crate::household::{DESK, Household, NAS, PI, until};
@@ -32,4 +32,19 @@ async fn versions_of_an_excluded_machine_obey_forget_and_the_count() {
     until("the space is free", async || !home.stored(NAS).await.contains(&forgotten[0])).await;
     assert_eq!(numbers(&home, "all").await, [4, 3, 2, 1]);
     assert_eq!(nas.cat("video/text").await.unwrap(), "cut 3");
+}
+
+#[tokio::test(start_paused = true)]
+async fn folders_of_an_excluded_machine_leave_the_status() {
+    let mut home = Household::found(3).await;
+    home.write(PI, "mail/inbox", "hello");
+    let request = json!({ "path": home.machines.home(PI, "mail"), "options": {}, "confirm": false, "replace": false });
+    home.on(PI).command::<SyncStartRequest>(request).await.unwrap();
+    let lists_folder =
+        async |home: &Household| home.on(DESK).status().await.machines.iter().any(|of| !of.folders.is_empty());
+    until("the folder is listed", async || lists_folder(&home).await).await;
+    home.machines.kill(PI).await;
+    let recovery = std::fs::read_to_string(home.machines.settings(NAS).data_dir.join("recovery.txt")).unwrap();
+    home.on(DESK).command::<RotateRequest>(json!({ "recovery": recovery, "without": ["pi"] })).await.unwrap();
+    assert!(!lists_folder(&home).await);
 }

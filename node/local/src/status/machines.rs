@@ -95,6 +95,11 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             pins: Vec::new(),
         };
         add_dates(&mut machine, card.as_ref().and_then(|card| card.dates.as_ref()), ago, node.monitor().now());
+        if state == MachineState::Excluded {
+            // Its last card stays, but nothing on it is synced any more.
+            machine.folders.clear();
+            machine.pins.clear();
+        }
         machine
     };
     let mut machines: Vec<_> = seen.into_iter().map(report).collect();
