@@ -40,7 +40,7 @@ use self::{
     review::ReviewOutcome,
 };
 pub(crate) use self::{
-    archives::archive_reports,
+    archives::{archive_peers, archive_reports},
     backups::backup_lines,
     cards::MachineCard,
     census::take_census,

@@ -24,7 +24,7 @@ use crate::{
     monitor,
     node::{LocalNode, Services},
     report::{
-        DiskStatus, IdentityFault, NoticeLine, ReplicationStatus, SafetyReport, StatusReport, TaskReport,
+        DiskStatus, IdentityFault, LabelledPeer, NoticeLine, ReplicationStatus, SafetyReport, StatusReport, TaskReport,
         TransferTotals,
     },
     verdict::{Facts, Voice, judge},
@@ -146,6 +146,13 @@ impl NodeStatus<'_> {
     async fn checked_facts(self) -> Facts {
         let deadline = Instant::now() + CENSUS_DEADLINE;
         self.counted_facts(self.services.copy_check.findings().await, deadline).await
+    }
+
+    /// Returns the archives other than this machine. They hold on to what a command here drops.
+    pub fn other_archives(self) -> Vec<LabelledPeer> {
+        let mut peers = monitor::archive_peers(self.node);
+        peers.remove(&self.services.network.local());
+        members::with_labels(self.node, &peers)
     }
 
     /// Returns the state of the disk.

@@ -12,7 +12,7 @@ use p2p_node_api::{
     },
 };
 use p2p_node_local::{
-    report::{CatalogueLine, EntryKind, RemovalScope},
+    report::{CatalogueLine, EntryKind, RemovalScope, RemovedLine},
     settings::units::human_size,
 };
 
@@ -129,7 +129,7 @@ async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> R
             RemovalScope::Name => format!("waits for {}", machines.join(", ")),
             RemovalScope::Version => {
                 let machine = text::machine(&line.publisher, line.publisher_label.as_deref());
-                format!("kept until {until}; dropped by {machine}")
+                format!("{}kept until {until}; dropped by {machine}", saved(&line))
             }
             RemovalScope::Path => fate(&line.until),
         };
@@ -139,6 +139,14 @@ async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> R
         columns.row(row, output)?;
     }
     Ok(columns)
+}
+
+/// Says when a dropped version was saved, which tells the good ones from those of ransomware.
+fn saved(line: &RemovedLine) -> String {
+    match &line.saved {
+        Some(time) => format!("saved {}; ", local_time::format(time)),
+        None => String::new(),
+    }
 }
 
 fn is_ahead(time: &str) -> bool {
@@ -169,7 +177,8 @@ async fn list_removed_inside(
             if line.scope == RemovalScope::Version && line.name == format!("{reference}@{}", line.version) {
                 is_empty = false;
                 let name = marked_name(&line.name, line.kind);
-                let row = vec![local_time::format(&line.updated), human_size(line.size), fate(&line.until), name];
+                let state = saved(&line) + &fate(&line.until);
+                let row = vec![local_time::format(&line.updated), human_size(line.size), state, name];
                 columns.row(row, output)?;
             }
         }

@@ -8,7 +8,7 @@ use p2p_node_local::error::{Error, Result};
 use super::{
     global::GlobalOptions,
     output::{self, single_result},
-    text,
+    space, text,
 };
 
 /// Returns whether there is a terminal on which to ask.
@@ -43,15 +43,16 @@ pub(super) async fn confirm_drop(
     }
     // The command itself reports a wrong reference, and works with an older daemon.
     let preview = async { single_result(client.call(&request).await?, |_| {}).await }.await;
-    let count = preview.map_or(0, |preview| preview.versions);
-    if count == 0 {
+    let Ok(preview) = preview else { return Ok(()) };
+    if preview.versions == 0 {
         return Ok(());
     }
     let option = request.keep.map_or_else(|| "--now".to_owned(), |keep| format!("--keep {keep}"));
     let effect = format!(
-        "{option} drops {} of {}, which can then be restored only until --gc-grace is over.",
-        text::versions(count),
-        request.reference
+        "{option} drops {} of {}, which can then be restored here only until --gc-grace is over.{}",
+        text::versions(preview.versions),
+        request.reference,
+        space::archive_sentences(&preview.archives)
     );
     if asks {
         return confirm(&effect).await;

@@ -7,7 +7,7 @@ use p2p_node_api::{
 };
 use p2p_node_local::{
     error::{Error, Kind},
-    report::{DiskUsageReport, ForgetReport},
+    report::{DiskUsageReport, ForgetReport, LabelledPeer},
     settings::units::human_size,
 };
 
@@ -154,7 +154,7 @@ pub(super) async fn forget(args: ForgetArgs, client: &ApiClient, output: &mut Pr
 }
 
 fn describe(
-    ForgetReport { name, versions, bytes, freed, waits_for, dry_run, .. }: &ForgetReport,
+    ForgetReport { name, versions, bytes, freed, waits_for, archives, dry_run, .. }: &ForgetReport,
     date: &str,
 ) -> String {
     if (*versions, *bytes) == (0, 0) {
@@ -174,5 +174,32 @@ fn describe(
             machines.join(" and ")
         );
     }
-    text
+    text + &archive_sentences(archives)
+}
+
+/// Says what the archives do with dropped versions. An archive may be behind, so this promises none of them.
+pub(super) fn archive_sentences(archives: &[LabelledPeer]) -> String {
+    let sentence = |archive: &LabelledPeer| {
+        format!(
+            " The archive {} frees that space only after its trash period, unless you repeat this there; until then, \
+             `p2p-node ls --removed` there lists what it can restore.",
+            text::machine(&archive.peer_id, archive.label.as_deref())
+        )
+    };
+    archives.iter().map(sentence).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forget_names_the_archive() {
+        let report = serde_json::json!({
+            "name": "docs", "versions": 2, "bytes": 9, "freed": "", "waits_for": [],
+            "archives": [{ "peer_id": "12D3", "label": "pi" }],
+        });
+        let said = describe(&serde_json::from_value(report).expect("a report"), "today");
+        assert!(said.contains("The archive pi frees that space only after its trash period"), "{said}");
+    }
 }

@@ -141,6 +141,7 @@ fn commands_that_remove_files_or_versions_say_how_many() {
         let trash = home.text(listing);
         assert!(trash.contains("docs@1/") && trash.contains("/new"), "{trash}");
         assert!(trash.lines().all(|line| line.contains("kept until")), "{trash}");
+        assert!(trash.lines().any(|line| line.contains("docs@1/") && line.contains("  saved ")), "{trash}");
     }
     assert!(home.run("rm --now docs").ok().stderr.contains("--now drops 3 versions of docs"));
 }

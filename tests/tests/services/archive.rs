@@ -259,3 +259,21 @@ async fn it_is_offered_where_no_machine_has_everything_and_ends_only_when_told()
     .await;
     until("it is no archive", async || home.archive_report(NAS).await.is_none()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn forget_names_it_and_it_lists_when_each_dropped_version_was_saved() {
+    let home = Household::with_archive(3, DAY).await;
+    home.save(NAS, "docs", "good").await;
+    home.save(NAS, "docs", "scrambled").await;
+    home.wait_for_archive(NAS).await;
+    let saved = home.on(NAS).history("docs").await.expect("it exists").remove(1).time;
+    let archives_named_on = async |machine| {
+        let request = json!({ "reference": "docs", "before": i64::MAX });
+        home.on(machine).command::<ForgetRequest>(request).await.expect("it is allowed").remove(0).archives
+    };
+    assert_eq!(archives_named_on(NAS).await[0].label.as_deref(), Some("pi"));
+    until("the archive lists it", async || home.dropped(PI).await == ["docs@1"]).await;
+    let lines = home.on(PI).command::<LsRemovedRequest>(json!({ "versions": true })).await.expect("it is listed");
+    assert_eq!(lines[0].saved, Some(saved));
+    assert_eq!(archives_named_on(PI).await, [], "there it lets go");
+}

@@ -97,6 +97,10 @@ fn known_archives(node: &LocalNode, record: &MonitorRecord) -> Vec<KnownArchive>
     own.into_iter().chain(others).collect()
 }
 
+pub(crate) fn archive_peers(node: &LocalNode) -> BTreeSet<PeerId> {
+    known_archives(node, &node.monitor().record()).iter().map(|archive| archive.peer).collect()
+}
+
 /// Returns how each archive stands. It causes no traffic.
 pub(crate) fn archive_reports(node: &LocalNode) -> Vec<ArchiveReport> {
     let archives = known_archives(node, &node.monitor().record());

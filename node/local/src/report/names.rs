@@ -70,6 +70,9 @@ pub struct RemovedLine {
     pub version: u64,
     /// Time of the removal.
     pub updated: String,
+    /// When a dropped version was saved, by the clock of its machine. Omitted for a name or a path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saved: Option<String>,
     /// End of the trash period, or for a version of `--gc-grace`, as set on this machine.
     pub until: String,
     /// Number of versions that a restoration brings back.

@@ -124,6 +124,9 @@ pub struct ForgetReport {
     pub freed: String,
     /// The other machines that drop versions of their own after their trash period.
     pub waits_for: Vec<LabelledPeer>,
+    /// The other machines that are archives, and free the space only after their trash period. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub archives: Vec<LabelledPeer>,
     /// Error message, present if too few machines confirmed the request (exit code 5).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short: Option<String>,

@@ -87,6 +87,7 @@ impl ForgetRequest {
                 bytes,
                 freed: rfc3339_in(delay),
                 waits_for: waits_for.collect(),
+                archives: node.status().other_archives(),
                 short: receipt.and_then(|receipt| receipt::plain(fs, &receipt).short),
             }))
         }
@@ -123,10 +124,13 @@ pub struct DropPreviewRequest {
 }
 
 /// What a command would drop.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DropPreview {
     /// Number of versions and snapshots.
     pub versions: u64,
+    /// As [`ForgetReport::archives`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub archives: Vec<LabelledPeer>,
 }
 
 impl ApiCommand for DropPreviewRequest {
@@ -144,7 +148,7 @@ impl ApiCommand for DropPreviewRequest {
                     RemovalTarget::Path(..) => 0,
                 },
             };
-            Ok(single_item(DropPreview { versions }))
+            Ok(single_item(DropPreview { versions, archives: node.status().other_archives() }))
         }
         .boxed()
     }
