@@ -101,6 +101,19 @@ pub enum BackupCommand {
     },
 }
 
+impl BackupCommand {
+    /// Returns the verb of a command that the members of the daemon's group may not give.
+    fn owners_verb(&self) -> Option<&'static str> {
+        match self {
+            Self::Add { .. } => Some("add"),
+            Self::Prune { .. } => Some("prune"),
+            Self::Rm { .. } => Some("remove"),
+            Self::Restore { .. } => Some("restore"),
+            Self::Run { .. } | Self::Verify { .. } => None,
+        }
+    }
+}
+
 struct BackupClient<'a> {
     client: &'a ApiClient,
     global: &'a GlobalOptions,
@@ -113,6 +126,15 @@ pub(super) async fn run(
     global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
+    if let Some(verb) = args.command.as_ref().and_then(BackupCommand::owners_verb)
+        && client.is_remote().await?
+        && !p2p_node_platform::is_superuser()
+    {
+        // The daemon refuses it too, but knows neither the command nor the way out.
+        return Err(Error::refused(format!("Only root and the daemon's own user can {verb} a backup"))
+            .hint("run this command with sudo")
+            .into());
+    }
     let mut backups = BackupClient { client, global, output };
     match args.command {
         None => backups.list().await,

@@ -116,6 +116,9 @@ pub fn test() -> Result<Completion, Failed> {
     tree::assert_same(&private, &copy);
     assert_eq!(fs::metadata(copy.join("exact")).expect("metadata").uid(), GUEST);
 
+    let refused = run_as(guest, &program, &data_dir, ["backup", "add", "usb", utf8(&var.join("usb"))]).expect_code(6);
+    assert!(refused.stderr.contains("can add a backup") && refused.stderr.contains("sudo"), "{refused}");
+
     // A lost file is named, and stops no other.
     let photos = work.join("photos");
     fs::create_dir(&photos).expect("create dir");
