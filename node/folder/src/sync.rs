@@ -92,7 +92,9 @@ pub enum FolderSyncError {
     NotOneWay(String),
     #[error("{} and the stored {name} both have files: {counts}", path.display())]
     Differs { path: PathBuf, name: String, counts: FirstContact },
-    #[error("{} is missing, or lacks its record in .p2p-sync; its disk may not be mounted", .0.display())]
+    #[error("{} is missing", .0.display())]
+    Missing(PathBuf),
+    #[error("{} lacks its record in .p2p-sync; its disk may not be mounted", .0.display())]
     NoRecord(PathBuf),
     #[error("the record of {} in .p2p-sync is damaged", .0.display())]
     DamagedRecord(PathBuf),

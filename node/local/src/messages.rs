@@ -235,6 +235,9 @@ impl From<FolderSyncError> for Error {
             FolderSyncError::DamagedRecord(_) => {
                 Self::failed(message).hint("check the disk, and start over with --confirm, which deletes nothing")
             }
+            FolderSyncError::Missing(_) => {
+                Self::failed(message).hint("put it back, or mount its disk; if it is lost, --confirm fetches it again")
+            }
             FolderSyncError::NoRecord(_) => {
                 Self::failed(message).hint("mount it, or start over with --confirm, which deletes nothing")
             }

@@ -34,6 +34,8 @@ use crate::{
 
 /// Findings that a status spells out. An open network can miss hundreds of machines.
 const MAX_SHOWN: usize = 40;
+/// Stands in a summary between a folder and its reason or question.
+pub(crate) const NEEDS_ATTENTION: &str = " needs attention";
 
 /// All that a verdict rests on.
 #[derive(Default)]

@@ -228,7 +228,8 @@ pub(super) fn describe(line: &SyncLine) -> String {
         text.extend(line.unwatched.iter().map(|why| format!("; changes are found by scanning, because {why}")));
     }
     if line.confirm.is_some() {
-        text += &format!(" If so: p2p-node sync --confirm {}", p2p_node_platform::shell::quote(Path::new(&line.path)));
+        text += if line.missing { ". If it is lost, fetch it again:" } else { " If so:" };
+        text += &format!(" p2p-node sync --confirm {}", p2p_node_platform::shell::quote(Path::new(&line.path)));
     }
     if line.two_way && line.state == SyncState::DeletionsWait {
         text += " (if not: --undo)";

@@ -14,7 +14,12 @@ use std::{
 
 use futures::{FutureExt as _, future::ready};
 use p2p_node::{
-    api::commands::{pin::PinRequest, status::DismissRequest, sync::SyncStartRequest, verify::DrillRequest},
+    api::commands::{
+        pin::PinRequest,
+        status::DismissRequest,
+        sync::{SyncStartRequest, SyncStopRequest},
+        verify::DrillRequest,
+    },
     local::monitor::AlertSender,
     report::AlertEvent,
     settings::MachineRole,
@@ -369,4 +374,36 @@ async fn heartbeat_stops_while_an_alert_is_open() {
     assert_eq!(beats.load(Ordering::Relaxed), 2);
     home.machines.start(PI).await;
     until("it beats again", async || beats.load(Ordering::Relaxed) == 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_folder_is_said_to_sync_again_only_if_it_does() {
+    let home = Household::found(3).await;
+    let inbox = Inbox::default();
+    let messages = inbox.0.clone();
+    let send: AlertSender = Box::new(move |event| {
+        messages.lock().expect("no panic").push(event.alert.message);
+        ready(Ok(())).boxed()
+    });
+    home.on(NAS).library.send_alerts([("test", send)].into());
+    home.write(PI, "mail/inbox", "hello");
+    let path = home.machines.home(PI, "mail");
+    let sync_both_ways = async |confirm: bool| {
+        let request = json!({ "path": path, "options": {}, "confirm": confirm, "replace": false, "two_way": true });
+        home.on(PI).command::<SyncStartRequest>(request).await.expect("it is synced");
+    };
+    let move_away = async |place: &str| {
+        fs::rename(&path, home.machines.home(PI, place)).expect("rename");
+        sync(&home, None).await;
+        inbox.gets(&["mail on pi is missing. Put it back, or mount its disk."]).await;
+    };
+    sync_both_ways(false).await;
+    move_away("lost").await;
+    sync_both_ways(true).await;
+    assert!(path.join("inbox").exists());
+    inbox.gets(&["mail on pi syncs again."]).await;
+
+    move_away("elsewhere").await;
+    home.on(PI).command::<SyncStopRequest>(json!({ "path": path })).await.expect("it is stopped");
+    inbox.gets(&["No longer the case: mail on pi is missing."]).await;
 }

@@ -44,8 +44,8 @@ struct OpenAlert {
 }
 
 impl OpenAlert {
-    fn ending(&self, how: &str) -> AlertEvent {
-        let alert = Alert { message: format!("{how}: {}", self.summary), ..self.alert.clone() };
+    fn ending(&self, message: String) -> AlertEvent {
+        let alert = Alert { message, ..self.alert.clone() };
         AlertEvent { event: AlertChange::Cleared, alert }
     }
 }
@@ -79,9 +79,11 @@ impl AlertLedger {
     }
 
     /// Takes the `troubles` of a verdict. Where that `is_undecided`, an alert stays open, and a wait goes on.
+    /// `good_news` has, by key, better words for the end of an alert than that its trouble is over.
     pub(super) fn update(
         &mut self,
         troubles: BTreeMap<String, Trouble>,
+        good_news: &BTreeMap<String, String>,
         is_undecided: impl Fn(&str) -> bool,
         AlertTimes { now, settled, calm }: AlertTimes,
     ) -> AlertUpdate {
@@ -99,7 +101,11 @@ impl AlertLedger {
             if is_over(*since, calm)
                 && let Some(open) = self.open.remove(key)
             {
-                update.events.push(open.ending("No longer the case"));
+                let message = match good_news.get(key) {
+                    Some(news) => news.clone(),
+                    None => format!("No longer the case: {}", open.summary),
+                };
+                update.events.push(open.ending(message));
             }
         }
 
@@ -133,7 +139,7 @@ impl AlertLedger {
         let ended: Vec<_> = self.open.extract_if(.., |key, _| key.starts_with(peer)).collect();
         let mut alerts = Vec::new();
         for (key, open) in ended {
-            self.queue(&open.ending("Dismissed"));
+            self.queue(&open.ending(format!("Dismissed: {}", open.summary)));
             self.dismissed.insert(key);
             alerts.push(open.alert);
         }
@@ -172,7 +178,8 @@ mod tests {
             let trouble =
                 (seen == 'x').then(|| ("key".into(), Trouble { alert, summary: String::new(), patience: Some(2) }));
             let times = AlertTimes { now: second, settled: 0, calm: 2 };
-            match ledger.update(trouble.into_iter().collect(), |_| seen == '?', times).events.pop().map(|of| of.event) {
+            let mut update = ledger.update(trouble.into_iter().collect(), &BTreeMap::new(), |_| seen == '?', times);
+            match update.events.pop().map(|of| of.event) {
                 Some(AlertChange::Raised) => 'R',
                 Some(AlertChange::Cleared) => 'C',
                 None => ' ',

@@ -18,8 +18,8 @@ use super::{
 };
 use crate::{
     node::{LocalNode, WeakNode},
-    report::{Alert, BackupLine, DiskState, MachineFolder, SafetyLevel},
-    verdict::{Facts, Finding, Patience, Verdict, Voice, judge, report, sentence},
+    report::{Alert, BackupLine, DiskState, MachineFolder, SafetyLevel, SyncState},
+    verdict::{Facts, Finding, NEEDS_ATTENTION, Patience, Verdict, Voice, judge, report, sentence},
 };
 
 /// How often the [`VitalSigns`] are read, and the longest time between two reviews.
@@ -295,7 +295,8 @@ impl Reviewer {
         let times =
             AlertTimes { now, settled: now + settling.as_secs(), calm: BRIEF.min(monitor.repair_delay).as_secs() };
         let troubles = troubles(verdict, &facts.status.machines[0].name(), monitor.repair_delay);
-        let update = monitor.record().alerts.update(troubles, |key| verdict.is_undecided(key), times);
+        let update =
+            monitor.record().alerts.update(troubles, &syncing_folders(facts), |key| verdict.is_undecided(key), times);
         if let Some(due) = update.due {
             self.review_within(Duration::from_secs(due - now).min(REVIEW_INTERVAL));
         }
@@ -366,10 +367,30 @@ fn troubles(verdict: &Verdict, own_label: &str, repair_delay: Duration) -> BTree
             let details = [notes, &finding.report.advice].concat().join(" ");
             let message = format!("{summary} {}", plain(&details)).trim_end().to_owned();
             let alert = Alert { kind: plain(&alarm.kind), label: plain(label), message };
+            // At the end, a folder's question must not be asked again.
+            let summary = match summary.split_once(NEEDS_ATTENTION) {
+                Some((folder, _question)) => format!("{folder}{NEEDS_ATTENTION}."),
+                None => summary,
+            };
             troubles.entry(key).or_insert(Trouble { alert, summary, patience });
         }
     }
     troubles
+}
+
+/// Says of each folder that is known to sync that it does so again, by the key of its alert. That alert also ends if the
+/// folder is paused or stopped, or its machine is locked out.
+fn syncing_folders(facts: &Facts) -> BTreeMap<String, String> {
+    let mut news = BTreeMap::new();
+    for machine in facts.status.machines.iter().filter(|machine| machine.connected) {
+        for MachineFolder { name, state, .. } in &machine.folders {
+            if matches!(state, SyncState::InStep | SyncState::Saving) {
+                let words = format!("{name} on {} syncs again.", machine.name());
+                news.insert(format!("{}/folder/{name}", machine.peer_id), plain(&words));
+            }
+        }
+    }
+    news
 }
 
 /// Makes one short line of a text with names in it. ntfy takes no more than 4,096 bytes.

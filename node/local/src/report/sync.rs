@@ -26,6 +26,9 @@ pub struct SyncLine {
     /// True if it is not saved because its new files do not fit. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_room: bool,
+    /// True if a two-way folder is not at its path. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub missing: bool,
     /// Whether changes of other machines are written into it.
     #[serde(default)]
     pub two_way: bool,

@@ -13,6 +13,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
     let offline = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Offline));
     let lacks_room =
         matches!(&folder.condition, FolderCondition::Failed(FolderSyncError::Tree(why)) if why.is_out_of_space());
+    let missing = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Missing(_)));
     let (state, summary, confirm) = match folder.condition {
         FolderCondition::Saving if folder.is_two_way => (SyncState::Saving, "syncing".to_owned(), None),
         FolderCondition::InStep if folder.is_two_way => (SyncState::InStep, "up to date".to_owned(), None),
@@ -57,6 +58,9 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
                 "the name was begun anew, so nothing is synced: merge this folder with it, which deletes nothing?";
             (SyncState::Apart, question.to_owned(), Some("Merge them".to_owned()))
         }
+        FolderCondition::Failed(FolderSyncError::Missing(_)) => {
+            (SyncState::Failed, "missing".to_owned(), Some("Fetch it again".to_owned()))
+        }
         FolderCondition::Failed(why @ (FolderSyncError::NoRecord(_) | FolderSyncError::DamagedRecord(_))) => {
             let question = format!("{why}. Start over with this folder, which deletes nothing?");
             (SyncState::Failed, question, Some("Start over".to_owned()))
@@ -76,6 +80,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         last_save: folder.version.map(|_| rfc3339(folder.saved_milliseconds)),
         offline,
         lacks_room,
+        missing,
         two_way: folder.is_two_way,
         only: folder.only,
         conflicts: folder.conflicts,

@@ -3,7 +3,7 @@
 use p2p_node_store::DiskState;
 
 use super::{
-    Facts, Finding, OverruledVersion,
+    Facts, Finding, NEEDS_ATTENTION, OverruledVersion,
     Patience::{self, Brief, Endless, RepairDelay},
     report, typed,
 };
@@ -126,6 +126,12 @@ impl FaultList<'_> {
     fn folder(&mut self, folder: &SyncLine) {
         let SyncLine { name, summary, .. } = folder;
         let place = &self.place;
+        if folder.missing {
+            let missing =
+                report(Warning, format!("{name}{place} is missing")).advise("Put it back, or mount its disk.");
+            self.found.push(self.alarm(missing, "folder", name, Brief));
+            return;
+        }
         let dated = self.facts.this().folders.iter().find(|dated| dated.name == *name);
         let is_old =
             dated.and_then(|dated| dated.complete_as_of.as_ref()).is_some_and(|time| self.facts.is_week_old(time));
@@ -147,7 +153,7 @@ impl FaultList<'_> {
             ),
             None => format!("Check the folder and the connection{place}. The daemon tries again by itself."),
         };
-        let trouble = report(Warning, format!("The folder {name}{place} needs attention: {summary}"));
+        let trouble = report(Warning, format!("The folder {name}{place}{NEEDS_ATTENTION}: {summary}"));
         let finding = if folder.needs_attention() && !folder.offline && folder.state != SyncState::Waiting {
             self.alarm(trouble.advise(advice), "folder", name, Brief)
         } else if is_stale {

@@ -188,7 +188,10 @@ impl TwoWayWorker {
                     order.answer = Some(UserAnswer::GoOn);
                 }
                 FolderCondition::Failed(
-                    FolderSyncError::NoRecord(_) | FolderSyncError::DamagedRecord(_) | FolderSyncError::Differs { .. },
+                    FolderSyncError::Missing(_)
+                    | FolderSyncError::NoRecord(_)
+                    | FolderSyncError::DamagedRecord(_)
+                    | FolderSyncError::Differs { .. },
                 ) => order.may_begin = true,
                 FolderCondition::Ahead | FolderCondition::BegunAnew => order.answer = Some(UserAnswer::GoOn),
                 FolderCondition::Withholds(_) => order.answer = Some(UserAnswer::Send),

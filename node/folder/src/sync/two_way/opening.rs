@@ -71,7 +71,14 @@ impl TwoWayWorker {
             }
             Ok((folder, identity, is_copy))
         });
-        let (mut folder, identity, is_copy) = opened.await.map_err(|why| match why.kind() {
+        let opened = opened.await;
+        if !may_begin && opened.is_err() {
+            let path = self.record.path();
+            if matches!(unblock(move || path.try_exists()).await, Ok(false)) {
+                return Err(FolderSyncError::Missing(self.record.path()));
+            }
+        }
+        let (mut folder, identity, is_copy) = opened.map_err(|why| match why.kind() {
             ErrorKind::AlreadyExists | ErrorKind::NotADirectory if may_begin => {
                 FolderSyncError::NotFolder(self.record.path())
             }
