@@ -142,7 +142,7 @@ impl FsError {
 
 fn role(kind: WriterKind) -> &'static str {
     match kind {
-        WriterKind::Sync => "synced from a folder",
+        WriterKind::Sync => "a backup of a folder",
         WriterKind::Restic => "written by restic",
         WriterKind::Drive => "written as a drive",
     }

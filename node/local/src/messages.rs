@@ -195,9 +195,9 @@ impl From<FsError> for Error {
             FsError::AfterLoss(_) => Self::refused(message)
                 .hint("run `p2p-node status --dismiss`, then `restic repair index`, and back up again"),
             FsError::NoSecondCopy { .. } | FsError::Pin(_) => Self::failed(message),
-            FsError::OtherWriter { name, .. } => {
+            FsError::OtherWriter { name, machine, .. } => {
                 let name = p2p_node_platform::shell::quote(name.as_ref());
-                Self::refused(message).hint(format!("if that is over, run `p2p-node release {name}`"))
+                Self::refused(message).hint(format!("choose another folder. If {machine} no longer writes this one, run `p2p-node release {name}`"))
             }
             FsError::Add(why) => why.into(),
             FsError::Read(why) => why.into(),

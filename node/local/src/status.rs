@@ -27,7 +27,7 @@ use crate::{
         DiskStatus, IdentityFault, LabelledPeer, NoticeLine, ReplicationStatus, SafetyReport, StatusReport, TaskReport,
         TransferTotals,
     },
-    verdict::{Facts, Voice, judge},
+    verdict::{Facts, Voice, judge, listed},
 };
 
 /// Cap on the count of damaged chunks. More than this means a failing disk anyway.
@@ -134,7 +134,7 @@ impl NodeStatus<'_> {
             facts.borrowed = monitor::ask_for_verdict(self.node).await;
         }
         let mut safety = judge(&facts, Voice::ThisMachine).summary();
-        safety.notes.extend(upgrade_note(self.services));
+        safety.notes.extend(upgrade_notes(self.services));
         StatusReport { safety: Some(safety), offers_archive: facts.offers_archive(), ..facts.status }
     }
 
@@ -170,21 +170,32 @@ impl NodeStatus<'_> {
     }
 }
 
-/// Names the machines that need a newer program, if any.
-fn upgrade_note(services: &Services) -> Option<String> {
-    let peers = services.rollout.peers_to_upgrade();
-    let name = |peer| services.locate.display_name(peer);
-    let names = match &peers[..] {
-        [] => return None,
-        [one] => name(one),
-        [one, other] => format!("{} and {}", name(one), name(other)),
-        [one, other, rest @ ..] => format!("{}, {} and {} more", name(one), name(other), rest.len()),
-    };
-    Some(if services.rollout.has_begun() {
-        format!("Upgrade p2p-node on {names}: the version there cannot see new files, and its copies do not count.")
-    } else {
-        format!("Adding a folder again gets faster once this version of p2p-node has been seen on {names}.")
-    })
+/// Names the machines that need a newer program, and those that cannot be asked for theirs.
+fn upgrade_notes(services: &Services) -> Vec<String> {
+    let table = services.network.peers().borrow().clone();
+    let mut older = Vec::new();
+    let mut unreached = Vec::new();
+    for peer in services.rollout.peers_to_upgrade() {
+        let name = services.locate.display_name(&peer);
+        if table.peers.get(&peer).is_some_and(|row| row.connected) {
+            older.push(name);
+        } else {
+            unreached.push(name);
+        }
+    }
+    let mut notes = Vec::new();
+    if !older.is_empty() {
+        let names = listed(older);
+        notes.push(if services.rollout.has_begun() {
+            format!("Upgrade p2p-node on {names}: the version there cannot see new files, and its copies do not count.")
+        } else {
+            format!("Adding a folder again gets faster once p2p-node is upgraded on {names}.")
+        });
+    }
+    if !unreached.is_empty() {
+        notes.push(format!("{} cannot be reached from here.", listed(unreached)));
+    }
+    notes
 }
 
 fn identity_fault(node: &LocalNode) -> Option<IdentityFault> {

@@ -19,7 +19,7 @@ use p2p_node_local::{
     identity::network::{self, FIRST_NAME, SavedNetwork},
     messages::machines,
     node,
-    report::{JoinCodeReport, LabelledPeer, MigratedContent, NetworkReport, NewIdentity, RotatedKey, StatusReport},
+    report::{JoinCodeReport, MigratedContent, NetworkReport, NewIdentity, RotatedKey, StatusReport},
     settings,
     settings::{MAX_CODE_INPUT, read_code},
     system_service,
@@ -168,14 +168,10 @@ pub(super) async fn run(
             if output.is_json() {
                 return output.json(&rotated);
             }
-            output.line(&format!("key {} of \"{}\"", rotated.key_version, text::escape(&rotated.name)))?;
-            output::note(&format!(
-                "the new key is for {}; a machine that is away gets it when it is back; the join code has changed, and links for friends have ended",
-                machines(rotated.members)
-            ));
-            for machine in &rotated.shut_out {
-                output::note(&format!("excluded: {}", machine_name(machine)));
-            }
+            output.line(&rotation_line(&rotated))?;
+            output::note(
+                "a machine that is away gets it when it is back; the join code has changed, and links for friends have ended",
+            );
             Ok(())
         }
     }
@@ -249,8 +245,14 @@ async fn new_identity(client: ApiClient, global: &GlobalOptions) -> Result<NewId
     Ok(renewed)
 }
 
-fn machine_name(machine: &LabelledPeer) -> String {
-    text::peer(&machine.peer_id, machine.label.as_deref())
+fn rotation_line(rotated: &RotatedKey) -> String {
+    let names = Vec::from_iter(rotated.shut_out.iter().map(|of| text::machine(&of.peer_id, of.label.as_deref())));
+    let locked_out = match &names[..] {
+        [] => String::new(),
+        [one] => format!("{one} is locked out. "),
+        [others @ .., last] => format!("{} and {last} are locked out. ", others.join(", ")),
+    };
+    format!("{locked_out}The network has a new key, for {}.", machines(rotated.members))
 }
 
 /// Returns the reminder to move the recovery code off this machine.

@@ -190,6 +190,7 @@ fn is_question(refusal: &Error) -> bool {
 
 async fn consents(refusal: &Error) -> bool {
     eprintln!("{}.", text::escape(refusal.message.trim_end_matches('.')));
+    eprintln!("To store this folder on its own, answer no, and give it another --name.");
     question::ask("Nothing is deleted, and a file of the folder that differs becomes a conflict copy. Merge them?")
         .await
 }
@@ -215,11 +216,20 @@ fn print(line: &SyncLine, global: &GlobalOptions, output: &mut Printer) -> Resul
 pub(super) fn describe(line: &SyncLine) -> String {
     let direction = if line.two_way { ", two-way" } else { "" };
     let only = if line.only.is_empty() { String::new() } else { format!(", only {}", line.only.join(" and ")) };
-    let mut text = format!("{} ({}{direction}{only}): {}", line.name, line.path, line.summary);
+    // The JSON of a one-way folder says "in step", which scripts may compare.
+    let summary = if line.state == SyncState::InStep { "up to date" } else { &line.summary };
+    let mut text = format!("{} ({}{direction}{only}): {summary}", line.name, line.path);
     if matches!(line.state, SyncState::InStep | SyncState::Saving) {
-        text += &format!(" since {}", local_time::format(&line.since));
+        if line.state == SyncState::Saving {
+            text += &format!(" since {}", local_time::format(&line.since));
+        }
         text += if line.skipped.is_empty() { "" } else { ", except for what cannot be read" };
         text += if line.skipped.is_empty() || !line.two_way { "" } else { " or written" };
+        if line.state == SyncState::InStep
+            && let Some(time) = &line.last_save
+        {
+            text += &format!("; last change {}", local_time::format(time));
+        }
         text.extend((line.pending > 0).then(|| format!("; {} pending", line.pending)));
         let conflicts = if line.conflicts == 1 { "conflict" } else { "conflicts" };
         text.extend(

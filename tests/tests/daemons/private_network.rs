@@ -159,6 +159,8 @@ fn recovery_file_is_mentioned_and_the_code_can_be_read_from_stdin() {
     let recovery = fs::read(&path).expect("read");
     fs::remove_file(&path).expect("remove file");
     assert!(!is_mentioned(&node));
+    let empty = node.run(["network", "rotate", "--recovery-file", "/dev/null"]).expect_code(2);
+    assert!(empty.stderr.contains("it is empty"), "{empty}");
     for (rotation, option) in [&[][..], &["--recovery-file", "-"]].into_iter().enumerate() {
         let command = node.command([&["network", "rotate", "--json"], option].concat());
         let rotated = CommandOutput::run_with_input(command, Some(recovery.clone())).ok().json();
@@ -325,7 +327,8 @@ fn excluded_machine_is_not_waited_for() {
     first.run(["add", "--name", "note", utf8(&file)]).ok();
     lost.kill();
     let recovery = first.data_dir().join("recovery.txt");
-    first.run(["network", "rotate", "--without", lost.peer_id(), "--recovery-file", utf8(&recovery)]).ok();
+    let said = first.run(["network", "rotate", "--without", lost.peer_id(), "--recovery-file", utf8(&recovery)]).ok();
+    assert!(said.text().contains(" is locked out. The network has a new key, for "), "{said}");
     for content in ["at once", "after a restart"] {
         fs::write(&file, content).expect("write file");
         let added = first.run(["add", "--name", "note", utf8(&file)]).ok();

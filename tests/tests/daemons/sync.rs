@@ -67,7 +67,7 @@ fn changes_reach_the_other_machines_until_the_folder_is_stopped() {
     let (mut cluster, folder) = (machines(2, &["--replicas", "2"]), LocalFolder::new(["a/old", "a/stays", "b/stays"]));
     let line = folder.sync(&cluster[0], &[], 0);
     assert_eq!((&line["name"], &line["state"], &line["version"]), (&"docs".into(), &"in_step".into(), &1.into()));
-    assert!(cluster[0].run(["sync"]).ok().text().contains("): in step since "));
+    assert!(cluster[0].run(["sync"]).ok().text().contains("): up to date; last change "));
     assert_eq!(folder.sync(&cluster[0], &[], 0)["version"], 1, "an unchanged folder makes no version");
 
     fs::remove_file(folder.path.join("a/old")).expect("remove file");

@@ -290,7 +290,7 @@ fn mixed_network_moves_nothing_and_switches_after_the_last_upgrade() {
     cluster.wait_for_mesh();
     add_with_manifest(&cluster[0], &work.join("by-new"), 1);
     add_with_manifest(&cluster[3], &work.join("by-old"), 2);
-    wait_for_note(&cluster[0], "has been seen on m3.");
+    wait_for_note(&cluster[0], "is upgraded on m3.");
     let held = chunks_by_node(&cluster.nodes);
     cluster[3].restart_with_program(NODE);
     cluster.wait_for_mesh();

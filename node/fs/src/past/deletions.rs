@@ -96,13 +96,15 @@ impl Fs {
             .collect())
     }
 
-    /// Returns the number of files that `new` lacks of `old`. A moved file does not count. Cancel-safe.
+    /// Returns the topmost paths that `new` lacks of `old`, each with its number of files. A moved file does not count.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// Fails if a directory that differs cannot be read.
     #[boxed]
-    pub async fn count_deleted(&self, old: &Publication, new: &Publication) -> Result<u64> {
-        Ok(self.deletions(old, new).await?.iter().map(|deletion| deletion.files).sum())
+    pub async fn count_deleted(&self, old: &Publication, new: &Publication) -> Result<Vec<(TreePath, u64)>> {
+        let with_files = self.deletions(old, new).await?.into_iter().filter(|deletion| deletion.files > 0);
+        Ok(with_files.map(|deletion| (deletion.path, deletion.files)).collect())
     }
 
     /// Returns the version that has the folder `path` as it was before a program began to empty it. `versions` has the

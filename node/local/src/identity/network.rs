@@ -168,7 +168,9 @@ pub fn save_rotations(directory: &Path, rotations: &[u8]) -> Result<()> {
 /// # Errors
 /// Fails if the file cannot be written.
 pub fn save_recovery(directory: &Path, code: &RecoveryCode) -> Result<()> {
-    write_secret(directory, RECOVERY_FILE, Zeroizing::new(format!("{}\n", *code.to_text())).as_bytes())
+    // One line without quotes, the code first: a script may pass the whole text on, also inside JSON.
+    let label = " # The recovery code of your p2p-node network. It locks a lost machine out. Keep it secret.\n";
+    write_secret(directory, RECOVERY_FILE, Zeroizing::new([code.to_text().as_str(), label].concat()).as_bytes())
 }
 
 /// Renames the recovery file if it does not belong to `network`, as when a machine leaves the network that it created
@@ -238,7 +240,8 @@ mod tests {
             assert_eq!(names(), left);
         }
         let text = fs::read_to_string(directory.path().join(former[0])).expect("there");
-        assert_eq!(text.trim(), recovery.to_text().as_str());
+        assert!(text.starts_with(&format!("{} # The recovery code", *recovery.to_text())));
+        assert_eq!(text.lines().count(), 1);
     }
 
     #[test]

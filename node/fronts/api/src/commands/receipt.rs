@@ -9,6 +9,9 @@ use p2p_protocol::catalogue::ContentKind;
 
 use super::ls::display_name;
 
+/// So many removed paths fit into a note of two lines.
+const MAX_NAMED_PATHS: usize = 3;
+
 /// Reports a commit that waited for the copies that `options` ask for.
 pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Changed {
     let version = &receipt.publication;
@@ -75,28 +78,37 @@ pub fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
             Some(format!("there is also {other}/{name}, so this one is {own}/{name}; --replace makes them one"))
         }
         VersionRemark::Replaces(replaced) => {
-            Some(format!("this replaces {}, which did not come from this path", fs.exact_reference(replaced)))
+            let replaced = fs.exact_reference(replaced);
+            let quoted = p2p_node_platform::shell::quote(replaced.as_ref());
+            Some(format!(
+                "{name} had changes from elsewhere, such as uploads, which this undoes; `p2p-node restore {quoted}` goes back"
+            ))
         }
         _ => None,
     };
     receipt.remarks.iter().filter_map(note).collect()
 }
 
-/// Says how many files a whole tree lacks of the version that it replaces.
+/// Says which files a whole tree lacks of the version that it replaces.
 pub(super) async fn removal_note(fs: &Fs, receipt: &Receipt) -> Option<String> {
     let new = &receipt.publication;
     let old = receipt.before.as_ref().filter(|old| old.root != new.root && old.kind != ContentKind::File)?;
     // The add has succeeded, even if the earlier version cannot be read.
-    let files = match fs.count_deleted(old, new).await.ok()? {
+    let deleted = fs.count_deleted(old, new).await.ok()?;
+    let files = match deleted.iter().map(|(_, files)| files).sum::<u64>() {
         0 => return None,
         1 => "1 file".to_owned(),
         count => format!("{count} files"),
     };
+    let mut paths = Vec::from_iter(deleted.iter().take(MAX_NAMED_PATHS).map(|(path, _)| path.join("/"))).join(", ");
+    if deleted.len() > MAX_NAMED_PATHS {
+        paths += " and more";
+    }
     let name = display_name(new);
     let quoted = p2p_node_platform::shell::quote(name.as_ref());
     Some(format!(
-        "this version removes {files} from {name}; see `p2p-node ls --removed {quoted}`. `add --into {quoted}` adds \
-         files and removes none"
+        "this version removes {files} from {name}: {paths}; see `p2p-node ls --removed {quoted}`. \
+         `add --into {quoted}` adds files and removes none"
     ))
 }
 
