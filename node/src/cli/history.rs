@@ -53,6 +53,8 @@ pub(super) async fn run(args: HistoryArgs, client: &ApiClient, output: &mut Prin
                     "-".to_owned()
                 } else if version.removed {
                     "removed".to_owned()
+                } else if version.path.is_some() {
+                    ls::size_of_path(version.size, version.kind)
                 } else {
                     human_size(version.size)
                 },

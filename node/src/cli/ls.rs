@@ -133,8 +133,9 @@ async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> R
             }
             RemovalScope::Path => fate(&line.until),
         };
-        let mut row =
-            vec![marked_name(&line.name, line.kind), human_size(line.size), local_time::format(&line.updated), state];
+        let size =
+            if line.scope == RemovalScope::Path { size_of_path(line.size, line.kind) } else { human_size(line.size) };
+        let mut row = vec![marked_name(&line.name, line.kind), size, local_time::format(&line.updated), state];
         row.extend(long.then(|| text::escape(&line.reference)));
         columns.row(row, output)?;
     }
@@ -193,7 +194,7 @@ async fn list_removed_inside(
         } else {
             let row = vec![
                 local_time::format(&line.updated),
-                human_size(line.size),
+                size_of_path(line.size, line.kind),
                 fate(&line.until),
                 marked_name(&line.reference, line.kind),
             ];
@@ -232,6 +233,12 @@ async fn list_directory(
     }
     others::warn(&others::query(client, &request.reference).await);
     Ok(columns)
+}
+
+/// Formats the size of a path in an earlier version. That of a folder includes its listings, so it is an upper bound.
+pub(super) fn size_of_path(bytes: u64, kind: EntryKind) -> String {
+    let size = human_size(bytes);
+    if kind == EntryKind::Directory { format!("<{size}") } else { size }
 }
 
 /// Escapes a name, and marks a folder with a slash.

@@ -275,10 +275,10 @@ fn machine_table(machines: &[&MachineReport]) -> String {
             MachineState::NotStoring => "not storing",
             MachineState::Excluded => "excluded",
         };
-        let disk = machine.disk.as_ref().map(|disk| (disk.free_bytes, disk.total_bytes));
-        let space = match machine.free_bytes.zip(machine.capacity).or(disk) {
-            Some((free, capacity)) => format!("{} of {}", human_size(free), human_size(capacity)),
-            None => "-".to_owned(),
+        let space = match (machine.free_bytes.zip(machine.capacity), &machine.disk) {
+            (Some((free, capacity)), _) => format!("{} of {}", human_size(free), human_size(capacity)),
+            (None, Some(disk)) => format!("{} on its disk", human_size(disk.free_bytes)),
+            (None, None) => "-".to_owned(),
         };
         let seen = match (machine.this, machine.connected) {
             (true, _) => "this machine".to_owned(),
@@ -469,5 +469,12 @@ mod tests {
         let page = format_status(&StatusReport { work: vec![scrub], ..StatusReport::default() }, None);
         assert!(page.starts_with("The daemon is an older version"), "{page}");
         assert!(page.contains("scrub: working, 3.0 MiB of 12.0 MiB, 1.0 KiB a second"), "{page}");
+    }
+
+    #[test]
+    fn disk_is_not_shown_as_room_for_copies() {
+        let disk = DiskStatus { free_bytes: 1 << 30, ..DiskStatus::default() };
+        let light = MachineReport { disk: Some(disk), ..MachineReport::default() };
+        assert!(machine_table(&[&light]).contains("1.0 GiB on its disk"));
     }
 }

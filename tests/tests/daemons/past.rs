@@ -134,6 +134,8 @@ fn commands_that_remove_files_or_versions_say_how_many() {
     home.shell("rm -r docs/b docs/new; mkdir docs/c; mv docs/note docs/c");
     let said = home.run("add --name docs docs").ok().stderr;
     assert!(said.contains("removes 2 files from docs: b, new;"), "{said}");
+    let trash = home.text("ls --removed docs");
+    assert!(trash.lines().all(|line| line.contains(" <") == line.ends_with('/')), "a folder has a bound: {trash}");
     assert!(home.text("forget docs --before 2020-02-03").contains("before 2020-02-03 00:00"));
     assert!(home.text("forget docs --before now --dry-run").starts_with("Would forget 3 versions of docs"));
     assert!(home.run("add --name docs --keep 3 docs").ok().stderr.contains("--keep 3 drops 2 versions of docs"));

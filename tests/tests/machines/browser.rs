@@ -195,7 +195,7 @@ fn browse_catalogue() {
 
     browser.set_viewport(1100, 520);
     browser.click("nav a", "Machines");
-    browser.wait_for_text("#machines tr:nth-child(2)", "free of 1.0 GiB");
+    browser.wait_for_text("#machines tr:nth-child(2)", "free of 1.0 GiB for copies");
     cluster[1].kill();
     browser.wait_for_text("#state", "laptop is away: the third copy is missing");
     browser.wait_for_text("#advice", "laptop is away since ");

@@ -31,21 +31,30 @@ export function showNetwork(snapshot) {
   showDetails();
 }
 
+/** Only a machine that keeps copies has a capacity. */
+function spaceCell({ capacity, free_bytes: free, disk }) {
+  if (!capacity) return disk ? `${formatSize(disk.free_bytes)} free on its disk` : '–';
+  const bar = h('progress', { value: (1 - free / capacity).toFixed(2), 'aria-hidden': 'true' });
+  return [bar, `${formatSize(free)} free of ${formatSize(capacity)} for copies`];
+}
+
+function stateName({ state, role }) {
+  if (state === 'not_storing' && role === 'light') return 'light';
+  // "Full" is also a role.
+  if (state === 'full') return 'no room';
+  return state.replace('_', ' ');
+}
+
 function machineRow(machine, isPrivate) {
-  const { peer_id: id, disk, state } = machine;
-  const capacity = machine.capacity ?? disk?.total_bytes;
-  const free = machine.free_bytes ?? disk?.free_bytes;
+  const { peer_id: id, state } = machine;
   const folders = machine.folders.map(({ name, summary, last_save: saved }) => (
     `${name}: ${summary}${summary.endsWith('?') ? ' Last' : '; last'} saved ${saved ? formatTime(saved) : 'never'}`));
   const notes = [machine.version, ...folders].filter(Boolean).map((note) => h('div', { class: 'muted' }, note));
-  const space = capacity
-    ? [h('progress', { value: (1 - free / capacity).toFixed(2), 'aria-hidden': 'true' }), `${formatSize(free)} free of ${formatSize(capacity)}`]
-    : '–';
   const canExclude = session.owner && isPrivate && !machine.this && state !== 'excluded';
   return tableRow(
     [h('strong', { title: id }, machineName(id, machine.label)), machine.this ? h('span', { class: 'muted' }, ' this machine') : null, ...notes],
-    h('span', { class: `badge ${STATE_STYLES[state] ?? 'warning'}` }, state === 'not_storing' && machine.role === 'light' ? 'light' : state.replace('_', ' ')),
-    space,
+    h('span', { class: `badge ${STATE_STYLES[state] ?? 'warning'}` }, stateName(machine)),
+    spaceCell(machine),
     machine.connected ? 'now' : formatTime(machine.last_seen),
     h('div', { class: 'record-actions' },
       canExclude ? actionButton('Exclude', () => exclude(machine), { class: 'quiet' }) : null, whatIfButton(machine)));
