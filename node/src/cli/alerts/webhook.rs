@@ -31,13 +31,24 @@ pub(super) async fn post(url: AlertUrl, event: AlertEvent) -> Result<(), String>
     json["text"] = message.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").into();
     json["content"] = message.as_str().into();
     json["allowed_mentions"] = json!({ "parse": [] });
+    let mut template = "{{.message}}";
+    if let Some(text) = for_ntfy(message) {
+        json["ntfy"] = text.into();
+        template = "{{.ntfy}}";
+    }
     // With these templates, ntfy 2.10 and later shows the message in place of the JSON. Others ignore them.
     let request = Request::post(url.0.as_str())
         .header(header::CONTENT_TYPE, "application/json")
         .header("X-Template", "yes")
         .header("X-Title", "p2p-node")
-        .header("X-Message", "{{.message}}");
+        .header("X-Message", template);
     send(&url, request, format!("{json}\n")).await
+}
+
+/// Returns another text if ntfy would break the line at the `\n` of a Windows path. It has no escape for that, so an
+/// invisible word joiner goes between the two characters.
+fn for_ntfy(message: &str) -> Option<String> {
+    if message.contains("\\n") { Some(message.replace("\\n", "\\\u{2060}n")) } else { None }
 }
 
 pub(super) async fn get(url: AlertUrl) -> Result<(), String> {
@@ -96,4 +107,15 @@ async fn reason(AlertUrl(url): &AlertUrl, mut body: Incoming) -> Option<String> 
         text = text.replace(secret, "…");
     }
     Some(text.trim().replace(char::is_control, " ").chars().take(REASON_CHARS).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn windows_path_stays_on_one_line_in_ntfy() {
+        assert_eq!(for_ntfy(r"C:\Users\nina").as_deref(), Some("C:\\Users\\\u{2060}nina"));
+        assert_eq!(for_ntfy(r"C:\Users\ada"), None);
+    }
 }
