@@ -40,8 +40,10 @@ use tokio::{
 
 use crate::answer::{JsonAnswer, SentJson, json, lines};
 
-/// Pieces of up to a chunk that are buffered for a slow client.
+/// Pieces that are buffered for a slow client.
 const QUEUE_CAPACITY: usize = 2;
+/// A stalled download has a piece in each place of each queue up to its socket. That makes about ten.
+const PIECE_BYTES: usize = 64 << 10;
 /// The archive's directory stays in memory until its end, at about 200 bytes an entry.
 const MAX_ENTRIES: usize = 500_000;
 /// Exceeds any real tree, and bounds the stack.
@@ -275,8 +277,10 @@ impl ZipStreamer {
         let (entry, checksum) = header.start().map_err(unwritable)?;
         let mut content = checksum.wrap(entry);
         while let Some(piece) = pieces.try_next().await? {
-            content.write_all(&piece).map_err(unwritable)?;
-            self.output.send().await?;
+            for part in piece.chunks(PIECE_BYTES) {
+                content.write_all(part).map_err(unwritable)?;
+                self.output.send().await?;
+            }
         }
         let (entry, descriptor) = content.finish().map_err(unwritable)?;
         entry.finish(descriptor).map_err(unwritable)?;

@@ -1,6 +1,10 @@
 //! What a friend's link and a phone's login open, and what they do not.
 
-use std::{fs, io::Read as _, net::TcpStream};
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Read as _},
+    net::TcpStream,
+};
 
 use p2p_tests::{
     http::request,
@@ -157,4 +161,22 @@ fn only_a_browser_on_the_machine_syncs_its_folders() {
     assert_eq!(client.request("PUT", "/api/v1/uploads/1?into=work&path=b&size=1", &[], b"b").status, 403);
     client.post("folder-stop", &json!({ "name": "work" }));
     assert!(client.browse("work")["refusal"].is_null());
+}
+
+#[test]
+fn zip_is_sent_in_small_pieces_so_that_a_stalled_one_holds_little() {
+    let home = UserHome::new(NODE.daemon().start(), "mkdir Films; head -c 2000000 /dev/urandom >Films/film");
+    home.run("add --name Films Films").ok();
+    let url = home.text("share Films");
+    let path = &url[url.find("/s/").expect("a path")..];
+    let mut answer = BufReader::new(DashboardClient::new(&home.node).begin(&format!("GET {path}?download=1"), b""));
+    let next_line = |answer: &mut BufReader<TcpStream>| answer.lines().next().expect("a line").expect("text");
+    while !next_line(&mut answer).is_empty() {}
+    let mut total = 0;
+    while total < 2_000_000 {
+        let length = usize::from_str_radix(&next_line(&mut answer), 16).expect("the length of an HTTP chunk");
+        assert!(length < 200_000, "a piece of {length} bytes");
+        answer.read_exact(&mut vec![0; length + "\r\n".len()]).expect("read");
+        total += length;
+    }
 }
