@@ -114,7 +114,8 @@ where
 async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> Result<Columns, CliFailure> {
     let mut lines = client.call(&LsRemovedRequest { versions: true, paths: true }).await?;
     warn_version_mismatch(lines.version_difference());
-    let mut columns = Columns::new(if long { &['<', '>', '<', '<', '<'] } else { &['~', '>', '<', '<'] });
+    // Names are not shortened: a version's three times can leave no room for them.
+    let mut columns = Columns::new(&['<', '>', '<', '<', '<']);
     // What was found is printed even if a folder cannot be read.
     while let Some(line) = lines.next(|_| {}).await.inspect_err(|_| drop(columns.finish(output)))? {
         if output.is_json() {
