@@ -203,8 +203,9 @@ fn archive_line(archive: &ArchiveReport) -> String {
     let size = human_size(*missing_bytes);
     match (missing_bytes, archive.seconds_left) {
         (0, _) => standing,
-        // The size is not known.
-        (1, _) => format!("{standing} It lacks the latest changes."),
+        (1, _) if archive.complete_as_of.is_none() => standing,
+        // Nothing was counted. An archive that has just started may well have everything.
+        (1, _) => format!("{standing} It is not known yet whether it lacks anything."),
         (_, Some(seconds)) => {
             format!("{standing} It lacks {size}, which takes about {}.", human_duration(seconds as f64))
         }
@@ -476,5 +477,15 @@ mod tests {
         let disk = DiskStatus { free_bytes: 1 << 30, ..DiskStatus::default() };
         let light = MachineReport { disk: Some(disk), ..MachineReport::default() };
         assert!(machine_table(&[&light]).contains("1.0 GiB on its disk"));
+    }
+
+    #[test]
+    fn unchecked_archive_is_called_neither_complete_nor_lacking() {
+        let complete_as_of = Some("noon".to_owned());
+        let archive = ArchiveReport { label: "pi".into(), complete_as_of, missing_bytes: 1, ..Default::default() };
+        assert_eq!(
+            archive_line(&archive),
+            "pi last had everything at noon. It is not known yet whether it lacks anything."
+        );
     }
 }

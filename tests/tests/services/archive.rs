@@ -277,3 +277,17 @@ async fn forget_names_it_and_it_lists_when_each_dropped_version_was_saved() {
     assert_eq!(lines[0].saved, Some(saved));
     assert_eq!(archives_named_on(PI).await, [], "there it lets go");
 }
+
+#[tokio::test(start_paused = true)]
+async fn alone_it_finds_that_it_has_everything() {
+    let mut home = Household::with_archive(3, DAY).await;
+    home.save_large(NAS, "photos", "first").await;
+    home.save_large(NAS, "photos", "second").await;
+    home.wait_for_archive(NAS).await;
+    for machine in [NAS, DESK, PI] {
+        home.machines.kill(machine).await;
+    }
+    home.machines.start(PI).await;
+    assert!(home.archive_report(PI).await.expect("an archive").missing_bytes <= 1, "nothing counts as missing");
+    home.wait_for_archive(PI).await;
+}
