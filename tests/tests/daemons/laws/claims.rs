@@ -56,7 +56,7 @@ fn a_synced_folder_and_a_repository_refuse_every_other_way_in() {
     change(&cluster[0], &["sync", utf8(&folder)]);
     restic_init(&cluster[0]);
     assert_closed(&cluster[0], "docs", "is a backup of");
-    assert_closed(&cluster[1], "docs", "laptop");
+    assert_closed(&cluster[1], "docs", "is a backup of a folder on laptop");
     cluster.nodes.iter().for_each(|node| assert_closed(node, "backup", "restic"));
 
     // What the next scan leaves out can be removed, on the folder's machine alone.
