@@ -163,3 +163,12 @@ fn a_terminal_is_asked_before_versions_are_dropped() {
     assert!(on_terminal("forget docs --before now", "y").contains("Forgot 2 versions"));
     assert!(on_terminal("rm --now --yes docs", "n").contains("Removed docs"));
 }
+
+#[test]
+fn add_names_the_uploaded_file_that_it_removes() {
+    let home = UserHome::new(NODE.daemon().start(), "mkdir Films; echo a >Films/a; echo b >wedding.mkv");
+    home.text("add --name Films Films");
+    home.text("add wedding.mkv --into Films");
+    let said = home.run("add --name Films Films").ok().stderr;
+    assert!(said.contains("removes 1 file from Films: wedding.mkv;") && said.contains("such as uploads"), "{said}");
+}

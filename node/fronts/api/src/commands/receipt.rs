@@ -92,7 +92,14 @@ pub fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
 /// Says which files a whole tree lacks of the version that it replaces.
 pub(super) async fn removal_note(fs: &Fs, receipt: &Receipt) -> Option<String> {
     let new = &receipt.publication;
-    let old = receipt.before.as_ref().filter(|old| old.root != new.root && old.kind != ContentKind::File)?;
+    // `before` is what the folder last had, without the files that were uploaded since.
+    let mut old = receipt.before.as_ref();
+    for remark in &receipt.remarks {
+        if let VersionRemark::Replaces(replaced) = remark {
+            old = Some(replaced);
+        }
+    }
+    let old = old.filter(|old| old.root != new.root && old.kind != ContentKind::File)?;
     // The add has succeeded, even if the earlier version cannot be read.
     let deleted = fs.count_deleted(old, new).await.ok()?;
     let files = match deleted.iter().map(|(_, files)| files).sum::<u64>() {
