@@ -216,10 +216,14 @@ fn archive_line(archive: &ArchiveReport) -> String {
 /// Returns the open alerts, without repeating those that the verdict has.
 fn alert_lines(status: &StatusReport) -> Vec<String> {
     let said: Vec<_> = status.safety.iter().flat_map(|safety| safety.notes.iter().chain([&safety.summary])).collect();
+    let is_said = |message: &str| said.iter().any(|sentence| message.starts_with(*sentence));
     let mut lines = Vec::new();
     let mut kinds = BTreeSet::new();
     for alert in &status.alerts {
-        if said.iter().any(|sentence| alert.message.starts_with(*sentence)) {
+        // An alert names this machine, and its own verdict does not.
+        let is_own = status.label.as_ref() == Some(&alert.label);
+        let without_place = alert.message.replacen(&format!(" on {}", alert.label), "", 1);
+        if is_said(&alert.message) || is_own && is_said(&without_place) {
             kinds.insert(&*alert.kind);
         } else {
             lines.push(alert.message.clone());
@@ -409,7 +413,7 @@ fn work_line(work: &TaskReport) -> String {
 
 #[cfg(test)]
 mod tests {
-    use p2p_node_local::report::{SafetyLevel, SafetyReport};
+    use p2p_node_local::report::{Alert, SafetyLevel, SafetyReport};
 
     use super::*;
 
@@ -487,5 +491,22 @@ mod tests {
             archive_line(&archive),
             "pi last had everything at noon. It is not known yet whether it lacks anything."
         );
+    }
+
+    #[test]
+    fn own_alert_does_not_repeat_the_verdict() {
+        let alert = |label: &str| Alert {
+            kind: "folder".into(),
+            label: label.into(),
+            message: format!("Mail on {label} is missing."),
+        };
+        let summary = "Mail is missing".to_owned();
+        let status = StatusReport {
+            label: Some("air".into()),
+            safety: Some(SafetyReport { level: SafetyLevel::Warning, summary, notes: Vec::new(), advice: Vec::new() }),
+            alerts: vec![alert("air"), alert("desk")],
+            ..StatusReport::default()
+        };
+        assert_eq!(alert_lines(&status), ["raised for the above (folder).", "Mail on desk is missing."]);
     }
 }
