@@ -1,5 +1,7 @@
 //! `ls [REF]`.
 
+use std::cmp::Reverse;
+
 use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
@@ -20,7 +22,7 @@ use super::{
     columns::Columns,
     global::GlobalOptions,
     help, local_time, others,
-    output::{CliFailure, Printer, note, warn_version_mismatch},
+    output::{CliFailure, Printer, all_results, note, warn_version_mismatch},
     text,
 };
 
@@ -174,8 +176,11 @@ async fn list_removed_inside(
     let mut is_empty = true;
     // The JSON lines are paths alone.
     if !output.is_json() {
-        let mut lines = client.call(&LsRemovedRequest { versions: true, paths: false }).await?;
-        while let Some(line) = lines.next(|_| {}).await? {
+        let answer = client.call(&LsRemovedRequest { versions: true, paths: false }).await?;
+        let mut lines = all_results(answer, |_| {}).await?;
+        // Versions that were dropped together come in any order.
+        lines.sort_by_key(|line| Reverse(line.version));
+        for line in lines {
             if line.scope == RemovalScope::Version && line.name == format!("{reference}@{}", line.version) {
                 is_empty = false;
                 let name = marked_name(&line.name, line.kind);

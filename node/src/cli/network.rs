@@ -169,8 +169,9 @@ pub(super) async fn run(
                 return output.json(&rotated);
             }
             output.line(&rotation_line(&rotated))?;
+            output.flush()?;
             output::note(
-                "a machine that is away gets it when it is back; the join code has changed, and links for friends have ended",
+                "a machine that is away gets the key when it is back; the join code has changed, and links for friends have ended",
             );
             Ok(())
         }
