@@ -1,5 +1,7 @@
 //! `ls [REF]`.
 
+use std::cmp::Reverse;
+
 use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
@@ -12,7 +14,7 @@ use p2p_node_api::{
     },
 };
 use p2p_node_local::{
-    report::{CatalogueLine, EntryKind, RemovalScope},
+    report::{CatalogueLine, EntryKind, RemovalScope, RemovedLine},
     settings::units::human_size,
 };
 
@@ -20,7 +22,7 @@ use super::{
     columns::Columns,
     global::GlobalOptions,
     help, local_time, others,
-    output::{CliFailure, Printer, note, warn_version_mismatch},
+    output::{CliFailure, Printer, all_results, note, warn_version_mismatch},
     text,
 };
 
@@ -114,7 +116,8 @@ where
 async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> Result<Columns, CliFailure> {
     let mut lines = client.call(&LsRemovedRequest { versions: true, paths: true }).await?;
     warn_version_mismatch(lines.version_difference());
-    let mut columns = Columns::new(if long { &['<', '>', '<', '<', '<'] } else { &['~', '>', '<', '<'] });
+    // Names are not shortened: a version's three times can leave no room for them.
+    let mut columns = Columns::new(&['<', '>', '<', '<', '<']);
     // What was found is printed even if a folder cannot be read.
     while let Some(line) = lines.next(|_| {}).await.inspect_err(|_| drop(columns.finish(output)))? {
         if output.is_json() {
@@ -129,16 +132,25 @@ async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> R
             RemovalScope::Name => format!("waits for {}", machines.join(", ")),
             RemovalScope::Version => {
                 let machine = text::machine(&line.publisher, line.publisher_label.as_deref());
-                format!("kept until {until}; dropped by {machine}")
+                format!("{}kept until {until}; dropped by {machine}", saved(&line))
             }
             RemovalScope::Path => fate(&line.until),
         };
-        let mut row =
-            vec![marked_name(&line.name, line.kind), human_size(line.size), local_time::format(&line.updated), state];
+        let size =
+            if line.scope == RemovalScope::Path { size_of_path(line.size, line.kind) } else { human_size(line.size) };
+        let mut row = vec![marked_name(&line.name, line.kind), size, local_time::format(&line.updated), state];
         row.extend(long.then(|| text::escape(&line.reference)));
         columns.row(row, output)?;
     }
     Ok(columns)
+}
+
+/// Says when a dropped version was saved, which tells the good ones from those of ransomware.
+fn saved(line: &RemovedLine) -> String {
+    match &line.saved {
+        Some(time) => format!("saved {}; ", local_time::format(time)),
+        None => String::new(),
+    }
 }
 
 fn is_ahead(time: &str) -> bool {
@@ -164,12 +176,16 @@ async fn list_removed_inside(
     let mut is_empty = true;
     // The JSON lines are paths alone.
     if !output.is_json() {
-        let mut lines = client.call(&LsRemovedRequest { versions: true, paths: false }).await?;
-        while let Some(line) = lines.next(|_| {}).await? {
+        let answer = client.call(&LsRemovedRequest { versions: true, paths: false }).await?;
+        let mut lines = all_results(answer, |_| {}).await?;
+        // Versions that were dropped together come in any order.
+        lines.sort_by_key(|line| Reverse(line.version));
+        for line in lines {
             if line.scope == RemovalScope::Version && line.name == format!("{reference}@{}", line.version) {
                 is_empty = false;
                 let name = marked_name(&line.name, line.kind);
-                let row = vec![local_time::format(&line.updated), human_size(line.size), fate(&line.until), name];
+                let state = saved(&line) + &fate(&line.until);
+                let row = vec![local_time::format(&line.updated), human_size(line.size), state, name];
                 columns.row(row, output)?;
             }
         }
@@ -184,7 +200,7 @@ async fn list_removed_inside(
         } else {
             let row = vec![
                 local_time::format(&line.updated),
-                human_size(line.size),
+                size_of_path(line.size, line.kind),
                 fate(&line.until),
                 marked_name(&line.reference, line.kind),
             ];
@@ -223,6 +239,12 @@ async fn list_directory(
     }
     others::warn(&others::query(client, &request.reference).await);
     Ok(columns)
+}
+
+/// Formats the size of a path in an earlier version. That of a folder includes its listings, so it is an upper bound.
+pub(super) fn size_of_path(bytes: u64, kind: EntryKind) -> String {
+    let size = human_size(bytes);
+    if kind == EntryKind::Directory { format!("<{size}") } else { size }
 }
 
 /// Escapes a name, and marks a folder with a slash.

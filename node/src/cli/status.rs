@@ -203,8 +203,9 @@ fn archive_line(archive: &ArchiveReport) -> String {
     let size = human_size(*missing_bytes);
     match (missing_bytes, archive.seconds_left) {
         (0, _) => standing,
-        // The size is not known.
-        (1, _) => format!("{standing} It lacks the latest changes."),
+        (1, _) if archive.complete_as_of.is_none() => standing,
+        // Nothing was counted. An archive that has just started may well have everything.
+        (1, _) => format!("{standing} It is not known yet whether it lacks anything."),
         (_, Some(seconds)) => {
             format!("{standing} It lacks {size}, which takes about {}.", human_duration(seconds as f64))
         }
@@ -215,10 +216,14 @@ fn archive_line(archive: &ArchiveReport) -> String {
 /// Returns the open alerts, without repeating those that the verdict has.
 fn alert_lines(status: &StatusReport) -> Vec<String> {
     let said: Vec<_> = status.safety.iter().flat_map(|safety| safety.notes.iter().chain([&safety.summary])).collect();
+    let is_said = |message: &str| said.iter().any(|sentence| message.starts_with(*sentence));
     let mut lines = Vec::new();
     let mut kinds = BTreeSet::new();
     for alert in &status.alerts {
-        if said.iter().any(|sentence| alert.message.starts_with(*sentence)) {
+        // An alert names this machine, and its own verdict does not.
+        let is_own = status.label.as_ref() == Some(&alert.label);
+        let without_place = alert.message.replacen(&format!(" on {}", alert.label), "", 1);
+        if is_said(&alert.message) || is_own && is_said(&without_place) {
             kinds.insert(&*alert.kind);
         } else {
             lines.push(alert.message.clone());
@@ -275,10 +280,10 @@ fn machine_table(machines: &[&MachineReport]) -> String {
             MachineState::NotStoring => "not storing",
             MachineState::Excluded => "excluded",
         };
-        let disk = machine.disk.as_ref().map(|disk| (disk.free_bytes, disk.total_bytes));
-        let space = match machine.free_bytes.zip(machine.capacity).or(disk) {
-            Some((free, capacity)) => format!("{} of {}", human_size(free), human_size(capacity)),
-            None => "-".to_owned(),
+        let space = match (machine.free_bytes.zip(machine.capacity), &machine.disk) {
+            (Some((free, capacity)), _) => format!("{} of {}", human_size(free), human_size(capacity)),
+            (None, Some(disk)) => format!("{} on its disk", human_size(disk.free_bytes)),
+            (None, None) => "-".to_owned(),
         };
         let seen = match (machine.this, machine.connected) {
             (true, _) => "this machine".to_owned(),
@@ -408,7 +413,7 @@ fn work_line(work: &TaskReport) -> String {
 
 #[cfg(test)]
 mod tests {
-    use p2p_node_local::report::{SafetyLevel, SafetyReport};
+    use p2p_node_local::report::{Alert, SafetyLevel, SafetyReport};
 
     use super::*;
 
@@ -469,5 +474,39 @@ mod tests {
         let page = format_status(&StatusReport { work: vec![scrub], ..StatusReport::default() }, None);
         assert!(page.starts_with("The daemon is an older version"), "{page}");
         assert!(page.contains("scrub: working, 3.0 MiB of 12.0 MiB, 1.0 KiB a second"), "{page}");
+    }
+
+    #[test]
+    fn disk_is_not_shown_as_room_for_copies() {
+        let disk = DiskStatus { free_bytes: 1 << 30, ..DiskStatus::default() };
+        let light = MachineReport { disk: Some(disk), ..MachineReport::default() };
+        assert!(machine_table(&[&light]).contains("1.0 GiB on its disk"));
+    }
+
+    #[test]
+    fn unchecked_archive_is_called_neither_complete_nor_lacking() {
+        let complete_as_of = Some("noon".to_owned());
+        let archive = ArchiveReport { label: "pi".into(), complete_as_of, missing_bytes: 1, ..Default::default() };
+        assert_eq!(
+            archive_line(&archive),
+            "pi last had everything at noon. It is not known yet whether it lacks anything."
+        );
+    }
+
+    #[test]
+    fn own_alert_does_not_repeat_the_verdict() {
+        let alert = |label: &str| Alert {
+            kind: "folder".into(),
+            label: label.into(),
+            message: format!("Mail on {label} is missing."),
+        };
+        let summary = "Mail is missing".to_owned();
+        let status = StatusReport {
+            label: Some("air".into()),
+            safety: Some(SafetyReport { level: SafetyLevel::Warning, summary, notes: Vec::new(), advice: Vec::new() }),
+            alerts: vec![alert("air"), alert("desk")],
+            ..StatusReport::default()
+        };
+        assert_eq!(alert_lines(&status), ["raised for the above (folder).", "Mail on desk is missing."]);
     }
 }

@@ -133,7 +133,9 @@ fn commands_that_remove_files_or_versions_say_how_many() {
     let home = three_versions_on(founder(), "add --name docs docs");
     home.shell("rm -r docs/b docs/new; mkdir docs/c; mv docs/note docs/c");
     let said = home.run("add --name docs docs").ok().stderr;
-    assert!(said.contains("removes 2 files from docs"), "{said}");
+    assert!(said.contains("removes 2 files from docs: b, new;"), "{said}");
+    let trash = home.text("ls --removed docs");
+    assert!(trash.lines().all(|line| line.contains(" <") == line.ends_with('/')), "a folder has a bound: {trash}");
     assert!(home.text("forget docs --before 2020-02-03").contains("before 2020-02-03 00:00"));
     assert!(home.text("forget docs --before now --dry-run").starts_with("Would forget 3 versions of docs"));
     assert!(home.run("add --name docs --keep 3 docs").ok().stderr.contains("--keep 3 drops 2 versions of docs"));
@@ -141,6 +143,7 @@ fn commands_that_remove_files_or_versions_say_how_many() {
         let trash = home.text(listing);
         assert!(trash.contains("docs@1/") && trash.contains("/new"), "{trash}");
         assert!(trash.lines().all(|line| line.contains("kept until")), "{trash}");
+        assert!(trash.lines().any(|line| line.contains("docs@1/") && line.contains("  saved ")), "{trash}");
     }
     assert!(home.run("rm --now docs").ok().stderr.contains("--now drops 3 versions of docs"));
 }
@@ -159,4 +162,13 @@ fn a_terminal_is_asked_before_versions_are_dropped() {
     }
     assert!(on_terminal("forget docs --before now", "y").contains("Forgot 2 versions"));
     assert!(on_terminal("rm --now --yes docs", "n").contains("Removed docs"));
+}
+
+#[test]
+fn add_names_the_uploaded_file_that_it_removes() {
+    let home = UserHome::new(NODE.daemon().start(), "mkdir Films; echo a >Films/a; echo b >wedding.mkv");
+    home.text("add --name Films Films");
+    home.text("add wedding.mkv --into Films");
+    let said = home.run("add --name Films Films").ok().stderr;
+    assert!(said.contains("removes 1 file from Films: wedding.mkv;") && said.contains("such as uploads"), "{said}");
 }
