@@ -1,22 +1,25 @@
-//! Thumbnails and dates of photos, from bytes in memory.
+//! Thumbnails and dates of photos and videos.
 //!
-//! A [`ThumbnailPlan`] reads only headers, so a caller knows what a picture costs before it is decoded.
+//! A [`ThumbnailPlan`] reads only headers, so a caller knows what a picture costs before it is decoded. A format that
+//! has no decoder here goes through a [`Conversion`] first. Dates and the start of a video are read from
+//! [`FileExcerpts`], so that no large file is needed whole.
 
+mod convert;
+mod excerpts;
+mod format;
 mod metadata;
+mod movie;
+#[cfg(target_os = "linux")]
+mod sandbox;
 #[cfg(test)]
 mod tests;
 mod thumbnail;
 
 pub use self::{
-    metadata::{CameraTime, METADATA_BYTES, time_taken},
+    convert::{BACKGROUND_NICENESS, Conversion, Converter, ThumbnailUrgency},
+    excerpts::{EXCERPT_BYTES, FileExcerpts, MissingExcerpt},
+    format::{MediaFormat, is_picture, is_video},
+    metadata::CaptureFacts,
+    movie::{ClipPiece, opening_clip},
     thumbnail::{MAX_DECODED_BYTES, PictureError, ThumbnailPlan, ThumbnailSize},
 };
-
-const EXTENSIONS: [&str; 11] = ["jpg", "jpeg", "jpe", "jfif", "png", "gif", "webp", "bmp", "heic", "heif", "avif"];
-
-/// Returns whether a file's name is that of a picture. The format itself is found from the content.
-pub fn is_picture(name: &str) -> bool {
-    // macOS keeps the attributes of `a.jpg` in `._a.jpg`.
-    let extension = name.rsplit_once('.').filter(|_| !name.starts_with("._"));
-    extension.is_some_and(|(_, extension)| EXTENSIONS.iter().any(|known| known.eq_ignore_ascii_case(extension)))
-}

@@ -1,33 +1,132 @@
-//! What a camera has noted in a picture (Exif, CIPA DC-008).
+//! What a camera or an editor has noted in a picture: Exif (CIPA DC-008) and XMP.
 
-use std::io::Cursor;
+use std::{
+    io::{BufRead, BufReader, Cursor, Seek},
+    time::Duration,
+};
 
-pub use exif::DateTime as CameraTime;
 use exif::{Exif, In, Tag, Value};
 use image::metadata::Orientation;
+use jiff::{civil::DateTime, tz::TimeZone};
 
-/// The start of a file that has its Exif block. In a JPEG that comes first or second, and has 64 KiB at most.
-pub const METADATA_BYTES: usize = 128 * 1024;
+use crate::{
+    MediaFormat,
+    excerpts::{FileExcerpts, MissingExcerpt, Parsed, after_each, big_endian},
+    movie,
+};
 
-fn read(file: &[u8]) -> Option<Exif> {
-    let start = &file[..file.len().min(METADATA_BYTES)];
-    let read = exif::Reader::new().continue_on_error(true).read_from_container(&mut Cursor::new(start));
+/// The times that a picture may have, the best first. The last is that of an edit.
+const TIME_TAGS: [Tag; 3] = [Tag::DateTimeOriginal, Tag::DateTimeDigitized, Tag::DateTime];
+const XMP_TIMES: [&[u8]; 3] = [b":DateTimeOriginal", b"photoshop:DateCreated", b":CreateDate"];
+/// As in `2026:05:03 09:00:01`.
+const TIME_BYTES: usize = 19;
+const TIFF_FIELD_BYTES: usize = 12;
+
+/// In the order of [`TIME_TAGS`].
+type ExifTimes = [Option<DateTime>; 3];
+
+/// What a photo or video says about itself.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct CaptureFacts {
+    /// By the camera's clock.
+    pub taken: Option<DateTime>,
+    /// Of an MP4 or MOV video.
+    pub length: Option<Duration>,
+}
+
+impl CaptureFacts {
+    /// Reads them, or asks for more of the file. A video that has its time in UTC counts as taken in `zone`.
+    pub fn of(file: &FileExcerpts, zone: &TimeZone) -> Result<Self, MissingExcerpt> {
+        let taken = match MediaFormat::of(file)? {
+            Some(MediaFormat::Mp4) => return movie::mp4_facts(file, zone),
+            Some(MediaFormat::Matroska) => movie::matroska_time(file, zone)?,
+            Some(MediaFormat::Avi | MediaFormat::Ogg | MediaFormat::TransportStream) => None,
+            Some(MediaFormat::Tiff) => best_time(file, tiff_times(file)?)?,
+            Some(MediaFormat::Heif) | None => best_time(file, exif_times(file)?)?,
+        };
+        Ok(Self { taken, length: None })
+    }
+}
+
+fn best_time(file: &FileExcerpts, [original, digitized, edited]: ExifTimes) -> Parsed<Option<DateTime>> {
+    let head = file.head()?;
+    let mut time = original.or(digitized).or_else(|| xmp_time(head));
+    // A JPEG has all its metadata before its pixels.
+    if time.is_none() && !head.starts_with(b"\xff\xd8") {
+        time = xmp_time(file.tail()?);
+    }
+    Ok(time.or(edited))
+}
+
+fn read_exif(mut file: impl BufRead + Seek) -> Option<Exif> {
+    let read = exif::Reader::new().continue_on_error(true).read_from_container(&mut file);
     // Editors often leave one broken field.
     read.or_else(|error| error.distill_partial_result(drop)).ok()
 }
 
-/// Returns when a photo was taken, by the camera's clock. Its fields may be out of range.
-pub fn time_taken(file: &[u8]) -> Option<CameraTime> {
-    let exif = read(file)?;
-    let time = |tag| {
-        let Value::Ascii(texts) = &exif.get_field(tag, In::PRIMARY)?.value else { return None };
-        // A camera whose clock was never set writes zeros.
-        CameraTime::from_ascii(texts.first()?).ok().filter(|time| time.year > 0)
+fn exif_times(file: &FileExcerpts) -> Parsed<ExifTimes> {
+    let head = file.head()?;
+    let exif = if MediaFormat::of(file)? == Some(MediaFormat::Heif) {
+        file.read_with(|reader| read_exif(BufReader::new(reader)))?
+    } else if let Some(exif) = read_exif(Cursor::new(head)) {
+        Some(exif)
+    } else if head.starts_with(b"\x89PNG") {
+        // Going from chunk to chunk would fetch all pixels.
+        after_each(file.tail()?, b"eXIf").last().and_then(|block| read_exif(Cursor::new(block)))
+    } else if head.starts_with(b"RIFF") {
+        // In WebP, a chunk's length follows its name.
+        after_each(file.tail()?, b"EXIF").take(4).find_map(|chunk| read_exif(Cursor::new(chunk.get(4..)?)))
+    } else {
+        None
     };
-    [Tag::DateTimeOriginal, Tag::DateTimeDigitized, Tag::DateTime].into_iter().find_map(time)
+    Ok(TIME_TAGS.map(|tag| match &exif.as_ref()?.get_field(tag, In::PRIMARY)?.value {
+        Value::Ascii(texts) => parse_time(texts.first()?),
+        _ => None,
+    }))
 }
 
-pub(crate) fn orientation(file: &[u8]) -> Option<Orientation> {
-    let value = read(file)?.get_field(Tag::Orientation, In::PRIMARY)?.value.get_uint(0)?;
-    Orientation::from_exif(value.try_into().ok()?)
+/// Follows the offsets in a TIFF, for which the library would need the whole file.
+fn tiff_times(file: &FileExcerpts) -> Parsed<ExifTimes> {
+    let is_little_endian = file.head()?.starts_with(b"II");
+    let number = |bytes: &[u8]| if is_little_endian { big_endian(bytes.iter().rev()) } else { big_endian(bytes) };
+    let offset_of = |directory: u64, tag: Tag| -> Parsed<Option<u64>> {
+        let count = number(file.get(directory, 2)?);
+        let fields = file.get(directory + 2, count * TIFF_FIELD_BYTES as u64)?.as_chunks::<TIFF_FIELD_BYTES>().0;
+        let field = fields.iter().find(|field| number(&field[..2]) == u64::from(tag.number()));
+        Ok(field.map(|field| number(&field[8..])))
+    };
+    let first = number(file.get(4, 4)?);
+    let camera = offset_of(first, Tag::ExifIFDPointer)?.unwrap_or(first);
+    let mut times = ExifTimes::default();
+    for (time, tag) in times.iter_mut().zip(TIME_TAGS) {
+        let directory = if tag == Tag::DateTime { first } else { camera };
+        if let Some(offset) = offset_of(directory, tag)? {
+            *time = parse_time(file.get(offset, TIME_BYTES as u64)?);
+        }
+    }
+    Ok(times)
+}
+
+fn xmp_time(bytes: &[u8]) -> Option<DateTime> {
+    let mut properties = XMP_TIMES.into_iter().flat_map(|name| after_each(bytes, name));
+    properties.find_map(|rest| match rest {
+        [b'>', value @ ..] | [b'=', b'"' | b'\'', value @ ..] => parse_time(value),
+        _ => None,
+    })
+}
+
+/// Reads the time at the start of `text`, with any separators. The zeros of a clock that was never set are no time.
+pub(crate) fn parse_time(text: &[u8]) -> Option<DateTime> {
+    let text = str::from_utf8(text.get(..TIME_BYTES)?).ok()?;
+    let year = text.get(..4)?.parse().ok().filter(|year| *year > 0)?;
+    let field = |at: usize| text.get(at..at + 2)?.parse().ok();
+    DateTime::new(year, field(5)?, field(8)?, field(11)?, field(14)?, field(17)?, 0).ok()
+}
+
+pub(crate) fn orientation(file: &[u8]) -> Orientation {
+    let noted = || {
+        let value = read_exif(Cursor::new(file))?.get_field(Tag::Orientation, In::PRIMARY)?.value.get_uint(0)?;
+        Orientation::from_exif(value.try_into().ok()?)
+    };
+    noted().unwrap_or(Orientation::NoTransforms)
 }

@@ -4,6 +4,7 @@ use std::io::Cursor;
 
 use exif::{Field, In, Tag, Value, experimental::Writer};
 use image::{DynamicImage, ImageFormat, Rgb, RgbImage, RgbaImage};
+use jiff::tz;
 
 use super::*;
 
@@ -47,9 +48,8 @@ fn all_eight_orientations_come_out_upright() {
 #[test]
 fn each_format_is_scaled_down() {
     let grey = encode(&marked(2048, 16).to_luma8().into(), ImageFormat::Jpeg);
-    let heic = [b"\0\0\0\x10ftypheic\0\0\0\0\xff\xd8\xff\xd9", &grey[..], b"more"].concat();
     let formats = [ImageFormat::Jpeg, ImageFormat::Png, ImageFormat::Gif, ImageFormat::WebP, ImageFormat::Bmp];
-    for file in formats.map(|format| encode(&marked(2048, 16), format)).into_iter().chain([grey, heic]) {
+    for file in formats.map(|format| encode(&marked(2048, 16), format)).into_iter().chain([grey]) {
         let shown = small(&file).expect("it is whole");
         assert_eq!((shown.dimensions(), shown[(9, 1)][1] > 200, shown[(999, 6)][1] < 50), ((1024, 8), true, true));
     }
@@ -80,7 +80,82 @@ fn damaged_huge_and_unknown_pictures_are_refused() {
 
 #[test]
 fn unset_clock_gives_no_time() {
-    let taken = |text: &str| time_taken(&with_exif(Tag::DateTimeOriginal, Value::Ascii(vec![text.into()])));
-    assert_eq!(taken("2026:05:03 09:00:01").expect("a time").to_string(), "2026-05-03 09:00:01");
+    let taken = |text: &str| time_taken(&dated(text));
+    assert_eq!(taken("2026:05:03 09:00:01").expect("a time"), "2026-05-03T09:00:01");
     assert!(["0000:00:00 00:00:00", "    :  :     :  :  ", ""].into_iter().all(|text| taken(text).is_none()));
+}
+
+fn dated(time: &str) -> Vec<u8> {
+    with_exif(Tag::DateTimeOriginal, Value::Ascii(vec![time.into()]))
+}
+
+/// Runs a parser that may ask for three parts.
+fn parse<T>(file: &[u8], parser: impl Fn(&FileExcerpts) -> Result<T, MissingExcerpt>) -> T {
+    let mut excerpts = FileExcerpts::new(file.len() as u64);
+    for _ in 0..3 {
+        if let Err(MissingExcerpt(range)) = parser(&excerpts) {
+            excerpts.insert(range.start, file[range.start as usize..range.end as usize].to_vec());
+        }
+    }
+    parser(&excerpts).expect("no further part is needed")
+}
+
+/// Returns the time on a machine that is two hours ahead of UTC.
+fn time_taken(file: &[u8]) -> Option<String> {
+    let facts = parse(file, |file| CaptureFacts::of(file, &tz::offset(2).to_time_zone()));
+    Some(facts.taken?.to_string())
+}
+
+fn movie_box(kind: &[u8; 4], content: &[u8]) -> Vec<u8> {
+    [&(8 + content.len() as u32).to_be_bytes(), kind, content].concat()
+}
+
+/// 2019-07-14 12:00 UTC, counted from 1904.
+const NOON: u32 = 3_645_950_400;
+
+fn movie(frame_bytes: usize, created: u32, notes: &[u8]) -> Vec<u8> {
+    let header = [0, created, created, 600, 1800].map(u32::to_be_bytes);
+    let index = [movie_box(b"mvhd", header.as_flattened()), movie_box(b"meta", notes)].concat();
+    [movie_box(b"ftyp", b"qt  "), movie_box(b"mdat", &vec![0; frame_bytes]), movie_box(b"moov", &index)].concat()
+}
+
+#[test]
+fn time_is_found_behind_the_pixels() {
+    let jpeg = dated("2026:05:03 09:00:01");
+    let block = &jpeg[12..4 + usize::from(u16::from_be_bytes([jpeg[4], jpeg[5]]))];
+    let pixels = vec![0; 1 << 20];
+    let png = [b"\x89PNG\r\n\x1a\n\0\x10\0\0IDAT", &pixels[..], b"sum.", &movie_box(b"eXIf", block)].concat();
+    let webp = [b"RIFFsizeWEBPVP8 \0\0\x10\0", &pixels[..], b"EXIFsize", block].concat();
+    let xmp = [b"GIF89a", &pixels[..], b"<x xmp:CreateDate='2026-05-03T09:00:01+05:00'/>"].concat();
+    let directory = b"\0\x01\x01\x32\0\x02\0\0\0\x14\0\x10\0\x1a\0\0\0\0";
+    let tiff = [b"MM\0*\0\x10\0\x08", &pixels[..], directory, b"2026:05:03 09:00:01\0"].concat();
+    for file in [png, webp, xmp, tiff] {
+        assert_eq!(time_taken(&file).as_deref(), Some("2026-05-03T09:00:01"), "{:?}", &file[..4]);
+    }
+}
+
+#[test]
+fn video_has_the_local_time_of_its_phone_or_else_of_this_machine() {
+    assert_eq!(time_taken(&movie(1 << 20, NOON, b"")).expect("a time"), "2019-07-14T14:00:00");
+    let notes = [&b"com.apple.quicktime.creationdate data\0\0\0\x01\0\0\0\0"[..], b"2018-01-02T03:04:05+0800"].concat();
+    assert_eq!(time_taken(&movie(1 << 20, NOON, &notes)).expect("a time"), "2018-01-02T03:04:05");
+    assert_eq!(time_taken(&movie(10, 0, b"")), None);
+}
+
+#[test]
+fn clip_of_a_long_video_is_short() {
+    let pieces = parse(&movie(40 << 20, NOON, b""), opening_clip);
+    assert_eq!(pieces.iter().map(ClipPiece::bytes).sum::<u64>(), movie(8 << 20, NOON, b"").len() as u64);
+}
+
+#[test]
+fn video_that_is_cut_off_or_damaged_anywhere_is_read_within_its_bounds() {
+    let whole = movie(10, NOON, b"notes");
+    for at in 0..whole.len() {
+        let damaged = |byte| [&whole[..at], &[byte], &whole[at + 1..]].concat();
+        for file in [whole[..at].to_vec(), damaged(0), damaged(1), damaged(255)] {
+            time_taken(&file);
+            assert!(parse(&file, opening_clip).iter().map(ClipPiece::bytes).sum::<u64>() <= file.len() as u64);
+        }
+    }
 }

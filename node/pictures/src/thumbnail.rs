@@ -12,10 +12,10 @@ use zune_jpeg::{
     zune_core::{bytestream::ZCursor, colorspace::ColorSpace, options::DecoderOptions},
 };
 
-use crate::metadata::orientation;
+use crate::{Converter, metadata::orientation};
 
 /// Covers phones with 108 megapixels.
-const MAX_PIXELS: u64 = 120_000_000;
+pub(crate) const MAX_PIXELS: u64 = 120_000_000;
 /// As in a JPEG. Decoders keep several rows beside the picture, which the estimates leave out.
 const MAX_SIDE_PIXELS: u32 = 65_535;
 /// The most memory that the decoding of one picture may take.
@@ -23,8 +23,6 @@ pub const MAX_DECODED_BYTES: u32 = 128 << 20;
 /// The profiles of phones and screens have under 4 KiB.
 const MAX_PROFILE_BYTES: usize = 8 * 1024;
 const JPEG_START: [u8; 3] = [0xff, 0xd8, 0xff];
-/// Coded data looks like the start of a JPEG once in 16 MiB.
-const MAX_PREVIEW_CANDIDATES: usize = 8;
 const QUALITY: u8 = 80;
 
 /// Why a picture has no thumbnail.
@@ -39,6 +37,12 @@ pub enum PictureError {
     /// The decoder gave this reason.
     #[error("it is damaged: {0}")]
     Damaged(String),
+    /// Its format needs this program.
+    #[error("{} is not installed", .0.name())]
+    NotInstalled(Converter),
+    /// The program failed for this reason.
+    #[error("{name} could not read it ({1})", name = .0.name())]
+    NotConverted(Converter, String),
 }
 
 impl From<DecodeErrors> for PictureError {
@@ -69,10 +73,18 @@ pub enum ThumbnailSize {
 }
 
 impl ThumbnailSize {
+    /// Returns the most pixels of the short side, and of the long one.
+    pub(crate) fn max_sides(self) -> (f64, f64) {
+        match self {
+            Self::Small => (384.0, 1024.0),
+            Self::Large => (2048.0, 2048.0),
+        }
+    }
+
     /// Returns the greatest scale at which a picture fits.
     fn scale(self, width: u32, height: u32) -> f64 {
-        let (max_short_side, max_long_side) = if self == Self::Small { (384.0, 1024.0) } else { (2048.0, 2048.0) };
-        let by_short_side: f64 = max_short_side / f64::from(width.min(height));
+        let (max_short_side, max_long_side) = self.max_sides();
+        let by_short_side = max_short_side / f64::from(width.min(height));
         by_short_side.min(max_long_side / f64::from(width.max(height))).min(1.0)
     }
 }
@@ -81,8 +93,9 @@ impl ThumbnailSize {
 #[derive(Clone, Copy, Debug)]
 pub struct ThumbnailPlan {
     size: ThumbnailSize,
-    /// The offset of a JPEG in the file, and the scale at which it is decoded.
-    jpeg: Option<(usize, Option<JpegScale>)>,
+    /// The smaller scale at which a JPEG is decoded.
+    jpeg_scale: Option<JpegScale>,
+    turn: Orientation,
     /// An estimate of the bytes that the decoding takes: [`MAX_DECODED_BYTES`] at most.
     pub memory: u32,
 }
@@ -94,23 +107,17 @@ impl ThumbnailPlan {
     /// Fails if they show that it can have no thumbnail.
     pub fn new(file: &[u8], size: ThumbnailSize) -> Result<Self> {
         if file.starts_with(&JPEG_START) {
-            return Self::of_jpeg(file, 0, size);
-        }
-        // HEIC and AVIF may have a JPEG as their preview, in the Exif block or as an item.
-        if file.get(4..8) == Some(b"ftyp") {
-            let starts = file.windows(JPEG_START.len()).enumerate().filter(|(_, bytes)| *bytes == JPEG_START);
-            let previews = starts.take(MAX_PREVIEW_CANDIDATES).filter_map(|(at, _)| Self::of_jpeg(file, at, size).ok());
-            return previews.max_by_key(|plan| plan.memory).ok_or(PictureError::UnknownFormat);
+            return Self::of_jpeg(file, size);
         }
         let decoder = other_decoder(file)?;
         // Only PNG is decoded without a second copy of its pixels.
         let copies = if file.starts_with(b"\x89PNG") { 1 } else { 2 };
         let memory = check_limits(decoder.dimensions(), decoder.total_bytes().saturating_mul(copies))?;
-        Ok(Self { size, jpeg: None, memory })
+        Ok(Self { size, jpeg_scale: None, turn: orientation(file), memory })
     }
 
-    fn of_jpeg(file: &[u8], offset: usize, size: ThumbnailSize) -> Result<Self> {
-        let mut decoder = jpeg_decoder(&file[offset..], None);
+    fn of_jpeg(file: &[u8], size: ThumbnailSize) -> Result<Self> {
+        let mut decoder = jpeg_decoder(file, None);
         decoder.decode_headers()?;
         let info = decoder.info().ok_or(PictureError::UnknownFormat)?;
         let (width, height) = (info.width.into(), info.height.into());
@@ -128,7 +135,13 @@ impl ThumbnailPlan {
             (_, components, _) => 2 * u64::from(components),
         };
         let memory = check_limits((width, height), 7 * decoded_pixels + coefficient_bytes * pixels)?;
-        Ok(Self { size, jpeg: Some((offset, scale.map(|(_, scale)| scale))), memory })
+        Ok(Self { size, jpeg_scale: scale.map(|(_, scale)| scale), turn: orientation(file), memory })
+    }
+
+    /// Replaces the orientation that the file states.
+    #[must_use]
+    pub fn turned(self, turn: Orientation) -> Self {
+        Self { turn, ..self }
     }
 
     /// Makes the thumbnail of the file that was planned.
@@ -142,7 +155,7 @@ impl ThumbnailPlan {
             let scaled = |side: u32| (f64::from(side) * scale).round().max(1.0) as u32;
             picture = picture.thumbnail_exact(scaled(picture.width()), scaled(picture.height()));
         }
-        picture.apply_orientation(orientation(file).unwrap_or(Orientation::NoTransforms));
+        picture.apply_orientation(self.turn);
         let picture = on_white(picture);
         let mut jpeg = Vec::new();
         let mut encoder = JpegEncoder::new_with_quality(&mut jpeg, QUALITY);
@@ -157,12 +170,12 @@ impl ThumbnailPlan {
 
     /// Returns the pixels and their colour profile.
     fn decode(self, file: &[u8]) -> Result<(DynamicImage, Option<Vec<u8>>)> {
-        let Some((offset, scale)) = self.jpeg else {
+        if !file.starts_with(&JPEG_START) {
             let mut decoder = other_decoder(file)?;
             let profile = decoder.icc_profile().unwrap_or_default();
             return Ok((DynamicImage::from_decoder(decoder)?, profile));
-        };
-        let mut decoder = jpeg_decoder(&file[offset..], scale);
+        }
+        let mut decoder = jpeg_decoder(file, self.jpeg_scale);
         // Cameras write odd headers, which do no harm. Broken data would be shown as grey.
         decoder.decode_headers()?;
         decoder.set_options(decoder.options().set_strict_mode(true));

@@ -1,7 +1,9 @@
 //! `/api/v1/browse`: a file, or one page of a folder's rows, sorted and searched.
 
+pub(crate) mod calendar;
 pub mod listing;
-mod taken;
+pub(crate) mod live;
+pub(crate) mod taken;
 
 use axum::{Router, extract::State, routing::get};
 use jiff::Timestamp;
@@ -10,6 +12,7 @@ use p2p_node_local::{error::Error, node::LocalNode};
 use p2p_protocol::catalogue::ContentKind;
 use serde::{Deserialize, Serialize};
 
+use self::calendar::{MonthRun, clock_time};
 pub(crate) use self::listing::{FolderPage, FolderRow, OpenFolders, PageRequest, RowOrder};
 use crate::answer::{JsonAnswer, SentQuery, lines, query};
 
@@ -30,6 +33,11 @@ struct BrowsedRow {
     /// By the camera's clock, which has no zone.
     taken: Option<String>,
     picture: bool,
+    video: bool,
+    /// The length of a video.
+    seconds: Option<u32>,
+    /// The name of a Live Photo's video.
+    motion: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -40,7 +48,10 @@ struct BrowsedEntry {
     refusal: Option<String>,
     total: usize,
     pictures: usize,
+    videos: usize,
     undated: usize,
+    install: Vec<&'static str>,
+    months: Vec<MonthRun>,
     index: Option<usize>,
     entries: Vec<BrowsedRow>,
 }
@@ -50,6 +61,9 @@ impl From<FolderRow> for BrowsedRow {
         let time = |seconds| Some(Timestamp::from_second(seconds).ok()?.to_string());
         Self {
             picture: row.is_picture(),
+            video: row.is_video(),
+            seconds: row.facts.seconds,
+            motion: row.motion,
             kind: match row.kind {
                 ContentKind::Directory => "directory",
                 ContentKind::Symlink => "symlink",
@@ -58,7 +72,7 @@ impl From<FolderRow> for BrowsedRow {
             cid: row.link.cid.to_string(),
             size: row.size,
             modified: row.modified.and_then(time),
-            taken: row.taken.and_then(time).map(|time| time.replace('Z', "")),
+            taken: row.facts.taken.and_then(clock_time).map(|time| time.to_string()),
             name: row.name,
         }
     }
@@ -74,18 +88,24 @@ async fn browse(
     request: SentQuery<PageRequest>,
 ) -> JsonAnswer {
     let request = query(request)?;
-    if request.limit > MAX_ROWS {
-        return Err(Error::usage(format!("A page has {MAX_ROWS} rows at most")).into());
-    }
+    check_limit(request.limit)?;
     let found = node.fs().view_entry(&query(sent)?.reference).await?;
     let mut page = FolderPage::default();
     if found.entry.kind == ContentKind::Directory && (request.limit > 0 || request.find.is_some()) {
         page = folders.page(&node, &found, &request).await?;
     }
-    let FolderPage { rows, total, pictures, undated, index } = page;
+    let FolderPage { rows, total, pictures, videos, undated, install, months, index } = page;
     let refusal = found.refusal().map(|why| why.to_string());
     let entries = rows.into_iter().map(BrowsedRow::from).collect();
-    Ok(lines([BrowsedEntry { own: own_row(found).await.into(), refusal, total, pictures, undated, index, entries }]))
+    let own = own_row(found).await.into();
+    Ok(lines([BrowsedEntry { own, refusal, total, pictures, videos, undated, install, months, index, entries }]))
+}
+
+pub(crate) fn check_limit(rows: usize) -> Result<(), Error> {
+    if rows > MAX_ROWS {
+        return Err(Error::usage(format!("A page has {MAX_ROWS} rows at most")));
+    }
+    Ok(())
 }
 
 /// Returns the row that an entry has in its folder.

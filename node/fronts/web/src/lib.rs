@@ -15,6 +15,7 @@ mod diagnostics;
 mod entry;
 #[doc(hidden)]
 pub mod events;
+mod file_parts;
 mod folders;
 #[doc(hidden)]
 pub mod gateway;
@@ -27,6 +28,7 @@ mod login;
 mod metrics;
 #[doc(hidden)]
 pub mod page;
+mod photos;
 #[doc(hidden)]
 pub mod preview_cache;
 mod qr_code;
@@ -46,6 +48,7 @@ use p2p_node_api::{
 };
 use p2p_node_local::{identity::web::DashboardAccess, node::LocalNode, report::DiskStatus};
 use p2p_node_util::boxed;
+use tokio_util::task::AbortOnDropHandle;
 
 pub use self::{
     diagnostics::MachineInfo,
@@ -97,6 +100,7 @@ pub async fn serve(
     stop: ServerShutdown,
     grace: Duration,
 ) {
+    let _preparing = AbortOnDropHandle::new(node.tasks().task(photos::prepare_after_changes(node.clone())));
     let router = router(listener.address(), (web, names), node, machine, &stop);
     accept_loop(listener, router, stop, grace).await;
 }
@@ -126,6 +130,7 @@ pub fn router(
         .merge(session::routes(api.clone()))
         .merge(folders::routes(api.clone()))
         .merge(browse::routes(api.node.clone()))
+        .merge(photos::routes(api.node.clone()))
         .merge(thumbnails::routes(api.node.clone()))
         .merge(zip::routes(api.clone()))
         .merge(Gateway { api: api.clone(), audience: Audience::Owner, first_byte_timeout: FIRST_BYTE_TIMEOUT }.routes())

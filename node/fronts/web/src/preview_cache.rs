@@ -9,9 +9,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bytes::Bytes;
 use p2p_node_local::node::LocalNode;
 use p2p_protocol::{Chunk, Codec, seal::ContentKey};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::spawn_blocking;
 
 /// In the data directory. It may be deleted at any time.
@@ -23,38 +23,77 @@ const MAX_BYTES: u64 = 512 << 20;
 pub const BLOCK_BYTES: u64 = 4096;
 /// On a fuller disk the space is left to the store.
 const MIN_FREE_BYTES: u64 = 1 << 30;
+/// A larger item has several files, since each is sealed as one chunk.
+const PART_BYTES: usize = 512 << 10;
+/// It changes when more formats or dates are understood, so that no "there is none" of an earlier release is found.
+const KEY_CONTEXT: &str = "p2p-node 2026 preview cache 2";
+
+pub(crate) fn has_room(node: &LocalNode) -> bool {
+    node.status().disk().free_bytes >= MIN_FREE_BYTES
+}
 
 /// The place of one item.
-#[derive(Clone)]
 pub(crate) struct PreviewSlot {
-    path: PathBuf,
-    key: ContentKey,
+    directory: PathBuf,
+    key: [u8; 32],
 }
 
 impl PreviewSlot {
     /// Returns the place of the item `id`, which is derived from content with the key `secret`.
     pub(crate) fn new(node: &LocalNode, secret: Option<ContentKey>, id: &str) -> Self {
         let secret = secret.map_or([0; 32], |key| *key.bytes());
-        let key = blake3::keyed_hash(&blake3::derive_key("p2p-node 2026 preview cache", &secret), id.as_bytes());
+        let key = blake3::keyed_hash(&blake3::derive_key(KEY_CONTEXT, &secret), id.as_bytes());
+        Self { directory: node.data_dir().join(DIRECTORY), key: key.into() }
+    }
+
+    fn part(&self, index: usize) -> (PathBuf, ContentKey) {
+        let key = blake3::keyed_hash(&self.key, &(index as u64).to_be_bytes());
         let name = blake3::hash(key.as_bytes());
-        let bucket = node.data_dir().join(DIRECTORY).join((name.as_bytes()[31] % BUCKETS).to_string());
-        Self { path: bucket.join(&name.to_hex()[..32]), key: ContentKey::new(key.into()) }
+        let bucket = self.directory.join((name.as_bytes()[31] % BUCKETS).to_string());
+        (bucket.join(&name.to_hex()[..32]), ContentKey::new(key.into()))
     }
 
-    pub(crate) async fn read(&self) -> Option<Bytes> {
-        let sealed = Chunk::new(Codec::Raw, tokio::fs::read(&self.path).await.ok()?).ok()?;
-        Some(self.key.open(*sealed.cid(), sealed).ok()?.bytes().clone())
+    pub(crate) async fn read(&self) -> Option<Vec<u8>> {
+        let mut item = Vec::new();
+        for index in 0.. {
+            let (path, key) = self.part(index);
+            let sealed = Chunk::new(Codec::Raw, tokio::fs::read(path).await.ok()?).ok()?;
+            let part = key.open(*sealed.cid(), sealed).ok()?;
+            item.extend_from_slice(part.bytes());
+            if part.len() < PART_BYTES {
+                break;
+            }
+        }
+        let hash = item.split_off(item.len().checked_sub(blake3::OUT_LEN)?);
+        (blake3::hash(&item) == hash[..]).then_some(item)
     }
 
-    /// Stores an item, unless it is larger than a chunk or the disk has no room.
+    /// Stores an item, unless the disk has no room.
     pub(crate) async fn write(&self, node: &LocalNode, item: &[u8]) {
-        let has_room = node.status().disk().free_bytes >= MIN_FREE_BYTES;
-        let Some((_, sealed)) = self.key.seal(Codec::Raw, item).filter(|_| has_room) else { return };
-        let path = self.path.clone();
-        if let Ok(Err(error)) =
-            spawn_blocking(move || insert(&path, sealed.bytes(), MAX_BYTES / u64::from(BUCKETS))).await
-        {
-            tracing::debug!(%error, "cannot cache a thumbnail");
+        if !has_room(node) {
+            return;
+        }
+        // The hash shows whether all parts are of one write. The last part is short, or even empty.
+        let bytes = [item, blake3::hash(item).as_bytes()].concat();
+        for start in (0..=bytes.len()).step_by(PART_BYTES) {
+            let (path, key) = self.part(start / PART_BYTES);
+            let part = &bytes[start..bytes.len().min(start + PART_BYTES)];
+            let Some((_, sealed)) = key.seal(Codec::Raw, part) else { return };
+            let written = spawn_blocking(move || insert(&path, sealed.bytes(), MAX_BYTES / u64::from(BUCKETS))).await;
+            if let Ok(Err(error)) = written {
+                tracing::debug!(%error, "cannot cache a thumbnail");
+            }
+        }
+    }
+
+    /// Reads what was [saved](Self::save). A change of its type needs a new [`KEY_CONTEXT`].
+    pub(crate) async fn load<T: DeserializeOwned>(&self) -> Option<T> {
+        postcard::from_bytes(&self.read().await?).ok()
+    }
+
+    pub(crate) async fn save(&self, node: &LocalNode, value: &impl Serialize) {
+        if let Ok(item) = postcard::to_allocvec(value) {
+            self.write(node, &item).await;
         }
     }
 }

@@ -29,7 +29,7 @@ use self::pages::SharePage;
 use crate::{
     FIRST_BYTE_TIMEOUT,
     answer::query,
-    browse::OpenFolders,
+    browse::{OpenFolders, listing::is_hidden},
     guard::run_until,
     thumbnails::{self, AskedSize},
     zip,
@@ -97,6 +97,10 @@ impl ShareServer {
         // Mail programs take the end of a sentence for a part of the link.
         let secret = parts.next().unwrap_or_default().trim_end_matches(['.', ',', ')', '!']).to_owned();
         let inside = decode_path(parts).map_err(|_| ended())?;
+        // The owner does not see it either, and a NAS's `#recycle` has what was deleted.
+        if inside.iter().any(|name| is_hidden(name)) {
+            return Err(ended());
+        }
         let node = self.api.node.clone();
         let (anchor, until) = node.shared(&secret).await.ok_or_else(ended)?;
         let top = node.fs().view_anchor(&anchor).await?;

@@ -1,6 +1,8 @@
-//! `/thumbnail/REF`: makes thumbnails on demand, within a bound on the memory of all requests together.
+//! `/thumbnail/REF`: serves thumbnails from the cache, and has those that it lacks [made](mod@make).
 
-use std::{num::NonZero, sync::LazyLock, thread::available_parallelism, time::Duration};
+mod make;
+
+use std::fmt::Display;
 
 use axum::{
     Router,
@@ -9,31 +11,17 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::get,
 };
-use bytes::Bytes;
-use futures::TryStreamExt as _;
-use p2p_node_api::http::files::{HttpResult, failure};
-use p2p_node_fs::{Fs, FsEntry};
+use p2p_node_api::http::files::{HttpFailure, HttpResult, failure};
+use p2p_node_fs::FsEntry;
 use p2p_node_local::node::LocalNode;
-use p2p_node_pictures::{MAX_DECODED_BYTES, PictureError, ThumbnailPlan, ThumbnailSize};
+use p2p_node_pictures::{Converter, ThumbnailSize, ThumbnailUrgency};
 use p2p_protocol::{catalogue::ContentKind, seal::ContentKey};
 use serde::Deserialize;
-use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 
 use crate::{
     answer::{SentQuery, query},
     preview_cache::PreviewSlot,
 };
-
-/// The largest file, and also the most bytes of all files that are in memory.
-const MAX_FILE_BYTES: u32 = 64 << 20;
-/// A slow machine must not keep the memory from the other pictures for longer.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
-
-// They are taken in this order, and never closed.
-static FILE_BYTES: Semaphore = Semaphore::const_new(MAX_FILE_BYTES as usize);
-static DECODERS: LazyLock<Semaphore> =
-    LazyLock::new(|| Semaphore::new(available_parallelism().map_or(1, NonZero::get).min(4)));
-static DECODED_BYTES: Semaphore = Semaphore::const_new(MAX_DECODED_BYTES as usize);
 
 /// A [`ThumbnailSize`] in an address.
 #[derive(Clone, Copy, Default, Deserialize)]
@@ -79,54 +67,44 @@ pub(crate) async fn respond(
     key: Option<ContentKey>,
     size: AskedSize,
 ) -> HttpResult<Response> {
-    let refusal =
-        |why: &str| failure(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("there is no thumbnail, because {why}"));
+    let size = if let AskedSize::Small = size { ThumbnailSize::Small } else { ThumbnailSize::Large };
+    let jpeg = thumbnail(node, file, key, size, ThumbnailUrgency::Awaited).await?;
+    Ok(([(header::CONTENT_TYPE, "image/jpeg")], jpeg).into_response())
+}
+
+/// Returns the JPEG, which is then in the cache.
+pub(crate) async fn thumbnail(
+    node: &LocalNode,
+    file: &FsEntry,
+    key: Option<ContentKey>,
+    size: ThumbnailSize,
+    urgency: ThumbnailUrgency,
+) -> HttpResult<Vec<u8>> {
     if file.kind != ContentKind::File {
         return Err(refusal("it is no file"));
     }
-    if file.content.size > MAX_FILE_BYTES.into() {
-        return Err(refusal(&format!("it has over {} MiB", MAX_FILE_BYTES >> 20)));
-    }
-    let size = if let AskedSize::Small = size { ThumbnailSize::Small } else { ThumbnailSize::Large };
     let slot = PreviewSlot::new(node, key, &format!("{size:?} {}", file.content.cid));
     let item = match slot.read().await {
         Some(item) => item,
         None => {
-            let item = make(node.fs(), file, size).await?;
+            let item = make::make(node, file, size, urgency).await?.unwrap_or_else(|why| why.to_string().into());
             slot.write(node, &item).await;
             item
         }
     };
-    match std::str::from_utf8(&item) {
+    // A JPEG is never valid UTF-8.
+    match str::from_utf8(&item) {
         Ok(why) => Err(refusal(why)),
-        Err(_) => Ok(([(header::CONTENT_TYPE, "image/jpeg")], item).into_response()),
+        Err(_) => Ok(item),
     }
 }
 
-/// Returns a JPEG, which is never valid UTF-8, or else the reason as text.
-async fn make(fs: &Fs, file: &FsEntry, size: ThumbnailSize) -> HttpResult<Bytes> {
-    let file_bytes = FILE_BYTES.acquire_many(file.content.size as u32).await;
-    let late = |_| failure(StatusCode::GATEWAY_TIMEOUT, "no machine provided the picture in time");
-    let bytes = timeout(READ_TIMEOUT, read_start(fs, file, file.content.size)).await.map_err(late)??;
-    let permits = (file_bytes, DECODERS.acquire().await);
-    // The threads have the permits, because they go on when a request is dropped.
-    let rendering = async {
-        let panicked = |_| PictureError::Damaged("the decoder failed".to_owned());
-        let planning = spawn_blocking(move || ThumbnailPlan::new(&bytes, size).map(|plan| (plan, bytes, permits)));
-        let (plan, bytes, permits) = planning.await.map_err(panicked)??;
-        let permits = (permits, DECODED_BYTES.acquire_many(plan.memory).await);
-        spawn_blocking(move || (plan.render(&bytes), permits)).await.map_err(panicked)?.0
-    };
-    Ok(rendering.await.map_or_else(|why| why.to_string().into(), Bytes::from))
+fn refusal(why: impl Display) -> HttpFailure {
+    failure(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("there is no thumbnail, because {why}"))
 }
 
-/// Reads the first `length` bytes of a file, or all of a shorter one.
-pub(crate) async fn read_start(fs: &Fs, file: &FsEntry, length: u64) -> HttpResult<Vec<u8>> {
-    let length = length.min(file.content.size);
-    let mut bytes = Vec::with_capacity(length as usize);
-    let mut pieces = fs.open(file, 0, length).await?;
-    while let Some(piece) = pieces.try_next().await? {
-        bytes.extend_from_slice(&piece);
-    }
-    Ok(bytes)
+/// Returns the programs that files with these names need for their thumbnails, and that are not installed.
+pub(crate) fn missing_programs<'a>(names: impl Iterator<Item = &'a str> + Clone) -> Vec<&'static str> {
+    let is_needed = |converter: &Converter| names.clone().any(|name| converter.is_needed_for(name));
+    Converter::missing().into_iter().filter(is_needed).map(Converter::name).collect()
 }

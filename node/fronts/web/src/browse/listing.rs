@@ -1,12 +1,13 @@
 //! The rows of the folders that were opened last. An entry's root is read only when a page or an order needs it.
 
 use std::{
-    collections::VecDeque,
+    collections::{HashMap, VecDeque},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures::{StreamExt as _, stream};
+use jiff::{Timestamp, tz::TimeZone};
 use p2p_node_content::scanner::is_litter;
 use p2p_node_fs::{
     FsEntry, FsError, ViewedEntry,
@@ -21,13 +22,18 @@ use p2p_protocol::{Cid, catalogue::ContentKind, dag::ChildLink};
 use serde::Deserialize;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::taken::TimesTaken;
+use super::{
+    calendar::{MonthRun, clock_seconds, month_runs},
+    live::fold_live_photos,
+    taken::{RowFacts, TimesTaken},
+};
+use crate::thumbnails::missing_programs;
 
 /// A folder of 100,000 files takes 15 MB.
 const MAX_OPEN: usize = 4;
 const IDLE_TIME: Duration = Duration::from_secs(120);
 /// Entries up to which all roots are read at once, so that folders can come first.
-const MAX_GROUPED: usize = 5000;
+pub(crate) const MAX_GROUPED: usize = 5000;
 /// Roots that are read at once, which hides the latency of a slow link.
 const CONCURRENT_READS: usize = 64;
 
@@ -52,22 +58,37 @@ pub(crate) struct PageRequest {
     pub(crate) limit: usize,
     /// A name whose position is wanted.
     pub(crate) find: Option<String>,
+    /// Whether a Live Photo is one row.
+    pub(crate) live: bool,
 }
 
 impl Default for PageRequest {
     fn default() -> Self {
-        Self { sort: RowOrder::Name, descending: false, search: String::new(), offset: 0, limit: 200, find: None }
+        Self {
+            sort: RowOrder::Name,
+            descending: false,
+            search: String::new(),
+            offset: 0,
+            limit: 200,
+            find: None,
+            live: false,
+        }
     }
 }
 
 #[derive(Default)]
 pub(crate) struct FolderPage {
     pub(crate) rows: Vec<FolderRow>,
-    /// The entries that match the search, and the pictures among them.
+    /// The entries that match the search, and the pictures and videos among them.
     pub(crate) total: usize,
     pub(crate) pictures: usize,
+    pub(crate) videos: usize,
     /// The pictures whose time is still being read.
     pub(crate) undated: usize,
+    /// The programs that their thumbnails lack.
+    pub(crate) install: Vec<&'static str>,
+    /// Of all entries that match, if they are in the order taken.
+    pub(crate) months: Vec<MonthRun>,
     pub(crate) index: Option<usize>,
 }
 
@@ -80,22 +101,47 @@ pub(crate) struct FolderRow {
     pub(crate) size: u64,
     /// Unix seconds, once its root is read.
     pub(crate) modified: Option<i64>,
-    /// The camera's clock, read as UTC.
-    pub(crate) taken: Option<i64>,
+    pub(crate) facts: RowFacts,
+    /// The name of a Live Photo's video, in a page that has no row for that.
+    pub(crate) motion: Option<String>,
 }
 
 impl FolderRow {
-    pub(super) fn of(FsEntry { name, kind, link, content, modified, .. }: FsEntry) -> Self {
+    pub(crate) fn of(FsEntry { name, kind, link, content, modified, .. }: FsEntry) -> Self {
         let size = if kind == ContentKind::Directory { link.tsize } else { content.size };
-        Self { name, link, kind, size, modified: Some(modified), taken: None }
+        Self { name, link, kind, size, modified: Some(modified), facts: RowFacts::default(), motion: None }
     }
 
     fn unread((name, link): (String, ChildLink)) -> Self {
-        Self { name, link, kind: ContentKind::File, size: link.tsize, modified: None, taken: None }
+        Self {
+            name,
+            link,
+            kind: ContentKind::File,
+            size: link.tsize,
+            modified: None,
+            facts: RowFacts::default(),
+            motion: None,
+        }
     }
 
     pub(crate) fn is_picture(&self) -> bool {
         self.kind == ContentKind::File && p2p_node_pictures::is_picture(&self.name)
+    }
+
+    pub(crate) fn is_video(&self) -> bool {
+        self.kind == ContentKind::File && p2p_node_pictures::is_video(&self.name)
+    }
+
+    pub(crate) fn has_thumbnail(&self) -> bool {
+        self.is_picture() || self.is_video()
+    }
+
+    /// Returns when it was taken, or else what a camera's clock in `zone` showed when it was modified.
+    pub(crate) fn time(&self, zone: &TimeZone) -> Option<i64> {
+        match self.facts.taken {
+            Some(taken) => Some(taken),
+            None => clock_seconds(zone.to_datetime(Timestamp::from_second(self.modified?).ok()?)),
+        }
     }
 }
 
@@ -127,10 +173,7 @@ impl OpenFolders {
         let open = self.open(node, folder);
         let FolderRows { rows, taken } = &mut *open.lock().await;
         if rows.is_empty() {
-            *rows = folder.links().await?.into_iter().map(FolderRow::unread).collect();
-            // macOS keeps the attributes of `a.jpg` in `._a.jpg`.
-            rows.retain(|row| !is_litter(&row.name) && !row.name.starts_with("._"));
-            rows.sort_by_cached_key(|row| natural_key(&row.name));
+            *rows = visible_rows(folder).await?;
         }
         let mut order: Vec<_> = (0..rows.len()).collect();
         let reads_all = request.sort != RowOrder::Name || rows.len() <= MAX_GROUPED;
@@ -138,16 +181,18 @@ impl OpenFolders {
             describe(folder, rows, &order).await;
         }
         let mut undated = 0;
-        if request.sort == RowOrder::Taken {
+        if request.sort == RowOrder::Taken || request.live {
             undated = taken.get_or_insert_with(|| TimesTaken::start(node, folder, rows)).fill(rows).await;
         }
         let search = fold(&request.search);
         order.retain(|at| search.is_empty() || has_words(&fold(&rows[*at].name), &search));
+        let motions = if request.live { fold_live_photos(rows, &mut order) } else { HashMap::new() };
+        let zone = TimeZone::system();
         match request.sort {
             RowOrder::Name => {}
             RowOrder::Date => order.sort_by_key(|at| rows[*at].modified),
             RowOrder::Size => order.sort_by_key(|at| rows[*at].size),
-            RowOrder::Taken => order.sort_by_key(|at| rows[*at].taken.or(rows[*at].modified)),
+            RowOrder::Taken => order.sort_by_cached_key(|at| rows[*at].time(&zone)),
         }
         if request.descending {
             order.reverse();
@@ -160,11 +205,20 @@ impl OpenFolders {
             describe(folder, rows, &shown).await;
         }
         let sought = request.find.as_deref().map(composed);
+        let mut months = Vec::new();
+        if request.sort == RowOrder::Taken {
+            let time = |row: &FolderRow| if row.kind == ContentKind::Directory { None } else { row.time(&zone) };
+            months = month_runs(order.iter().map(|at| time(&rows[*at])));
+        }
+        let motion = |at: usize| motions.get(&at).map(|video| rows[*video].name.clone());
         Ok(FolderPage {
-            rows: shown.into_iter().map(|at| rows[at].clone()).collect(),
+            rows: shown.into_iter().map(|at| FolderRow { motion: motion(at), ..rows[at].clone() }).collect(),
             total: order.len(),
             pictures: order.iter().filter(|at| rows[**at].is_picture()).count(),
+            videos: order.iter().filter(|at| rows[**at].is_video()).count(),
             undated,
+            install: missing_programs(order.iter().map(|at| rows[*at].name.as_str())),
+            months,
             index: sought.and_then(|name| order.iter().position(|at| composed(&rows[*at].name) == name)),
         })
     }
@@ -186,18 +240,39 @@ impl OpenFolders {
     }
 }
 
-/// Reads the roots of the `wanted` rows. One that no reachable machine has stays as it is, and hides no other.
-async fn describe(folder: &ViewedEntry, rows: &mut [FolderRow], wanted: &[usize]) {
+/// Returns whether a system has put something with this name into a folder for its own use.
+pub(crate) fn is_hidden(name: &str) -> bool {
+    // macOS keeps the attributes of `a.jpg` in `._a.jpg`. The others are Android's.
+    is_litter(name)
+        || ["._", ".trashed-", ".pending-"].iter().any(|start| name.starts_with(start))
+        || matches!(name, ".thumbnails" | ".nomedia")
+}
+
+/// Returns the rows of a folder by name, with their roots unread.
+pub(crate) async fn visible_rows(folder: &ViewedEntry) -> Result<Vec<FolderRow>, FsError> {
+    let mut rows: Vec<_> = folder.links().await?.into_iter().map(FolderRow::unread).collect();
+    rows.retain(|row| !is_hidden(&row.name));
+    rows.sort_by_cached_key(|row| natural_key(&row.name));
+    Ok(rows)
+}
+
+/// Reads the unread roots of the `wanted` rows. One that no reachable machine has is left out, and hides no other.
+pub(crate) async fn read_roots(folder: &ViewedEntry, rows: &[FolderRow], wanted: &[usize]) -> Vec<(usize, FsEntry)> {
+    let unread = wanted.iter().filter(|at| rows[**at].modified.is_none());
+    let unread: Vec<_> = unread.map(|at| (*at, rows[*at].name.clone(), rows[*at].link)).collect();
+    let read = |(at, name, link)| async move { Some((at, folder.child(name, link).await.ok()?.entry)) };
+    let read: Vec<_> = stream::iter(unread).map(read).buffer_unordered(CONCURRENT_READS).collect().await;
+    read.into_iter().flatten().collect()
+}
+
+/// Gives the `wanted` ones of a folder's rows their kinds, sizes and dates.
+pub(crate) async fn describe(folder: &ViewedEntry, rows: &mut [FolderRow], wanted: &[usize]) {
     for part in wanted.chunks(MAX_GROUPED) {
-        let unread = part.iter().filter(|at| rows[**at].modified.is_none());
-        let unread: Vec<_> = unread.map(|at| (*at, rows[*at].name.clone(), rows[*at].link)).collect();
-        let read = |(at, name, link)| async move { Some((at, folder.child(name, link).await.ok()?.entry)) };
-        let read: Vec<_> = stream::iter(unread).map(read).buffer_unordered(CONCURRENT_READS).collect().await;
-        let (positions, mut entries): (Vec<usize>, Vec<_>) = read.into_iter().flatten().unzip();
+        let (positions, mut entries): (Vec<_>, Vec<_>) = read_roots(folder, rows, part).await.into_iter().unzip();
         let is_all = entries.len() == rows.len();
         folder.view.date(&folder.path, &mut entries, is_all).await;
         for (at, entry) in positions.into_iter().zip(entries) {
-            rows[at] = FolderRow::of(entry);
+            rows[at] = FolderRow { facts: rows[at].facts, ..FolderRow::of(entry) };
         }
     }
 }

@@ -1,99 +1,138 @@
-//! Reads when the photos of a folder were taken, in the background, and caches that.
+//! Reads when the photos and videos of a folder were taken, and caches that.
 
-use std::{collections::HashMap, time::Duration};
+use std::{cmp::Reverse, collections::HashMap, time::Duration};
 
 use futures::{StreamExt as _, stream};
-use jiff::{civil::DateTime, tz::Offset};
+use jiff::tz::TimeZone;
 use p2p_node_fs::{ViewedEntry, tree::join_path};
 use p2p_node_local::node::LocalNode;
-use p2p_node_pictures::{CameraTime, METADATA_BYTES, time_taken};
+use p2p_node_pictures::CaptureFacts;
+use serde::{Deserialize, Serialize};
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::FolderRow;
-use crate::{preview_cache::PreviewSlot, thumbnails::read_start};
+use super::{FolderRow, calendar::clock_seconds};
+use crate::{file_parts::parse_headers, preview_cache::PreviewSlot};
 
 /// How long the first page waits for the right order.
-const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 /// Each may hold a chunk of 1 MiB.
 const CONCURRENT_READS: usize = 8;
 /// Photos after which the cache is written, because the reading ends when the folder is closed.
-const SAVE_INTERVAL: usize = 500;
-/// Stands for a picture without a time.
-const NO_TIME: i64 = i64::MIN;
+const BATCH: usize = 200;
 
-/// Seconds by the first bytes of each photo's hash. The cache has these pairs, 16 bytes each.
-type TimesByHash = HashMap<[u8; 8], i64>;
+/// The [`CaptureFacts`] of a row.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct RowFacts {
+    /// The camera's clock, read as UTC.
+    pub(crate) taken: Option<i64>,
+    /// The length of a video, rounded up.
+    pub(crate) seconds: Option<u32>,
+}
+
+/// By the first bytes of each file's hash.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct FolderFacts(HashMap<[u8; 8], RowFacts>);
 
 fn hash_of(row: &FolderRow) -> [u8; 8] {
     row.link.cid.hash.digest.first_chunk().copied().unwrap_or_default()
 }
 
-/// The times of one folder. Dropping it ends the reading.
+impl FolderFacts {
+    /// Gives the rows what is known, and returns how many are not read.
+    pub(crate) fn fill(&self, rows: &mut [FolderRow]) -> usize {
+        let mut unread = 0;
+        for row in rows.iter_mut().filter(|row| row.has_thumbnail()) {
+            match self.0.get(&hash_of(row)) {
+                Some(facts) => row.facts = *facts,
+                None => unread += 1,
+            }
+        }
+        unread
+    }
+}
+
+/// Reads what the cache lacks of one folder, the files that were modified last first.
+pub(crate) struct FactsReader {
+    node: LocalNode,
+    folder: ViewedEntry,
+    slot: PreviewSlot,
+    unread: Vec<FolderRow>,
+    pub(crate) known: FolderFacts,
+}
+
+impl FactsReader {
+    pub(crate) async fn open(node: LocalNode, folder: ViewedEntry, photos: Vec<FolderRow>) -> Self {
+        let tree = folder.view.tree();
+        let id = format!("facts {}", join_path(&tree.name, &folder.path));
+        let slot = PreviewSlot::new(&node, tree.content_key(), &id);
+        let saved: FolderFacts = slot.load().await.unwrap_or_default();
+        let mut known = FolderFacts::default();
+        let mut unread = Vec::new();
+        for photo in photos {
+            match saved.0.get(&hash_of(&photo)) {
+                Some(facts) => _ = known.0.insert(hash_of(&photo), *facts),
+                None => unread.push(photo),
+            }
+        }
+        unread.sort_by_key(|photo| Reverse(photo.modified));
+        Self { node, folder, slot, unread, known }
+    }
+
+    /// Tries some more files, `limit` at most, and returns how many.
+    pub(crate) async fn read_more(&mut self, limit: usize) -> usize {
+        let count = self.unread.len().min(BATCH).min(limit);
+        let batch: Vec<_> = self.unread.drain(..count).collect();
+        let reads = stream::iter(batch).map(|photo| self.read_one(photo)).buffer_unordered(CONCURRENT_READS);
+        let found: Vec<_> = reads.collect().await;
+        if found.iter().any(Option::is_some) {
+            self.known.0.extend(found.into_iter().flatten());
+            self.slot.save(&self.node, &self.known).await;
+        }
+        count
+    }
+
+    /// Returns nothing for a file that cannot be read now.
+    async fn read_one(&self, photo: FolderRow) -> Option<([u8; 8], RowFacts)> {
+        let file = self.folder.child(photo.name.clone(), photo.link).await.ok()?;
+        let zone = TimeZone::system();
+        let parsed = parse_headers(self.node.fs(), &file.entry, |file| CaptureFacts::of(file, &zone)).await.ok()?;
+        let CaptureFacts { taken, length } = parsed.unwrap_or_default();
+        let seconds = length.map(|length| length.as_secs_f64().ceil() as u32);
+        Some((hash_of(&photo), RowFacts { taken: taken.and_then(clock_seconds), seconds }))
+    }
+}
+
+/// A [`FactsReader`] that runs while its folder is open. Dropping it ends the reading.
 pub(super) struct TimesTaken {
     /// Closed when the reading has ended.
-    times: watch::Receiver<TimesByHash>,
+    known: watch::Receiver<FolderFacts>,
     deadline: Instant,
     _reading: AbortOnDropHandle<Option<()>>,
 }
 
 impl TimesTaken {
     pub(super) fn start(node: &LocalNode, folder: &ViewedEntry, rows: &[FolderRow]) -> Self {
-        let (sender, times) = watch::channel(TimesByHash::new());
-        let photos = rows.iter().filter(|row| row.is_picture()).cloned().collect();
-        let reading = node.tasks().task(read_all(node.clone(), folder.clone(), photos, sender));
-        Self { times, deadline: Instant::now() + PATIENCE, _reading: AbortOnDropHandle::new(reading) }
+        let (sender, known) = watch::channel(FolderFacts::default());
+        let photos = rows.iter().filter(|row| row.has_thumbnail()).cloned().collect();
+        let opening = FactsReader::open(node.clone(), folder.clone(), photos);
+        let reading = node.tasks().task(async move {
+            let mut reader = opening.await;
+            sender.send_replace(reader.known.clone());
+            while reader.read_more(usize::MAX).await > 0 {
+                sender.send_replace(reader.known.clone());
+            }
+        });
+        Self { known, deadline: Instant::now() + PATIENCE, _reading: AbortOnDropHandle::new(reading) }
     }
 
     /// Gives the rows the times that are known, and returns how many are still being read.
     pub(super) async fn fill(&mut self, rows: &mut [FolderRow]) -> usize {
-        let is_reading = timeout_at(self.deadline, self.times.wait_for(|_| false)).await.is_err();
-        let times = self.times.borrow();
-        let mut unread = 0;
-        for row in rows.iter_mut().filter(|row| row.is_picture()) {
-            let time = times.get(&hash_of(row)).copied();
-            unread += usize::from(is_reading && time.is_none());
-            row.taken = time.filter(|time| *time != NO_TIME);
-        }
-        unread
+        let is_reading = timeout_at(self.deadline, self.known.wait_for(|_| false)).await.is_err();
+        let unread = self.known.borrow().fill(rows);
+        if is_reading { unread } else { 0 }
     }
-}
-
-async fn read_all(node: LocalNode, folder: ViewedEntry, mut photos: Vec<FolderRow>, times: watch::Sender<TimesByHash>) {
-    let slot = PreviewSlot::new(
-        &node,
-        folder.view.tree().content_key(),
-        &format!("taken {}", join_path(&folder.view.tree().name, &folder.path)),
-    );
-    let saved = slot.read().await.unwrap_or_default();
-    let pairs = saved.as_chunks().0.as_chunks().0.iter();
-    let saved: TimesByHash = pairs.map(|[hash, seconds]| (*hash, i64::from_be_bytes(*seconds))).collect();
-    times.send_replace(photos.iter().map(hash_of).filter_map(|hash| Some((hash, *saved.get(&hash)?))).collect());
-    photos.retain(|photo| !saved.contains_key(&hash_of(photo)));
-    for part in photos.chunks(SAVE_INTERVAL) {
-        let mut read =
-            stream::iter(part.to_vec()).map(|photo| read_one(&node, &folder, photo)).buffer_unordered(CONCURRENT_READS);
-        while let Some(found) = read.next().await {
-            times.send_modify(|times| times.extend(found));
-        }
-        let pairs: Vec<_> = times.borrow().iter().flat_map(|(hash, seconds)| [*hash, seconds.to_be_bytes()]).collect();
-        slot.write(&node, pairs.as_flattened()).await;
-    }
-}
-
-/// Returns nothing for a photo that cannot be read now.
-async fn read_one(node: &LocalNode, folder: &ViewedEntry, photo: FolderRow) -> Option<([u8; 8], i64)> {
-    let file = folder.child(photo.name.clone(), photo.link).await.ok()?;
-    let start = match node.fs().peek(&file.entry, METADATA_BYTES).await {
-        Some(start) => start,
-        None => read_start(node.fs(), &file.entry, METADATA_BYTES as u64).await.ok()?.into(),
-    };
-    Some((hash_of(&photo), time_taken(&start).and_then(seconds).unwrap_or(NO_TIME)))
-}
-
-fn seconds(time: CameraTime) -> Option<i64> {
-    Some(Offset::UTC.to_timestamp(time.to_string().parse::<DateTime>().ok()?).ok()?.as_second())
 }

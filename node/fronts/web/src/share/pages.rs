@@ -4,7 +4,7 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse as _, Response},
 };
-use jiff::Timestamp;
+use jiff::{Timestamp, tz::TimeZone};
 use p2p_node_api::http::{content::safe_content_type, files::HttpResult};
 use p2p_node_fs::ViewedEntry;
 use p2p_node_local::{node::LocalNode, settings::units::human_size};
@@ -12,12 +12,12 @@ use p2p_node_util::plain_text;
 use p2p_protocol::catalogue::ContentKind;
 
 use crate::{
-    browse::{FolderPage, FolderRow, OpenFolders, PageRequest, RowOrder},
+    browse::{FolderPage, FolderRow, OpenFolders, PageRequest, RowOrder, calendar::month_of},
+    file_parts::read_into,
     html::{document, encode_segment, escape_html, notice},
-    thumbnails::read_start,
 };
 
-/// Without scripts a browser loads all pictures of a page at once.
+/// Some browsers load all pictures of a page at once.
 const PAGE_ROWS: usize = 120;
 /// A longer text is only offered for download.
 const MAX_TEXT_BYTES: u64 = 256 * 1024;
@@ -41,12 +41,14 @@ impl SharePage<'_> {
     pub(super) async fn folder(&self, folder: &ViewedEntry, from: usize) -> HttpResult {
         let page = self.rows(folder, PageRequest { offset: from, limit: PAGE_ROWS, ..PageRequest::default() }).await?;
         let here = self.address(&self.inside);
-        let (pictures, others): (Vec<_>, Vec<_>) = page.rows.iter().partition(|row| row.is_picture());
+        // Without pictures beside them, videos are films, which are known by their names.
+        let (photos, others): (Vec<_>, Vec<_>) =
+            page.rows.iter().partition(|row| page.pictures > 0 && row.has_thumbnail());
         let rows: String = others.into_iter().map(|row| list_row(&here, row)).collect();
-        let tiles: String = pictures.into_iter().map(|row| tile(&here, row)).collect();
+        let tiles = if page.months.is_empty() { grid(&here, &photos) } else { grids_by_month(&here, &photos) };
         let previous = (from > 0).then(|| format!("{here}?from={}", from.saturating_sub(PAGE_ROWS)));
         let next = (from.saturating_add(PAGE_ROWS) < page.total).then(|| format!("{here}?from={}", from + PAGE_ROWS));
-        let content = format!("<ul class=rows>{rows}</ul><ul class=grid>{tiles}</ul>{}", pager(previous, next));
+        let content = format!("<ul class=rows>{rows}</ul>{tiles}{}", pager(previous, next));
         let count = format!("{} item{}", page.total, if page.total == 1 { "" } else { "s" });
         Ok(self.frame(&folder.entry.name, &count, "Download all", &content))
     }
@@ -59,7 +61,10 @@ impl SharePage<'_> {
             _ if p2p_node_pictures::is_picture(&file.name) => {
                 format!("<img src=\"{here}?thumbnail=large\" alt=\"{name}\">")
             }
-            (tag @ ("video" | "audio"), _) => format!("<{tag} controls preload=metadata src=\"{here}?raw=1\"></{tag}>"),
+            ("video", _) => format!(
+                "<video controls preload=metadata src=\"{here}?raw=1\" poster=\"{here}?thumbnail=large\"></video>"
+            ),
+            ("audio", _) => format!("<audio controls preload=metadata src=\"{here}?raw=1\"></audio>"),
             (_, "pdf") => format!("<p><a class=button href=\"{here}?raw=1\">Open the PDF</a></p>"),
             _ => match self.text(found).await? {
                 Some(text) => format!("<pre>\n{}</pre>", escape_html(&text)),
@@ -74,33 +79,39 @@ impl SharePage<'_> {
         if found.entry.content.size > MAX_TEXT_BYTES {
             return Ok(None);
         }
-        let bytes = read_start(self.node.fs(), &found.entry, MAX_TEXT_BYTES).await?;
+        let mut bytes = Vec::new();
+        read_into(&mut bytes, self.node.fs(), &found.entry, 0..found.entry.content.size).await?;
         Ok(plain_text::decode(&bytes).filter(|text| !text.contains('\0')))
     }
 
-    /// Returns rows by name, or those of a folder of mostly photos in the order in which they were taken.
+    /// Returns rows by name, or those of a folder of mostly photos with the newest first.
     async fn rows(&self, folder: &ViewedEntry, request: PageRequest) -> HttpResult<FolderPage> {
         let by_name = self.folders.page(self.node, folder, &request).await?;
-        if by_name.pictures * 2 <= by_name.total {
+        if by_name.pictures == 0 || (by_name.pictures + by_name.videos) * 2 <= by_name.total {
             return Ok(by_name);
         }
-        Ok(self.folders.page(self.node, folder, &PageRequest { sort: RowOrder::Taken, ..request }).await?)
+        let request = PageRequest { sort: RowOrder::Taken, descending: true, live: true, ..request };
+        Ok(self.folders.page(self.node, folder, &request).await?)
     }
 
-    /// Returns the links to the files before and after this one in a shared folder.
+    /// Returns the links to the files before and after this one in a shared folder, and to a Live Photo's video.
     async fn neighbours(&self) -> HttpResult<String> {
         let Some((name, above)) = self.inside.split_last() else { return Ok(String::new()) };
         let folder = self.top.below(above).await?;
         let own =
             self.rows(&folder, PageRequest { limit: 0, find: Some(name.clone()), ..PageRequest::default() }).await?;
-        let index = own.index.unwrap_or_default();
+        // A Live Photo's video has no place of its own.
+        let Some(index) = own.index else { return Ok(String::new()) };
         let offset = index.saturating_sub(PAGE_ROWS / 2);
         let rows = self.rows(&folder, PageRequest { offset, limit: PAGE_ROWS, ..PageRequest::default() }).await?.rows;
-        let address = |row: &FolderRow| {
-            (row.kind == ContentKind::File).then(|| format!("{}/{}", self.address(above), encode_segment(&row.name)))
-        };
+        let beside = |name: &str| format!("{}/{}", self.address(above), encode_segment(name));
+        let address = |row: &FolderRow| (row.kind == ContentKind::File).then(|| beside(&row.name));
         let previous = rows.iter().take(index - offset).rev().find_map(address);
-        Ok(pager(previous, rows.iter().skip(index - offset + 1).find_map(address)))
+        let mut links = pager(previous, rows.iter().skip(index - offset + 1).find_map(address));
+        if let Some(FolderRow { motion: Some(video), .. }) = rows.get(index - offset) {
+            links += &format!("<p><a href=\"{}\">Play this Live Photo</a></p>", beside(video));
+        }
+        Ok(links)
     }
 
     fn address(&self, inside: &[String]) -> String {
@@ -115,11 +126,12 @@ impl SharePage<'_> {
                 format!("<a href=\"{}\">{}</a> / ", self.address(&self.inside[..depth]), escape_html(name))
             })
             .collect();
-        let until = Timestamp::from_second(self.until.cast_signed()).unwrap_or(Timestamp::MAX).to_string();
-        let until = until.replace('T', " ");
+        let until = Timestamp::from_second(self.until.cast_signed()).unwrap_or(Timestamp::MAX);
+        let left = time_left(until);
+        let until = until.strftime("%Y-%m-%d %H:%M");
         let body = format!(
             "<header><div><div class=muted>{parents}</div><h1>{}</h1>\
-             <div class=muted>{size} · shared until {until:.16} UTC</div></div>\
+             <div class=muted>{size} · shared for {left}, until {until} UTC</div></div>\
              <a class=\"button primary\" href=\"{}?download=1\">{download}</a></header><main>{content}</main>",
             escape_html(title),
             self.address(&self.inside)
@@ -140,9 +152,45 @@ fn list_row(folder: &str, row: &FolderRow) -> String {
     format!("<li><a href=\"{folder}/{}\">{label}<small>{}</small></a>", encode_segment(&row.name), human_size(row.size))
 }
 
+fn grids_by_month(folder: &str, photos: &[&FolderRow]) -> String {
+    let zone = TimeZone::system();
+    let month = |row: &FolderRow| month_of(row.time(&zone));
+    let mut html = String::new();
+    for run in photos.chunk_by(|a, b| month(a) == month(b)) {
+        if let Some(month) = month(run[0]) {
+            html += &format!("<h2>{}</h2>", month.strftime("%B %Y"));
+        }
+        html += &grid(folder, run);
+    }
+    html
+}
+
+fn grid(folder: &str, photos: &[&FolderRow]) -> String {
+    let tiles: String = photos.iter().map(|row| tile(folder, row)).collect();
+    format!("<ul class=grid>{tiles}</ul>")
+}
+
 fn tile(folder: &str, row: &FolderRow) -> String {
     let address = format!("{folder}/{}", encode_segment(&row.name));
-    format!("<li><a href=\"{address}\"><img src=\"{address}?thumbnail=small\" alt=\"{}\"></a>", escape_html(&row.name))
+    let name = escape_html(&row.name);
+    let badge = match row.motion {
+        Some(_) => "<small>Live</small>",
+        None if row.is_video() => "<small>Video</small>",
+        None => "",
+    };
+    format!("<li><a href=\"{address}\"><img loading=lazy src=\"{address}?thumbnail=small\" alt=\"{name}\">{badge}</a>")
+}
+
+/// Says how long a link still works, which holds in the friend's time zone too.
+fn time_left(until: Timestamp) -> String {
+    let minutes = (until.as_second() - Timestamp::now().as_second() + 30) / 60;
+    let hours = (minutes + 30) / 60;
+    match minutes {
+        ..2 => "another minute".to_owned(),
+        2..120 => format!("{minutes} more minutes"),
+        _ if hours < 48 => format!("{hours} more hours"),
+        _ => format!("{} more days", hours / 24),
+    }
 }
 
 fn pager(previous: Option<String>, next: Option<String>) -> String {

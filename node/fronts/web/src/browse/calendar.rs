@@ -1,0 +1,35 @@
+//! Groups photos by month. A camera's clock has no zone, so its times are counted as if they were UTC.
+
+use jiff::{
+    Timestamp,
+    civil::{Date, DateTime},
+    tz::Offset,
+};
+use serde::Serialize;
+
+/// Neighbours in a list that are of one month.
+#[derive(Serialize)]
+pub(crate) struct MonthRun {
+    /// As `2026-05`. Folders have none.
+    month: Option<String>,
+    count: usize,
+}
+
+pub(super) fn clock_seconds(time: DateTime) -> Option<i64> {
+    Some(Offset::UTC.to_timestamp(time).ok()?.as_second())
+}
+
+pub(crate) fn clock_time(seconds: i64) -> Option<DateTime> {
+    Some(Offset::UTC.to_datetime(Timestamp::from_second(seconds).ok()?))
+}
+
+/// Returns the first day of a time's month.
+pub(crate) fn month_of(seconds: Option<i64>) -> Option<Date> {
+    Some(clock_time(seconds?)?.date().first_of_month())
+}
+
+pub(crate) fn month_runs(times: impl Iterator<Item = Option<i64>>) -> Vec<MonthRun> {
+    let months: Vec<_> = times.map(month_of).collect();
+    let text = |month: Date| month.strftime("%Y-%m").to_string();
+    months.chunk_by(PartialEq::eq).map(|run| MonthRun { month: run[0].map(text), count: run.len() }).collect()
+}

@@ -1,0 +1,197 @@
+//! Has libheif's or ffmpeg's program turn one file into a JPEG or PNG.
+//!
+//! The program works in a private directory that has only that file, under a fixed name, and that goes when it ends.
+
+use std::{
+    env, fs, io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use image::metadata::Orientation;
+use p2p_node_platform::{create_new_private_directory, disk_space, is_writable, process::helper_command};
+use p2p_node_util::boxed;
+use tempfile::TempDir;
+use tokio::{process::Command, task::spawn_blocking, time::timeout};
+
+use crate::{MediaFormat, PictureError, ThumbnailSize, metadata::orientation, thumbnail::MAX_PIXELS};
+
+/// Leaves work that nobody waits for a tenth of a busy processor.
+pub const BACKGROUND_NICENESS: u8 = 10;
+/// A JPEG of 50 megapixels has about half of this.
+pub(crate) const MAX_OUTPUT_BYTES: u64 = 32 << 20;
+/// Linux keeps it in memory, so no plaintext of an encrypted file reaches a disk.
+const MEMORY_DIRECTORY: &str = "/dev/shm";
+/// Homebrew's and MacPorts' programs are not in the `PATH` of a service.
+const MACOS_DIRECTORIES: [&str; 3] = ["/opt/homebrew/bin", "/usr/local/bin", "/opt/local/bin"];
+const WORK: &str = "work";
+const INPUT: &str = "input";
+const JPEG_OUTPUT: &str = "output.jpg";
+/// libheif numbers its outputs if a file has several pictures.
+const FIRST_JPEG_OUTPUT: &str = "output-1.jpg";
+const PNG_OUTPUT: &str = "output.png";
+
+/// A program that decodes further formats.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Converter {
+    /// For HEIC and AVIF.
+    Libheif,
+    /// For videos and TIFF.
+    Ffmpeg,
+}
+
+impl Converter {
+    /// Returns those that are not installed now.
+    pub fn missing() -> Vec<Self> {
+        [Self::Libheif, Self::Ffmpeg].into_iter().filter(|converter| converter.find().is_none()).collect()
+    }
+
+    /// Returns the name of its project.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Libheif => "libheif",
+            Self::Ffmpeg => "ffmpeg",
+        }
+    }
+
+    fn find(self) -> Option<PathBuf> {
+        let names: &[&str] = match self {
+            // It was renamed in version 1.18.
+            Self::Libheif => &["heif-dec", "heif-convert"],
+            Self::Ffmpeg => &["ffmpeg"],
+        };
+        let path = env::var_os("PATH").unwrap_or_default();
+        let mut directories: Vec<_> = env::split_paths(&path).filter(|directory| directory.is_absolute()).collect();
+        if cfg!(target_os = "macos") {
+            directories.extend(MACOS_DIRECTORIES.map(PathBuf::from));
+        }
+        let candidates = directories.iter().flat_map(|directory| names.iter().map(|name| directory.join(name)));
+        candidates.map(|path| path.with_extension(env::consts::EXE_EXTENSION)).find(|path| path.is_file())
+    }
+}
+
+/// Whether somebody waits for a thumbnail.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ThumbnailUrgency {
+    /// A page has asked for it.
+    Awaited,
+    /// It is made ahead, at a low priority.
+    Background,
+}
+
+impl ThumbnailUrgency {
+    fn time_limit(self) -> Duration {
+        match self {
+            Self::Awaited => Duration::from_secs(60),
+            Self::Background => Duration::from_secs(300),
+        }
+    }
+}
+
+/// One run of a [`Converter`].
+#[derive(Debug)]
+pub struct Conversion {
+    format: MediaFormat,
+    converter: Converter,
+    program: PathBuf,
+    scratch: PathBuf,
+}
+
+impl Conversion {
+    /// Looks for the program. It works below `scratch` unless the system has a directory in memory.
+    ///
+    /// # Errors
+    /// Fails if it is not installed.
+    pub fn new(format: MediaFormat, scratch: PathBuf) -> Result<Self, PictureError> {
+        let converter = if format.demuxer().is_some() { Converter::Ffmpeg } else { Converter::Libheif };
+        let program = converter.find().ok_or(PictureError::NotInstalled(converter))?;
+        Ok(Self { format, converter, program, scratch })
+    }
+
+    /// Returns a picture that is large enough for `size`, and how it must still be turned. Dropping the future ends the
+    /// program.
+    ///
+    /// # Errors
+    /// Fails if the program does, or exceeds a limit.
+    #[boxed]
+    pub async fn run(
+        self,
+        file: Vec<u8>,
+        size: ThumbnailSize,
+        urgency: ThumbnailUrgency,
+    ) -> Result<(Vec<u8>, Orientation), PictureError> {
+        let outcome = self.convert(file, size, urgency).await;
+        outcome.map_err(|why| PictureError::NotConverted(self.converter, why.to_string()))
+    }
+
+    async fn convert(
+        &self,
+        file: Vec<u8>,
+        size: ThumbnailSize,
+        urgency: ThumbnailUrgency,
+    ) -> io::Result<(Vec<u8>, Orientation)> {
+        // Both programs turn the other formats. libheif may still copy an Exif orientation, which no longer applies.
+        let turn = if self.format == MediaFormat::Tiff { orientation(&file) } else { Orientation::NoTransforms };
+        let scratch = self.scratch.clone();
+        let directory = spawn_blocking(move || stage(&scratch, &file)).await??;
+        let work = directory.path().join(WORK);
+        let mut command = self.command(size);
+        command.current_dir(&work).stdin(Stdio::null()).stderr(Stdio::null());
+        #[cfg(target_os = "linux")]
+        crate::sandbox::confine(&mut command, &self.program, &work, urgency)?;
+        let mut child = command.spawn()?;
+        let Ok(status) = timeout(urgency.time_limit(), child.wait()).await else {
+            child.kill().await?;
+            return Err(io::ErrorKind::TimedOut.into());
+        };
+        let status = status?;
+        if !status.success() {
+            return Err(io::Error::other(status.to_string()));
+        }
+        Ok((spawn_blocking(move || take_output(directory)).await??, turn))
+    }
+
+    fn command(&self, size: ThumbnailSize) -> Command {
+        let mut command = helper_command(&self.program);
+        let Some(demuxer) = self.format.demuxer() else {
+            command.args(["-q", "85", INPUT, JPEG_OUTPUT]);
+            return command;
+        };
+        command.args(["-nostdin", "-filter_threads", "1", "-threads", "1", "-max_pixels", &MAX_PIXELS.to_string()]);
+        // Only some versions turn a TIFF.
+        if self.format == MediaFormat::Tiff {
+            command.arg("-noautorotate");
+        }
+        // Left to guess the format, ffmpeg would follow a playlist to other files.
+        command.args(["-protocol_whitelist", "file", "-f", demuxer, "-i", INPUT]);
+        // `sar` is the width of a pixel, which a camcorder does not make square.
+        let (short, long) = size.max_sides();
+        let scale = format!("min(1,min({short}/min(iw*sar,ih),{long}/max(iw*sar,ih)))");
+        command.arg("-vf").arg(format!("scale='max(1,round(iw*sar*{scale}))':'max(1,round(ih*{scale}))'"));
+        command.args(["-frames:v", "1", "-threads", "1", "-pix_fmt", "rgba", "-compression_level", "1", PNG_OUTPUT]);
+        command
+    }
+}
+
+fn stage(scratch: &Path, file: &[u8]) -> io::Result<TempDir> {
+    let memory = Path::new(MEMORY_DIRECTORY);
+    let has_room = disk_space(memory).is_ok_and(|space| space.free_bytes >= file.len() as u64 + MAX_OUTPUT_BYTES);
+    let parent = if cfg!(target_os = "linux") && has_room && is_writable(memory) { memory } else { scratch };
+    let directory = TempDir::with_prefix_in("p2p-thumbnail-", parent)?;
+    // Other users can read a temporary directory itself.
+    let work = directory.path().join(WORK);
+    create_new_private_directory(&work)?;
+    fs::write(work.join(INPUT), file)?;
+    Ok(directory)
+}
+
+fn take_output(directory: TempDir) -> io::Result<Vec<u8>> {
+    for name in [PNG_OUTPUT, JPEG_OUTPUT, FIRST_JPEG_OUTPUT] {
+        let path = directory.path().join(WORK).join(name);
+        if path.symlink_metadata().is_ok_and(|found| found.is_file() && found.len() <= MAX_OUTPUT_BYTES) {
+            return fs::read(path);
+        }
+    }
+    Err(io::Error::other("it found no picture"))
+}

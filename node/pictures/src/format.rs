@@ -1,0 +1,107 @@
+//! Tells pictures and videos by their names, for lists, and their formats by their content, for decoding.
+
+use crate::{
+    Converter,
+    excerpts::{FileExcerpts, MissingExcerpt, big_endian},
+};
+
+const BUILT_IN: &[&str] = &["jpg", "jpeg", "jpe", "jfif", "png", "gif", "webp", "bmp"];
+const HEIF: &[&str] = &["heic", "heif", "hif", "avif"];
+const TIFF: &[&str] = &["tif", "tiff"];
+const VIDEO: &[&str] = &["mp4", "m4v", "mov", "3gp", "webm", "mkv", "avi", "ogv", "mts", "m2ts"];
+const HEIF_BRANDS: [&[u8]; 6] = [b"mif1", b"heic", b"heix", b"avif", b"avis", b"mif2"];
+
+fn has_extension(name: &str, known: &[&str]) -> bool {
+    // macOS keeps the attributes of `a.jpg` in `._a.jpg`.
+    let extension = name.rsplit_once('.').filter(|_| !name.starts_with("._"));
+    extension.is_some_and(|(_, extension)| known.iter().any(|known| known.eq_ignore_ascii_case(extension)))
+}
+
+/// Returns whether a file's name is that of a picture.
+pub fn is_picture(name: &str) -> bool {
+    [BUILT_IN, HEIF, TIFF].into_iter().any(|known| has_extension(name, known))
+}
+
+/// Returns whether a file's name is that of a video.
+pub fn is_video(name: &str) -> bool {
+    has_extension(name, VIDEO)
+}
+
+impl Converter {
+    /// Returns whether the thumbnail of a file with this name is expected to need this program.
+    pub fn is_needed_for(self, name: &str) -> bool {
+        match self {
+            Self::Libheif => has_extension(name, HEIF),
+            Self::Ffmpeg => has_extension(name, TIFF) || is_video(name),
+        }
+    }
+}
+
+/// A format that another program decodes. None of them makes it open further files, as a playlist would.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MediaFormat {
+    /// HEIC or AVIF.
+    Heif,
+    /// TIFF.
+    Tiff,
+    /// MP4, MOV or 3GP.
+    Mp4,
+    /// MKV or WebM.
+    Matroska,
+    /// AVI.
+    Avi,
+    /// Ogg.
+    Ogg,
+    /// An MPEG transport stream, as camcorders record it.
+    TransportStream,
+}
+
+impl MediaFormat {
+    /// Finds the format from the first bytes, or asks for them.
+    pub fn of(file: &FileExcerpts) -> Result<Option<Self>, MissingExcerpt> {
+        let head = file.head()?;
+        let has = |offset: usize, magic: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
+        let has_packets = |first: usize, length: usize| (0..8).all(|packet| has(first + packet * length, b"G"));
+        let format = if has(4, b"ftyp") {
+            let mut brands = head.chunks(4).take(big_endian(&head[..4]) as usize / 4);
+            // A burst is a track, which ffmpeg reads and libheif before 1.20 does not.
+            let is_still = !has(8, b"msf1") && brands.any(|brand| HEIF_BRANDS.contains(&brand));
+            if is_still { Self::Heif } else { Self::Mp4 }
+        } else if image::guess_format(head).is_ok_and(|format| format.reading_enabled()) {
+            return Ok(None);
+        } else if [b"moov", b"mdat", b"wide", b"free", b"skip", b"pnot"].iter().any(|kind| has(4, *kind)) {
+            Self::Mp4
+        } else if has(0, b"II*\0") || has(0, b"MM\0*") {
+            Self::Tiff
+        } else if has(0, b"\x1a\x45\xdf\xa3") {
+            Self::Matroska
+        } else if has(0, b"RIFF") && has(8, b"AVI ") {
+            Self::Avi
+        } else if has(0, b"OggS") {
+            Self::Ogg
+        } else if has_packets(0, 188) || has_packets(4, 192) {
+            Self::TransportStream
+        } else {
+            return Ok(None);
+        };
+        Ok(Some(format))
+    }
+
+    /// Returns whether a thumbnail needs only the file's [opening](crate::opening_clip).
+    pub fn is_video(self) -> bool {
+        !matches!(self, Self::Heif | Self::Tiff)
+    }
+
+    /// Returns ffmpeg's name for it, unless libheif decodes it.
+    pub(crate) fn demuxer(self) -> Option<&'static str> {
+        match self {
+            Self::Heif => None,
+            Self::Tiff => Some("tiff_pipe"),
+            Self::Mp4 => Some("mov"),
+            Self::Matroska => Some("matroska"),
+            Self::Avi => Some("avi"),
+            Self::Ogg => Some("ogg"),
+            Self::TransportStream => Some("mpegts"),
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The headers of videos: when one was recorded, and which bytes hold its first frame.
+//!
+//! An MP4 or MOV file is a tree of boxes (ISO/IEC 14496-12). `mdat` has the frames and `moov` their index, which a
+//! camera can write only last.
+
+use std::{ops::Range, time::Duration};
+
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+
+use crate::{
+    CaptureFacts, MediaFormat,
+    excerpts::{FileExcerpts, MissingExcerpt, Parsed, after_each, big_endian},
+    metadata::parse_time,
+};
+
+/// The first frame of 4K ProRes has 4 MiB, and sound may come before it.
+const OPENING_BYTES: u64 = 8 << 20;
+/// Boxes that are passed in search of one.
+const MAX_SIBLINGS: usize = 64;
+/// 1904 and 2001 in Unix seconds.
+const MP4_EPOCH: i64 = -2_082_844_800;
+const MATROSKA_EPOCH: i64 = 978_307_200;
+/// The id and the length of `DateUTC` (RFC 9559, 5.1.2.11), and the start of a file in which it stands.
+const MATROSKA_DATE: &[u8] = b"\x44\x61\x88";
+const MATROSKA_HEADER_BYTES: u64 = 8192;
+
+struct MovieBox {
+    start: u64,
+    content: Range<u64>,
+}
+
+fn find_box(file: &FileExcerpts, within: &Range<u64>, kind: &[u8]) -> Parsed<Option<MovieBox>> {
+    let mut start = within.start;
+    for _ in 0..MAX_SIBLINGS {
+        let left = within.end - start;
+        let header = file.get(start, left.min(16))?;
+        let (header_bytes, size) = match header.get(..4).map(big_endian) {
+            None => break,
+            Some(0) => (8, left),
+            Some(1) => (16, big_endian(header.iter().skip(8))),
+            Some(size) => (8, size),
+        };
+        // A recording that was cut off announces more than it has.
+        let size = size.min(left);
+        if size < header_bytes {
+            break;
+        }
+        if &header[4..8] == kind {
+            return Ok(Some(MovieBox { start, content: start + header_bytes..start + size }));
+        }
+        start += size;
+    }
+    Ok(None)
+}
+
+/// Returns the start of a box's content, which is empty if there is no such box.
+fn read_box<'a>(file: &'a FileExcerpts, parent: &MovieBox, kind: &[u8]) -> Parsed<&'a [u8]> {
+    match find_box(file, &parent.content, kind)? {
+        Some(MovieBox { content, .. }) => file.get(content.start, content.end - content.start),
+        None => Ok(&[]),
+    }
+}
+
+pub(crate) fn mp4_facts(file: &FileExcerpts, zone: &TimeZone) -> Parsed<CaptureFacts> {
+    let Some(index) = find_box(file, &(0..file.size), b"moov")? else { return Ok(CaptureFacts::default()) };
+    let mut facts = header_facts(read_box(file, &index, b"mvhd")?, zone).unwrap_or_default();
+    // An iPhone also notes its local time. That outlasts an export, which renews the header's.
+    for kind in [b"meta", b"udta"] {
+        let notes = read_box(file, &index, kind)?;
+        let Some(values) = after_each(notes, b"com.apple.quicktime.creationdate").next() else { continue };
+        // The type of a text is followed by four bytes for its language.
+        if let Some(time) = after_each(values, b"data\0\0\0\x01").find_map(|value| parse_time(value.get(4..)?)) {
+            facts.taken = Some(time);
+        }
+    }
+    Ok(facts)
+}
+
+fn header_facts(header: &[u8], zone: &TimeZone) -> Option<CaptureFacts> {
+    let width = if *header.first()? == 1 { 8 } else { 4 };
+    let field = |offset: usize, length: usize| header.get(offset..offset + length).map(big_endian);
+    let created = field(4, width)?.cast_signed();
+    let ticks_per_second = field(4 + 2 * width, 4)?;
+    let ticks = field(8 + 2 * width, width)?;
+    // Some phones count from 1970.
+    let seconds = if created < -MP4_EPOCH { created } else { created + MP4_EPOCH };
+    // A fragmented file states no length.
+    let milliseconds = ticks.saturating_mul(1000).checked_div(ticks_per_second).filter(|_| ticks > 0);
+    Some(CaptureFacts { taken: local_time(seconds, zone), length: milliseconds.map(Duration::from_millis) })
+}
+
+pub(crate) fn matroska_time(file: &FileExcerpts, zone: &TimeZone) -> Parsed<Option<DateTime>> {
+    let date = after_each(file.get(0, MATROSKA_HEADER_BYTES)?, MATROSKA_DATE).find_map(<[u8]>::first_chunk);
+    let Some(nanoseconds) = date.copied().map(i64::from_be_bytes).filter(|time| *time != 0) else { return Ok(None) };
+    Ok(local_time(MATROSKA_EPOCH + nanoseconds / 1_000_000_000, zone))
+}
+
+fn local_time(seconds: i64, zone: &TimeZone) -> Option<DateTime> {
+    // Programs write zero for no time.
+    if seconds <= 0 {
+        return None;
+    }
+    Some(zone.to_datetime(Timestamp::from_second(seconds).ok()?))
+}
+
+/// A part of a shortened file.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ClipPiece {
+    /// These bytes of the original.
+    Copied(Range<u64>),
+    /// The header of a box.
+    Header([u8; 8]),
+}
+
+impl ClipPiece {
+    /// Returns its length.
+    pub fn bytes(&self) -> u64 {
+        match self {
+            Self::Copied(range) => range.end - range.start,
+            Self::Header(header) => header.len() as u64,
+        }
+    }
+}
+
+/// Returns the pieces of a short video that has the same first frame, or asks for more of the file.
+pub fn opening_clip(file: &FileExcerpts) -> Result<Vec<ClipPiece>, MissingExcerpt> {
+    let whole = 0..file.size;
+    let frames = match MediaFormat::of(file)? {
+        Some(MediaFormat::Mp4) => find_box(file, &whole, b"mdat")?,
+        _ => None,
+    };
+    let Some(frames) = frames else { return Ok(vec![ClipPiece::Copied(0..file.size.min(OPENING_BYTES))]) };
+    let cut = frames.content.start.saturating_add(OPENING_BYTES).min(file.size);
+    let Some(index) = find_box(file, &whole, b"moov")?.filter(|index| index.content.end > cut) else {
+        return Ok(vec![ClipPiece::Copied(0..cut)]);
+    };
+    // The index has offsets from the file's start, so the frames stay in place, and the index moves up behind them.
+    let cut = cut.min(index.start);
+    let mut header = *b"sizemdat";
+    header[..4].copy_from_slice(&((cut - frames.start) as u32).to_be_bytes());
+    Ok(vec![
+        ClipPiece::Copied(0..frames.start),
+        ClipPiece::Header(header),
+        ClipPiece::Copied(frames.start + 8..cut),
+        ClipPiece::Copied(index.start..index.content.end),
+    ])
+}
