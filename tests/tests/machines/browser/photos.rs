@@ -1,6 +1,10 @@
 //! The grid of photos, the viewer, and the previews of other files.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use p2p_tests::{
     browser::Browser,
@@ -30,9 +34,9 @@ pub(super) fn trials() -> Vec<(&'static str, fn())> {
     ]
 }
 
-/// The names count down, so their order is not the one in which the photos were taken.
+/// The newest photo has the lowest number, so the names do not give the order.
 fn photo_name(position: usize) -> String {
-    format!("IMG_{} #&.jpg", 2000 - position)
+    format!("IMG_{} #&.jpg", 2000 + position)
 }
 
 fn write_album(browser: &Browser, folder: &Path) {
@@ -43,10 +47,12 @@ fn write_album(browser: &Browser, folder: &Path) {
     let scenes: Vec<_> = (0..SCENES).map(draw).collect();
     fs::create_dir_all(folder).expect("create dir");
     for (position, (jpeg, orientation)) in scenes.iter().cycle().take(PHOTOS).enumerate() {
-        let taken = format!("2024:07:{:02} {}:00:00", 1 + position / 6, 10 + position % 6);
+        let taken = format!("2024:07:{:02} {}:00:00", 28 - position / 6, 20 - position % 6);
         fs::write(folder.join(photo_name(position)), with_exif(jpeg, *orientation, &taken)).expect("write file");
     }
     fs::write(folder.join("damaged.jpg"), b"\xff\xd8\xff no picture").expect("write file");
+    let damaged = fs::File::options().write(true).open(folder.join("damaged.jpg")).expect("open file");
+    damaged.set_modified(UNIX_EPOCH + Duration::from_secs(1_700_000_000)).expect("set the time");
 }
 
 fn swipe(browser: &Browser, from: u32, to: u32) {
@@ -78,7 +84,7 @@ fn grid_and_viewer() {
     browser.click(".row", "Summer holidays");
     let names: Vec<_> = (0..15).map(photo_name).collect();
     let loaded = "[...document.querySelectorAll('.tile:has(.loaded)')].slice(0, 15).map((tile) => tile.dataset.name)";
-    browser.wait("the thumbnails are in the order taken", &format!("{loaded}.join() == {}", json!(names)));
+    browser.wait("the thumbnails have the newest first", &format!("{loaded}.join() == {}", json!(names)));
     let is_tall =
         "return [...main.querySelectorAll('img')].slice(0, 3).map((image) => image.naturalHeight > image.naturalWidth)";
     assert_eq!(browser.run(is_tall), json!([false, true, false]));

@@ -6,6 +6,8 @@ import { formatSize, formatTime, h } from './node.js';
 
 /** While the page scrolls, a tile has to stay this long before its thumbnail is asked for. */
 const LINGER_MS = 80;
+const DAYS = new Intl.DateTimeFormat(undefined, { dateStyle: 'long' });
+const MONTH = new Intl.DateTimeFormat(undefined, { month: 'long', year: 'numeric', timeZone: 'UTC' });
 
 let lastScroll = -Infinity;
 addEventListener('scroll', () => { lastScroll = performance.now(); }, { capture: true });
@@ -39,6 +41,32 @@ export function row(item, menu, state) {
     menu ?? h('span', { class: 'square' }));
 }
 
+/** @param {Item} item */
+function badge({ motion, video, seconds }) {
+  if (motion) return h('span', { class: 'tile-badge' }, 'Live');
+  if (!video) return '';
+  const length = seconds ? `${Math.floor(seconds / 60)}:${String(seconds % 60).padStart(2, '0')}` : 'Video';
+  return h('span', { class: 'tile-badge playable' }, length);
+}
+
+/**
+ * @param {string} month As `2026-05`.
+ * @returns {HTMLElement}
+ */
+export function monthHeading(month) {
+  const start = Date.parse(month);
+  return h('li', { class: 'month' }, h('h3', {}, Number.isNaN(start) ? month : MONTH.format(start)));
+}
+
+/**
+ * Returns the days on which some tiles were taken.
+ * @param {Item[]} items
+ */
+export function periodOf(items) {
+  const times = items.filter((item) => item.thumbnail).flatMap(({ date }) => Date.parse(date ?? '') || []);
+  return times.length ? DAYS.formatRange(Math.min(...times), Math.max(...times)) : '';
+}
+
 /**
  * @param {Item} item
  * @returns {HTMLElement}
@@ -46,11 +74,11 @@ export function row(item, menu, state) {
 export function tile(item) {
   const { name, href, thumbnail } = item;
   const caption = h('span', { class: 'caption' }, name, item.note ? h('small', {}, item.note) : null);
-  const link = h('a', { href, draggable: 'false' }, caption);
+  const link = h('a', { href, draggable: 'false' }, caption, badge(item));
   const cell = h('li', { class: 'tile', 'data-name': name }, checkbox(item), link);
   const showIcon = () => {
     cell.classList.add('plain');
-    link.replaceChildren(typeIcon(item), caption);
+    link.replaceChildren(typeIcon(item), caption, badge(item));
   };
   if (!thumbnail) {
     showIcon();

@@ -2,8 +2,8 @@
 import { h } from './node.js';
 
 const EXTENSIONS = {
-  picture: 'jpg jpeg png gif webp bmp tif tiff heic heif avif svg dng cr2 cr3 nef arw raf orf',
-  video: 'mp4 m4v mov webm mkv avi ogv mts 3gp',
+  picture: 'jpg jpeg jpe jfif png gif webp bmp tif tiff heic heif hif avif svg dng cr2 cr3 nef arw raf orf',
+  video: 'mp4 m4v mov webm mkv avi ogv mts m2ts 3gp',
   audio: 'mp3 m4a aac flac wav ogg oga opus aiff',
   PDF: 'pdf',
   document: 'txt md rtf odt doc docx pages tex epub log eml',

@@ -5,13 +5,17 @@ import { downloadAction, downloadZip, editActions, shareAction } from './file-ac
 import { typeIcon, typeOf } from './file-types.js';
 import { Items, PAGE_ITEMS } from './items.js';
 import { Listing } from './listing.js';
-import { errorText, formatSize, h, plural } from './node.js';
+import { filesOf } from './live-photo.js';
+import { contentUrl, errorText, formatSize, h, plural, update } from './node.js';
+import { installAdvice, photoCount } from './photo-texts.js';
 import { placeAt } from './places.js';
 import { address, photoAddress } from './route.js';
-import { browse, childOf, exactReference, thumbnailUrl } from './stored.js';
+import { browse, childOf, contentReference, exactReference, nameOf, thumbnailUrl } from './stored.js';
+import { showViewer } from './viewer.js';
 
-/** @import { Item } from './items.js' */
+/** @import { Item, MonthRun } from './items.js' */
 /** @import { Browsed, Child, Stored } from './stored.js' */
+/** @typedef {Browsed & {videos: number, install: string[], months: MonthRun[]}} FolderPage */
 /** @typedef {{path: string[], query: string}} Route */
 
 /** Pause before asking again while the daemon reads when pictures were taken. */
@@ -22,15 +26,16 @@ const DATING_PAUSE_MS = 500;
  * @param {Route} route
  */
 export function firstPageQuery({ path, query }) {
-  const { sort, descending, search } = placeAt(address(path, query));
-  return { sort, descending, ...(search && { search }), limit: PAGE_ITEMS };
+  const { sort, descending, search, layout } = placeAt(address(path, query));
+  return { sort, descending, ...(search && { search }), live: layout === 'grid', limit: PAGE_ITEMS };
 }
 
 export class FolderView {
-  /** Whether the folder has nothing but pictures. */
+  /** Whether the folder has nothing but pictures and videos. */
   isAlbum = false;
   #loading = new AbortController();
   #isShown = false;
+  #photoCount = '';
   #route;
   #place;
   #listing;
@@ -70,7 +75,7 @@ export class FolderView {
     this.folder = folder;
     const signal = this.#supersede();
     try {
-      const isUsable = answer && !this.#chooseLayout(answer);
+      const isUsable = answer && !this.#chooseLayout(/** @type {FolderPage} */ (answer));
       await this.#load(signal, isUsable ? answer : undefined);
     } catch (error) {
       if (signal.aborted) return;
@@ -98,6 +103,11 @@ export class FolderView {
     return (await browse(exactReference(this.folder), query)).index ?? -1;
   }
 
+  /** @param {Item} item */
+  locate(item) {
+    return { stored: childOf(this.folder, item), page: this.addressOf(item.name) };
+  }
+
   #supersede() {
     this.#loading.abort();
     this.#loading = new AbortController();
@@ -112,14 +122,16 @@ export class FolderView {
 
   /**
    * Returns whether the order has changed. A folder that is being looked at stays as it is.
-   * @param {Browsed} answer
+   * @param {FolderPage} answer
    */
-  #chooseLayout({ pictures, total }) {
+  #chooseLayout({ pictures, videos, total }) {
     const place = this.#place;
     if (place.isChosen || place.search || this.list.items.total) return false;
     const before = place.sort;
-    place.layout = pictures > total / 2 ? 'grid' : 'rows';
+    // Without pictures beside them, videos are films, which are known by their names.
+    place.layout = pictures && pictures + videos > total / 2 ? 'grid' : 'rows';
     place.sort = place.layout === 'grid' ? 'taken' : 'name';
+    place.descending = place.layout === 'grid';
     return place.sort !== before;
   }
 
@@ -131,16 +143,19 @@ export class FolderView {
     const { folder } = this;
     const reference = exactReference(folder);
     const query = firstPageQuery(this.#route);
-    const answer = known ?? await browse(reference, query, signal);
+    const answer = /** @type {FolderPage} */ (known ?? await browse(reference, query, signal));
     /** @param {Browsed} page */
     const itemsOf = (page) => page.entries.map((child) => this.#itemOf(childOf(folder, child), answer.pictures > 0));
     const items = new Items(answer.total,
       async (offset, limit) => itemsOf(await browse(reference, { ...query, offset, limit })), itemsOf(answer));
+    items.months = answer.months;
     // What is on the screen is replaced in one step.
     await items.load(this.list.range.start, this.list.range.end, signal);
     signal.throwIfAborted();
-    this.isAlbum = answer.pictures === answer.total;
-    this.#listing.hasPictures = answer.pictures > 0;
+    this.isAlbum = answer.pictures + answer.videos === answer.total;
+    this.#photoCount = photoCount(answer.pictures, answer.videos);
+    this.#listing.hasPictures = answer.pictures + answer.videos > 0;
+    update(this.#listing.advice, installAdvice(query.live ? answer.install : []));
     const dating = answer.undated ? `reading the dates of ${plural(answer.undated, 'picture')} …` : '';
     this.#render(items, query.search ? 'searching in folders …' : dating || formatSize(answer.size));
     if (query.search) {
@@ -158,29 +173,32 @@ export class FolderView {
    */
   #render(items, note) {
     const { search } = this.#place;
-    const noun = this.isAlbum && items.total ? 'picture' : 'item';
-    const summary = [plural(items.total, search ? 'result' : noun), note].filter(Boolean).join(', ');
+    const isPhotos = this.isAlbum && items.total && !search;
+    const count = isPhotos ? this.#photoCount : plural(items.total, search ? 'result' : 'item');
+    const summary = [count, note].filter(Boolean).join(', ');
     const hint = this.folder.refusal ? '' : 'Drop files here, or press Add.';
     const empty = [typeIcon(this.folder.item), h('strong', {}, 'This folder is empty.'), hint];
     this.#listing.show(items, summary, search ? [`No name here contains “${search}”.`] : empty);
-    if (!this.#isShown) this.list.resume();
+    if (this.#isShown) showViewer(this);
+    else this.list.resume();
     this.#isShown = true;
   }
 
   /**
-   * @param {Stored} stored
+   * @param {Stored & {item: Pick<Item, 'video'>}} stored
    * @param {boolean} isAmongPictures
    * @returns {Item}
    */
   #itemOf(stored, isAmongPictures) {
     const { item } = stored;
-    const inViewer = item.picture || (isAmongPictures && typeOf(item) === 'video');
+    const inViewer = item.picture || (isAmongPictures && item.video);
     return {
       ...item,
       key: item.name,
       date: item.taken ?? item.modified,
       href: inViewer ? photoAddress(this.#route, item.name) : this.addressOf(item.name),
-      thumbnail: item.picture ? thumbnailUrl(stored) : undefined,
+      thumbnail: item.picture || item.video ? thumbnailUrl(stored) : undefined,
+      original: contentUrl(contentReference(stored)),
       inViewer,
     };
   }
@@ -193,7 +211,7 @@ export class FolderView {
   #deeperItem(item, path) {
     if (path.length < 2) return [];
     const stored = { ...this.folder, inside: [...this.folder.inside, ...path], item };
-    const thumbnail = typeOf(item) === 'picture' ? thumbnailUrl(stored) : undefined;
+    const thumbnail = ['picture', 'video'].includes(typeOf(item)) ? thumbnailUrl(stored) : undefined;
     const note = `in ${path.slice(0, -1).join(' / ')}`;
     return [{ ...item, key: path.join('/'), href: this.addressOf(...path), note, thumbnail, isDeeper: true }];
   }
@@ -203,10 +221,10 @@ export class FolderView {
    * @returns {import('./controls.js').Actions}
    */
   #selectionActions(items) {
-    const chosen = items.map((item) => childOf(this.folder, item));
+    const chosen = items.flatMap((item) => filesOf(childOf(this.folder, item)));
     const isAll = !this.#place.search && items.length === this.list.items.count;
-    const zip = () => downloadZip(exactReference(this.folder), isAll ? [] : items.map(({ name }) => name));
-    const isFile = items.length === 1 && items[0].kind === 'file';
+    const zip = () => downloadZip(exactReference(this.folder), isAll ? [] : chosen.map(nameOf));
+    const isFile = chosen.length === 1 && items[0].kind === 'file';
     return [
       isFile ? downloadAction(chosen[0]) : actionButton('Download ZIP', zip),
       ...editActions(chosen, () => this.#listing.selection.clear()),

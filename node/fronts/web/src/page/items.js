@@ -18,11 +18,19 @@ const PAGES_PER_REQUEST = 10;
  * @property {boolean} [hasConflict]
  * @property {string} [machine]
  * @property {string} [thumbnail] Address of its thumbnail, without the size.
+ * @property {string} [original] Address of the file itself.
+ * @property {boolean} [video]
+ * @property {number | null} [seconds] The length of a video.
+ * @property {string | null} [motion] The name of a Live Photo's video.
  * @property {boolean} [inViewer] Whether it opens in the viewer.
- * @property {boolean} [isDeeper] A search found it in a folder further down. It cannot be selected.
+ * @property {boolean} [isDeeper] It is in a folder further down. It cannot be selected.
  */
 
+/** @typedef {{month: string | null, count: number}} MonthRun Neighbours of one month, which is written `2026-05`. */
+
 export class Items {
+  /** @type {MonthRun[]} From the first item on. None unless they are in the order taken. */
+  months = [];
   /** @type {Item[]} Sparse. */
   #known = [];
   /** @type {Map<number, Promise<void>>} Requests by page number. */

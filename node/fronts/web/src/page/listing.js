@@ -1,5 +1,5 @@
 // A list of files with its controls: search, order, rows or grid, and selection.
-import { row, tile } from './cells.js';
+import { periodOf, row, tile } from './cells.js';
 import { glyphButton, menuButton } from './controls.js';
 import { h, update } from './node.js';
 import { ItemSelection } from './selection.js';
@@ -14,12 +14,11 @@ const ORDERS = [
   { label: 'Name, Z to A', sort: 'name', descending: true },
   { label: 'Modified, newest first', sort: 'date', descending: true },
   { label: 'Modified, oldest first', sort: 'date', descending: false },
-  { label: 'Taken, oldest first', sort: 'taken', descending: false },
   { label: 'Taken, newest first', sort: 'taken', descending: true },
+  { label: 'Taken, oldest first', sort: 'taken', descending: false },
   { label: 'Largest first', sort: 'size', descending: true },
   { label: 'Smallest first', sort: 'size', descending: false },
 ];
-const DAYS = new Intl.DateTimeFormat(undefined, { dateStyle: 'long' });
 
 /**
  * @typedef {object} ListingOptions
@@ -36,6 +35,8 @@ export class Listing {
   hasPictures = false;
   /** @type {HTMLElement} */
   count = h('p', { class: 'tally', role: 'status' });
+  /** @type {HTMLElement} Stands above the items. */
+  advice = h('div');
   #blank = h('div', { class: 'blank', hidden: true });
   #period = h('strong', { class: 'period' });
   #columns = ['name', 'date', 'size'].map((sort) => h('button', { class: sort, onclick: () => this.#sortBy(sort) }));
@@ -75,7 +76,7 @@ export class Listing {
     const controls = h('div', { class: 'finder' }, this.search, this.count, sorter, Object.values(this.#layouts));
     this.#sheet = h('div', { class: 'sheet', hidden: true }, head, this.list.element);
     /** @type {HTMLElement} */
-    this.element = h('div', {}, controls, this.#sheet, this.#blank, this.selection.bar);
+    this.element = h('div', {}, controls, this.advice, this.#sheet, this.#blank, this.selection.bar);
   }
 
   /**
@@ -123,9 +124,7 @@ export class Listing {
 
   /** @param {Item[]} items Those on the screen. */
   #showPeriod(items) {
-    if (this.#options.place.layout !== 'grid') return;
-    const times = items.filter((item) => item.thumbnail).flatMap(({ date }) => Date.parse(date ?? '') || []);
-    update(this.#period, [times.length ? DAYS.formatRange(Math.min(...times), Math.max(...times)) : '']);
+    if (this.#options.place.layout === 'grid') update(this.#period, [periodOf(items)]);
   }
 
   #orderButtons() {
@@ -146,6 +145,8 @@ export class Listing {
 
   /** @param {Partial<Place>} change */
   #arrange(change) {
+    // A tile may stand for two rows.
+    if (change.layout) this.selection.clear();
     Object.assign(this.#options.place, change, { isChosen: true, scrollTop: 0, active: 0 });
     this.#sheet.dataset.layout = this.#options.place.layout;
     this.list.resume();

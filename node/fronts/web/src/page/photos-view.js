@@ -1,5 +1,207 @@
 // The pictures and videos of all stored folders, the newest first.
+import { discard, periodOf, tile } from './cells.js';
+import { actionButton } from './dialog.js';
+import { typeIcon } from './file-types.js';
+import { Items, PAGE_ITEMS } from './items.js';
+import { contentUrl, errorText, get, h, update } from './node.js';
+import { installAdvice, photoCount } from './photo-texts.js';
+import { placeAt } from './places.js';
+import { address, currentRoute } from './route.js';
+import { browse, refusalOf } from './stored.js';
+import { findEntry } from './versions.js';
+import { showViewer } from './viewer.js';
+import { VirtualList } from './virtual-list.js';
 
-export function reloadPhotos() {
-  return Promise.resolve();
+/** @import { Item, MonthRun } from './items.js' */
+
+/**
+ * @typedef {object} Photo
+ * @property {string} reference
+ * @property {string[]} path
+ * @property {string} publisher
+ * @property {string} cid
+ * @property {number} size
+ * @property {string | null} date
+ * @property {boolean} video
+ * @property {number | null} seconds
+ * @property {string | null} motion
+ */
+
+/**
+ * @typedef {object} PhotosPage
+ * @property {number} total
+ * @property {number} videos
+ * @property {boolean} reading
+ * @property {boolean} incomplete
+ * @property {string[]} install
+ * @property {MonthRun[]} months
+ * @property {number | null} index
+ * @property {Photo[]} entries
+ */
+
+/** Pause before asking again while the daemon still looks for photos. */
+const READING_PAUSE_MS = 500;
+const INCOMPLETE = 'Some photos may be missing here: a folder could not be read, or there are too many. Look in Files.';
+
+const section = /** @type {HTMLElement} */ (document.getElementById('photos'));
+
+/**
+ * @param {Record<string, string | number>} query
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<PhotosPage>}
+ */
+async function fetchPage(query, signal) {
+  const [page] = await get('photos', query, signal);
+  return page;
 }
+
+/**
+ * All is addressed by name and path, because a login that is limited to some folders reads no CID.
+ * @param {Photo} photo
+ * @returns {Item}
+ */
+function itemOf(photo) {
+  const { reference, path, cid } = photo;
+  return {
+    ...photo,
+    key: reference,
+    name: path[path.length - 1],
+    kind: 'file',
+    note: `in ${path.slice(0, -1).join(' / ')}`,
+    href: `#photos?${new URLSearchParams({ photo: reference })}`,
+    thumbnail: contentUrl(reference, { v: cid }).replace('/content/', '/thumbnail/'),
+    original: contentUrl(reference),
+    inViewer: true,
+    isDeeper: true,
+  };
+}
+
+class PhotosView {
+  isAlbum = true;
+  #closed = new AbortController();
+  #count = h('p', { class: 'muted', role: 'status' }, 'Loading …');
+  #period = h('strong', { class: 'period' });
+  #advice = h('div');
+  #blank = h('div', { class: 'blank', hidden: true }, typeIcon({ name: '.jpg', kind: 'file' }),
+    h('strong', {}, 'There are no photos yet.'),
+    'Pictures and videos appear here when you add them to a folder in Files.');
+  #isShown = false;
+  #isLoading = false;
+  #isStale = false;
+  #element;
+
+  constructor() {
+    this.list = new VirtualList(placeAt('#photos', { layout: 'grid' }), {
+      create: tile,
+      refresh: () => {},
+      onDrawn: (items) => update(this.#period, [periodOf(items)]),
+    }, this.#closed.signal);
+    this.list.element.ariaLabel = 'Pictures and videos';
+    const sheet = h('div', { class: 'sheet', 'data-layout': 'grid' }, this.list.element);
+    this.#element = h('div', {}, this.#count, this.#advice, sheet, this.#blank);
+    section.querySelector('.toolbar')?.append(this.#period);
+    section.append(this.#element);
+  }
+
+  close() {
+    this.#closed.abort();
+    showViewer();
+    this.#period.remove();
+    discard(this.#element);
+  }
+
+  /** Opens or closes the viewer, as the address says. */
+  followAddress() {
+    if (this.#isShown) showViewer(this);
+  }
+
+  /** Loads one answer at a time. If a new one ended the last, nothing would be shown during an upload. */
+  async reload() {
+    this.#isStale = true;
+    if (this.#isLoading) return;
+    this.#isLoading = true;
+    while (this.#isStale && !this.#closed.signal.aborted) {
+      this.#isStale = false;
+      await this.#load().catch((error) => {
+        this.#count.textContent = '';
+        this.#advice.replaceChildren(errorText(error), actionButton('Try again', () => this.reload()));
+      });
+    }
+    this.#isLoading = false;
+  }
+
+  async #load() {
+    const { signal } = this.#closed;
+    const page = await fetchPage({ limit: PAGE_ITEMS }, signal);
+    // A new version is scanned from its start. The list must not shrink under the reader meanwhile.
+    if (!page.reading || page.total >= this.list.items.count) {
+      const items = new Items(page.total,
+        async (offset, limit) => (await fetchPage({ offset, limit })).entries.map(itemOf), page.entries.map(itemOf));
+      items.months = page.months;
+      await items.load(this.list.range.start, this.list.range.end, signal);
+      signal.throwIfAborted();
+      this.#render(items, page);
+    }
+    if (page.reading) {
+      await new Promise((resolve) => { setTimeout(resolve, READING_PAUSE_MS); });
+      this.#isStale = true;
+    }
+  }
+
+  /**
+   * @param {Items} items
+   * @param {PhotosPage} page
+   */
+  #render(items, { total, videos, reading, incomplete, install }) {
+    const summary = [photoCount(total - videos, videos), reading && 'looking through the folders …'];
+    update(this.#count, [summary.filter(Boolean).join(', ')]);
+    const advice = installAdvice(install);
+    if (incomplete) advice.push(h('p', { class: 'photo-advice' }, INCOMPLETE));
+    update(this.#advice, advice);
+    this.#blank.hidden = total > 0 || reading;
+    this.list.show(items);
+    if (!this.#isShown) this.list.resume();
+    this.#isShown = true;
+    this.followAddress();
+  }
+
+  /** @param {string} key */
+  async indexOf(key) {
+    const known = this.list.items.indexOf(key);
+    if (known >= 0) return known;
+    return (await fetchPage({ find: key, limit: 0 })).index ?? -1;
+  }
+
+  /** @param {Item} item */
+  async locate(item) {
+    const { path, publisher } = /** @type {Item & Photo} */ (item);
+    const [name, ...inside] = path;
+    const query = new URLSearchParams({ machine: publisher.slice(-8) }).toString();
+    const namesakes = (await get('ls')).filter((line) => line.name === name);
+    const entry = await findEntry({ path: [name], query }, namesakes);
+    const found = entry && await browse([entry.source, ...inside].join('/'), { limit: 0 });
+    // Nothing may be done to another file than the one on the screen.
+    if (found?.cid !== item.cid) throw new Error(`${item.name} has changed. Look for it in Files.`);
+    return {
+      stored: { entry, inside, item, refusal: refusalOf(entry, found.refusal) },
+      page: address(path, query),
+      folder: address(path.slice(0, -1), query),
+    };
+  }
+}
+
+/** @type {PhotosView | undefined} */
+let view;
+
+/** Shows the view, or follows a change of the catalogue or of the address. */
+export function reloadPhotos() {
+  view ??= new PhotosView();
+  view.followAddress();
+  return view.reload();
+}
+
+addEventListener('hashchange', () => {
+  if (currentRoute().view === 'photos') return;
+  view?.close();
+  view = undefined;
+});

@@ -4,42 +4,54 @@ import { contentUrl, formatSize, h } from './node.js';
 import { contentReference, nameOf, thumbnailUrl } from './stored.js';
 
 /** @import { Stored } from './stored.js' */
+/** @typedef {Pick<import('./items.js').Item, 'name' | 'kind' | 'size' | 'original' | 'thumbnail'>} Medium */
 
 /** A browser lays out this much text without a noticeable pause. */
 const TEXT_BYTES = 256 * 1024;
+/** A larger picture may take more memory than a phone's browser has. */
+const MAX_ORIGINAL_BYTES = 64 * 1024 * 1024;
 
 /**
- * @param {Stored} stored
+ * @param {{item: {name: string, kind: string}}} stored
  * @param {(Node | string)[]} explanation
  * @returns {HTMLElement}
  */
 export const noPreview = ({ item }, ...explanation) => h('div', { class: 'blank' }, typeIcon(item), explanation);
 
 /**
- * The original of a picture is not shown unasked: it may be too large for the browser.
- * @param {Stored} stored
+ * Shows the large thumbnail. Without one it tries the original, whose format the browser may know.
+ * @param {Medium} item
  * @returns {HTMLImageElement}
  */
-export function picturePreview(stored) {
-  const original = contentUrl(contentReference(stored));
-  const image = h('img', { src: `${thumbnailUrl(stored)}&size=large`, alt: nameOf(stored), draggable: 'false' });
-  image.addEventListener('error', () => image.replaceWith(noPreview(stored, 'This picture cannot be shown here.',
-    h('a', { href: original, target: '_blank' }, 'Open the original'))));
+export function picturePreview(item) {
+  const { name, original } = item;
+  const large = `${item.thumbnail}&size=large`;
+  const image = h('img', { src: large, alt: name, draggable: 'false' });
+  image.addEventListener('error', () => {
+    if (image.getAttribute('src') === large && item.size <= MAX_ORIGINAL_BYTES) {
+      image.src = original;
+    } else {
+      const link = h('a', { href: original, target: '_blank' }, 'Open the original');
+      image.replaceWith(noPreview({ item }, 'This picture cannot be shown here.', link));
+    }
+  });
   // A thumbnail does not move.
-  if (/\.gif$/i.test(nameOf(stored))) image.addEventListener('load', () => { image.src = original; }, { once: true });
+  if (/\.gif$/i.test(name)) image.addEventListener('load', () => { image.src = original; }, { once: true });
   return image;
 }
 
 /**
- * @param {Stored} stored
+ * @param {Medium} item
  * @param {'audio' | 'video'} tag
  * @returns {HTMLMediaElement}
  */
-export function player(stored, tag) {
-  const src = contentUrl(contentReference(stored));
-  const element = h(tag, { src, controls: true, playsinline: true, preload: 'metadata', 'aria-label': nameOf(stored) });
+export function player(item, tag) {
+  const { name, original: src, thumbnail } = item;
+  // An iPhone shows no frame before the video plays.
+  const poster = tag === 'video' && thumbnail && `${thumbnail}&size=large`;
+  const element = h(tag, { src, poster, controls: true, playsinline: true, preload: 'metadata', 'aria-label': name });
   element.addEventListener('error', () => {
-    element.replaceWith(noPreview(stored, 'This browser cannot play this file. Download it to play it.'));
+    element.replaceWith(noPreview({ item }, 'This browser cannot play this file. Download it to play it.'));
   });
   return element;
 }
@@ -75,9 +87,10 @@ export async function filePreview(stored, signal) {
   if (!response.ok) throw new Error('No connected machine has this file.');
   const type = response.headers.get('content-type') ?? '';
   const bytes = new Uint8Array(await response.arrayBuffer());
-  if (type.startsWith('image/')) return picturePreview(stored);
-  if (type.startsWith('video/')) return player(stored, 'video');
-  if (type.startsWith('audio/')) return player(stored, 'audio');
+  const medium = { ...stored.item, name: nameOf(stored), original: url, thumbnail: thumbnailUrl(stored) };
+  if (type.startsWith('image/') || stored.item.picture) return picturePreview(medium);
+  if (type.startsWith('video/')) return player(medium, 'video');
+  if (type.startsWith('audio/')) return player(medium, 'audio');
   if (type === 'application/pdf') {
     const link = h('a', { href: url, target: '_blank' }, 'Open the PDF by itself');
     if (navigator.pdfViewerEnabled === false) return noPreview(stored, 'This browser shows no PDF in a page.', link);

@@ -1,16 +1,25 @@
-// The full-screen viewer. It lies over its folder and has one history entry, so Back returns to the same place.
+// The full-screen viewer. It lies over its grid and has one history entry, so Back returns to the same place.
 import { discard } from './cells.js';
 import { glyphButton, menuButton } from './controls.js';
 import { notifyError } from './dialog.js';
-import { downloadAction, editActions, shareAction } from './file-actions.js';
-import { contentUrl, errorText, formatSize, formatTime, h } from './node.js';
+import { editActions, shareAction } from './file-actions.js';
+import { downloadBothAction, filesOf, motionUrl } from './live-photo.js';
+import { errorText, formatSize, formatTime, h } from './node.js';
 import { picturePreview, player } from './preview.js';
 import { currentRoute } from './route.js';
-import { childOf, contentReference } from './stored.js';
 import { onSwipe } from './swipe.js';
 
-/** @import { FolderView } from './folder-view.js' */
 /** @import { Item } from './items.js' */
+/** @typedef {{stored: import('./stored.js').Stored, page: string, folder?: string}} Located With its addresses. */
+
+/**
+ * A folder, or all photos.
+ * @typedef {object} Gallery
+ * @property {import('./virtual-list.js').VirtualList} list
+ * @property {boolean} isAlbum Whether all its items open in the viewer.
+ * @property {(key: string) => Promise<number>} indexOf Gives -1 for an item that it lacks.
+ * @property {(item: Item) => Located | Promise<Located>} locate
+ */
 
 /** How many other files are passed in search of the next picture. */
 const MAX_SKIPPED = 1000;
@@ -26,6 +35,7 @@ class Viewer {
   #previous = glyphButton('left', 'Previous', () => this.#step(-1));
   #next = glyphButton('right', 'Next', () => this.#step(1));
   #zoom = glyphButton('zoom', 'Original size', () => this.#toggleZoom());
+  #live = h('button', { class: 'quiet', title: 'Play the Live Photo', onclick: () => this.#playMotion() }, 'Live');
   #closed = new AbortController();
   /** Steps run one after the other, so no key is lost while a page of the folder loads. */
   #steps = Promise.resolve();
@@ -38,15 +48,19 @@ class Viewer {
   #dialog;
   #view;
 
-  /** @param {FolderView} view */
+  /** @param {Gallery} view */
   constructor(view) {
     this.#view = view;
     const leave = () => this.#dialog.close();
-    const download = () => this.#item && downloadAction(childOf(view.folder, this.#item))?.click();
+    const download = () => {
+      if (this.#item) h('a', { href: `${this.#item.original}?download=true`, download: true }).click();
+    };
     const bar = h('div', { class: 'viewer-bar' },
       glyphButton('close', 'Close', leave),
       h('div', { class: 'title', role: 'status' }, this.#title, this.#facts),
-      this.#zoom, glyphButton('download', 'Download', download), menuButton('More actions', () => this.#actions()));
+      this.#live, this.#zoom,
+      glyphButton('download', 'Download', download), menuButton('More actions', () => this.#actions()));
+    this.#live.hidden = true;
     this.#previous.classList.add('previous');
     this.#next.classList.add('next');
     // Outside the dialog, the notice's Undo could not be reached.
@@ -72,11 +86,11 @@ class Viewer {
     discard(this.#dialog);
   }
 
-  /** @param {string} name */
-  async open(name) {
-    this.#title.textContent = name;
+  /** @param {string} key */
+  async open(key) {
+    this.#title.textContent = key.split('/').pop();
     try {
-      const index = await this.#view.indexOf(name);
+      const index = await this.#view.indexOf(key);
       const [item] = index < 0 ? [] : await this.#view.list.items.load(index, index + 1);
       if (!item) throw new Error('There is no such picture. It may have been removed.');
       this.#show(item);
@@ -89,9 +103,17 @@ class Viewer {
     }
   }
 
-  /** Follows a new version of the folder. */
+  /** Follows a new state of the list, which may have found the picture, its date or its video only now. */
   refresh() {
-    if (this.#item) this.#showSurroundings(this.#item).catch(notifyError);
+    if (!this.#item) {
+      this.open(currentRoute().photo ?? '');
+      return;
+    }
+    const { items } = this.#view.list;
+    const latest = items.at(items.indexOf(this.#item.key));
+    if (latest?.cid === this.#item.cid) this.#item = latest;
+    this.#live.hidden = !this.#item.motion;
+    this.#showSurroundings(this.#item).catch(notifyError);
   }
 
   /**
@@ -104,7 +126,7 @@ class Viewer {
       const index = start + direction * distance;
       if (index < 0 || index >= items.count) break;
       const [item] = await items.load(index, index + 1);
-      if (item.inViewer) return item;
+      if (item?.inViewer) return item;
     }
     return undefined;
   }
@@ -113,7 +135,7 @@ class Viewer {
   #step(direction) {
     this.#steps = this.#steps.then(async () => {
       if (!this.#item) return;
-      const index = await this.#view.indexOf(this.#item.name);
+      const index = await this.#view.indexOf(this.#item.key);
       const item = index < 0 ? this.#successor : await this.#neighbour(index, direction);
       if (item) this.#show(item);
     }).catch(notifyError);
@@ -121,13 +143,12 @@ class Viewer {
 
   /** @param {Item} item */
   #slideOf(item) {
-    const key = `${item.cid}/${item.name}`;
+    const key = `${item.cid}/${item.key}`;
     let slide = this.#slides.get(key);
     if (slide) return slide;
-    const stored = childOf(this.#view.folder, item);
-    const medium = item.thumbnail ? picturePreview(stored) : player(stored, 'video');
+    const medium = item.video ? player(item, 'video') : picturePreview(item);
     // The grid's thumbnail is there at once, and stands in until the large one arrives.
-    const draft = item.thumbnail && h('img', { class: 'draft', alt: '', src: `${item.thumbnail}&size=small` });
+    const draft = item.video ? null : h('img', { class: 'draft', alt: '', src: `${item.thumbnail}&size=small` });
     for (const outcome of ['load', 'error']) medium.addEventListener(outcome, () => draft?.remove());
     slide = /** @type {HTMLElement} */ (h('div', { class: 'slide', hidden: true }, draft, medium));
     this.#slides.set(key, slide);
@@ -142,11 +163,12 @@ class Viewer {
     if (this.#stage.matches('.zoomed')) this.#toggleZoom();
     this.#item = item;
     this.#title.textContent = item.name;
-    this.#zoom.hidden = !item.thumbnail;
+    this.#zoom.hidden = Boolean(item.video);
+    this.#stopMotion();
     const current = this.#slideOf(item);
     for (const slide of this.#stage.children) slide.hidden = slide !== current;
     setTimeout(() => {
-      const isResting = this.#item === item && !signal.aborted && currentRoute().photo;
+      const isResting = this.#item?.key === item.key && !signal.aborted && currentRoute().photo;
       if (isResting) history.replaceState(history.state, '', item.href);
     }, REST_MS);
     this.refresh();
@@ -154,7 +176,7 @@ class Viewer {
 
   /** @param {Item} item */
   async #showSurroundings(item) {
-    const index = await this.#view.indexOf(item.name);
+    const index = await this.#view.indexOf(item.key);
     if (index < 0) return;
     const next = await this.#neighbour(index, 1);
     const previous = await this.#neighbour(index, -1);
@@ -166,7 +188,7 @@ class Viewer {
     this.#next.hidden = !next;
     this.#previous.hidden = !previous;
     if (document.activeElement?.matches('[hidden]')) this.#stage.focus();
-    const ahead = [next, previous].flatMap((other) => (other?.thumbnail ? other : []));
+    const ahead = [next, previous].flatMap((other) => (other && !other.video ? other : []));
     const wanted = [item, ...ahead].map((other) => this.#slideOf(other));
     for (const [key, slide] of this.#slides) {
       if (wanted.includes(slide)) continue;
@@ -185,19 +207,41 @@ class Viewer {
     centre();
     stage.focus();
     // The thumbnail stays if the browser does not know the original's format.
-    const src = contentUrl(contentReference(childOf(this.#view.folder, this.#item)));
+    const src = this.#item.original;
     h('img', { src, onload: () => Object.assign(image, { src, onload: centre }) });
   }
 
-  #actions() {
+  /** Plays a Live Photo's video once, over its picture. */
+  #playMotion() {
+    if (!this.#item) return;
+    this.#stopMotion();
+    const video = h('video', { class: 'motion', src: motionUrl(this.#item), autoplay: true, playsinline: true });
+    const fail = () => {
+      if (!video.isConnected) return;
+      this.#stopMotion();
+      notifyError(new Error('This browser cannot play the video of this Live Photo. Download it to play it.'));
+    };
+    video.addEventListener('error', fail);
+    // A browser that does not know HEVC would play only the sound.
+    video.addEventListener('loadeddata', () => video.videoWidth || fail());
+    video.addEventListener('ended', () => this.#stopMotion());
+    this.#slideOf(this.#item).append(video);
+  }
+
+  #stopMotion() {
+    this.#stage.querySelector('.motion')?.remove();
+  }
+
+  async #actions() {
     if (!this.#item) return [];
-    const stored = childOf(this.#view.folder, this.#item);
-    const page = this.#view.addressOf(this.#item.name);
     const successor = this.#successor;
+    const { stored, page, folder } = await this.#view.locate(this.#item);
     return [
+      downloadBothAction(stored),
       shareAction(stored),
+      folder && h('button', { onclick: () => location.replace(folder) }, 'Open its folder'),
       h('button', { onclick: () => location.replace(page) }, 'Versions and details'),
-      ...editActions([stored], () => (successor ? this.#show(successor) : this.#dialog.close())),
+      ...editActions(filesOf(stored), () => (successor ? this.#show(successor) : this.#dialog.close())),
     ];
   }
 
@@ -216,7 +260,7 @@ let viewer;
 
 /**
  * Opens, updates or closes the viewer, as the address says.
- * @param {FolderView} [view] The open folder.
+ * @param {Gallery} [view]
  */
 export function showViewer(view) {
   const { photo } = currentRoute();

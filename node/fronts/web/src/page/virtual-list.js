@@ -1,6 +1,7 @@
 // Lays out any number of rows or tiles, of which only those near the screen exist, and moves the focus among them.
-import { discard } from './cells.js';
+import { discard, monthHeading } from './cells.js';
 import { notifyError } from './dialog.js';
+import { GridLayout } from './grid-layout.js';
 import { Items } from './items.js';
 import { h } from './node.js';
 
@@ -8,6 +9,7 @@ import { h } from './node.js';
 /** @import { Place } from './places.js' */
 
 const ROW_REM = 3.25;
+const HEADING_REM = 2.6;
 const MIN_TILE_PX = 160;
 const MIN_COLUMNS = 3;
 /** Drawn above and below the screen. */
@@ -33,8 +35,7 @@ export class VirtualList {
   range = { start: 0, end: 0 };
   /** @type {Map<string, HTMLElement>} By what they show, so a new version keeps the thumbnails and the focus. */
   #cells = new Map();
-  #columns = 1;
-  #cellHeight = 1;
+  #layout = new GridLayout(0, [], { columns: 1, cellHeight: 1, headingHeight: 0 });
   #isLoading = false;
   #place;
   #painter;
@@ -85,11 +86,15 @@ export class VirtualList {
     const { style, clientWidth } = this.element;
     const isGrid = this.#place.layout === 'grid';
     const rem = parseFloat(getComputedStyle(document.documentElement).fontSize);
-    this.#columns = isGrid ? Math.max(MIN_COLUMNS, Math.floor(clientWidth / MIN_TILE_PX)) : 1;
-    this.#cellHeight = Math.round(isGrid ? clientWidth / this.#columns : ROW_REM * rem);
-    style.setProperty('--columns', `${this.#columns}`);
-    style.setProperty('--cell-height', `${this.#cellHeight}px`);
-    style.height = `${Math.ceil(this.items.total / this.#columns) * this.#cellHeight}px`;
+    const columns = isGrid ? Math.max(MIN_COLUMNS, Math.floor(clientWidth / MIN_TILE_PX)) : 1;
+    const cellHeight = Math.round(isGrid ? clientWidth / columns : ROW_REM * rem);
+    const headingHeight = Math.round(HEADING_REM * rem);
+    const { total, months } = this.items;
+    this.#layout = new GridLayout(total, isGrid ? months : [], { columns, cellHeight, headingHeight });
+    style.setProperty('--columns', `${columns}`);
+    style.setProperty('--cell-height', `${cellHeight}px`);
+    style.setProperty('--heading-height', `${headingHeight}px`);
+    style.height = `${this.#layout.height}px`;
   }
 
   draw() {
@@ -98,8 +103,8 @@ export class VirtualList {
     const { items } = this;
     const top = scroller.getBoundingClientRect().top - this.element.getBoundingClientRect().top;
     const bottom = top + scroller.clientHeight;
-    const start = Math.max(0, Math.floor((top - SPARE_PX) / this.#cellHeight) * this.#columns);
-    const end = Math.min(items.total, Math.ceil((bottom + SPARE_PX) / this.#cellHeight) * this.#columns);
+    const { start } = this.#layout.lineAt(top - SPARE_PX);
+    const { end } = this.#layout.lineAt(bottom + SPARE_PX);
     this.range = { start, end };
     const indices = Array.from({ length: end - start }, (_, offset) => start + offset);
     const present = indices.flatMap((index) => items.at(index) ?? []);
@@ -130,13 +135,21 @@ export class VirtualList {
     /** @type {Map<string, HTMLElement>} */
     const cells = new Map();
     for (const index of indices) {
+      const { top, column } = this.#layout.placeOf(index);
+      const month = this.#layout.sections.find(({ start }) => start === index)?.month;
+      if (month) {
+        const heading = this.#cells.get(month) ?? monthHeading(month);
+        heading.style.top = `${top}px`;
+        cells.set(month, heading);
+      }
       const item = this.items.at(index);
-      const key = JSON.stringify(item ? [this.#place.layout, item.href, item.cid, item.date, item.note] : index);
+      const shown = item && [this.#place.layout, item.href, item.cid, item.date, item.note, item.motion, item.seconds];
+      const key = JSON.stringify(shown ?? index);
       const cell = this.#cells.get(key) ?? (item ? this.#painter.create(item) : h('li', { class: 'awaited' }));
       cell.ariaPosInSet = `${index + 1}`;
       cell.ariaSetSize = `${this.items.total}`;
-      cell.style.top = `${Math.floor(index / this.#columns) * this.#cellHeight}px`;
-      cell.style.left = `${(100 * (index % this.#columns)) / this.#columns}%`;
+      cell.style.top = `${top}px`;
+      cell.style.left = `${(100 * column) / this.#layout.columns}%`;
       if (item) this.#painter.refresh(cell, item);
       cells.set(key, cell);
     }
@@ -175,16 +188,15 @@ export class VirtualList {
   /** @param {KeyboardEvent} event */
   async #onKey(event) {
     const { items } = this;
-    const line = this.#columns;
-    const screen = line * Math.max(1, Math.floor(scroller.clientHeight / this.#cellHeight) - 2);
-    const sideways = line > 1 ? 1 : 0;
-    const step = {
-      ArrowDown: line, ArrowUp: -line, ArrowRight: sideways, ArrowLeft: -sideways,
-      PageDown: screen, PageUp: -screen, End: items.total, Home: -items.total,
-    }[event.key];
-    if (!step || event.altKey || event.metaKey) return;
+    const { active } = this.#place;
+    const { columns, cellHeight } = this.#layout;
+    const screen = Math.max(1, Math.floor(scroller.clientHeight / cellHeight) - 2);
+    const sideways = columns > 1 ? 1 : 0;
+    const lines = { ArrowDown: 1, ArrowUp: -1, PageDown: screen, PageUp: -screen }[event.key];
+    const step = { ArrowRight: sideways, ArrowLeft: -sideways, End: items.total, Home: -items.total }[event.key] ?? 0;
+    if (!(lines || step) || event.altKey || event.metaKey) return;
     event.preventDefault();
-    const index = Math.max(0, Math.min(items.total - 1, this.#place.active + step));
+    const index = Math.max(0, Math.min(items.total - 1, lines ? this.#layout.below(active, lines) : active + step));
     await items.load(index, index + 1).catch(notifyError);
     const control = this.#focusedControl();
     if (!control) return;

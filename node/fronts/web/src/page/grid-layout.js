@@ -1,0 +1,60 @@
+// Where the cells of a list or grid lie, if each month begins a new line below its heading. Lengths are in pixels.
+
+/** @import { MonthRun } from './items.js' */
+/** @typedef {MonthRun & {start: number, top: number}} Section `start` and `top` are those of its first cell. */
+
+export class GridLayout {
+  /** @type {Section[]} */
+  sections = [];
+  height = 0;
+
+  /**
+   * @param {number} total
+   * @param {MonthRun[]} months Any further cells follow them without a heading.
+   * @param {{columns: number, cellHeight: number, headingHeight: number}} sizes
+   */
+  constructor(total, months, { columns, cellHeight, headingHeight }) {
+    this.columns = columns;
+    this.cellHeight = cellHeight;
+    const rest = total - months.reduce((sum, { count }) => sum + count, 0);
+    let start = 0;
+    for (const { month, count } of [...months, { month: null, count: rest }]) {
+      if (month) this.height += headingHeight;
+      this.sections.push({ month, count, start, top: this.height });
+      this.height += Math.ceil(count / columns) * cellHeight;
+      start += count;
+    }
+  }
+
+  /** @param {number} index */
+  placeOf(index) {
+    const { start, top } = this.sections.findLast((section) => section.start <= index) ?? this.sections[0];
+    const line = Math.floor((index - start) / this.columns);
+    return { top: top + line * this.cellHeight, column: (index - start) % this.columns };
+  }
+
+  /**
+   * Returns the indices in the line at a height, or else in the one above it. The end is exclusive.
+   * @param {number} height
+   */
+  lineAt(height) {
+    const { start, top, count } = this.sections.findLast((section) => section.top <= height) ?? this.sections[0];
+    const lastLine = Math.ceil(count / this.columns) - 1;
+    const before = this.columns * Math.max(0, Math.min(lastLine, Math.floor((height - top) / this.cellHeight)));
+    return { start: start + before, end: start + Math.min(count, before + this.columns) };
+  }
+
+  /**
+   * Returns the cell some lines below another, or above it. The last line of a month may be short.
+   * @param {number} index
+   * @param {number} lines
+   */
+  below(index, lines) {
+    const { top, column } = this.placeOf(index);
+    let line = this.lineAt(top);
+    for (let step = 0; step < Math.abs(lines); step += 1) {
+      line = this.lineAt(this.placeOf(lines > 0 ? line.end : line.start - 1).top);
+    }
+    return Math.min(line.start + column, line.end - 1);
+  }
+}

@@ -1,0 +1,30 @@
+// What a folder and the Photos view say about their pictures and videos.
+import { h, plural } from './node.js';
+
+/** @type {Record<string, {formats: string, debian: string}>} */
+const PROGRAMS = {
+  libheif: { formats: 'HEIC and AVIF photos', debian: 'libheif-examples' },
+  ffmpeg: { formats: 'videos and TIFF pictures', debian: 'ffmpeg' },
+};
+
+/**
+ * @param {number} pictures
+ * @param {number} videos
+ */
+export function photoCount(pictures, videos) {
+  return [pictures && plural(pictures, 'picture'), videos && plural(videos, 'video')].filter(Boolean).join(', ');
+}
+
+/**
+ * Says what to install, if anything.
+ * @param {string[]} missing
+ * @returns {HTMLElement[]}
+ */
+export function installAdvice(missing) {
+  if (!missing.length) return [];
+  const formats = missing.map((name) => PROGRAMS[name].formats).join(', and of ');
+  const packages = missing.map((name) => PROGRAMS[name].debian).join(' ');
+  return [h('p', { class: 'photo-advice' },
+    `For thumbnails of ${formats}, install ${missing.join(' and ')} on the machine that serves this page, and reload. `,
+    'On Debian or Ubuntu: ', h('code', {}, `sudo apt install ${packages}`))];
+}
