@@ -55,6 +55,11 @@ impl FileExcerpts {
         self.get(self.size.saturating_sub(EXCERPT_BYTES), EXCERPT_BYTES)
     }
 
+    /// Returns the first offset at which a fetched part has `marker`.
+    pub(crate) fn find(&self, marker: &[u8]) -> Option<u64> {
+        self.parts.iter().filter_map(|(start, bytes)| Some(start + memchr::memmem::find(bytes, marker)? as u64)).min()
+    }
+
     /// Runs a library's parser, which expects a whole file.
     pub(crate) fn read_with<T>(&self, parse: impl FnOnce(&mut ExcerptReader) -> T) -> Parsed<T> {
         let mut reader = ExcerptReader { file: self, position: 0, missing: None };

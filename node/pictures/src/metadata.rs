@@ -11,7 +11,7 @@ use jiff::{civil::DateTime, tz::TimeZone};
 
 use crate::{
     MediaFormat,
-    excerpts::{FileExcerpts, MissingExcerpt, Parsed, after_each, big_endian},
+    excerpts::{EXCERPT_BYTES, FileExcerpts, MissingExcerpt, Parsed, after_each, big_endian},
     movie,
 };
 
@@ -67,7 +67,7 @@ fn read_exif(mut file: impl BufRead + Seek) -> Option<Exif> {
 fn exif_times(file: &FileExcerpts) -> Parsed<ExifTimes> {
     let head = file.head()?;
     let exif = if MediaFormat::of(file)? == Some(MediaFormat::Heif) {
-        file.read_with(|reader| read_exif(BufReader::new(reader)))?
+        heif_exif(file)?
     } else if let Some(exif) = read_exif(Cursor::new(head)) {
         Some(exif)
     } else if head.starts_with(b"\x89PNG") {
@@ -83,6 +83,18 @@ fn exif_times(file: &FileExcerpts) -> Parsed<ExifTimes> {
         Value::Ascii(texts) => parse_time(texts.first()?),
         _ => None,
     }))
+}
+
+/// Has the library find the block, but prefers the first that comes into view. The library refuses one of over 128 KiB,
+/// as Xiaomi's phones write it, and takes that of the last picture in a file.
+fn heif_exif(file: &FileExcerpts) -> Parsed<Option<Exif>> {
+    const LABEL_BYTES: u64 = 6;
+    let starts = [b"Exif\0\0II*\0", b"Exif\0\0MM\0*"].into_iter().filter_map(|start| file.find(start));
+    match starts.min() {
+        // The times come first. Half a part is usually within the one that is there already.
+        Some(start) => Ok(read_exif(Cursor::new(file.get(start + LABEL_BYTES, EXCERPT_BYTES / 2)?))),
+        None => file.read_with(|reader| read_exif(BufReader::new(reader))),
+    }
 }
 
 /// Follows the offsets in a TIFF, for which the library would need the whole file.

@@ -129,7 +129,8 @@ fn time_is_found_behind_the_pixels() {
     let xmp = [b"GIF89a", &pixels[..], b"<x xmp:CreateDate='2026-05-03T09:00:01+05:00'/>"].concat();
     let directory = b"\0\x01\x01\x32\0\x02\0\0\0\x14\0\x10\0\x1a\0\0\0\0";
     let tiff = [b"MM\0*\0\x10\0\x08", &pixels[..], directory, b"2026:05:03 09:00:01\0"].concat();
-    for file in [png, webp, xmp, tiff] {
+    let heic = [&movie_box(b"ftyp", b"heic"), &pixels[..130_000], b"Exif\0\0", block, &pixels].concat();
+    for file in [png, webp, xmp, tiff, heic] {
         assert_eq!(time_taken(&file).as_deref(), Some("2026-05-03T09:00:01"), "{:?}", &file[..4]);
     }
 }

@@ -215,7 +215,7 @@ class Viewer {
   #playMotion() {
     if (!this.#item) return;
     this.#stopMotion();
-    const video = h('video', { class: 'motion', src: motionUrl(this.#item), autoplay: true, playsinline: true });
+    const video = h('video', { class: 'motion', src: motionUrl(this.#item), playsinline: true });
     const fail = () => {
       if (!video.isConnected) return;
       this.#stopMotion();
@@ -226,6 +226,7 @@ class Viewer {
     video.addEventListener('loadeddata', () => video.videoWidth || fail());
     video.addEventListener('ended', () => this.#stopMotion());
     this.#slideOf(this.#item).append(video);
+    video.play().catch(fail);
   }
 
   #stopMotion() {

@@ -128,7 +128,7 @@ impl SharePage<'_> {
             .collect();
         let until = Timestamp::from_second(self.until.cast_signed()).unwrap_or(Timestamp::MAX);
         let left = time_left(until);
-        let until = until.strftime("%Y-%m-%d %H:%M");
+        let until = until.strftime("%-d %B %Y, %H:%M");
         let body = format!(
             "<header><div><div class=muted>{parents}</div><h1>{}</h1>\
              <div class=muted>{size} · shared for {left}, until {until} UTC</div></div>\
