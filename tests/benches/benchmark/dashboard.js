@@ -19,7 +19,7 @@ const timeFirstScreen = (start) => new Promise((resolve, reject) => {
   let shown = '';
   let screen;
   const timer = setInterval(() => {
-    const items = [...document.querySelectorAll('#entry :is(.row, .tile)')].filter(isOnScreen);
+    const items = [...document.querySelectorAll(':is(#entry, #photos) :is(.row, .tile)')].filter(isOnScreen);
     if (items.some((item) => item.matches('.tile.plain'))) reject(new Error('a thumbnail was refused'));
     if (!items.length || !items.every((item) => item.matches('.row, :has(img.loaded)'))) {
       shown = '';

@@ -1,18 +1,23 @@
 //! How soon Chromium shows a large folder, with the daemon on the same machine. Each figure is from one run.
 
-use std::{fs, path::Path, time::Duration};
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use p2p_tests::{
     browser::{Browser, is_installed},
+    drive::missing_program,
     photos::{Landscape, with_exif},
-    process::{ScratchDir, text, utf8},
+    process::{ScratchDir, text, utf8, wait::check, wait_until},
 };
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
     Setup,
-    commands::{output, sync_disk},
+    commands::{command, output, sync_disk},
     figures::{row, row_with_goal},
     input::{make_files, remove},
     network::Network,
@@ -24,6 +29,9 @@ pub struct DashboardOptions {
     /// Photos of 12 megapixels, or 0 to leave them out. Each needs up to 6 MB of disk space
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(..=40_000))]
     photos: u32,
+    /// HEIC photos of 12 megapixels, or 0 to leave them out. They need libheif's programs
+    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(..=40_000))]
+    heics: u32,
     /// Files in the large folder, or 0 to leave it out
     #[arg(long, default_value_t = 100_000)]
     files: u64,
@@ -50,6 +58,9 @@ pub fn run(setup: Setup, options: &DashboardOptions) {
     if !is_installed() {
         refuse("chromium and chromedriver are needed");
     }
+    if options.heics > 0 && missing_program(&["heif-enc"]).is_some() {
+        refuse("libheif's programs are needed, or --heics 0");
+    }
     let work = ScratchDir::new("dashboard");
     let folder = work.join(FOLDER);
     let browser = Browser::start(&work.join("profile"), WIDTH, HEIGHT);
@@ -60,6 +71,12 @@ pub fn run(setup: Setup, options: &DashboardOptions) {
         let network = store(setup, &folder);
         println!("{} photos of 12 megapixels and {megabytes:.1} MB", options.photos);
         report_photos(&browser, &network);
+    }
+    if options.heics > 0 {
+        let megabytes = make_heics(&browser, &work, options.heics) / 1e6;
+        let mut network = store(setup, &folder);
+        println!("{} HEIC photos of 12 megapixels and {megabytes:.1} MB", options.heics);
+        report_heics(&browser, &mut network);
     }
     if options.files > 0 {
         make_files(&folder, "file", options.files, FILE_BYTES);
@@ -76,13 +93,51 @@ fn make_photos(browser: &Browser, folder: &Path, count: u32) -> f64 {
     fs::create_dir_all(folder).expect("a writable directory");
     let mut bytes = 0;
     for (minute, drawing) in (0..count).zip(drawings.iter().cycle()) {
-        let hour = minute / 60;
-        let taken = format!("2026:05:{:02} {:02}:{:02}:00", 1 + hour / 24, hour % 24, minute % 60);
-        let photo = with_exif(drawing, 1, &taken);
+        let photo = with_exif(drawing, 1, &exif_time(minute));
         bytes += photo.len();
         fs::write(folder.join(format!("IMG_{minute:05}.jpg")), photo).expect("a writable directory");
     }
     bytes as f64 / f64::from(count)
+}
+
+fn exif_time(minute: u32) -> String {
+    let hour = minute / 60;
+    format!("2026:05:{:02} {:02}:{:02}:00", 1 + hour / 24, hour % 24, minute % 60)
+}
+
+/// Like [`make_photos`]. Encoding is slow, so all are copies of one file with another time written into each.
+fn make_heics(browser: &Browser, work: &ScratchDir, count: u32) -> f64 {
+    let jpeg = work.join("model.jpg");
+    let heic = work.join("model.heic");
+    let first = exif_time(0);
+    let drawing = Landscape::new(0, 4000, 3000).grain(GRAIN).draw(browser);
+    fs::write(&jpeg, with_exif(&drawing, 1, &first)).expect("a writable directory");
+    output(command("heif-enc", ["-q", "45", "-p", "preset=ultrafast", "-o", utf8(&heic), utf8(&jpeg)]));
+    let mut photo = fs::read(heic).expect("heif-enc has written it");
+    let at = photo.windows(first.len()).position(|bytes| bytes == first.as_bytes()).expect("it has the Exif block");
+    let folder = work.join(FOLDER);
+    fs::create_dir_all(&folder).expect("a writable directory");
+    for minute in 0..count {
+        photo[at..at + first.len()].copy_from_slice(exif_time(minute).as_bytes());
+        fs::write(folder.join(format!("IMG_{minute:05}.HEIC")), &photo).expect("a writable directory");
+    }
+    photo.len() as f64
+}
+
+/// Stands in for the next day: the daemon has done what it does unasked, and has nothing of that in memory.
+fn report_heics(browser: &Browser, network: &mut Network) {
+    let started = Instant::now();
+    wait_until("the photos are prepared", Duration::from_secs(3600), || {
+        check(network[0].log().contains("the newest photos are prepared"), "not yet")
+    });
+    row("  prepared in the background after", format!("{} s", started.elapsed().as_secs()));
+    row("  the daemon's peak memory meanwhile", format!("{:.0} MiB", network.peak_mebibytes()));
+    for (place, arrival) in [("their folder", Arrival::Click), ("Photos", Arrival::PhotosTab)] {
+        network.nodes[0].terminate();
+        network.nodes[0].restart();
+        let screen = open_folder(browser, network, arrival);
+        row_with_goal(&format!("  first {} thumbnails in {place}", screen.items), screen.seconds(), "0.3 s");
+    }
 }
 
 /// Moves `folder` into a new daemon, and restarts that, so that neither its caches nor its peak memory show the add.
@@ -124,6 +179,8 @@ impl FirstScreen {
 enum Arrival {
     /// A click on the folder in the list of all files.
     Click,
+    /// A click on the Photos tab.
+    PhotosTab,
     /// The navigation to the folder's address.
     Address,
 }
@@ -135,13 +192,17 @@ fn open_folder(browser: &Browser, network: &Network, arrival: Arrival) -> FirstS
     browser.devtools("Network.clearBrowserCache", &json!({}));
     browser.open(&text(&network[0].json(["web"])["url"]));
     browser.wait_for_text("#list .row", FOLDER);
-    let screen = match arrival {
-        Arrival::Click => browser.run(&format!(
+    let click = |selector: &str| {
+        browser.run(&format!(
             "{script}
             const screen = timeFirstScreen(performance.now());
-            document.querySelector('#list .row').click();
+            document.querySelector('{selector}').click();
             return screen;"
-        )),
+        ))
+    };
+    let screen = match arrival {
+        Arrival::Click => click("#list .row"),
+        Arrival::PhotosTab => click("nav [href=\"#photos\"]"),
         Arrival::Address => {
             let origin = text(&browser.run("return location.origin"));
             browser.open("about:blank");

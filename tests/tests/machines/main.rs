@@ -20,6 +20,7 @@ mod last_release;
 mod mount;
 mod namespaces;
 mod nat;
+mod phone_media;
 mod rates;
 #[cfg(target_os = "linux")]
 mod service;
@@ -57,6 +58,7 @@ fn main() -> ExitCode {
     // The slowest tests start first.
     let trials = [
         idle::trials(),
+        phone_media::trials(),
         two_way::trials(),
         archive::trials(),
         backup::trials(),
