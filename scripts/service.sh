@@ -181,6 +181,7 @@ inside() {
     network
     shared_folder
     backing_up
+    thumbnails
     mounting
     interruptions
     mistakes
@@ -304,6 +305,35 @@ backing_up() {
 }
 count_snapshots() { nas ls /srv/usb/backup/snapshots | wc -l; }
 has_more_snapshots() { (($(count_snapshots) > $1)); }
+
+thumbnails() {
+    local tool file
+    for tool in ffmpeg heif-convert heif-enc curl; do
+        command -v "$tool" >/dev/null || { echo "skipped: thumbnails need $tool" && return; }
+    done
+    # Copying the host's programs and their libraries saves installing 400 MB.
+    for tool in "$(command -v ffmpeg)" "$(command -v heif-convert)" /usr/lib/*/libheif/plugins/*.so; do
+        [[ -e $tool ]] || continue
+        for file in "$tool" $(ldd "$tool" | grep -o '/[^ ]*'); do
+            [[ -e $root$file ]] || install -D "$file" "$root$file"
+        done
+    done
+    mkdir "$root/srv/phone"
+    ffmpeg -nostdin -v error -f lavfi -i testsrc -t 1 "$root/srv/phone/a.mp4" -frames:v 1 "$work/a.png"
+    heif-enc -o "$root/srv/phone/a.heic" "$work/a.png" >"$work/output"
+    for file in a.heic a.mp4; do
+        check "the service makes a thumbnail of $file" has_thumbnail ann "$file"
+        check "and so does a user's own" has_thumbnail bob "$file"
+    done
+}
+# has_thumbnail USER FILE: USER's daemon stores FILE of /srv/phone, and serves its thumbnail
+has_thumbnail() {
+    local link
+    as "$1" p2p-node add --replicas 1 --name "$2" "/srv/phone/$2" || return
+    link=$(as "$1" p2p-node web | grep -o '^http://[^ ]*')
+    nsenter --net --target "$leader" curl --silent --show-error --fail-with-body --noproxy '*' \
+        --header "Authorization: Bearer ${link##*=}" "${link%/login*}/thumbnail/$2"
+}
 
 mounting() {
     # The mount needs nothing else of fuse3.

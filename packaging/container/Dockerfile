@@ -7,8 +7,13 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
     cargo build --locked --release -p p2p-node && install -D target/release/p2p-node /out/p2p-node \
     && install -d -o 65532 -g 65532 -m 700 /out/data
 
-# The image has only the C runtime and the program, and runs as a non-root user.
-FROM gcr.io/distroless/cc-debian12:nonroot
+# ffmpeg and libheif make the thumbnails of videos and HEIC photos. The certificates are for alerts over https.
+FROM debian:bookworm-slim
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates ffmpeg libheif-examples tzdata \
+    && rm -rf /var/lib/apt/lists/* \
+    && groupadd --gid 65532 nonroot && useradd --uid 65532 --gid 65532 --create-home nonroot
+USER 65532:65532
+WORKDIR /home/nonroot
 COPY --from=build /out/p2p-node /usr/bin/p2p-node
 COPY --from=build --chown=65532:65532 /out/data /data
 ENV P2P_NODE_DATA_DIR=/data P2P_NODE_HTTP=off
