@@ -288,7 +288,7 @@ backing_up() {
     nas install -d -o p2p-node -g p2p-node /srv/usb
     plug_in
     check "a member of the group cannot add a backup" \
-        exits_with 2 'own user' as ann p2p-node backup add usb /media/usb/backup
+        exits_with 6 'own user' as ann p2p-node backup add usb /media/usb/backup
     check "root adds one" prints 'Password' nas p2p-node backup add usb /media/usb/backup
     check "the service writes it" prints 'can be unplugged' as ann p2p-node backup run usb
     check "its disk is unmounted" nas umount /media/usb

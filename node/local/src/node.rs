@@ -452,7 +452,7 @@ impl LocalNode {
                 shares: Shares::open(settings, membership.id()).await,
                 backups,
                 logins: Arc::new(DeviceLogins::open(&settings.data_dir).await),
-                settings_files: DecidingFiles::of(&settings),
+                settings_files: DecidingFiles::of(settings),
                 requested_change: watch::Sender::default(),
                 exit: CancellationToken::new(),
                 services,

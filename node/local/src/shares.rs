@@ -125,8 +125,8 @@ impl LocalNode {
         self.refresh_shares().await;
         let (origin, _) = self.share_origin().unwrap_or_default();
         let table = self.shares().table.borrow();
-        let is_seen = |link: &ShareLink| link.anchor.name().map_or(scope.sees_all(), |name| scope.sees(name));
-        let open = table.open(unix_seconds(), self.key_version()).filter(|(link, _)| is_seen(link));
+        let open =
+            table.open(unix_seconds(), self.key_version()).filter(|(link, _)| scope.sees_content(link.anchor.name()));
         let line = |(link, until): (&ShareLink, u64)| {
             let is_removed = self.fs().anchored_version(&link.anchor).is_none();
             let warnings = Vec::from_iter(

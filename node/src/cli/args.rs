@@ -279,6 +279,8 @@ opens nothing else.
 Examples:
   p2p-node web --open
   p2p-node web --phone
+  p2p-node web --phone --label Tablet --only Photos --read-only
+  p2p-node web --new-password Uploader --only Photos
   p2p-node web --password
   p2p-node web --password restic
   p2p-node web --new-token

@@ -20,6 +20,7 @@ async fn two_folders(home: &Household) -> String {
         cid = home.save(NAS, name, name).await;
         home.put(NAS, &format!("{name}/old"), "old").await;
         home.rm(NAS, &format!("{name}/old")).await;
+        home.put(NAS, &format!("{name}/a.jpg"), "photo").await;
         home.on(NAS).share(name).await.expect("it is shared");
     }
     cid
@@ -87,8 +88,15 @@ async fn no_list_names_another_folder() {
     let client = home.on(NAS);
     let (secret, password) = client.new_device(&["Photos"], false);
     let (other, _) = client.new_device(&["Secret"], false);
-    let lists =
-        ["ls", "find?text=t&limit=1", "find?text=old&removed=true", "ls-removed?paths=true", "shares", "logins"];
+    let lists = [
+        "ls",
+        "find?text=t&limit=1",
+        "find?text=old&removed=true",
+        "ls-removed?paths=true",
+        "photos",
+        "shares",
+        "logins",
+    ];
     for (secret, own, foreign) in [(&secret, "Photos", "Secret"), (&other, "Secret", "Photos")] {
         for list in lists {
             let lines = client.http(Login::Phone(secret), &format!("GET /api/v1/{list}"), "").await.expect(list);

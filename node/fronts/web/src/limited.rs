@@ -54,6 +54,7 @@ const SELF_CHECKING: &[&str] = &[
     "/api/v1/live",
     "/api/v1/login-end",
     "/api/v1/logins",
+    "/api/v1/photos",
     "/api/v1/session",
     "/api/v1/uploads",
     "/api/v1/uploads/{id}",

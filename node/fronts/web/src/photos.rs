@@ -14,9 +14,9 @@ use std::{
     time::Duration,
 };
 
-use axum::{Router, extract::State, routing::get};
+use axum::{Extension, Router, extract::State, routing::get};
 use futures::TryStreamExt as _;
-use p2p_node_local::{error::Error, node::LocalNode};
+use p2p_node_local::{error::Error, identity::scope::LoginScope, node::LocalNode};
 use p2p_node_util::lock;
 use p2p_protocol::{
     Cid,
@@ -250,10 +250,15 @@ pub(crate) fn routes(node: LocalNode) -> Router {
     Router::new().route("/api/v1/photos", get(photos)).with_state(PhotoLibrary { node, scans: Arc::default() })
 }
 
-async fn photos(State(library): State<PhotoLibrary>, sent: SentQuery<PhotosQuery>) -> JsonAnswer {
+async fn photos(
+    State(library): State<PhotoLibrary>,
+    Extension(scope): Extension<LoginScope>,
+    sent: SentQuery<PhotosQuery>,
+) -> JsonAnswer {
     let asked = query(sent)?;
     check_limit(asked.limit)?;
     // This list alone decides whose photos the answer has.
-    let versions = stored_folders(&library.node).await?;
+    let mut versions = stored_folders(&library.node).await?;
+    versions.retain(|version| scope.sees_content(version.name.as_deref()));
     library.page(versions, asked).await
 }

@@ -35,6 +35,14 @@ impl LoginScope {
         self.sees_all() || self.only.iter().any(|own| composed(own) == composed(name))
     }
 
+    /// Returns whether it sees content that has this name, or none.
+    pub fn sees_content(&self, name: Option<&str>) -> bool {
+        match name {
+            Some(name) => self.sees(name),
+            None => self.sees_all(),
+        }
+    }
+
     /// Refuses a reference that could mean anything else than its names.
     #[boxed]
     pub async fn check(&self, fs: &Fs, reference: &str) -> Result<()> {

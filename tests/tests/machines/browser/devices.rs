@@ -79,7 +79,9 @@ fn limited_phones() {
             browser.wait_for_text("#entry", "new.txt");
             browser.assert_accessible("limited phone");
         }
-        //PHOTOS
+        browser.click("nav a", "Photos");
+        browser.wait_for_text("#photos .tile:has(.loaded)", "Holidays.jpg");
+        assert_eq!(shown(&browser, "#photos .tile"), json!(["Holidays.jpg"]));
         browser.click("nav a", "Trash");
         browser.wait_for_text("#removed li", "old.txt");
         assert_eq!(shown(&browser, "#removed li a"), json!(["Holidays"]));

@@ -132,7 +132,7 @@ fn use_menu_by_keyboard(browser: &Browser) {
     let focused = || text(&browser.run("return document.activeElement.textContent"));
     browser.run(
         "document.querySelector('button.add').focus();
-        document.getElementById('photos').onclick = () => { window.choosesPhotos = true; return false; };",
+        document.getElementById('photo-files').onclick = () => { window.choosesPhotos = true; return false; };",
     );
     browser.press(ENTER);
     assert_eq!(focused(), "Upload files");
@@ -220,7 +220,7 @@ fn taken_names() {
     assert_eq!(home.read("album@2/image (10).jpg"), "9", "all make one version");
 
     // A phone dates a picture anew each time that it is chosen.
-    home.choose("#photos", &[picture("4"), picture("7")]);
+    home.choose("#photo-files", &[picture("4"), picture("7")]);
     browser.wait_for_text("#uploads .good", "2 already there");
     browser.click("#uploads summary", "Each file");
     browser.wait_for_text("#uploads details", "Already there as image (8).jpg.");
@@ -282,10 +282,10 @@ fn photos() {
         (0..300).map(|number| home.write(&format!("IMG_{number}.jpg"), format!("picture {number}"))).collect();
     home.control_connection();
     home.browser.run("connection.lostCommits = 1");
-    home.choose("#photos", &pictures[..5]);
+    home.choose("#photo-files", &pictures[..5]);
     home.browser.wait_for_text("#uploads .good", "5 of 5 files safe in Photos");
     home.browser.run("connection.lostRequests = [30, 31, 32, 150]");
-    home.choose("#photos", &pictures);
+    home.choose("#photo-files", &pictures);
     home.browser.wait_for_text("#uploads .good", "300 of 300 files safe in Photos; 5 already there");
     assert_eq!(home.count("ls", "Photos"), 300, "no picture is there twice");
     assert_eq!(home.read("Photos/IMG_299.jpg"), "picture 299");

@@ -92,7 +92,7 @@ function makeChooser(attributes, add) {
 }
 
 const chooseFiles = makeChooser({ id: 'files' }, addFiles);
-const choosePhotos = makeChooser({ id: 'photos', accept: 'image/*,video/*' }, addPhotos);
+const choosePhotos = makeChooser({ id: 'photo-files', accept: 'image/*,video/*' }, addPhotos);
 const chooseFolder = makeChooser({ id: 'folder', webkitdirectory: true }, addFiles);
 acceptDrops(() => currentTarget, addFiles);
 

@@ -16,7 +16,7 @@ function describe({ label, complete_as_of: time, missing_bytes: missing, seconds
     ? `${label} last had everything at ${formatTime(time)}.`
     : `${label} is not known to have everything yet.`;
   if (missing === 0) return standing;
-  if (missing === 1) return `${standing} It lacks the latest changes.`;
+  if (missing === 1) return time ? `${standing} It is not known yet whether it lacks anything.` : standing;
   if (seconds === null) return `${standing} It lacks about ${formatSize(missing)}.`;
   return `${standing} It lacks ${formatSize(missing)}, which takes about ${formatDuration(seconds)}.`;
 }
