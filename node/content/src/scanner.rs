@@ -25,7 +25,7 @@ pub use self::{
         DATABASE_INDEX, REPOSITORY_ENTRIES, companion_endings, companions, database_of, is_temporary_in_repository,
         may_be_database,
     },
-    litter::{is_litter, is_view_cache},
+    litter::{is_litter, is_unlisted, is_view_cache},
     patterns::{MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_two_way_directory},
 };
 use crate::record::{GUEST_SCANS, MARKER};

@@ -563,6 +563,9 @@ pub struct FoundLine {
     /// Why this path could not be searched (exit code 7). Omitted for a match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped: Option<String>,
+    /// True for a current file that the dashboard hides, such as one in `@eaDir`. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unlisted: bool,
 }
 
 /// Output of `gc --json`.

@@ -28,6 +28,14 @@ pub fn is_litter(name: &str) -> bool {
         || file_of_cloud_stub(name).is_some()
 }
 
+/// Returns whether pages for people leave a name out. Beside litter, these are files that must still be synced.
+pub fn is_unlisted(name: &str) -> bool {
+    // macOS keeps the attributes of `a.jpg` in `._a.jpg`. The others are Android's.
+    is_litter(name)
+        || ["._", ".trashed-", ".pending-"].iter().any(|start| name.starts_with(start))
+        || matches!(name, ".thumbnails" | ".nomedia")
+}
+
 /// Returns the file that macOS up to 13 has moved to iCloud, if `name` is the stub that it leaves.
 pub(super) fn file_of_cloud_stub(name: &str) -> Option<&str> {
     name.strip_prefix('.')?.strip_suffix(".icloud").filter(|file| !matches!(*file, "" | "." | ".."))

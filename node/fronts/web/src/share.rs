@@ -19,6 +19,7 @@ use p2p_node_api::{
     },
     routes::ApiState,
 };
+use p2p_node_content::scanner::is_unlisted;
 use p2p_node_fs::ViewedEntry;
 use p2p_node_local::node::LocalNode;
 use p2p_protocol::catalogue::ContentKind;
@@ -29,7 +30,7 @@ use self::pages::SharePage;
 use crate::{
     FIRST_BYTE_TIMEOUT,
     answer::query,
-    browse::{OpenFolders, listing::is_hidden},
+    browse::OpenFolders,
     guard::run_until,
     thumbnails::{self, AskedSize},
     zip,
@@ -98,7 +99,7 @@ impl ShareServer {
         let secret = parts.next().unwrap_or_default().trim_end_matches(['.', ',', ')', '!']).to_owned();
         let inside = decode_path(parts).map_err(|_| ended())?;
         // The owner does not see it either, and a NAS's `#recycle` has what was deleted.
-        if inside.iter().any(|name| is_hidden(name)) {
+        if inside.iter().any(|name| is_unlisted(name)) {
             return Err(ended());
         }
         let node = self.api.node.clone();
@@ -128,7 +129,7 @@ impl ShareServer {
                 if !zip::is_within_limits(&entries).await? {
                     return Ok(pages::too_large(&zip::beyond_limits().message));
                 }
-                Ok(zip::respond(&self.api, &found.entry.name, entries).await)
+                Ok(zip::respond(&self.api, &found.entry.name, entries, zip::ZipContent::Listed).await)
             }
             ContentKind::Directory => page.folder(&found, asked.from).await,
             ContentKind::File if downloads || is_set(asked.raw.as_deref()) => {

@@ -23,7 +23,7 @@ use p2p_node_api::{
     http::{commands::stream_response, content::attachment},
     routes::ApiState,
 };
-use p2p_node_content::inspect::MAX_PATH_BYTES;
+use p2p_node_content::{inspect::MAX_PATH_BYTES, scanner::is_unlisted};
 use p2p_node_fs::{Fs, ViewedEntry, tree::numbered_name};
 use p2p_node_local::{
     error::{Error, Result},
@@ -60,6 +60,14 @@ const TIME_FIELD: ExtraFieldId = ExtraFieldId::EXTENDED_TIMESTAMP;
 const MAX_SELECTION_BYTES: usize = 4 << 20;
 const MAX_SELECTIONS: usize = 8;
 const SELECTION_LIFETIME: Duration = Duration::from_secs(600);
+
+/// What an archive has of a folder.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ZipContent {
+    All,
+    /// What its pages show. A friend must not get a NAS's `#recycle`, which the owner never saw.
+    Listed,
+}
 
 #[derive(Deserialize)]
 struct ZipSelection {
@@ -108,7 +116,7 @@ async fn download(
     let (.., selection) =
         found.ok_or_else(|| Error::not_found("This download has expired").hint("select the files again"))?;
     let (title, entries) = selection.find(api.node.fs(), &scope).await?;
-    Ok(respond(&api, &title, entries).await)
+    Ok(respond(&api, &title, entries, ZipContent::All).await)
 }
 
 impl ZipSelection {
@@ -178,11 +186,21 @@ pub(crate) async fn is_within_limits(tops: &[ViewedEntry]) -> Result<bool> {
 }
 
 /// Answers with the archive `TITLE.zip`. A file that cannot be read breaks the download off.
-pub(crate) async fn respond(api: &ApiState<LocalNode>, title: &str, entries: Vec<ViewedEntry>) -> Response {
+pub(crate) async fn respond(
+    api: &ApiState<LocalNode>,
+    title: &str,
+    entries: Vec<ViewedEntry>,
+    content: ZipContent,
+) -> Response {
     let (pieces, mut receiver) = mpsc::channel(QUEUE_CAPACITY);
     let output = ZipOutput { written: Arc::default(), pieces: pieces.clone() };
-    let streamer =
-        ZipStreamer { fs: api.node.fs().clone(), archive: ZipArchiveWriter::new(output.clone()), output, entries: 0 };
+    let streamer = ZipStreamer {
+        fs: api.node.fs().clone(),
+        archive: ZipArchiveWriter::new(output.clone()),
+        output,
+        content,
+        entries: 0,
+    };
     drop(api.tasks().task(async move {
         if let Err(error) = streamer.run(entries).await {
             let _gone = pieces.send(Err(error)).await;
@@ -230,6 +248,7 @@ struct ZipStreamer {
     fs: Fs,
     archive: ZipArchiveWriter<ZipOutput>,
     output: ZipOutput,
+    content: ZipContent,
     entries: usize,
 }
 
@@ -260,6 +279,9 @@ impl ZipStreamer {
             self.output.send().await?;
             let mut taken = HashSet::new();
             let mut links = found.links().await?;
+            if self.content == ZipContent::Listed {
+                links.retain(|(name, _)| !is_unlisted(name));
+            }
             links.sort_unstable_by(|a, b| a.0.cmp(&b.0));
             for (name, link) in links {
                 let path = format!("{path}{}", free_name(&name, &mut taken));

@@ -181,6 +181,10 @@ fn zip_has_times_in_any_zone_and_is_refused_before_it_begins() {
     let field = [&b"UT\x05\0\x01"[..], &1_777_838_400_u32.to_le_bytes()].concat();
     assert_eq!(archive.windows(field.len()).filter(|bytes| *bytes == field).count(), 4);
     assert!(visit("Trip", "").text().contains("1 item "), "the systems' litter is not listed");
+    assert_eq!(Vec::from_iter(unzip(&archive).keys()), ["Trip/", "Trip/day/", "Trip/day/a"]);
+    let own = text(&client.post("zip", &json!({ "reference": "Trip" }))[0]["url"]);
+    assert!(unzip(&client.get(&own).body).contains_key("Trip/._day"));
+    assert_eq!(home.node.json(["find", "_day"])["unlisted"], true);
 
     let refused = visit("Deep", "?download=1");
     assert!(refused.status == 413 && refused.text().contains("128 levels"), "{}", refused.text());

@@ -13,7 +13,7 @@ use p2p_tests::{
 };
 use serde_json::json;
 
-use super::{NODE, save_screenshot};
+use super::{NODE, at_home, save_screenshot};
 
 const ENTER: &str = "\u{e007}";
 const ESCAPE: &str = "\u{e00c}";
@@ -72,7 +72,7 @@ fn wait_for_photo(browser: &Browser, position: usize) {
 
 fn grid_and_viewer() {
     let cluster = Cluster::start_with(NODE, 2, |index, options| {
-        options.arguments(["--label", ["nas", "laptop"][index], "--replicas", "2"])
+        at_home(options).arguments(["--label", ["nas", "laptop"][index], "--replicas", "2"])
     });
     let work = ScratchDir::new("photos");
     let browser = Browser::start(&work.join("profile"), 1200, 800);

@@ -1,7 +1,7 @@
 //! `find`: searches the names of files and folders.
 
 use futures::FutureExt as _;
-use p2p_node_content::inspect::NameFilter;
+use p2p_node_content::{inspect::NameFilter, scanner::is_unlisted};
 use p2p_node_fs::{FsError, search::TreeMatches};
 use p2p_node_local::{
     error::{Error, Result},
@@ -88,5 +88,6 @@ fn lines(shown: String, root: String, TreeMatches { found, gaps }: TreeMatches) 
         kind: item.as_ref().map(|item| entry_kind(item.kind)),
         size: item.map_or(0, |item| item.size),
         skipped,
+        unlisted: path.split('/').any(is_unlisted),
     })
 }

@@ -79,7 +79,7 @@ pub(super) async fn find(
         lines.extend(removed.iter().map(|removed| {
             let RemovedPathLine { name, cid, kind, size, reference, .. } = removed_line(removed);
             let path = join_path(&removed.name, &removed.path);
-            FoundLine { path, reference, name, cid: Some(cid), kind: Some(kind), size, skipped: None }
+            FoundLine { path, reference, name, cid: Some(cid), kind: Some(kind), size, skipped: None, unlisted: false }
         }));
         lines.extend(failure.map(|why| FoundLine {
             path: reference.clone(),
@@ -89,6 +89,7 @@ pub(super) async fn find(
             kind: None,
             size: 0,
             skipped: Some(why.to_string()),
+            unlisted: false,
         }));
     }
     Ok(lines)

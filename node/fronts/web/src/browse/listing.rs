@@ -8,7 +8,7 @@ use std::{
 
 use futures::{StreamExt as _, stream};
 use jiff::{Timestamp, tz::TimeZone};
-use p2p_node_content::scanner::is_litter;
+use p2p_node_content::scanner::is_unlisted;
 use p2p_node_fs::{
     FsEntry, FsError, ViewedEntry,
     search::{fold, has_words},
@@ -240,18 +240,10 @@ impl OpenFolders {
     }
 }
 
-/// Returns whether a system has put something with this name into a folder for its own use.
-pub(crate) fn is_hidden(name: &str) -> bool {
-    // macOS keeps the attributes of `a.jpg` in `._a.jpg`. The others are Android's.
-    is_litter(name)
-        || ["._", ".trashed-", ".pending-"].iter().any(|start| name.starts_with(start))
-        || matches!(name, ".thumbnails" | ".nomedia")
-}
-
 /// Returns the rows of a folder by name, with their roots unread.
 pub(crate) async fn visible_rows(folder: &ViewedEntry) -> Result<Vec<FolderRow>, FsError> {
     let mut rows: Vec<_> = folder.links().await?.into_iter().map(FolderRow::unread).collect();
-    rows.retain(|row| !is_hidden(&row.name));
+    rows.retain(|row| !is_unlisted(&row.name));
     rows.sort_by_cached_key(|row| natural_key(&row.name));
     Ok(rows)
 }

@@ -1,6 +1,6 @@
 // One item as a row of a list or as a tile of a grid.
-import { typeIcon } from './file-types.js';
-import { formatSize, formatTime, h } from './node.js';
+import { sizeText, typeIcon } from './file-types.js';
+import { formatTime, h } from './node.js';
 
 /** @import { Item } from './items.js' */
 
@@ -26,7 +26,7 @@ function checkbox({ name, isDeeper }) {
  */
 export function row(item, menu, state) {
   const { name, href } = item;
-  const size = formatSize(item.size);
+  const size = sizeText(item, item.isInside);
   const date = item.date ? formatTime(item.date) : '';
   const note = item.note ? h('span', { class: item.hasConflict && 'warning' }, item.note) : null;
   const brief = h('span', { class: 'brief' }, [size, date].filter(Boolean).join(' · '));

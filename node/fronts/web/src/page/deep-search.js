@@ -38,10 +38,10 @@ export function wordsTest(search) {
 export async function searchDeep(query, signal) {
   try {
     const all = await get('find', { ...query, limit: MAX_FOUND }, signal);
-    const lines = all.filter((line) => !line.skipped);
+    const lines = all.filter((line) => !line.skipped && !line.unlisted);
     const skipped = all.filter((line) => line.skipped).map(({ name }) => name);
     if (skipped.length) return { lines, note: `${itemsText(skipped)} could not be searched` };
-    return { lines, note: lines.length >= MAX_FOUND ? 'there may be more' : '' };
+    return { lines, note: all.length >= MAX_FOUND ? 'there may be more' : '' };
   } catch (error) {
     return { lines: [], note: `cannot search in folders: ${/** @type {Error} */ (error).message}` };
   }

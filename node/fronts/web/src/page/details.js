@@ -1,8 +1,7 @@
 // The facts about a file or folder, and where its copies are.
 import { actionButton, notify, openDialog } from './dialog.js';
-import {
-  copiesText, errorText, formatSize, formatTime, get, h, machineName, post, publisherName, tableRow,
-} from './node.js';
+import { sizeText } from './file-types.js';
+import { copiesText, errorText, formatTime, get, h, machineName, post, publisherName, tableRow } from './node.js';
 import { seesAll, session } from './permissions.js';
 import { contentReference } from './stored.js';
 
@@ -56,7 +55,7 @@ function copiesSection(stored) {
 export function detailsSection(stored) {
   const { entry, item, refusal } = stored;
   const facts = Object.entries({
-    Size: `${formatSize(item.size)}${entry.kind === 'encrypted' ? ', encrypted' : ''}`,
+    Size: `${sizeText(item, stored.inside.length > 0)}${entry.kind === 'encrypted' ? ', encrypted' : ''}`,
     Modified: item.modified && formatTime(item.modified),
     Saved: `${formatTime(entry.time)} on ${publisherName(entry)}`,
     'Read-only': refusal,

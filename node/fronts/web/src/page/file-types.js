@@ -1,5 +1,5 @@
 // The type of a file by its name, and the icon for each type.
-import { h } from './node.js';
+import { formatSize, h } from './node.js';
 
 const EXTENSIONS = {
   picture: 'jpg jpeg jpe jfif png gif webp bmp tif tiff heic heif hif avif svg dng cr2 cr3 nef arw raf orf',
@@ -48,3 +48,10 @@ export function typeIcon(file) {
   return h('svg', { viewBox: '0 0 16 16', class: 'icon type', role: 'img', 'aria-label': type },
     h('path', { d: OUTLINES[type] ?? OUTLINES.file }));
 }
+
+/**
+ * A folder inside a stored one is measured with its listings, which needs no walk. So its size is an upper bound.
+ * @param {{kind: string, size: number}} item
+ * @param {boolean} [isInside]
+ */
+export const sizeText = ({ kind, size }, isInside) => (isInside && kind === 'directory' ? '< ' : '') + formatSize(size);

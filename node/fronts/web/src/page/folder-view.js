@@ -2,11 +2,11 @@
 import { TYPING_PAUSE_MS, searchDeep } from './deep-search.js';
 import { actionButton } from './dialog.js';
 import { downloadAction, downloadZip, editActions, shareAction } from './file-actions.js';
-import { typeIcon, typeOf } from './file-types.js';
+import { sizeText, typeIcon, typeOf } from './file-types.js';
 import { Items, PAGE_ITEMS } from './items.js';
 import { Listing } from './listing.js';
 import { filesOf } from './live-photo.js';
-import { contentUrl, errorText, formatSize, h, plural, update } from './node.js';
+import { contentUrl, errorText, h, plural, update } from './node.js';
 import { installAdvice, photoCount } from './photo-texts.js';
 import { placeAt } from './places.js';
 import { address, photoAddress } from './route.js';
@@ -157,7 +157,7 @@ export class FolderView {
     this.#listing.hasPictures = answer.pictures + answer.videos > 0;
     update(this.#listing.advice, installAdvice(query.live ? answer.install : []));
     const dating = answer.undated ? `reading the dates of ${plural(answer.undated, 'picture')} …` : '';
-    this.#render(items, query.search ? 'searching in folders …' : dating || formatSize(answer.size));
+    this.#render(items, query.search ? 'searching in folders …' : dating || sizeText(answer, folder.inside.length > 0));
     if (query.search) {
       const { lines, note } = await searchDeep({ text: query.search, reference }, signal);
       signal.throwIfAborted();
@@ -200,6 +200,7 @@ export class FolderView {
       thumbnail: item.picture || item.video ? thumbnailUrl(stored) : undefined,
       original: contentUrl(contentReference(stored)),
       inViewer,
+      isInside: true,
     };
   }
 

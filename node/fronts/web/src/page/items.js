@@ -23,6 +23,7 @@ const PAGES_PER_REQUEST = 10;
  * @property {number | null} [seconds] The length of a video.
  * @property {string | null} [motion] The name of a Live Photo's video.
  * @property {boolean} [inViewer] Whether it opens in the viewer.
+ * @property {boolean} [isInside] It is in the open folder.
  * @property {boolean} [isDeeper] It is in a folder further down. It cannot be selected.
  */
 

@@ -1,7 +1,7 @@
 // The trash: removed names, dropped versions, and the paths that were deleted inside folders, the latest first.
 import { fold, wordsTest } from './deep-search.js';
 import { actionButton } from './dialog.js';
-import { typeIcon } from './file-types.js';
+import { sizeText, typeIcon } from './file-types.js';
 import { byId, contentUrl, formatSize, formatTime, get, h, plural, post } from './node.js';
 import { blankState, longList, note, peerNames, record, redraw, reloader } from './parts.js';
 import { readOnly } from './permissions.js';
@@ -94,7 +94,7 @@ function pathRow(line) {
     symbol: [choiceBox(line), typeIcon(line)],
     text: [
       h('strong', {}, name),
-      note(`Deleted ${formatTime(line.updated)} · ${formatSize(line.size)} · from `, place),
+      note(`Deleted ${formatTime(line.updated)} · ${sizeText(line, true)} · from `, place),
       note(Date.parse(line.until) > Date.now() ? `Kept until ${formatTime(line.until)}` : 'Goes with its version'),
       refusal && !readOnly ? note(`Download it to get it back. ${refusal}`) : null,
     ],
