@@ -1,7 +1,8 @@
 //! Decides what a version has deleted, and which of that the trash keeps.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
+use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     catalogue::{Publication, Timeline, WriterKind},
@@ -56,14 +57,29 @@ pub(super) fn deletes_into_trash(version: &Publication) -> bool {
     version.writer_kind() != Some(WriterKind::Restic) && (is_timed(version) || !has_count)
 }
 
-/// Takes out of `changes` what has only moved, also over another file, as the chosen side of a conflict does.
-pub(super) fn leave_out_moves(changes: &mut Vec<PathChange>) {
+/// Takes out of the topmost `changes` what has only moved: also a file that is now in a new folder, or has replaced
+/// another, as the chosen side of a conflict does.
+pub(super) async fn leave_out_moves(comparer: &mut TreeComparer<'_, FetchJob>, changes: &mut Vec<PathChange>) {
     take_moves(changes);
-    let replacing = changes.iter().filter(|change| change.old.is_some()).filter_map(|change| change.new);
-    let mut arrived: HashSet<_> = replacing.collect();
-    // Of several equal files that have gone, only one has moved.
-    changes.retain(|change| match (change.old, change.new) {
-        (Some(gone), None) => !arrived.remove(&gone),
+    let gone = changes.iter().filter(|change| change.new.is_none()).filter_map(|change| change.old);
+    let mut arrivals: HashMap<ChildLink, usize> = gone.map(|link| (link, 0)).collect();
+    if arrivals.is_empty() {
+        return;
+    }
+    let count = |file: PathChange| {
+        if let Some(arrived) = file.new.and_then(|link| arrivals.get_mut(&link)) {
+            *arrived += 1;
+        }
+    };
+    let written = changes.iter().filter(|change| change.new.is_some()).cloned().collect();
+    // What is not seen to arrive counts as deleted, so a folder that cannot be read hides no deletion.
+    let _unreadable = comparer.visit(written, DiffDepth::Files, count).await;
+    // Of several equal files that have gone, only as many have moved as have arrived.
+    changes.retain(|change| match change.old.and_then(|link| arrivals.get_mut(&link)) {
+        Some(arrived @ 1..) if change.new.is_none() => {
+            *arrived -= 1;
+            false
+        }
         _ => true,
     });
 }
@@ -82,7 +98,7 @@ impl Fs {
             let entries = before.entries(old.root()).await?.into_iter().flatten();
             changes = entries.map(|(name, link)| PathChange { path: vec![name], old: Some(link), new: None }).collect();
         }
-        leave_out_moves(&mut changes);
+        leave_out_moves(&mut comparer, &mut changes).await;
         let (changed, added): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| change.old.is_some());
 
         // 16 bytes for each file, so that a million fit.

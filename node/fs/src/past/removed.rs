@@ -145,8 +145,9 @@ impl RemovalSearch<'_> {
         let after = fs.view_of(new)?;
         let [old_nodes, new_nodes] = [&before, &after].map(|view| fs.nodes(view.tree()));
         let start = PathChange { path: top.to_vec(), old: before.link(top).await?, new: after.link(top).await? };
-        let mut gone = TreeComparer::new(&old_nodes, &new_nodes).list(vec![start], DiffDepth::Topmost).await?;
-        leave_out_moves(&mut gone);
+        let mut comparer = TreeComparer::new(&old_nodes, &new_nodes);
+        let mut gone = comparer.list(vec![start], DiffDepth::Topmost).await?;
+        leave_out_moves(&mut comparer, &mut gone).await;
         let time = new.time_milliseconds;
         let mut removed = Vec::new();
         let mut entries = Vec::new();

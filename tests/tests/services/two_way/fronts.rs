@@ -176,3 +176,16 @@ async fn uploader_with_its_own_password_fills_a_folder_that_laptops_edit() {
     home.sync(PI).await;
     assert_eq!(home.sh(PI, "cat *"), "edit2\n12");
 }
+
+#[tokio::test(start_paused = true)]
+async fn file_that_is_sorted_into_a_new_folder_is_not_in_the_trash() {
+    let home = Household::two_way("put moved 1; put deleted 2; put stays 3").await;
+    // Paused, so that the watcher makes no version between the steps.
+    home.sync_with(DESK, json!({ "paused": true })).await.expect("it pauses");
+    home.sh(DESK, "mkdir -p new/deeper; mv moved new/deeper; rm deleted");
+    home.sync_with(DESK, json!({ "paused": false })).await.expect("it goes on");
+    home.wait_for_file("docs/new/deeper/moved", "1\n").await;
+    let trash = home.on(DESK).http(Login::Dashboard, "GET /api/v1/ls-removed-inside?reference=docs", "").await;
+    let trash = trash.expect("a list");
+    assert!(trash.contains("deleted") && !trash.contains("moved"), "{trash}");
+}
