@@ -32,7 +32,7 @@ fn limited_phones() {
     let work = ScratchDir::new("devices");
     let node = NODE.daemon().arguments(["--http-origin", ORIGIN]).start();
     let browser = Browser::start(&work.join("profile"), 1200, 800);
-    for (seed, name) in (0..).zip(["Holidays", "Private"]) {
+    for (seed, name) in (0..).zip(["Photos", "Private"]) {
         fs::create_dir(work.join(name)).expect("create dir");
         let photo = Landscape::new(seed, 480, 360).draw(&browser);
         fs::write(work.join(format!("{name}/{name}.jpg")), photo).expect("write file");
@@ -55,23 +55,22 @@ fn limited_phones() {
     browser.click("dialog label", "It sees only some folders");
     browser.click("dialog button", "Show the code");
     browser.wait_for_text("dialog", "Choose at least one folder.");
-    browser.click("dialog label", "Holidays");
+    browser.click("dialog label", "Photos");
     browser.assert_accessible("limits of a login");
     browser.click("dialog button", "Show the code");
-    browser.wait_for_text("dialog", "reads and changes Holidays.");
+    browser.wait_for_text("dialog", "reads and changes Photos.");
     let writer = text(&browser.run("return document.querySelector('dialog[open] input').value"));
-    let reader =
-        text(&node.json(["web", "--phone", "--label", "<b>Frame", "--only", "Holidays", "--read-only"])["url"]);
+    let reader = text(&node.json(["web", "--phone", "--label", "<b>Frame", "--only", "Photos", "--read-only"])["url"]);
 
     browser.set_viewport(390, 780);
     for (link, writes) in [(reader, false), (writer, true)] {
         browser.open(&link.replace(ORIGIN, &origin));
         browser.wait_for_text("h1", if writes { "Chrome" } else { "<b>Frame" });
-        browser.wait_for_text(".row", "Holidays");
-        assert_eq!(shown(&browser, ".row"), json!(["Holidays"]));
+        browser.wait_for_text(".row", "Photos");
+        assert_eq!(shown(&browser, ".row"), json!(["Photos"]));
         assert_eq!(shown(&browser, "nav a"), json!(["Files", "Photos", "Trash"]));
-        browser.click(".row", "Holidays");
-        browser.wait_for_text(".tile:has(.loaded)", "Holidays.jpg");
+        browser.click(".row", "Photos");
+        browser.wait_for_text(".tile:has(.loaded)", "Photos.jpg");
         assert_eq!([has_button(&browser, "Add"), has_button(&browser, "Share")], [writes; 2]);
         if writes {
             fs::write(work.join("new.txt"), "new").expect("write file");
@@ -80,17 +79,27 @@ fn limited_phones() {
             browser.assert_accessible("limited phone");
         }
         browser.click("nav a", "Photos");
-        browser.wait_for_text("#photos .tile:has(.loaded)", "Holidays.jpg");
-        assert_eq!(shown(&browser, "#photos .tile"), json!(["Holidays.jpg"]));
+        browser.wait_for_text("#photos .tile:has(.loaded)", "Photos.jpg");
+        assert_eq!(shown(&browser, "#photos .tile"), json!(["Photos.jpg"]));
+        assert_eq!(has_button(&browser, "Add photos"), writes);
+        if writes {
+            fs::copy(work.join("Private/Private.jpg"), work.join("new.jpg")).expect("copy file");
+            browser.choose_files("#for-photos", &[&work.join("new.jpg")]);
+            browser.wait_for_text("#photos .tile:has(.loaded)", "new.jpg");
+            browser.assert_accessible("photos of a limited phone");
+        }
         browser.click("nav a", "Trash");
         browser.wait_for_text("#removed li", "old.txt");
-        assert_eq!(shown(&browser, "#removed li a"), json!(["Holidays"]));
+        assert_eq!(shown(&browser, "#removed li a"), json!(["Photos"]));
         assert_eq!(has_button(&browser, "Restore"), writes);
         let refused = "return performance.getEntries().filter((e) => e.responseStatus == 403).map((e) => e.name)";
         assert_eq!(browser.run(refused), json!([]));
         browser.click("#menu", "");
         browser.wait_for_text(".popup", "Log out");
-        assert_eq!(shown(&browser, ".popup a"), json!(["Links", "Conflicts"]));
+        assert_eq!(
+            shown(&browser, ".popup a"),
+            if writes { json!(["Links", "Conflicts"]) } else { json!(["Conflicts"]) }
+        );
         browser.click(".popup button", "Log out");
         browser.click("dialog button", "Log out");
         browser.wait_for_text("h1", "You are not logged in");

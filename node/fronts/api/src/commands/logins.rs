@@ -26,7 +26,7 @@ fn valid_label(typed: &str) -> Result<String> {
     Ok(label.to_owned())
 }
 
-/// Returns the scope with its names as they are stored, and a warning for each that is not stored yet.
+/// Returns the scope with its names as they are stored, and a warning for each that is not exactly one folder.
 async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<String>)> {
     if typed.only.len() > MAX_NAMES {
         return Err(Error::usage(format!("A login can be limited to {MAX_NAMES} folders at most")));
@@ -46,8 +46,14 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
         }
         if fs.current_named(&name).await.is_none() {
             // This error knows a name that differs only in case.
-            let why = fs.history(&name).await.err().unwrap_or_else(|| ReadError::UnknownName(name.clone()));
+            let why = match fs.history(&name).await {
+                Err(unknown @ ReadError::UnknownName(_)) => unknown,
+                _ => ReadError::UnknownName(name.clone()),
+            };
             warnings.push(format!("The login sees {name} once that exists: {why}"));
+        }
+        if fs.named(&name).offered().len() > 1 {
+            warnings.push(format!("Several unrelated folders are called {name}, and the login sees all of them."));
         }
         only.push(name);
     }

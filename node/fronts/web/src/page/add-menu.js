@@ -2,6 +2,7 @@
 import { actionButton, notifyError } from './dialog.js';
 import { menuButton } from './controls.js';
 import { h } from './node.js';
+import { readOnly, seesAll, session } from './permissions.js';
 import { canSync, syncFolderDialog } from './sync-state.js';
 import { UploadBatch } from './upload-batch.js';
 import { acceptDrops } from './upload-drop.js';
@@ -78,14 +79,15 @@ function addPhotos(chosen, { into, title }) {
  * @param {typeof addFiles} add
  * @returns {() => void} opens the browser's file chooser
  */
-function makeChooser(attributes, add) {
+function makeChooser(attributes, add, targetOf = () => currentTarget) {
   const input = h('input', { type: 'file', multiple: true, hidden: true, ...attributes });
   input.addEventListener('change', () => {
     const files = [...input.files].map((file) => ({ path: file.webkitRelativePath || file.name, file }));
     // Otherwise choosing the same files again would be no change.
     input.value = '';
-    if (currentTarget.refusal) notifyError(new Error(currentTarget.refusal));
-    else if (files.length) add({ files, emptyFolders: [] }, currentTarget);
+    const target = targetOf();
+    if (target.refusal) notifyError(new Error(target.refusal));
+    else if (files.length) add({ files, emptyFolders: [] }, target);
   });
   document.body.append(input);
   return () => input.click();
@@ -93,8 +95,15 @@ function makeChooser(attributes, add) {
 
 const chooseFiles = makeChooser({ id: 'files' }, addFiles);
 const choosePhotos = makeChooser({ id: 'photo-files', accept: 'image/*,video/*' }, addPhotos);
+const chooseForPhotos = makeChooser({ id: 'for-photos', accept: 'image/*,video/*' }, addPhotos, () => ({}));
 const chooseFolder = makeChooser({ id: 'folder', webkitdirectory: true }, addFiles);
 acceptDrops(() => currentTarget, addFiles);
+
+/** Returns the button that uploads into the folder `Photos`, if this login may do that. */
+export function addPhotosButton() {
+  const isAllowed = !readOnly && (seesAll || session.login?.only.includes(PHOTOS.into));
+  return isAllowed ? actionButton('Add photos', chooseForPhotos, { class: 'primary' }) : '';
+}
 
 /** @param {{ newFolder: () => unknown }} actions */
 export function addButton({ newFolder }) {

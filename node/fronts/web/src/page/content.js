@@ -1,5 +1,5 @@
 // The searchable list of all files and folders in the network.
-import { addButton, setUploadTarget } from './add-menu.js';
+import { addButton, addPhotosButton, setUploadTarget } from './add-menu.js';
 import { TYPING_PAUSE_MS, fold, searchDeep, wordsTest } from './deep-search.js';
 import { actionButton } from './dialog.js';
 import { newFolder } from './edits.js';
@@ -219,6 +219,7 @@ byId('list').append(listing.element);
 if (topRefusal) {
   const names = session.login.only.join(', ') || 'Files';
   byId('empty').replaceChildren(blankState('Nothing is here yet.', `${names} will appear here once stored.`));
+  byId('top-actions').append(addPhotosButton());
 } else {
   byId('top-actions').append(addButton({ newFolder: () => newFolder(null) }));
 }

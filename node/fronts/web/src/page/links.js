@@ -2,7 +2,6 @@
 import { actionButton, notify, openDialog } from './dialog.js';
 import { byId, formatTime, get, h, post } from './node.js';
 import { blankState, longList, note, record, reloader } from './parts.js';
-import { readOnly } from './permissions.js';
 
 /** @typedef {{ id: string, url: string, ref: string, until: string, warnings?: string[] }} Link */
 
@@ -45,7 +44,7 @@ function linkRow({ id, url, ref, until, warnings }) {
     text: [h('strong', {}, title), note(warnings?.[0] ?? `Works until ${formatTime(until)}`)],
     actions: [
       copyField(url),
-      readOnly ? null : actionButton('Stop sharing', stop, { class: 'quiet', 'aria-label': `Stop sharing ${title}` }),
+      actionButton('Stop sharing', stop, { class: 'quiet', 'aria-label': `Stop sharing ${title}` }),
     ],
   });
 }

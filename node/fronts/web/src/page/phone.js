@@ -77,7 +77,7 @@ async function makePassword(asked) {
 
 /** @param {Login} login */
 export function askToLogOut({ id, label, kind }) {
-  const effect = `It then needs a new ${kind === 'drive' ? 'password' : 'code'}.`;
+  const effect = `It then needs a new ${kind === 'drive' ? 'password' : 'code. Links that it has made stay'}.`;
   openDialog(`Log out ${label}?`, h('p', {}, effect), 'Log out', async () => {
     const ending = post('login-end', { id });
     if (id === session.login?.id) {

@@ -1,4 +1,5 @@
 // The pictures and videos of all stored folders, the newest first.
+import { addPhotosButton } from './add-menu.js';
 import { discard, periodOf, tile } from './cells.js';
 import { actionButton } from './dialog.js';
 import { typeIcon } from './file-types.js';
@@ -44,6 +45,7 @@ const READING_PAUSE_MS = 500;
 const INCOMPLETE = 'Some photos may be missing here: a folder could not be read, or there are too many. Look in Files.';
 
 const section = /** @type {HTMLElement} */ (document.getElementById('photos'));
+section.querySelector('.toolbar')?.append(addPhotosButton());
 
 /**
  * @param {Record<string, string | number>} query
@@ -99,7 +101,7 @@ class PhotosView {
     this.list.element.ariaLabel = 'Pictures and videos';
     const sheet = h('div', { class: 'sheet', 'data-layout': 'grid' }, this.list.element);
     this.#element = h('div', {}, this.#count, this.#advice, sheet, this.#blank);
-    section.querySelector('.toolbar')?.append(this.#period);
+    section.querySelector('.title')?.after(this.#period);
     section.append(this.#element);
   }
 

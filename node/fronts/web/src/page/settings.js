@@ -24,7 +24,7 @@ export function askPhoneAccess(isWanted) {
 }
 
 function askAlertAddress() {
-  const input = h('input', { inputmode: 'url', required: true, placeholder: 'https://ntfy.sh/your-topic' });
+  const input = h('input', { inputmode: 'url', required: true, autocapitalize: 'off' });
   const content = [
     h('p', {}, 'Trouble on any machine is posted there: to a topic of ntfy, or a webhook of Slack or Discord.'),
     h('label', { class: 'labelled' }, 'Address', input),
