@@ -17,7 +17,7 @@ use tokio::{process::Command, task::spawn_blocking, time::timeout};
 
 use crate::{MediaFormat, PictureError, ThumbnailSize, metadata::orientation, thumbnail::MAX_PIXELS};
 
-/// Leaves work that nobody waits for a tenth of a busy processor.
+/// Leaves background work a tenth of a busy processor.
 pub const BACKGROUND_NICENESS: u8 = 10;
 /// A JPEG of 50 megapixels has about half of this.
 pub(crate) const MAX_OUTPUT_BYTES: u64 = 32 << 20;
@@ -71,7 +71,7 @@ impl Converter {
     }
 }
 
-/// Whether somebody waits for a thumbnail.
+/// Whether a page waits for a thumbnail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ThumbnailUrgency {
     /// A page has asked for it.

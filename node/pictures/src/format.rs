@@ -13,8 +13,10 @@ const HEIF_BRANDS: [&[u8]; 6] = [b"mif1", b"heic", b"heix", b"avif", b"avis", b"
 
 fn has_extension(name: &str, known: &[&str]) -> bool {
     // macOS keeps the attributes of `a.jpg` in `._a.jpg`.
-    let extension = name.rsplit_once('.').filter(|_| !name.starts_with("._"));
-    extension.is_some_and(|(_, extension)| known.iter().any(|known| known.eq_ignore_ascii_case(extension)))
+    if name.starts_with("._") {
+        return false;
+    }
+    name.rsplit_once('.').is_some_and(|(_, extension)| known.iter().any(|known| known.eq_ignore_ascii_case(extension)))
 }
 
 /// Returns whether a file's name is that of a picture.

@@ -85,7 +85,7 @@ fn header_facts(header: &[u8], zone: &TimeZone) -> Option<CaptureFacts> {
     // Some phones count from 1970.
     let seconds = if created < -MP4_EPOCH { created } else { created + MP4_EPOCH };
     // A fragmented file states no length.
-    let milliseconds = ticks.saturating_mul(1000).checked_div(ticks_per_second).filter(|_| ticks > 0);
+    let milliseconds = if ticks == 0 { None } else { ticks.saturating_mul(1000).checked_div(ticks_per_second) };
     Some(CaptureFacts { taken: local_time(seconds, zone), length: milliseconds.map(Duration::from_millis) })
 }
 

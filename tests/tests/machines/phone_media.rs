@@ -235,7 +235,7 @@ fn preparation() {
     let work = ScratchDir::new("preparation");
     let programs = ScratchDir::new("programs");
     install_converters(programs.path());
-    let daemon = || NODE.daemon().network("phone").environment("PATH", utf8(programs.path()));
+    let daemon = || NODE.daemon().environment("PATH", utf8(programs.path()));
     let full = daemon().arguments(["--replicas", "1"]).start();
     let light = daemon().arguments(["--role", "light"]).bootstrap(&full).start();
     light.wait_for_peers(1);

@@ -1,7 +1,7 @@
 //! `/api/v1/photos`: one page of the pictures and videos of all stored folders, the newest first.
 //!
 //! Each stored folder has its own [`scan`], and each request merges the scans of the folders that it may see. Nothing
-//! that is merged is retained. [`prepare`] does the slow work before anybody asks.
+//! that is merged is retained. [`prepare`] does the slow work before a page asks.
 
 mod prepare;
 mod scan;

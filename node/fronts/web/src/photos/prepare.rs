@@ -1,4 +1,4 @@
-//! Reads the dates of new photos, and makes the thumbnails of the first screens, before anybody opens them.
+//! Reads the dates of new photos, and makes the thumbnails of the first screens, before a page opens them.
 //!
 //! A round follows the start and each burst of changes. Between rounds there is no timer, and only a hash in memory.
 
