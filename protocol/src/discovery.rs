@@ -1,14 +1,16 @@
 //! Peer discovery: decides which peers to dial, and when the first discovery round is over.
 //!
 //! A small network is a full mesh, so placement needs no lookups. In a larger network only the nearest peers stay
-//! connected. Addresses (`A`) are opaque, and the driver must pass only dialable ones. Dials start in order of due
-//! time, so none starves.
+//! connected, and the [storing members](DiscoveryInput::StoringMembers). Addresses (`A`) are opaque, and the driver
+//! must pass only dialable ones. Dials start in order of due time, so none starves.
 
 #[cfg(test)]
 mod address_churn_tests;
 mod event;
 mod first_round;
 mod lookup;
+#[cfg(test)]
+mod member_tests;
 mod peers;
 #[cfg(test)]
 mod property_tests;
@@ -43,6 +45,8 @@ const MAX_BANNED: usize = 4096;
 pub const MAX_ATTEMPTS: usize = 16;
 /// Maximum backoff for a peer that has never connected.
 const MAX_UNSEEN_BACKOFF: Duration = Duration::from_secs(10 * 60);
+/// Maximum backoff for a storing member that is long away. Even 256 dials that time out fit into it.
+const MAX_MEMBER_BACKOFF: Duration = Duration::from_secs(4 * 60);
 /// Relative jitter of the backoff, so that nodes do not dial in lockstep.
 const JITTER: f64 = 0.2;
 /// Dial delay for the node with the greater id, so that mutual discovery creates only one connection.
@@ -164,9 +168,9 @@ impl<A: Clone + Eq> Discovery<A> {
         self.discovered
     }
 
-    /// Returns the number of known peers, connected or not: at most [`MAX_KNOWN`].
+    /// Returns the number of peers that were recently seen or reported: at most [`MAX_KNOWN`].
     pub fn known_count(&self) -> usize {
-        self.known.len()
+        self.known.recent().count()
     }
 
     /// Returns how a known peer was discovered.
@@ -224,7 +228,24 @@ impl<A: Clone + Eq> Discovery<A> {
             refusals: 0,
             next_dial,
             tried: false,
+            is_storing_member: false,
+            is_long_away: false,
         });
+    }
+
+    fn on_storing_members(&mut self, members: Vec<(PeerId, Vec<A>)>, now: Instant) {
+        let ids: BTreeSet<PeerId> = members.iter().map(|(peer, _)| *peer).collect();
+        for (peer, addresses) in members {
+            match self.known.get_mut(&peer) {
+                None => self.learn(peer, addresses, PeerSource::Bootstrap, now),
+                Some(known) if known.connected => {}
+                // An address is dropped when another machine answers there, which may have had it only for a while.
+                Some(known) => known.addresses = distinct(known.addresses.drain(..).chain(addresses)),
+            }
+        }
+        for known in self.known.iter_mut() {
+            known.is_storing_member = ids.contains(&known.peer);
+        }
     }
 
     /// Replaces a peer's addresses with those it announces. An empty list keeps the addresses reported by others.
@@ -303,7 +324,9 @@ impl<A: Clone + Eq> Discovery<A> {
         known.tried = true;
         known.failures = known.failures.saturating_add(1);
         let (min, max) = match known.last_seen {
+            _ if known.is_long_away => (self.config.redial_min, MAX_MEMBER_BACKOFF),
             Some(_) => (self.config.redial_min * OFFLINE_BACKOFF_FACTOR, self.config.redial_max),
+            None if known.is_storing_member => (self.config.redial_min, MAX_MEMBER_BACKOFF),
             None => (self.config.redial_min, MAX_UNSEEN_BACKOFF),
         };
         let (failures, next) = (known.failures, now + backoff(min, max, known.failures, &mut self.rng));
@@ -449,7 +472,7 @@ impl<A: Clone + Eq> Discovery<A> {
         let dialable = |peer: PeerId| !self.is_connected(&peer) && !self.banned.contains(&peer);
         let bootstraps = self.bootstraps.iter().enumerate();
         let bootstraps = bootstraps.filter(move |(_, b)| !b.is_self && b.peer.is_none_or(dialable));
-        let known = self.nearest().filter(|known| !known.connected && !known.addresses.is_empty());
+        let known = self.mesh().filter(|known| !known.connected && !known.addresses.is_empty());
         let known = known.map(|known| (known.next_dial, DialTarget::Peer(known.peer)));
         let targets = bootstraps.map(|(index, b)| (b.next_dial, DialTarget::Bootstrap(index))).chain(known);
         targets.filter(|(_, target)| !self.is_in_flight(*target))
@@ -476,12 +499,18 @@ impl<A: Clone + Eq> Discovery<A> {
 
     /// Returns the ids of the peers that this node stays connected to.
     pub fn mesh_peers(&self) -> impl Iterator<Item = PeerId> {
-        self.nearest().map(|known| known.peer)
+        self.mesh().map(|known| known.peer)
+    }
+
+    /// Returns the nearest peers, and all other storing members.
+    fn mesh(&self) -> impl Iterator<Item = &DiscoveredPeer<A>> {
+        let further = self.known.recent().skip(self.config.full_mesh).filter(|known| known.is_storing_member);
+        self.nearest().chain(further).chain(self.known.iter().filter(|known| known.is_long_away))
     }
 
     /// Returns the `full_mesh` nearest known peers.
     fn nearest(&self) -> impl Iterator<Item = &DiscoveredPeer<A>> {
-        self.known.iter().take(self.config.full_mesh)
+        self.known.recent().take(self.config.full_mesh)
     }
 
     /// Skips the initial lookups if most remembered peers have reconnected. Peers that joined in the meantime are found
@@ -517,7 +546,7 @@ impl<A: Clone + Eq> Discovery<A> {
         let hold_until = self.started + self.config.first_round / 2;
         let held = |at: Instant| if self.trying_remembered { at.max(hold_until) } else { at };
         let lookup = self.next_lookup.filter(|_| self.lookups_in_flight == 0).map(|at| (held(at), "a lookup"));
-        let old = self.known.iter().filter(|known| !known.connected).map(|k| (k.expires_at(), "a peer to forget"));
+        let old = self.known.recent().filter(|known| !known.connected).map(|k| (k.expires_at(), "a peer to forget"));
         let ignored = [self.foreign.next_expiry(), self.banned.next_expiry()]
             .into_iter()
             .flatten()
@@ -533,6 +562,7 @@ impl<A: Clone + Eq> StateMachine for Discovery<A> {
     fn handle(&mut self, now: Instant, input: DiscoveryInput<A>) {
         match input {
             DiscoveryInput::Discovered { peer, addresses, source } => self.learn(peer, addresses, source, now),
+            DiscoveryInput::StoringMembers(members) => self.on_storing_members(members, now),
             DiscoveryInput::Established { attempt, peer } => self.on_established(attempt, peer),
             DiscoveryInput::Failed { attempt, reason } => self.on_failed(attempt, reason, now),
             DiscoveryInput::WrongAddress { peer, address } => self.on_wrong_address(&peer, &address),

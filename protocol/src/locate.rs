@@ -104,7 +104,8 @@ impl LocateTable {
         let known = GreetedPeer { key, status, label, epoch: Some(epoch), connected, last_seen: now };
         let before = self.known.insert(peer, known);
         let same = |before: &GreetedPeer| before.epoch == Some(epoch) && before.status == status;
-        let is_new = status.storing && !before.as_ref().is_some_and(same);
+        let was_storing = before.as_ref().is_some_and(|before| before.status.storing);
+        let is_new = (status.storing || was_storing) && !before.as_ref().is_some_and(same);
         if before.is_none_or(|before| before.epoch.is_none()) {
             self.regions.invalidate(&key);
         }
@@ -258,6 +259,12 @@ impl LocateTable {
     pub fn all_storing(&self) -> impl Iterator<Item = (PeerId, bool, PeerFlags)> + '_ {
         let storing = self.known.iter().filter(|(_, known)| known.status.storing);
         storing.map(|(peer, known)| (*peer, known.connected, known.status))
+    }
+
+    /// Returns the peers whose last greeting says that they store nothing, or are draining.
+    pub fn not_storing(&self) -> BTreeSet<PeerId> {
+        let others = self.known.iter().filter(|(_, known)| !known.status.storing || known.status.draining);
+        others.map(|(peer, _)| *peer).collect()
     }
 
     /// Returns the storing peers greeted since start-up and seen within [`SEEN_WINDOW`], with the time since each was

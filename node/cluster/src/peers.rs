@@ -4,3 +4,4 @@ pub mod clock_check;
 pub mod duplicate_identity;
 pub mod key_rotation;
 pub mod peer_cache;
+mod storing_members;

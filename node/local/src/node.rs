@@ -432,9 +432,9 @@ impl LocalNode {
             store: services.store.clone(),
         };
         services.top_tasks.spawn("journal", |work| journal::run(sources, log, work));
-        services
-            .top_tasks
-            .spawn("remembering peers", |work| peer_cache::run(network.clone(), store, locate.clone(), name, work));
+        services.top_tasks.spawn("remembering peers", |work| {
+            peer_cache::run(network.clone(), store, locate.clone(), keyring.clone(), work)
+        });
         services
             .top_tasks
             .spawn("announcing roots", |work| announce(network, services.locate.clone(), catalogue, work));

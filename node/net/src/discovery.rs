@@ -62,6 +62,12 @@ impl DiscoveryDriver {
         self.handle(DiscoveryInput::Discovered { peer, addresses: address::usable(addresses, true), source });
     }
 
+    /// Records the storing members and their usable addresses.
+    pub fn keep_dialling(&mut self, members: Vec<(PeerId, Vec<Multiaddr>)>) {
+        let usable = members.into_iter().map(|(peer, addresses)| (peer, address::usable(addresses, true)));
+        self.handle(DiscoveryInput::StoringMembers(usable.collect()));
+    }
+
     /// Handles any new connection.
     pub fn on_established(&mut self, id: ConnectionId, peer: PeerId) {
         if let Some(attempt) = self.attempts.remove(&id) {

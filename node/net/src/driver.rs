@@ -206,6 +206,7 @@ impl SwarmLoop {
                 let _ = reply.send(self.gossip.publish(&mut behaviour.gossipsub, &topic, data, now));
             }
             NetCommand::Ban { peer, duration, reason } => self.ban(peer, duration, &reason),
+            NetCommand::KeepDialling(members) => self.discovery.keep_dialling(members),
             NetCommand::Rejoin => {
                 self.discovery.handle(DiscoveryInput::RestartLookups);
                 let peers: Vec<PeerId> = self.peers.connected().copied().collect();

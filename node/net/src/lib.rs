@@ -264,6 +264,8 @@ pub enum NetCommand {
     Ban { peer: PeerId, duration: Duration, reason: String },
     /// Resends this node's addresses to all connected peers and restarts discovery.
     Rejoin,
+    /// Replaces the list of the peers that are dialled however long they are away.
+    KeepDialling(Vec<(PeerId, Vec<Multiaddr>)>),
 }
 
 /// Failure of a network operation.
@@ -455,6 +457,12 @@ impl Network {
     pub async fn rejoin(&self) {
         // A stopped driver has nothing to announce.
         let _ = self.commands.send(NetCommand::Rejoin).await;
+    }
+
+    /// Names the storing members of a private network, which are dialled until a later call leaves them out.
+    pub async fn keep_dialling(&self, members: Vec<(PeerId, Vec<Multiaddr>)>) {
+        // A stopped driver dials nobody.
+        let _ = self.commands.send(NetCommand::KeepDialling(members)).await;
     }
 
     /// Disconnects a misbehaving peer and refuses it for `duration`.

@@ -87,6 +87,7 @@ struct SimulatedNode {
     topics: BTreeMap<String, mpsc::Sender<GossipMessage>>,
     seen_messages: HashSet<[u8; 32]>,
     provides: HashSet<Vec<u8>>,
+    dialled: Vec<PeerId>,
     alive: CancellationToken,
 }
 
@@ -156,6 +157,7 @@ impl SimulatedNetwork {
             topics: BTreeMap::new(),
             seen_messages: HashSet::new(),
             provides: HashSet::new(),
+            dialled: Vec::new(),
             alive: alive.clone(),
         };
         let mut others: Vec<PeerId> = state.nodes.keys().copied().collect();
@@ -365,7 +367,17 @@ impl SimulatedNetwork {
             }
             // Simulated addresses are always known.
             NetCommand::Rejoin => {}
+            NetCommand::KeepDialling(members) => {
+                if let Some(node) = self.lock().nodes.get_mut(&local) {
+                    node.dialled = members.into_iter().map(|(peer, _)| peer).collect();
+                }
+            }
         }
+    }
+
+    /// Returns the peers that a node has asked to [keep dialling](Network::keep_dialling).
+    pub fn kept_dialled(&self, node: PeerId) -> Vec<PeerId> {
+        self.lock().nodes.get(&node).map(|node| node.dialled.clone()).unwrap_or_default()
     }
 
     async fn dial(&self, local: PeerId, peer: PeerId, source: PeerSource) -> Result<(), NetError> {

@@ -66,6 +66,9 @@ pub enum DiscoveryInput<A> {
         /// The origin of the addresses.
         source: PeerSource,
     },
+    /// The storing members of a private network, with their last addresses. They are dialled however long they are away
+    /// and however many peers are nearer, until a later list leaves them out.
+    StoringMembers(Vec<(PeerId, Vec<A>)>),
     /// A dial succeeded. [`DiscoveryInput::Connected`], [`DiscoveryInput::Foreign`] or [`DiscoveryInput::Lost`]
     /// follows, unless the peer was already connected.
     Established {

@@ -39,7 +39,7 @@ impl<A: Clone + Eq> Discovery<A> {
             return;
         }
         self.next_lookup = Some(now + LOOKUP_INTERVALS[self.lookup_step.min(LOOKUP_INTERVALS.len() - 1)]);
-        let choices = if self.known.len() > SINGLE_LOOKUP_PEERS { 0..=QUARTERS } else { 0..=0 };
+        let choices = if self.known_count() > SINGLE_LOOKUP_PEERS { 0..=QUARTERS } else { 0..=0 };
         let targets: Vec<_> = if self.lookup_step < IDLE_STEP {
             choices.map(|target| self.lookup_target(target)).collect()
         } else {

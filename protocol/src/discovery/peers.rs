@@ -12,7 +12,7 @@ use crate::{Distance, Key, PeerId};
 pub const MAX_KNOWN: usize = 2048;
 /// The most addresses that are kept of one peer: two transports on eight interface addresses (a guess).
 pub const MAX_ADDRESSES: usize = 16;
-/// How long a peer is redialled after it was last seen or reported.
+/// How long a peer is redialled after it was last seen or reported, unless it is a storing member.
 const PEER_TTL: Duration = Duration::from_secs(60 * 60);
 /// Cap that keeps `Instant` addition from overflowing.
 const MAX_IGNORE_DURATION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -37,6 +37,10 @@ pub(super) struct DiscoveredPeer<A> {
     pub next_dial: Instant,
     /// Whether it has connected, or a dial has failed, at least once.
     pub tried: bool,
+    /// Whether it is a storing member of a private network.
+    pub is_storing_member: bool,
+    /// Whether it has expired, and stays only as a storing member. It then takes no other peer's place in the mesh.
+    pub is_long_away: bool,
 }
 
 impl<A> DiscoveredPeer<A> {
@@ -99,7 +103,7 @@ impl<A> DiscoveredPeers<A> {
     /// Adds a peer. A full table evicts its stalest disconnected peer, or drops the new peer if all are connected.
     pub fn insert(&mut self, known: DiscoveredPeer<A>) {
         if self.peers.len() >= MAX_KNOWN {
-            let idle = self.peers.iter().filter(|(_, known)| !known.connected);
+            let idle = self.peers.iter().filter(|(_, known)| !known.connected && !known.is_storing_member);
             let stale =
                 idle.min_by_key(|(_, known)| (known.last_seen, known.last_reported)).map(|(distance, _)| *distance);
             if stale.and_then(|distance| self.peers.remove(&distance)).is_none() {
@@ -123,13 +127,17 @@ impl<A> DiscoveredPeers<A> {
         self.peers.values_mut()
     }
 
-    pub fn len(&self) -> usize {
-        self.peers.len()
+    /// Iterates over the peers that have not expired, nearest first.
+    pub fn recent(&self) -> impl Iterator<Item = &DiscoveredPeer<A>> {
+        self.iter().filter(|known| !known.is_long_away)
     }
 
-    /// Removes disconnected peers that have expired.
+    /// Removes disconnected peers that have expired, except for storing members.
     pub fn forget_old(&mut self, now: Instant) {
-        self.peers.retain(|_, known| known.connected || known.expires_at() > now);
+        self.peers.retain(|_, known| {
+            known.is_long_away = !known.connected && known.expires_at() <= now;
+            known.is_storing_member || !known.is_long_away
+        });
     }
 }
 

@@ -133,6 +133,7 @@ impl DiscoveryModel {
             | DiscoveryInput::WrongAddress { .. }
             | DiscoveryInput::LookupDone
             | DiscoveryInput::RestartLookups
+            | DiscoveryInput::StoringMembers(_)
             | DiscoveryInput::NetworkChanged => {}
         }
         self.machine.handle(self.now, input);

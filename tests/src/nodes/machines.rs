@@ -118,6 +118,12 @@ impl Machines {
         self.hosts[machine].running.is_some()
     }
 
+    /// Returns the machines that this one would dial however long they are away.
+    pub fn dialled_by(&self, machine: Machine) -> Vec<Machine> {
+        let peers = self.network.kept_dialled(self.hosts[machine].peer);
+        (0..self.hosts.len()).filter(|other| peers.contains(&self.hosts[*other].peer)).collect()
+    }
+
     pub fn is_full(&self, machine: Machine) -> bool {
         self.hosts[machine].is_full
     }

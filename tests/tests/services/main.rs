@@ -9,6 +9,7 @@ mod audits;
 mod backups;
 mod contract;
 mod copy_counts;
+mod dialling;
 mod drift;
 mod excluded_writers;
 mod fresh_history;

@@ -498,6 +498,11 @@ impl LocateService {
         self.shared.table().recently_greeted(now())
     }
 
+    /// Returns the peers whose last greeting says that they store nothing, or are draining.
+    pub fn not_storing(&self) -> std::collections::BTreeSet<PeerId> {
+        self.shared.table().not_storing()
+    }
+
     /// Restores storing peers from an earlier run, each with the time since it was last seen. They count as
     /// [`seen`](Self::seen) until that reaches an hour.
     pub fn restore_peers(&self, storing: impl IntoIterator<Item = (PeerId, Duration)>) {

@@ -3,11 +3,15 @@
 //! It also records which are storing peers: those seen within the last hour still count as such after a restart. The
 //! data is in the index tree `peers`; losing it only requires a bootstrap address. Only identified members are saved.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use libp2p::{Multiaddr, PeerId};
-use p2p_node_net::{Network, PeerInfo, PeerTable, address};
+use p2p_node_net::{Keyring, Network, PeerInfo, PeerTable, address};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{boxed, worker::WorkerHandle};
 use p2p_protocol::{addresses::PEER_CACHE_BUDGET, locate::SEEN_WINDOW};
@@ -17,13 +21,13 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::clock_check::unix_seconds;
+use super::{clock_check::unix_seconds, storing_members::StoringMembers};
 use crate::copies::locate::LocateService;
 
 const TREE: &str = "peers";
-/// Maximum saved peers: far above the target network size (a guess).
+/// Maximum saved storing peers, and maximum others: far above the target network size (a guess).
 const MAX_PEERS: usize = 1024;
-/// How long a peer is kept after it was last seen.
+/// How long a peer counts after it was last seen. A storing peer's row stays beyond that, so that it can be dialled.
 const RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// Delay between writes, so that a burst of table changes needs only one.
 const DEBOUNCE: Duration = Duration::from_secs(1);
@@ -69,15 +73,23 @@ pub struct CachedPeer {
     pub label: Option<String>,
 }
 
-/// Loads the saved peers, most recently seen first. Deletes expired and unreadable rows.
+/// Loads the peers seen within 30 days, most recently seen first.
 pub fn load(store: &Store, network: &str) -> Result<Vec<CachedPeer>, StoreError> {
+    let recent = load_all(store, network)?.into_iter().filter(|known| known.last_seen_ago <= RETENTION);
+    Ok(recent.take(MAX_PEERS).collect())
+}
+
+/// Loads the saved peers, most recently seen first. Deletes expired and unreadable rows.
+fn load_all(store: &Store, network: &str) -> Result<Vec<CachedPeer>, StoreError> {
     let now = unix_seconds();
     let oldest = now.saturating_sub(RETENTION.as_secs());
     let mut known: Vec<(u64, CachedPeer)> = Vec::new();
     for (key, value) in store.meta(TREE)? {
         let Ok(peer) = PeerId::from_bytes(&key) else { continue };
         match serde_json::from_slice::<PeerCacheRow>(&value) {
-            Ok(remembered) if remembered.met_unix_seconds >= oldest => {
+            Ok(remembered)
+                if remembered.met_unix_seconds >= oldest || remembered.stores_in.as_deref() == Some(network) =>
+            {
                 let ago = |seconds: u64| Duration::from_secs(now.saturating_sub(seconds));
                 let first_storing_ago = remembered.storing_since(network).map(ago);
                 let PeerCacheRow { addresses, met_unix_seconds: met, stores_in, label, .. } = remembered;
@@ -91,20 +103,35 @@ pub fn load(store: &Store, network: &str) -> Result<Vec<CachedPeer>, StoreError>
         }
     }
     known.sort_by_key(|(met, ..)| std::cmp::Reverse(*met));
-    for (_, known) in known.iter().skip(MAX_PEERS) {
-        store.remove_meta(TREE, &known.peer.to_bytes())?;
+    let mut kept = Vec::new();
+    // They are counted apart, so that short-lived light machines push out no storing one.
+    let mut storing = 0;
+    let mut others = 0;
+    for (_, known) in known {
+        let count = if known.last_storing_ago.is_some() { &mut storing } else { &mut others };
+        *count += 1;
+        if *count > MAX_PEERS {
+            store.remove_meta(TREE, &known.peer.to_bytes())?;
+        } else {
+            kept.push(known);
+        }
     }
-    known.truncate(MAX_PEERS);
-    Ok(known.into_iter().map(|(_, known)| known).collect())
+    Ok(kept)
 }
 
 /// The last saved addresses, storing flag and label of each peer, to detect changes.
 type SavedPeerStates = BTreeMap<PeerId, (Vec<Multiaddr>, bool, Option<String>)>;
 
 /// Saves peers as the table changes, until the network stops. The first peer is saved immediately, in case the node is
-/// killed early.
+/// killed early. Also keeps the storing members dialled.
 #[boxed]
-pub async fn run(network: Network, store: Store, locate: LocateService, name: String, worker: WorkerHandle) {
+pub async fn run(network: Network, store: Store, locate: LocateService, keyring: Keyring, worker: WorkerHandle) {
+    let name = keyring.current().id().to_owned();
+    let saved = load_all(&store, &name).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the list of known machines");
+        Vec::new()
+    });
+    let mut members = StoringMembers::new(keyring, saved);
     let (mut table, mut storing) = (network.peers(), locate.changes());
     let mut written = SavedPeerStates::new();
     let mut next_refresh = Instant::now() + REFRESH_INTERVAL;
@@ -117,8 +144,10 @@ pub async fn run(network: Network, store: Store, locate: LocateService, name: St
             () = sleep_until(next_refresh) => {
                 next_refresh = Instant::now() + REFRESH_INTERVAL;
                 written.clear();
+                members.repeat();
             }
         }
+        members.update(&network, &locate).await;
         let Some(done) = write_now(&mut table, &store, &locate, &name, std::mem::take(&mut written)).await else {
             return;
         };
@@ -170,15 +199,15 @@ async fn write_now(
     written: SavedPeerStates,
 ) -> Option<SavedPeerStates> {
     let now = Arc::clone(&table.borrow_and_update());
-    let storing = locate.last_seen();
     let labels = now.peers.keys().filter_map(|peer| Some((*peer, locate.label(peer)?.as_str().to_owned())));
-    let labels: BTreeMap<PeerId, String> = labels.collect();
+    let greetings =
+        PeerGreetings { storing: locate.last_seen(), not_storing: locate.not_storing(), labels: labels.collect() };
     let name = name.to_owned();
     // sled may block on the disk, so the write runs on a blocking thread.
     let writing = store.clone();
     let step = move || {
         let mut dirty = false;
-        let written = write(&writing, &now, (&storing, &labels), &name, written, &mut dirty);
+        let written = write(&writing, &now, &greetings, &name, written, &mut dirty);
         (written, dirty)
     };
     let (written, dirty) = tokio::task::spawn_blocking(step).await.ok()?;
@@ -188,10 +217,19 @@ async fn write_now(
     Some(written)
 }
 
+/// What the peers have said of themselves.
+#[derive(Default)]
+struct PeerGreetings {
+    /// With the time since each was seen.
+    storing: BTreeMap<PeerId, Duration>,
+    not_storing: BTreeSet<PeerId>,
+    labels: BTreeMap<PeerId, String>,
+}
+
 fn write(
     store: &Store,
     table: &PeerTable,
-    (storing, labels): (&BTreeMap<PeerId, Duration>, &BTreeMap<PeerId, String>),
+    PeerGreetings { storing, not_storing, labels }: &PeerGreetings,
     name: &str,
     mut written: SavedPeerStates,
     dirty: &mut bool,
@@ -214,6 +252,11 @@ fn write(
         // Sorting keeps a reordering from counting as a change.
         addresses.sort_by_key(ToString::to_string);
         let stored = storing.get(peer);
+        // A connection may end before its greeting, and must not make a storing peer a light one.
+        let has_greeted = stored.is_some() || not_storing.contains(peer);
+        if !has_greeted && saved.is_some_and(|saved| saved.stores_in.as_deref() == Some(name)) {
+            continue;
+        }
         let now = (addresses, stored.is_some(), labels.get(peer).cloned());
         if now.0.is_empty() || written.get(peer) == Some(&now) {
             continue;
@@ -266,7 +309,8 @@ mod tests {
         let storing = BTreeMap::from([(peer, Duration::ZERO)]);
         let met = |port, name: &str| {
             let labels = BTreeMap::from([(peer, "nas".to_owned())]);
-            write(&store, &table(peer, port), (&storing, &labels), name, SavedPeerStates::new(), &mut false);
+            let greetings = PeerGreetings { storing: storing.clone(), labels, ..PeerGreetings::default() };
+            write(&store, &table(peer, port), &greetings, name, SavedPeerStates::new(), &mut false);
         };
         met(1, "a");
         let first = load(&store, "a").expect("it reads").remove(0);
