@@ -180,7 +180,7 @@ fn run_client_command(mut command: CliCommand, global: &GlobalOptions) -> Result
             CliCommand::Forget(arguments) => space::forget(arguments, &client()?, &mut output).await,
             CliCommand::Pin(arguments) => pin::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Unpin(arguments) => pin::unpin(arguments, &client()?, &mut output).await,
-            CliCommand::Gc => gc::run(&client()?, global, &mut output).await,
+            CliCommand::Gc(arguments) => gc::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Drain(arguments) => drain::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Watch(arguments) => watch::run(&arguments, &client()?, &mut output).await,
             CliCommand::Peers(arguments) => peers::run(arguments, &client()?, &mut output).await,

@@ -42,7 +42,7 @@
 //! - An acknowledgement restarts the grace period.
 //! - Catch-ups are awaited, for at most seven grace periods.
 //! - A departed peer counts for seven grace periods. A catch-up counts from its start.
-//! - An unreadable manifest pauses deletion, also by `gc`, for seven grace periods.
+//! - An unreadable manifest pauses deletion, also by `gc`. Only in an open network does time end that ([`GcPause`]).
 //! - A row is checked again before deletion.
 //! - A pinned chunk is always assigned.
 //! - A root's publications are re-indexed when its pin ends.
@@ -80,6 +80,7 @@ use std::time::{Duration, Instant};
 
 pub use copy_counts::CopyCounts;
 pub use digest::PublicationDigest;
+pub use gc::{GcLimit, GcPause};
 pub use key_range::{KeyRange, KeyRangeSet};
 use libp2p_identity::PeerId;
 pub use prefix_counts::CopyHistogram;
@@ -261,8 +262,8 @@ pub enum RepairInput {
     Hurry(u8, Vec<ChunkRef>),
     /// Stored chunks lost their references, or unreferenced chunks arrived.
     Unreferenced,
-    /// Pauses garbage collection until the given time because of unindexed publications. `None` resumes it.
-    PauseGc(Option<Instant>),
+    /// Pauses garbage collection because of unindexed publications. `None` resumes it.
+    PauseGc(Option<GcPause>),
     /// This node starts or stops draining. A draining node takes no assignments.
     Draining(bool),
 }

@@ -328,7 +328,7 @@ impl World {
                     stored.held || stored.row.is_pinned() || assigned.values().any(|part| part.contains(key))
                 });
             }
-            indexer::IndexerOutput::PauseGc(until) => self.send(id, RepairInput::PauseGc(until)),
+            indexer::IndexerOutput::PauseGc(pause) => self.send(id, RepairInput::PauseGc(pause)),
         }
     }
 

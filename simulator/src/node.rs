@@ -225,7 +225,7 @@ impl Node {
             false => RepairConfig { is_archive: self.traits.is_archive, ..settings },
         };
         let repair = RepairLoop::new(self.peer, true, settings, now, self.disk.clock, rng);
-        let indexer = ManifestIndexer::new(settings.grace, self.disk.ranges.clone());
+        let indexer = ManifestIndexer::new(settings.grace, self.disk.ranges.clone()).with_private(settings.is_private);
         self.running = Some(RunningNode {
             repair,
             indexer,

@@ -16,6 +16,7 @@ use super::{
     edit::{MkdirArgs, MvArgs, ReleaseArgs},
     export::{ExportArgs, ImportArgs},
     find::FindArgs,
+    gc::GcArgs,
     get::GetArgs,
     global::GlobalOptions,
     help::{exit_codes, grouped_template},
@@ -158,7 +159,7 @@ pub enum CliCommand {
     Unpin(UnpinArgs),
     /// Free the space of removed files whose time for restoring is over
     #[command(after_help = exit_codes(), after_long_help = GC)]
-    Gc,
+    Gc(GcArgs),
     /// Hand this machine's copies to the others before retiring it
     #[command(after_help = exit_codes(), after_long_help = DRAIN)]
     Drain(DrainArgs),
@@ -502,11 +503,15 @@ Removed content is freed automatically once --gc-grace has passed and all recent
 of the removal. This command frees it now and reports how much must still wait. On a light machine it also \
 empties the cache. The daemon stays available.
 
+In a private network nothing is freed while a stored version cannot be read, because this machine may have the only \
+copy of its files. `p2p-node status` names it. Use --give-up only if the machines with the rest are gone for good.
+
 Examples:
   p2p-node gc
   p2p-node gc --json
+  p2p-node gc --give-up Scratch
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon.";
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 nothing waits for that name.";
 
 const DRAIN: &str = "\
 Announces that this machine is leaving. The other machines fetch its copies at their own --repair-rate and \

@@ -13,9 +13,22 @@ use super::{
     progress::ProgressMeter,
 };
 
+/// Arguments of `gc`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct GcArgs {
+    /// Stop waiting for the versions of NAME that cannot be read, and free what this machine has of them
+    #[arg(long, value_name = "NAME", num_args = 1..)]
+    give_up: Vec<String>,
+}
+
 /// Runs garbage collection and prints how much was freed.
-pub(super) async fn run(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
-    let answer = client.call(&GcRequest {}).await?;
+pub(super) async fn run(
+    arguments: GcArgs,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let answer = client.call(&GcRequest { give_up: arguments.give_up }).await?;
     warn_version_mismatch(answer.version_difference());
     let meter = ProgressMeter::new("gc", "this machine", global);
     let freed: Result<GcResponse, _> = single_result(answer, |now| meter.show(now)).await;

@@ -3,7 +3,7 @@
 //! The row's grace period must have expired ([`ReferenceRow::grace_ends`]), and it must have become unreferenced before
 //! the *barrier*. Every storing peer seen within [`GC_WAIT_GRACES`] grace periods has completed a catch-up that began
 //! at or after the barrier, so this node knows any publication from the other side of a partition. A peer that never
-//! catches up is awaited no longer than a departed peer. An unreadable manifest pauses all deletion.
+//! catches up is awaited no longer than a departed peer. An unreadable manifest [pauses](GcPause) deletion.
 //!
 //! No rows are kept here. A full scan finds the expired rows and records when the next scan is worthwhile: at the next
 //! end of a grace period, or when the barrier may have passed a blocked row.
@@ -28,6 +28,43 @@ const CATCH_UP_RETRY: Duration = Duration::from_secs(60);
 /// Lower bound on the intervals, however short the grace period.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Why a chunk without a reference may still belong to a live version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum GcPause {
+    /// Publications of an open network are not indexed. The pause ends, or any stranger could fill every disk.
+    Until(Instant),
+    /// Publications are still being read.
+    Reading,
+    /// A manifest of a private network cannot be read. After [`GC_WAIT_GRACES`] grace periods a full store deletes the
+    /// chunks whose withdrawal it saw. Those that never had a reference here are the likeliest to be in that manifest.
+    Unreadable,
+}
+
+impl GcPause {
+    /// Returns when the pause ends by itself.
+    pub(super) fn end(self) -> Option<Instant> {
+        match self {
+            Self::Until(end) => Some(end),
+            Self::Reading | Self::Unreadable => None,
+        }
+    }
+}
+
+/// Which chunks may be deleted once their grace period is over. The default allows none.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct GcLimit {
+    unreferenced_before: LocalTime,
+    only_withdrawn: bool,
+}
+
+impl GcLimit {
+    /// Returns whether the row's chunk is among them.
+    pub fn allows(&self, row: &ReferenceRow) -> bool {
+        let is_old = row.unreferenced_at().is_some_and(|time| time < self.unreferenced_before);
+        is_old && (row.was_referenced() || !self.only_withdrawn)
+    }
+}
+
 /// The next step of garbage collection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum GcAction {
@@ -51,14 +88,18 @@ pub(super) struct GcSchedule {
     grace_ends: Option<LocalTime>,
     /// Earliest time at which an expired row that waits for the barrier became unreferenced.
     blocked: Option<LocalTime>,
+    /// The same among the rows that once had a reference.
+    blocked_withdrawn: Option<LocalTime>,
     /// Earliest time of the next scan for expired chunks.
     next_scan: Instant,
     /// When the next action was last computed.
     last_check: Option<Instant>,
     /// Whether a catch-up completed or peers changed since the last check, or a connected peer is awaited.
     dirty: bool,
-    /// End of the pause caused by unindexed publications.
-    paused_until: Option<Instant>,
+    pause: Option<GcPause>,
+    /// When deletion was last possible. Meaningless without a pause.
+    paused_at: Instant,
+    is_full: bool,
 }
 
 impl GcSchedule {
@@ -71,10 +112,13 @@ impl GcSchedule {
             requested: BTreeMap::new(),
             grace_ends: None,
             blocked: None,
+            blocked_withdrawn: None,
             next_scan: now,
             last_check: None,
             dirty: false,
-            paused_until: None,
+            pause: None,
+            paused_at: now,
+            is_full: false,
         }
     }
 
@@ -111,26 +155,51 @@ impl GcSchedule {
     }
 
     /// Pauses deletion because of unindexed publications. `None` resumes it.
-    pub(super) fn set_pause(&mut self, until: Option<Instant>) {
-        self.paused_until = until;
+    pub(super) fn set_pause(&mut self, now: Instant, pause: Option<GcPause>) {
+        if self.pause.is_none() {
+            self.paused_at = now;
+        }
+        self.pause = pause;
         self.dirty = true;
     }
 
-    /// Returns the end of the current pause.
+    pub(super) fn set_full(&mut self, is_full: bool) {
+        self.dirty |= self.is_full != is_full;
+        self.is_full = is_full;
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    /// Returns the end of the current pause, if it has one.
     pub(super) fn paused_until(&self) -> Option<Instant> {
-        self.paused_until
+        self.pause?.end()
     }
 
     /// Ends the pause if it has expired.
     pub(super) fn update(&mut self, now: Instant) {
-        if self.paused_until.is_some_and(|until| until <= now) {
-            self.set_pause(None);
+        if self.paused_until().is_some_and(|until| until <= now) {
+            self.set_pause(now, None);
         }
     }
 
-    /// Returns the barrier, or `None` while deletion is paused.
-    pub(super) fn freeable_before(&self, now: Instant, view: &PeerView) -> Option<LocalTime> {
-        self.paused_until.is_none().then(|| self.barrier(now, view))
+    /// Returns what the barrier and the pause allow. Cost: O(peers).
+    pub(super) fn limit(&self, now: Instant, view: &PeerView) -> GcLimit {
+        let longest = self.grace * GC_WAIT_GRACES;
+        match self.pause {
+            None => GcLimit { unreferenced_before: self.barrier(now, view), only_withdrawn: false },
+            Some(GcPause::Unreadable) if self.is_full => {
+                let unreferenced_before = if now >= self.paused_at + longest {
+                    self.barrier(now, view)
+                } else {
+                    // A restart begins the pause anew, but the rows' times are on disk. No barrier is older than this.
+                    LocalTime(self.local_time(now).0.saturating_sub(longest.as_secs()))
+                };
+                GcLimit { unreferenced_before, only_withdrawn: true }
+            }
+            Some(_) => GcLimit::default(),
+        }
     }
 
     /// Returns the time since which every recently seen storing peer has caught up, but at most seven grace periods
@@ -143,7 +212,7 @@ impl GcSchedule {
     }
 
     /// Returns whether a stored chunk may be deleted at `time`. If not, records when to scan again.
-    pub(super) fn may_free(&mut self, row: &ReferenceRow, time: LocalTime, barrier: LocalTime) -> bool {
+    pub(super) fn may_free(&mut self, row: &ReferenceRow, time: LocalTime, limit: GcLimit) -> bool {
         let (Some(unreferenced), Some(ends)) = (row.unreferenced_at(), row.grace_ends(self.grace)) else {
             return false;
         };
@@ -151,9 +220,14 @@ impl GcSchedule {
             self.record_expiry(ends);
             return false;
         }
-        if unreferenced >= barrier || self.paused_until.is_some() {
+        if !limit.allows(row) {
             self.dirty |= self.blocked.is_none();
             self.blocked = Some(self.blocked.map_or(unreferenced, |first| first.min(unreferenced)));
+            if row.was_referenced() {
+                self.dirty |= self.blocked_withdrawn.is_none();
+                self.blocked_withdrawn =
+                    Some(self.blocked_withdrawn.map_or(unreferenced, |first| first.min(unreferenced)));
+            }
             return false;
         }
         true
@@ -166,14 +240,18 @@ impl GcSchedule {
         }
         (self.last_check, self.dirty) = (Some(now), false);
         let expired = self.next_scan <= now && self.grace_ends.is_some_and(|ends| ends <= self.local_time(now));
-        let unblocked = self.blocked.is_some_and(|unreferenced| unreferenced < self.barrier(now, view))
-            && self.paused_until.is_none();
+        let limit = self.limit(now, view);
+        // Rows that stay in any case must not cause one scan after another.
+        let blocked = if limit.only_withdrawn { self.blocked_withdrawn } else { self.blocked };
+        let unblocked = blocked.is_some_and(|unreferenced| unreferenced < limit.unreferenced_before);
         if expired || unblocked {
-            (self.grace_ends, self.blocked) = (None, None);
+            self.grace_ends = None;
+            self.blocked = None;
+            self.blocked_withdrawn = None;
             self.next_scan = now + self.grace / SCANS_PER_GRACE;
             return Some(GcAction::Scan);
         }
-        let unreferenced = self.blocked?;
+        let unreferenced = blocked?;
         Some(GcAction::CatchUp(self.request_catch_ups(now, unreferenced, view)))
     }
 
@@ -245,8 +323,7 @@ mod tests {
 
     /// Returns whether a row that became unreferenced at the given time may be deleted `now`.
     fn may_free(gc: &mut GcSchedule, now: Instant, view: &PeerView, unreferenced: LocalTime) -> bool {
-        let (time, barrier) = (gc.local_time(now), gc.barrier(now, view));
-        gc.may_free(&row(unreferenced), time, barrier)
+        gc.may_free(&row(unreferenced), gc.local_time(now), gc.limit(now, view))
     }
 
     #[test]
@@ -285,9 +362,9 @@ mod tests {
         assert!(may_free(&mut gc, now, &view, below));
         assert!(!may_free(&mut gc, now, &view, LocalTime(FIRST.0 + 500)), "exactly at the barrier");
         assert!(!may_free(&mut gc, start + GRACE, &view, below), "within the grace period");
-        assert_eq!(gc.freeable_before(now, &view), Some(LocalTime(FIRST.0 + 500)));
-        gc.set_pause(Some(now + SECOND));
-        assert!(!may_free(&mut gc, now, &view, below) && gc.freeable_before(now, &view).is_none());
+        assert_eq!(gc.barrier(now, &view), LocalTime(FIRST.0 + 500));
+        gc.set_pause(now, Some(GcPause::Until(now + SECOND)));
+        assert!(!may_free(&mut gc, now, &view, below));
         gc.update(now);
         assert_eq!(gc.paused_until(), Some(now + SECOND));
         gc.update(now + SECOND);

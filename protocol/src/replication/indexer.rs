@@ -25,7 +25,7 @@ use std::{
 
 pub use self::events::{IndexerInput, IndexerOutput, IndexerSource};
 use super::{
-    GC_WAIT_GRACES, KeyRangeSet, PIN, PublicationDigest,
+    GC_WAIT_GRACES, GcPause, KeyRangeSet, PIN, PublicationDigest,
     assigned_ranges::{AssignedRanges, RangeChange},
     peer_rank::PeerRank,
     settled::{IndexCoverage, SettledPublications},
@@ -122,7 +122,11 @@ pub struct ManifestIndexer {
     slow_reads: usize,
     /// Live publications that are not fully indexed, by time first seen.
     unindexed: BTreeSet<(Instant, u64)>,
-    gc_pause: Option<Instant>,
+    is_private: bool,
+    /// In a private network, the live publications whose last read failed. They are not `unindexed` as well, unless they
+    /// have changed since.
+    unreadable: BTreeSet<u64>,
+    gc_pause: Option<GcPause>,
     /// Digest of all live publications.
     digest: PublicationDigest,
     outputs: VecDeque<IndexerOutput>,
@@ -146,6 +150,8 @@ impl ManifestIndexer {
             reading: 0,
             slow_reads: 0,
             unindexed: BTreeSet::new(),
+            is_private: false,
+            unreadable: BTreeSet::new(),
             gc_pause: None,
             digest: PublicationDigest::new(0),
             outputs: VecDeque::new(),
@@ -156,6 +162,12 @@ impl ManifestIndexer {
     #[must_use]
     pub fn with_salt(self, salt: u64) -> Self {
         Self { digest: PublicationDigest::new(salt), ..self }
+    }
+
+    /// Sets whether all publishers are members. Time then ends no [pause](GcPause) of garbage collection.
+    #[must_use]
+    pub fn with_private(self, is_private: bool) -> Self {
+        Self { is_private, ..self }
     }
 
     /// Returns the digest of the live publications and pins.
@@ -224,6 +236,7 @@ impl ManifestIndexer {
         let since = (task.first_seen, id);
         if task.gone {
             self.unindexed.remove(&since);
+            self.unreadable.remove(&id);
         } else {
             self.unindexed.insert(since);
         }
@@ -238,6 +251,7 @@ impl ManifestIndexer {
         self.ready.remove(&id);
         let Some(task) = self.tasks.get(&id) else { return };
         self.unindexed.remove(&(task.first_seen, id));
+        self.unreadable.remove(&id);
         // Pins stay in `tasks`: they are few and are not replayed.
         let stays = task.source.copies == PIN;
         if !stays && !task.gone && task.reading.is_none() && task.retry_at.is_none() {
@@ -432,17 +446,29 @@ impl ManifestIndexer {
         {
             self.start_read(id);
         }
-        let last = self.unindexed.last().map(|(seen, _)| *seen);
-        // The seconds were rounded down.
-        let lacking = self.settled.newest_incomplete().map(|seconds| self.instant(now, seconds.saturating_add(1)));
-        let until = last.max(lacking).map(|seen| seen + self.grace * GC_WAIT_GRACES).filter(|until| *until > now);
-        if until != self.gc_pause {
-            self.gc_pause = until;
-            self.outputs.push_back(IndexerOutput::PauseGc(until));
+        let pause = self.needed_pause(now);
+        if pause != self.gc_pause {
+            self.gc_pause = pause;
+            self.outputs.push_back(IndexerOutput::PauseGc(pause));
         }
         if self.ranges.has_rank() && self.needs_replay && !self.replaying {
             (self.needs_replay, self.replaying) = (false, true);
             self.outputs.push_back(IndexerOutput::Replay);
+        }
+    }
+
+    fn needed_pause(&self, now: Instant) -> Option<GcPause> {
+        let last = self.unindexed.last().map(|(seen, _)| *seen);
+        // The seconds were rounded down.
+        let lacking = self.settled.newest_incomplete().map(|seconds| self.instant(now, seconds.saturating_add(1)));
+        match last.max(lacking) {
+            Some(_) if self.is_private => Some(GcPause::Reading),
+            Some(seen) => {
+                let until = seen + self.grace * GC_WAIT_GRACES;
+                (until > now).then_some(GcPause::Until(until))
+            }
+            None if self.unreadable.is_empty() => None,
+            None => Some(GcPause::Unreadable),
         }
     }
 
@@ -506,6 +532,10 @@ impl ManifestIndexer {
             task.tries += 1;
             let since = *task.failing_since.get_or_insert(task.first_seen);
             let changed = std::mem::replace(&mut task.changed, task.source.is_history());
+            if self.is_private && !task.gone {
+                self.unindexed.remove(&(task.first_seen, id));
+                self.unreadable.insert(id);
+            }
             if task.gone || changed {
                 // An ended publication is purged instead of retried, and a new version need not wait.
                 self.schedule(id);
@@ -551,6 +581,7 @@ impl StateMachine for ManifestIndexer {
             // Two rounds collide only if the 65,535 between them were aborted.
             IndexerInput::ReplayStart => self.round = self.round.wrapping_add(1),
             IndexerInput::SourceArrived => self.end_backoffs(now + MAX_BACKOFF),
+            IndexerInput::GivenUp(id) => drop(self.unreadable.remove(&id)),
             IndexerInput::ReplayEnd => self.on_replay_end(now),
             IndexerInput::ListLive => {
                 let live = self.tasks.iter().filter(|(_, task)| !task.gone).map(|(id, _)| *id);
@@ -583,7 +614,7 @@ impl StateMachine for ManifestIndexer {
 
     fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let retry_at = self.waiting.first().map(|(at, _)| (*at, "manifest retry due"));
-        let gc_pause = self.gc_pause.map(|at| (at, "garbage collection pause expired"));
+        let gc_pause = self.gc_pause.and_then(GcPause::end).map(|at| (at, "garbage collection pause expired"));
         retry_at.into_iter().chain(gc_pause).min_by_key(|(at, _)| *at)
     }
 

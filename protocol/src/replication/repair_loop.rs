@@ -13,7 +13,7 @@ use super::{
     audit_schedule::AuditSchedule,
     copy_counts::{CopyCounter, CopyCounts},
     evictions::{EvictionProvers, Evictions},
-    gc::{GcAction, GcSchedule},
+    gc::{GcAction, GcLimit, GcSchedule},
     holdings::PeerHoldings,
     peer_rank::PeerRank,
     prefix_counts::{CopyHistogram, PrefixCounts},
@@ -153,9 +153,19 @@ impl RepairLoop {
         CopyCounter { view, holdings, queue, counts }.count()
     }
 
-    /// Returns the barrier: expired chunks unreferenced before it may be deleted. `None` while deletion is paused.
-    pub fn freeable_before(&self, now: Instant) -> Option<LocalTime> {
-        self.gc.freeable_before(now, &self.view)
+    /// Returns the barrier: the time since which every awaited peer has caught up.
+    pub fn barrier(&self, now: Instant) -> LocalTime {
+        self.gc.barrier(now, &self.view)
+    }
+
+    /// Returns which expired chunks may be deleted.
+    pub fn gc_limit(&self, now: Instant) -> GcLimit {
+        self.gc.limit(now, &self.view)
+    }
+
+    /// Returns whether deletion waits for the indexer.
+    pub fn is_gc_paused(&self) -> bool {
+        self.gc.is_paused()
     }
 
     /// Returns the highest number of copies that any live publication wants.
@@ -248,8 +258,7 @@ impl RepairLoop {
         let (mut free, mut assigned) = (Vec::new(), Vec::new());
         let time = self.local_time(now);
         // The barrier costs O(peers), and most scans do not need it.
-        let barrier =
-            rows.iter().any(|chunk| chunk.held && !chunk.row.is_referenced()).then(|| self.gc.barrier(now, &self.view));
+        let limit = rows.iter().any(|chunk| chunk.held && !chunk.row.is_referenced()).then(|| self.gc_limit(now));
         for scanned in rows.iter().filter(|scanned| covered.contains(&scanned.key)) {
             let ScannedRow { key, row, held } = scanned;
             let role = self.role(now, key, row);
@@ -266,7 +275,7 @@ impl RepairLoop {
                 (ChunkRole::Assigned | ChunkRole::Cached, true) if self.needs_space() && !row.is_pinned() => {
                     self.queue_eviction(now, key, row)
                 }
-                (ChunkRole::Unreferenced, true) if self.gc.may_free(row, time, barrier.unwrap_or_default()) => {
+                (ChunkRole::Unreferenced, true) if self.gc.may_free(row, time, limit.unwrap_or_default()) => {
                     free.push(row.entry)
                 }
                 _ => {}
@@ -465,6 +474,7 @@ impl RepairLoop {
         let before = self.full;
         self.full = self.refused.is_some()
             || if self.full { self.used > RESUME_THRESHOLD } else { self.used >= FULL_THRESHOLD };
+        self.gc.set_full(self.full);
         match (before, self.full) {
             (false, true) => self.queue.clear(),
             (true, false) => {
@@ -600,7 +610,7 @@ impl StateMachine for RepairLoop {
             RepairInput::Edited(begun, edits) => self.on_edited(now, begun, edits),
             RepairInput::Hurry(copies, chunks) => self.hurry(copies, chunks),
             RepairInput::Unreferenced => self.gc.on_unreferenced(now),
-            RepairInput::PauseGc(until) => self.gc.set_pause(until),
+            RepairInput::PauseGc(pause) => self.gc.set_pause(now, pause),
             RepairInput::Draining(draining) => {
                 self.draining = draining;
                 self.queue.clear();

@@ -3,6 +3,7 @@
 mod audits;
 mod copies;
 mod scans;
+mod unreadable;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -326,10 +327,10 @@ fn unreferenced_chunk_is_freed_after_grace_and_catch_ups() {
     node.wait(MINUTE);
     catch_ups(&mut node).into_iter().for_each(|input| assert!(node.send(input).is_empty()));
     let until = node.now + 2 * grace;
-    node.send(RepairInput::PauseGc(Some(until)));
+    node.send(RepairInput::PauseGc(Some(GcPause::Until(until))));
     assert!(!frees(&node.wait(2 * grace - MINUTE)));
-    assert_eq!(node.repair.freeable_before(node.now), None, "manual collection is paused too");
-    assert!(frees(&node.wait(2 * MINUTE)) && node.repair.freeable_before(node.now).is_some(), "not for ever");
+    assert_eq!(node.repair.gc_limit(node.now), GcLimit::default(), "manual collection is paused too");
+    assert!(frees(&node.wait(2 * MINUTE)) && !node.repair.is_gc_paused(), "not for ever");
     // The chunk is referenced again.
     let mut node = fresh().with(published(chunk), true);
     node.wait(MINUTE);

@@ -259,7 +259,6 @@ async fn name_whose_manifest_is_nowhere_never_becomes_safe() {
         home.machines.start(machine).await;
     }
     let inbox = Inbox::of(&home, NAS);
-    // This outlasts the seven grace periods for which garbage collection waits for a manifest.
     inbox.gets(&["Raised lost nas"]).await;
     for client in home.all() {
         let safety = client.status().await.safety.expect("a verdict");

@@ -13,6 +13,7 @@ mod quotas;
 mod remains;
 mod spill;
 mod sums;
+mod unreadable;
 mod waiting;
 
 use std::{
@@ -36,7 +37,6 @@ use p2p_protocol::{
 };
 use tokio::sync::{Notify, RwLock, mpsc};
 
-pub(crate) use self::histories::HistoryEpoch;
 use self::{
     checkpoint::CheckpointCache,
     coverage::{covered_name, covered_note},
@@ -48,6 +48,10 @@ pub use self::{
     checkpoint::IndexerCheckpoint,
     sums::{RowFilter, RowSet},
     waiting::{NeededChunks, NeededChunksReply},
+};
+pub(crate) use self::{
+    histories::HistoryEpoch,
+    unreadable::{UnreadableKey, UnreadableNote},
 };
 
 /// Name of the note that holds the local clock: eight bytes, in seconds.

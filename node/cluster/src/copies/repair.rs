@@ -20,6 +20,7 @@ pub mod pins;
 mod query;
 pub mod space;
 mod table_check;
+mod unreadable;
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +37,7 @@ use p2p_node_util::{
 use p2p_protocol::{
     PeerId,
     catalogue::Publication,
-    replication::{self, CopyHistogram, KeyRange, RepairConfig, RepairLoop, indexer::ManifestIndexer},
+    replication::{self, CopyHistogram, GcPause, KeyRange, RepairConfig, RepairLoop, indexer::ManifestIndexer},
     rng::SeededRng,
     state_machine::StateMachine as _,
 };
@@ -48,7 +49,7 @@ use tokio::{
 pub(super) use self::index_source::short_hash;
 use self::{
     driver::RepairDriver, index_progress::SharedIndexProgress, indexer_driver::IndexerDriver, query::RepairQuery,
-    table_check::RepairSenders,
+    table_check::RepairSenders, unreadable::UnreadableVersions,
 };
 pub use self::{
     query::{CopyKind, RepairOverview},
@@ -70,8 +71,6 @@ const INPUT_QUEUE: usize = 256;
 const QUERY_QUEUE: usize = 8;
 /// Delay before the table is reopened after a store failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Initial pause of garbage collection: longer than any replay of the live publications takes.
-const INITIAL_GC_PAUSE: Duration = Duration::from_secs(365 * 86_400);
 
 /// State of this node's assigned chunks, for status reports.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -108,6 +107,7 @@ pub struct RepairService {
     /// Incremented whenever the pin records change.
     pins: Arc<watch::Sender<u64>>,
     index_progress: SharedIndexProgress,
+    unreadable: UnreadableVersions,
     acquaintances: Arc<watch::Sender<PeerAcquaintance>>,
 }
 
@@ -199,6 +199,8 @@ impl RepairService {
         let task_pins = pins.clone();
         let index_progress = SharedIndexProgress::default();
         let task_progress = index_progress.clone();
+        let unreadable = UnreadableVersions::default();
+        let task_unreadable = unreadable.clone();
         let acquaintances = Arc::new(watch::Sender::default());
         let task_acquaintances = acquaintances.subscribe();
         workers.spawn("upkeep", |work| async move {
@@ -209,6 +211,7 @@ impl RepairService {
                     senders: &task_senders,
                     pins: &task_pins,
                     index_progress: &task_progress,
+                    unreadable: &task_unreadable,
                     acquaintances: task_acquaintances.clone(),
                 };
                 let ended = run_until_lost(&deps, settings, storing, &mut rng, channels, &mut query_rx, &work).await;
@@ -218,7 +221,7 @@ impl RepairService {
                 }
             }
         });
-        Self { health, deps, settings, queries, senders, pins, index_progress, acquaintances }
+        Self { health, deps, settings, queries, senders, pins, index_progress, unreadable, acquaintances }
     }
 
     /// Returns how long fetching `bytes` takes at the repair rate limit.
@@ -273,6 +276,7 @@ struct RepairShared<'a> {
     senders: &'a Mutex<Option<RepairSenders>>,
     pins: &'a watch::Sender<u64>,
     index_progress: &'a SharedIndexProgress,
+    unreadable: &'a UnreadableVersions,
     acquaintances: watch::Receiver<PeerAcquaintance>,
 }
 
@@ -282,7 +286,7 @@ async fn run_until_lost(
     settings: RepairConfig,
     storing: bool,
     rng: &mut SeededRng,
-    RepairShared { health, senders, pins, index_progress, acquaintances }: RepairShared<'_>,
+    RepairShared { health, senders, pins, index_progress, unreadable, acquaintances }: RepairShared<'_>,
     queries: &mut mpsc::Receiver<RepairQuery>,
     work: &WorkerHandle,
 ) -> Result<(), StoreError> {
@@ -303,13 +307,14 @@ async fn run_until_lost(
     let (local, time) = (locate.local(), references.local_time());
     let mut repair_loop = RepairLoop::new(local, storing, settings, now(), time, SeededRng::new(rng.next_u64()));
     // Unindexed publications may reference any chunk, so garbage collection waits for the indexer.
-    repair_loop.handle(now(), replication::RepairInput::PauseGc(Some(now() + INITIAL_GC_PAUSE)));
+    repair_loop.handle(now(), replication::RepairInput::PauseGc(Some(GcPause::Reading)));
     let ranges: BTreeMap<_, _> =
         references.ranges()?.into_iter().map(|(copies, part)| (copies, Arc::new(part))).collect();
     let previous =
         references.checkpoint()?.map(|checkpoint| indexer_driver::PreviousIndex { checkpoint, ranges: ranges.clone() });
     let salt = previous.as_ref().map_or_else(|| rng.next_u64(), |previous| previous.checkpoint.digest.salt());
-    let indexer = ManifestIndexer::new(settings.grace, ranges).with_salt(salt);
+    let indexer =
+        ManifestIndexer::new(settings.grace, ranges).with_salt(salt).with_private(references.are_all_members());
     let (inputs, incoming) = mpsc::channel(INPUT_QUEUE);
     let (rank, ranks) = watch::channel(None);
     // The subscription precedes the catalogue read so that no change is missed.
@@ -319,7 +324,14 @@ async fn run_until_lost(
         Some(RepairSenders { repair_loop: inputs.clone(), indexer: check_tx });
     let copy_rules = catalogue.ledger().copy_rules.subscribe();
     let receivers = indexer_driver::IndexerReceivers { liveness, copy_rules, ranks, checks, pins: pins.subscribe() };
-    let indexer_driver = IndexerDriver::new(deps.clone(), inputs.clone(), receivers, previous, index_progress.clone())?;
+    let indexer_driver = IndexerDriver::new(
+        deps.clone(),
+        inputs.clone(),
+        receivers,
+        previous,
+        index_progress.clone(),
+        unreadable.clone(),
+    )?;
     let channels = driver::RepairChannels { inputs, incoming, rank, acquaintances };
     let driver = RepairDriver::new(deps.clone(), settings, channels, health.clone(), queries, work);
     // Both state machines are dropped together, so the repair loop's channel is open while the indexer runs.

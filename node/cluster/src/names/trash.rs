@@ -221,7 +221,7 @@ impl TrashEmptier {
         if overdue.is_empty() || has_members && !catalogue.ledger().has_compared(Duration::ZERO).await {
             return HashSet::new();
         }
-        let Ok(Some(barrier)) = self.repair.barrier().await else { return HashSet::new() };
+        let Ok(barrier) = self.repair.barrier().await else { return HashSet::new() };
         overdue.into_iter().filter(|key| since[key] <= barrier).collect()
     }
 }

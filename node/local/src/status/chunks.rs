@@ -117,11 +117,27 @@ impl NodeStatus<'_> {
             },
             bytes_in_grace: collected.bytes_in_grace,
             next_expiry: collected.next_expiry.map(rfc3339_in),
-            bytes_overdue: collected.bytes_overdue,
+            // `held` has the true reason then.
+            bytes_overdue: if self.services.repair.unreadable_names().is_empty() { collected.bytes_overdue } else { 0 },
         })
     }
 
+    /// Lets this machine free space although versions of these `names` cannot be read.
+    pub async fn give_up_unreadable(self, names: &[String]) -> Result<()> {
+        let awaited = self.services.repair.unreadable_names();
+        if let Some(name) = names.iter().find(|name| !awaited.contains(*name)) {
+            return Err(Error::not_found(format!("This machine waits for no unreadable version of {name}"))
+                .hint("nothing was given up; `p2p-node gc` names what it waits for"));
+        }
+        Ok(self.services.repair.give_up_unreadable(names).await?)
+    }
+
     fn space_holders(self, found: &GcOutcome) -> Vec<String> {
+        let unreadable = Vec::from_iter(self.services.repair.unreadable_names());
+        if !unreadable.is_empty() {
+            let names = crate::verdict::listed(unreadable);
+            return vec![format!("No space is freed while versions of {names} cannot be read. See `p2p-node status`.")];
+        }
         let usage = self.services.store.usage();
         let copies = match self.services.store.takes_copies() {
             true if usage.disk_bytes <= usage.capacity_bytes => return Vec::new(),

@@ -111,7 +111,7 @@ fn every_option_of_the_other_commands_is_read() {
     assert_eq!(restore.reference, "a@3");
     let CliCommand::History(history) = parsed("history a").command else { panic!("it is history") };
     assert_eq!(history.reference, "a");
-    assert!(matches!(parsed("gc").command, CliCommand::Gc));
+    assert!(matches!(parsed("gc").command, CliCommand::Gc(_)));
     let CliCommand::Drain(drain) = parsed("drain --cancel").command else { panic!("it is drain") };
     assert!(drain.cancel);
     let CliCommand::Daemon(daemon) = parsed("daemon --label nas").command else { panic!("it is daemon") };

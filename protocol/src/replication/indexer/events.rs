@@ -1,13 +1,13 @@
 //! Inputs and outputs of the manifest indexer.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use super::PublicationDigest;
 use crate::{
     PeerId,
     catalogue::EntryKey,
     manifest::ChunkListing,
-    replication::{KeyRangeSet, peer_rank::PeerRank},
+    replication::{GcPause, KeyRangeSet, peer_rank::PeerRank},
 };
 
 /// A publication, [history](crate::replication::history) or pin to index.
@@ -23,7 +23,7 @@ pub struct IndexerSource {
     pub copies: u8,
     /// The publisher, if known, which can be asked for the manifest.
     pub publisher: Option<PeerId>,
-    /// The entry whose versions a history has. Without it, `listing` is the only version.
+    /// The entry that it belongs to. A history without one has `listing` as its only version.
     pub entry: Option<EntryKey>,
 }
 
@@ -58,8 +58,11 @@ pub enum IndexerInput {
         /// Its listing, if known.
         source: Option<IndexerSource>,
     },
-    /// A peer has connected that may have the manifests which could not be read.
+    /// The manifests which could not be read may be in reach now, as when a peer has connected.
     SourceArrived,
+    /// The user has given up all that the last read of this publication lacked. It is still read again, but pauses
+    /// garbage collection no longer, until a read fails anew.
+    GivenUp(u64),
     /// A replay of all live publications starts.
     ReplayStart,
     /// The replay is complete. Publications not reported since [`ReplayStart`](Self::ReplayStart) are no longer live.
@@ -119,6 +122,6 @@ pub enum IndexerOutput {
         /// The remaining ranges.
         ranges: Arc<KeyRangeSet>,
     },
-    /// Pause garbage collection until the given time because of unindexed publications. `None` resumes it.
-    PauseGc(Option<Instant>),
+    /// Pause garbage collection because of unindexed publications. `None` resumes it.
+    PauseGc(Option<GcPause>),
 }

@@ -76,7 +76,7 @@ fn manifests_are_read_a_few_at_a_time_once_the_rank_is_known() {
     (1..=9).for_each(|publication| indexer.handle(now, live(publication)));
     let first = outputs(&mut indexer);
     assert!(reads(&first).is_empty() && !indexer.is_idle());
-    assert_eq!(first, [IndexerOutput::PauseGc(Some(now + GRACE * GC_WAIT_GRACES))]);
+    assert_eq!(first, [IndexerOutput::PauseGc(Some(GcPause::Until(now + GRACE * GC_WAIT_GRACES)))]);
     indexer.handle(now, IndexerInput::RankChanged(rank(100)));
     let read = reads(&outputs(&mut indexer));
     assert_eq!(read, (1..=4).map(|publication| (publication, true)).collect::<Vec<_>>());
@@ -109,7 +109,7 @@ fn departure_reads_only_ranges_beyond_the_margin() {
     assert!(!new.is_empty());
     assert_eq!(
         outputs(&mut indexer),
-        [IndexerOutput::PauseGc(Some(now + GRACE * GC_WAIT_GRACES + SECOND)), IndexerOutput::Replay]
+        [IndexerOutput::PauseGc(Some(GcPause::Until(now + GRACE * GC_WAIT_GRACES + SECOND))), IndexerOutput::Replay]
     );
     replay(&mut indexer, now, [1]);
     let key_ranges = outputs(&mut indexer).into_iter().find_map(|output| match output {
@@ -142,6 +142,25 @@ fn unreadable_manifest_is_retried_and_pauses_gc_for_seven_grace_periods() {
     assert_eq!(outputs(&mut indexer), [IndexerOutput::PauseGc(None)]);
     indexer.handle(now, IndexerInput::Done { publication: 1, complete: true });
     assert!(indexer.is_idle());
+}
+
+#[test]
+fn private_pause_ends_by_a_read_a_removal_or_the_user_and_never_by_time() {
+    let done = |complete| IndexerInput::Done { publication: 1, complete };
+    for ending in [done(true), gone(1), IndexerInput::GivenUp(1)] {
+        let start = Instant::now();
+        let mut indexer = ManifestIndexer::new(GRACE, BTreeMap::new()).with_private(true);
+        indexer.handle(start, IndexerInput::RankChanged(rank(10)));
+        indexer.handle(start, live(1));
+        assert_eq!(outputs(&mut indexer).pop(), Some(IndexerOutput::PauseGc(Some(GcPause::Reading))));
+        indexer.handle(start, done(false));
+        assert_eq!(outputs(&mut indexer), [IndexerOutput::PauseGc(Some(GcPause::Unreadable))]);
+        let later = start + 1000 * GRACE;
+        indexer.handle_timeout(later);
+        assert!(matches!(outputs(&mut indexer)[..], [IndexerOutput::Read { .. }]));
+        indexer.handle(later, ending);
+        assert_eq!(outputs(&mut indexer), [IndexerOutput::PauseGc(None)]);
+    }
 }
 
 #[test]
@@ -397,7 +416,7 @@ fn large_catalogue_is_fully_indexed_with_bounded_memory() {
     assert!(indexer.tasks.len() <= MAX_PENDING, "{} listings are kept", indexer.tasks.len());
     let paused = outputs(&mut indexer).pop();
     assert!(
-        matches!(paused, Some(IndexerOutput::PauseGc(Some(until))) if until >= now + GRACE * GC_WAIT_GRACES),
+        matches!(paused, Some(IndexerOutput::PauseGc(Some(GcPause::Until(until)))) if until >= now + GRACE * GC_WAIT_GRACES),
         "nothing is freed meanwhile: {paused:?}"
     );
     indexer.handle(now, IndexerInput::RankChanged(rank(100)));

@@ -34,7 +34,7 @@ pub struct GcOutcome {
     pub bytes_in_grace: u64,
     /// Time until the first of these grace periods ends.
     pub next_expiry: Option<Duration>,
-    /// Bytes of the remaining chunks that only wait for a catch-up.
+    /// Bytes of the remaining chunks that only wait for a catch-up or a manifest.
     pub bytes_overdue: u64,
     /// Bytes that pins keep here.
     pub bytes_pinned: u64,
@@ -56,17 +56,19 @@ impl RepairService {
     #[boxed]
     pub async fn collect_garbage(&self, progress: &watch::Sender<JobProgress>) -> Result<GcOutcome, RepairError> {
         let (deps, grace) = (&self.deps, self.settings.grace);
-        let barrier = self.barrier().await?;
+        self.barrier().await?;
         let remains = deps.references.free_remains().await?;
         let mut collected = GcOutcome { chunks: remains.chunks, bytes: remains.bytes, ..GcOutcome::default() };
         let (mut checked, mut next) = (0, Some(KeyRange::ALL));
         while let Some(range) = next {
+            // Asked for each page, because a version that cannot be read may arrive meanwhile.
+            let limit = self.query(RepairQuery::GcLimit).await?;
             let RowPage { rows, rest } = deps.rows(range).await?;
             let time = deps.references.local_time();
             let unreferenced = rows.iter().filter(|scanned| scanned.held && !scanned.row.is_referenced());
             let (expired, kept): (Vec<_>, Vec<_>) = unreferenced.partition(|scanned| {
                 let ended = scanned.row.grace_ends(grace).is_some_and(|ends| ends <= time);
-                ended && scanned.row.unreferenced_at() < barrier
+                ended && limit.allows(&scanned.row)
             });
             collected.kept += kept.len() as u64;
             for scanned in kept {
@@ -106,9 +108,9 @@ impl RepairService {
         Ok(collected)
     }
 
-    /// Catches up with all connected storing peers and returns the barrier: chunks unreferenced before it may be
-    /// deleted.
-    pub(crate) async fn barrier(&self) -> Result<Option<LocalTime>, RepairError> {
+    /// Catches up with all connected storing peers and returns the barrier: this node knows what was published
+    /// before it. An unreadable manifest does not hold it back, or the trash could never end that version.
+    pub(crate) async fn barrier(&self) -> Result<LocalTime, RepairError> {
         let (begun, began) = (self.deps.references.local_time(), Instant::now());
         let mut compared = self.deps.catch_up.subscribe();
         let mut waiting: Vec<_> = self.deps.locate.storing();
@@ -127,7 +129,7 @@ impl RepairService {
         loop {
             let barrier = self.query(RepairQuery::GcBarrier).await?;
             // The results of the catch-ups take a moment to reach the repair loop.
-            let known = barrier.is_none_or(|barrier| barrier >= begun);
+            let known = barrier >= begun;
             if known || began.elapsed() >= CATCH_UP_TIMEOUT || !waiting.is_empty() || !self.all_connected() {
                 return Ok(barrier);
             }

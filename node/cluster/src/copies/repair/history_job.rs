@@ -18,6 +18,7 @@ use super::{
     diff_cache::{DiffCache, DiffQuery},
     index_job::{TouchedKeys, begin_fetch},
     index_source::live_versions,
+    unreadable::ManifestGaps,
 };
 use crate::copies::references::{HistoryEpoch, ReferenceTable};
 
@@ -39,6 +40,7 @@ pub(super) struct HistoryJob<'a> {
     pub(super) removed: bool,
     /// Whether a rebuild has left references to [`sweep`].
     pub(super) needs_sweep: bool,
+    pub(super) gaps: ManifestGaps,
 }
 
 impl<'a> HistoryJob<'a> {
@@ -49,7 +51,17 @@ impl<'a> HistoryJob<'a> {
         ranges: Arc<KeyRangeSet>,
     ) -> Self {
         let (edits, touched) = (Vec::new(), TouchedKeys::default());
-        Self { deps, diffs, source, ranges, edits, touched, removed: false, needs_sweep: false }
+        Self {
+            deps,
+            diffs,
+            source,
+            ranges,
+            edits,
+            touched,
+            removed: false,
+            needs_sweep: false,
+            gaps: ManifestGaps::new(),
+        }
     }
 
     /// Indexes the live versions, from scratch with `rebuild`. Returns `false` if one of them could not be read in
@@ -77,6 +89,8 @@ impl<'a> HistoryJob<'a> {
         let epoch = match saved_epoch.filter(|_| !update.is_rebuild()) {
             Some(epoch) => epoch,
             None => {
+                // The update may have lacked a version that has ended, which a rebuild does not need.
+                self.gaps.clear();
                 tracing::debug!(id, "indexing a history from scratch");
                 let epoch = self.with_table(move |table| table.begin_epoch(id)).await?;
                 self.run_steps(&mut update, epoch).await?;
@@ -139,6 +153,9 @@ impl<'a> HistoryJob<'a> {
         let (mut diff, mut changes, mut started) = (ManifestDiff::new(step.old, step.new, ranges), Vec::new(), false);
         while let Some(wanted) = diff.wanted() {
             let nodes = join_all(wanted.iter().map(|node| async move { job.manifest_node(*node).await.ok()? })).await;
+            if let Some((node, _)) = wanted.iter().zip(&nodes).find(|(_, read)| read.is_none()) {
+                self.gaps.entry(manifest.root).or_insert(node.cid);
+            }
             let lacks_root = wanted.iter().zip(&nodes).any(|(node, read)| node.cid == manifest.root && read.is_none());
             if lacks_root && !started {
                 return Ok(StepOutcome::NotStarted);

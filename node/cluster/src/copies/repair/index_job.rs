@@ -9,7 +9,7 @@ use p2p_protocol::{
     replication::{KeyRange, KeyRangeSet, PIN, Referrer, indexer::IndexerSource},
 };
 
-use super::RepairDeps;
+use super::{RepairDeps, unreadable::ManifestGaps};
 use crate::copies::{
     fetch::{FetchJob, ManifestPrefetcher},
     references::{InlineUpdate, ReferenceTable},
@@ -69,6 +69,7 @@ pub(super) struct IndexerJob<'a> {
     pub(super) ranges: &'a KeyRangeSet,
     pub(super) mode: IndexMode,
     pub(super) touched: TouchedKeys,
+    pub(super) gaps: ManifestGaps,
 }
 
 impl IndexerJob<'_> {
@@ -102,6 +103,7 @@ impl IndexerJob<'_> {
                     if let Err(error) = ahead.supply(&mut reader, entry, |entry| job.entry_chunk(entry)).await {
                         tracing::debug!(%error, "part of a manifest is unavailable");
                         complete = false;
+                        self.gaps.entry(self.root).or_insert(entry.cid);
                         reader.skip_missing();
                     }
                 }
@@ -129,6 +131,7 @@ impl IndexerJob<'_> {
                     Ok(chunk) => drop(reader.supply(&chunk)),
                     Err(_) => {
                         complete = false;
+                        self.gaps.entry(self.root).or_insert(entry.cid);
                         reader.skip_missing();
                     }
                 },

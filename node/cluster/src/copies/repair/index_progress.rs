@@ -10,7 +10,7 @@ pub(super) struct IndexProgress {
     pub(super) is_reading: bool,
     /// A read has failed since the indexer was last idle.
     has_failed: bool,
-    /// That read had to wait for another try. Unlike the pause of garbage collection, this never expires.
+    /// That read had to wait for another try. Unlike the pause of garbage collection, this cannot be given up.
     pub(super) is_stuck: bool,
     /// How often the indexer was asked to read the catalogue anew.
     pub(super) replays: u64,

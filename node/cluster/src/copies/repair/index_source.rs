@@ -56,7 +56,7 @@ fn index_source(publication: &Publication) -> IndexerSource {
         chunks: publication.chunks,
         copies: publication.replicas,
         publisher: Some(publication.publisher),
-        entry: publication.has_prefix_tree().then(|| publication.key()),
+        entry: Some(publication.key()),
     }
 }
 

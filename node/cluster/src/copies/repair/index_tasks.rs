@@ -15,14 +15,23 @@ use super::{
     diff_cache::DiffCache,
     history_job::{HistoryJob, sweep},
     index_job::{IndexMode, InlineJob},
+    unreadable::UnreadableVersions,
 };
+
+/// What all reads of one run of the indexer share. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct IndexerShared {
+    /// Notified after a rebuild of a history.
+    pub(super) sweep_due: Arc<Notify>,
+    pub(super) diffs: Arc<DiffCache>,
+    pub(super) unreadable: UnreadableVersions,
+}
 
 /// Updates a history over `covers`, from scratch if `ranges` is not empty. Without `covers`, removes it from `ranges`.
 pub(super) async fn index_history(
     deps: RepairDeps,
     repair_tx: mpsc::Sender<replication::RepairInput>,
-    sweep_due: Arc<Notify>,
-    diffs: Arc<DiffCache>,
+    IndexerShared { sweep_due, diffs, unreadable }: IndexerShared,
     source: IndexerSource,
     ranges: Arc<KeyRangeSet>,
     covers: Option<Arc<KeyRangeSet>>,
@@ -31,6 +40,9 @@ pub(super) async fn index_history(
     let (mut job, begun) = (HistoryJob::new(&deps, &diffs, &source, indexed.clone()), now());
     let complete =
         warn_on_error(if covers.is_some() { job.update(!ranges.is_empty()).await } else { job.remove().await });
+    if covers.is_some() && !complete {
+        unreadable.on_failed(&deps, &source, &job.gaps);
+    }
     if job.needs_sweep {
         sweep_due.notify_one();
     }

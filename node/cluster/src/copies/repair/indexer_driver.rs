@@ -18,7 +18,7 @@ use p2p_protocol::{
     catalogue::Publication,
     manifest::ChunkListing,
     replication::{
-        self, KeyRangeSet, PIN,
+        self, GcPause, KeyRangeSet, PIN,
         indexer::{IndexerInput, IndexerOutput, IndexerSource, ManifestIndexer},
         peer_rank::PeerRank,
     },
@@ -35,14 +35,14 @@ use tokio::{
 use super::{
     RepairDeps,
     arrivals::PeerArrivals,
-    diff_cache::DiffCache,
     held_pins::{HeldPins, ReplayPage},
     index_job::{IndexMode, IndexerJob, InlineJob, TouchedKeys},
     index_progress::SharedIndexProgress,
     index_source::{index_sources, is_still_live, recounted_id, reference_id},
-    index_tasks::{index_history, index_inline, notify_repair, purge, run_sweeps, warn_on_error},
+    index_tasks::{IndexerShared, index_history, index_inline, notify_repair, purge, run_sweeps, warn_on_error},
     pins::{self, PinTracker},
     table_check::{self, TableCheck, TableDrift},
+    unreadable::{ManifestGaps, UnreadableVersions},
 };
 use crate::{copies::references::IndexerCheckpoint, names::catalogue::LiveChange};
 
@@ -97,10 +97,10 @@ pub(super) struct IndexerDriver {
     replayed: bool,
     /// Whether another replay follows the current one.
     replay_again: bool,
-    /// Whether to resume garbage collection when the replay ends.
-    all_indexed: bool,
+    /// What becomes of the pause of garbage collection when the replay ends.
+    pause_after_replay: Option<Option<GcPause>>,
     /// Latest garbage collection pause not yet sent to the repair loop.
-    gc_pause: Option<Option<Instant>>,
+    gc_pause: Option<Option<GcPause>>,
     /// Number of publications waiting to be indexed.
     pending: usize,
     /// Key ranges indexed in an earlier run, for publications not yet replayed.
@@ -128,8 +128,7 @@ pub(super) struct IndexerDriver {
     running: FuturesUnordered<BoxFuture<'static, Option<IndexerInput>>>,
     /// Sweeps the rows after rebuilds of histories, which notify `sweep_due`.
     sweeper: BoxFuture<'static, ()>,
-    sweep_due: Arc<Notify>,
-    diffs: Arc<DiffCache>,
+    shared: IndexerShared,
     progress: SharedIndexProgress,
     max_copies: u8,
     /// Assigned key ranges as last saved, by wanted copies.
@@ -144,7 +143,9 @@ impl IndexerDriver {
         receivers: IndexerReceivers,
         previous: Option<PreviousIndex>,
         progress: SharedIndexProgress,
+        unreadable: UnreadableVersions,
     ) -> Result<Self, StoreError> {
+        unreadable.load(&deps.references)?;
         let covered = deps.references.covered()?;
         // Without a checkpoint, any reference may be stale.
         let drifted = previous.as_ref().is_none_or(|previous| previous.checkpoint.dirty);
@@ -164,7 +165,7 @@ impl IndexerDriver {
             replayed: false,
             replay_again: false,
             // The indexer clears this if it reports unindexed publications.
-            all_indexed: true,
+            pause_after_replay: Some(None),
             gc_pause: None,
             pending: 0,
             covered,
@@ -179,8 +180,7 @@ impl IndexerDriver {
             batch: None,
             running: FuturesUnordered::new(),
             sweeper,
-            sweep_due,
-            diffs: Arc::default(),
+            shared: IndexerShared { sweep_due, diffs: Arc::default(), unreadable },
             progress,
             max_copies: 0,
             ranges: BTreeMap::new(),
@@ -284,8 +284,8 @@ impl IndexerDriver {
                 // Full coverage indicates a pin, except in a network where every publication has it.
                 self.unpinned = narrow && unknown.values().any(|covered| **covered == KeyRangeSet::all());
                 self.inputs.extend(unknown.into_keys().map(|id| IndexerInput::Stale(vec![id])));
-                if std::mem::take(&mut self.all_indexed) {
-                    self.gc_pause = Some(None);
+                if let Some(pause) = self.pause_after_replay.take() {
+                    self.gc_pause = Some(pause);
                 }
             }
         }
@@ -442,9 +442,8 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                 let root = match source.listing {
                     ChunkListing::Manifest(root) => root,
                     ChunkListing::PrefixTree(_) => {
-                        let (sweep_due, diffs) = (self.sweep_due.clone(), self.diffs.clone());
                         let covers = add.then_some(covers);
-                        let job = index_history(deps, repair_tx, sweep_due, diffs, source, ranges, covers);
+                        let job = index_history(deps, repair_tx, self.shared.clone(), source, ranges, covers);
                         self.running.push(job.boxed());
                         return;
                     }
@@ -454,11 +453,13 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                         return;
                     }
                 };
+                let unreadable = self.shared.unreadable.clone();
                 let reading = async move {
                     let id = source.publication;
                     let (deps, source, ranges) = (&deps, &source, &*ranges);
                     let touched = TouchedKeys::default();
-                    let mut reading = IndexerJob { deps, source, root, ranges, mode, touched };
+                    let mut reading =
+                        IndexerJob { deps, source, root, ranges, mode, touched, gaps: ManifestGaps::new() };
                     let done = async {
                         let complete = reading.run().await?;
                         if complete {
@@ -467,6 +468,9 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                         Ok(complete)
                     };
                     let complete = warn_on_error(done.await);
+                    if add && !complete {
+                        unreadable.on_failed(deps, source, &reading.gaps);
+                    }
                     // Rows changed before a failure are rescanned too.
                     notify_repair(&repair_tx, add, reading.touched.changed(ranges).iter()).await;
                     Some(IndexerInput::Done { publication: id, complete })
@@ -495,10 +499,12 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                 self.running.push(narrowing.boxed());
             }
             // Publications not yet replayed may be unindexed too.
-            IndexerOutput::PauseGc(None) if self.replay.is_some() => self.all_indexed = true,
-            IndexerOutput::PauseGc(until) => {
-                self.all_indexed = false;
-                self.gc_pause = Some(until);
+            IndexerOutput::PauseGc(pause @ (None | Some(GcPause::Unreadable))) if self.replay.is_some() => {
+                self.pause_after_replay = Some(pause);
+            }
+            IndexerOutput::PauseGc(pause) => {
+                self.pause_after_replay = None;
+                self.gc_pause = Some(pause);
             }
         }
     }
@@ -540,18 +546,20 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                 }
                 // The receiver lives as long as this driver.
                 Ok(permit) = repair_tx.reserve_owned(), if replayed && self.gc_pause.is_some() => {
-                    if let Some(until) = self.gc_pause.take() {
-                        permit.send(replication::RepairInput::PauseGc(until));
+                    if let Some(pause) = self.gc_pause.take() {
+                        permit.send(replication::RepairInput::PauseGc(pause));
                     }
                 }
                 page = next_page(&mut self.replay), if self.replay.is_some() && more => self.on_replay_page(page),
                 Some(done) = self.running.next(), if replayed => if let Some(input) = done {
                     self.progress.note_input(&input);
+                    self.inputs.extend(self.shared.unreadable.on_result(&self.deps.references, &input));
                     // A full batch means that more stale ids may remain.
                     self.drifted |= matches!(&input, IndexerInput::Stale(stale) if stale.len() >= table_check::MAX_STALE);
                     return Some(input);
                 },
                 () = self.arrivals.next(&self.deps), if replayed => return Some(IndexerInput::SourceArrived),
+                inputs = self.shared.unreadable.next_inputs(&self.deps), if replayed => self.inputs.extend(inputs),
                 () = &mut self.sweeper, if replayed => return None,
                 result = batch_done(&mut self.batch), if replayed => {
                     self.batch = None;

@@ -11,7 +11,7 @@ use p2p_node_store::StoreError;
 use p2p_node_util::{boxed, runner::now};
 use p2p_protocol::{
     ChunkRef, Key, Multihash, PeerId,
-    replication::{LocalTime, ReferenceRow, RepairInput, RepairLoop, SCAN_ROWS, repair_loop::ChunkRole},
+    replication::{GcLimit, LocalTime, ReferenceRow, RepairInput, RepairLoop, SCAN_ROWS, repair_loop::ChunkRole},
 };
 use tokio::{sync::oneshot, time::timeout};
 
@@ -70,7 +70,7 @@ impl RepairOverview {
         Self {
             storing: view.is_storing(),
             // Garbage collection is paused while a publication is not indexed.
-            indexing: repair_loop.freeable_before(now).is_none() || missing == 0 && !repair_loop.is_idle(),
+            indexing: repair_loop.is_gc_paused() || missing == 0 && !repair_loop.is_idle(),
             lacks_manifest: false,
             is_full: repair_loop.is_full(),
             missing,
@@ -84,8 +84,10 @@ impl RepairOverview {
 /// A query to the repair loop, with its reply channel.
 #[derive(Debug)]
 pub(super) enum RepairQuery {
-    /// Asks for the barrier: chunks unreferenced before it may be deleted. `None` while collection is paused.
-    GcBarrier(oneshot::Sender<Option<LocalTime>>),
+    /// Asks for the time since which every awaited peer has caught up.
+    GcBarrier(oneshot::Sender<LocalTime>),
+    /// Asks which expired chunks may be deleted.
+    GcLimit(oneshot::Sender<GcLimit>),
     /// Asks for the current state.
     Overview(oneshot::Sender<RepairOverview>),
     /// Asks for the role of each row, in order.
@@ -107,7 +109,8 @@ impl RepairQuery {
     pub(super) fn answer(self, repair_loop: &RepairLoop) {
         let now = now();
         match self {
-            Self::GcBarrier(answer) => drop(answer.send(repair_loop.freeable_before(now))),
+            Self::GcBarrier(answer) => drop(answer.send(repair_loop.barrier(now))),
+            Self::GcLimit(answer) => drop(answer.send(repair_loop.gc_limit(now))),
             Self::Overview(answer) => drop(answer.send(RepairOverview::of(repair_loop, now))),
             Self::Hurry(_, chunks, answer) => {
                 let _asker_has_gone = answer.send(chunks.iter().any(|chunk| repair_loop.is_fetching(&chunk.key())));

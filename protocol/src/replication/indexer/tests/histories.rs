@@ -16,7 +16,7 @@ fn done(complete: bool) -> IndexerInput {
 }
 
 fn paused_from(now: Instant) -> IndexerOutput {
-    IndexerOutput::PauseGc(Some(now + GRACE * GC_WAIT_GRACES))
+    IndexerOutput::PauseGc(Some(GcPause::Until(now + GRACE * GC_WAIT_GRACES)))
 }
 
 fn send(indexer: &mut ManifestIndexer, now: Instant, input: IndexerInput) -> Vec<IndexerOutput> {

@@ -1,0 +1,239 @@
+//! Law 22: which live versions this node cannot read, since when, and which of them its user has given up.
+//!
+//! Any chunk without a reference may belong to such a version, so a private network's node frees nothing meanwhile.
+//! Giving up ends only that. The version stays in the catalogue, and is indexed if its manifest ever arrives.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use p2p_node_store::StoreError;
+use p2p_node_util::{boxed, lock};
+use p2p_protocol::{
+    Cid,
+    replication::{
+        LocalTime,
+        indexer::{IndexerInput, IndexerSource},
+    },
+};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{RepairDeps, RepairError, RepairService, short_hash};
+use crate::copies::{
+    copy_check::owner_name,
+    references::{ReferenceTable, UnreadableKey, UnreadableNote},
+};
+
+/// Running time after which the user is told, or the grace period if that is shorter. A laptop's night stays below it.
+const PATIENCE: Duration = Duration::from_secs(86_400);
+/// How often the store is asked for the missing nodes, and for how many. The others wait for their backoff.
+const ARRIVAL_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_WATCHED: usize = 256;
+/// How long giving up waits for the repair loop to hear of it. Other versions may keep the pause up.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// By the root of each manifest that a read lacked, its first missing node.
+pub(super) type ManifestGaps = BTreeMap<Cid, Cid>;
+
+/// A publication, history or pin whose last read lacked a manifest.
+#[derive(Debug)]
+struct UnreadableSource {
+    /// What the user calls it.
+    name: String,
+    /// Missing nodes whose arrival in the store is worth another read.
+    awaited: Vec<Cid>,
+}
+
+#[derive(Default, Debug)]
+struct UnreadableState {
+    /// At most one for each live version. Those of an earlier run have no source until their read has failed again.
+    notes: BTreeMap<UnreadableKey, UnreadableNote>,
+    sources: BTreeMap<u64, UnreadableSource>,
+    next_check: Option<Instant>,
+}
+
+impl UnreadableState {
+    fn notes_of(&self, source: u64) -> impl Iterator<Item = (UnreadableKey, UnreadableNote)> {
+        let keys = UnreadableKey { source, manifest: 0 }..=UnreadableKey { source, manifest: u64::MAX };
+        self.notes.range(keys).map(|(key, note)| (*key, *note))
+    }
+
+    fn is_given_up(&self, source: u64) -> bool {
+        self.sources.contains_key(&source) && self.notes_of(source).all(|(_, note)| note.is_given_up)
+    }
+
+    /// Makes `keys` the notes of a source, and returns what has changed.
+    fn replace(
+        &mut self,
+        source: u64,
+        keys: &[UnreadableKey],
+        now: LocalTime,
+    ) -> Vec<(UnreadableKey, Option<UnreadableNote>)> {
+        let ended = self.notes_of(source).filter(|(key, _)| !keys.contains(key)).map(|(key, _)| (key, None));
+        let new = keys.iter().filter(|key| !self.notes.contains_key(key));
+        let new = new.map(|key| (*key, Some(UnreadableNote { since: now, is_given_up: false })));
+        let changes: Vec<_> = ended.chain(new).collect();
+        for (key, note) in &changes {
+            match note {
+                Some(note) => self.notes.insert(*key, *note),
+                None => self.notes.remove(key),
+            };
+        }
+        changes
+    }
+}
+
+/// Shared by the indexer's driver and the service. Cheap to clone. No disk is used under its lock.
+#[derive(Clone, Default, Debug)]
+pub(super) struct UnreadableVersions {
+    state: Arc<Mutex<UnreadableState>>,
+    given_up: Arc<Notify>,
+}
+
+impl UnreadableVersions {
+    /// Begins a run of the indexer.
+    pub(super) fn load(&self, table: &ReferenceTable) -> Result<(), StoreError> {
+        let notes = table.unreadable()?;
+        *lock(&self.state) = UnreadableState { notes, ..UnreadableState::default() };
+        Ok(())
+    }
+
+    /// Records what a failed read lacked.
+    pub(super) fn on_failed(&self, deps: &RepairDeps, source: &IndexerSource, gaps: &ManifestGaps) {
+        let id = source.publication;
+        // Without a gap the disk has failed, which is nothing to give up. An open network's pause ends by itself.
+        let Some(root) = gaps.keys().next().filter(|_| deps.references.are_all_members()) else {
+            lock(&self.state).sources.remove(&id);
+            return;
+        };
+        let name = name_of(deps, source).unwrap_or_else(|| root.to_string());
+        let awaited = gaps.values().filter(|node| !is_stored(deps, node)).copied().collect();
+        let key = |root: &Cid| UnreadableKey { source: id, manifest: short_hash(&root.to_bytes()) };
+        let keys: Vec<_> = gaps.keys().map(key).collect();
+        let mut state = lock(&self.state);
+        state.sources.insert(id, UnreadableSource { name, awaited });
+        let changes = state.replace(id, &keys, deps.references.local_time());
+        drop(state);
+        save(&deps.references, &changes);
+    }
+
+    /// Takes note of a result on its way to the indexer. Returns the input that must follow it.
+    pub(super) fn on_result(&self, table: &ReferenceTable, result: &IndexerInput) -> Option<IndexerInput> {
+        let ended = match result {
+            IndexerInput::Done { publication, complete: false } => {
+                return lock(&self.state).is_given_up(*publication).then_some(IndexerInput::GivenUp(*publication));
+            }
+            IndexerInput::Done { publication, complete: true } => std::slice::from_ref(publication),
+            IndexerInput::Completed(ids) => ids,
+            _ => &[],
+        };
+        for id in ended {
+            let mut state = lock(&self.state);
+            state.sources.remove(id);
+            let changes = state.replace(*id, &[], table.local_time());
+            drop(state);
+            save(table, &changes);
+        }
+        None
+    }
+
+    /// Waits until the user has given versions up, or a missing node is in the store. Cancel-safe.
+    pub(super) async fn next_inputs(&self, deps: &RepairDeps) -> Vec<IndexerInput> {
+        tokio::select! {
+            () = self.given_up.notified() => {
+                let state = lock(&self.state);
+                state.sources.keys().copied().filter(|id| state.is_given_up(*id)).map(IndexerInput::GivenUp).collect()
+            }
+            () = self.arrival(deps) => vec![IndexerInput::SourceArrived],
+        }
+    }
+
+    async fn arrival(&self, deps: &RepairDeps) {
+        // The driver calls again after each result, so a healthy node needs no timer.
+        while !lock(&self.state).sources.is_empty() {
+            let due = *lock(&self.state).next_check.get_or_insert_with(|| Instant::now() + ARRIVAL_INTERVAL);
+            sleep_until(due).await;
+            lock(&self.state).next_check = None;
+            let awaited: Vec<_> = lock(&self.state)
+                .sources
+                .values()
+                .flat_map(|source| &source.awaited)
+                .take(MAX_WATCHED)
+                .copied()
+                .collect();
+            if awaited.iter().any(|node| is_stored(deps, node)) {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+fn is_stored(deps: &RepairDeps, node: &Cid) -> bool {
+    matches!(deps.store.lookup(&node.hash), Ok(Some(_)))
+}
+
+/// Returns a source's name, or the CID of unnamed content. A pin has neither.
+fn name_of(deps: &RepairDeps, source: &IndexerSource) -> Option<String> {
+    let current = deps.catalogue.current(&source.publisher?, &source.entry?)?;
+    Some(owner_name(&current).map_or_else(|| current.root.to_string(), str::to_owned))
+}
+
+fn save(table: &ReferenceTable, changes: &[(UnreadableKey, Option<UnreadableNote>)]) {
+    if !changes.is_empty()
+        && let Err(error) = table.set_unreadable(changes)
+    {
+        tracing::warn!(%error, "cannot save which versions are unreadable; a restart begins their wait anew");
+    }
+}
+
+impl RepairService {
+    /// Returns the names whose unreadable versions keep this node from freeing space.
+    pub fn unreadable_names(&self) -> BTreeSet<String> {
+        self.names_unreadable_for(Duration::ZERO)
+    }
+
+    /// Returns those of them that have done so for long enough to tell the user.
+    pub fn long_unreadable_names(&self) -> BTreeSet<String> {
+        self.names_unreadable_for(PATIENCE.min(self.settings.grace))
+    }
+
+    fn names_unreadable_for(&self, time: Duration) -> BTreeSet<String> {
+        let now = self.deps.references.local_time();
+        let state = lock(&self.unreadable.state);
+        let waiting = state.notes.iter().filter(|(_, note)| !note.is_given_up && note.since.plus(time) <= now);
+        waiting.filter_map(|(key, _)| Some(state.sources.get(&key.source)?.name.clone())).collect()
+    }
+
+    /// Stops keeping chunks for the versions of these `names` that cannot be read now. Later versions are not affected.
+    ///
+    /// # Errors
+    /// Fails if the table is being rebuilt.
+    #[boxed]
+    pub async fn give_up_unreadable(&self, names: &[String]) -> Result<(), RepairError> {
+        let mut changes = Vec::new();
+        {
+            let UnreadableState { notes, sources, .. } = &mut *lock(&self.unreadable.state);
+            for (key, note) in notes {
+                if sources.get(&key.source).is_some_and(|source| names.contains(&source.name)) {
+                    note.is_given_up = true;
+                    changes.push((*key, Some(*note)));
+                }
+            }
+        }
+        // A disk that is too full for the notes needs the room all the more.
+        save(&self.deps.references, &changes);
+        self.unreadable.given_up.notify_one();
+        let began = Instant::now();
+        while self.overview().await?.indexing && began.elapsed() < RESUME_TIMEOUT {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
