@@ -71,6 +71,7 @@ mod reference_tests;
 use std::{ffi::OsString, panic::AssertUnwindSafe, process::ExitCode};
 
 use clap::{CommandFactory as _, Parser as _};
+use futures::future::LocalBoxFuture;
 use p2p_node_api::client::ApiClient;
 use p2p_node_local::error::{Error, Kind, Result};
 use p2p_node_platform::service::LaunchdJob;
@@ -145,14 +146,38 @@ fn run(args: &[OsString]) -> u8 {
 }
 
 /// Runs a client command. Most need the daemon; `add --only-hash` does not.
-fn run_client_command(mut command: CliCommand, global: &GlobalOptions) -> Result<(), CliFailure> {
+fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(), CliFailure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .map_err(|error| Error::failed(format!("Cannot start threads: {error}")))?;
-    let outcome = runtime.block_on(async {
-        let mut output = Printer::new(global.json);
+    let outcome = runtime.block_on(dispatch(command, global, Printer::new(global.json)));
+    // A blocked read of standard input must not delay the exit.
+    runtime.shutdown_background();
+    outcome
+}
+
+/// Runs a client's command line on the caller's runtime, so that a test on a paused clock can type what a user would.
+///
+/// # Errors
+/// Fails if the program would exit with another code than 0.
+#[cfg(feature = "simulated")]
+pub async fn run_in_process(args: Vec<OsString>, stdout: std::fs::File) -> Result<()> {
+    let cli = Cli::try_parse_from(normalise_args(&args)).map_err(|why| Error::usage(format!("Usage: {why}")))?;
+    match dispatch(cli.command, &cli.global, Printer::to_file(cli.global.json, stdout)).await {
+        Ok(()) | Err(CliFailure::StdoutClosed) => Ok(()),
+        Err(CliFailure::Reported(kind)) => Err(Error::new(kind, format!("exit code {}", kind.exit_code()))),
+        Err(CliFailure::Error(error)) => Err(error),
+    }
+}
+
+fn dispatch(
+    mut command: CliCommand,
+    global: &GlobalOptions,
+    mut output: Printer,
+) -> LocalBoxFuture<'_, Result<(), CliFailure>> {
+    Box::pin(async move {
         let client = || daemon_dir(global).map(|dir| ApiClient::new(&dir));
         typed::rewrite(&mut command, client).await?;
         let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_));
@@ -208,10 +233,7 @@ fn run_client_command(mut command: CliCommand, global: &GlobalOptions) -> Result
             status::query(&client()?).await.inspect(status::warn_unpublished);
         }
         if may_be_outdated { status::with_isolation(outcome, &client()?).await } else { outcome }
-    });
-    // A blocked read of standard input must not delay the exit.
-    runtime.shutdown_background();
-    outcome
+    })
 }
 
 /// Whether `--json` was given, for failures before or without parsing.

@@ -57,6 +57,10 @@ pub struct AilingName {
     pub wanted: u8,
     /// What it lacks.
     pub health: NameHealth,
+    /// Whether it is in the trash.
+    pub is_removed: bool,
+    /// Who has published its earlier versions. Only a version's publisher can drop it at once.
+    pub publishers: BTreeSet<PeerId>,
 }
 
 /// The result of a census.
@@ -141,7 +145,14 @@ impl CopyCensus {
                     EntrySubject::Name(name) => name.clone(),
                     EntrySubject::Root(root) => root.to_string(),
                 };
-                outcome.ailing.push(AilingName { name: live.name, reference, wanted, health: count.health });
+                outcome.ailing.push(AilingName {
+                    name: live.name,
+                    reference,
+                    wanted,
+                    health: count.health,
+                    is_removed: live.heads.is_empty(),
+                    publishers: live.earlier.iter().map(|version| version.publisher).collect(),
+                });
             }
             self.counts.insert(live.subject, count);
         }

@@ -12,4 +12,4 @@ pub mod settings;
 pub mod shares;
 pub mod status;
 pub mod system_service;
-mod verdict;
+pub mod verdict;

@@ -27,7 +27,7 @@ use crate::{
         DiskStatus, IdentityFault, LabelledPeer, NoticeLine, ReplicationStatus, SafetyReport, StatusReport, TaskReport,
         TransferTotals,
     },
-    verdict::{Facts, Voice, judge, listed},
+    verdict::{Facts, Finding, Voice, judge, listed},
 };
 
 /// Cap on the count of damaged chunks. More than this means a failing disk anyway.
@@ -129,13 +129,23 @@ impl NodeStatus<'_> {
 
     /// Returns the status with the machines and the verdict.
     pub async fn checked_report(self) -> StatusReport {
+        let facts = self.all_facts().await;
+        let mut safety = judge(&facts, Voice::ThisMachine).summary();
+        safety.notes.extend(upgrade_notes(self.services));
+        StatusReport { safety: Some(safety), offers_archive: facts.offers_archive(), ..facts.status }
+    }
+
+    /// Returns the findings that [`checked_report`](Self::checked_report) sums up, with their kinds and remedies.
+    pub async fn findings(self) -> Vec<Finding> {
+        judge(&self.all_facts().await, Voice::ThisMachine).findings().cloned().collect()
+    }
+
+    async fn all_facts(self) -> Facts {
         let mut facts = self.checked_facts().await;
         if facts.needs_second_opinion() {
             facts.borrowed = monitor::ask_for_verdict(self.node).await;
         }
-        let mut safety = judge(&facts, Voice::ThisMachine).summary();
-        safety.notes.extend(upgrade_notes(self.services));
-        StatusReport { safety: Some(safety), offers_archive: facts.offers_archive(), ..facts.status }
+        facts
     }
 
     /// Checks the copies, and leaves all other trouble out.

@@ -4,11 +4,15 @@
 
 mod archives;
 mod backups;
+mod command;
 mod copies;
 mod finding;
+mod kind;
 mod machines;
 mod names;
+mod obstacles;
 mod own;
+mod remedy;
 #[cfg(test)]
 mod tests;
 mod what_if;
@@ -22,10 +26,14 @@ use jiff::Timestamp;
 use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_node_fs::CensusOutcome;
 
-pub(crate) use self::{
-    finding::{Finding, Patience, report},
-    own::Voice,
+use self::finding::report;
+pub use self::{
+    command::{AdvisedCommand, NamedMachine, RunOn},
+    finding::Finding,
+    kind::FindingKind,
+    remedy::{Act, Remedy},
 };
+pub(crate) use self::{finding::Patience, own::Voice};
 use crate::{
     monitor::WEEK,
     report::{MachineReport, MachineState, SafetyLevel, SafetyReport, StatusReport, SyncState},
@@ -54,6 +62,8 @@ pub(crate) struct Facts {
     /// By peer id, what identifies the computer that a machine runs on.
     pub(crate) computers: BTreeMap<String, String>,
     pub(crate) overruled: Vec<OverruledVersion>,
+    /// For each name with a notice of a conflict, the exact references of its sides, the current one first.
+    pub(crate) sides: BTreeMap<String, Vec<String>>,
     /// By name, the number of copies that another machine has set, while this one keeps to a higher one.
     pub(crate) lowered: BTreeMap<String, u8>,
     /// The keys of the alarms that a person has dismissed.
@@ -101,6 +111,7 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
     for finding in verdict.copies.iter_mut().filter(|finding| is_dismissed(finding)) {
         finding.alarm = None;
     }
+    debug_assert_eq!(verdict.findings().find(|finding| !finding.has_fitting_remedies()), None);
     verdict
 }
 
@@ -301,9 +312,4 @@ fn labels(machines: &[&MachineReport]) -> String {
     // Two machines that find the same must say it in the same words.
     labels.sort();
     listed(labels)
-}
-
-/// Returns a name as it is typed in a command.
-fn typed(name: &str) -> String {
-    shlex::try_quote(name).map_or_else(|_| name.to_owned(), Into::into)
 }

@@ -65,6 +65,11 @@ impl Printer {
         Self { json, terminal: io::stdout().is_terminal(), stdout }
     }
 
+    #[cfg(feature = "simulated")]
+    pub(super) fn to_file(json: bool, file: std::fs::File) -> Self {
+        Self { json, terminal: false, stdout: Some(BufWriter::new(Box::new(file))) }
+    }
+
     /// Whether results are JSON.
     pub(super) fn is_json(&self) -> bool {
         self.json

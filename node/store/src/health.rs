@@ -54,9 +54,15 @@ pub struct DiskStatus {
 }
 
 impl DiskStatus {
-    /// Returns the status of an in-memory store, whose only fault is a disk that a test has filled.
-    pub(super) fn memory(is_full: bool) -> Self {
-        Self { state: if is_full { DiskState::Full } else { DiskState::Ok }, writable: !is_full, ..Self::default() }
+    /// Returns the status of an in-memory store, whose only faults are those that a test has set.
+    pub(super) fn memory(fault: Option<&WriteFault>) -> Self {
+        let state = match fault {
+            None => DiskState::Ok,
+            Some(WriteFault::Full) => DiskState::Full,
+            Some(WriteFault::ReadOnly) => DiskState::ReadOnly,
+            Some(WriteFault::Failing(_)) => DiskState::Failing,
+        };
+        Self { state, writable: fault.is_none(), ..Self::default() }
     }
 
     /// Describes the fault, such as "the disk is read-only". Returns `None` for a healthy disk.

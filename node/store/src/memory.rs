@@ -83,6 +83,21 @@ impl Store {
         Ok(StoreImage { index, payloads: lock(payloads).clone(), log_end, counters: *shared.counters() })
     }
 
+    /// Lets the writes of an in-memory store fail with this error, until it is [not full](Self::set_disk_full).
+    pub fn set_disk_error(&self, error: std::io::ErrorKind) {
+        self.inner.shared.health().on_write_end(Instant::now(), WriteFault::from_io(&error.into()));
+    }
+
+    /// Overwrites with zeros what an in-memory store holds and has `text` in it. The store notices when it reads that.
+    pub fn damage(&self, text: &[u8]) {
+        let PayloadSource::Memory(payloads) = &self.inner.shared.source else { return };
+        for payload in lock(payloads).values_mut() {
+            if payload.windows(text.len()).any(|window| window == text) {
+                *payload = vec![0; payload.len()].into();
+            }
+        }
+    }
+
     /// Fills the disk of an in-memory store to its last byte, so that every write fails, or makes space again.
     pub fn set_disk_full(&self, is_full: bool) {
         let mut health = self.inner.shared.health();

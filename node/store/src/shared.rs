@@ -180,7 +180,7 @@ impl StoreState {
 
     /// Returns the current disk status.
     pub(super) fn disk(&self) -> DiskStatus {
-        let Some(volume) = &self.volume else { return DiskStatus::memory(self.health().fault().is_some()) };
+        let Some(volume) = &self.volume else { return DiskStatus::memory(self.health().fault()) };
         let space = volume.disk.space(&volume.directory);
         let mut health = self.health();
         if let Ok(space) = space {

@@ -55,6 +55,8 @@ pub struct Machines {
     root: PathBuf,
     network: SimulatedNetwork,
     hosts: Vec<Host>,
+    /// Decides the identities, while `seed` changes with each start.
+    first_seed: u64,
     seed: u64,
 }
 
@@ -80,29 +82,44 @@ impl Machines {
         configure: impl Fn(&mut Settings),
     ) -> Self {
         let network = SimulatedNetwork::new(seed, Topology::Full, link);
-        let mut machines = Self { root: root.to_owned(), network, hosts: Vec::new(), seed };
-        for (machine, label) in LABELS.into_iter().take(count).enumerate() {
-            let mut settings = Settings::new(&root.join(label).join("data")).expect("an absolute path");
-            settings.label = Label::new(label);
-            settings.capacity_bytes = Some(CAPACITY_BYTES);
-            settings.duty.repair_delay = REPAIR_DELAY;
-            settings.duty.grace = GRACE;
-            settings.trash_period = TRASH_PERIOD;
-            configure(&mut settings);
-            if machine > 0 {
-                settings.network = machines.client(0).library.join_code().map(Admission::Invited);
-            }
-            // Identities decide where chunks go. A node takes a pending one at its start.
-            let key = simulated::keypair(seed.wrapping_mul(16) + machine as u64);
-            fs::create_dir_all(&settings.data_dir).expect("a writable directory");
-            let mut options = fs::OpenOptions::new();
-            let file = options.write(true).create_new(true).mode(0o600).open(settings.data_dir.join("identity.next"));
-            file.and_then(|mut file| file.write_all(&key.to_protobuf_encoding().expect("a key"))).expect("a new file");
-            let (peer, stopped) = (key.public().to_peer_id(), StoreImage::default());
-            machines.hosts.push(Host { settings, peer, running: None, stopped, is_full: false, side: 0 });
-            machines.start(machine).await;
+        let mut machines = Self { root: root.to_owned(), network, hosts: Vec::new(), first_seed: seed, seed };
+        for machine in 0..count {
+            machines.add((machine > 0).then_some(0), &configure).await;
         }
         machines
+    }
+
+    /// Starts the next machine, with the join code of the `inviter`.
+    pub async fn add(&mut self, inviter: Option<Machine>, configure: impl Fn(&mut Settings)) {
+        let machine = self.hosts.len();
+        let label = LABELS[machine];
+        let mut settings = Settings::new(&self.root.join(label).join("data")).expect("an absolute path");
+        settings.label = Label::new(label);
+        settings.capacity_bytes = Some(CAPACITY_BYTES);
+        settings.duty.repair_delay = REPAIR_DELAY;
+        settings.duty.grace = GRACE;
+        settings.trash_period = TRASH_PERIOD;
+        configure(&mut settings);
+        if let Some(inviter) = inviter {
+            settings.network = self.client(inviter).library.join_code().map(Admission::Invited);
+        }
+        // Identities decide where chunks go. A node takes a pending one at its start.
+        let key = simulated::keypair(self.first_seed.wrapping_mul(16) + machine as u64);
+        fs::create_dir_all(&settings.data_dir).expect("a writable directory");
+        let mut options = fs::OpenOptions::new();
+        let file = options.write(true).create_new(true).mode(0o600).open(settings.data_dir.join("identity.next"));
+        file.and_then(|mut file| file.write_all(&key.to_protobuf_encoding().expect("a key"))).expect("a new file");
+        let (peer, stopped) = (key.public().to_peer_id(), StoreImage::default());
+        self.hosts.push(Host { settings, peer, running: None, stopped, is_full: false, side: 0 });
+        self.start(machine).await;
+    }
+
+    pub fn all(&self) -> std::ops::Range<Machine> {
+        0..self.hosts.len()
+    }
+
+    pub fn with_peer_id(&self, peer_id: &str) -> Option<Machine> {
+        self.hosts.iter().position(|host| host.peer.to_string() == peer_id)
     }
 
     /// Returns a path among the files of a machine's user.

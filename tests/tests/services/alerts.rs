@@ -394,7 +394,8 @@ async fn missing_folder_is_said_to_sync_again_only_if_it_does() {
     let move_away = async |place: &str| {
         fs::rename(&path, home.machines.home(PI, place)).expect("rename");
         sync(&home, None).await;
-        inbox.gets(&["mail on pi is missing. Put it back, or mount its disk."]).await;
+        let advice = "Put it back, or mount its disk. To fetch it again, run `p2p-node sync mail --confirm` on pi.";
+        inbox.gets(&[&format!("mail on pi is missing. {advice}")]).await;
     };
     sync_both_ways(false).await;
     move_away("lost").await;

@@ -2,6 +2,7 @@
 //!
 //! To run one module: `cargo test --workspace --test services simulation::`.
 
+mod advice;
 mod alerts;
 mod archive;
 mod audit_budgets;

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     node::{LocalNode, WeakNode},
     report::{Alert, BackupLine, DiskState, MachineFolder, SafetyLevel, SyncState},
-    verdict::{Facts, Finding, NEEDS_ATTENTION, Patience, Verdict, Voice, judge, report, sentence},
+    verdict::{Act, Facts, Finding, FindingKind, NEEDS_ATTENTION, Patience, Verdict, Voice, judge, sentence},
 };
 
 /// How often the [`VitalSigns`] are read, and the longest time between two reviews.
@@ -313,18 +313,21 @@ fn card_problems(facts: &Facts, verdict: &Verdict, earlier: &[Finding]) -> Vec<F
     let undecided = earlier.iter().filter(|problem| problem.key().is_some_and(|key| verdict.is_undecided(&key)));
     let mut by_key = BTreeMap::new();
     for problem in verdict.for_card().chain(undecided) {
-        let problem = by_key.entry(problem.key()).or_insert_with(|| problem.clone());
-        // They name files, which may be encrypted.
-        problem.report.notes.clear();
+        by_key.entry(problem.key()).or_insert_with(|| problem.on_card());
     }
     let mut problems = Vec::from_iter(by_key.into_values());
     problems.sort_by_key(|problem| Reverse(problem.report.level));
     if problems.len() > MAX_CARD_ROWS {
         let this = &facts.status.machines[0];
         let more = problems.split_off(MAX_CARD_ROWS - 1).len();
-        let rest = report(SafetyLevel::Warning, format!("{} has {more} more problems", this.name()))
-            .advise(format!("Run `p2p-node status` on {}.", this.name()));
-        problems.push(rest.alarm(Some(this), "setup", "more", Patience::RepairDelay));
+        let summary = format!("{} has {more} more problems", this.name());
+        let rest = Finding::new(FindingKind::MoreProblems, SafetyLevel::Warning, summary).remedy(Act::inspect(
+            this,
+            "status",
+            &[],
+            "them",
+        ));
+        problems.push(rest.alarm(Some(this), "more", Patience::RepairDelay).on_card());
     }
     problems
 }

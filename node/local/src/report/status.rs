@@ -276,11 +276,4 @@ impl SafetyReport {
         self.notes.push(note.into());
         self
     }
-
-    /// Adds advice.
-    #[must_use]
-    pub fn advise(mut self, advice: impl Into<String>) -> Self {
-        self.advice.push(advice.into());
-        self
-    }
 }

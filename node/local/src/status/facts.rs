@@ -25,6 +25,9 @@ impl NodeStatus<'_> {
         facts.lowered.retain(|name, asked| {
             self.services.fs.writable(name).versions().any(|version| version.is_content() && version.replicas > *asked)
         });
+        for notice in facts.status.notices.iter().filter(|notice| notice.kind == "conflict") {
+            facts.sides.insert(notice.name.clone(), self.sides(&notice.name));
+        }
         for machine in &facts.status.machines {
             let card = if machine.this { Some(monitor.own_card()) } else { monitor.card(&machine.peer_id) };
             let Some(card) = card else { continue };
@@ -41,6 +44,17 @@ impl NodeStatus<'_> {
         let mut facts = self.facts(check);
         facts.census = take_census(self.node, &facts, deadline).await;
         facts
+    }
+
+    fn sides(self, name: &str) -> Vec<String> {
+        let fs = &self.services.fs;
+        let shared = fs.writable(name);
+        let mut sides = Vec::new();
+        for line in shared.active().filter(|line| line.others().next().is_some()) {
+            sides.push(fs.exact_reference(line.current()));
+            sides.extend(line.others().map(|head| fs.exact_reference(head)));
+        }
+        sides
     }
 
     fn overruled(self, name: &str) -> Option<OverruledVersion> {

@@ -1,6 +1,6 @@
 //! Findings about archives that have fallen behind or have no room.
 
-use super::{Facts, Finding, Patience, machines::if_gone, report};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, obstacles::make_room};
 use crate::{
     monitor::DAY,
     report::{ArchiveReport, MachineReport, MachineState::Away, SafetyLevel::Warning},
@@ -30,12 +30,12 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
     let label = this.name();
     let mut found = Vec::from_iter(behind(facts, this));
     if archive.lacks_room {
-        let full =
-            report(Warning, format!("The archive {label} is out of room, and takes nothing new")).advise(format!(
-                "Give {label} more space, or run `p2p-node forget` or `p2p-node rm --now` there, which act on all \
-                 machines."
-            ));
-        found.insert(0, full.alarm(Some(this), "archive", "room", Patience::Brief));
+        let summary = format!("The archive {label} is out of room, and takes nothing new");
+        let forget = Remedy::when("To free room instead", [Act::run(this, "forget NAME --before DATE", &[])]);
+        let full = Finding::new(FindingKind::ArchiveFull, Warning, summary)
+            .remedy(Remedy::new(make_room(&[this])))
+            .remedy(forget.losing("drops those versions on all machines"));
+        found.insert(0, full.alarm(Some(this), "room", Patience::Brief));
     }
     found
 }
@@ -52,9 +52,13 @@ pub(super) fn behind(facts: &Facts, machine: &MachineReport) -> Option<Finding> 
         }
         Some(_) => return None,
     };
-    let behind = match machine.connected {
-        true => report(Warning, summary).advise(format!("Leave {label} and the other machines running.")),
-        false => report(Warning, summary).advise(format!("Bring {label} back online.")).advise(if_gone(machine)),
+    let behind = Finding::new(FindingKind::ArchiveBehind, Warning, summary);
+    let behind = if !machine.connected {
+        behind.remedy(Act::SwitchOn(vec![machine.into()])).remedy(facts.if_gone(machine))
+    } else if archive.lacks_room {
+        behind.remedy(Remedy::new(make_room(&[machine])))
+    } else {
+        behind.remedy(facts.switch_on_absent().unwrap_or(Act::Wait("until the archive has everything")))
     };
-    Some(behind.alarm(Some(machine), "archive", "behind", patience))
+    Some(behind.alarm(Some(machine), "behind", patience))
 }

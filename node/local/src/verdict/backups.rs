@@ -1,6 +1,6 @@
 //! Findings about backups that are damaged, failing, incomplete or behind.
 
-use super::{Facts, Finding, Patience, report, typed};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn};
 use crate::{
     report::{
         BackupLine, BackupState, MachineReport, MachineState,
@@ -16,35 +16,33 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     for backup in facts.status.backups.iter().filter(|backup| backup.peer_id == this.peer_id) {
         let BackupLine { name, state, problem, prunable_bytes, .. } = backup;
-        let command = |verb: &str| format!("`p2p-node backup {verb} {}`", typed(name));
-        let trouble = match state {
-            BackupState::Damaged => Some((
-                "is damaged",
-                "damaged",
-                format!(
-                    "On {label}, run {}, then {} to store again what is lost, and verify again.",
-                    command("verify"),
-                    command("run")
-                ),
-            )),
-            BackupState::Failed => {
-                Some(("has failed", "failed", format!("On {label}, {} says what to do.", command("run"))))
-            }
-            BackupState::Incomplete => Some((
-                "is incomplete",
-                "incomplete",
-                format!("Start the machines that are off. On {label}, {} lists the files.", command("run")),
-            )),
-            _ => None,
-        };
-        if let Some((words, subject, advice)) = trouble {
+        let trouble = |kind, words: &str, subject: &str, remedy: Remedy| {
             let summary = format!("The backup {name} on {label} {words}: {}", problem.as_deref().unwrap_or_default());
             let subject = format!("{name}/{subject}");
-            found.push(report(Warning, summary).advise(advice).alarm(Some(this), "backup", &subject, Patience::Brief));
+            Finding::new(kind, Warning, summary).remedy(remedy).alarm(Some(this), &subject, Patience::Brief)
+        };
+        let run = Act::run(this, "backup run {}", &[name]);
+        match state {
+            BackupState::Damaged => {
+                let find = Act::inspect(this, "backup verify {}", &[name], "all the damage");
+                let remedy = Remedy::new([find, run, Act::run(this, "backup verify {}", &[name])]);
+                found.push(trouble(FindingKind::BackupDamaged, "is damaged", "damaged", remedy));
+            }
+            BackupState::Failed => {
+                let find = Act::inspect(this, "backup run {}", &[name], "what is in the way");
+                let remedy = Remedy::new([find, Act::MendBackupTarget(this.into(), name.clone()), run]);
+                found.push(trouble(FindingKind::BackupFailed, "has failed", "failed", remedy));
+            }
+            BackupState::Incomplete => {
+                let remedy = Remedy::new(facts.switch_on_absent().into_iter().chain([run]));
+                found.push(trouble(FindingKind::BackupIncomplete, "is incomplete", "incomplete", remedy));
+            }
+            _ => {}
         }
         if let Some(bytes) = prunable_bytes {
             let summary = format!("Old snapshots in the backup {name} take {}", human_size(*bytes));
-            found.push(report(Safe, summary).advise(format!("{} frees that.", command("prune"))).silent());
+            let prune = Remedy::when("To free that", [Act::run(this, "backup prune {}", &[name])]);
+            found.push(Finding::new(FindingKind::BackupPrunable, Safe, summary).remedy(prune.losing("drops them")));
         }
         found.extend(behind(facts, backup, Some(this)));
     }
@@ -68,21 +66,22 @@ fn behind(facts: &Facts, backup: &BackupLine, writer: Option<&MachineReport>) ->
         Some(day) => format!("it was last complete on {day}"),
         None => "it has never been complete".to_owned(),
     };
-    let mut behind = report(Warning, format!("The backup {name} on {label} is behind: {since}"));
+    let mut behind =
+        Finding::new(FindingKind::BackupBehind, Warning, format!("The backup {name} on {label} is behind: {since}"));
     if backup.state == BackupState::Behind {
-        behind.notes.extend(problem.as_deref().map(super::sentence));
+        behind.report.notes.extend(problem.as_deref().map(super::sentence));
     }
-    let advice = match writer {
+    let remedy = match writer {
         Some(writer) if writer.this => {
-            format!("Plug in its disk, or check its server. On {label}, `p2p-node backup` says more.")
+            Remedy::new([Act::PlugInBackup(writer.into(), name.clone()), Act::run(writer, "backup run {}", &[name])])
         }
-        Some(writer) if writer.state != MachineState::Excluded => format!("Check that p2p-node runs on {label}."),
-        _ => format!(
-            "Take it over on another machine: `p2p-node backup add {} TARGET --password-file FILE`.",
-            typed(name)
+        Some(writer) if writer.state != MachineState::Excluded => Act::SwitchOn(vec![writer.into()]).into(),
+        _ => Remedy::when(
+            "To take it over on another machine",
+            [Act::run(RunOn::Any, "backup add {} TARGET --password-file FILE", &[name])],
         ),
     };
     let patience =
         if writer.is_some_and(|writer| writer.this) { Patience::Brief } else { facts.patience_with_others() };
-    Some(behind.advise(advice).alarm(writer, "backup", &format!("{name}/behind"), patience))
+    Some(behind.remedy(remedy).alarm(writer, &format!("{name}/behind"), patience))
 }

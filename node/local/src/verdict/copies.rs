@@ -5,18 +5,18 @@ use std::{collections::BTreeSet, ops::RangeBounds};
 use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_protocol::replication::EXTRA;
 
-use super::{Facts, Finding, Patience, labels, listed, machines::if_gone, report, typed};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, labels, listed};
 use crate::{
     messages::machines,
     report::{
         MachineReport,
         MachineState::{Away, Copying, Excluded, Full, NotStoring},
         SafetyLevel::{self, Critical, Empty, Safe, Unknown, Warning},
-        SafetyReport,
     },
 };
 
 pub(super) const SAFE_ON: &str = "Safe on ";
+pub(super) const UNTIL_COPIED: &str = "until the copies are made";
 const CHECKING: &str = "Checking the copies";
 
 /// The facts, once there are files and a comparison.
@@ -33,7 +33,7 @@ struct CopyFacts<'a> {
 /// Returns at least one finding. If none is above [`Safe`], the first says on how many machines.
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     if let Some(borrowed) = &facts.borrowed {
-        return vec![borrowed.clone().silent()];
+        return vec![Finding::reported(borrowed.clone())];
     }
     let Some(rules) = CopyFacts::new(facts) else { return without_files(facts) };
     let mut found = Vec::from_iter(never_connected(facts));
@@ -43,37 +43,42 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     found.extend(rules.few_wanted());
     found.extend(facts.lowered.iter().map(|(name, copies)| lowering(facts, name, *copies)));
     if found.iter().all(|finding| finding.report.level == Safe) {
-        found.insert(0, rules.evidence().silent());
+        found.insert(0, rules.evidence());
     }
     found
 }
 
 fn never_connected(facts: &Facts) -> Option<Finding> {
     let is_alone = facts.status.alone.is_some() && facts.in_state(&[Away]).is_empty();
-    is_alone.then(|| report(Warning, "No other machine was reached: copies cannot be checked").silent())
+    let summary = "No other machine was reached: copies cannot be checked";
+    is_alone
+        .then(|| Finding::new(FindingKind::NeverConnected, Warning, summary).remedy(Act::Connect(facts.this().into())))
 }
 
 fn lowering(facts: &Facts, name: &str, copies: u8) -> Finding {
     // A light machine borrows these words.
     let label = facts.this().name();
-    report(Safe, format!("The copies of {name} were lowered to {copies}"))
+    Finding::new(FindingKind::CopiesLowered, Safe, format!("The copies of {name} were lowered to {copies}"))
         .note(format!("{label} keeps to the higher number for its trash period."))
-        .advise(format!("To agree now, run `p2p-node copies {} {copies}` on {label}.", typed(name)))
-        .silent()
+        .remedy(agree(facts, name, copies))
+}
+
+fn agree(facts: &Facts, name: &str, copies: u8) -> Remedy {
+    Remedy::when("To agree now", [Act::run(facts.this(), "copies {} {}", &[name, &copies.to_string()])])
 }
 
 fn without_files(facts: &Facts) -> Vec<Finding> {
     let away = facts.in_state(&[Away]);
     let first = match &facts.check {
         Some(check) if check.is_conclusive() && facts.keepers().len() <= 1 && away.is_empty() => {
-            report(Empty, "No files yet").advise(add_machine(facts))
+            Finding::new(FindingKind::TooFewMachines, Empty, "No files yet").remedy(facts.add_machine())
         }
-        Some(check) if check.is_conclusive() => report(Empty, "No files yet"),
-        _ => report(Unknown, CHECKING),
+        Some(check) if check.is_conclusive() => Finding::new(FindingKind::NoFiles, Empty, "No files yet"),
+        _ => Finding::new(FindingKind::Unchecked, Unknown, CHECKING),
     };
     let level = if facts.status.alone.is_some() { Warning } else { Safe };
     let effect = if facts.check.is_some() { "no files are known here" } else { "copies cannot be checked" };
-    let mut found = vec![first.silent()];
+    let mut found = vec![first];
     found.extend(never_connected(facts));
     found.extend(away.into_iter().map(|machine| absence(facts, machine, level, effect)));
     found
@@ -81,20 +86,13 @@ fn without_files(facts: &Facts) -> Vec<Finding> {
 
 fn absence(facts: &Facts, machine: &MachineReport, level: SafetyLevel, effect: &str) -> Finding {
     let label = machine.name();
-    let mut absent = report(level, format!("{label} is away: {effect}")).advise(format!("Bring {label} back online."));
+    let mut absent = Finding::new(FindingKind::MachineAway, level, format!("{label} is away: {effect}"))
+        .remedy(Act::SwitchOn(vec![machine.into()]));
     let patience = if facts.is_asleep(machine) { Patience::Endless } else { facts.patience_with_others() };
     if facts.status.private && patience == Patience::RepairDelay {
-        absent = absent.advise(if_gone(machine));
+        absent = absent.remedy(facts.if_gone(machine));
     }
-    absent.alarm(Some(machine), "away", "", patience)
-}
-
-fn add_machine(facts: &Facts) -> &'static str {
-    if facts.status.private {
-        "Add another machine with the code from `p2p-node network code`."
-    } else {
-        "Add another machine: start it with the same --network."
-    }
+    absent.alarm(Some(machine), "", patience)
 }
 
 impl<'a> CopyFacts<'a> {
@@ -160,16 +158,21 @@ impl<'a> CopyFacts<'a> {
                 found.push(absence(self.facts, machine, Safe, "the other machines take its share"));
             }
         }
+        let departure = |summary: String| {
+            let has_machines = self.keepers + self.facts.in_state(&[Away]).len() >= self.most;
+            let act = if has_machines { Act::Wait(UNTIL_COPIED) } else { self.facts.add_machine() };
+            Finding::new(FindingKind::MachineLeft, level, summary).remedy(act)
+        };
         for machine in self.facts.in_state(&[NotStoring, Excluded]) {
             if assigned.contains(&machine.peer_id) {
-                found.push(report(level, format!("{} no longer stores copies: {effect}", machine.name())).silent());
+                found.push(departure(format!("{} no longer stores copies: {effect}", machine.name())));
             }
         }
         match found.iter_mut().find(|finding| finding.report.level == level) {
             Some(first) if left > 0 && self.is_confirmed() && self.sees_all() => {
                 first.report.notes.push("All files are there.".to_owned());
             }
-            None if self.awaited > 0 => found.push(report(level, format!("A machine has left: {effect}")).silent()),
+            None if self.awaited > 0 => found.push(departure(format!("A machine has left: {effect}"))),
             _ => {}
         }
         found
@@ -197,61 +200,62 @@ impl<'a> CopyFacts<'a> {
         } else {
             return None;
         };
-        let copying = if self.facts.lowered.is_empty() {
-            report(Warning, summary).advise("Leave the machines running until that is done.")
-        } else {
+        let copying = match self.facts.lowered.first_key_value() {
+            None => Finding::new(FindingKind::Copying, Warning, summary).remedy(Act::Wait(UNTIL_COPIED)),
             // A machine that obeys the lower number will never fetch the others.
-            report(Warning, format!("Some files have fewer copies than {} expects", self.facts.this().name()))
+            Some((name, copies)) => {
+                let summary = format!("Some files have fewer copies than {} expects", self.facts.this().name());
+                Finding::new(FindingKind::CopiesLowered, Warning, summary).remedy(agree(self.facts, name, *copies))
+            }
         };
-        Some(copying.alarm(None, "copies", "/repair", Patience::Day))
+        Some(copying.alarm(None, "/repair", Patience::Day))
     }
 
     /// Counts the absent machines too, so that this finding neither hides nor repeats those about them.
     fn too_few_machines(&self) -> Option<Finding> {
         let total = self.keepers + self.facts.in_state(&[Away]).len();
         let most = self.most;
-        let mut few = match total {
-            0 => report(Critical, "No machine takes copies"),
-            1 => report(Warning, "Only on 1 machine: there is no second copy"),
+        let summary = match total {
+            0 => "No machine takes copies".to_owned(),
+            1 => "Only on 1 machine: there is no second copy".to_owned(),
             _ if total >= most => return None,
             _ if total == self.keepers && self.fewest >= total && self.is_confirmed() => {
-                report(Warning, format!("Kept on {total} machines: {most} copies are wanted"))
+                format!("Kept on {total} machines: {most} copies are wanted")
             }
-            _ => report(Warning, format!("There are only {total} machines for {most} copies")),
+            _ => format!("There are only {total} machines for {most} copies"),
         };
-        few = few.advise(add_machine(self.facts));
+        let level = if total == 0 { Critical } else { Warning };
+        let mut few = Finding::new(FindingKind::TooFewMachines, level, summary).remedy(self.facts.add_machine());
         // One copy on one machine is the user's choice.
         if total >= most {
-            return Some(few.silent());
+            return Some(few);
         }
         few = few.note(format!("Copies are missing of {}.", self.wanting(total + 1..)));
-        if total >= 2
-            && let Some(command) = self.copies_command(total + 1.., total)
-        {
-            few = few.advise(format!("If {total} copies are enough, run {command}."));
+        let commands = self.copies_commands(total + 1.., total);
+        if total >= 2 && !commands.is_empty() {
+            few = few.remedy(Remedy::when(format!("If {total} copies are enough"), commands));
         }
-        Some(few.alarm(None, "copies", "", Patience::Day))
+        Some(few.alarm(None, "", Patience::Day))
     }
 
     /// Names what asks for one copy, or for fewer than this machine gives to new names.
     fn few_wanted(&self) -> Vec<Finding> {
         let usual = usize::from(self.facts.status.replication.factor).max(2).min(self.keepers);
-        let mut found = Vec::new();
-        for wanted in
-            self.check.wanted.counts.iter().map(|wanted| usize::from(*wanted)).filter(|wanted| *wanted < usual)
-        {
-            let names = self.wanting(wanted..=wanted);
-            let few = match wanted {
-                1 => report(Warning, format!("There is only 1 copy of {names}")),
-                _ => report(Safe, format!("There are {wanted} copies of {names}, where new folders get more")),
-            };
-            let advice = match self.copies_command(wanted..=wanted, usual) {
-                Some(command) => format!("For more copies, run {command}."),
-                None => format!("For more copies, add {names} again with --replicas {usual}."),
-            };
-            found.push(few.advise(advice).silent());
+        let counts = self.check.wanted.counts.iter().map(|wanted| usize::from(*wanted));
+        counts.filter(|wanted| *wanted < usual).map(|wanted| self.wants_only(wanted, usual)).collect()
+    }
+
+    fn wants_only(&self, wanted: usize, usual: usize) -> Finding {
+        let names = self.wanting(wanted..=wanted);
+        let (level, summary) = match wanted {
+            1 => (Warning, format!("There is only 1 copy of {names}")),
+            _ => (Safe, format!("There are {wanted} copies of {names}, where new folders get more")),
+        };
+        let mut commands = self.copies_commands(wanted..=wanted, usual);
+        if commands.is_empty() {
+            commands.push(Act::run(RunOn::Any, "add PATH --replicas {}", &[&usual.to_string()]));
         }
-        found
+        Finding::new(FindingKind::FewCopiesWanted, level, summary).remedy(Remedy::when("For more copies", commands))
     }
 
     fn wanting(&self, copies: impl RangeBounds<usize>) -> String {
@@ -261,44 +265,51 @@ impl<'a> CopyFacts<'a> {
         listed(names.into_iter().cloned().collect())
     }
 
-    /// Returns the command for the first name that wants so many `copies`. Unnamed content has none.
-    fn copies_command(&self, copies: impl RangeBounds<usize>, new: usize) -> Option<String> {
-        let (_, names) = self.check.wanted.names.iter().find(|(wanted, _)| copies.contains(&usize::from(**wanted)))?;
-        let others = if names.len() > 1 { ", and the same for the others" } else { "" };
-        Some(format!("`p2p-node copies {} {new}`{others}", typed(names.first()?)))
+    /// Returns a command for each of the first names that want so many `copies`. Unnamed content has none.
+    fn copies_commands(&self, copies: impl RangeBounds<usize>, new: usize) -> Vec<Act> {
+        /// More would not fit an alert. The finding then stays, and names the next ones.
+        const MAX_COMMANDS: usize = 3;
+        let matching = self.check.wanted.names.iter().filter(|(wanted, _)| copies.contains(&usize::from(**wanted)));
+        let names: BTreeSet<_> = matching.flat_map(|(_, names)| names).collect();
+        let command = |name: &String| Act::run(RunOn::Any, "copies {} {}", &[name, &new.to_string()]);
+        names.into_iter().take(MAX_COMMANDS).map(command).collect()
     }
 
     /// Says "Safe" if there is evidence for it. No other rule has found copies to be missing.
-    fn evidence(&self) -> SafetyReport {
+    fn evidence(&self) -> Finding {
         let fewest = self.fewest;
         if !self.check.local.storing {
-            return report(Unknown, "This machine stores no copies and cannot check them")
-                .advise("Run `p2p-node status` on a machine that stores copies.");
+            return Finding::new(
+                FindingKind::Unchecked,
+                Unknown,
+                "This machine stores no copies and cannot check them",
+            )
+            .remedy(Act::inspect(RunOn::Described("a machine that stores copies"), "status", &[], "them"));
         }
         if !self.is_confirmed() {
             return self.checking();
         }
         // The second machine is away, and nothing asks for it.
         if fewest < 2 {
-            return report(Warning, format!("There is only 1 copy of {}", self.wanting(..2)));
+            return self.wants_only(fewest, 2);
         }
         if self.sees_all() {
-            report(Safe, format!("{SAFE_ON}{fewest} machines"))
+            Finding::new(FindingKind::Safe, Safe, format!("{SAFE_ON}{fewest} machines"))
                 .note(format!("Everything is on {fewest} machines, so {} can fail without a loss.", fewest - 1))
         } else {
-            report(Safe, format!("{SAFE_ON}{fewest} machines, as far as this machine can see"))
+            Finding::new(FindingKind::Safe, Safe, format!("{SAFE_ON}{fewest} machines, as far as this machine can see"))
                 .note("In a network of this size, each machine checks a part of the files.")
         }
     }
 
-    fn checking(&self) -> SafetyReport {
-        let checking = report(Unknown, CHECKING);
+    fn checking(&self) -> Finding {
+        let checking = Finding::new(FindingKind::Unchecked, Unknown, CHECKING);
         let open = self.unconfirmed();
         let open: Vec<_> =
             self.facts.status.machines.iter().filter(|machine| open.contains(&machine.peer_id)).collect();
         if self.facts.census.as_ref().is_some_and(|census| census.names.is_partial) {
-            report(Unknown, "Only a part of the files can be checked here")
-                .advise("`p2p-node verify NAME` checks one name.")
+            Finding::new(FindingKind::Unchecked, Unknown, "Only a part of the files can be checked here")
+                .remedy(Act::inspect(RunOn::Any, "verify NAME", &[], "the copies of one folder"))
         } else if self.facts.census_scope().is_some() {
             checking.note("This machine is counting the copies of each file.")
         } else if self.check.local.indexing {

@@ -2,11 +2,22 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{FindingKind, Remedy};
 use crate::report::{MachineReport, SafetyLevel, SafetyReport};
 
+/// What is the case with one name, folder or machine, and what to do about it.
+///
+/// Only its words and its alarm go on a card. So every release reads it, and no peer can supply a command as data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Finding {
-    pub(crate) report: SafetyReport,
+pub struct Finding {
+    /// What it is about.
+    #[serde(skip)]
+    pub kind: FindingKind,
+    /// The ways to end it, of which one is enough.
+    #[serde(skip)]
+    pub remedies: Vec<Remedy>,
+    /// Its words. The advice has a sentence for each remedy.
+    pub report: SafetyReport,
     /// A finding without one passes by itself, or is the user's own doing. It is not told to other machines.
     pub(crate) alarm: Option<Alarm>,
 }
@@ -17,7 +28,7 @@ pub(crate) struct Alarm {
     /// The machine that has the trouble. Both are empty if it is the whole network's.
     pub(crate) peer: String,
     pub(crate) label: String,
-    /// As [`Alert::kind`](crate::report::Alert::kind).
+    /// As [`Alert::kind`](crate::report::Alert::kind). It is text, since a later release may have more.
     pub(crate) kind: String,
     pub(crate) subject: String,
     pub(crate) patience: Patience,
@@ -34,31 +45,50 @@ pub(crate) enum Patience {
     Endless,
 }
 
-pub(crate) fn report(level: SafetyLevel, summary: impl Into<String>) -> SafetyReport {
+pub(super) fn report(level: SafetyLevel, summary: impl Into<String>) -> SafetyReport {
     SafetyReport { level, summary: summary.into(), notes: Vec::new(), advice: Vec::new() }
 }
 
-impl SafetyReport {
-    pub(super) fn silent(self) -> Finding {
-        Finding { report: self, alarm: None }
-    }
-
-    pub(crate) fn alarm(
-        self,
-        machine: Option<&MachineReport>,
-        kind: &str,
-        subject: &str,
-        patience: Patience,
-    ) -> Finding {
-        let (peer, label) = machine.map(|machine| (machine.peer_id.clone(), machine.name())).unwrap_or_default();
-        Finding {
-            report: self,
-            alarm: Some(Alarm { peer, label, kind: kind.into(), subject: subject.into(), patience }),
-        }
-    }
-}
-
 impl Finding {
+    pub(crate) fn new(kind: FindingKind, level: SafetyLevel, summary: impl Into<String>) -> Self {
+        Self { kind, ..Self::reported(report(level, summary)) }
+    }
+
+    pub(super) fn reported(report: SafetyReport) -> Self {
+        Self { kind: FindingKind::Reported, remedies: Vec::new(), report, alarm: None }
+    }
+
+    pub(crate) fn note(mut self, note: impl Into<String>) -> Self {
+        self.report.notes.push(note.into());
+        self
+    }
+
+    /// Adds one more way to end it. Those that destroy nothing come first.
+    pub(crate) fn remedy(mut self, remedy: impl Into<Remedy>) -> Self {
+        let remedy = remedy.into();
+        self.report.advice.push(remedy.to_string());
+        self.remedies.push(remedy);
+        self
+    }
+
+    pub(crate) fn alarm(self, machine: Option<&MachineReport>, subject: &str, patience: Patience) -> Self {
+        let (peer, label) = machine.map(|machine| (machine.peer_id.clone(), machine.name())).unwrap_or_default();
+        let kind = self.kind.alert_kind().to_owned();
+        Self { alarm: Some(Alarm { peer, label, kind, subject: subject.into(), patience }), ..self }
+    }
+
+    /// Returns it as it is read from a card, so that a saved card equals the same one made anew.
+    pub(crate) fn on_card(&self) -> Self {
+        // The notes name files, which may be encrypted.
+        let report = SafetyReport { notes: Vec::new(), ..self.report.clone() };
+        Self { alarm: self.alarm.clone(), ..Self::reported(report) }
+    }
+
+    /// Returns whether it has a remedy if it is a trouble, and none otherwise: no test would follow that.
+    pub(super) fn has_fitting_remedies(&self) -> bool {
+        FindingKind::TROUBLES.contains(&self.kind) == self.remedies.iter().any(|remedy| !remedy.only_inspects())
+    }
+
     /// Returns what identifies its alert, while the words change.
     pub(crate) fn key(&self) -> Option<String> {
         self.alarm.as_ref().map(|alarm| format!("{}/{}/{}", alarm.peer, alarm.kind, alarm.subject))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Facts, Finding, Patience, labels, report, typed};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, labels};
 use crate::report::{
     DiskState, MachineReport, MachineState,
     SafetyLevel::{Safe, Warning},
@@ -28,10 +28,11 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
             found.push(without_room(facts, machine));
         }
         if machine.state == MachineState::Unreliable {
-            let unreliable =
-                report(Warning, format!("The copies on {} failed a check and do not count", machine.name()))
-                    .advise(format!("Run `p2p-node verify` on {}.", machine.name()));
-            found.push(unreliable.alarm(Some(machine), "disk", "damaged", Patience::RepairDelay));
+            let summary = format!("The copies on {} failed a check and do not count", machine.name());
+            let remedy =
+                Remedy::new([Act::run(machine, "verify", &[]), Act::Wait("for a day, until they count again")]);
+            let unreliable = Finding::new(FindingKind::MachineUnreliable, Warning, summary).remedy(remedy);
+            found.push(unreliable.alarm(Some(machine), "damaged", Patience::RepairDelay));
         }
     }
     if facts.check.as_ref().is_some_and(|check| !check.wanted.counts.is_empty()) {
@@ -43,28 +44,23 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 /// Speaks for a machine that cannot say that its folders and pins have fallen behind.
 fn silence(facts: &Facts, machine: &MachineReport) -> Vec<Finding> {
     let label = machine.name();
-    let folders = machine
-        .folders
-        .iter()
-        .map(|folder| ("folder", &folder.name, folder.complete_as_of.as_ref().unwrap_or(&machine.last_seen)));
-    let pins = machine.pins.iter().map(|pin| ("pin", &pin.name, &pin.complete_as_of));
+    let folders = machine.folders.iter().map(|folder| {
+        (FindingKind::FolderSilent, &folder.name, folder.complete_as_of.as_ref().unwrap_or(&machine.last_seen))
+    });
+    let pins = machine.pins.iter().map(|pin| (FindingKind::PinSilent, &pin.name, &pin.complete_as_of));
     let mut found = Vec::new();
     for (kind, name, complete) in folders.chain(pins) {
         if facts.is_week_old(complete) {
             let day = complete.split('T').next().unwrap_or_default();
-            let stale = report(Warning, format!("The {kind} {name} on {label} was last up to date on {day}"))
+            let summary = format!("The {} {name} on {label} was last up to date on {day}", kind.alert_kind());
+            let stale = Finding::new(kind, Warning, summary)
                 .note(format!("{label} is not connected."))
-                .advise(format!("Check that p2p-node runs on {label}."))
-                .advise(if_gone(machine));
-            found.push(stale.alarm(Some(machine), kind, name, facts.patience_with_others()));
+                .remedy(Act::SwitchOn(vec![machine.into()]))
+                .remedy(facts.if_gone(machine));
+            found.push(stale.alarm(Some(machine), name, facts.patience_with_others()));
         }
     }
     found
-}
-
-pub(super) fn if_gone(machine: &MachineReport) -> String {
-    let argument = typed(machine.label.as_ref().unwrap_or(&machine.peer_id));
-    format!("If {} is gone for good, run `p2p-node network rotate --without {argument}`.", machine.name())
 }
 
 /// A full machine needs a person only if the others cannot take its share.
@@ -74,11 +70,15 @@ fn without_room(facts: &Facts, machine: &MachineReport) -> Finding {
     let most = facts.check.as_ref().and_then(|check| check.wanted.counts.last().copied());
     let wanted = usize::from(most.unwrap_or(facts.status.replication.factor));
     if with_room >= wanted {
-        return report(Safe, format!("{label} is full: the other machines take its share")).silent();
+        let summary = format!("{label} is full: the other machines take its share");
+        return Finding::new(FindingKind::FullButCovered, Safe, summary);
     }
-    report(Warning, format!("{label} is full: new files get too few copies"))
-        .advise(format!("Check the disk and --capacity on {label}, or remove files."))
-        .alarm(Some(machine), "disk", "full", Patience::Brief)
+    let remove = Act::run(RunOn::Described("the machine that added it"), "rm NAME --now", &[]);
+    let remove = Remedy::when("To free the room of a folder", [remove]);
+    Finding::new(FindingKind::MachineFull, Warning, format!("{label} is full: new files get too few copies"))
+        .remedy(Act::RaiseCapacity(vec![machine.into()]))
+        .remedy(remove.losing("removes it from all machines"))
+        .alarm(Some(machine), "full", Patience::Brief)
 }
 
 fn shared_computers(facts: &Facts) -> Vec<Finding> {
@@ -89,7 +89,8 @@ fn shared_computers(facts: &Facts) -> Vec<Finding> {
         }
     }
     let note = |together: Vec<_>| {
-        report(Safe, format!("On the same computer, and lost together if it fails: {}", labels(&together))).silent()
+        let summary = format!("On the same computer, and lost together if it fails: {}", labels(&together));
+        Finding::new(FindingKind::SharedComputer, Safe, summary)
     };
     by_computer.into_values().filter(|together| together.len() > 1).map(note).collect()
 }

@@ -2,7 +2,7 @@
 
 use p2p_node_fs::{AilingName, NameHealth};
 
-use super::{Facts, Finding, Patience, labels, report, typed};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, copies::UNTIL_COPIED};
 use crate::report::{
     MachineState,
     SafetyLevel::{Critical, Warning},
@@ -33,40 +33,81 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 }
 
 fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
-    let reference = typed(&name.reference);
     if name.health == NameHealth::Short {
-        let full = facts.in_state(&[MachineState::Full]);
-        let advice = match full[..] {
-            [] => "Leave the machines running until the copies are made.".to_owned(),
-            _ => format!("Make room on {}, or add a machine.", labels(&full)),
-        };
-        let mut short =
-            report(Warning, format!("Some files of {subject} have fewer copies than wanted")).advise(advice);
-        if name.wanted > 2 && !full.is_empty() && name.reference == name.name {
-            short = short.advise(format!("`p2p-node copies {reference} {}` asks for fewer.", name.wanted - 1));
-        }
-        return short.alarm(None, "copies", &name.reference, Patience::Day);
+        return short(facts, name, subject);
     }
-
     let away = facts.in_state(&[MachineState::Away]);
     // Sleep explains it only if all copies of a chunk can be on the machines that sleep.
     let asleep = away.iter().filter(|machine| facts.is_asleep(machine)).count();
     let patience = if asleep >= name.wanted.into() { Patience::Day } else { Patience::RepairDelay };
-    let (mut lost, key) = if name.health == NameHealth::Unreadable {
-        let lost = report(
-            Critical,
-            format!("Some files of {subject} cannot be read: no connected machine has all their data"),
-        );
-        let advice = format!("`p2p-node verify {reference}` names the files. Add them again, or remove them.");
-        (lost.advise(advice), name.reference.clone())
+    let reference = &name.reference;
+    let lost = if name.health == NameHealth::Unreadable {
+        let summary = format!("Some files of {subject} cannot be read: no connected machine has all their data");
+        Finding::new(FindingKind::FilesLost, Critical, summary).alarm(None, reference, patience)
     } else {
-        let lost = report(Warning, format!("Some earlier or removed versions of {subject} cannot be read"));
-        let advice = format!("`p2p-node forget {reference} --before DATE` gives up old versions.");
-        (lost.advise(advice), format!("{}/history", name.reference))
+        let summary = format!("Some earlier or removed versions of {subject} cannot be read");
+        Finding::new(FindingKind::HistoryLost, Warning, summary).alarm(None, &format!("{reference}/history"), patience)
     };
     // Nothing is to be given up while it may come back.
-    if !away.is_empty() {
-        lost.advice = vec![format!("Bring {} back online.", labels(&away))];
+    if let Some(switch_on) = facts.switch_on_absent() {
+        return lost.remedy(switch_on);
     }
-    lost.alarm(None, "lost", &key, patience)
+    if name.health != NameHealth::Unreadable {
+        return lost.remedy(drop_history(facts, name));
+    }
+    let find = Act::inspect(RunOn::Any, "verify {}", &[reference], "which they are");
+    let give_up = Remedy::when("To give the files up", [find, Act::run(RunOn::Any, "rm FILE", &[])]);
+    lost.remedy(store_again(facts, name)).remedy(give_up.losing("removes that file everywhere"))
+}
+
+fn short(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
+    let summary = format!("Some files of {subject} have fewer copies than wanted");
+    let mut short = Finding::new(FindingKind::CopiesShort, Warning, summary).remedy(facts.let_finish(UNTIL_COPIED));
+    if !facts.in_state(&[MachineState::Full]).is_empty() {
+        short = short.remedy(Remedy::when("If there is no more room", [facts.add_machine()]));
+        if name.wanted > 2 && name.reference == name.name {
+            let fewer = (name.wanted - 1).to_string();
+            let lower = Act::run(RunOn::Any, "copies {} {}", &[&name.name, &fewer]);
+            short = short.remedy(Remedy::when(format!("If {fewer} copies are enough"), [lower]));
+        }
+    }
+    short.alarm(None, &name.reference, Patience::Day)
+}
+
+fn store_again(facts: &Facts, AilingName { name, reference, .. }: &AilingName) -> Remedy {
+    let syncing = facts.status.machines.iter().filter(|of| of.folders.iter().any(|folder| folder.name == *name));
+    // `add` is refused for the name of a synced folder.
+    if let Some(machine) = syncing.min_by_key(|machine| (!machine.connected, machine.name())) {
+        let switch_on = (!machine.connected).then(|| Act::SwitchOn(vec![machine.into()]));
+        let acts = switch_on.into_iter().chain([Act::scan(machine, name)]);
+        return Remedy::when("To store them again from the synced folder", acts);
+    }
+    let add = if name == reference {
+        Act::run(RunOn::Any, "add PATH --name {} --reread", &[name])
+    } else {
+        Act::run(RunOn::Any, "add PATH --reread", &[])
+    };
+    Remedy::when(format!("If you have the original of {name}"), [add])
+}
+
+fn drop_history(facts: &Facts, name: &AilingName) -> Remedy {
+    let (pattern, loss) = match name.is_removed {
+        true => ("rm {} --now", "drops all of it from the trash"),
+        false => ("forget {} --before now", "drops all earlier versions, also readable ones"),
+    };
+    let mut acts = Vec::new();
+    // Elsewhere the command is only a request, which a publisher obeys after its trash period.
+    for publisher in name.publishers.iter().map(ToString::to_string) {
+        if let Some(machine) = facts.status.machines.iter().find(|of| of.connected && of.peer_id == publisher) {
+            acts.push(Act::run(machine, pattern, &[&name.reference]));
+        }
+    }
+    let is_immediate = !acts.is_empty() && acts.len() == name.publishers.len();
+    if acts.is_empty() && !name.is_removed {
+        acts.push(Act::run(RunOn::Any, pattern, &[&name.reference]));
+    }
+    if !is_immediate {
+        acts.push(Act::Wait("for the trash period"));
+    }
+    Remedy::when("To give them up", acts).losing(loss)
 }

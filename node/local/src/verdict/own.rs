@@ -3,15 +3,17 @@
 use p2p_node_store::DiskState;
 
 use super::{
-    Facts, Finding, NEEDS_ATTENTION, OverruledVersion,
+    Act, Facts, Finding, FindingKind, NEEDS_ATTENTION, OverruledVersion,
     Patience::{self, Brief, Endless, RepairDelay},
-    report, typed,
+    Remedy, RunOn,
+    copies::UNTIL_COPIED,
+    obstacles::make_room,
 };
 use crate::{
     report::{
-        IdentityFault,
+        IdentityFault, MachineReport, MachineState,
         SafetyLevel::{Critical, Warning},
-        SafetyReport, StatusReport, SyncLine, SyncState,
+        StatusReport, SyncLine, SyncState,
     },
     settings::{MachineRole, units::human_size},
 };
@@ -26,6 +28,7 @@ pub(crate) enum Voice {
 struct FaultList<'a> {
     facts: &'a Facts,
     status: &'a StatusReport,
+    this: &'a MachineReport,
     /// The machine at the start of a sentence, and within one.
     subject: String,
     machine: String,
@@ -42,7 +45,7 @@ pub(super) fn findings(facts: &Facts, voice: Voice) -> Vec<Finding> {
         Voice::ThisMachine => ["This machine", "this machine", ""].map(str::to_owned),
         Voice::Label => [label.clone(), label.clone(), format!(" on {label}")],
     };
-    let mut list = FaultList { facts, status, subject, machine, place, found: Vec::new() };
+    let mut list = FaultList { facts, status, this: facts.this(), subject, machine, place, found: Vec::new() };
     list.setup();
     list.disk();
     list.space();
@@ -59,67 +62,94 @@ pub(super) fn findings(facts: &Facts, voice: Voice) -> Vec<Finding> {
 }
 
 impl FaultList<'_> {
-    fn alarm(&self, report: SafetyReport, kind: &str, subject: &str, patience: Patience) -> Finding {
-        report.alarm(self.status.machines.first(), kind, subject, patience)
+    fn raise(&mut self, finding: Finding, subject: &str, patience: Patience) {
+        self.found.push(finding.alarm(Some(self.this), subject, patience));
     }
 
     fn setup(&mut self) {
-        let Self { status, subject, machine, place, .. } = &*self;
-        let identity = status.identity.map(|fault| match fault {
-            IdentityFault::ShutOut => report(Critical, format!("{subject} was excluded from the network"))
-                .advise(format!("Run `p2p-node network new-identity` on {machine}, then join again.")),
-            IdentityFault::Copied => {
-                report(Critical, format!("{subject} is a copy of another one and cannot add files"))
-                    .advise(format!("Run `p2p-node network new-identity` on {machine}."))
-            }
-            IdentityFault::CopyElsewhere => report(Warning, format!("A copy of {machine} is running elsewhere"))
-                .advise("Run `p2p-node network new-identity` on the copy."),
-        });
-        let mut found = Vec::from_iter(identity.map(|fault| self.alarm(fault, "setup", "identity", Brief)));
+        let Self { status, this, .. } = *self;
+        if let Some(fault) = status.identity {
+            self.raise(self.identity(fault), "identity", Brief);
+        }
         if status.catalogue_full {
-            let full = report(Warning, format!("The list of files is full: some get no copy on {machine}"))
-                .advise(format!("Start the daemon{place} with a higher --catalogue-entries."));
-            found.push(self.alarm(full, "setup", "catalogue", Brief));
+            let summary = format!("The list of files is full: some get no copy on {}", self.machine);
+            let full = Finding::new(FindingKind::CatalogueFull, Warning, summary);
+            self.raise(full.remedy(Act::RaiseCatalogueEntries(this.into())), "catalogue", Brief);
         }
         if status.draining {
-            let draining = report(Warning, format!("{subject} is handing its copies to the others"));
-            found.push(draining.advise("Switch it off only after `p2p-node drain` has finished.").silent());
+            let summary = format!("{} is handing its copies to the others", self.subject);
+            let draining = Finding::new(FindingKind::Draining, Warning, summary)
+                .remedy(Remedy::new([Act::run(this, "drain", &[]), Act::SwitchOff(this.into())]))
+                .remedy(Remedy::when("To go on using it", [Act::run(this, "drain --cancel", &[])]));
+            self.found.push(draining);
         }
-        self.found.extend(found);
+    }
+
+    fn identity(&self, fault: IdentityFault) -> Finding {
+        let Self { subject, machine, .. } = self;
+        let renew = |on: RunOn| Act::run(on, "network new-identity", &[]);
+        match fault {
+            IdentityFault::ShutOut => {
+                Finding::new(FindingKind::Excluded, Critical, format!("{subject} was excluded from the network"))
+                    .remedy(Remedy::new([renew(self.this.into()), Act::JoinAgain(self.this.into())]))
+            }
+            IdentityFault::Copied => {
+                let summary = format!("{subject} is a copy of another one and cannot add files");
+                // The original may have the same label.
+                Finding::new(FindingKind::IdentityCopied, Critical, summary).remedy(renew(RunOn::Described("the copy")))
+            }
+            IdentityFault::CopyElsewhere => {
+                Finding::new(FindingKind::CopyElsewhere, Warning, format!("A copy of {machine} is running elsewhere"))
+                    .remedy(renew(RunOn::Described("the copy")))
+            }
+        }
     }
 
     fn disk(&mut self) {
-        let fault = self.status.disk.as_ref().and_then(|disk| match disk.state {
-            DiskState::Ok => None,
-            DiskState::Failing => {
-                Some((Critical, "failing", "Its own status shows the cause. After I/O errors, replace the disk soon."))
+        let Self { facts, status, this, .. } = *self;
+        let fault = |kind, level, state: &str| {
+            Finding::new(kind, level, format!("{}'s disk is {state}", self.subject)).alarm(Some(this), state, Brief)
+        };
+        match status.disk.as_ref().map(|disk| disk.state) {
+            None | Some(DiskState::Ok) => {}
+            Some(DiskState::Failing) => self.found.push(
+                fault(FindingKind::DiskFailing, Critical, "failing")
+                    .remedy(Act::inspect(this, "status", &[], "the cause"))
+                    .remedy(Remedy::when("After I/O errors", [Act::ReplaceDisk(this.into())])),
+            ),
+            Some(DiskState::ReadOnly) => {
+                let read_only = fault(FindingKind::DiskReadOnly, Warning, "read-only");
+                self.found.push(read_only.remedy(Act::MakeWritable(this.into())));
             }
-            DiskState::ReadOnly => Some((Warning, "read-only", "Check the disk and make it writable again.")),
-            DiskState::Full => Some((Warning, "full", "Free some space on the disk, 100 MiB or more.")),
-        });
-        if let Some((level, state, advice)) = fault {
-            let fault = report(level, format!("{}'s disk is {state}", self.subject)).advise(advice);
-            self.found.push(self.alarm(fault, "disk", state, Brief));
+            Some(DiskState::Full) => {
+                self.found.push(fault(FindingKind::DiskFull, Warning, "full").remedy(Act::FreeDisk(this.into())));
+            }
         }
-        if self.status.damaged > 0 {
-            let damage = report(Warning, format!("Some data on {} is damaged", self.machine))
-                .note("It is fetched again if another machine has it.")
-                .advise(format!("Run `p2p-node verify`{} to see whether all of it can be repaired.", self.place));
-            self.found.push(self.alarm(damage, "disk", "damaged", RepairDelay));
+        if status.damaged > 0 {
+            let damage =
+                Finding::new(FindingKind::DataDamaged, Warning, format!("Some data on {} is damaged", self.machine))
+                    .note("It is fetched again if another machine has it.")
+                    .remedy(Remedy::new(facts.switch_on_absent().into_iter().chain([Act::run(this, "verify", &[])])));
+            self.raise(damage, "damaged", RepairDelay);
         }
     }
 
     fn space(&mut self) {
-        let Self { status, subject, place, .. } = &*self;
+        let Self { facts, status, this, .. } = *self;
         // Without capacity, there is still room for the outbox.
         let allowed = if status.capacity == 0 { p2p_node_store::OUTBOX_BYTES } else { status.capacity };
         if status.disk_bytes > allowed {
             let [bytes, capacity] = [status.disk_bytes, status.capacity].map(human_size);
-            let over = report(Warning, format!("{subject} holds {bytes}, more than its capacity of {capacity}"))
+            let summary = format!("{} holds {bytes}, more than its capacity of {capacity}", self.subject);
+            let mut over = Finding::new(FindingKind::OverCapacity, Warning, summary)
                 .note("A copy leaves when enough other machines have it.")
-                .advise(format!("Run `p2p-node gc`{place} to see what holds the space."));
-            let patience = if status.role == MachineRole::Light { Patience::Day } else { Brief };
-            self.found.push(self.alarm(over, "disk", "full", patience));
+                .remedy(Act::inspect(this, "gc", &[], "what holds the space"));
+            let is_light = status.role == MachineRole::Light;
+            if is_light {
+                over = over.remedy(facts.let_finish(UNTIL_COPIED));
+            }
+            over = over.remedy(Remedy::when("If it is to hold that much", [Act::RaiseCapacity(vec![this.into()])]));
+            self.raise(over, "full", if is_light { Patience::Day } else { Brief });
         }
     }
 
@@ -127,9 +157,10 @@ impl FaultList<'_> {
         let SyncLine { name, summary, .. } = folder;
         let place = &self.place;
         if folder.missing {
-            let missing =
-                report(Warning, format!("{name}{place} is missing")).advise("Put it back, or mount its disk.");
-            self.found.push(self.alarm(missing, "folder", name, Brief));
+            let missing = Finding::new(FindingKind::FolderMissing, Warning, format!("{name}{place} is missing"))
+                .remedy(Act::PutFolderBack(self.this.into(), name.clone()))
+                .remedy(Remedy::when("To fetch it again", [Act::run(self.this, "sync {} --confirm", &[name])]));
+            self.raise(missing, name, Brief);
             return;
         }
         let dated = self.facts.this().folders.iter().find(|dated| dated.name == *name);
@@ -138,35 +169,54 @@ impl FaultList<'_> {
         // Files that are left out keep the date old, and have a finding of their own.
         let is_running = matches!(folder.state, SyncState::InStep | SyncState::Saving);
         let is_stale = is_old && folder.state != SyncState::InStep && (!is_running || folder.skipped.is_empty());
-        let advice = match &folder.confirm {
-            Some(answer) => format!(
-                "To agree, choose \"{answer}\" on the dashboard{place}, or run `p2p-node sync FOLDER --confirm`."
-            ),
-            None if folder.state == SyncState::Paused => {
-                format!("Resume it on the dashboard{place}, or run `p2p-node sync FOLDER --resume`.")
-            }
-            // A deleted file may live on in one that is not stored yet, so deletions wait for the new files.
-            None if folder.lacks_room => format!(
-                "Deletions in the folder wait too. To make room, run `p2p-node rm {0}/PATH`{place} for what you have \
-                 deleted, and then `p2p-node forget {0} --before now`, which drops all earlier versions.",
-                typed(name)
-            ),
-            None => format!("Check the folder and the connection{place}. The daemon tries again by itself."),
-        };
-        let trouble = report(Warning, format!("The folder {name}{place}{NEEDS_ATTENTION}: {summary}"));
-        let finding = if folder.needs_attention() && !folder.offline && folder.state != SyncState::Waiting {
-            self.alarm(trouble.advise(advice), "folder", name, Brief)
+        let trouble = format!("The folder {name}{place}{NEEDS_ATTENTION}: {summary}");
+        if folder.needs_attention() && !folder.offline && folder.state != SyncState::Waiting {
+            self.raise(self.unsaved_folder(folder, trouble), name, Brief);
         } else if is_stale {
-            let stale = report(Warning, format!("The folder {name}{place} has not been saved for a week: {summary}"));
+            let stale = format!("The folder {name}{place} has not been saved for a week: {summary}");
             // After a long sleep, it may be about to finish.
             let patience = if folder.state == SyncState::Paused { Brief } else { RepairDelay };
-            self.alarm(stale.advise(advice), "folder", name, patience)
+            self.raise(self.unsaved_folder(folder, stale), name, patience);
         } else if folder.needs_attention() {
-            trouble.silent()
+            self.found.push(self.unsaved_folder(folder, trouble));
+        }
+    }
+
+    /// Returns a finding with the kind and the remedies for what holds a folder up.
+    fn unsaved_folder(&self, folder: &SyncLine, summary: String) -> Finding {
+        let Self { facts, this, .. } = *self;
+        let finding = |kind| Finding::new(kind, Warning, summary);
+        let run = |pattern| Act::run(this, pattern, &[&folder.name]);
+        if let Some(answer) = &folder.confirm {
+            let mut asks = finding(FindingKind::FolderAsks);
+            if folder.state == SyncState::Waiting {
+                asks = asks.remedy(Act::Connect(this.into()));
+            } else if folder.state == SyncState::DeletionsWait && folder.two_way {
+                asks = asks.remedy(Remedy::when("To get the files back", [run("sync {} --undo")]));
+            }
+            // To start over is a first sync, which refuses to merge without --yes.
+            let confirm =
+                if folder.state == SyncState::Failed { "sync {} --confirm --yes" } else { "sync {} --confirm" };
+            asks.remedy(Remedy::when(format!("To agree (\"{answer}\" on the dashboard)"), [run(confirm)]))
+        } else if folder.state == SyncState::Paused {
+            finding(FindingKind::FolderPaused).remedy(run("sync {} --resume"))
+        } else if folder.lacks_room {
+            // A machine that refuses a large file need not be full, so any of them may be the cause.
+            let full = facts.in_state(&[MachineState::Full]);
+            let cramped = [full, facts.keepers()].into_iter().find(|machines| !machines.is_empty());
+            // A deleted file may live on in one that is not stored yet, so deletions wait for the new files.
+            let free = [run("rm {}/PATH"), run("forget {} --before now")];
+            let free =
+                Remedy::when("Deletions in the folder wait too. To free the room of what you have deleted", free);
+            finding(FindingKind::FolderLacksRoom)
+                .remedy(Remedy::new(make_room(&cramped.unwrap_or(vec![this]))))
+                .remedy(free.losing("drops all earlier versions"))
+        } else if folder.offline {
+            finding(FindingKind::FolderOffline).remedy(Act::Connect(this.into()))
         } else {
-            return;
-        };
-        self.found.push(finding);
+            let mend = Act::MendFolder(this.into(), folder.name.clone());
+            finding(FindingKind::FolderFails).remedy(Remedy::new([mend].into_iter().chain(facts.obstacles())))
+        }
     }
 
     fn skipped_files(&mut self, folder: &SyncLine) {
@@ -174,20 +224,32 @@ impl FaultList<'_> {
         let SyncLine { name, .. } = folder;
         let place = &self.place;
         let verb = if folder.two_way { "synced" } else { "saved" };
-        let skipped = report(Warning, format!("Some files of {name}{place} are not {verb}"))
-            .note(format!("{}: {}.", file.path, file.reason))
-            .advise(format!("The dashboard{place} lists them. Mend them, or leave them out in .p2pignore."));
-        self.found.push(self.alarm(skipped, "folder", &format!("{name}/skipped"), RepairDelay));
+        let list = Act::inspect(self.this, "sync", &[], "the files");
+        let skipped =
+            Finding::new(FindingKind::FilesSkipped, Warning, format!("Some files of {name}{place} are not {verb}"))
+                .note(format!("{}: {}.", file.path, file.reason))
+                .remedy(Remedy::new([
+                    list,
+                    Act::MendSkippedFiles(self.this.into(), name.clone()),
+                    Act::scan(self.this, name),
+                ]));
+        self.raise(skipped, &format!("{name}/skipped"), RepairDelay);
     }
 
     fn pins(&mut self) {
         let facts = self.facts;
         for pin in &facts.this().pins {
             if facts.is_week_old(&pin.complete_as_of) && facts.is_pin_complete(&pin.name) != Some(true) {
-                let Self { machine, place, .. } = &*self;
-                let stale = report(Warning, format!("The pin {}{place} has not been complete for a week", pin.name))
-                    .advise(format!("Check the room and the connection of {machine}, or unpin it."));
-                self.found.push(self.alarm(stale, "pin", &pin.name, RepairDelay));
+                let summary = format!("The pin {}{} has not been complete for a week", pin.name, self.place);
+                // A light machine is never listed as full.
+                let lacks_room = facts.check.as_ref().is_some_and(|check| check.local.is_full);
+                let complete =
+                    if lacks_room { Remedy::new(make_room(&[self.this])) } else { facts.let_finish(UNTIL_COPIED) };
+                let unpin = Remedy::when("To do without it", [Act::run(self.this, "unpin {}", &[&pin.name])]);
+                let stale = Finding::new(FindingKind::PinIncomplete, Warning, summary)
+                    .remedy(complete)
+                    .remedy(unpin.losing("frees what only the pin holds"));
+                self.raise(stale, &pin.name, RepairDelay);
             }
         }
     }
@@ -199,45 +261,40 @@ impl FaultList<'_> {
             }
             let summary =
                 format!("What {} adds to {name} does not become current: it conflicts with {current}", self.machine);
-            let [own, current] = [own, current].map(|reference| typed(reference));
-            let advice = format!("Choose one: `p2p-node restore {own}` or `p2p-node restore {current}`.");
-            self.found.push(self.alarm(
-                report(Warning, summary).advise(advice),
-                "unsaved",
-                &format!("{name}/conflict"),
-                Brief,
-            ));
+            let conflict = Finding::new(FindingKind::Conflict, Warning, summary);
+            self.raise(conflict.remedy(choose(own)).remedy(choose(current)), &format!("{name}/conflict"), Brief);
         }
     }
 
     fn writes(&mut self) {
+        let Self { facts, this, .. } = *self;
         let StatusReport { unpublished, known_peers, .. } = self.status;
         for (name, why) in &unpublished.stuck {
-            let stuck = report(Warning, format!("The latest changes to {name} are only on {}", self.machine));
+            let summary = format!("The latest changes to {name} are only on {}", self.machine);
+            let has_sound_disk = this.disk.as_ref().is_none_or(|disk| disk.state == DiskState::Ok);
+            let remedy = if has_sound_disk { facts.let_finish(UNTIL_COPIED) } else { Remedy::new(make_room(&[this])) };
+            let stuck = Finding::new(FindingKind::WritesUnsaved, Warning, summary).note(format!("The cause: {why}."));
             // Offline, writes are meant to wait.
             let patience = if *known_peers == 0 { Endless } else { RepairDelay };
-            self.found.push(self.alarm(stuck.note(format!("The cause: {why}.")), "unsaved", name, patience));
+            self.raise(stuck.remedy(remedy), name, patience);
         }
         if unpublished.writes > 0 && unpublished.stuck.is_empty() {
-            let waiting = report(Warning, format!("The latest changes are only on {}", self.machine));
-            self.found.push(waiting.note("They are being copied.").silent());
+            let summary = format!("The latest changes are only on {}", self.machine);
+            let waiting = Finding::new(FindingKind::Copying, Warning, summary).note("They are being copied.");
+            self.found.push(waiting.remedy(Act::Wait(UNTIL_COPIED)));
         }
     }
 
     fn notices(&mut self) {
         for (at, notice) in self.status.notices.iter().enumerate() {
-            let level = if notice.kind == "lost" { Critical } else { Warning };
-            let advice = match &*notice.kind {
-                "conflict" => "`p2p-node ls` names both versions, and `p2p-node restore` chooses one.".to_owned(),
-                _ => format!("Run `p2p-node status --dismiss`{} once you have seen to that.", self.place),
-            };
+            let dismiss = Remedy::when("Once you have seen to that", [Act::run(self.this, "status --dismiss", &[])]);
             if notice.kind == "dropped" {
                 // Every machine notices the same drop, which is one alert until each has dismissed it.
-                let mut dropped = report(level, &notice.message).advise(advice);
+                let mut dropped = Finding::new(FindingKind::VersionsDropped, Warning, &notice.message).remedy(dismiss);
                 if let Some(archive) = self.status.archives.first() {
                     dropped = dropped.note(format!("On the archive {} they stay longer.", archive.label));
                 }
-                self.found.push(dropped.alarm(None, "dropped", &notice.name, Brief));
+                self.found.push(dropped.alarm(None, &notice.name, Brief));
                 continue;
             }
             if notice.kind == "rewritten" {
@@ -245,12 +302,8 @@ impl FaultList<'_> {
                 let earlier =
                     self.status.notices[..at].iter().filter(|of| of.kind == notice.kind && of.name == notice.name);
                 let subject = format!("{}/{}", notice.name, earlier.count());
-                self.found.push(self.alarm(
-                    report(level, &notice.message).advise(advice),
-                    "rewritten",
-                    &subject,
-                    Brief,
-                ));
+                let rewritten = Finding::new(FindingKind::FilesRewritten, Warning, &notice.message);
+                self.raise(rewritten.remedy(dismiss), &subject, Brief);
                 continue;
             }
             let summary = match &*self.place {
@@ -259,17 +312,36 @@ impl FaultList<'_> {
                 place if notice.kind == "lost" => format!("A file that was written to {}{place} is lost", notice.name),
                 _ => format!("{} reports: {}", self.machine, notice.message),
             };
-            let subject = format!("{}/{}", notice.name, notice.kind);
-            self.found.push(self.alarm(report(level, summary).advise(advice), "unsaved", &subject, Brief));
+            let finding = if notice.kind == "conflict" {
+                // Without sides, it has ended since the notices were read.
+                let Some(sides) = self.facts.sides.get(&notice.name).filter(|sides| !sides.is_empty()) else {
+                    continue;
+                };
+                let mut conflict = Finding::new(FindingKind::Conflict, Warning, summary);
+                for side in sides {
+                    conflict = conflict.remedy(choose(side));
+                }
+                conflict
+            } else {
+                let level = if notice.kind == "lost" { Critical } else { Warning };
+                Finding::new(FindingKind::WriteAstray, level, summary).remedy(dismiss)
+            };
+            self.raise(finding, &format!("{}/{}", notice.name, notice.kind), Brief);
         }
     }
 
     fn drill(&mut self) {
         let Some(example) = self.status.drill.as_ref().and_then(|drill| drill.failed.first()) else { return };
+        let summary = format!("The drill failed: some files cannot be rebuilt without {}", self.machine);
+        let mut acts = self.facts.obstacles();
+        acts.extend([Act::Wait(UNTIL_COPIED), Act::run(self.this, "verify --drill", &[])]);
         let failed =
-            report(Warning, format!("The drill failed: some files cannot be rebuilt without {}", self.machine))
-                .note(format!("One of them is {example}."))
-                .advise(format!("With all machines on, run `p2p-node verify --drill`{}.", self.place));
-        self.found.push(self.alarm(failed, "drill", "", Brief));
+            Finding::new(FindingKind::DrillFailed, Warning, summary).note(format!("One of them is {example}."));
+        self.raise(failed.remedy(Remedy::new(acts)), "", Brief);
     }
+}
+
+/// Ends a conflict. The other sides stay in the history.
+fn choose(side: &str) -> Remedy {
+    Remedy::when(format!("To choose {side}"), [Act::run(RunOn::Any, "restore {}", &[side])])
 }

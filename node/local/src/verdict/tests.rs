@@ -59,7 +59,14 @@ impl Facts {
 
     fn ail(&mut self, wanted: u8, health: NameHealth) {
         let name = format!("k{wanted}");
-        self.counted().names.ailing.push(AilingName { reference: name.clone(), name, wanted, health });
+        self.counted().names.ailing.push(AilingName {
+            reference: name.clone(),
+            name,
+            wanted,
+            health,
+            is_removed: false,
+            publishers: BTreeSet::new(),
+        });
     }
 
     fn sleep(&mut self, machine: usize, since: &str) {

@@ -1,0 +1,150 @@
+//! The kinds of finding. They are in no card and no JSON, so a new one breaks no other program.
+
+/// Defines the enum and its tables from one list, so that no kind can be missing from [`FindingKind::TROUBLES`].
+macro_rules! finding_kinds {
+    (
+        remarks { $($(#[$remark_doc:meta])+ $remark:ident,)+ }
+        troubles { $($(#[$trouble_doc:meta])+ $trouble:ident => $alert:literal,)+ }
+    ) => {
+        /// What a finding is about. A *trouble* has a remedy that ends it. A *remark* at most says where to look.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+        pub enum FindingKind {
+            $($(#[$remark_doc])+ $remark,)+
+            $($(#[$trouble_doc])+ $trouble,)+
+        }
+
+        impl FindingKind {
+            /// The kinds that have a remedy. A test must follow that of each.
+            pub const TROUBLES: &[Self] = &[$(Self::$trouble),+];
+
+            /// Returns its [`Alert::kind`](crate::report::Alert::kind), on which users' scripts rely.
+            pub(super) fn alert_kind(self) -> &'static str {
+                match self {
+                    $(Self::$remark)|+ => "setup",
+                    $(Self::$trouble => $alert,)+
+                }
+            }
+        }
+    };
+}
+
+finding_kinds! {
+    remarks {
+        /// The words of another machine. Its own findings have the kind and the remedies.
+        #[default]
+        Reported,
+        /// A card has no room for all problems.
+        MoreProblems,
+        /// All copies are there.
+        Safe,
+        /// Nothing is stored.
+        NoFiles,
+        /// The copies are still being checked, or cannot all be checked here.
+        Unchecked,
+        /// A machine is full, and the others take its share.
+        FullButCovered,
+        /// Several daemons run on one computer.
+        SharedComputer,
+    }
+    troubles {
+        /// No other machine was ever reached.
+        NeverConnected => "away",
+        /// A machine that stores copies is not connected.
+        MachineAway => "away",
+        /// A machine no longer stores copies, and the others have not replaced them yet.
+        MachineLeft => "away",
+
+        /// Missing copies are being made.
+        Copying => "copies",
+        /// There are fewer machines than copies, or only one.
+        TooFewMachines => "copies",
+        /// A name asks for fewer copies than usual.
+        FewCopiesWanted => "copies",
+        /// Another machine has lowered a name's copies, and this one does not obey yet.
+        CopiesLowered => "copies",
+        /// Files of a name have fewer copies than it asks for.
+        CopiesShort => "copies",
+
+        /// Current files are on no connected machine.
+        FilesLost => "lost",
+        /// Earlier or removed versions are on no connected machine.
+        HistoryLost => "lost",
+        /// Files cannot be rebuilt without this machine.
+        DrillFailed => "drill",
+
+        /// This machine was excluded from the network.
+        Excluded => "setup",
+        /// This machine is a copy of another.
+        IdentityCopied => "setup",
+        /// A copy of this machine runs elsewhere.
+        CopyElsewhere => "setup",
+        /// The catalogue has no room for all publications.
+        CatalogueFull => "setup",
+        /// This machine hands its copies to the others.
+        Draining => "setup",
+
+        /// This machine's disk hangs or gives errors.
+        DiskFailing => "disk",
+        /// This machine's disk is read-only.
+        DiskReadOnly => "disk",
+        /// This machine's disk is full.
+        DiskFull => "disk",
+        /// Chunks on this machine are damaged.
+        DataDamaged => "disk",
+        /// This machine holds more than its capacity.
+        OverCapacity => "disk",
+        /// A machine's capacity is used up, and the others cannot take its share.
+        MachineFull => "disk",
+        /// A machine has failed an audit.
+        MachineUnreliable => "disk",
+
+        /// A two-way folder is not at its path.
+        FolderMissing => "folder",
+        /// A synced folder waits for an answer.
+        FolderAsks => "folder",
+        /// A synced folder has been paused for a week.
+        FolderPaused => "folder",
+        /// The new files of a synced folder do not fit.
+        FolderLacksRoom => "folder",
+        /// A synced folder reaches no machine that stores copies.
+        FolderOffline => "folder",
+        /// A synced folder is not saved, for another reason.
+        FolderFails => "folder",
+        /// A synced folder leaves out files that it cannot read or write.
+        FilesSkipped => "folder",
+        /// The machine of a synced folder has been silent for a week.
+        FolderSilent => "folder",
+
+        /// A pin of this machine has been incomplete for a week.
+        PinIncomplete => "pin",
+        /// The machine of a pin has been silent for a week.
+        PinSilent => "pin",
+
+        /// Acknowledged writes are only on this machine.
+        WritesUnsaved => "unsaved",
+        /// A version of this machine conflicts with the current one.
+        Conflict => "unsaved",
+        /// A write is lost, or has ended up elsewhere than it was meant to.
+        WriteAstray => "unsaved",
+        /// Another machine has dropped versions, or asks for that.
+        VersionsDropped => "dropped",
+        /// A synced folder has rewritten many files at once.
+        FilesRewritten => "rewritten",
+
+        /// This archive has no room.
+        ArchiveFull => "archive",
+        /// An archive lacks something.
+        ArchiveBehind => "archive",
+
+        /// A check has found damage in a backup.
+        BackupDamaged => "backup",
+        /// A backup's last run has failed in a way that will not pass.
+        BackupFailed => "backup",
+        /// A backup lacks files that could not be read.
+        BackupIncomplete => "backup",
+        /// A backup has had no complete run for too long.
+        BackupBehind => "backup",
+        /// Old snapshots take so much of a backup that only a person drops them.
+        BackupPrunable => "backup",
+    }
+}

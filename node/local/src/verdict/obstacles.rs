@@ -1,0 +1,63 @@
+//! The remedies that many findings share: for machines that are away, and for those without room.
+
+use super::{Act, Facts, NamedMachine, Remedy, RunOn};
+use crate::report::{DiskState, MachineReport, MachineState};
+
+impl Facts {
+    /// Returns what lets copies be made and read again, as far as the facts show anything in the way.
+    pub(super) fn obstacles(&self) -> Vec<Act> {
+        let mut acts = Vec::from_iter(self.switch_on_absent());
+        acts.extend(make_room(&self.in_state(&[MachineState::Full])));
+        acts
+    }
+
+    /// Returns the remedy for work that ends by itself once nothing is in its way.
+    pub(super) fn let_finish(&self, how_long: &'static str) -> Remedy {
+        let obstacles = self.obstacles();
+        if obstacles.is_empty() { Act::Wait(how_long).into() } else { Remedy::new(obstacles) }
+    }
+
+    pub(super) fn switch_on_absent(&self) -> Option<Act> {
+        let away = self.in_state(&[MachineState::Away]);
+        (!away.is_empty()).then(|| Act::SwitchOn(named(&away)))
+    }
+
+    pub(super) fn add_machine(&self) -> Act {
+        Act::AddMachine { is_private: self.status.private }
+    }
+
+    pub(super) fn if_gone(&self, machine: &MachineReport) -> Remedy {
+        // A machine that was set up again has the label of the one that it replaces.
+        let is_unique = self.status.machines.iter().filter(|other| other.label == machine.label).count() == 1;
+        let argument = machine.label.as_ref().filter(|_| is_unique).unwrap_or(&machine.peer_id);
+        let lock_out = Act::run(RunOn::Any, "network rotate --without {}", &[argument]);
+        Remedy::when(format!("If {} is gone for good", machine.name()), [lock_out])
+    }
+}
+
+/// Returns what lets these machines take copies again. One whose disk takes no writes also counts as full.
+pub(super) fn make_room(machines: &[&MachineReport]) -> Vec<Act> {
+    let mut machines = machines.to_vec();
+    machines.sort_by_key(|machine| machine.name());
+    let mut acts = Vec::new();
+    let mut at_capacity = Vec::new();
+    for machine in machines {
+        match machine.disk.as_ref().map(|disk| disk.state) {
+            Some(DiskState::Full) => acts.push(Act::FreeDisk(machine.into())),
+            Some(DiskState::ReadOnly) => acts.push(Act::MakeWritable(machine.into())),
+            Some(DiskState::Failing) => acts.push(Act::ReplaceDisk(machine.into())),
+            Some(DiskState::Ok) | None => at_capacity.push(machine.into()),
+        }
+    }
+    if !at_capacity.is_empty() {
+        acts.push(Act::RaiseCapacity(at_capacity));
+    }
+    acts
+}
+
+/// Sorts them, since two machines that find the same must say it in the same words.
+fn named(machines: &[&MachineReport]) -> Vec<NamedMachine> {
+    let mut named = Vec::from_iter(machines.iter().copied().map(NamedMachine::from));
+    named.sort_by(|a, b| a.label.cmp(&b.label));
+    named
+}

@@ -1,0 +1,321 @@
+//! A person who does what a finding advises, and nothing else (law 21).
+
+use std::{
+    ffi::OsString,
+    fs,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use axum::Router;
+use futures::{FutureExt as _, future::LocalBoxFuture};
+use p2p_node::{
+    Settings,
+    api::{
+        server::{ServerShutdown, serve},
+        socket::ApiSocket,
+    },
+    cluster::date,
+    local::verdict::{Act, AdvisedCommand, Finding, FindingKind, NamedMachine, Remedy, RunOn},
+    node::LocalNode,
+    report::{SafetyLevel, rfc3339_in},
+};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    client::{Answer, Client, Failure},
+    inventory::Inventory,
+    machines::{CAPACITY_BYTES, LABELS, Machine, Machines, REPAIR_DELAY},
+};
+
+// All times are simulated.
+const TIMEOUT: Duration = Duration::from_secs(1200);
+const POLL_INTERVAL: Duration = Duration::from_secs(4);
+/// A finding must last so long before its remedy, and stay away so long after it.
+const STEADY: Duration = Duration::from_secs(20);
+/// The time from one act to the next, in which machines meet.
+const PACE: Duration = Duration::from_secs(10);
+/// A paused clock jumps to the next timer while bytes are in a socket. A timer this near keeps the jumps short.
+const TICK: Duration = Duration::from_millis(20);
+
+type Hands<'a> = Box<dyn FnMut(&Act) -> bool + 'a>;
+
+/// Returns what a machine's `status` sums up.
+pub async fn findings(client: &Client) -> Vec<Finding> {
+    client.library.status().findings().await
+}
+
+pub struct Follower<'a> {
+    machines: &'a mut Machines,
+    /// Where the advice is read.
+    at: Machine,
+    choice: String,
+    blanks: Vec<(String, String)>,
+    given_up: Vec<String>,
+    gone: Vec<Machine>,
+    hands: Hands<'a>,
+    timeout: Duration,
+}
+
+impl<'a> Follower<'a> {
+    pub fn new(machines: &'a mut Machines, at: Machine) -> Self {
+        Self {
+            machines,
+            at,
+            choice: String::new(),
+            blanks: Vec::new(),
+            given_up: Vec::new(),
+            gone: Vec::new(),
+            hands: Box::new(|_| false),
+            timeout: TIMEOUT,
+        }
+    }
+
+    /// Takes the remedy whose text has these words, instead of the first.
+    pub fn choosing(self, words: &str) -> Self {
+        Self { choice: words.to_owned(), ..self }
+    }
+
+    /// Types `value` for a blank such as `PATH`.
+    pub fn filling(mut self, blank: &str, value: impl ToString) -> Self {
+        self.blanks.push((blank.to_owned(), value.to_string()));
+        self
+    }
+
+    /// Accepts the loss of the files with this in their path, if the remedy names a loss.
+    pub fn losing(mut self, path: &str) -> Self {
+        self.given_up.push(path.to_owned());
+        self
+    }
+
+    /// Cannot switch this machine on.
+    pub fn without(mut self, gone: Machine) -> Self {
+        self.gone.push(gone);
+        self
+    }
+
+    /// Offers each act to `hands` first, which returns whether it has done it. Only a test knows the user's own files.
+    pub fn by_hand(self, hands: impl FnMut(&Act) -> bool + 'a) -> Self {
+        Self { hands: Box::new(hands), ..self }
+    }
+
+    /// Waits so long for a finding to begin, and to end.
+    pub fn within(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Waits for a finding of this kind, follows its remedy, and returns it. Panics unless all findings of the kind
+    /// then end, and all files are still there.
+    pub fn cure(&mut self, kind: FindingKind) -> LocalBoxFuture<'_, Finding> {
+        async move {
+            let (mut finding, mut remedy) = self.wait_for(kind).await;
+            let before = Inventory::take(self.machines, &self.client()).await;
+            if !matches!(remedy.acts[..], [Act::Wait(_)]) {
+                // What passes by itself would prove nothing about its remedy.
+                sleep(STEADY).await;
+                (finding, remedy) = self.wait_for(kind).await;
+            }
+            assert!(finding.report.advice.contains(&remedy.to_string()), "it is not shown: {finding:?}");
+            if let Err(why) = self.follow(&remedy).await {
+                panic!("{kind:?}: \"{remedy}\" fails: {why:?}");
+            }
+            self.wait_for_end(kind, &remedy).await;
+            let mut lost = before.lost(self.machines, &self.client()).await;
+            if remedy.loss.is_some() {
+                lost.retain(|file| !self.given_up.iter().any(|path| file.contains(path)));
+            }
+            assert!(lost.is_empty(), "{kind:?}: \"{remedy}\" has lost {lost:?}");
+            finding
+        }
+        .boxed_local()
+    }
+
+    /// Does the acts of a remedy in turn, and stops at one that fails.
+    pub fn follow<'b>(&'b mut self, remedy: &'b Remedy) -> LocalBoxFuture<'b, Answer> {
+        async move {
+            for act in &remedy.acts {
+                if !(self.hands)(act) {
+                    self.perform(act).await?;
+                }
+                sleep(PACE).await;
+            }
+            Ok(())
+        }
+        .boxed_local()
+    }
+
+    /// Runs the program's own command line against a machine's socket, and returns the JSON that it prints.
+    pub fn run<'b>(&'b self, machine: Machine, arguments: &'b [&str]) -> LocalBoxFuture<'b, Answer<String>> {
+        async move {
+            if !self.machines.is_running(machine) {
+                return Err(Failure::undecided(format!("{} is off", LABELS[machine])));
+            }
+            let node = LocalNode::clone(&self.machines.client(machine).library);
+            // With --json nothing is asked, even if the test has a terminal.
+            let mut line = Vec::from(["p2p-node", "--json", "--quiet", "--data-dir"].map(OsString::from));
+            line.push(node.data_dir().into());
+            line.extend(arguments.iter().map(OsString::from));
+            let stdout = tempfile::NamedTempFile::new().expect("a temporary file");
+            let command = p2p_node::cli::run_in_process(line, stdout.reopen().expect("it exists"));
+            let socket = ApiSocket::bind(node.data_dir()).await.expect("a socket");
+            let tick = async {
+                for _ in 0..TIMEOUT.as_millis() / TICK.as_millis() {
+                    sleep(TICK).await;
+                    // A backup has a thread of its own, which a paused clock would leave far behind.
+                    if arguments.first() == Some(&"backup") {
+                        std::thread::sleep(TICK / 4);
+                    }
+                }
+            };
+            let outcome = tokio::select! {
+                outcome = command => outcome,
+                () = serve(socket, node, Router::new(), ServerShutdown::default(), Duration::ZERO) => {
+                    unreachable!("nothing stops the server")
+                }
+                () = tick => return Err(Failure::undecided(format!("{arguments:?} does not return"))),
+            };
+            let printed = fs::read_to_string(stdout.path()).expect("JSON");
+            match outcome {
+                Ok(()) => Ok(printed),
+                Err(why) => Err(Failure { message: format!("{arguments:?}: {why} {printed}"), ..why.into() }),
+            }
+        }
+        .boxed_local()
+    }
+
+    /// Returns the machine on which the advice is read, or another once that is off.
+    fn client(&self) -> Client {
+        let running = [self.at].into_iter().chain(self.machines.all()).find(|of| self.machines.is_running(*of));
+        self.machines.client(running.expect("a machine runs"))
+    }
+
+    async fn wait_for(&self, kind: FindingKind) -> (Finding, Remedy) {
+        let began = Instant::now();
+        let is_chosen = |remedy: &&Remedy| !remedy.only_inspects() && remedy.to_string().contains(&self.choice);
+        loop {
+            let all = findings(&self.client()).await;
+            for finding in all.iter().filter(|finding| finding.kind == kind) {
+                if let Some(remedy) = finding.remedies.iter().find(is_chosen) {
+                    return (finding.clone(), remedy.clone());
+                }
+            }
+            assert!(began.elapsed() < self.timeout, "no lasting {kind:?} advises {:?}:{}", self.choice, words(&all));
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn wait_for_end(&self, kind: FindingKind, remedy: &Remedy) {
+        let began = Instant::now();
+        let mut last_seen = began;
+        while last_seen.elapsed() < STEADY {
+            sleep(POLL_INTERVAL).await;
+            let all = findings(&self.client()).await;
+            // While nothing is known, a finding is absent and has not ended.
+            let is_unknown = all.iter().all(|finding| finding.report.level <= SafetyLevel::Unknown)
+                && all.iter().any(|finding| finding.report.level == SafetyLevel::Unknown);
+            if is_unknown || all.iter().any(|finding| finding.kind == kind) {
+                assert!(began.elapsed() < self.timeout, "{kind:?} has not ended after \"{remedy}\":{}", words(&all));
+                last_seen = Instant::now();
+            }
+        }
+    }
+
+    async fn perform(&mut self, act: &Act) -> Answer {
+        match act {
+            Act::Run(command) => self.enter(command).await?,
+            Act::Inspect(command, _) => match self.enter(command).await {
+                Err(why) if why.message.contains("Usage:") => return Err(why),
+                _shows_the_trouble => {}
+            },
+            Act::Wait(_) => sleep(REPAIR_DELAY).await,
+            Act::SwitchOn(machines) => {
+                // A person switches on those that are left, before giving up on the others.
+                let found = Vec::from_iter(machines.iter().map(|machine| self.find(machine)));
+                self.connect(found.iter().flatten().copied().collect()).await;
+                found.into_iter().collect::<Answer<Vec<_>>>()?;
+            }
+            Act::Connect(_) => self.connect(self.machines.all().filter(|of| !self.gone.contains(of)).collect()).await,
+            Act::SwitchOff(machine) => self.machines.kill(self.find(machine)?).await,
+            // A store starts with a sound disk.
+            Act::Restart(machine) | Act::ReplaceDisk(machine) => self.restart(machine, |_| ()).await?,
+            Act::AddMachine { .. } => {
+                if self.machines.all().len() == LABELS.len() {
+                    return Err(Failure::undecided("there is no further machine"));
+                }
+                let model = self.machines.settings(self.at).clone();
+                let configure = |settings: &mut Settings| {
+                    settings.duty = model.duty;
+                    settings.trash_period = model.trash_period;
+                };
+                self.machines.add(Some(self.at), configure).await;
+            }
+            Act::RaiseCapacity(machines) => {
+                let raise = |of: &mut Settings| of.capacity_bytes = of.capacity_bytes.map(|old| old + CAPACITY_BYTES);
+                for machine in machines {
+                    self.restart(machine, raise).await?;
+                }
+            }
+            Act::RaiseCatalogueEntries(machine) => self.restart(machine, |of| of.catalogue_entries = None).await?,
+            Act::FreeDisk(machine) | Act::MakeWritable(machine) => self.machines.set_full(self.find(machine)?, false),
+            _ => return Err(Failure::undecided(format!("the test must do this by hand: {act:?}"))),
+        }
+        Ok(())
+    }
+
+    async fn enter(&mut self, command: &AdvisedCommand) -> Answer {
+        let machine = match &command.on {
+            // The test reads the advice on a machine that fits the description.
+            RunOn::Any | RunOn::Described(_) => self.at,
+            RunOn::Machine(machine) => self.find(machine)?,
+        };
+        let mut arguments = command.arguments.clone();
+        for blank in &command.blanks {
+            let value = self.blanks.iter().find(|(name, _)| name == blank);
+            let (_, value) = value.ok_or_else(|| Failure::undecided(format!("what is {blank} in {command}?")))?;
+            let at = command.arguments.iter().rposition(|argument| argument.ends_with(blank)).expect("it is there");
+            arguments[at].replace_range(command.arguments[at].len() - blank.len().., value);
+        }
+        // The command line reads the real date, and the nodes may have a simulated one.
+        let second = Duration::from_secs(1);
+        if let [.., option, moment] = &mut arguments[..]
+            && option == "--before"
+            && moment == "now"
+            && date::since_epoch().abs_diff(UNIX_EPOCH.elapsed().expect("a later date")) > second
+        {
+            *moment = rfc3339_in(second);
+        }
+        // A person would type the recovery code at the prompt.
+        if arguments.starts_with(&["network".to_owned(), "rotate".to_owned()]) {
+            let file = self.machines.settings(0).data_dir.join("recovery.txt");
+            arguments.push(format!("--recovery-file={}", file.display()));
+        }
+        self.run(machine, &Vec::from_iter(arguments.iter().map(String::as_str))).await.map(drop)
+    }
+
+    fn find(&self, named: &NamedMachine) -> Answer<Machine> {
+        let machine = self.machines.with_peer_id(&named.peer_id).filter(|machine| !self.gone.contains(machine));
+        machine.ok_or_else(|| Failure::undecided(format!("{} is gone", named.label)))
+    }
+
+    /// Lets these machines run within reach of the one on which the advice is read.
+    async fn connect(&mut self, machines: Vec<Machine>) {
+        self.machines.move_to(self.at, 0);
+        for machine in machines {
+            self.machines.start(machine).await;
+            self.machines.move_to(machine, 0);
+        }
+    }
+
+    async fn restart(&mut self, named: &NamedMachine, change: impl FnOnce(&mut Settings)) -> Answer {
+        let machine = self.find(named)?;
+        let was_full = self.machines.is_full(machine);
+        self.machines.kill(machine).await;
+        change(self.machines.settings(machine));
+        self.machines.try_start(machine).await.map_err(Failure::undecided)?;
+        self.machines.set_full(machine, was_full);
+        Ok(())
+    }
+}
+
+fn words(findings: &[Finding]) -> String {
+    findings.iter().map(|finding| format!("\n  {:?}: {:?}", finding.kind, finding.report)).collect()
+}

@@ -1,0 +1,87 @@
+//! Advice about backups.
+
+use p2p_tests::process::tree::write_random;
+
+use super::*;
+
+/// Adds the backup `usb`, which runs too rarely to end a finding by itself.
+async fn add_backup(home: &mut Household, machine: Machine) {
+    home.write(machine, "password", "a long password");
+    run(home, machine, "backup add usb ~/usb --password-file ~/password --every 2d").await;
+    run(home, machine, "backup run usb").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_backup() {
+    let mut home = with_docs(1).await;
+    add_backup(&mut home, NAS).await;
+    for pack in files_below(&home.machines.home(NAS, "usb/data")) {
+        let mut bytes = fs::read(&pack).expect("a pack");
+        bytes[20] ^= 1;
+        fs::remove_file(&pack).and_then(|()| fs::write(&pack, bytes)).expect("a writable directory");
+    }
+    try_run(&mut home, NAS, "backup verify usb").await.expect_err("it is damaged");
+    user(&mut home, NAS).cure(FindingKind::BackupDamaged).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_whose_config_was_moved() {
+    let mut home = with_docs(1).await;
+    add_backup(&mut home, NAS).await;
+    let [config, moved] = ["usb/config", "config"].map(|path| home.machines.home(NAS, path));
+    fs::rename(&config, &moved).expect("it is there");
+    home.save(NAS, "docs", "second text").await;
+    try_run(&mut home, NAS, "backup run usb").await.expect_err("it fails");
+    let mend = |act: &Act| matches!(act, Act::MendBackupTarget(..)) && fs::rename(&moved, &config).is_ok();
+    user(&mut home, NAS).by_hand(mend).cure(FindingKind::BackupFailed).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_that_lacks_the_files_of_a_machine_that_is_off() {
+    let mut home = with_docs(2).await;
+    add_backup(&mut home, DESK).await;
+    add_photos(&mut home, 1).await;
+    home.machines.kill(NAS).await;
+    try_run(&mut home, DESK, "backup run usb").await.expect_err("it is incomplete");
+    user(&mut home, DESK).cure(FindingKind::BackupIncomplete).await;
+}
+
+#[test]
+fn a_backup_whose_disk_or_writer_is_away() {
+    with_date(async |date| {
+        let mut home = with_docs(3).await;
+        add_backup(&mut home, PI).await;
+        let [usb, drawer, password] = ["usb", "drawer", "password"].map(|path| home.machines.home(PI, path));
+        fs::rename(&usb, &drawer).expect("it is there");
+        skip_eight_days(date).await;
+        let plug_in = |act: &Act| matches!(act, Act::PlugInBackup(..)) && fs::rename(&drawer, &usb).is_ok();
+        user(&mut home, PI).by_hand(plug_in).cure(FindingKind::BackupBehind).await;
+
+        home.machines.kill(PI).await;
+        skip_eight_days(date).await;
+        // The runs take real time, during which the paused clock races.
+        let day = Duration::from_secs(86_400);
+        user(&mut home, NAS).choosing("back online").within(day).cure(FindingKind::BackupBehind).await;
+
+        home.machines.kill(PI).await;
+        skip_eight_days(date).await;
+        user(&mut home, NAS).choosing("gone for good").cure(FindingKind::MachineAway).await;
+        let heir = user(&mut home, NAS).within(day).filling("TARGET", usb.display());
+        heir.filling("FILE", password.display()).cure(FindingKind::BackupBehind).await;
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_old_snapshots() {
+    let mut home = with_docs(1).await;
+    add_backup(&mut home, NAS).await;
+    for seed in 0..4 {
+        write_random(&home.machines.home(NAS, "docs/draft"), seed, 1 << 20);
+        run(&mut home, NAS, "add ~/docs --name docs").await;
+        run(&mut home, NAS, "backup run usb").await;
+    }
+    tokio::time::advance(Duration::from_secs(25 * 3600)).await;
+    run(&mut home, NAS, "backup run usb").await;
+    user(&mut home, NAS).cure(FindingKind::BackupPrunable).await;
+    run(&mut home, NAS, "backup verify usb").await;
+}

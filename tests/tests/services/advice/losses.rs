@@ -1,0 +1,107 @@
+//! Advice about files that no connected machine has.
+
+use super::*;
+
+/// Starts two machines, and stores the folder `films` of `nas` with this command.
+async fn with_films(command: &str) -> Household {
+    let mut home = Household::found(2).await;
+    for machine in [NAS, DESK] {
+        let change = |settings: &mut p2p_node::Settings| {
+            settings.replicas = 2;
+            // The trash must not end a finding by itself.
+            settings.trash_period = Duration::from_secs(86_400);
+        };
+        home.restart_with(machine, change).await;
+    }
+    home.write(NAS, "films/good", "a sound film");
+    home.write(NAS, "films/bad", "a rotting film");
+    run(&mut home, NAS, command).await;
+    sleep(MOMENT).await;
+    home
+}
+
+fn lose_a_film(home: &Household) {
+    for machine in [NAS, DESK] {
+        home.machines.store(machine).damage(b"rotting");
+    }
+    for machine in [NAS, DESK] {
+        scrub(&home.machines.store(machine));
+    }
+}
+
+async fn is_stored_again(command: &str) {
+    let mut home = with_films(command).await;
+    let file = format!("{}/bad", home.on(NAS).ls().await[0].cid);
+    if command.starts_with("sync") {
+        // A running folder may store the file again by itself.
+        run(&mut home, NAS, "sync films --pause").await;
+    }
+    lose_a_film(&home);
+    let original = home.machines.home(NAS, "films");
+    user(&mut home, NAS).filling("PATH", original.display()).cure(FindingKind::FilesLost).await;
+    home.wait_for_file(&file, "a rotting film").await;
+    ends_safe(&home, NAS).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_file_whose_original_is_there() {
+    is_stored_again("add ~/films --name films").await;
+    is_stored_again("add ~/films").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_file_of_a_one_way_folder() {
+    is_stored_again("sync ~/films").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_file_of_a_two_way_folder() {
+    is_stored_again("sync ~/films --two-way").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_file_is_given_up_and_then_its_versions() {
+    let mut home = with_films("add ~/films --name films").await;
+    lose_a_film(&home);
+    user(&mut home, NAS).choosing("give the files up").filling("FILE", "films/bad").cure(FindingKind::FilesLost).await;
+    user(&mut home, NAS).cure(FindingKind::HistoryLost).await;
+    user(&mut home, DESK).cure(FindingKind::VersionsDropped).await;
+    ends_safe(&home, NAS).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_version_that_another_machine_has_added() {
+    let mut home = with_films("add ~/films --name films").await;
+    home.rm(NAS, "films/bad").await;
+    lose_a_film(&home);
+    user(&mut home, DESK).cure(FindingKind::HistoryLost).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_file_in_the_trash() {
+    let mut home = with_films("add ~/films --name films").await;
+    home.rm(NAS, "films").await;
+    lose_a_film(&home);
+    user(&mut home, DESK).cure(FindingKind::HistoryLost).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn files_on_a_machine_that_is_off_are_not_given_up() {
+    let mut home = Household::found(3).await;
+    make_light(&mut home, NAS).await;
+    add_photos(&mut home, 1).await;
+    for machine in [NAS, PI] {
+        home.machines.kill(machine).await;
+    }
+    let finding = user(&mut home, DESK).cure(FindingKind::FilesLost).await;
+    assert_eq!(finding.report.advice, ["Bring pi back online."]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drill_that_fails_because_the_other_machine_has_no_room() {
+    let mut home = with_docs(2).await;
+    set_capacity(&mut home, DESK, 50_000).await;
+    add_photos(&mut home, 2).await;
+    try_run(&mut home, NAS, "verify --drill").await.expect_err("desk has only a part");
+    user(&mut home, NAS).cure(FindingKind::DrillFailed).await;
+}
