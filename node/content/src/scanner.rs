@@ -22,8 +22,8 @@ use self::{filter::DirectoryRules, litter::file_of_cloud_stub};
 pub use self::{
     filter::{FolderFilter, OtherPatterns},
     groups::{
-        DATABASE_INDEX, REPOSITORY_ENTRIES, companion_endings, companions, database_of, is_temporary_in_repository,
-        may_be_database,
+        DATABASE_INDEX, REPOSITORY_ENTRIES, companion_endings, companions, database_of, is_database_size,
+        is_temporary_in_repository, may_be_database,
     },
     litter::{is_litter, is_unlisted, is_view_cache},
     patterns::{MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_two_way_directory},

@@ -32,6 +32,7 @@ use p2p_protocol::{
 pub use self::{
     commit::{PreparedCommit, TwoWayCommit, TwoWayWishes},
     content::{EntryReader, RepositoryMember, StoredMember},
+    groups::database_scraps,
 };
 pub(crate) use self::{
     content::{DescribedLink, describe_root, is_same_content},

@@ -29,8 +29,13 @@ pub fn database_of(name: &str) -> Option<&str> {
 
 /// Returns whether an entry can be an SQLite database. An encrypted one has no header, and a new one no page yet.
 pub fn may_be_database(status: &FileStatus) -> bool {
+    status.kind == FileKind::File && is_database_size(status.size)
+}
+
+/// Returns whether a file of so many `bytes` can consist of SQLite's pages.
+pub fn is_database_size(bytes: u64) -> bool {
     const MIN_PAGE_BYTES: u64 = 512;
-    status.kind == FileKind::File && status.size.is_multiple_of(MIN_PAGE_BYTES)
+    bytes.is_multiple_of(MIN_PAGE_BYTES)
 }
 
 /// Returns whether SQLite would apply the file `name` to whatever database it finds beside it.

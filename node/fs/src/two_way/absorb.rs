@@ -20,6 +20,7 @@ use p2p_protocol::{
 use super::{
     content::{DescribedLink, describe, is_same_content, with_logs},
     draw::DrawnTree,
+    groups::may_be_database,
 };
 use crate::{
     FsError, Result,
@@ -157,8 +158,10 @@ impl TreeAbsorber<'_> {
         let entries = self.nodes.entries(directory.cid).await?;
         let mut entries = entries.ok_or_else(|| FsError::NotFolder(self.nodes.name.clone()))?;
         let mut old = directory.origin.map(|origin| self.seen.layout.files(origin)).unwrap_or_default();
+        let with_new_log = self.databases_with_new_log(&old, |name| entries.get(name).copied()).await?;
         old.retain(|name, file| {
-            let is_same = file.content().links(name).all(|(name, link)| entries.get(&name) == Some(&link));
+            let is_same = !with_new_log.contains(name)
+                && file.content().links(name).all(|(name, link)| entries.get(&name) == Some(&link));
             if is_same {
                 file.content().links(name).for_each(|(name, _)| _ = entries.remove(&name));
                 directory.note(name, file.content(), file.entries());
@@ -199,6 +202,35 @@ impl TreeAbsorber<'_> {
             self.remove_files(origin, old, write);
         }
         Ok(inside)
+    }
+
+    /// Returns the `old` databases whose log has been written. That changes the entry, although the database's own file
+    /// stays. As an entry of its own, the log would be joined by each folder, in conflict with the next write.
+    async fn databases_with_new_log(
+        &self,
+        old: &BTreeMap<String, ShownFile>,
+        new_link: impl Fn(&String) -> Option<ChildLink>,
+    ) -> Result<HashSet<String>> {
+        let mut databases = HashSet::new();
+        for (name, file) in old {
+            if !may_be_database(file.content()) {
+                continue;
+            }
+            for log in DatabaseLog::ALL {
+                let log_name = log.beside(name);
+                let Some(link) = new_link(&log_name) else { continue };
+                let is_known = file.content().logs.contains(&(log, link))
+                    || old.get(&log_name).is_some_and(|old| old.content().node == link);
+                // A mere reader leaves an empty log.
+                if !is_known
+                    && let DescribedLink::Entry(content) = describe(self.nodes, link, false).await?
+                    && content.size > 0
+                {
+                    databases.insert(name.clone());
+                }
+            }
+        }
+        Ok(databases)
     }
 
     async fn describe(

@@ -4,11 +4,12 @@
 //! that. So the first unpublished write *expects* the repository's root, and all are applied to that root. The other
 //! machine's repository is then not what the author saw, and stays as a conflict copy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use p2p_node_content::scanner::{self, DATABASE_INDEX, is_database_size};
 use p2p_protocol::{
     Cid,
-    two_way::{DatabaseLog, is_repository_name},
+    two_way::{DatabaseLog, EntryContent, ShownFile, StateKind, is_repository_name},
 };
 
 use crate::{
@@ -50,4 +51,24 @@ pub(super) fn database_of(path: &[String]) -> Option<TreePath> {
     let (name, above) = path.split_last()?;
     let database = DatabaseLog::ALL.iter().find_map(|log| name.strip_suffix(log.ending()))?;
     Some([above, &[database.to_owned()]].concat())
+}
+
+pub(super) fn may_be_database(content: &EntryContent) -> bool {
+    content.kind == StateKind::File && is_database_size(content.size)
+}
+
+/// Returns the names of those `files` of one directory that are a database's index, or an empty log of it.
+///
+/// They hold no data, but the programs that have the database open on a drive find each other through them. So they
+/// are stored, and a synced folder neither writes nor deletes them.
+pub fn database_scraps(files: &BTreeMap<String, ShownFile>) -> BTreeSet<String> {
+    let is_scrap = |file: &ShownFile| {
+        // A conflict copy is shown under another name.
+        let name = &file.entry().name;
+        let database = scanner::database_of(name).and_then(|database| files.get(database));
+        database.is_some_and(|database| may_be_database(database.content()))
+            && file.content().kind == StateKind::File
+            && (file.content().size == 0 || name.ends_with(DATABASE_INDEX))
+    };
+    files.iter().filter(|(_, file)| is_scrap(file)).map(|(name, _)| name.clone()).collect()
 }

@@ -189,3 +189,24 @@ async fn file_that_is_sorted_into_a_new_folder_is_not_in_the_trash() {
     let trash = trash.expect("a list");
     assert!(trash.contains("deleted") && !trash.contains("moved"), "{trash}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_untouched_folder_changes_nothing_of_a_database_that_is_open_on_a_drive() {
+    let database = format!("{:512}", "SQLite format 3\0");
+    let usual = [("a.db", &*database), ("a.db-wal", ""), ("a.db-shm", "index"), ("a.db-wal", "rows")];
+    let database_last = [usual[1], usual[2], usual[0], usual[3]];
+    for writes in [usual, database_last] {
+        let home = Household::two_way("put notes 1; put notes-shm 2").await;
+        for (file, content) in writes {
+            let request = format!("PUT /dav/docs/{file}");
+            home.on(NAS).http(Login::Drive, &request, content.to_owned()).await.expect("the drive writes");
+            home.wait_for_file(&format!("docs/{file}"), content).await;
+            // The second round scans what the first has written.
+            home.sync(PI).await;
+            home.sync(PI).await;
+        }
+        assert_eq!(home.version().await, 1 + writes.len() as u64, "only the drive has made versions");
+        assert_eq!(home.on(NAS).cat("docs/a.db-shm").await.expect("it stays"), "index");
+        assert_eq!(home.sh(PI, "echo *; cat a.db-wal"), "a.db a.db-wal notes notes-shm\nrows");
+    }
+}

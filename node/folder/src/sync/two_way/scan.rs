@@ -10,8 +10,8 @@ use std::{
 use p2p_node_content::{
     inspect::MAX_PATH_BYTES,
     scanner::{
-        DirectoryListing, EntryScanner, EntryVerdict, REPOSITORY_ENTRIES, companion_endings, companions, database_of,
-        is_two_way_directory, may_be_database,
+        DATABASE_INDEX, DirectoryListing, EntryScanner, EntryVerdict, REPOSITORY_ENTRIES, companion_endings,
+        companions, database_of, is_two_way_directory, may_be_database,
     },
 };
 use p2p_node_fs::tree::{TreePath, composed_path};
@@ -397,6 +397,30 @@ impl OpenFolder {
         Ok(())
     }
 
+    /// Keeps the [scraps](p2p_node_fs::two_way::database_scraps) of a `database` from counting as new or as deleted.
+    /// The record has one that arrived before its database, or under an earlier release.
+    fn hide_scraps(
+        &self,
+        directory: &Dir,
+        scanned: &mut DirectoryOnDisk,
+        database: &str,
+        listing: &DirectoryListing,
+        known: DirectoryAsKnown<'_>,
+    ) {
+        for name in companions(database) {
+            let is_index = name.ends_with(DATABASE_INDEX);
+            let note = known.key.and_then(|key| self.record.file(key, &name));
+            let is_noted = note.is_some_and(|note| note.kind == StateKind::File && (is_index || note.size == 0));
+            let is_scrap = match listing.has(&name).then(|| directory.status_of(&name)) {
+                Some(Ok(found)) => found.kind == FileKind::File && (is_index || is_noted && found.size == 0),
+                _ => is_noted,
+            };
+            if is_scrap {
+                scanned.hidden.insert(name);
+            }
+        }
+    }
+
     /// Adds an entry to `scanned`, and returns it unless it is a directory.
     fn add_entry(
         &self,
@@ -423,6 +447,9 @@ impl OpenFolder {
         let entry = DiskEntry::inspect(directory, name, &|other| listing.has(other))?;
         let entry = entry.filter(|entry| entry.status().kind == kind).ok_or(io::ErrorKind::NotFound)?;
         self.check_members(scanned, name, &entry)?;
+        if may_be_database(entry.status()) {
+            self.hide_scraps(directory, scanned, name, listing, known);
+        }
         let inside = entry.members.iter().filter(|(_, status)| status.kind == FileKind::Directory);
         for (path, _) in inside.filter(|(path, _)| !path.starts_with("objects/")) {
             self.watcher.watch(

@@ -6,6 +6,7 @@ use std::{
 };
 
 use p2p_node_content::scanner::{PATTERN_FILE, is_two_way_directory};
+use p2p_node_fs::two_way::database_scraps;
 use p2p_node_platform::FileHandle as _;
 use p2p_protocol::two_way::{Dot, ShownFile, StateFile, StateKind, StateLayout};
 
@@ -136,10 +137,11 @@ impl OpenFolder {
     fn compare(&mut self, directory: DirectoryKey, mut files: BTreeMap<String, ShownFile>) -> Vec<WantedFile> {
         let path = self.record.path(directory);
         let status_of = |name: &str| self.disk.open_path(&path, None).ok()?.status_of(name).ok();
+        let scraps = database_scraps(&files);
         files.retain(|name, file| {
             let is_repository = file.content().kind == StateKind::Repository;
             let has_no_head = is_repository && self.filter.excludes_repository(&super::child_path(&path, name));
-            !has_no_head && !self.filter.leaves_out(&path, name, is_repository, &status_of)
+            !has_no_head && !scraps.contains(name) && !self.filter.leaves_out(&path, name, is_repository, &status_of)
         });
         let noted = self.record.files(directory);
         let mut names_of_dots = None;
@@ -149,6 +151,7 @@ impl OpenFolder {
             match files.remove_entry(note.name(disk_name)) {
                 // A file that the scan could not read may have changed.
                 _ if note.is_hidden => {}
+                None if scraps.contains(note.name(disk_name)) => {}
                 Some((_, file))
                     if note.dots == dots_of(&file)
                         && (note.id, note.mode) == (file.content().id, file.content().mode) => {}
