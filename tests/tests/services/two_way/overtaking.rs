@@ -1,5 +1,7 @@
 //! Small changes beside a film, at 4 Mbit/s.
 
+use std::{fs::File, io::Write as _, time::Duration};
+
 use p2p_node::{net::simulated::LinkProfile, settings::MachineRole};
 use p2p_tests::process::tree::incompressible_text;
 
@@ -19,7 +21,7 @@ impl Household {
         let mut home = Self::found_over(LinkProfile { bytes_per_second: 500_000, ..NEAR }, 3).await;
         // On such a line, renewals take longer than a household's few seconds of grace.
         for machine in [NAS, DESK] {
-            home.restart_with(machine, |settings| settings.duty.grace = std::time::Duration::from_secs(86_400)).await;
+            home.restart_with(machine, |settings| settings.duty.grace = Duration::from_secs(86_400)).await;
         }
         home.restart_with(PI, |settings| settings.role = MachineRole::Light).await;
         home.write(DESK, "scene", &incompressible_text("scene", 1_050_000));
@@ -83,4 +85,38 @@ async fn a_pause_does_not_wait_for_a_download() {
     assert_eq!(home.sh(PI, "ls d"), "k");
     home.change(PI, "put a 1").await;
     assert!(home.meet().await.starts_with("a=1 b=0 d/film=first"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_is_never_quiet_is_saved() {
+    let home = Household::on_slow_lines().await;
+    home.sh(DESK, &format!("{}; mv d/film ../film", film(6)));
+    let mut recording = File::options().append(true).open(home.machines.home(DESK, "film")).expect("it exists");
+    home.sh(DESK, "mv ../film film");
+    let record = async {
+        loop {
+            recording.write_all(b"more").expect("a writable file");
+            // The watcher's thread reports in real time.
+            std::thread::sleep(Duration::from_millis(1));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        () = record => {}
+        () = until("a version has the file", async || home.version().await > 1) => {}
+    }
+    assert!(home.on(NAS).cat("docs/film").await.expect("it is saved").contains("lastmore"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_finished_download_is_placed_although_the_file_was_edited_again() {
+    let mut home = Household::on_slow_lines().await;
+    home.change(DESK, &film(75)).await;
+    until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record").await;
+    home.change(DESK, "truncate -s 10M d/film").await;
+    assert_eq!(home.sh(PI, "ls d"), "k", "the film came first");
+    until("a film has arrived", async || home.docs(PI).join("d/film").exists()).await;
+    assert_eq!(home.sh(PI, "find d -size +70M"), "d/film");
+    home.meet().await;
+    assert_eq!(home.sh(PI, "echo d/*; find d -size +70M"), "d/film d/k");
 }

@@ -11,7 +11,7 @@ use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_platform as platform;
 use p2p_node_util::{io_reason::reason, lock};
-use p2p_protocol::two_way::{ContentId, EntryContent, StateKind};
+use p2p_protocol::two_way::{ContentId, Dot, EntryContent, StateKind};
 
 use super::{
     OpenFolder,
@@ -46,6 +46,8 @@ type LocalSources = HashMap<ContentId, Arc<LocalSource>>;
 struct StagedStep {
     step: WantedFile,
     slot: u64,
+    /// The dots that the record had at its place when the download began.
+    replaces: Option<Vec<(Dot, Dot)>>,
     digest: Option<EntryDigest>,
 }
 
@@ -181,7 +183,10 @@ impl TwoWayRound<'_> {
         let count = batch.len();
         let first_slot = lock(&self.folder.0).free_slot();
         let slots = first_slot..first_slot + count as u64;
-        let steps = slots.clone().zip(batch).map(|(slot, step)| StagedStep { step, slot, digest: None });
+        let steps = slots.clone().zip(batch).map(|(slot, step)| {
+            let replaces = lock(&self.folder.0).dots_at(&step);
+            StagedStep { step, slot, replaces, digest: None }
+        });
         let fetching = self.fetch_all(steps.collect(), syncs, &sources);
         let (fetched, overtaken) = self.let_others_pass(fetching, |_| LongTransfer::download(all, slots)).await?;
 
@@ -216,11 +221,22 @@ impl TwoWayRound<'_> {
         }
         let mut staged: HashMap<_, _> =
             staged.into_iter().filter_map(|old| Some((old.step.entry()?.dot, old))).collect();
-        let renew = |step: WantedFile| {
-            let old = staged.remove(&step.entry()?.dot)?;
-            Some(StagedStep { step, ..old })
-        };
-        Ok(self.plan_steps(false).await?.0.into_iter().filter_map(renew).collect())
+        let place = |step: &WantedFile| Some((step.directory, step.entry()?.directory, step.disk_name.clone()));
+        let mut wanted = Vec::new();
+        let mut unfetched = HashSet::new();
+        for step in self.plan_steps(false).await?.0 {
+            match step.entry().and_then(|entry| staged.remove(&entry.dot)) {
+                Some(old) => wanted.push(StagedStep { step, ..old }),
+                None => unfetched.extend(place(&step)),
+            }
+        }
+        // A file that was edited again is placed with its own dots, or one that is never quiet would never arrive.
+        let folder = lock(&self.folder.0);
+        wanted.extend(staged.into_values().filter(|old| {
+            place(&old.step).is_some_and(|place| unfetched.contains(&place))
+                && folder.dots_at(&old.step) == old.replaces
+        }));
+        Ok(wanted)
     }
 
     /// Swaps what is `staged` of a batch of `count` steps, and returns whether any has succeeded.
@@ -326,6 +342,10 @@ fn batch_length(steps: &[WantedFile]) -> usize {
 }
 
 impl OpenFolder {
+    fn dots_at(&self, step: &WantedFile) -> Option<Vec<(Dot, Dot)>> {
+        self.record.file(step.directory, &step.disk_name).map(|note| note.dots.clone())
+    }
+
     fn note_failed(&mut self, step: &WantedFile, why: &io::Error) {
         self.note_unwritten(&self.record.path(step.directory), &step.disk_name, why);
     }

@@ -70,6 +70,7 @@ impl TwoWayRound<'_> {
     pub(super) async fn send(&mut self, outcome: &mut TwoWayOutcome) -> Result<()> {
         let has_base = self.recall_base().await;
         let mut found = self.find_changes().await?;
+        self.postpone_busy(&found.scan, &mut found.changed);
         if let Some(transfer) = &self.order.overtakes {
             // A partial scan must not end the guard's question.
             found.has_more = transfer.leave_small_changes(&mut found) || self.worker.record.deletions_wait;
@@ -97,6 +98,8 @@ impl TwoWayRound<'_> {
             }
             found = self.find_changes().await?;
             finished.carry_into(&mut found, &mut lock(&self.folder.0));
+            // Only now: a file that is never quiet would lose each of its finished reads.
+            self.postpone_busy(&found.scan, &mut found.changed);
             found.has_more = !found.changed.is_empty() || !found.changed_slots.is_empty();
             found.waiting += found.changed.len() as u64;
         }
@@ -111,7 +114,7 @@ impl TwoWayRound<'_> {
         Ok(())
     }
 
-    /// Scans, and finds the entries that are to be read now.
+    /// Scans, and finds the entries that are to be read.
     async fn find_changes(&mut self) -> Result<FoundChanges> {
         self.update_patterns().await?;
         let began = Instant::now();
@@ -132,9 +135,8 @@ impl TwoWayRound<'_> {
         });
         let found = compared.await?;
         self.search_time = self.search_time.max(began.elapsed());
-        let mut found = self.settle_side_effects(found).await?;
+        let found = self.settle_side_effects(found).await?;
         tracing::debug!(directories = found.scan.directories.len(), changed = found.changed.len(), "scanned");
-        self.postpone_busy(&found.scan, &mut found.changed);
         Ok(found)
     }
 
