@@ -234,3 +234,23 @@ async fn adding_again_refills_a_new_nas() {
     home.add(DESK, "photos", json!({ "name": "photos" })).await;
     assert!(home.stored(NAS).await.is_superset(&all));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_folder_that_has_changed_since_the_nas_died_refills_another() {
+    for two_way in [true, false] {
+        let mut home = with_laptops(2).await;
+        write_photos(&home, DESK);
+        let path = home.machines.home(DESK, "photos");
+        let request = json!({ "path": path, "options": {}, "confirm": false, "replace": false, "two_way": two_way });
+        home.on(DESK).command::<SyncStartRequest>(request.clone()).await.expect("it is synced");
+        home.machines.kill(NAS).await;
+        home.write(DESK, "photos/0/3", "edited");
+        fs::remove_file(path.join("1/1")).expect("it exists");
+        home.machines.settings(PI).duty.grace = Duration::from_secs(86_400);
+        home.restart_with(PI, |settings| settings.role = MachineRole::Full).await;
+
+        home.on(DESK).command::<SyncStartRequest>(request).await.expect("it is synced");
+        home.machines.kill(DESK).await;
+        assert_eq!(home.on(PI).tree("photos").await.expect("it is whole"), files_in(&path), "two-way: {two_way}");
+    }
+}

@@ -4,7 +4,7 @@ use std::{ops::DerefMut, sync::Arc};
 
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_cluster::{copies::fetch::FetchJob, names::catalogue::PublishError};
-use p2p_node_content::ingest::SentCopies;
+use p2p_node_content::{ingest::SentCopies, inspect::ReadError};
 use p2p_protocol::{
     catalogue::{ContentKind, Publication, SoleWriter, VersionParent, WriterKind},
     two_way::{StateLayout, StateWrite, TwoWayState},
@@ -12,6 +12,7 @@ use p2p_protocol::{
 
 use super::{
     EntryReader, TwoWaySnapshot, TwoWayVersions,
+    draw::DrawnTree,
     merge::{MergedState, WriterRun, state_root},
     stored::StateBlocks,
 };
@@ -195,10 +196,24 @@ impl<'a> TwoWayCommit<'a> {
     }
 
     async fn publish(&mut self, layout: Arc<StateLayout>) -> Result<Receipt> {
+        let base = self.base();
+        let can_do_without = base.is_some() && self.volume.fs.deps.locate.reachable() > 0;
+        match Box::pin(self.publish_on(base, layout.clone())).await {
+            // The difference needs the roots of the replaced files, which may be on no machine that will ever return.
+            // Without a base every chunk of the new tree is confirmed, so it does not matter whether they are lost.
+            Err(FsError::Read(ReadError::Missing { .. })) if can_do_without => {
+                self.publisher.two_way.drawn = DrawnTree::default();
+                self.publisher.two_way.blocks = StateBlocks::default();
+                Box::pin(self.publish_on(None, layout)).await
+            }
+            receipt => receipt,
+        }
+    }
+
+    async fn publish_on(&mut self, base: Option<EditableTree>, layout: Arc<StateLayout>) -> Result<Receipt> {
         let fs = &self.volume.fs;
         let name = self.nodes.name.clone();
         let wait = self.wishes.wait;
-        let base = self.base();
         let target = CommitTarget {
             name: Some(name.clone()),
             parent: VersionParent::Merge(self.parents.clone()),
