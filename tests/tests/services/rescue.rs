@@ -254,3 +254,19 @@ async fn a_folder_that_has_changed_since_the_nas_died_refills_another() {
         assert_eq!(home.on(PI).tree("photos").await.expect("it is whole"), files_in(&path), "two-way: {two_way}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn lost_files_do_not_each_wait_for_a_dead_publisher() {
+    let mut home = Household::found(2).await;
+    write_photos(&home, DESK);
+    home.add(DESK, "photos", json!({ "name": "photos", "preserve": true })).await;
+    home.machines.kill(DESK).await;
+    let mut roots = Vec::new();
+    for number in 0..60 {
+        roots.push(root_of(&home, &format!("photos/{}", number % 3), &number.to_string()).await);
+    }
+    lose(&home, roots).await;
+    let began = tokio::time::Instant::now();
+    assert_eq!(lost_files(&home).await.len(), 60);
+    assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
+}

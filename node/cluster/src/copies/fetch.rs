@@ -4,6 +4,7 @@
 //! requests of a reader, so that it can balance them across peers. The task starts at the first local miss and ends
 //! with the last clone of its job.
 
+mod absent;
 mod asked;
 mod driver;
 mod manifest_diff;
@@ -32,6 +33,7 @@ use p2p_protocol::{
 use tokio::{sync::Mutex, time::Instant};
 
 use self::{
+    absent::AbsentPeers,
     asked::AskedPeers,
     driver::{FetchPeers, FetchQueue, PeerFetchError, driver},
     node_cache::NodeCache,
@@ -221,6 +223,7 @@ impl FetchJobInner {
                 root: self.root,
                 publishers,
                 providers: Mutex::new(None),
+                absent: AbsentPeers::default(),
                 asked: self.asked.clone(),
             };
             let (queue, serving) = driver(Arc::new(deps), self.replicas);
@@ -453,6 +456,7 @@ struct FetchDeps {
     publishers: Vec<PeerId>,
     /// Time and result of the last DHT provider lookup for the root.
     providers: Mutex<Option<(Instant, Vec<PeerId>)>>,
+    absent: AbsentPeers,
     asked: AskedPeers,
 }
 
@@ -512,13 +516,21 @@ impl FetchPeers for FetchDeps {
     }
 
     async fn ask(&self, peer: PeerId, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, PeerFetchError> {
+        // A connected peer is always asked, because its miss counts towards "lost".
+        if self.absent.contains(&peer) && !self.fetch.locate.connected().contains(&peer) {
+            return Ok(vec![None; cids.len()]);
+        }
         let _asking = self.asked.begin(peer);
         match self.fetch.transfer.fetch_all(peer, cids).await {
-            Ok(chunks) => Ok(chunks),
+            Ok(chunks) => {
+                self.absent.note_answer(&peer);
+                Ok(chunks)
+            }
             // The session has already banned the peer.
             Err(TransferError::Violation { .. }) => Err(PeerFetchError::Violation),
             Err(why) => {
                 tracing::debug!("fetching chunks of {} from {peer} failed: {why}", self.root);
+                self.absent.note_failure(peer);
                 Err(PeerFetchError::Failed)
             }
         }
