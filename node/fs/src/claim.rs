@@ -7,12 +7,25 @@ use std::path::PathBuf;
 
 use p2p_node_content::{inspect::ReadError, scanner::is_left_out};
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
+use p2p_protocol::{
+    Cid,
+    catalogue::{Publication, SoleWriter, WriterKind},
+};
 
 use crate::{Fs, FsError, Result, side_effects::has_only_side_effects};
 
 /// The claim of a drive that has locked a file, and written none.
 pub(crate) const LOCK_CLAIM: SoleWriter = SoleWriter { kind: WriterKind::Drive, sequence: 0 };
+
+/// The writes that this machine acknowledged before it lost its claim. They are published without one, or a machine
+/// that returns would take the name from the one in use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LateWrites {
+    /// Their kind, and the number of the last.
+    pub(crate) last: SoleWriter,
+    /// The root of the newest version that was made of them.
+    pub(crate) root: Option<Cid>,
+}
 
 /// Returns whether a name is the folder into which file managers move what a user deletes in a drive.
 pub(crate) fn is_desktop_trash(name: &str) -> bool {
@@ -155,6 +168,24 @@ impl Fs {
     pub(crate) fn takes_late_writes(&self, head: &Publication, kind: Option<WriterKind>) -> bool {
         let is_alike = kind == head.writer_kind() && kind != Some(WriterKind::Sync);
         is_alike || self.check_claim(head, kind).is_ok()
+    }
+
+    /// Returns whether this machine has lost its claim on `head` since it acknowledged the writes up to `writer`.
+    pub(crate) fn has_lost_claim(&self, head: &Publication, writer: SoleWriter) -> bool {
+        if writer.kind == WriterKind::Sync || head.publisher == self.local() {
+            return false;
+        }
+        if self.check_claim(head, Some(writer.kind)).is_err() {
+            return true;
+        }
+        let shared = self.writable(head.name.as_deref().unwrap_or_default());
+        let Some(line) = shared.timeline_of(head) else { return false };
+        let last_own = line.by(self.local()).find(|own| head.continues(own));
+        let Some(claimed) = last_own.filter(|own| own.lineage.writer.is_some()) else { return false };
+        // The first of these has released the name. A write's number is its date.
+        let mut later =
+            line.versions().iter().filter(|other| other.publisher != self.local() && other.continues(claimed));
+        later.all(|other| other.time_milliseconds > writer.sequence)
     }
 
     /// Checks that a command may remove `path` of `head`. A folder that is synced here allows it for a path that its

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::{
     Fs, FsError, Receipt, Result, View,
+    claim::LateWrites,
     commit::QueuedEdits,
     journal::{self, JournalEntry},
     rebase::{self, UnsettledVersion},
@@ -60,6 +61,7 @@ pub(crate) struct Publisher {
     /// This machine's edits that the real head may lack, oldest first.
     pub(crate) unsettled: Vec<UnsettledVersion>,
     pub(crate) two_way: MergedState,
+    pub(crate) late: Option<LateWrites>,
     /// The roots that the last version of the journal has given to git repositories.
     pub(crate) repositories: Vec<(TreePath, Option<Cid>)>,
 }

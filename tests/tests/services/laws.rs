@@ -1,6 +1,6 @@
 //! Laws of the file system (`docs/dev/file-system.md`) that need no process. `daemons/laws.rs` has the others.
 
-use p2p_node::api::commands::edit::MkdirRequest;
+use p2p_node::api::commands::{edit::MkdirRequest, release::ReleaseRequest};
 use serde_json::json;
 
 use crate::{
@@ -74,4 +74,36 @@ async fn what_restic_deletes_is_freed_without_a_further_write() {
     assert!(nas.status().await.bytes > 300_000);
     nas.http(Login::Restic, &format!("DELETE /restic/{pack}"), "").await.expect("it is deleted");
     until("the pack is freed", async || nas.status().await.bytes < 100_000).await;
+}
+
+/// Law 8: the last save of a machine that lost power arrives, and claims nothing.
+#[tokio::test(start_paused = true)]
+async fn a_returning_machine_does_not_take_a_released_drive_back() {
+    for (is_in_use, starts_alone) in [(true, false), (true, true), (false, false)] {
+        let mut home = Household::found(3).await;
+        let save = async |home: &Household, machine, file: &str| {
+            home.on(machine).http(Login::Drive, &format!("PUT /dav/work/{file}"), "text").await
+        };
+        home.on(NAS).command::<MkdirRequest>(json!({ "references": ["work"] })).await.expect("it is made");
+        save(&home, NAS, "first").await.expect("it is written");
+        home.wait_for_file("work/first", "text").await;
+        save(&home, NAS, "last").await.expect("it is written");
+        home.machines.kill(NAS).await;
+        // Dates are real, and in milliseconds.
+        std::thread::sleep(std::time::Duration::from_millis(5));
+        home.on(DESK).command::<ReleaseRequest>(json!({ "reference": "work" })).await.expect("it is released");
+        if is_in_use {
+            save(&home, DESK, "second").await.expect("it is written");
+            home.on(DESK).cat("work/second").await.expect("it is published");
+        }
+
+        home.machines.move_to(NAS, usize::from(starts_alone));
+        home.machines.start(NAS).await;
+        until("the save is published", async || home.on(NAS).status().await.unpublished.writes == 0).await;
+        home.machines.move_to(NAS, 0);
+        home.wait_for_file("work/last", "text").await;
+        save(&home, DESK, "third").await.expect("the machine in use goes on");
+        home.wait_for_file("work/third", "text").await;
+        assert_eq!(save(&home, NAS, "fourth").await.expect_err("desk is the writer").status, Some(403));
+    }
 }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::{CommitTarget, CopyWait, NewVersion, Receipt, VersionCommit, VersionRemark};
 use crate::{
     FsError, Result,
-    claim::LOCK_CLAIM,
+    claim::{LOCK_CLAIM, LateWrites},
     side_effects::has_only_side_effects,
     tree::{EditableTree, PathChange, Placed, TreeEdit, TreeRoots, apply_groups, confirm_root, diff},
     volume::{Publisher, Volume},
@@ -36,13 +36,20 @@ pub(crate) enum EditSource<'a> {
 }
 
 impl EditSource<'_> {
-    /// Returns the source of the same edits in the name that theirs was renamed to.
-    pub(crate) fn forwarded(self) -> Self {
-        let writer = match self {
+    /// Returns the writer to which the edits were acknowledged. A version of `late` writes does not name it.
+    fn writer(self, late: Option<LateWrites>) -> Option<SoleWriter> {
+        match self {
             Self::Command => None,
             Self::Journal(writer) => Some(writer),
-            Self::Rebase(own) => own.lineage.writer,
-        };
+            Self::Rebase(own) => {
+                own.lineage.writer.or(late.filter(|late| late.root == Some(own.root)).map(|late| late.last))
+            }
+        }
+    }
+
+    /// Returns the source of the same edits in the name that theirs was renamed to.
+    pub(crate) fn forwarded(self) -> Self {
+        let writer = self.writer(None);
         // The number of the write would count the other name's own journal as published. Those numbers are dates.
         writer.map_or(Self::Command, |writer| Self::Journal(SoleWriter { sequence: writer.sequence.min(1), ..writer }))
     }
@@ -137,10 +144,15 @@ impl Volume {
     }
 
     /// Checks that a group may be applied to `tree`.
-    async fn admit(&self, tree: &EditableTree, group: &[TreeEdit], source: EditSource<'_>) -> Result<()> {
+    async fn admit(
+        &self,
+        tree: &EditableTree,
+        group: &[TreeEdit],
+        source: EditSource<'_>,
+        late: Option<LateWrites>,
+    ) -> Result<()> {
         let kind = match source {
-            EditSource::Journal(writer) => Some(writer.kind),
-            EditSource::Rebase(own) => own.writer_kind(),
+            EditSource::Journal(_) | EditSource::Rebase(_) => source.writer(late).map(|writer| writer.kind),
             EditSource::Command => {
                 for edit in group {
                     match edit {
@@ -156,6 +168,19 @@ impl Volume {
         if self.fs.takes_late_writes(&tree.head, kind) { Ok(()) } else { self.fs.check_claim(&tree.head, kind) }
     }
 
+    /// Returns whether the edits of `source` are [`LateWrites`] for `head`.
+    async fn are_late(&self, publisher: &mut Publisher, head: &Publication, source: EditSource<'_>) -> bool {
+        let Some(writer) = source.writer(publisher.late) else { return false };
+        let is_known = publisher.late.is_some_and(|late| writer.sequence <= late.last.sequence);
+        if is_known || !self.fs.has_lost_claim(head, writer) {
+            return is_known;
+        }
+        // The rest of the journal will find a head of this machine, which shows no loss.
+        let sequence = self.state.lock().await.last.max(writer.sequence);
+        publisher.late = Some(LateWrites { last: SoleWriter { sequence, ..writer }, root: None });
+        true
+    }
+
     async fn edit_head(
         &self,
         publisher: &mut Publisher,
@@ -167,7 +192,7 @@ impl Volume {
         let fs = &self.fs;
         let mut admitted = Vec::new();
         for group in groups {
-            admitted.push(self.admit(&tree, group, source).await.map(|()| Placed::default()));
+            admitted.push(self.admit(&tree, group, source, publisher.late).await.map(|()| Placed::default()));
         }
         if fs.is_in_two_way(&tree.head) {
             return self.edit_two_way(publisher, &tree, (groups, admitted), wait, source).await;
@@ -195,6 +220,9 @@ impl Volume {
                 (writer, VersionParent::Rebase { onto: head, own: Box::new(own.clone()) })
             }
         };
+        let is_late = self.are_late(publisher, &tree.head, source).await;
+        // The version then lacks the number of its last write too. What a crash repeats fits, or is saved elsewhere.
+        let writer = if is_late { fs.own_claim(&tree.head) } else { writer };
         let is_unchanged = roots == tree.roots() && matches!(parent, VersionParent::Edit(_));
         let mut commit = VersionCommit::new(fs, CommitTarget::editing(&tree, parent, wait));
         let mut receipt = Receipt { before: Some(tree.head.clone()), placed, ..Receipt::of(tree.head.clone()) };
@@ -220,6 +248,9 @@ impl Volume {
             fs.keep_before_deletion(&tree, &deleted(changes.as_deref().unwrap_or_default())).await?;
         }
         let publication = self.publish_edit(publisher, &tree.head, new, changes).await?;
+        if is_late && let Some(late) = &mut publisher.late {
+            late.root = Some(publication.root);
+        }
         fs.baseline(&publication, wait).carry(&tree.head, &publication, report.min).await;
 
         receipt.remarks.extend(commit.remark());
