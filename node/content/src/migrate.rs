@@ -6,6 +6,7 @@
 pub mod format_1;
 pub mod network;
 pub mod survey;
+pub mod synced;
 
 use p2p_node_cluster::names::catalogue::PublishError;
 use p2p_node_store::StoreError;

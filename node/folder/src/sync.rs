@@ -26,6 +26,7 @@ use futures::{FutureExt as _, future::OptionFuture};
 use p2p_node_cluster::{copies::locate::LocateService, names::catalogue::Catalogue};
 use p2p_node_content::{
     ingest::{AddError, IngestService},
+    migrate::synced::NameOnDisk,
     scanner::PatternList,
 };
 use p2p_node_fs::{Fs, FsError, SyncedSource};
@@ -481,6 +482,22 @@ impl SyncService {
         }
         hasher.finish()
     }
+}
+
+/// Returns the names of the synced folders that are at their paths. The node need not run.
+///
+/// # Errors
+/// Fails if the store cannot be read.
+#[boxed]
+pub async fn names_on_disk(store: &Store) -> Result<Vec<NameOnDisk>, StoreError> {
+    let mut names = Vec::new();
+    for record in SyncRecord::load_all(store)? {
+        if check_folder(&record.path()).await.is_ok() {
+            let is_partial = record.is_paused || !record.options.only.is_empty() || !record.options.exclude.is_empty();
+            names.push(NameOnDisk { name: record.name, is_partial });
+        }
+    }
+    Ok(names)
 }
 
 async fn resolve_links(path: &Path) -> std::io::Result<PathBuf> {

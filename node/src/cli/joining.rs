@@ -159,6 +159,13 @@ fn print_migrated(content: &MigratedContent) {
             entries(content.left)
         ));
     }
+    for name in &content.left_folders {
+        output::note(&format!(
+            "the versions of {} stay in the old network, because this machine does not store them; its folder keeps \
+             its files, and `p2p-node sync` says how it goes on",
+            text::escape(name)
+        ));
+    }
     if content.incomplete > 0 {
         output::warn(&format!(
             "{} cannot be read in full until machines with the missing parts join too: {}",

@@ -188,3 +188,38 @@ async fn next_start_finishes_an_interrupted_migration() {
         assert!(!fs::exists(directory.join(network::NEXT_FILE)).expect("check path"));
     }
 }
+
+#[test]
+fn a_light_laptop_brings_its_folder_and_no_unreadable_versions() {
+    for is_two_way_there in [true, false] {
+        let work = ScratchDir::new("moved-folder");
+        let [stale, restored] = ["stale", "newer"].map(|letter| {
+            let folder = work.join(letter).join("docs");
+            fs::create_dir_all(&folder).expect("a writable directory");
+            fs::write(folder.join("letter"), letter).expect("a writable directory");
+            folder
+        });
+        let nas = machine("nas").start();
+        let mut laptop = machine("laptop").arguments(["--role", "light", "--join", &code(&nas)]).start();
+        laptop.wait_for_peers(1);
+        laptop.run(["sync", "--two-way", utf8(&stale)]).ok();
+        drop(nas);
+        *laptop.options() = machine("laptop").arguments(["--role", "light"]);
+        laptop.restart();
+        fs::write(stale.join("diary"), "written on the way").expect("a writable directory");
+
+        let new = machine("new").start();
+        new.run(["add", "--name", "docs", utf8(&restored)]).ok();
+        if is_two_way_there {
+            new.run(["sync", "--two-way", utf8(&restored)]).ok();
+        }
+        let joined = laptop.json(["network", "join", &code(&new), "--keep-content"]);
+        assert_eq!(joined["content"]["left_folders"][0], "docs");
+        wait_for_content(&laptop, "docs/letter", "newer");
+        laptop.run(["sync", "--two-way", "--yes", utf8(&stale)]).ok();
+        wait_for_content(&new, "docs/diary", "written on the way");
+        assert_eq!(fs::read_to_string(stale.join("letter")).expect("it stays"), "newer");
+        assert_eq!(new.json_lines(["conflicts"]).len(), 1, "the stale letter is a copy");
+        assert_eq!(names(&new, &["ls"]), ["docs"]);
+    }
+}

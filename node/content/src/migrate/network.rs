@@ -26,6 +26,7 @@ use p2p_protocol::{
 use super::{
     MigrateError, name_with_origin, short_id,
     survey::{EntryFilter, KeepContent},
+    synced::load_left,
 };
 
 /// Key prefix of staged records, followed by each record's final key.
@@ -57,7 +58,7 @@ pub async fn stage(
     discard(store).await?;
     let local = keypair.public().to_peer_id();
     let stored = StoredNetwork::find(store, from.id())?;
-    let filter = EntryFilter::new(store, stored, local, keep)?;
+    let filter = EntryFilter::new(store, stored, local, keep, load_left(store)?)?;
     let known = peer_cache::load(store, from.id())?;
     let labels: BTreeMap<_, _> = known.into_iter().filter_map(|known| Some((known.peer, known.label?))).collect();
     let rewrapped = |publication: Publication| Publication {

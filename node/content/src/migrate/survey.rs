@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use p2p_node_cluster::{
     copies::repair::pins,
-    names::catalogue::migrate::{StoredNetwork, stored_displaced, stored_entries},
+    names::catalogue::migrate::{StoredNetwork, belongs_to, stored_displaced, stored_entries},
 };
 use p2p_node_store as store;
 use p2p_node_store::{Store, StoreError};
@@ -48,6 +48,9 @@ pub struct MigratedContent {
     pub incomplete: u64,
     /// References to the first ten incomplete versions.
     pub incomplete_examples: Vec<String>,
+    /// The synced folders whose versions stay behind, because this machine does not store them. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_folders: Vec<String>,
 }
 
 /// Selects the entries to migrate.
@@ -58,6 +61,7 @@ pub(super) struct EntryFilter {
     keep: KeepContent,
     /// Pinned entries, at most [`pins::MAX_PINS`].
     pinned: BTreeSet<EntryKey>,
+    left_folders: Vec<String>,
 }
 
 impl EntryFilter {
@@ -66,17 +70,31 @@ impl EntryFilter {
         network: StoredNetwork,
         local: PeerId,
         keep: KeepContent,
+        left_folders: Vec<String>,
     ) -> Result<Self, StoreError> {
         let mut former = BTreeSet::new();
         for displaced in stored_displaced(store, network) {
             former.insert(displaced?.publication.publisher);
         }
-        Ok(Self { local, former, keep, pinned: pins::load_pins(store)?.iter().map(|pin| pin.pinned().key()).collect() })
+        Ok(Self {
+            local,
+            former,
+            keep,
+            left_folders,
+            pinned: pins::load_pins(store)?.iter().map(|pin| pin.pinned().key()).collect(),
+        })
+    }
+
+    fn is_left_folder(&self, current: &Publication) -> bool {
+        current.name.as_ref().is_some_and(|entry| self.left_folders.iter().any(|name| belongs_to(entry, name)))
     }
 
     /// Returns whether to migrate the entry with this current version. Own removals are included, so they can still be
     /// undone.
     pub(super) fn includes(&self, current: &Publication) -> bool {
+        if self.is_left_folder(current) {
+            return false;
+        }
         current.publisher == self.local
             || self.former.contains(&current.publisher)
             || (!current.removed && (self.keep == KeepContent::All || self.pinned.contains(&current.key())))
@@ -93,16 +111,17 @@ pub async fn survey(
     network: &str,
     local: PeerId,
     keep: KeepContent,
+    left_folders: Vec<String>,
 ) -> Result<MigratedContent, StoreError> {
     let network = StoredNetwork::find(store, network)?;
-    let filter = EntryFilter::new(store, network, local, keep)?;
-    let mut content = MigratedContent::default();
+    let filter = EntryFilter::new(store, network, local, keep, left_folders.clone())?;
+    let mut content = MigratedContent { left_folders, ..MigratedContent::default() };
     for versions in stored_entries(store, network) {
         let versions = versions?;
         tokio::task::coop::consume_budget().await;
         let Some(current) = versions.last().filter(|current| !current.removed) else { continue };
         if !filter.includes(current) {
-            content.left += 1;
+            content.left += u64::from(!filter.is_left_folder(current));
             continue;
         }
         content.entries += 1;

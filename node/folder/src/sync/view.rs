@@ -106,7 +106,12 @@ impl WorkerView {
 
     pub(super) fn two_way_condition(&self, fs: &Fs) -> FolderCondition {
         let Some(versions) = fs.two_way_versions(&self.record.name) else {
-            return if self.record.version.is_some() { FolderCondition::Removed } else { self.condition.clone() };
+            return match self.record.version {
+                None => self.condition.clone(),
+                // As after a restore from a backup, which makes ordinary names.
+                Some(_) if fs.named(&self.record.name).active().next().is_some() => FolderCondition::BegunAnew,
+                Some(_) => FolderCondition::Removed,
+            };
         };
         let faulty = self.unmerged.iter().filter(|(old, _)| versions.heads().any(|head| head == old));
         let mut unmerged =

@@ -11,6 +11,7 @@ use p2p_node_content::{
     migrate,
     migrate::survey::{KeepContent, MigratedContent, survey},
 };
+use p2p_node_folder::sync::names_on_disk;
 use p2p_node_store::Store;
 use p2p_node_util::boxed;
 
@@ -115,12 +116,16 @@ async fn prepare(
     {
         return Err(NodeError::SealedName(name));
     }
-    let content = survey(store, from, local, options.keep).await?;
+    // With `allow_incomplete`, the machines that store the versions may follow.
+    let folders = if options.allow_incomplete { Vec::new() } else { names_on_disk(store).await? };
+    let left_folders = migrate::synced::unstored_names(store, from, &folders)?;
+    let content = survey(store, from, local, options.keep, left_folders).await?;
     if content.incomplete > 0 && !options.allow_incomplete {
         return Err(NodeError::Incomplete { versions: content.incomplete, examples: content.incomplete_examples });
     }
     // Records staged by an earlier move must not be mistaken for this move's.
     migrate::network::discard(store).await?;
+    migrate::synced::save_left(store, &content.left_folders).await?;
     network::save_next(directory, to, options.keep == KeepContent::Own)?;
     Ok(content)
 }
@@ -152,7 +157,7 @@ async fn finish(directory: &Path, store: &Store) -> Result<()> {
 }
 
 async fn discard(store: &Store) {
-    if let Err(error) = migrate::network::discard(store).await {
+    if let Err(error) = migrate::network::discard(store).await.and(migrate::synced::save_left(store, &[]).await) {
         tracing::debug!(%error, "the staged records of a move stay until the next start");
     }
 }

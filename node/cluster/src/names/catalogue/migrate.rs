@@ -10,6 +10,7 @@ use p2p_protocol::catalogue::{DisplacedPublication, EntryKey, MergeOutcome, Publ
 use super::{
     Catalogue, ChangeKind, PublishError,
     records::{self, NetworkTag, PublicationRecord},
+    snapshots::hidden_name,
 };
 
 /// Key prefixes of the records that belong to one network.
@@ -114,6 +115,12 @@ pub fn stored_displaced<'a>(
 /// Returns the key prefix shared by the records of an entry's versions.
 pub fn entry_prefix(key: &EntryKey) -> Vec<u8> {
     [records::PREFIX, &key.prefix()].concat()
+}
+
+/// Returns whether the entry named `entry` is `name`, or a hidden one of that name, such as its snapshots.
+pub fn belongs_to(entry: &str, name: &str) -> bool {
+    let kind = entry.rsplit_once('@').and_then(|(_, ending)| ending.rsplit_once('-'));
+    entry == name || kind.is_some_and(|(kind, _)| hidden_name(name, kind) == entry)
 }
 
 /// Returns whether a publication record holds a removal.

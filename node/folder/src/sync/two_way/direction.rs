@@ -181,10 +181,11 @@ impl TwoWayWorker {
         order.may_begin |=
             matches!(self.view.borrow().condition, FolderCondition::Failed(FolderSyncError::Differs { .. }))
                 && command.yes;
-        if command.decision == SyncDecision::Confirm {
-            match self.view.borrow().two_way_condition(&self.deps.fs) {
-                FolderCondition::Removed => {
-                    order.wishes.founds = true;
+        let condition = self.view.borrow().two_way_condition(&self.deps.fs);
+        if command.decision == SyncDecision::Confirm || command.yes && matches!(condition, FolderCondition::BegunAnew) {
+            match condition {
+                FolderCondition::Removed | FolderCondition::BegunAnew => {
+                    order.wishes.founds = self.deps.fs.two_way_versions(&self.record.name).is_none();
                     order.answer = Some(UserAnswer::GoOn);
                 }
                 FolderCondition::Failed(
@@ -193,7 +194,7 @@ impl TwoWayWorker {
                     | FolderSyncError::DamagedRecord(_)
                     | FolderSyncError::Differs { .. },
                 ) => order.may_begin = true,
-                FolderCondition::Ahead | FolderCondition::BegunAnew => order.answer = Some(UserAnswer::GoOn),
+                FolderCondition::Ahead => order.answer = Some(UserAnswer::GoOn),
                 FolderCondition::Withholds(_) => order.answer = Some(UserAnswer::Send),
                 FolderCondition::Unmerged(..) => order.wishes.replaces_heads = true,
                 _ => order.answer = Some(UserAnswer::Delete),

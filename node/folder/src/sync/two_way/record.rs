@@ -369,6 +369,10 @@ impl TwoWayRecord {
 
     /// Makes all count as new whose dots are beyond `seen`, because the versions with them are lost.
     pub(super) fn forget_unknown(&mut self, seen: &VersionVector) {
+        // With a name that was begun anew this is a first contact, at which an outdated file takes no stored one's name.
+        if seen.is_unrelated_to(&self.seen) {
+            self.is_joined = false;
+        }
         let mut changes = vec![RecordChange::SeenOnly(seen.clone())];
         for (key, noted) in &self.directories {
             let note = &noted.note;
