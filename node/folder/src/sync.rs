@@ -10,6 +10,7 @@ mod loss_watch;
 mod one_way;
 mod plan;
 mod record;
+mod save_watch;
 mod schedule;
 mod two_way;
 mod view;
@@ -48,6 +49,7 @@ use tokio::{
 use self::{
     one_way::OneWayRounds,
     record::SyncRecord,
+    save_watch::STALL_MINUTES,
     two_way::TwoWayRounds,
     view::WorkerView,
     worker::{FolderWorker, RoundRequest},
@@ -103,6 +105,10 @@ pub enum FolderSyncError {
     Disk(String),
     #[error("no machine that stores copies is reachable; the changes are sent when one is back")]
     Offline,
+    #[error("it has made no progress for {STALL_MINUTES} minutes; its disk may not be answering")]
+    Stalled,
+    #[error("an internal error has interrupted it")]
+    Panicked,
     #[error("syncing was stopped")]
     Stopped,
     #[error(transparent)]
@@ -169,6 +175,8 @@ pub struct SyncedFolder {
     pub version: Option<u64>,
     /// When that was made, in Unix milliseconds.
     pub saved_milliseconds: u64,
+    /// When its oldest unsaved change was noticed in this run, in Unix milliseconds.
+    pub unsaved_milliseconds: Option<u64>,
     /// What could not be read.
     pub skipped: Arc<[SkippedEntry]>,
     /// Why changes are found only by scanning, if they are.
@@ -226,13 +234,16 @@ pub struct SyncDeps {
 }
 
 impl SyncDeps {
+    fn is_offline(&self) -> bool {
+        self.locate.reachable() == 0 && !self.fs.is_all_connected()
+    }
+
     /// Names the real cause of a failure that comes from being offline.
     fn explain(&self, why: FolderSyncError) -> FolderSyncError {
         let lacks_peers = |why: &FsError| {
             matches!(why, FsError::Read(_) | FsError::Unavailable(_) | FsError::Add(_)) || why.is_out_of_space()
         };
-        let is_offline = self.locate.reachable() == 0 && !self.fs.is_all_connected();
-        if is_offline && matches!(&why, FolderSyncError::Tree(why) if lacks_peers(why)) {
+        if self.is_offline() && matches!(&why, FolderSyncError::Tree(why) if lacks_peers(why)) {
             FolderSyncError::Offline
         } else {
             why
@@ -296,10 +307,10 @@ impl SyncService {
         let (shown, view) = watch::channel(WorkerView::new(record.clone()));
         let deps = self.deps.clone();
         let work = if record.is_two_way {
-            let rounds = TwoWayRounds::new(deps.fs.two_way(&record.name));
-            FolderWorker::new(deps, shown, rounds).run(receiver).boxed()
+            let name = deps.fs.two_way(&record.name);
+            FolderWorker::keep_running(deps, shown, receiver, move || TwoWayRounds::new(name.clone())).boxed()
         } else {
-            FolderWorker::new(deps, shown, OneWayRounds::default()).run(receiver).boxed()
+            FolderWorker::keep_running(deps, shown, receiver, OneWayRounds::default).boxed()
         };
         let task = self.tasks.task(work);
         RunningFolder { requests, view, task }
@@ -477,7 +488,9 @@ impl SyncService {
     pub fn revision(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         for folder in lock(&self.folders).values() {
-            let WorkerView { record, condition, skipped, .. } = &*folder.view.borrow();
+            let view = folder.view.borrow();
+            view.is_stalled().hash(&mut hasher);
+            let WorkerView { record, condition, skipped, .. } = &*view;
             (record.version, record.is_paused, std::mem::discriminant(condition), skipped.len()).hash(&mut hasher);
         }
         hasher.finish()

@@ -228,6 +228,8 @@ impl From<FolderSyncError> for Error {
                 Self::failed(message).hint("`p2p-node sync --confirm` saves the folder without them")
             }
             FolderSyncError::Disk(_) | FolderSyncError::Offline => Self::failed(message),
+            FolderSyncError::Stalled => Self::failed(message).hint("check the disk, and then restart the daemon"),
+            FolderSyncError::Panicked => Self::failed(message).hint("the daemon tries again; please report its log"),
             FolderSyncError::Nested { .. } => Self::refused(message).hint("`p2p-node sync --stop` ends one of them"),
             FolderSyncError::OneWay(_) => Self::usage(message).hint("--only and --undo need --two-way"),
             FolderSyncError::NotOneWay(_) => Self::usage(message).hint("leave --replace and --preserve=false out"),

@@ -9,6 +9,7 @@ mod left_out;
 mod machines;
 mod overtaking;
 mod repositories;
+mod stalls;
 
 use std::{path::PathBuf, time::Duration};
 

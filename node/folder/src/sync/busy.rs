@@ -32,6 +32,11 @@ impl BusyFiles {
         self.0.insert(path, Instant::now());
     }
 
+    /// Returns how much longer a file may wait.
+    pub(super) fn time_left(&self, path: &TreePath) -> Duration {
+        self.0.get(path).map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now()))
+    }
+
     pub(super) fn paths(&self) -> impl ExactSizeIterator<Item = TreePath> {
         self.0.keys().cloned()
     }

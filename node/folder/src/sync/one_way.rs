@@ -14,7 +14,7 @@ use std::{mem, sync::Arc, time::Duration};
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_content::inspect::ReadError;
 use p2p_node_fs::{FsError, Receipt};
-use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
+use p2p_node_util::{io_reason::SkippedEntry, lock, progress::JobProgress};
 use tokio::{sync::watch, time::Instant};
 
 use self::round::RoundOrder;
@@ -87,6 +87,7 @@ impl FolderWorker<OneWayRounds> {
     /// Runs a round, again with every file read if chunks turn out to be gone, and shows the result.
     async fn run_round(&mut self, order: RoundOrder) -> Result<Option<Receipt>> {
         let began = Instant::now();
+        lock(&self.save_watch).follow(&order.progress);
         let has_scanned_all = order.changed.is_everything();
         let mut outcome = self.round(order.clone()).await;
         if let Err(FolderSyncError::Tree(FsError::Changed(_))) = outcome {
@@ -112,12 +113,15 @@ impl FolderWorker<OneWayRounds> {
         if outcome.is_err() {
             left = WorkLeft::All;
             self.revisit = ChangedPaths::everything();
+        } else {
+            lock(&self.save_watch).set_unsaved(self.busy.paths());
         }
         self.view.send_modify(|view| view.skipped = self.direction.skipped.clone());
         self.end_round(RoundEnd {
             began,
             has_scanned_all,
             has_version: matches!(outcome, Ok(Some(_))),
+            has_failed: outcome.is_err(),
             left,
             condition,
         });

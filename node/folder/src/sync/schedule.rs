@@ -11,7 +11,7 @@ const WATCHED_FACTOR: u32 = 200;
 const UNWATCHED_FACTOR: u32 = 20;
 const MIN_WATCHED_PAUSE: Duration = Duration::from_secs(300);
 const MAX_SCAN_PAUSE: Duration = Duration::from_secs(3600);
-const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
+pub(super) const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
 
 /// How eager a kind of folder is.
 #[derive(Clone, Copy, Debug)]

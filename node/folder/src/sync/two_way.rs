@@ -57,6 +57,7 @@ use self::{
 pub use self::{first_contact::FirstContact, pattern_files::WithheldEntries};
 use super::{
     changes::{ChangedPaths, FolderWatcher},
+    save_watch::SaveWatch,
     worker::FolderWorker,
 };
 
@@ -98,6 +99,7 @@ struct OpenFolder {
     settings: FolderSettingsFile,
     filter: FolderFilter,
     watcher: Arc<FolderWatcher>,
+    save_watch: Arc<Mutex<SaveWatch>>,
     /// Whether the record is new to this run, so that every round scans everything until one has sent all.
     must_scan: bool,
     /// The slots of a download that a round is overtaking.

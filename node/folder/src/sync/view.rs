@@ -1,16 +1,20 @@
 //! What a folder's worker shows of itself.
 
-use std::{mem, sync::Arc};
+use std::{
+    mem,
+    sync::{Arc, Mutex},
+};
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_fs::Fs;
-use p2p_node_util::io_reason::SkippedEntry;
+use p2p_node_util::{io_reason::SkippedEntry, lock};
 use p2p_protocol::catalogue::Publication;
 
 use super::{
-    FolderCondition, SyncedFolder,
+    FolderCondition, FolderSyncError, SyncedFolder,
     one_way::standing::{FolderStanding, NameDispute},
     record::SyncRecord,
+    save_watch::{STALL_MINUTES, SaveWatch},
     two_way::RecordAccess,
 };
 
@@ -24,6 +28,7 @@ pub(super) struct WorkerView {
     /// Whether its disk is known to need no stand-ins.
     pub(super) takes_all_names: bool,
     pub(super) record_access: Arc<RecordAccess>,
+    pub(super) save_watch: Arc<Mutex<SaveWatch>>,
     pub(super) conflicts: u64,
     pub(super) pending: u64,
     /// The heads of a two-way name whose state is malformed or unavailable, each with the cause.
@@ -40,6 +45,7 @@ impl WorkerView {
             unwatched: None,
             takes_all_names: false,
             record_access: Arc::default(),
+            save_watch: Arc::default(),
             conflicts: 0,
             pending: 0,
             unmerged: Vec::new(),
@@ -70,9 +76,30 @@ impl WorkerView {
     /// Shows that so many files are being sent or received. An open question stays.
     pub(super) fn show_work(&mut self, pending: u64) {
         self.pending = pending;
+        lock(&self.save_watch).step();
         if matches!(self.condition, FolderCondition::InStep | FolderCondition::Ahead | FolderCondition::BegunAnew) {
             self.show(FolderCondition::Saving, self.unwatched.clone());
         }
+    }
+
+    /// Names the changes that are overdue among the skipped files, unless those have a better reason.
+    pub(super) fn show_overdue(&mut self) {
+        /// As many as `status` lists.
+        const MAX_NAMED: usize = 20;
+        let named = |path: &Vec<String>| SkippedEntry {
+            path: self.record.path().join(path.join("/")).to_string_lossy().into_owned(),
+            reason: format!("it has not been saved for over {STALL_MINUTES} minutes; close the program that writes it"),
+        };
+        let mut overdue: Vec<_> = lock(&self.save_watch).overdue().take(MAX_NAMED).map(named).collect();
+        overdue.retain(|new| self.skipped.iter().all(|old| old.path != new.path));
+        if !overdue.is_empty() {
+            self.skipped = self.skipped.iter().cloned().chain(overdue).collect();
+        }
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        let mut watch = lock(&self.save_watch);
+        watch.hangs() || watch.goes_in_circles()
     }
 
     /// Adds what the catalogue says now to what the worker found last.
@@ -80,6 +107,7 @@ impl WorkerView {
         let dispute = if self.record.is_two_way { None } else { FolderStanding::of(fs, &self.record, None).dispute };
         let (condition, since_milliseconds) = match (dispute, &self.condition) {
             _ if self.record.is_paused => (FolderCondition::Paused, self.since_milliseconds),
+            _ if self.is_stalled() => (FolderCondition::Failed(FolderSyncError::Stalled), self.since_milliseconds),
             _ if self.record.is_two_way => (self.two_way_condition(fs), self.since_milliseconds),
             (Some(NameDispute::Removed(time)), _) => (FolderCondition::Removed, time),
             (Some(NameDispute::Apart(current)), FolderCondition::InStep) => {
@@ -88,6 +116,9 @@ impl WorkerView {
             }
             (_, condition) => (condition.clone(), self.since_milliseconds),
         };
+        // A two-way folder also hears its own writes, which turn out to be no change.
+        let is_saved = matches!(condition, FolderCondition::InStep) && self.skipped.is_empty();
+        let unsaved_milliseconds = lock(&self.save_watch).unsaved_since().filter(|_| !is_saved);
         SyncedFolder {
             path: self.record.path(),
             name: self.record.name.clone(),
@@ -95,6 +126,7 @@ impl WorkerView {
             since_milliseconds,
             version: self.record.version,
             saved_milliseconds: self.record.time_milliseconds,
+            unsaved_milliseconds,
             skipped: self.skipped.clone(),
             unwatched: self.unwatched.clone(),
             is_two_way: self.record.is_two_way,

@@ -1,8 +1,14 @@
 //! The task of one folder: waits for changes, versions and commands, and gives each its round.
 
-use std::{collections::HashSet, mem, sync::Arc, time::Duration};
+use std::{
+    collections::HashSet,
+    mem,
+    panic::AssertUnwindSafe,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_cluster::names::catalogue::LiveChange;
 use p2p_node_fs::{Receipt, tree::TreePath};
 use p2p_node_util::{lock, plain_text::composed, progress::JobProgress};
@@ -12,13 +18,14 @@ use tokio::{
 };
 
 use super::{
-    FolderCondition, Result, SyncCommand, SyncDeps,
+    FolderCondition, FolderSyncError, Result, SyncCommand, SyncDeps,
     busy::BusyFiles,
     changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges},
     loss_watch::LossSigns,
     plan::DeletionGuard,
     record::SyncRecord,
-    schedule::{RoundPace, RoundSchedule, WorkLeft},
+    save_watch::{RoundAccount, SaveWatch},
+    schedule::{MAX_RETRY_PAUSE, RoundPace, RoundSchedule, WorkLeft},
     view::WorkerView,
 };
 
@@ -93,6 +100,7 @@ pub(super) struct RoundEnd {
     pub(super) began: Instant,
     pub(super) has_scanned_all: bool,
     pub(super) has_version: bool,
+    pub(super) has_failed: bool,
     pub(super) left: WorkLeft,
     pub(super) condition: FolderCondition,
 }
@@ -109,6 +117,7 @@ pub(super) struct FolderWorker<D> {
     /// What the next round looks at again.
     pub(super) revisit: ChangedPaths,
     pub(super) busy: BusyFiles,
+    pub(super) save_watch: Arc<Mutex<SaveWatch>>,
     pub(super) guard: DeletionGuard,
     /// The signs of loss when the folder last looked for lost files.
     pub(super) losses_checked: Option<LossSigns>,
@@ -116,13 +125,31 @@ pub(super) struct FolderWorker<D> {
 }
 
 impl<D: SyncDirection> FolderWorker<D> {
-    pub(super) fn new(deps: SyncDeps, view: watch::Sender<WorkerView>, direction: D) -> Self {
+    /// Runs a worker. After a panic, which the folder shows, another begins from the records as after a restart.
+    pub(super) async fn keep_running(
+        deps: SyncDeps,
+        view: watch::Sender<WorkerView>,
+        mut requests: mpsc::Receiver<RoundRequest>,
+        new_direction: impl Fn() -> D,
+    ) {
+        let mut first_scan = Instant::now();
+        loop {
+            let worker = Self::new(deps.clone(), view.clone(), new_direction(), first_scan);
+            let _panic_is_logged = AssertUnwindSafe(worker.run(&mut requests)).catch_unwind().await;
+            view.send_modify(|view| view.show(FolderCondition::Failed(FolderSyncError::Panicked), None));
+            first_scan = Instant::now() + MAX_RETRY_PAUSE;
+            sleep(D::PACE.retry_pause).await;
+        }
+    }
+
+    fn new(deps: SyncDeps, view: watch::Sender<WorkerView>, direction: D, first_scan: Instant) -> Self {
+        let save_watch = view.borrow().save_watch.clone();
         let record = view.borrow().record.clone();
         let inbox = Arc::<ChangeInbox>::default();
         Self {
             watcher: Arc::new(FolderWatcher::new(&record.path(), inbox.clone())),
             versions: deps.catalogue.subscribe_live(),
-            schedule: RoundSchedule::new(D::PACE, Instant::now()),
+            schedule: RoundSchedule::new(D::PACE, first_scan),
             revisit: ChangedPaths::default(),
             busy: BusyFiles::default(),
             guard: DeletionGuard::default(),
@@ -131,15 +158,18 @@ impl<D: SyncDirection> FolderWorker<D> {
             record,
             view,
             inbox,
+            save_watch,
             direction,
         }
     }
 
-    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<RoundRequest>) {
+    async fn run(mut self, requests: &mut mpsc::Receiver<RoundRequest>) {
+        lock(&self.save_watch).begin_work();
         self.deps.locate.discovered().await;
         self.deps.catalogue.caught_up().await;
         let mut peers = self.deps.locate.changes();
         loop {
+            lock(&self.save_watch).end_work();
             // A new folder has no options until its command arrives.
             let is_active = self.record.is_saved() && !self.record.is_paused;
             let is_linked = self.watcher.root != self.record.path();
@@ -147,13 +177,17 @@ impl<D: SyncDirection> FolderWorker<D> {
                 biased;
                 Some(request) = requests.recv() => self.serve(request).await,
                 cause = self.wait_for(AwaitedWork::Any), if is_active => {
+                    lock(&self.save_watch).begin_work();
                     self.follow_link().await;
-                    if let Some(request) = self.follow(cause, &mut requests).await {
+                    if let Some(request) = self.follow(cause, requests).await {
                         self.serve(request).await;
                     }
                 }
                 Ok(()) = peers.changed(), if self.schedule.has_retry() => self.schedule.hasten_retry(Instant::now()),
-                () = sleep(LINK_CHECK_INTERVAL), if is_active && is_linked => self.follow_link().await,
+                () = sleep(LINK_CHECK_INTERVAL), if is_active && is_linked => {
+                    lock(&self.save_watch).begin_work();
+                    self.follow_link().await;
+                }
             }
         }
     }
@@ -176,6 +210,7 @@ impl<D: SyncDirection> FolderWorker<D> {
     }
 
     async fn serve(&mut self, request: RoundRequest) {
+        lock(&self.save_watch).begin_work();
         self.follow_link().await;
         if self.watcher.failure().is_some() {
             self.end_watches();
@@ -233,6 +268,9 @@ impl<D: SyncDirection> FolderWorker<D> {
     pub(super) fn take_new_changes(&mut self) -> DueChanges {
         let PendingChanges { mut paths, closed, times } = mem::take(&mut *lock(&self.inbox.pending));
         paths.extend(self.busy.paths());
+        if let Some((first, _)) = times {
+            lock(&self.save_watch).note_report(first);
+        }
         let is_hurried = times.is_some_and(|(_, last)| Instant::now() < last + D::PACE.quiet);
         DueChanges { paths, closed, is_hurried, is_retry: false }
     }
@@ -271,7 +309,14 @@ impl<D: SyncDirection> FolderWorker<D> {
         }
         self.schedule.end_round(end.left, now);
         self.report_busy();
-        self.view.send_modify(|view| view.show(end.condition, unwatched));
+        let seems_well = matches!(end.condition, FolderCondition::Saving | FolderCondition::InStep);
+        let is_working_through = end.left == WorkLeft::More && end.has_version;
+        let is_excused = !seems_well || is_working_through || self.deps.is_offline();
+        lock(&self.save_watch).end_round(RoundAccount { is_finished: !end.has_failed, is_excused }, &self.busy);
+        self.view.send_modify(|view| {
+            view.show(end.condition, unwatched);
+            view.show_overdue();
+        });
     }
 
     /// Saves the record. From the first call on, the folder is resumed after a restart.

@@ -20,6 +20,9 @@ pub struct SyncLine {
     /// Time of that version. Omitted before the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_save: Option<String>,
+    /// When the running daemon noticed the oldest change that is not saved yet. Omitted if it knows of none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsaved_since: Option<String>,
     /// True if it is not saved only because no other machine is reachable. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offline: bool,

@@ -78,6 +78,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         since: rfc3339(folder.since_milliseconds),
         version: folder.version,
         last_save: folder.version.map(|_| rfc3339(folder.saved_milliseconds)),
+        unsaved_since: folder.unsaved_milliseconds.map(rfc3339),
         offline,
         lacks_room,
         missing,

@@ -30,6 +30,7 @@ use crate::sync::{
     busy::{BusyFiles, MAX_DISTRUSTED_BYTES},
     changes::{ChangedPaths, FolderWatcher},
     lock,
+    save_watch::SaveWatch,
 };
 
 /// A file whose time is this near counts as being written.
@@ -45,6 +46,7 @@ const MOUNTED_OVER: &str = "another disk is mounted over it";
 pub(super) struct RoundGuide {
     pub(super) changed: ChangedPaths,
     pub(super) watcher: Arc<FolderWatcher>,
+    pub(super) save_watch: Arc<Mutex<SaveWatch>>,
     pub(super) resends_directories: bool,
     /// Whether mount points may come and go.
     pub(super) accepts_mounts: bool,
@@ -101,6 +103,7 @@ impl WalkGuide for RoundGuide {
             _ => {}
         }
         self.watcher.watch(directory);
+        lock(&self.save_watch).step();
         Ok(())
     }
 

@@ -227,6 +227,7 @@ impl FolderWorker<OneWayRounds> {
         let guide = Arc::new(RoundGuide {
             changed: order.changed.clone(),
             watcher: self.watcher.clone(),
+            save_watch: self.save_watch.clone(),
             resends_directories: self.record.has_put_back,
             accepts_mounts,
             accepts_new_mounts: !self.record.has_all_mounts,

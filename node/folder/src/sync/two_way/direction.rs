@@ -218,6 +218,7 @@ impl TwoWayWorker {
     pub(super) async fn run_round(&mut self, order: &mut TwoWayOrder) -> Result<TwoWayOutcome> {
         let began = Instant::now();
         tracing::debug!(name = self.record.name, scans_all = order.changed.is_everything(), "a round begins");
+        lock(&self.save_watch).follow(&order.progress);
         let is_first = self.record.version.is_none();
         let is_two_way = self.deps.fs.two_way_versions(&self.record.name).is_some();
         order.wishes.founds |= is_first && (!is_two_way || self.record.base.is_some());
@@ -263,6 +264,7 @@ impl TwoWayWorker {
             began,
             has_scanned_all: order.changed.is_everything(),
             has_version,
+            has_failed: outcome.is_err(),
             left,
             condition,
         });

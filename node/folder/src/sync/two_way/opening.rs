@@ -19,6 +19,7 @@ impl TwoWayWorker {
         let path = self.record.path();
         let data_dir = self.deps.ingest.data_dir().map(ToOwned::to_owned);
         let inbox = self.inbox.clone();
+        let save_watch = self.save_watch.clone();
         let known_identity = self.record.private_identity;
         let is_resumed = self.record.is_saved();
         let loaded = self.direction.loaded.take();
@@ -62,6 +63,7 @@ impl TwoWayWorker {
                 record,
                 filter,
                 watcher,
+                save_watch,
                 must_scan,
                 busy_slots: 0..0,
                 findings: RoundFindings::default(),

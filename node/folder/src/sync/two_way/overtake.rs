@@ -242,9 +242,12 @@ impl TwoWayRound<'_> {
             order.overtakes = Some(transfer);
             let unread = self.worker.direction.unread.clone();
             let skipped = lock(&self.folder.0).findings.skipped.clone();
+            let last_step = lock(&self.worker.save_watch).last_step();
             let mut round = TwoWayRound::new(self.worker, self.folder, &order, snapshot);
             let outcome = round.run().await;
             let search_time = round.search_time;
+            // Small saves must not hide that the transfer hangs.
+            lock(&self.worker.save_watch).set_last_step(last_step);
             self.worker.direction.unread = unread;
             lock(&self.folder.0).findings.skipped = skipped;
             lock(&self.folder.0).busy_slots = 0..0;

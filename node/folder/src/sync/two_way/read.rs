@@ -16,6 +16,7 @@ use p2p_node_content::{
 };
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{Dir, FileKind};
+use p2p_node_util::lock;
 use p2p_protocol::{
     Chunk,
     dag::{ChildLink, DagLink, DagProfile, DirectoryEditor, FileAnnotation, FileMetadata, symlink_with_profile},
@@ -151,6 +152,7 @@ impl OpenFolder {
         }
         let directory = self.disk.open_path(&scanned.path, scanned.identity).ok()?;
         let entry = DiskEntry::at(&directory, name).ok()??;
+        lock(&self.save_watch).step();
         // A digest of version 0.2 is renewed. The new one is taken first, so that it covers no change after the check.
         let is_outdated = entry.kind == StateKind::Repository && !repository::is_marked(&noted);
         let digest = if is_outdated { entry.digest(&directory, name).ok()? } else { noted };

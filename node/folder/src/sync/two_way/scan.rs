@@ -16,7 +16,7 @@ use p2p_node_content::{
 };
 use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::{Dir, FileHandle as _, FileKind};
-use p2p_node_util::{io_reason::reason, plain_text::composed};
+use p2p_node_util::{io_reason::reason, lock, plain_text::composed};
 use p2p_protocol::two_way::{StateKind, StateLayout, is_repository_name};
 
 use super::{
@@ -131,6 +131,16 @@ impl FolderScan {
         self.directories.iter().filter_map(|directory| directory.key).collect()
     }
 
+    /// Returns the paths of the files that have been read.
+    pub(super) fn read_paths(&self) -> Vec<TreePath> {
+        let mut paths = Vec::new();
+        for scanned in &self.directories {
+            let read = scanned.files.iter().filter(|(_, file)| file.read.is_some());
+            paths.extend(read.map(|(name, _)| child_path(&scanned.path, name)));
+        }
+        paths
+    }
+
     /// Returns the recorded directories that were looked for and are nowhere, without those below them.
     pub(super) fn gone_directories(&self, record: &TwoWayRecord) -> Vec<DirectoryKey> {
         let found = self.keys();
@@ -202,6 +212,7 @@ impl OpenFolder {
         // Each has its parent's index, its path, and the directory that the record has there.
         let mut open = vec![(0, TreePath::new(), Some(TOP))];
         while let Some((parent, path, expected)) = open.pop() {
+            lock(&self.save_watch).step();
             let mut scanned = DirectoryOnDisk { parent, path, ..DirectoryOnDisk::default() };
             let listed = self.disk.open_path(&scanned.path, None).and_then(|directory| {
                 scanned.mode = self.disk.mode(&directory.status()?);

@@ -136,6 +136,12 @@ impl TwoWayRound<'_> {
         let found = compared.await?;
         self.search_time = self.search_time.max(began.elapsed());
         let found = self.settle_side_effects(found).await?;
+        // Such a scan covers all that earlier rounds have left.
+        if self.order.overtakes.is_none() && !found.scan.directories.is_empty() {
+            let paths =
+                found.changed.iter().map(|(index, name)| child_path(&found.scan.directories[*index].path, name));
+            lock(&self.worker.save_watch).set_unsaved(paths);
+        }
         tracing::debug!(directories = found.scan.directories.len(), changed = found.changed.len(), "scanned");
         Ok(found)
     }
@@ -350,6 +356,7 @@ impl TwoWayRound<'_> {
         }
         let deleted = if handling == LossHandling::Commit { losses.count() } else { 0 };
         commit.sent = found.sent;
+        let saved = found.scan.read_paths();
         let mut write = commit.write();
         let planned = self.folder.with(move |folder| {
             let (record, scan) = (&folder.record, &found.scan);
@@ -375,6 +382,7 @@ impl TwoWayRound<'_> {
             self.intend(&layout, changes).await?;
         }
         let receipt = prepared.commit().await?;
+        lock(&self.worker.save_watch).note_saved(&saved);
         if has_changes {
             let noted = self.folder.with(|folder| {
                 folder.record.change(RecordChange::Committed);

@@ -1,0 +1,206 @@
+//! Law 20: notices a folder whose round hangs, or whose rounds keep leaving the same change unsaved.
+//!
+//! The worker only reports. Whoever shows the folder judges, because a worker that hangs cannot.
+
+use std::{collections::BTreeMap, mem, time::Duration};
+
+use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_fs::tree::TreePath;
+use p2p_node_util::progress::JobProgress;
+use tokio::{sync::watch, time::Instant};
+
+use super::{busy::BusyFiles, schedule::MAX_RETRY_PAUSE};
+
+/// Three of the longest pauses between retries.
+pub(super) const STALL_MINUTES: u64 = 15;
+const STALL_TIME: Duration = Duration::from_secs(60 * STALL_MINUTES);
+/// Changes that are followed. Further ones get their turn when these are saved.
+const MAX_CHANGES: usize = 4096;
+
+#[derive(Debug)]
+struct UnsavedChange {
+    /// In Unix milliseconds.
+    since: u64,
+    /// How much longer rounds may pass it over. `None` until the first has.
+    patience: Option<Duration>,
+}
+
+#[derive(Debug)]
+struct WatchedRound {
+    /// When it last came to another directory or file.
+    stepped_at: Instant,
+    /// When its `progress` was last seen to change.
+    moved_at: Instant,
+    progress: Option<watch::Receiver<JobProgress>>,
+}
+
+/// What one folder has not saved, and whether it is getting on. No holder of its lock waits for a disk.
+#[derive(Default, Debug)]
+pub(super) struct SaveWatch {
+    round: Option<WatchedRound>,
+    changes: BTreeMap<TreePath, UnsavedChange>,
+    /// When the first change of this round was reported, in Unix milliseconds.
+    reported: Option<u64>,
+    /// Stands for the unknown changes of a folder whose rounds do not get through.
+    unfinished: Option<UnsavedChange>,
+    last_end: Option<Instant>,
+}
+
+/// How a round counts for the changes that it leaves.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RoundAccount {
+    pub(super) is_finished: bool,
+    /// Whether they wait for a good reason, or for one that the folder shows already.
+    pub(super) is_excused: bool,
+}
+
+impl UnsavedChange {
+    fn pass_over(&mut self, waited: Duration, allowance: Duration, account: RoundAccount) {
+        self.patience = match self.patience {
+            _ if account.is_excused => None,
+            Some(patience) => Some(patience.saturating_sub(waited)),
+            None => Some(STALL_TIME + allowance),
+        };
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.patience == Some(Duration::ZERO)
+    }
+}
+
+impl SaveWatch {
+    pub(super) fn begin_work(&mut self) {
+        let now = Instant::now();
+        self.round = Some(WatchedRound { stepped_at: now, moved_at: now, progress: None });
+    }
+
+    pub(super) fn end_work(&mut self) {
+        self.round = None;
+    }
+
+    /// Takes each change of `progress` for a sign of life.
+    pub(super) fn follow(&mut self, progress: &watch::Sender<JobProgress>) {
+        if let Some(round) = &mut self.round {
+            round.progress = Some(progress.subscribe());
+        }
+    }
+
+    pub(super) fn step(&mut self) {
+        self.set_last_step(Instant::now());
+    }
+
+    pub(super) fn last_step(&self) -> Instant {
+        self.round.as_ref().map_or_else(Instant::now, |round| round.stepped_at)
+    }
+
+    pub(super) fn set_last_step(&mut self, at: Instant) {
+        if let Some(round) = &mut self.round {
+            round.stepped_at = at;
+        }
+    }
+
+    pub(super) fn note_report(&mut self, at: Instant) {
+        self.reported.get_or_insert(now_milliseconds().saturating_sub(at.elapsed().as_millis() as u64));
+    }
+
+    fn new_change(&self) -> UnsavedChange {
+        UnsavedChange { since: self.reported.unwrap_or_else(now_milliseconds), patience: None }
+    }
+
+    /// Says which paths are unsaved. Those that were so before keep their age.
+    pub(super) fn set_unsaved(&mut self, paths: impl Iterator<Item = TreePath>) {
+        let mut before = mem::take(&mut self.changes);
+        let mut room = MAX_CHANGES - before.len();
+        for path in paths {
+            if let Some(change) = before.remove(&path) {
+                self.changes.insert(path, change);
+            } else if room > 0 {
+                room -= 1;
+                self.changes.insert(path, self.new_change());
+            }
+        }
+    }
+
+    pub(super) fn note_saved(&mut self, paths: &[TreePath]) {
+        for path in paths {
+            self.changes.remove(path);
+        }
+    }
+
+    pub(super) fn end_round(&mut self, account: RoundAccount, busy: &BusyFiles) {
+        let now = Instant::now();
+        // A film's upload, a pause or a night's sleep counts as one missed turn.
+        let waited = self.last_end.replace(now).map_or(Duration::ZERO, |last| now - last).min(MAX_RETRY_PAUSE);
+        for (path, change) in &mut self.changes {
+            change.pass_over(waited, busy.time_left(path), account);
+        }
+        if account.is_finished {
+            self.unfinished = None;
+        } else {
+            let new = self.new_change();
+            self.unfinished.get_or_insert(new).pass_over(waited, Duration::ZERO, account);
+        }
+        self.reported = None;
+        self.step();
+    }
+
+    /// Returns when the oldest unsaved change was noticed, in Unix milliseconds.
+    pub(super) fn unsaved_since(&self) -> Option<u64> {
+        self.changes.values().chain(&self.unfinished).map(|change| change.since).chain(self.reported).min()
+    }
+
+    /// Returns whether the round has shown no sign of life for too long. The monitor asks every few seconds.
+    pub(super) fn hangs(&mut self) -> bool {
+        let Some(round) = &mut self.round else { return false };
+        if round.progress.as_mut().is_some_and(|progress| progress.borrow_and_update().has_changed()) {
+            round.moved_at = Instant::now();
+        }
+        round.stepped_at.max(round.moved_at).elapsed() >= STALL_TIME
+    }
+
+    /// Returns whether rounds have begun in vain for too long.
+    pub(super) fn goes_in_circles(&self) -> bool {
+        self.unfinished.as_ref().is_some_and(UnsavedChange::is_overdue)
+    }
+
+    /// Returns the paths that rounds have passed over for too long.
+    pub(super) fn overdue(&self) -> impl Iterator<Item = &TreePath> {
+        self.changes.iter().filter(|(_, change)| change.is_overdue()).map(|(path, _)| path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_change_that_is_passed_over_without_a_reason_is_overdue() {
+        let [stuck, log] = ["stuck", "log"].map(|name| vec![name.to_owned()]);
+        for (is_excused, rounds, overdue) in [(false, 3, None), (false, 4, Some(&stuck)), (true, 9, None)] {
+            let mut watch = SaveWatch::default();
+            for _ in 0..rounds {
+                advance(STALL_TIME).await;
+                watch.note_saved(std::slice::from_ref(&log));
+                watch.set_unsaved([stuck.clone(), log.clone()].into_iter());
+                watch.end_round(RoundAccount { is_finished: false, is_excused }, &BusyFiles::default());
+            }
+            assert_eq!(Vec::from_iter(watch.overdue()), Vec::from_iter(overdue));
+            assert_eq!(watch.goes_in_circles(), overdue.is_some());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_transfer_hangs_only_once_its_bytes_stop() {
+        let progress = watch::Sender::<JobProgress>::default();
+        let mut watch = SaveWatch::default();
+        watch.begin_work();
+        watch.follow(&progress);
+        advance(STALL_TIME).await;
+        progress.send_modify(|progress| progress.bytes += 1);
+        assert!(!watch.hangs());
+        advance(STALL_TIME).await;
+        assert!(watch.hangs());
+    }
+}
