@@ -154,6 +154,10 @@ impl<'a> BackupCheck<'a> {
         if let Some(file) = self.session.backend.damaged().first() {
             return Err(BackupError::Damaged(format!("its file {file} has changed")));
         }
+        if let Some(id) = snapshots.unreadable.first() {
+            let file = RepositoryPart::Snapshots.file(*id);
+            return Err(self.session.unreadable_snapshot(*id, format!("its file {file} cannot be read")));
+        }
         self.outcome.snapshots = snapshots.trees.len() as u64;
         self.session.check_structure(snapshots.trees.values().copied().collect())?;
         let repository = self.session.indexed()?;

@@ -10,6 +10,8 @@ pub enum BackupError {
     BadName(String),
     #[error("The target cannot be used: {0}")]
     BadTarget(String),
+    #[error("{0} names no remote, so rclone would write to a folder on this machine")]
+    NoRemote(String),
     #[error("{target} is inside {place}, so the backup would contain itself or be lost with the files")]
     TargetInside { target: String, place: String },
     #[error("This machine writes no backup called {0}")]
@@ -40,10 +42,14 @@ pub enum BackupError {
     AppendOnly(String),
     #[error("{0} is full")]
     Full(String),
+    #[error("{0} is full, and has no room for what must be written before more can be deleted")]
+    FullForPrune(String),
     #[error("rclone cannot be started: {0}")]
     NoRclone(String),
     #[error("The repository is locked by process {pid} on {host}")]
     Locked { host: String, pid: u32 },
+    #[error("Process {pid} on {host} has left a lock in the repository")]
+    StaleLock { host: String, pid: u32 },
     #[error("Another program has removed this machine's lock, and may have changed the repository meanwhile")]
     LockLost,
     #[error("The backup is damaged: {0}")]

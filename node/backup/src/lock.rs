@@ -32,6 +32,14 @@ pub(crate) enum LockMode {
     Shared,
     /// For deleting.
     Exclusive,
+    /// For deleting that can wait. It also yields to a stale lock, whose program may only be asleep.
+    Thinning,
+}
+
+impl LockMode {
+    pub(crate) fn is_exclusive(self) -> bool {
+        self != Self::Shared
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -117,7 +125,7 @@ impl LockHolder {
     fn write(&self) -> Result<RepositoryFile> {
         let bytes = self.cipher.seal_json(&LockFile {
             time: Timestamp::now(),
-            exclusive: self.mode == LockMode::Exclusive,
+            exclusive: self.mode.is_exclusive(),
             hostname: host_name(),
             username: "p2p-node".to_owned(),
             pid: std::process::id(),
@@ -142,7 +150,8 @@ impl LockHolder {
         self.storage.remove(old)
     }
 
-    /// Fails if `own` is gone, or another lock conflicts. It removes this writer's earlier ones.
+    /// Fails if `own` is gone, or another lock conflicts. It removes this writer's earlier ones, and the stale
+    /// ones that conflict: a restic that wakes goes on if it still finds its lock, whatever was deleted meanwhile.
     fn check_others(&self, own: Option<RepositoryFile>) -> Result<()> {
         'look: for _ in 0..MAX_LOOKS {
             let listed = self.storage.list(RepositoryPart::Locks)?;
@@ -150,6 +159,7 @@ impl LockHolder {
             if own.is_some_and(|own| !files.contains(&own)) {
                 return Err(BackupError::LockLost);
             }
+            let mut stale = Vec::new();
             for file in files.into_iter().filter(|file| Some(*file) != own) {
                 // It may have been replaced by one that the listing lacks.
                 let Some(bytes) = self.storage.read(file, None)? else { continue 'look };
@@ -158,11 +168,24 @@ impl LockHolder {
                 let is_stale = Timestamp::now().as_second() - other.time.as_second() > STALE_SECONDS;
                 if other.p2p_writer == self.writer {
                     self.storage.remove(file)?;
-                } else if !is_stale && (other.exclusive || self.mode == LockMode::Exclusive) {
-                    return Err(BackupError::Locked { host: format!("{:.64}", other.hostname), pid: other.pid });
+                } else if other.exclusive || self.mode.is_exclusive() {
+                    let host = format!("{:.64}", other.hostname).replace(char::is_control, "?");
+                    if !is_stale {
+                        return Err(BackupError::Locked { host, pid: other.pid });
+                    }
+                    if self.mode == LockMode::Thinning {
+                        return Err(BackupError::StaleLock { host, pid: other.pid });
+                    }
+                    stale.push(file);
                 }
             }
-            return Ok(());
+            if stale.is_empty() {
+                return Ok(());
+            }
+            // The next look finds the new lock of a program that has woken just before this.
+            for file in stale {
+                self.storage.remove(file)?;
+            }
         }
         Err(BackupError::Locked { host: "another machine".to_owned(), pid: 0 })
     }

@@ -17,8 +17,11 @@ fn resolved(path: &Path) -> PathBuf {
 }
 
 impl BackupDeps {
-    /// Fails for a directory that p2p-node itself keeps. Blocks.
+    /// Fails for a directory that p2p-node itself keeps, or that rclone would choose by a slip. Blocks.
     pub(crate) fn check_place(&self, target: &BackupTarget) -> Result<()> {
+        if target.lacks_remote() {
+            return Err(BackupError::NoRemote(target.to_string()));
+        }
         let Some(path) = target.local_path().map(resolved) else { return Ok(()) };
         let inside = |place: String| Err(BackupError::TargetInside { target: target.to_string(), place });
         if path.starts_with(resolved(&self.data_dir)) {

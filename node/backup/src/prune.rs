@@ -42,8 +42,21 @@ pub enum PruneMode {
     Remove,
 }
 
-/// Removes the snapshots whose time is over, at most once a day, unless that frees too much.
+/// Removes the snapshots whose time is over, at most once a day, unless that frees too much. A stale lock in its way is
+/// noted for a person, and fails no run.
 pub(crate) fn thin(job: &BackupJob, session: &RepositorySession, snapshots: &SnapshotList) -> Result<()> {
+    let stale_lock = match thin_if_due(job, session, snapshots) {
+        Ok(()) => None,
+        Err(BackupError::StaleLock { host, .. }) => Some(host),
+        Err(why) => return Err(why),
+    };
+    if job.ledger().stale_lock != stale_lock {
+        job.note(|ledger| ledger.stale_lock = stale_lock);
+    }
+    Ok(())
+}
+
+fn thin_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &SnapshotList) -> Result<()> {
     let now = job.fs().running_seconds();
     let expired = expired(job, snapshots);
     let ledger = job.ledger();
@@ -59,7 +72,7 @@ pub(crate) fn thin(job: &BackupJob, session: &RepositorySession, snapshots: &Sna
         }
         probed => probed?,
     }
-    let lock = session.lock(LockMode::Exclusive)?;
+    let lock = session.lock(LockMode::Thinning)?;
     let plan = plan(session, &expired, Repacking::Some)?;
     let mut freed = ledger.freed;
     freed.retain(|(at, _)| now.saturating_sub(*at) < BUDGET_SECONDS);
@@ -81,9 +94,23 @@ pub(crate) fn thin(job: &BackupJob, session: &RepositorySession, snapshots: &Sna
 /// Removes the snapshots whose time is over, and those of what is no longer stored.
 pub(crate) fn prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
     let session = job.open()?;
+    let pruned = prune_in(job, &session, mode);
+    if mode == PruneMode::Remove {
+        session.try_to_keep_reserve();
+    }
+    match pruned {
+        Err(BackupError::Full(target)) => Err(BackupError::FullForPrune(target)),
+        pruned => pruned,
+    }
+}
+
+fn prune_in(job: &BackupJob, session: &RepositorySession, mode: PruneMode) -> Result<PruneOutcome> {
     session.check_deletions()?;
-    let lock = session.lock(if mode == PruneMode::Remove { LockMode::Exclusive } else { LockMode::Shared })?;
-    let snapshots = SnapshotList::read(&session)?;
+    let lock = match mode {
+        PruneMode::DryRun => session.lock_if_writable()?,
+        PruneMode::Remove => Some(session.lock(LockMode::Exclusive)?),
+    };
+    let snapshots = SnapshotList::read(session)?;
     let BackupSelection { stored, .. } = job.selection()?;
     let mut doomed = expired(job, &snapshots);
     let mut names = Vec::new();
@@ -97,14 +124,17 @@ pub(crate) fn prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
             }
         }
     }
-    let plan = plan(&session, &doomed, Repacking::Some)?;
+    let plan = plan(session, &doomed, Repacking::Some)?;
     let sizes = plan.stats.size_sum();
     let freed_bytes = sizes.remove + sizes.repackrm + plan.stats.size_unref;
-    if mode == PruneMode::Remove {
-        remove(job, &session, &lock, &doomed, plan)?;
+    if mode == PruneMode::Remove
+        && let Some(lock) = &lock
+    {
+        remove(job, session, lock, &doomed, plan)?;
         job.note(|ledger| {
             ledger.freed.clear();
             ledger.waiting_bytes = 0;
+            ledger.stale_lock = None;
         });
     }
     Ok(PruneOutcome { snapshots: doomed.len() as u64, names, freed_bytes })
@@ -173,13 +203,26 @@ fn remove(
     lock.confirm()?;
     snapshots.iter().try_for_each(|id| session.storage().remove(RepositoryPart::Snapshots.file(*id)))?;
     job.note(|ledger| ledger.has_indexed_all = false);
-    match free(session, lock, &staying, planned) {
+    // Repacking fills what room there is, so it never gets the reserve.
+    let storage = session.storage();
+    let free_anew = |repacking| {
+        match repacking {
+            Repacking::None => storage.release_reserve()?,
+            Repacking::Some => storage.keep_reserve()?,
+        }
+        // The first session keeps its failure.
+        let session = job.open()?;
+        free(&session, lock, &staying, plan(&session, &BTreeSet::new(), repacking)?)
+    };
+    match storage.keep_reserve().and_then(|()| free(session, lock, &staying, planned)) {
         Err(BackupError::Full(_)) => {
-            for repacking in [Repacking::None, Repacking::Some] {
-                // The first session keeps its failure.
-                let session = job.open()?;
-                free(&session, lock, &staying, plan(&session, &BTreeSet::new(), repacking)?)?;
+            free_anew(Repacking::None)?;
+            let repacked = free_anew(Repacking::Some);
+            if let Err(BackupError::Full(_)) = repacked {
+                // The packs of that attempt have taken the room that the step before it made.
+                free_anew(Repacking::None)?;
             }
+            repacked?;
         }
         freed => freed?,
     }

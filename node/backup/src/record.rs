@@ -64,6 +64,9 @@ pub(crate) struct BackupLedger {
     pub(crate) freed: Vec<(u64, u64)>,
     /// The bytes that thinning would free, and that are too many to go without a person.
     pub(crate) waiting_bytes: u64,
+    /// The host whose stale lock keeps thinning waiting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stale_lock: Option<String>,
 }
 
 impl BackupLedger {

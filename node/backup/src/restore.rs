@@ -12,7 +12,7 @@ use p2p_protocol::{
     catalogue::{ContentKind, Publication},
     chunker::ChunkerKind,
 };
-use rustic_core::{TreeId, repofile::Node};
+use rustic_core::{Id, TreeId, repofile::Node};
 use tempfile::TempDir;
 use tokio::sync::watch::Sender;
 use zeroize::Zeroizing;
@@ -25,6 +25,7 @@ use crate::{
     record::record_error,
     session::{IndexedRepository, RepositorySession},
     snapshot::{SnapshotList, VersionSnapshot},
+    storage::RepositoryPart,
 };
 
 /// What to restore.
@@ -93,14 +94,16 @@ pub(crate) fn restore(
     let session = connection.open(&key, Some(cache.path().to_owned()))?;
     let _lock = session.lock_if_writable()?;
     let snapshots = SnapshotList::read(&session)?;
-    let unreadable = |file| {
+    let unreadable = |id: &Id| {
         let why = "this snapshot cannot be read, so one name may be missing or older".to_owned();
-        RestoredName { name: format!("{file}"), time: 0, outcome: Err(BackupError::Damaged(why)) }
+        let name = RepositoryPart::Snapshots.file(*id).to_string();
+        RestoredName { name, time: 0, outcome: Err(session.unreadable_snapshot(*id, why)) }
     };
-    let mut restored = Vec::from_iter(session.backend.damaged().into_iter().map(unreadable));
-    let chosen = choose(&snapshots, options).map_err(|why| match restored.len() {
-        0 => why,
-        count => BackupError::Damaged(format!("{count} of its snapshots cannot be read. {why}")),
+    let mut restored = Vec::from_iter(snapshots.unreadable.iter().map(unreadable));
+    let count = restored.len();
+    let chosen = choose(&snapshots, options).map_err(|why| match snapshots.unreadable.first() {
+        None => why,
+        Some(id) => session.unreadable_snapshot(*id, format!("{count} of its snapshots cannot be read. {why}")),
     })?;
     let total_bytes = Some(chosen.iter().filter_map(|(_, all)| all.last()).map(|snapshot| snapshot.size).sum());
     progress.send_replace(JobProgress { total_bytes, ..JobProgress::default() });

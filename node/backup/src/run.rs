@@ -103,6 +103,7 @@ pub(crate) fn run(
     let is_index_known = job.ledger().index == Some(index);
     let (unchanged, due): (Vec<_>, _) = selection.versions.iter().cloned().partition(|it| run.last_tree(it).is_some());
     run.outcome.unchanged = unchanged.len() as u64;
+    session.try_to_keep_reserve();
     if !due.is_empty() || !is_index_known {
         let lock = session.lock(LockMode::Shared)?;
         run.write(&lock, due, if is_index_known { Vec::new() } else { unchanged })?;
@@ -172,6 +173,8 @@ impl BackupRun<'_> {
             }
             drop(repository);
             (repository, reading) = self.read_index()?;
+            // The index has grown, and the next pass may fill the disk.
+            session.try_to_keep_reserve();
             for pass in finished {
                 // A long version goes last, so that it does not hold up the others for days.
                 queue.extend(self.conclude(lock, &repository, pass)?);

@@ -81,6 +81,8 @@ pub struct BackupStanding {
     pub failure: Option<BackupError>,
     /// The bytes of old snapshots that are too many to go without a person.
     pub waiting_bytes: u64,
+    /// The host whose stale lock keeps old snapshots from being removed.
+    pub stale_lock: Option<String>,
 }
 
 impl BackupService {
@@ -214,6 +216,7 @@ impl OwnBackup {
             damage: ledger.damage.as_ref().map(|damage| damage.what.clone()),
             failure: lock(&self.failure).clone(),
             waiting_bytes: ledger.waiting_bytes,
+            stale_lock: ledger.stale_lock.clone(),
         }
     }
 

@@ -161,7 +161,27 @@ impl RepositorySession {
     pub(crate) fn lock(&self, mode: LockMode) -> Result<HeldRepositoryLock> {
         let TargetConnection { storage, writer, .. } = &self.connection;
         storage.tidy();
-        HeldRepositoryLock::take(storage.clone(), self.cipher.clone(), writer, mode)
+        let take = || HeldRepositoryLock::take(storage.clone(), self.cipher.clone(), writer, mode);
+        match take() {
+            Err(BackupError::Full(_)) if mode.is_exclusive() => {
+                storage.release_reserve()?;
+                take()
+            }
+            taken => taken,
+        }
+    }
+
+    /// Returns the error for a snapshot that is listed and cannot be read. Only wrong bytes prove damage.
+    pub(crate) fn unreadable_snapshot(&self, id: Id, why: String) -> BackupError {
+        if self.backend.damaged().contains(&RepositoryPart::Snapshots.file(id)) {
+            return BackupError::Damaged(why);
+        }
+        BackupError::Unreachable { target: self.connection.target.to_string(), why }
+    }
+
+    /// Sets the reserve aside as far as it fits. A target that takes no writes fails the next one that matters.
+    pub(crate) fn try_to_keep_reserve(&self) {
+        let _tried_again_by_each_run = self.storage().keep_reserve();
     }
 
     /// Takes a lock for reading. A disk that is full or read-only must be readable too, and nothing prunes it.

@@ -94,6 +94,15 @@ pub(crate) trait RepositoryStorage: Send + Sync {
     fn remove(&self, file: RepositoryFile) -> Result<()>;
     /// Removes what an interrupted write of this writer has left.
     fn tidy(&self) {}
+    /// Sets aside the room that a prune needs before it can delete: for its lock and a new index. On a full target it
+    /// takes what is left, and fails. The REST protocol has no place for such a file.
+    fn keep_reserve(&self) -> Result<()> {
+        Ok(())
+    }
+    /// Frees that room.
+    fn release_reserve(&self) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// `writer` tells this backup's temporary files from those of other machines.

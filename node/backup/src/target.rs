@@ -73,9 +73,14 @@ impl BackupTarget {
     pub(crate) fn local_path(&self) -> Option<&Path> {
         match self {
             Self::Directory(path) => Some(path),
-            Self::Rclone(remote) => Some(Path::new(remote.trim_start_matches(":local:"))).filter(|it| it.is_absolute()),
+            Self::Rclone(remote) => path_without_remote(remote).filter(|path| path.is_absolute()),
             Self::Rest(_) => None,
         }
+    }
+
+    /// Returns whether rclone would take it for a folder below the daemon's working directory.
+    pub(crate) fn lacks_remote(&self) -> bool {
+        matches!(self, Self::Rclone(remote) if path_without_remote(remote).is_some_and(Path::is_relative))
     }
 
     /// Makes one line of a server's or a program's `text`, without any part of the login.
@@ -110,6 +115,17 @@ fn parse_address(text: &str) -> Result<BackupTarget> {
     }
     url.set_path(&format!("{}/", url.path().trim_end_matches('/')));
     Ok(BackupTarget::Rest(url.into()))
+}
+
+/// Returns the path on this machine for which rclone takes a text that names no remote.
+fn path_without_remote(remote: &str) -> Option<&Path> {
+    let RemoteParts { name, path, .. } = split_remote(remote);
+    let is_drive = cfg!(windows) && name.len() == 1;
+    match path {
+        Some(path) if name == ":local" => Some(Path::new(path)),
+        Some(_) if !is_drive && !name.contains(['/', '\\']) => None,
+        _ => Some(Path::new(remote)),
+    }
 }
 
 /// The parts of `NAME,OPTION=VALUE,…:PATH` (rclone's manual, "Connection strings").

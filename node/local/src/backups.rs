@@ -200,6 +200,9 @@ impl From<BackupError> for Error {
             BackupError::Fs(why) => why.into(),
             BackupError::BadName(_) => Self::usage(message),
             BackupError::BadTarget(_) => Self::usage(message).hint("give a directory, rest:URL or rclone:REMOTE:PATH"),
+            BackupError::NoRemote(_) => Self::usage(message).hint(
+                "write rclone:REMOTE:PATH, with two colons; a backup that has this target needs `p2p-node backup rm` first",
+            ),
             BackupError::TargetInside { .. } => Self::refused(message).hint("choose a disk or a server of its own"),
             BackupError::Unknown(_) => Self::not_found(message).hint("`p2p-node backup` lists the backups"),
             BackupError::Exists { .. } => {
@@ -216,8 +219,11 @@ impl From<BackupError> for Error {
                  ReadWritePaths= outside /media and /mnt",
             ),
             BackupError::Full(_) => Self::refused(message).hint("free space there, or run `p2p-node backup prune`"),
+            BackupError::FullForPrune(_) => {
+                Self::refused(message).hint("move other files off it, or raise its quota; then try again")
+            }
             BackupError::NoRclone(_) => Self::failed(message).hint("install rclone on the daemon's machine"),
-            BackupError::Locked { .. } => {
+            BackupError::Locked { .. } | BackupError::StaleLock { .. } => {
                 Self::failed(message).hint("try again later, or run `restic unlock` if that process has ended")
             }
             BackupError::NameInUse(_) => {

@@ -1,13 +1,16 @@
 //! A backup's thinning, over days of a paused clock.
 
-use std::{fs, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 use p2p_node::api::commands::backup::{BackupAddRequest, BackupPruneRequest, BackupRunRequest, BackupVerifyRequest};
 use p2p_tests::process::tree;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::household::{Household, NAS};
+use crate::{
+    household::{Household, NAS},
+    machines::files_below,
+};
 
 const MIB: u64 = 1 << 20;
 const DAY: Duration = Duration::from_secs(86_400);
@@ -60,4 +63,37 @@ async fn thinning_frees_a_little_by_itself_and_leaves_much_to_a_person() {
     assert!((1..=2).contains(&snapshots(&home)));
     assert_eq!(client.status().await.backups[0].prunable_bytes, None);
     assert_eq!(client.command::<BackupVerifyRequest>(usb()).await.expect("it is whole")[0].compared_files, 2);
+}
+
+/// Returns a machine whose backup `usb` has snapshots to thin, and the stale lock of a restic on the host `air`.
+pub async fn with_stale_lock() -> Household {
+    let home = Household::found(1).await;
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/locked-repository");
+    for file in files_below(&fixture) {
+        let inside = file.strip_prefix(&fixture).unwrap().display();
+        fs::copy(&file, home.write(NAS, &format!("usb/{inside}"), "")).unwrap();
+    }
+    tree::write_random(&home.write(NAS, "docs/film", ""), 1, MIB);
+    let location = json!({ "target": home.machines.home(NAS, "usb"), "directory": "/", "password": "secret" });
+    let request = json!({ "name": "usb", "location": location, "choices": { "every": 30 * DAY, "only": [] } });
+    home.on(NAS).command::<BackupAddRequest>(request).await.expect("it is added");
+    for seed in 2..6 {
+        back_up(&home, seed, 1000).await;
+    }
+    assert_eq!(snapshots_tomorrow(&home).await, 4);
+    home
+}
+
+#[tokio::test(start_paused = true)]
+async fn thinning_waits_for_a_stale_lock_and_a_prune_deletes_it() {
+    let home = with_stale_lock().await;
+    let client = home.on(NAS);
+    let locks = || files_below(&home.machines.home(NAS, "usb/locks")).len();
+    assert_eq!(client.status().await.backups[0].stale_lock.as_deref(), Some("air"));
+    for (dry_run, left) in [(true, 1), (false, 0)] {
+        client.command::<BackupPruneRequest>(json!({ "name": "usb", "dry_run": dry_run })).await.expect("it is pruned");
+        assert_eq!(locks(), left);
+    }
+    assert!((1..=2).contains(&snapshots(&home)));
+    assert_eq!(client.status().await.backups[0].stale_lock, None);
 }

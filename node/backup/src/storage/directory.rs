@@ -17,6 +17,10 @@ use crate::{BackupError, Result};
 
 /// What the top of a new disk has, beside hidden entries.
 const SYSTEM_ENTRIES: [&str; 4] = ["lost+found", "System Volume Information", "$RECYCLE.BIN", "@eaDir"];
+/// It lies at the top, which restic does not list.
+const RESERVE_FILE: &str = ".p2p-node-reserve";
+/// Room for a few small files on a disk with large clusters.
+const MIN_RESERVE_BYTES: u64 = 1 << 20;
 
 pub(super) struct DirectoryStorage {
     top: PathBuf,
@@ -128,6 +132,17 @@ fn read_range(path: &Path, range: Range<u32>) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// The bytes are random, because zeros take no room on a disk that compresses.
+fn write_filler(path: &Path, bytes: u64) -> io::Result<()> {
+    let mut file = File::create_new(path)?;
+    let mut block = vec![0_u8; 64 << 10];
+    for _ in 0..bytes.div_ceil(block.len() as u64) {
+        rand::fill(&mut block[..]);
+        file.write_all(&block)?;
+    }
+    platform::sync_file(&file)
+}
+
 impl RepositoryStorage for DirectoryStorage {
     fn create(&self) -> Result<()> {
         let failed = |why: io::Error| self.error(&why);
@@ -177,6 +192,24 @@ impl RepositoryStorage for DirectoryStorage {
         let path = self.path(file);
         // An index must be gone for good before its packs go.
         let removed = fs::remove_file(&path).and_then(|()| sync_folder(path.parent().unwrap_or(&path)));
+        self.unless_absent(removed).map(drop)
+    }
+
+    fn keep_reserve(&self) -> Result<()> {
+        let index_bytes: u64 = self.list(RepositoryPart::Index)?.iter().map(|(_, size)| u64::from(*size)).sum();
+        // The index may double before the next call. The rounding keeps each run from writing the file again.
+        let wanted = MIN_RESERVE_BYTES.max(2 * index_bytes).next_power_of_two();
+        let path = self.top.join(RESERVE_FILE);
+        if fs::metadata(&path).is_ok_and(|found| found.len() >= wanted) {
+            return Ok(());
+        }
+        self.release_reserve()?;
+        write_filler(&path, wanted).map_err(|why| self.error(&why))
+    }
+
+    fn release_reserve(&self) -> Result<()> {
+        // Some file systems free the room only once the removal is on the disk.
+        let removed = fs::remove_file(self.top.join(RESERVE_FILE)).and_then(|()| sync_folder(&self.top));
         self.unless_absent(removed).map(drop)
     }
 

@@ -40,6 +40,22 @@ impl RestStorage {
         bridge.run(call(self.client.clone(), request))?
     }
 
+    /// Reads a file. rclone answers 404 for any download that fails, so that counts only if it is repeated, and the
+    /// configuration can be read before and after the repetition.
+    fn download(&self, file: RepositoryFile, range: Option<Range<u32>>) -> Result<Option<RestAnswer>> {
+        let download = RestRequest { range, ..request(Method::GET, file.to_string()) };
+        for _ in 0..2 {
+            let answer = self.call(download.clone())?;
+            if answer.is_some() || file.part == RepositoryPart::Config {
+                return Ok(answer);
+            }
+            if self.call(request(Method::GET, RepositoryFile::config().to_string()))?.is_none() {
+                return Err(self.unexpected("it has stopped delivering its files"));
+            }
+        }
+        Ok(None)
+    }
+
     fn unexpected(&self, why: &str) -> BackupError {
         BackupError::Unreachable { target: self.client.target.to_string(), why: why.to_owned() }
     }
@@ -107,7 +123,7 @@ impl RepositoryStorage for RestStorage {
         if range.as_ref().is_some_and(Range::is_empty) {
             return Ok(Some(Bytes::new()));
         }
-        let answer = self.call(RestRequest { range: range.clone(), ..request(Method::GET, file.to_string()) })?;
+        let answer = self.download(file, range.clone())?;
         Ok(answer.map(|RestAnswer { status, body }| match range {
             // A server may ignore the range.
             Some(range) if status == StatusCode::OK => {

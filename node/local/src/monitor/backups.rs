@@ -79,7 +79,7 @@ pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
 
 fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
     let line = BackupCard::of(&standing).line(node, &node.fs().local(), &standing.name);
-    let BackupStanding { target, progress, lacking, damage, failure, waiting_bytes, .. } = standing;
+    let BackupStanding { target, progress, lacking, damage, failure, waiting_bytes, stale_lock, .. } = standing;
     let lacks = (!lacking.is_empty()).then(|| format!("it lacks files of {}", crate::verdict::listed(lacking)));
     let failure = failure.map(|why| why.to_string());
     let problem = match line.state {
@@ -92,6 +92,7 @@ fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
         progress: progress.map(|now| BackupProgress { bytes: now.bytes, total_bytes: now.total_bytes }),
         problem,
         prunable_bytes: (waiting_bytes > 0).then_some(waiting_bytes),
+        stale_lock,
         ..line
     }
 }

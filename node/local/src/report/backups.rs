@@ -54,6 +54,9 @@ pub struct BackupLine {
     /// The bytes of old snapshots that wait for `backup prune`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prunable_bytes: Option<u64>,
+    /// The host whose stale restic lock keeps old snapshots from being removed. Only on its writer; omitted if none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stale_lock: Option<String>,
 }
 
 /// How far a run or a check is.

@@ -10,6 +10,7 @@ pub fn trials() -> Vec<Trial> {
     vec![
         trial("disk_that_is_pulled_is_not_made_again_and_is_written_when_it_returns", pulled_disk),
         trial("full_disk_keeps_the_last_snapshot", full_disk),
+        trial("disk_that_is_full_to_the_last_byte_is_pruned", full_prune),
         trial("damaged_pack_is_found_and_replaced", damaged_pack),
         trial("damaged_snapshot_or_index_is_named_by_a_restore_and_replaced_by_a_run", damaged_files),
         trial("damaged_snapshot_of_another_program_is_left_to_a_person", foreign_snapshot),
@@ -46,6 +47,40 @@ fn full_disk() -> Result<(), String> {
     judge(&home, utf8(&disk.external_path()));
     home.run("backup run usb").ok();
     wait_for_state(&home, "ok");
+    Ok(())
+}
+
+fn full_prune() -> Result<(), String> {
+    let disk = SmallDisk::new(16)?;
+    let top = disk.external_path();
+    let top = utf8(&top);
+    let repository = format!("{top}/usb");
+    let home = UserHome::new(founder().start(), "mkdir files; echo 1 >files/a; echo secret >password");
+    home.run("add --preserve --name files files").ok();
+    for seed in 1..=3 {
+        tree::write_random(&home.path("film"), seed, 3 * MIB);
+        home.run(&format!("add --name film{seed} film")).ok();
+    }
+    back_up(&home, &repository);
+    let fill = || home.shell(&format!("cat /dev/zero 2>&1 >>{top}/other || true"));
+    // The second round needs the reserve that the first has put back.
+    for name in ["film1", "film2"] {
+        home.run(&format!("rm {name}")).ok();
+        fill();
+        assert_eq!(home.fields("backup prune usb --dry-run", &["snapshots"]), ["1"]);
+        home.run("backup prune usb").ok();
+        home.shell(&format!("head -c 2M /dev/zero >>{top}/other"));
+    }
+    // A server has no reserve.
+    home.shell(&format!("rm {repository}/.p2p-node-reserve"));
+    home.run("rm film3").ok();
+    fill();
+    let said = home.run("backup prune usb").expect_code(6).stderr;
+    assert!(said.contains("other files off it") && !said.contains("backup prune"), "{said}");
+    home.shell(&format!("truncate -s -100K {top}/other"));
+    home.run("backup prune usb").ok();
+    assert_eq!(snapshots(&home, &repository).len(), 1);
+    judge(&home, &repository);
     Ok(())
 }
 

@@ -1,10 +1,10 @@
-//! Jobs that are killed at a chosen request to their server.
+//! Jobs that are killed at a chosen request to their server, or lose the server there.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
     thread,
@@ -23,6 +23,7 @@ pub fn trials() -> Vec<Trial> {
         with_rclone("kill_at_each_request_of_a_run_leaves_a_whole_snapshot", killed_runs),
         with_rclone("kill_at_each_request_of_a_prune_leaves_a_whole_snapshot", killed_prunes),
         with_rclone("restore_that_is_killed_goes_on_where_it_was", killed_restore),
+        with_rclone("outage_that_reads_as_404_drops_no_name_and_is_no_damage", outage),
     ]
 }
 
@@ -32,6 +33,31 @@ struct Traffic {
     answered_bytes: AtomicU64,
     /// The number of the last request that reaches the server, and gets no answer. 0 for none.
     last: AtomicU64,
+    outage: Mutex<ProviderOutage>,
+}
+
+/// Downloads that get status 404, as from an rclone whose provider fails.
+#[derive(Default)]
+struct ProviderOutage {
+    /// The start of their paths.
+    path: String,
+    count: u64,
+    /// Whether all downloads fail from the first of them on.
+    spreads: bool,
+}
+
+impl ProviderOutage {
+    fn hits(&mut self, head: &str) -> bool {
+        let is_listing = head.contains("/ HTTP/");
+        if self.count == 0 || is_listing || !head.starts_with(&format!("GET /{}", self.path)) {
+            return false;
+        }
+        self.count -= 1;
+        if self.spreads {
+            self.path.clear();
+        }
+        true
+    }
 }
 
 impl Traffic {
@@ -47,6 +73,9 @@ impl Traffic {
                 if client.read_line(&mut head)? == 0 || self.is_cut() {
                     return Ok(());
                 }
+            }
+            if self.outage.lock().expect("no panic").hits(&head) {
+                head = head.replacen("GET /", "GET /absent/", 1);
             }
             let lowered = head.to_lowercase();
             let length = lowered.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
@@ -199,5 +228,27 @@ fn killed_restore() -> Result<(), String> {
     assert!(answered_bytes.load(SeqCst) < FILES * FILE_BYTES * 3 / 4, "{answered_bytes:?} were fetched again");
     new.run("get files -o got").ok();
     assert_same(&new, "got", utf8(&home.path("files")));
+    Ok(())
+}
+
+fn outage() -> Result<(), String> {
+    let (home, server) = start();
+    let snapshot = home.shell("cd served; ls snapshots/*");
+    home.run("add --name other password").ok();
+    home.run("backup run usb").ok();
+    let set = |outage| *server.traffic.outage.lock().expect("no panic") = outage;
+    set(ProviderOutage { path: "data/".to_owned(), count: u64::MAX, spreads: true });
+    assert!(home.run("backup verify usb").expect_code(1).stderr.contains("cannot be used now"));
+    set(ProviderOutage { path: snapshot.clone(), count: u64::MAX, spreads: false });
+    assert!(home.run("backup verify usb").expect_code(1).stderr.contains(&snapshot));
+    assert_eq!(home.fields("backup", &["state"]), ["ok"]);
+
+    let new = UserHome::new(founder().start(), "echo secret >password");
+    let restore = || new.run(&format!("backup restore {} --password-file password", server.address));
+    assert!(restore().expect_code(7).text().contains("one name may be missing or older"));
+    assert_eq!(new.fields("ls", &["name"]), ["other"]);
+    set(ProviderOutage { path: snapshot, count: 1, spreads: false });
+    restore().ok();
+    assert_eq!(new.text("cat files/count"), "0");
     Ok(())
 }
