@@ -89,6 +89,8 @@ pub enum FsError {
     Exists(String),
     #[error("{0} already exists, and only a file can replace a file")]
     Irreplaceable(String),
+    #[error("This login cannot change {0}: that would change a git repository, or which files are saved (.p2pignore)")]
+    Protected(String),
     #[error("{0} is not empty")]
     NotEmpty(String),
     #[error("only folders can be made or changed at the top of the drive: put files into one")]

@@ -19,6 +19,7 @@ pub mod file;
 pub mod folder_base;
 #[doc(hidden)]
 pub mod journal;
+mod limited;
 #[doc(hidden)]
 pub mod names;
 mod notices;
@@ -142,6 +143,8 @@ pub struct FsDeps {
 pub struct Fs {
     deps: Arc<FsDeps>,
     shared: Arc<FsShared>,
+    /// Whether it serves a [limited](Self::limited) login.
+    is_limited: bool,
 }
 
 struct FsShared {
@@ -150,6 +153,7 @@ struct FsShared {
     /// The names whose acknowledged writes are not on other machines yet.
     journals: Mutex<BTreeMap<String, JournalTotals>>,
     uses: UseCache,
+    landmarks: limited::LandmarkCache,
     search: SearchService,
     synced: OnceLock<Box<claim::SourceLookup>>,
 }
@@ -176,10 +180,11 @@ impl Fs {
             volumes: Mutex::default(),
             journals: Mutex::default(),
             uses: UseCache::default(),
+            landmarks: limited::LandmarkCache::default(),
             search,
             synced: OnceLock::new(),
         };
-        let fs = Self { deps: Arc::new(deps), shared: Arc::new(shared) };
+        let fs = Self { deps: Arc::new(deps), shared: Arc::new(shared), is_limited: false };
         fs.resume_volumes()?;
         drop(fs.deps.tasks.task(fs.clone().report_needed_chunks()));
         drop(fs.deps.tasks.task(fs.clone().run_retention()));

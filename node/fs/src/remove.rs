@@ -69,6 +69,7 @@ impl Fs {
     /// Fails if it was removed already, or if the store fails.
     #[boxed]
     pub async fn remove(&self, current: Publication, now: bool) -> Result<Receipt> {
+        self.check_limited_name(&current).await?;
         if now {
             self.release_held(&current.subject(), &|_| true).await?;
         }
@@ -152,6 +153,7 @@ impl Fs {
     /// Fails if a chunk is lost, or if the version is no longer retained.
     #[boxed]
     pub async fn restore(&self, mut version: Publication) -> Result<Receipt> {
+        self.check_limited_restore(&version).await?;
         // The name keeps the copies that it has got since.
         let shared = self.deps.catalogue.shared(&version.subject());
         let heads = shared.timeline_of(&version).into_iter().flat_map(|line| line.heads());
@@ -243,6 +245,7 @@ impl Fs {
     /// [`FsError::Changed`] if it has been written since, and stays.
     #[boxed]
     pub async fn remove_moved(&self, moved: &EditableTree) -> Result<Receipt> {
+        self.check_limited_name(&moved.head).await?;
         let volume = self.volume(&moved.name);
         let mut publisher = volume.publisher.lock().await;
         volume.publish_earlier_writes(&mut publisher).await?;

@@ -28,6 +28,7 @@ impl Fs {
     #[boxed]
     pub async fn rename(&self, tree: &EditableTree, name: &str) -> Result<[Receipt; 2]> {
         self.check_movable(tree)?;
+        self.check_limited_name(&tree.head).await?;
         let name = self.valid_name(name)?;
         let catalogue = &self.deps.catalogue;
         self.refresh(&[tree.name.clone(), name.clone()]).await;

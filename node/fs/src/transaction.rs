@@ -255,12 +255,27 @@ impl Transaction {
         self.change_whole(|whole| whole.is_fresh = Some(is_fresh));
     }
 
+    /// Refuses all groups if a limited login may not make one of them.
+    async fn check_limits(&self) -> Result<()> {
+        let edits = self.groups.concat();
+        let view = match &self.base {
+            TransactionBase::Whole(whole) => return self.fs.check_limited_tree(whole, &edits).await,
+            TransactionBase::Head(tree) if self.author == Author::Command => View::of(&self.fs, (**tree).clone()),
+            TransactionBase::Head(tree) => self.fs.view(&tree.name).await?,
+        };
+        let files = Vec::from_iter(self.files.iter().map(|file| file.link.cid));
+        self.fs.check_limited_edits(&view, &edits, &files).await
+    }
+
     /// Makes the changes. A transaction of one group fails if that does. The receipt has the outcomes of several.
     ///
     /// # Errors
     /// Fails if the name has got another writer or key, was removed, or if the version cannot be stored or published.
     #[boxed]
     pub async fn commit(self, durability: Durability) -> Result<Receipt> {
+        if self.fs.is_limited {
+            self.check_limits().await?;
+        }
         // A first sync replaces what its user has just chosen to replace.
         let is_watched = self.whole().is_some_and(|whole| whole.request.is_resumed);
         let Self { fs, author, base, wait, mut groups, files, read, .. } = self;

@@ -98,6 +98,8 @@ impl Fs {
     #[boxed]
     pub async fn begin_upload(&self, target: &UploadTarget, path: TreePath) -> Result<UploadStage> {
         check_path(&path)?;
+        // The commit would refuse the other files of its batch with it.
+        self.check_limited_path(&path)?;
         let whole =
             |name, parent| self.begin_tree(TreeRequest { name, parent, ..TreeRequest::default() }, Author::Command);
         let transaction = match (target, &path[..]) {

@@ -98,7 +98,7 @@ impl Fs {
             open.retain(|_, volume| Arc::strong_count(volume) > 1);
         }
         let new = || Arc::new(VolumeShared { name: name.to_string(), ..VolumeShared::default() });
-        Volume { fs: self.clone(), shared: open.entry(name.to_string()).or_insert_with(new).clone() }
+        Volume { fs: self.unlimited(), shared: open.entry(name.to_string()).or_insert_with(new).clone() }
     }
 
     /// Opens the volumes in which an earlier run left work, and starts their tasks.

@@ -172,6 +172,8 @@ type Result<T, E = NodeError> = std::result::Result<T, E>;
 #[derive(Clone, Debug)]
 pub struct LocalNode {
     inner: Arc<NodeInner>,
+    /// Set in the handle that serves a limited login.
+    limited_fs: Option<Fs>,
 }
 
 /// The handle for a node's own tasks, which must not keep it alive.
@@ -180,7 +182,7 @@ pub(crate) struct WeakNode(Weak<NodeInner>);
 
 impl WeakNode {
     pub(crate) fn upgrade(&self) -> Option<LocalNode> {
-        self.0.upgrade().map(|inner| LocalNode { inner })
+        self.0.upgrade().map(|inner| LocalNode { inner, limited_fs: None })
     }
 }
 
@@ -447,6 +449,7 @@ impl LocalNode {
             tasks: services.top_tasks.clone(),
         });
         let node = Self {
+            limited_fs: None,
             inner: Arc::new(NodeInner {
                 monitor: Monitor::open(settings, &membership, &services).await,
                 shares: Shares::open(settings, membership.id()).await,
@@ -540,7 +543,16 @@ impl LocalNode {
 
     /// Returns the file system, through which the fronts read and change names.
     pub fn fs(&self) -> &Fs {
-        &self.inner.services.fs
+        self.limited_fs.as_ref().unwrap_or(&self.inner.services.fs)
+    }
+
+    /// Returns the handle with which a front serves a login. One for some names gets a [limited](Fs::limited) file system.
+    #[must_use]
+    pub fn for_login(&self, scope: &identity::scope::LoginScope) -> Self {
+        if scope.sees_all() {
+            return self.clone();
+        }
+        Self { inner: self.inner.clone(), limited_fs: Some(self.fs().limited()) }
     }
 
     /// Returns the backups outside the network.

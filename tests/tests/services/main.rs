@@ -20,6 +20,7 @@ mod introductions;
 mod laptops;
 mod laws;
 mod limited_logins;
+mod limited_writes;
 mod lookups;
 mod mounts;
 mod renames;

@@ -74,6 +74,7 @@ async fn serve(
     let (request, body) = request.into_parts();
     let path = path_below_top(request.uri.path())?;
     let address = DriveAddress::of(&request, &path)?;
+    let api = ApiState { node: api.node.for_login(&scope), ..api };
     DavCall { api, locks, request, body: IncomingBody::new(body), address, scope, path }.dispatch().await
 }
 

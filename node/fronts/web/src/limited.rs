@@ -44,7 +44,8 @@ use crate::{
     page,
 };
 
-/// These show no file, or take the [`LoginScope`] from the request themselves.
+/// These show no file, or take the [`LoginScope`] from the request themselves, and write through
+/// [`LocalNode::for_login`].
 const SELF_CHECKING: &[&str] = &[
     "/",
     "/dav",
@@ -76,7 +77,10 @@ struct LimitedLogin {
 /// Runs after the guard, which gives a scope to each request that needs a secret.
 pub(crate) async fn confine(State(api): State<ApiState<LocalNode>>, request: Request, next: Next) -> JsonAnswer {
     match request.extensions().get::<LoginScope>().cloned() {
-        Some(scope) if !scope.sees_all() => Ok(Box::pin(LimitedLogin { api, scope }.serve(request, next)).await?),
+        Some(scope) if !scope.sees_all() => {
+            let api = ApiState { node: api.node.for_login(&scope), ..api };
+            Ok(Box::pin(LimitedLogin { api, scope }.serve(request, next)).await?)
+        }
         _ => Ok(next.run(request).await),
     }
 }

@@ -270,6 +270,7 @@ async fn receive(
     start: SentQuery<UploadPosition>,
     body: Body,
 ) -> JsonAnswer {
+    let uploads = ResumableUploads { node: uploads.node.for_login(&scope), ..uploads };
     check_id(&id)?;
     let file = query(file)?;
     check_target(&scope, uploads.node.fs(), file.into.as_deref()).await?;
@@ -295,6 +296,7 @@ async fn commit(
     Extension(scope): Extension<LoginScope>,
     sent: SentJson<UploadBatch>,
 ) -> JsonAnswer {
+    let uploads = ResumableUploads { node: uploads.node.for_login(&scope), ..uploads };
     let batch = json(sent)?;
     check_target(&scope, uploads.node.fs(), batch.into.as_deref()).await?;
     if batch.ids.len() > MAX_BATCH {

@@ -1,0 +1,238 @@
+//! Law 19: a limited login changes no exclude patterns, and nothing in a git repository.
+//!
+//! Patterns stop the owner's files from being saved, and git runs what its settings say. Fronts serve such a login with
+//! a [limited handle](Fs::limited), whose every change is checked here. The [`landmarks`] of a tree say where it has
+//! such files.
+
+mod landmarks;
+
+use std::collections::BTreeSet;
+
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Cid,
+    catalogue::Publication,
+    dag::{DiffDepth, PathChange},
+};
+
+pub(crate) use self::landmarks::LandmarkCache;
+use self::landmarks::{TreeLandmarks, folded_path, is_reserved};
+use crate::{
+    Fs, FsError, Result, View,
+    commit::{NewRoot, WholeTree},
+    tree::{EditableTree, TreeComparer, TreeEdit, TreePath, join_path, roots},
+};
+
+/// The links that Linux follows in one path.
+const MAX_LINKS: usize = 40;
+
+/// A path that an edit changes.
+struct TouchedPath<'a> {
+    path: &'a [String],
+    /// Whether all that is below it comes or goes too.
+    is_deep: bool,
+}
+
+impl TouchedPath<'_> {
+    const TOP: Self = Self { path: &[], is_deep: true };
+}
+
+fn touched_by(edits: &[TreeEdit]) -> Vec<TouchedPath<'_>> {
+    let mut touched = Vec::new();
+    for edit in edits {
+        match edit {
+            TreeEdit::MakeDirectory { path, .. } | TreeEdit::SetDirectory { path, .. } => {
+                touched.push(TouchedPath { path, is_deep: false });
+            }
+            _ => touched.extend(edit.paths().map(|path| TouchedPath { path, is_deep: true })),
+        }
+    }
+    touched
+}
+
+/// Fails if a path of `name` is in or above one of the `protected` ones, which are folded.
+fn check_touched(name: &str, touched: &[TouchedPath<'_>], protected: &[TreePath]) -> Result<()> {
+    for TouchedPath { path, is_deep } in touched {
+        let folded = folded_path(path);
+        if protected.iter().any(|other| folded.starts_with(other) || *is_deep && other.starts_with(&folded)) {
+            return Err(FsError::Protected(join_path(name, path)));
+        }
+    }
+    Ok(())
+}
+
+impl Fs {
+    /// Returns the handle for a login that is limited to some names. It refuses with [`FsError::Protected`].
+    #[must_use]
+    pub fn limited(&self) -> Self {
+        Self { is_limited: true, ..self.clone() }
+    }
+
+    /// Returns the handle for work that serves all writers of a name, whichever of them has set it off.
+    pub(crate) fn unlimited(&self) -> Self {
+        Self { is_limited: false, ..self.clone() }
+    }
+
+    /// Refuses a path by its spelling alone, before any content is read.
+    pub(crate) fn check_limited_path(&self, path: &[String]) -> Result<()> {
+        if self.is_limited && path.iter().any(|name| is_reserved(name)) {
+            return Err(FsError::Protected(path.join("/")));
+        }
+        Ok(())
+    }
+
+    /// Checks `edits` of a view. The roots in `files` are known to be no folders.
+    #[boxed]
+    pub(crate) async fn check_limited_edits(&self, view: &View, edits: &[TreeEdit], files: &[Cid]) -> Result<()> {
+        let mut arriving = TreeLandmarks::default();
+        for edit in edits {
+            if let TreeEdit::Put { path, link, .. } = edit
+                && !files.contains(&link.cid)
+            {
+                arriving.scan(self, &self.nodes(view.tree()), path, link.cid).await?;
+            }
+        }
+        self.check_in_view(view, &touched_by(edits), arriving).await
+    }
+
+    /// Checks a new name, which gets `edits` too.
+    #[boxed]
+    pub(crate) async fn check_limited_tree(&self, whole: &WholeTree, edits: &[TreeEdit]) -> Result<()> {
+        let name = whole.request.name.as_deref().unwrap_or_default();
+        let is_new = whole.known_roots.is_empty();
+        let mut landmarks = TreeLandmarks::default();
+        match &whole.root {
+            NewRoot::Empty if is_new => {}
+            NewRoot::Copy(source) if is_new => self.check_limited_name(source).await?,
+            NewRoot::Folder { root, .. } if is_new => {
+                let nodes = self.new_nodes(name, whole.replicas, whole.key.clone());
+                landmarks.scan(self, &nodes, &[], root.content).await?;
+            }
+            // No front lets such a login replace a whole tree.
+            _ => return Err(FsError::Protected(name.to_owned())),
+        }
+        for path in edits.iter().flat_map(TreeEdit::paths) {
+            landmarks.note_along(path);
+        }
+        check_touched(name, &[TouchedPath::TOP], &landmarks.protected())
+    }
+
+    /// Checks that a version may come or go as a whole.
+    #[boxed]
+    pub(crate) async fn check_limited_name(&self, version: &Publication) -> Result<()> {
+        if !self.is_limited {
+            return Ok(());
+        }
+        let tree = self.open_version(version.clone())?;
+        check_touched(&tree.name, &[TouchedPath::TOP], &self.landmarks_of(&tree).await?.protected())
+    }
+
+    /// Checks all that would change if `version` became current.
+    #[boxed]
+    pub(crate) async fn check_limited_restore(&self, version: &Publication) -> Result<()> {
+        if !self.is_limited {
+            return Ok(());
+        }
+        let shared = self.deps.catalogue.shared(&version.subject());
+        let Some(line) = shared.timeline_of(version).filter(|line| line.is_active()) else {
+            return self.check_limited_name(version).await;
+        };
+        let restored = self.open_version(version.clone())?;
+        let heads = Vec::from_iter(line.heads().cloned());
+        for head in heads {
+            let head = self.open_version(head)?;
+            let changes = self.topmost_changes(&head, &restored).await?;
+            let touched =
+                Vec::from_iter(changes.iter().map(|change| TouchedPath { path: &change.path, is_deep: true }));
+            let arriving = self.landmarks_of(&restored).await?;
+            self.check_in_view(&View::of(self, head), &touched, arriving).await?;
+        }
+        Ok(())
+    }
+
+    async fn topmost_changes(&self, old: &EditableTree, new: &EditableTree) -> Result<Vec<PathChange>> {
+        let starts = roots(old.root(), new.root());
+        TreeComparer::new(&self.nodes(old), &self.nodes(new)).list(starts, DiffDepth::Topmost).await
+    }
+
+    /// Checks paths against all that the view has, and the `landmarks` that arrive.
+    async fn check_in_view(
+        &self,
+        view: &View,
+        touched: &[TouchedPath<'_>],
+        mut landmarks: TreeLandmarks,
+    ) -> Result<()> {
+        landmarks.join(self.landmarks_of(view.tree()).await?);
+        // The version lacks the writes in the journal, so the view is read around each path.
+        let mut steps = BTreeSet::new();
+        for TouchedPath { path, is_deep } in touched {
+            landmarks.note_along(path);
+            for end in 1..=path.len() {
+                if steps.insert(&path[..end]) {
+                    landmarks.look_beside(view, &path[..end]).await?;
+                }
+            }
+            if *is_deep {
+                landmarks.look_below(view, path).await?;
+            }
+        }
+        let mut protected = landmarks.protected();
+        for path in landmarks.reserved() {
+            protected.extend(linked_paths(view, path).await?);
+        }
+        check_touched(&view.tree().name, touched, &protected)
+    }
+}
+
+/// Returns, folded, the symbolic links that opening `start` follows, and where it ends. That need not exist.
+async fn linked_paths(view: &View, start: TreePath) -> Result<Vec<TreePath>> {
+    let mut found = Vec::new();
+    let mut unresolved = vec![start];
+    let mut followed = 0;
+    'paths: while let Some(path) = unresolved.pop() {
+        let mut at = TreePath::new();
+        for (index, name) in path.iter().enumerate() {
+            let rest = &path[index + 1..];
+            if name == ".." {
+                if at.pop().is_none() {
+                    unresolved.extend(ways_back_in(rest));
+                    continue 'paths;
+                }
+                continue;
+            }
+            at.push(name.clone());
+            let Some(target) = view.lookup(&at).await?.and_then(|entry| entry.target) else { continue };
+            found.push(folded_path(&at));
+            at.pop();
+            followed += 1;
+            if followed <= MAX_LINKS {
+                let target = String::from_utf8_lossy(&target);
+                let parts = target.split(['/', '\\']).filter(|part| !matches!(*part, "" | "."));
+                let onward = Vec::from_iter(parts.map(str::to_owned).chain(rest.iter().cloned()));
+                if target.starts_with(['/', '\\']) || target.get(1..2) == Some(":") {
+                    unresolved.extend(ways_back_in(&onward));
+                } else {
+                    unresolved.push([at, onward].concat());
+                }
+            }
+            continue 'paths;
+        }
+        if !at.is_empty() {
+            found.push(folded_path(&at));
+        }
+    }
+    Ok(found)
+}
+
+/// Returns what a path that starts outside a folder may be inside it. Each machine has the folder at another place.
+fn ways_back_in(outside: &[String]) -> Vec<TreePath> {
+    let mut plain = TreePath::new();
+    for name in outside {
+        if name == ".." {
+            plain.pop();
+        } else {
+            plain.push(name.clone());
+        }
+    }
+    (1..plain.len()).map(|start| plain[start..].to_vec()).collect()
+}
