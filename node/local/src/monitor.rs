@@ -215,6 +215,7 @@ impl LocalNode {
     #[boxed]
     pub async fn dismiss(&self) -> crate::error::Result<Vec<NoticeLine>> {
         let mut lines: Vec<_> = self.fs().dismiss_notices().await?.iter().map(NoticeLine::from).collect();
+        lines.extend(self.dismiss_lock_outs().await?);
         let monitor = self.monitor();
         for machine in self.status().facts(None).status.machines.iter().filter(|machine| !machine.connected) {
             for Alert { kind, label, message } in monitor.record().alerts.dismiss(&machine.peer_id) {

@@ -5,6 +5,7 @@
 
 mod change_log;
 mod journal;
+mod lock_out;
 mod membership;
 mod network_file;
 mod network_move;
@@ -212,6 +213,7 @@ struct NodeInner {
     /// The network that this machine is to join next.
     requested: watch::Sender<Option<SavedNetwork>>,
     replaced_access: ReplacedAccess,
+    lock_outs: lock_out::LockOutState,
     keep_going: bool,
     started: Instant,
     stopping: CancellationToken,
@@ -321,6 +323,7 @@ impl LocalNode {
         connect: impl FnOnce(net::NetConfig) -> F,
     ) -> Result<Self> {
         let ResolvedNetwork { saved: SavedNetwork { admission, founded }, membership, founded_now, .. } = network_state;
+        let lock_outs = lock_out::LockOutState::open(&settings.data_dir, &membership).await;
         let keyring = Keyring::from(membership.clone());
         // The subscription precedes the network's start, because the first connection may deliver a new key.
         let key_changes = keyring.changes();
@@ -471,12 +474,16 @@ impl LocalNode {
                 is_network_set: settings.network.is_some(),
                 requested: watch::Sender::default(),
                 replaced_access: ReplacedAccess::default(),
+                lock_outs,
                 keep_going: settings.keep_going,
                 started: Instant::now(),
                 stopping: CancellationToken::new(),
                 driver: Mutex::new(Some(driver)),
             }),
         };
+        // The last run may have ended between saving a new key and a new token. No front serves yet.
+        node.apply_lock_outs().await;
+        drop(node.tasks().task(lock_out::follow_keys(node.downgrade())));
         monitor::start(&node).await?;
         drop(node.tasks().task(shares::end_abandoned(node.downgrade())));
         Ok(node)

@@ -112,7 +112,7 @@ impl NodeStatus<'_> {
                 .map(|folder| sync_line(&services.fs, folder, MAX_SKIPPED))
                 .collect(),
             unpublished: services.fs.unpublished().into(),
-            notices: services.fs.notices().iter().map(NoticeLine::from).collect(),
+            notices: services.fs.notices().iter().map(NoticeLine::from).chain(node.lock_out_notice()).collect(),
             role: node.role(),
             cache_bytes: services.fetch.read_cache().map(|cache| cache.bytes()),
             archives: monitor::archive_reports(node),

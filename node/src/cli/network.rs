@@ -173,6 +173,9 @@ pub(super) async fn run(
             output::note(
                 "a machine that is away gets the key when it is back; the join code has changed, and links for friends have ended",
             );
+            for warning in &rotated.warnings {
+                output::warn(warning);
+            }
             Ok(())
         }
     }

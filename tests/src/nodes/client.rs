@@ -106,6 +106,11 @@ impl Client {
         Self { library: node.into(), router, access }
     }
 
+    /// Returns the machine's secrets as they are now.
+    pub fn access(&self) -> DashboardAccess {
+        self.library.replaced_access().borrow().as_ref().unwrap_or(&self.access).clone()
+    }
+
     /// Returns the routes of the dashboard's listener. A router lists them only in its debug output.
     pub fn routes(&self) -> std::collections::BTreeSet<String> {
         let described = format!("{:?}", self.router);
@@ -129,10 +134,11 @@ impl Client {
     pub fn new_device(&self, only: &[&str], read_only: bool) -> (String, String) {
         let scope = LoginScope { only: only.iter().map(|name| (*name).to_owned()).collect(), read_only };
         let logins = self.library.logins();
-        let token = &self.access.token;
-        let (code, _) = logins.new_code(token, None, scope.clone());
-        let cookie = logins.redeem(token, &code, "phone".to_owned()).expect("the code is new");
-        (cookie, logins.new_password(token, "app".to_owned(), scope).expect("a writable data directory").0)
+        let access = self.access();
+        let salt = access.login_salt();
+        let (code, _) = logins.new_code(salt, None, scope.clone());
+        let cookie = logins.redeem(salt, &code, "phone".to_owned()).expect("the code is new");
+        (cookie, logins.new_password(salt, "app".to_owned(), scope).expect("a writable data directory").0)
     }
 
     /// Locks a file of the drive, and returns the token.
@@ -149,11 +155,11 @@ impl Client {
     async fn http_with(&self, login: Login<'_>, line: &str, lock: Option<&str>, body: Body) -> Answer<String> {
         let basic = |password: &str| format!("Basic {}", BASE64_STANDARD.encode(format!("me:{password}")));
         let authorization = match login {
-            Login::Dashboard => format!("Bearer {}", *self.access.token),
+            Login::Dashboard => format!("Bearer {}", *self.access().token),
             Login::Friend | Login::Phone(_) => String::new(),
             Login::App(password) => basic(password),
-            Login::Drive => basic(&self.access.drive_password()),
-            Login::Restic => basic(&self.access.restic_password()),
+            Login::Drive => basic(&self.access().drive_password()),
+            Login::Restic => basic(&self.access().restic_password()),
         };
         let words: Vec<_> = line.split(' ').collect();
         let mut request = Request::builder().method(words[0]).uri(words[1]);

@@ -248,6 +248,8 @@ fn rotation_excludes_a_lost_machine_but_not_an_offline_one() {
     rotate(&second, &right, "nobody").failure(2, "usage");
     rotate(&second, &right, second.peer_id()).failure(2, "usage");
 
+    let token = |node: &Daemon| p2p_node::identity::web::load(node.data_dir()).expect("read").expect("a file").token;
+    let old_token = token(&offline);
     let rotated = rotate(&second, &right, lost.peer_id()).ok().json();
     assert_eq!((&rotated["key_version"], &rotated["members"]), (&2.into(), &3.into()), "{rotated}");
     lost.wait_for_peers(0);
@@ -278,6 +280,7 @@ fn rotation_excludes_a_lost_machine_but_not_an_offline_one() {
     offline.restart();
     offline.wait_for_peers(2);
     assert_eq!(offline.json(["network", "show"])["key_version"], 2);
+    wait_until("it has replaced its token", TIMEOUT, || check(token(&offline) != old_token, "the old one"));
     let code_after = code(&first);
     assert_ne!(&code_after[..40], &code_before[..40]);
     let next = start_member(&code_after, &[&first]);
@@ -286,6 +289,7 @@ fn rotation_excludes_a_lost_machine_but_not_an_offline_one() {
         let page = next.json(["network", "show"]);
         check(page["key_version"] == 2, page)
     });
+    assert!(!next.status()["notices"].to_string().contains("locked_out"), "it has joined after the lock-out");
     assert_eq!(lost.status()["peers"], 0);
     // The remaining members can remove the excluded machine's entries.
     next.run(["rm", "theirs"]).ok();

@@ -21,6 +21,7 @@ mod laptops;
 mod laws;
 mod limited_logins;
 mod limited_writes;
+mod lock_outs;
 mod lookups;
 mod mounts;
 mod renames;

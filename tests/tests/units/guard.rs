@@ -9,6 +9,8 @@ use p2p_node::{
 fn guard(address: &str) -> DashboardGuard {
     let address = address.parse().expect("an address");
     let web = DashboardAccess {
+        salt: None,
+        lock_outs: None,
         token: "secret".to_owned().into(),
         address: Some(address),
         served: true,

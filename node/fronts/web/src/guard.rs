@@ -165,7 +165,7 @@ impl DashboardGuard {
 
     /// Trades a code for the secret of a device. Blocks.
     pub(super) fn redeem(&self, code: &str, label: String) -> Option<String> {
-        self.logins.as_ref()?.redeem(&self.access().token, code, label)
+        self.logins.as_ref()?.redeem(self.access().login_salt(), code, label)
     }
 
     fn access(&self) -> DashboardAccess {
@@ -191,7 +191,7 @@ impl DashboardGuard {
             Some(PasswordFront::Restic) => return None,
         };
         let logins = self.logins.clone()?;
-        let (login, is_due) = logins.recognise(&self.access().token, &secret, kind)?;
+        let (login, is_due) = logins.recognise(self.access().login_salt(), &secret, kind)?;
         if is_due {
             drop(tokio::task::spawn_blocking(move || logins.save_or_warn()));
         }
@@ -338,13 +338,21 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
     // Each visit renews the cookie, so that a login in use does not expire.
     let cookie = if request.uri().path() == "/" { guard.cookie(request.headers()) } else { None };
     let renewal = cookie.map(|secret| guard.set_cookie(secret, request.headers()));
+    // A lock-out ends the token that has asked for it. That takes the recovery code, and its answer has no secret.
+    let outlasts_token = request.uri().path() == "/api/v1/network/rotate";
+    let token_changes = (visitor.login.is_none() && !outlasts_token).then(|| replaced.clone());
     let revoked = async move {
         match (visitor.login, &guard.logins) {
             (Some(login), Some(logins)) => logins.ended(&login.id).await,
+            _ if outlasts_token => std::future::pending().await,
             _ => drop(replaced.changed().await),
         }
     };
     let answer = run_until(revoked, next.run(request).map(Ok)).await;
+    // An answer that is ready in the same moment as a new token may have the new join code.
+    if token_changes.is_some_and(|changes| changes.has_changed().unwrap_or(false)) {
+        return unauthorised(front);
+    }
     answer.map_or_else(|| unauthorised(front), |answer| (renewal, answer).into_response())
 }
 

@@ -22,6 +22,7 @@ pub(super) fn routes(api: ApiState<LocalNode>) -> Router {
 
 async fn serve_qr_code(State(api): State<ApiState<LocalNode>>) -> Response {
     let drawn = api.node.join_code().and_then(|code| render_svg(code.to_text().to_uppercase().as_bytes()));
+    api.node.apply_lock_outs().await;
     match drawn {
         Some(svg) => ([(header::CONTENT_TYPE, "image/svg+xml")], svg).into_response(),
         None => (StatusCode::NOT_FOUND, "an open network has no join code\n").into_response(),

@@ -95,9 +95,9 @@ pub struct DeviceLogins {
     codes: Mutex<VecDeque<OfferedLogin>>,
 }
 
-/// The hash covers the dashboard's token, so that no secret outlasts that.
-fn hash(token: &str, secret: &str) -> String {
-    blake3::hash(format!("{token}/{secret}").as_bytes()).to_hex().to_string()
+/// The hash covers the dashboard's [salt](super::web::DashboardAccess::login_salt), so that no secret outlasts that.
+fn hash(salt: &str, secret: &str) -> String {
+    blake3::hash(format!("{salt}/{secret}").as_bytes()).to_hex().to_string()
 }
 
 fn new_secret() -> String {
@@ -119,11 +119,11 @@ impl DeviceLogins {
     }
 
     /// Returns a code for one login, and the Unix second at which it ends.
-    pub fn new_code(&self, token: &str, label: Option<String>, scope: LoginScope) -> (String, u64) {
+    pub fn new_code(&self, salt: &str, label: Option<String>, scope: LoginScope) -> (String, u64) {
         let code = new_secret();
         let until = unix_seconds() + CODE_SECONDS;
         let mut codes = lock(&self.codes);
-        codes.push_front(OfferedLogin { hash: hash(token, &code), until, label, scope });
+        codes.push_front(OfferedLogin { hash: hash(salt, &code), until, label, scope });
         codes.truncate(MAX_CODES);
         (code, until)
     }
@@ -132,11 +132,11 @@ impl DeviceLogins {
     ///
     /// # Errors
     /// Fails if it cannot be saved: an uploader would stop at the next restart, unnoticed.
-    pub fn new_password(&self, token: &str, label: String, scope: LoginScope) -> Result<(String, LoginLine)> {
+    pub fn new_password(&self, salt: &str, label: String, scope: LoginScope) -> Result<(String, LoginLine)> {
         let password = typeable_password(rand::random()).to_string();
         let now = unix_seconds();
         let login = DeviceLogin {
-            hash: hash(token, &password),
+            hash: hash(salt, &password),
             label,
             created: now,
             last_seen: now,
@@ -156,13 +156,13 @@ impl DeviceLogins {
 
     /// Returns a browser's secret for a code. `label` counts if the code has none. Blocks. On a disk that fails, the
     /// login lasts until a restart.
-    pub fn redeem(&self, token: &str, code: &str, label: String) -> Option<String> {
+    pub fn redeem(&self, salt: &str, code: &str, label: String) -> Option<String> {
         let now = unix_seconds();
-        let code = hash(token, code);
+        let code = hash(salt, code);
         let offer = lock(&self.codes).iter().find(|offer| offer.hash == code && now < offer.until).cloned()?;
         let secret = new_secret();
         let login = DeviceLogin {
-            hash: hash(token, &secret),
+            hash: hash(salt, &secret),
             label: offer.label.unwrap_or(label),
             created: now,
             last_seen: now,
@@ -187,8 +187,8 @@ impl DeviceLogins {
     }
 
     /// Returns the login with this secret, and whether its use is due to be [saved](Self::save_or_warn).
-    pub fn recognise(&self, token: &str, secret: &str, kind: LoginKind) -> Option<(LoginLine, bool)> {
-        let hash = hash(token, secret);
+    pub fn recognise(&self, salt: &str, secret: &str, kind: LoginKind) -> Option<(LoginLine, bool)> {
+        let hash = hash(salt, secret);
         let mut found = None;
         self.logins.send_if_modified(|logins| {
             if let Some(login) =
@@ -222,6 +222,11 @@ impl DeviceLogins {
         });
         drop(codes);
         self.save()
+    }
+
+    /// Ends the codes that no device has traded for a login yet. Blocks.
+    pub(crate) fn end_codes(&self) {
+        lock(&self.codes).clear();
     }
 
     /// Resolves when a login has been ended.

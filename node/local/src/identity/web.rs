@@ -1,6 +1,7 @@
 //! Stores the dashboard's token and address in a file that only the owner can read.
 
 use std::{
+    collections::BTreeSet,
     fmt,
     net::{IpAddr, SocketAddr},
     path::Path,
@@ -36,9 +37,35 @@ pub struct DashboardAccess {
     /// Additional origins from the settings, such as a proxy's.
     #[serde(default)]
     pub origins: Vec<String>,
+    /// The token from before the first lock-out. It opens nothing, but the hashes of devices' logins cover it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salt: Option<Zeroizing<String>>,
+    /// The lock-outs that need no further token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lock_outs: Option<LockOutRecord>,
+}
+
+/// The machines that were excluded before the token was made.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LockOutRecord {
+    /// The id of their network.
+    pub(crate) network: String,
+    /// Their peer ids.
+    pub(crate) excluded: BTreeSet<String>,
+    /// The labels of those whose notice no person has dismissed.
+    pub(crate) unseen: Vec<String>,
 }
 
 impl DashboardAccess {
+    fn generate() -> Self {
+        Self { token: new_token(), address: None, served: false, origins: Vec::new(), salt: None, lock_outs: None }
+    }
+
+    /// Returns what the hashes of devices' logins cover. It outlasts a lock-out, but not [`replace_token`].
+    pub fn login_salt(&self) -> &str {
+        self.salt.as_ref().unwrap_or(&self.token)
+    }
+
     /// Returns the origin under which other devices reach the dashboard, if they can.
     pub fn origin_for_others(&self) -> Option<String> {
         let direct = || Some(format!("http://{}", address_for_others(self.address?)?));
@@ -120,10 +147,10 @@ pub fn save(directory: &Path, served: Option<SocketAddr>, origins: Vec<String>) 
     let _held = lock(&UPDATE_LOCK);
     let before = load(directory)?;
     let web = DashboardAccess {
-        token: before.as_ref().map_or_else(new_token, |before| before.token.clone()),
         address: served.or(before.as_ref().and_then(|before| before.address)),
         served: served.is_some(),
         origins,
+        ..before.clone().unwrap_or_else(DashboardAccess::generate)
     };
     if before.as_ref() != Some(&web)
         && let Err(error) = write(directory, &web)
@@ -140,14 +167,32 @@ pub fn save(directory: &Path, served: Option<SocketAddr>, origins: Vec<String>) 
 /// Same as [`load`], or the file cannot be written. The old token then stays.
 pub fn replace_token(directory: &Path, running: &ReplacedAccess) -> Result<DashboardAccess> {
     let _held = lock(&UPDATE_LOCK);
-    let token = new_token();
-    let web = match load(directory)? {
-        Some(before) => DashboardAccess { token, ..before },
-        None => DashboardAccess { token, address: None, served: false, origins: Vec::new() },
-    };
+    let before = load(directory)?.unwrap_or_else(DashboardAccess::generate);
+    let web = DashboardAccess { token: new_token(), salt: None, ..before };
     write(directory, &web)?;
     running.send_replace(Some(web.clone()));
     Ok(web)
+}
+
+/// Replaces the token after a lock-out, and keeps the logins of devices. The old token ends in `running` first, so a
+/// disk that fails leaves the dashboard closed rather than open to a thief.
+pub(crate) fn end_token(directory: &Path, running: &ReplacedAccess, record: LockOutRecord) -> Result<()> {
+    let _held = lock(&UPDATE_LOCK);
+    let loaded = load(directory);
+    let before = loaded.as_ref().ok().cloned().flatten().unwrap_or_else(DashboardAccess::generate);
+    let salt = Some(Zeroizing::new(before.login_salt().to_owned()));
+    let web = DashboardAccess { token: new_token(), salt, lock_outs: Some(record), ..before };
+    running.send_replace(Some(web.clone()));
+    // A file that cannot be read is not overwritten.
+    loaded?;
+    write(directory, &web)
+}
+
+/// Saves the record with the token that is there, or with a first one.
+pub(crate) fn save_lock_outs(directory: &Path, record: LockOutRecord) -> Result<()> {
+    let _held = lock(&UPDATE_LOCK);
+    let before = load(directory)?.unwrap_or_else(DashboardAccess::generate);
+    write(directory, &DashboardAccess { lock_outs: Some(record), ..before })
 }
 
 fn new_token() -> Zeroizing<String> {

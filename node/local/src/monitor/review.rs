@@ -78,7 +78,7 @@ impl VitalSigns {
             has_duplicate: node.copies().has_duplicate(),
             stuck_names: services.fs.unpublished().stuck.len(),
             missing_chunks: services.repair.health().missing,
-            notices: services.fs.notices().len(),
+            notices: services.fs.notices().len() + usize::from(node.lock_out_notice().is_some()),
             pins: services.repair.pin_changes(),
             is_filling_archive: services.archive.as_ref().is_some_and(ArchiveService::is_filling),
             backups: backup_lines(node).into_iter().map(|line| BackupLine { progress: None, ..line }).collect(),

@@ -72,6 +72,7 @@ impl LocalNode {
             .await
             .map_err(|_| NodeError::Rotation(InvalidRotation::Damaged))??;
         self.inner.keyring.merge(&next.rotations()).map_err(NodeError::Rotation)?;
+        self.apply_lock_outs().await;
         let now = self.inner.keyring.current();
         Ok(RotationOutcome { key_version: now.key_version(), kept, excluded: now.excluded_peers() })
     }

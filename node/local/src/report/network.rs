@@ -43,6 +43,9 @@ pub struct RotatedKey {
     pub members: usize,
     /// All machines excluded by this or an earlier rotation.
     pub shut_out: Vec<LabelledPeer>,
+    /// After a lock-out: which passwords have ended, and on which machines they still work. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A machine of the network.

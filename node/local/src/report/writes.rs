@@ -31,9 +31,9 @@ impl From<UnpublishedWrites> for UnpublishedReport {
 /// Output of `status --dismiss --json`, one line for each notice that has ended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NoticeLine {
-    /// `conflict`, `unsaved`, `revived`, `lost`, `dropped` or `rewritten`.
+    /// `conflict`, `unsaved`, `revived`, `lost`, `dropped`, `rewritten` or `locked_out`.
     pub kind: String,
-    /// The name that was written.
+    /// The name that was written, or the machines that were locked out.
     pub name: String,
     /// What happened, in words.
     pub message: String,

@@ -44,14 +44,42 @@ impl NodeStatus<'_> {
     pub async fn rotate_key(self, code: &RecoveryCode, without: &[String]) -> Result<RotatedKey> {
         let node = self.node;
         let without = resolve_peers(node, without, false)?;
+        let locks_out = !without.is_subset(&node.membership().excluded_peers());
         let rotated = node.rotate(code, without).await?;
         Ok(RotatedKey {
             name: node.network_name().to_owned(),
             key_version: rotated.key_version as u64,
             members: rotated.kept,
             shut_out: with_labels(node, &rotated.excluded),
+            warnings: if locks_out { self.lock_out_warnings(&rotated.excluded) } else { Vec::new() },
         })
     }
+
+    /// Says what a lock-out has ended, and names the machines on which it has not.
+    fn lock_out_warnings(self, excluded: &BTreeSet<PeerId>) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.node.lock_out_notice().map(|notice| format!("{}.", notice.message)));
+        for machine in self.facts(None).status.machines {
+            if machine.this || machine.peer_id.parse().is_ok_and(|peer| excluded.contains(&peer)) {
+                continue;
+            }
+            let name = machine.name();
+            if !machine.version.as_deref().is_some_and(replaces_its_token) {
+                warnings.push(format!(
+                    "{name} may be too old to replace its dashboard link and passwords: run `p2p-node web --new-token` there."
+                ));
+            }
+            if !machine.connected {
+                warnings
+                    .push(format!("{name} is away: its old link and passwords work until it meets another machine."));
+            }
+        }
+        warnings
+    }
+}
+
+/// Returns whether this version of the program replaces its token after a lock-out.
+fn replaces_its_token(version: &str) -> bool {
+    Vec::from_iter(version.split('.').map_while(|number| number.parse::<u32>().ok()))[..] >= [0, 4][..]
 }
 
 /// Resolves ids and labels to peers. Naming this node is an error unless it `may_be_local`.
@@ -99,4 +127,15 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
 pub(super) fn with_labels(node: &LocalNode, peers: &BTreeSet<PeerId>) -> Vec<LabelledPeer> {
     let locate = &node.services().locate;
     peers.iter().map(|peer| LabelledPeer { peer_id: peer.to_string(), label: peer_label(locate, peer) }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machines_before_version_0_4_keep_their_token() {
+        let versions = ["", "0.3.9", "0.4.0-rc1", "0.10.0", "1.0.0"];
+        assert_eq!(versions.map(replaces_its_token), [false, false, true, true, true]);
+    }
 }

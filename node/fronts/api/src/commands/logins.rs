@@ -96,7 +96,7 @@ impl ApiCommand for LoginCodeRequest {
                 }
                 None => return Err(out_of_reach()),
             };
-            let (code, until) = node.logins().new_code(&web.token, label, scope.clone());
+            let (code, until) = node.logins().new_code(web.login_salt(), label, scope.clone());
             let url = format!("{origin}/login?code={code}");
             Ok(single_item(LoginCode { url, until: rfc3339(until * 1000), scope, warnings }))
         }
@@ -132,7 +132,8 @@ impl ApiCommand for NewPasswordRequest {
                     format!("http://{}", web::local_address(web.address.ok_or_else(not_served)?))
                 }
             };
-            let making = tokio::task::spawn_blocking(move || node.logins().new_password(&web.token, label, scope));
+            let making =
+                tokio::task::spawn_blocking(move || node.logins().new_password(web.login_salt(), label, scope));
             let (password, login) =
                 making.await.map_err(|why| Error::failed(format!("No password was made: {why}")))??;
             Ok(single_item(DevicePassword { password, url: format!("{origin}/dav/"), login, warnings }))

@@ -50,7 +50,12 @@ impl ApiCommand for CodeRequest {
             Error::refused(format!("The network \"{name}\" is open, and has no join code"))
                 .hint(format!("start the other machine with --network {name}"))
         };
-        ready(code.ok_or_else(open)).boxed()
+        let answer = code.ok_or_else(open);
+        async move {
+            node.apply_lock_outs().await;
+            answer
+        }
+        .boxed()
     }
 }
 

@@ -65,6 +65,8 @@ function exclude({ peer_id: id, label }) {
   const input = h('input', { required: true, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
   const content = [
     h('p', {}, `Every machine except ${name} gets a new network key. This cannot be undone.`),
+    h('p', {}, 'Each also gets new passwords for the drive and restic, and logs its browsers out, this one too. ',
+      h('code', {}, 'p2p-node web'), ' prints the new link. Phones stay logged in.'),
     h('label', { class: 'labelled' }, 'Recovery code', input),
   ];
   openDialog(`Exclude ${name}?`, content, 'Exclude', async () => {

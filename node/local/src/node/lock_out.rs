@@ -1,0 +1,180 @@
+//! Law 25: a lock-out ends what the machine knew. Its browser and its programs may have any member's token.
+//!
+//! The token is saved in one file with the machines that were excluded when it was made. So a machine that hears of a
+//! lock-out late, or is killed right after it has, finds the difference and replaces the token once.
+
+use std::{collections::BTreeSet, path::Path, sync::Mutex, time::Duration};
+
+use p2p_node_util::{boxed, lock};
+use p2p_protocol::admission::Membership;
+use tokio::{task::spawn_blocking, time::timeout};
+
+use super::{LocalNode, WeakNode};
+use crate::{
+    error::{Error, Result},
+    identity::web::{self, LockOutRecord},
+    report::NoticeLine,
+    verdict::listed,
+};
+
+/// The dashboard is closed until a new token is saved, so a disk that has room again is noticed soon.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// More would not fit into an alert.
+const MAX_NAMED_LOGINS: usize = 3;
+
+/// What a node knows of the lock-outs that its token has outlasted.
+#[derive(Default, Debug)]
+pub(super) struct LockOutState {
+    /// As on the disk, which the status must not wait for. `None` until the network's earlier rotations are known.
+    record: Mutex<Option<LockOutRecord>>,
+    /// Why the new token is not saved.
+    failure: Mutex<Option<String>>,
+    /// Held from reading the record to saving it.
+    turn: Mutex<()>,
+}
+
+fn excluded_ids(membership: &Membership) -> BTreeSet<String> {
+    membership.excluded_peers().iter().map(ToString::to_string).collect()
+}
+
+/// Begins the record. Lock-outs from before an upgrade, or before this machine has joined, replace no token. Blocks.
+fn first_record(directory: &Path, membership: &Membership) -> Option<LockOutRecord> {
+    if !membership.is_private() || membership.lacks_rotations() {
+        return None;
+    }
+    let network = membership.id().to_owned();
+    let record = LockOutRecord { network, excluded: excluded_ids(membership), unseen: Vec::new() };
+    if let Err(error) = web::save_lock_outs(directory, record.clone()) {
+        tracing::warn!(%error, "cannot save which machines are locked out");
+    }
+    Some(record)
+}
+
+impl LockOutState {
+    /// Must precede the network's start, whose first connection may bring a lock-out.
+    pub(super) async fn open(directory: &Path, membership: &Membership) -> Self {
+        let directory = directory.to_owned();
+        let membership = membership.clone();
+        let record = spawn_blocking(move || {
+            // A file that cannot be read is not written either, and no dashboard starts with it.
+            let saved = web::load(&directory).ok().flatten().and_then(|web| web.lock_outs);
+            saved.filter(|saved| saved.network == membership.id()).or_else(|| first_record(&directory, &membership))
+        });
+        Self { record: Mutex::new(record.await.ok().flatten()), ..Self::default() }
+    }
+
+    fn covers(&self, membership: &Membership) -> bool {
+        lock(&self.record).as_ref().is_some_and(|record| record.excluded.is_superset(&excluded_ids(membership)))
+    }
+}
+
+impl LocalNode {
+    /// Replaces the token if a machine was locked out since it was made. A front awaits this between reading the join
+    /// code and showing it, because the new key arrives a moment before the old token ends.
+    #[boxed]
+    pub async fn apply_lock_outs(&self) {
+        let membership = self.membership();
+        if membership.is_private() && !self.inner.lock_outs.covers(&membership) {
+            let node = self.clone();
+            let _panic_is_logged = spawn_blocking(move || node.end_token(&membership)).await;
+        }
+    }
+
+    /// Blocks.
+    fn end_token(&self, membership: &Membership) {
+        let state = &self.inner.lock_outs;
+        let _turn = lock(&state.turn);
+        if state.covers(membership) {
+            return;
+        }
+        let Some(mut record) = lock(&state.record).clone() else {
+            let first = first_record(self.data_dir(), membership);
+            *lock(&state.record) = first;
+            return;
+        };
+        for peer in membership.excluded_peers() {
+            if record.excluded.insert(peer.to_string()) {
+                record.unseen.push(self.services().locate.display_name(&peer));
+            }
+        }
+        let saved = web::end_token(self.data_dir(), self.replaced_access(), record.clone());
+        // The old token may have asked for a code, which no list shows.
+        self.logins().end_codes();
+        if saved.is_ok() {
+            tracing::info!("a machine was locked out, so the dashboard's token and its passwords were replaced");
+            *lock(&state.record) = Some(record);
+        }
+        *lock(&state.failure) = saved.err().map(|why| why.to_string());
+    }
+
+    /// Returns what a person is to know of the last lock-outs.
+    pub(crate) fn lock_out_notice(&self) -> Option<NoticeLine> {
+        let state = &self.inner.lock_outs;
+        let kind = "locked_out".to_owned();
+        let here = self.services().locate.display_name(&self.fs().local());
+        if let Some(why) = &*lock(&state.failure) {
+            let message =
+                format!("After a lock-out, the dashboard of {here} is closed until its new token is saved: {why}");
+            return Some(NoticeLine { kind, name: String::new(), message });
+        }
+        let unseen = lock(&state.record).as_ref()?.unseen.clone();
+        if unseen.is_empty() {
+            return None;
+        }
+        let name = listed(unseen);
+        let message = format!(
+            "After the lock-out of {name}, {here} has a new dashboard link and new passwords for the drive and restic{}",
+            self.staying_logins()
+        );
+        Some(NoticeLine { kind, name, message })
+    }
+
+    /// Names the newest logins first, because a thief would have made those.
+    fn staying_logins(&self) -> String {
+        let mut logins = self.logins().list();
+        if logins.is_empty() {
+            return String::new();
+        }
+        logins.sort_by(|a, b| b.created.cmp(&a.created));
+        let newest = logins.iter().take(MAX_NAMED_LOGINS);
+        let mut named = Vec::from_iter(newest.map(|login| format!("{} (made {:.10})", login.label, login.created)));
+        if logins.len() > named.len() {
+            named.push(format!("{} more", logins.len() - named.len()));
+        }
+        format!(". These devices stay logged in: {}", named.join(", "))
+    }
+
+    /// Ends the notice and returns it, unless the new token is still to be saved.
+    pub(crate) async fn dismiss_lock_outs(&self) -> Result<Option<NoticeLine>> {
+        if self.lock_out_notice().is_none() {
+            return Ok(None);
+        }
+        let node = self.clone();
+        let dismiss = move || {
+            let state = &node.inner.lock_outs;
+            let _turn = lock(&state.turn);
+            let has_failed = lock(&state.failure).is_some();
+            let Some(mut record) = lock(&state.record).clone().filter(|_| !has_failed) else { return Ok(None) };
+            let notice = node.lock_out_notice();
+            record.unseen.clear();
+            web::save_lock_outs(node.data_dir(), record.clone())?;
+            *lock(&state.record) = Some(record);
+            Ok(notice)
+        };
+        spawn_blocking(dismiss).await.map_err(|why| Error::failed(format!("The notice was not dismissed: {why}")))?
+    }
+}
+
+/// Applies the lock-outs that other machines tell of.
+pub(super) async fn follow_keys(node: WeakNode) -> Option<()> {
+    let mut keys = node.upgrade()?.inner.keyring.changes();
+    loop {
+        node.upgrade()?.apply_lock_outs().await;
+        let has_failed = lock(&node.upgrade()?.inner.lock_outs.failure).is_some();
+        if has_failed {
+            let _either_is_a_reason = timeout(RETRY_INTERVAL, keys.changed()).await;
+        } else {
+            keys.changed().await.ok()?;
+        }
+    }
+}
