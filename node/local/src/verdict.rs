@@ -15,6 +15,7 @@ mod own;
 mod remedy;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 mod what_if;
 
 use std::{
@@ -66,6 +67,8 @@ pub(crate) struct Facts {
     pub(crate) sides: BTreeMap<String, Vec<String>>,
     /// By name, the number of copies that another machine has set, while this one keeps to a higher one.
     pub(crate) lowered: BTreeMap<String, u8>,
+    /// The names whose unreadable versions have kept this machine from freeing space for a day.
+    pub(crate) unreadable_names: BTreeSet<String>,
     /// The keys of the alarms that a person has dismissed.
     pub(crate) dismissed: BTreeSet<String>,
 }
@@ -101,7 +104,8 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
     let mut verdict = Verdict {
         copies: copies::findings(facts),
         names: names::findings(facts),
-        own: [own::findings(facts, voice), archives::own(facts), backups::own(facts)].concat(),
+        own: [own::findings(facts, voice), archives::own(facts), backups::own(facts), unreadable::findings(facts)]
+            .concat(),
         others: [machines::findings(facts), backups::others(facts)].concat(),
         undecided: undecided(facts),
     };

@@ -258,8 +258,10 @@ async fn name_whose_manifest_is_nowhere_never_becomes_safe() {
     for machine in [NAS, DESK] {
         home.machines.start(machine).await;
     }
-    let inbox = Inbox::of(&home, NAS);
+    let inbox = Inbox::without(&home, NAS, &["disk"]);
     inbox.gets(&["Raised lost nas"]).await;
+    let alerts = home.on(NAS).status().await.alerts;
+    assert!(alerts.iter().any(|alert| alert.message.starts_with("nas frees no space")), "{alerts:?}");
     for client in home.all() {
         let safety = client.status().await.safety.expect("a verdict");
         assert!(safety.summary.starts_with("Some files of photos cannot be read"), "{safety:?}");

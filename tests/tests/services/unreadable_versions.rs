@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use p2p_node::{api::commands::gc::GcRequest, cluster::copies::references::ReferenceTable};
+use p2p_node::{
+    api::commands::gc::GcRequest, cluster::copies::references::ReferenceTable, local::verdict::FindingKind,
+};
+use p2p_tests::nodes::follower::Follower;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -10,7 +13,7 @@ use crate::household::{DESK, Household, NAS, PI, until};
 
 /// Thirty of the household's grace periods.
 const MONTH: Duration = Duration::from_secs(600);
-const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+const NAMES: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
 const FILES: usize = 20;
 
 /// Spreads one copy of each name over nas and desk. Then desk goes off, and nas loses its reference table.
@@ -46,8 +49,7 @@ async fn only_copies_outlast_a_month_without_their_manifest() {
     assert!(answer.held[0].contains("cannot be read"), "{answer:?}");
     assert_eq!(home.stored(NAS).await, before);
 
-    home.machines.start(DESK).await;
-    until("the wait has ended", async || awaited(&home).is_empty()).await;
+    Follower::new(&mut home.machines, NAS).cure(FindingKind::VersionUnreadable).await;
     for name in NAMES {
         assert_eq!(home.on(NAS).tree(name).await.expect("it is whole").len(), FILES);
     }
@@ -106,4 +108,19 @@ async fn giving_up_needs_every_name_and_outlasts_a_restart() {
     for name in NAMES.into_iter().filter(|name| !names.iter().any(|given_up| given_up == name)) {
         until("the other names are whole", async || home.on(NAS).tree(name).await.is_ok()).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn advised_command_gives_up_only_what_it_names() {
+    let mut home = with_unreadable_versions().await;
+    sleep(MONTH).await;
+    let before = home.stored(NAS).await.len();
+    let names = awaited(&home);
+    let mut follower = Follower::new(&mut home.machines, NAS).choosing("--give-up");
+    for name in names {
+        follower = follower.losing(&format!("{name}/"));
+    }
+    follower.cure(FindingKind::VersionUnreadable).await;
+    drop(follower);
+    assert!(home.stored(NAS).await.len() < before);
 }

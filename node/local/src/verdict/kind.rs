@@ -95,6 +95,8 @@ finding_kinds! {
         OverCapacity => "disk",
         /// A machine's capacity is used up, and the others cannot take its share.
         MachineFull => "disk",
+        /// This machine frees no space, because it cannot read which chunks a version needs.
+        VersionUnreadable => "disk",
         /// A machine has failed an audit.
         MachineUnreliable => "disk",
 
