@@ -285,7 +285,7 @@ impl<'a> Follower<'a> {
         }
         // A person would type the recovery code at the prompt.
         if arguments.starts_with(&["network".to_owned(), "rotate".to_owned()]) {
-            let file = self.machines.settings(0).data_dir.join("recovery.txt");
+            let file = self.machines.recovery_file();
             arguments.push(format!("--recovery-file={}", file.display()));
         }
         self.run(machine, &Vec::from_iter(arguments.iter().map(String::as_str))).await.map(drop)

@@ -103,15 +103,34 @@ impl Machines {
         if let Some(inviter) = inviter {
             settings.network = self.client(inviter).library.join_code().map(Admission::Invited);
         }
-        // Identities decide where chunks go. A node takes a pending one at its start.
-        let key = simulated::keypair(self.first_seed.wrapping_mul(16) + machine as u64);
-        fs::create_dir_all(&settings.data_dir).expect("a writable directory");
-        let mut options = fs::OpenOptions::new();
-        let file = options.write(true).create_new(true).mode(0o600).open(settings.data_dir.join("identity.next"));
-        file.and_then(|mut file| file.write_all(&key.to_protobuf_encoding().expect("a key"))).expect("a new file");
-        let (peer, stopped) = (key.public().to_peer_id(), StoreImage::default());
+        let peer = give_identity(&settings.data_dir, self.first_seed.wrapping_mul(16) + machine as u64);
+        let stopped = StoreImage::default();
         self.hosts.push(Host { settings, peer, running: None, stopped, is_full: false, side: 0 });
         self.start(machine).await;
+    }
+
+    /// Starts a new machine with the label of one that is gone, beside the `inviter`. Each can be replaced once.
+    pub async fn replace_machine(&mut self, machine: Machine, inviter: Machine) {
+        self.kill(machine).await;
+        let old = &self.hosts[machine].settings;
+        let mut settings = Settings::new(&old.data_dir.with_file_name("new-data")).expect("an absolute path");
+        settings.label = old.label.clone();
+        settings.capacity_bytes = Some(CAPACITY_BYTES);
+        settings.duty = old.duty;
+        settings.trash_period = old.trash_period;
+        settings.network = self.client(inviter).library.join_code().map(Admission::Invited);
+        let peer =
+            give_identity(&settings.data_dir, self.first_seed.wrapping_mul(16) + (LABELS.len() + machine) as u64);
+        let _was_absent = fs::remove_dir_all(self.home(machine, ""));
+        self.hosts[machine] =
+            Host { settings, peer, running: None, stopped: StoreImage::default(), is_full: false, side: 0 };
+        self.start(machine).await;
+        self.move_to(machine, self.hosts[inviter].side);
+    }
+
+    /// Returns where the first machine has written the recovery code. It outlasts that machine, as a printout would.
+    pub fn recovery_file(&self) -> PathBuf {
+        self.root.join(LABELS[0]).join("data/recovery.txt")
     }
 
     pub fn all(&self) -> std::ops::Range<Machine> {
@@ -256,6 +275,15 @@ impl Machines {
         paths.retain(|path| path.parent() != Some(data_dir));
         paths
     }
+}
+
+/// Writes a pending identity, which a node takes at its start. Identities decide where chunks go.
+fn give_identity(data_dir: &Path, seed: u64) -> PeerId {
+    let key = simulated::keypair(seed);
+    fs::create_dir_all(data_dir).expect("a writable directory");
+    let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(data_dir.join("identity.next"));
+    file.and_then(|mut file| file.write_all(&key.to_protobuf_encoding().expect("a key"))).expect("a new file");
+    key.public().to_peer_id()
 }
 
 /// Returns the paths of all files below a directory.

@@ -354,6 +354,9 @@ async fn policy_belongs_to_the_name(client: &Client, listed: &[CatalogueLine], n
 /// Checks everything once the grace period has freed what nothing protects. Then, for law 10, removes all names and
 /// waits for the disks to become empty.
 pub async fn at_the_end(world: &mut World, seed: u64) -> Verdict {
+    if world.neglect.has_ended || !world.neglect.gone.is_empty() {
+        return Ok(());
+    }
     two_way::at_the_end(world).await?;
     if world.record.has_lost_copies {
         return Ok(());

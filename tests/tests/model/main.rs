@@ -9,11 +9,14 @@
 //! ignored.rs   its patterns, and the private files behind them
 //! groups.rs    its repositories           departures.rs  what leaves its disks
 //! mishaps.rs   slips and disasters        truth.rs     the verdict against the disks
+//! neglect.rs   faults that never heal     progress.rs  the work goes on meanwhile
+//! advice.rs    the findings lead back to "Safe"
 //! ```
 //!
 //! A seed determines the trace, but not the order in which threads finish. So the record demands an exact tree only
 //! where every order gives the same one.
 
+mod advice;
 mod departures;
 mod events;
 mod fronts;
@@ -21,6 +24,8 @@ mod groups;
 mod ignored;
 mod laws;
 mod mishaps;
+mod neglect;
+mod progress;
 mod record;
 mod steps;
 mod stories;
@@ -55,6 +60,7 @@ struct World {
     date: SimulatedDate,
     record: Record,
     two_way: two_way::TwoWayLedger,
+    neglect: neglect::NeglectLedger,
 }
 
 impl World {
@@ -120,6 +126,7 @@ fn run(seed: u64, trace: &[Step]) -> Result<(), (usize, Violation)> {
             date,
             record: Record::default(),
             two_way: Default::default(),
+            neglect: Default::default(),
         };
         world.wait(SETTLE).await;
         for (index, step) in trace.iter().enumerate() {
@@ -163,6 +170,12 @@ fn random_traces_obey_the_laws() {
 #[ignore = "run by .ci/run"]
 fn two_way_traces_lose_no_save() {
     check_seeds(steps::draw_two_way);
+}
+
+#[test]
+#[ignore = "run by .ci/run"]
+fn unhealed_traces_make_progress() {
+    check_seeds(steps::draw_unhealed);
 }
 
 /// A machine that had slept took another's silence for minutes: in its status, and in its list of known peers.

@@ -85,7 +85,7 @@ struct Change {
 /// An acknowledged file that no later change has knowingly replaced.
 pub struct OwedFile {
     change: usize,
-    writer: Machine,
+    pub writer: Machine,
     pub path: String,
     pub content: String,
     /// Whether it was in a version when it was acknowledged. Otherwise the next write may overtake it in the journal.
@@ -239,6 +239,12 @@ impl Record {
     pub fn is_certain(&self, machine: Machine, name: &str) -> bool {
         let knows = |change: &Change| self.knowledge[machine].surely.contains(&change.id);
         self.names.get(name).is_none_or(|name| !name.is_disputed && name.changes.iter().all(knows))
+    }
+
+    /// Returns whether the machine may not know of an owed file.
+    pub fn has_forgotten(&self, machine: Machine, name: &str, content: &str) -> bool {
+        let mut owed = self.names.get(name).into_iter().flat_map(|name| &name.owed);
+        owed.any(|file| file.content == content && !self.knowledge[machine].surely.contains(&file.change))
     }
 
     /// Returns whether no machine has a change of the name left to publish.

@@ -5,9 +5,15 @@
 use std::fmt;
 
 use futures::future::LocalBoxFuture;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{
+    Rng as _, SeedableRng as _,
+    rngs::StdRng,
+    seq::{IndexedRandom as _, SliceRandom as _},
+};
 
-use super::{World, events, fronts, groups, ignored, laws::Verdict, mishaps, truth, two_way};
+use super::{
+    World, advice, events, fronts, groups, ignored, laws::Verdict, mishaps, neglect, progress, truth, two_way,
+};
 use crate::machines::{LABELS, Machine};
 
 /// Few names and paths, so that the steps meet.
@@ -15,7 +21,12 @@ pub const FOLDERS: [&str; 2] = ["docs", "photos"];
 pub const REPOSITORY: &str = "backup";
 pub const SCRATCH: &str = "scratch";
 pub const PATHS: [&str; 4] = ["a", "b", "c", "sub/d"];
+const START: &str = "nas add docs/a; desk add photos/b";
+const TWO_WAY_START: &str = "desk save shared/sub/d; pi join shared; laptop join shared";
 const STEPS_PER_SEED: usize = 40;
+/// Steps of an unhealed trace before its lasting faults, and during them. Its waits cost more than its steps.
+const STEPS_BEFORE_FAULTS: usize = 10;
+const STEPS_DURING_FAULTS: usize = 5;
 
 /// Returns whether `ls` has listed a name, and not the label of unnamed content.
 pub fn is_name(listed: &str) -> bool {
@@ -31,6 +42,8 @@ enum Target {
     Repository,
     AnyName,
     TwoWay,
+    /// It makes a name of its own.
+    NewName,
 }
 
 /// An operation or an event.
@@ -149,6 +162,21 @@ static TABLE: &[Row] = table![
     "heal"            Machine     5  events::heal,
 ];
 
+/// The rows that only [`draw_unhealed`] and stories use. A further row in [`TABLE`] would change every seed's trace.
+static UNHEALED: &[Row] = table![
+    "discard"         NewName     0  neglect::discard,
+    "discard-file"    NewName     0  neglect::discard_file,
+    "one-copy"        NewName     0  neglect::one_copy,
+    "busy-folder"     NewName     0  neglect::busy_folder,
+    "busy-two-way"    NewName     0  neglect::busy_two_way,
+    "busy-drive"      NewName     0  neglect::busy_drive,
+    "gone"            Machine     0  neglect::gone,
+    "lose-index"      Machine     0  neglect::lose_index,
+    "neglect"         Machine     0  progress::neglect,
+    "expect-freeing"  Machine     0  progress::expect_freeing,
+    "follow-advice"   Machine     0  advice::follow,
+];
+
 /// What follows a step.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
@@ -175,7 +203,7 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", LABELS[self.machine], self.row.word)?;
         match self.row.target {
-            Target::Machine | Target::Repository => {}
+            Target::Machine | Target::Repository | Target::NewName => {}
             Target::AnyName => write!(f, " {}", self.name)?,
             Target::Folder | Target::TwoWay => write!(f, " {}/{}", self.name, self.path)?,
         }
@@ -203,7 +231,7 @@ fn parse_step(text: &str) -> Option<Step> {
     let mut words = text.split_whitespace();
     let (label, word) = (words.next()?, words.next()?);
     let machine = LABELS.iter().position(|known| *known == label)?;
-    let row = TABLE.iter().find(|row| row.word == word)?;
+    let row = TABLE.iter().chain(UNHEALED).find(|row| row.word == word)?;
     let mut step = Step { machine, row, name: REPOSITORY, path: PATHS[0], times: 1, pace: Pace::Settled };
     for word in words {
         if word == "hurried" {
@@ -227,7 +255,7 @@ fn has_archive(seed: u64) -> bool {
 
 /// Returns the trace of a seed. Every third ends in a disaster, and so does every second with an archive.
 pub fn draw(seed: u64) -> Vec<Step> {
-    let mut trace = draw_from(seed, "nas add docs/a; desk add photos/b", |row| row.target != Target::TwoWay);
+    let mut trace = draw_from(seed, START, |row| row.target != Target::TwoWay);
     if seed.is_multiple_of(3) {
         let survivor = LABELS[(seed / 9 % 4) as usize];
         let disaster = match seed / 3 % 3 {
@@ -244,7 +272,6 @@ pub fn draw(seed: u64) -> Vec<Step> {
 
 /// Returns the trace of a seed for the two-way name, with the same events.
 pub fn draw_two_way(seed: u64) -> Vec<Step> {
-    let start = "desk save shared/sub/d; pi join shared; laptop join shared";
     let is_drawn = |row: &Row| match row.word {
         "wait-day" => two_way::has_long_waits(seed),
         // They cause whole scans and excuse returns, either of which could hide a fault.
@@ -252,7 +279,54 @@ pub fn draw_two_way(seed: u64) -> Vec<Step> {
         "only" | "all" => seed % 4 == 3,
         _ => true,
     };
-    draw_from(seed, start, |row| matches!(row.target, Target::TwoWay | Target::Machine) && is_drawn(row))
+    draw_from(seed, TWO_WAY_START, |row| matches!(row.target, Target::TwoWay | Target::Machine) && is_drawn(row))
+}
+
+/// Returns a trace in which one to three machines fail and stay so, while the last is used. Every fourth is two-way.
+pub fn draw_unhealed(seed: u64) -> Vec<Step> {
+    let mut rng = StdRng::seed_from_u64(!seed);
+    let is_two_way = rng.random_bool(0.25);
+    let is_drawn = |row: &Row| match row.word {
+        "wait-day" | "wait-trash" => false,
+        // With these, a file in a folder need not be stored.
+        "ignore" | "unignore" | "rm-patterns" | "only" => false,
+        _ => row.target == Target::Machine || is_two_way == (row.target == Target::TwoWay),
+    };
+    let mut trace = draw_from(seed, if is_two_way { TWO_WAY_START } else { START }, is_drawn);
+    trace.truncate(trace.len() - STEPS_PER_SEED + STEPS_BEFORE_FAULTS);
+
+    let mut labels = LABELS;
+    labels.shuffle(&mut rng);
+    // The NAS has no two-way folder.
+    if is_two_way && labels[0] == LABELS[0] {
+        labels.swap(0, 1);
+    }
+    let user = labels[0];
+    let failing = &labels[1..=[1, 1, 2, 2, 3][rng.random_range(0..5)]];
+    let gone = rng.random_range(0..=failing.len().min(2));
+    let mut add = |machines: &[&str], words: &[&str], arguments: &[&str]| {
+        let parts = [machines, words, arguments].map(|choices| choices.choose(&mut rng).copied().unwrap_or_default());
+        trace.extend(parse(&parts.join(" ")));
+    };
+    add(&[user], &["busy-folder", "busy-two-way", "busy-drive"], &[]);
+    add(&labels, &["discard", "discard-file", "one-copy"], &[]);
+    for (index, machine) in failing.iter().enumerate() {
+        add(&[machine], if index < gone { &["gone"] } else { &["kill", "kill", "offline", "fill-disk"] }, &[]);
+    }
+    add(&[user], &["discard", "discard-file"], &[]);
+    for _ in 0..STEPS_DURING_FAULTS {
+        if is_two_way {
+            let words = ["save", "edit", "delete", "move", "put", "drive-edit"];
+            add(&[user], &words, &["shared/a", "shared/b", "shared/sub/d"]);
+        } else {
+            let words = ["add", "add-into", "rm", "sync", "upload", "drive-put", "mount-write"];
+            add(&[user], &words, &["docs/a", "docs/sub/d", "photos/b"]);
+        }
+    }
+    add(&[user], &["restart", "lose-index", "online"], &[]);
+    add(&[user], &["neglect"], &[]);
+    add(&[user], &["follow-advice"], &[]);
+    trace
 }
 
 fn draw_from(seed: u64, start: &str, is_drawn: impl Fn(&Row) -> bool) -> Vec<Step> {
@@ -271,7 +345,7 @@ fn draw_from(seed: u64, start: &str, is_drawn: impl Fn(&Row) -> bool) -> Vec<Ste
         }
         let row = *rows.choose_weighted(&mut rng, |row| row.weight).expect("rows with weights");
         let name = match row.target {
-            Target::Machine | Target::Repository => REPOSITORY,
+            Target::Machine | Target::Repository | Target::NewName => REPOSITORY,
             Target::TwoWay => two_way::NAME,
             Target::AnyName if rng.random_bool(0.2) => REPOSITORY,
             Target::AnyName | Target::Folder => FOLDERS[usize::from(rng.random_bool(0.3))],

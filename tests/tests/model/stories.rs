@@ -11,6 +11,24 @@ macro_rules! stories {
     )*};
 }
 
+/// Traces that break a law today. One that no longer does belongs to the `stories`.
+macro_rules! stalls {
+    ($($name:ident: $trace:literal => $law:expr,)*) => {$(
+        #[test]
+        #[ignore = "run by .ci/run"]
+        fn $name() {
+            let trace = super::steps::parse($trace);
+            let (taken, violation) = super::run(1, &trace).expect_err("it still stalls");
+            assert_eq!((taken, violation.law), (trace.len(), $law), "{violation}");
+        }
+    )*};
+}
+
+stalls! {
+    trash_of_an_absent_writer_stays_without_a_finding:
+        "desk discard; desk kill; nas expect-freeing" => super::progress::EXPIRED_IS_FREED,
+}
+
 stories! {
     restored_machine_does_not_set_restic_back:
         "nas restic-backup; nas image; nas restic-backup; nas put-back; nas restic-look hurried",
@@ -102,6 +120,11 @@ stories! {
     backup_of_a_light_or_restored_machine_brings_a_name_back:
         "laptop light; nas add docs/a; desk add-into docs/sub/d; laptop from-outside docs; pi add-into docs/b; pi image;
          nas add-with-policy photos/a; pi put-back; nas heal; pi from-outside photos; desk add-into photos/c",
+    only_copies_outlast_a_lost_index_while_the_others_are_off:
+        "laptop light; laptop one-copy x4; laptop kill; desk kill; pi kill; nas lose-index; nas neglect; nas follow-advice",
+    busy_files_are_stored_and_advice_replaces_two_lost_machines:
+        "nas add docs/a; desk busy-folder; desk busy-two-way; desk busy-drive; nas gone; pi gone; desk neglect;
+         desk follow-advice",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }

@@ -59,6 +59,10 @@ impl TwoWayLedger {
         self.saved.contains(content) && !self.ended.contains(content)
     }
 
+    pub fn live(&self) -> impl Iterator<Item = &String> {
+        self.saved.difference(&self.ended)
+    }
+
     /// A move saves a directory from another machine's deletion, also with the files that the mover had not received.
     fn may_return(&self, content: &str) -> bool {
         let is_rescued = |(deleter, path, swept): &(Machine, PathBuf, String)| {
