@@ -29,6 +29,9 @@ pub struct SyncLine {
     /// True if it is not saved because its new files do not fit. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_room: bool,
+    /// True if it makes no progress, or an internal error has interrupted it. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stalled: bool,
     /// True if a two-way folder is not at its path. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub missing: bool,

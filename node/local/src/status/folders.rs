@@ -13,6 +13,8 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
     let offline = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Offline));
     let lacks_room =
         matches!(&folder.condition, FolderCondition::Failed(FolderSyncError::Tree(why)) if why.is_out_of_space());
+    let stalled =
+        matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Stalled | FolderSyncError::Panicked));
     let missing = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Missing(_)));
     let (state, summary, confirm) = match folder.condition {
         FolderCondition::Saving if folder.is_two_way => (SyncState::Saving, "syncing".to_owned(), None),
@@ -81,6 +83,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         unsaved_since: folder.unsaved_milliseconds.map(rfc3339),
         offline,
         lacks_room,
+        stalled,
         missing,
         two_way: folder.is_two_way,
         only: folder.only,

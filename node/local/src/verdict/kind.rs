@@ -110,6 +110,8 @@ finding_kinds! {
         FolderLacksRoom => "folder",
         /// A synced folder reaches no machine that stores copies.
         FolderOffline => "folder",
+        /// A synced folder makes no progress, or its worker has panicked.
+        FolderStalled => "folder",
         /// A synced folder is not saved, for another reason.
         FolderFails => "folder",
         /// A synced folder leaves out files that it cannot read or write.

@@ -211,6 +211,8 @@ impl FaultList<'_> {
             finding(FindingKind::FolderLacksRoom)
                 .remedy(Remedy::new(make_room(&cramped.unwrap_or(vec![this]))))
                 .remedy(free.losing("drops all earlier versions"))
+        } else if folder.stalled {
+            finding(FindingKind::FolderStalled).remedy(Act::Restart(this.into()))
         } else if folder.offline {
             finding(FindingKind::FolderOffline).remedy(Act::Connect(this.into()))
         } else {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use p2p_node::{fs::two_way::TwoWayWishes, report::SyncState};
+use p2p_node::{fs::two_way::TwoWayWishes, local::verdict::FindingKind, report::SyncState};
+use p2p_tests::nodes::follower::Follower;
 use serde_json::json;
 use tokio::time::sleep;
 use tracing::{Event, Subscriber};
@@ -35,13 +36,16 @@ impl Household {
 #[tokio::test(start_paused = true)]
 async fn a_round_that_hangs_is_reported_until_it_goes_on() {
     for two_way in [true, false] {
-        let home = Household::with_safe_folder(two_way).await;
+        let mut home = Household::with_safe_folder(two_way).await;
         let name = home.on(DESK).library.fs().two_way("docs");
         let names_lock = name.begin(&TwoWayWishes { founds: true, ..TwoWayWishes::default() }).await.expect("a commit");
         home.sh(DESK, "put a 1; touch -d 2020-01-01 a");
         sleep(Duration::from_secs(600)).await;
         assert_ne!(home.on(DESK).status().await.folders[0].state, SyncState::Failed);
         home.until_docs_fail("no progress").await;
+        if two_way {
+            Follower::new(&mut home.machines, DESK).cure(FindingKind::FolderStalled).await;
+        }
         drop(names_lock);
         home.until_safe_with("a=1").await;
     }
