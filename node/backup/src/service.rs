@@ -12,7 +12,6 @@ use std::{
 use p2p_node_util::{boxed, lock, plain_text::composed, progress::JobProgress};
 use tokio::sync::watch::Sender;
 use tokio_util::sync::CancellationToken;
-use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
 pub use self::add::{AddedBackup, NewBackup};
@@ -119,9 +118,7 @@ impl BackupService {
             ended: CancellationToken::new(),
         });
         lock(&self.backups).insert(name, Ok(backup.clone()));
-        let schedule = backup.ended.clone().run_until_cancelled_owned(schedule::keep(backup));
-        // It outlasts the request that has added it.
-        drop(self.deps.tasks.task(schedule.instrument(tracing::info_span!(parent: None, "backup"))));
+        schedule::start(backup);
     }
 
     fn find(&self, name: &str) -> Result<Arc<OwnBackup>> {

@@ -51,9 +51,9 @@ impl ArchiveService {
         let (questions, asked) = mpsc::channel(1);
         let (filling, is_filling) = watch::channel(true);
         let service = Self { repair: deps.repair.clone(), questions, is_filling, counted: Arc::default() };
-        tasks.spawn("archive periods", |work| deps.records.clone().expire(work));
+        deps.records.start_expiry(tasks);
         tasks.spawn("archive", |work| filler::run(deps, asked, filling, work));
-        drop(tasks.task(service.clone().count_shortfall()));
+        drop(tasks.serve("archive estimates", service.clone().count_shortfall()));
         service
     }
 

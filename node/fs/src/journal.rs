@@ -200,7 +200,7 @@ impl Volume {
         state.view = Some(view);
         state.journal.push_back(entry);
         if !std::mem::replace(&mut state.has_publisher_task, true) {
-            drop(self.fs.deps.tasks.task(self.clone().run_publisher()));
+            self.start_publisher();
         }
         drop(state);
         saving.as_mut().await;

@@ -17,6 +17,7 @@ mod error;
 #[doc(hidden)]
 pub mod file;
 pub mod folder_base;
+mod housekeeping;
 #[doc(hidden)]
 pub mod journal;
 mod limited;
@@ -186,11 +187,11 @@ impl Fs {
         };
         let fs = Self { deps: Arc::new(deps), shared: Arc::new(shared), is_limited: false };
         fs.resume_volumes()?;
-        drop(fs.deps.tasks.task(fs.clone().report_needed_chunks()));
-        drop(fs.deps.tasks.task(fs.clone().run_retention()));
+        drop(fs.deps.tasks.serve("needs of waiting writes", fs.clone().report_needed_chunks()));
+        fs.start_retention();
         if fs.shares_names() {
-            drop(fs.deps.tasks.task(fs.clone().run_merger()));
-            drop(fs.deps.tasks.task(fs.clone().watch_drops()));
+            fs.start_merger();
+            fs.watch_drops();
         }
         Ok(fs)
     }

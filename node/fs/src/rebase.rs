@@ -9,13 +9,13 @@ use std::{sync::atomic::Ordering, time::Duration};
 use bytes::Bytes;
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_store::{Store, StoreError};
+use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, Worker, WorkerPlan};
 use p2p_protocol::{
     Cid, PeerId,
     catalogue::{EntryKey, Publication, Timeline, VersionParent},
     dag::{ChildLink, DirectoryEditor},
 };
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
 
 use crate::{
     CopyWait, FsError, FsNotice, Receipt, Result,
@@ -26,10 +26,8 @@ use crate::{
     volume::{Publisher, Volume},
 };
 
-/// Bounds of the doubling pause between two attempts to settle. A machine that connects ends the pause. The lower bound
-/// gives gossip the time to bring an edit that another machine made at the same moment.
-const MIN_PAUSE: Duration = Duration::from_secs(1);
-const MAX_PAUSE: Duration = Duration::from_secs(300);
+/// The time that gossip gets to bring an edit that another machine made at the same moment.
+const GOSSIP_TIME: Duration = Duration::from_secs(1);
 /// Unsettled versions per name: nine hours of a drive that writes without a pause and without a quorum. Beyond that the
 /// oldest are forgotten, and a head that lacks them is a conflict.
 const MAX_UNSETTLED: usize = 4096;
@@ -78,6 +76,33 @@ pub(crate) fn load(store: &Store) -> Result<Vec<(String, UnsettledVersion)>, Sto
 /// Returns whether `head` has the content of `version`, or replaces it.
 fn contains(head: &Publication, version: &Publication) -> bool {
     head.root == version.root || head.continues(version)
+}
+
+/// Asks a quorum about a name until it has no unsettled version.
+struct EditSettler {
+    volume: Volume,
+}
+
+impl Worker for EditSettler {
+    async fn round(&mut self) -> RoundOutcome {
+        let volume = &self.volume;
+        let deps = &volume.fs.deps;
+        deps.inspect.wait_for_catalogue().await;
+        // The answer says nothing about a version that is published while it is awaited.
+        let asked_for = volume.publisher.lock().await.unsettled.last().map(|last| last.sequence);
+        let is_fresh = deps.catch_up.refresh(&volume.published_name()).await;
+        let mut publisher = volume.publisher.lock().await;
+        let settled = volume.settle(&mut publisher, if is_fresh { asked_for } else { None }).await;
+        if publisher.unsettled.is_empty() {
+            volume.is_unsettled.store(false, Ordering::Relaxed);
+            return Ok(NextRound::Never);
+        }
+        settled.map_err(|error| volume.fs.setback(error))?;
+        if !is_fresh {
+            return Err(Setback::no_quorum());
+        }
+        Ok(NextRound::Pending(GOSSIP_TIME))
+    }
 }
 
 impl Volume {
@@ -171,40 +196,15 @@ impl Volume {
     /// Starts the task that settles this name's versions, unless it runs.
     pub(crate) fn watch_unsettled(&self) {
         if !self.is_unsettled.swap(true, Ordering::Relaxed) {
-            drop(self.fs.deps.tasks.task(self.clone().run_settler()));
+            let plan =
+                WorkerPlan { first: NextRound::Pending(GOSSIP_TIME), ..self.fs.worker_plan("settler", &self.name) };
+            self.fs.deps.tasks.drive(plan, EditSettler { volume: self.clone() });
         }
     }
 
-    async fn run_settler(self) {
-        let deps = &self.fs.deps;
-        let (mut peers, mut pause) = (deps.locate.changes(), MIN_PAUSE);
-        loop {
-            sleep(MIN_PAUSE).await;
-            peers.mark_unchanged();
-            deps.inspect.wait_for_catalogue().await;
-            // The answer says nothing about a version that is published while it is awaited.
-            let asked_for = self.publisher.lock().await.unsettled.last().map(|last| last.sequence);
-            let is_fresh = deps.catch_up.refresh(&self.published_name()).await;
-            let mut publisher = self.publisher.lock().await;
-            let settled = self.settle(&mut publisher, asked_for.filter(|_| is_fresh)).await;
-            if publisher.unsettled.is_empty() {
-                return self.is_unsettled.store(false, Ordering::Relaxed);
-            }
-            drop(publisher);
-            if let Err(error) = &settled {
-                tracing::debug!(%error, name = self.name, "cannot apply this machine's changes to a newer version");
-            }
-            let is_news = is_fresh && settled.is_ok() || timeout(pause, peers.changed()).await.is_ok();
-            pause = if is_news { MIN_PAUSE } else { (2 * pause).min(MAX_PAUSE) };
-        }
-    }
-
-    /// Applies the unsettled changes to the current version, if this machine knows of one that lacks them. After a
-    /// failure the task tries again.
+    /// Applies the unsettled changes to the current version, if this machine knows of one that lacks them.
     pub(crate) async fn rebase_if_behind(&self, publisher: &mut Publisher) {
-        if let Err(error) = self.settle(publisher, None).await {
-            tracing::debug!(%error, name = self.name, "cannot apply this machine's changes to a newer version");
-        }
+        let _repeated_and_reported_by_the_settler = self.settle(publisher, None).await;
     }
 
     /// Forgets the versions up to the sequence number `confirmed` if the current version has them, and else rebases.

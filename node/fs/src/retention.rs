@@ -3,17 +3,15 @@
 //! Edits, drives and synced folders keep every version for a day, then daily and monthly snapshots. A whole add keeps
 //! a count of versions. Periods run on this node's own clock, because a wrong date would end them at once.
 
-use std::time::Duration;
-
 use futures::TryStreamExt as _;
 use p2p_node_store::StoreError;
+use p2p_node_util::worker::{Setback, WorstSetback};
 use p2p_protocol::{
     Cid,
     catalogue::{DEFAULT_KEEP, NamePolicy, Publication, Timeline, WriterKind},
     manifest::ManifestForm,
 };
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
 
 use crate::{
     CopyWait, Fs, FsNotice, Result, View,
@@ -81,6 +79,19 @@ impl RetentionRecord {
         self.hours.retain(|(start, _)| now - start < YOUNG_SECONDS);
         self.lowered = self.lowered.filter(|(start, _)| now - start <= trash_seconds);
         self.deletions.extract_if(.., |(start, _)| now - *start > trash_seconds).map(|(_, number)| number).max()
+    }
+
+    fn has_ended_period(&self, now: u64, trash_seconds: u64) -> bool {
+        let mut expired = self.clone();
+        expired.expire(now, trash_seconds);
+        expired.expire_requests(now, trash_seconds);
+        expired != *self
+    }
+
+    /// Ends the requests whose period is over, and returns the number of the first version that stays.
+    fn expire_requests(&mut self, now: u64, trash_seconds: u64) -> Option<u64> {
+        let due = self.requests.extract_if(.., |(start, _)| now.saturating_sub(*start) > trash_seconds);
+        due.map(|(_, below)| below).max()
     }
 
     /// Returns how many versions of `line` stay: those from the number `oldest` on, and at least `count`.
@@ -221,39 +232,24 @@ impl Fs {
         true
     }
 
-    /// Thins the versions and snapshots of names that nothing writes, until the node stops.
-    pub(crate) async fn run_retention(self) {
-        let mut examined = None;
-        loop {
-            sleep(Duration::from_secs(self.check_interval())).await;
-            let fingerprint = Some(self.deps.catalogue.fingerprint());
-            if examined != fingerprint && self.shares_names() && self.start_periods().await.is_ok() {
-                examined = fingerprint;
-            }
-            let records = RETENTION.load::<RetentionRecord>(&self.deps.store, None).unwrap_or_default();
-            for (_, record) in records {
-                if let Err(error) = self.thin(record).await {
-                    tracing::debug!(%error, "cannot thin the versions of a name");
-                }
-            }
-            if let Err(error) = self.move_renamed_pins().await {
-                tracing::debug!(%error, "cannot read the pins");
-            }
-            self.expire_deleted().await;
-            if let Err(error) = self.expire_dropped().await {
-                tracing::debug!(%error, "cannot shorten the list of dropped versions");
+    /// Thins the versions and snapshots of each name in which a period has ended.
+    pub(crate) async fn thin_all(&self) -> Result<(), Setback> {
+        let mut worst = WorstSetback::default();
+        for (_, record) in RETENTION.load::<RetentionRecord>(&self.deps.store, None)? {
+            if record.has_ended_period(self.now(), self.deps.trash_period.as_secs()) {
+                worst.note(self.when_up_to_date(&record.name, self.thin(&record.name)).await);
             }
         }
+        worst.into_result()
     }
 
     /// Starts the trash period of each request to forget versions that this machine has, and of its trash trees.
-    async fn start_periods(&self) -> Result<()> {
+    pub(crate) async fn start_periods(&self) -> Result<(), Setback> {
+        let mut worst = WorstSetback::default();
         let catalogue = &self.deps.catalogue;
         let mut names = catalogue.list();
         while let Some(current) = names.try_next().await? {
-            if let Err(error) = self.watch_trash(&current).await {
-                tracing::debug!(%error, "cannot read the deleted files of a name");
-            }
+            worst.note(self.watch_trash(&current).await.map_err(|error| self.setback(error)));
             let Some(name) = current.name.as_ref().filter(|_| catalogue.has_request_to_forget(&current)) else {
                 continue;
             };
@@ -274,27 +270,18 @@ impl Fs {
                 }
             }
         }
-        Ok(())
+        worst.into_result()
     }
 
-    async fn thin(&self, seen: RetentionRecord) -> Result<()> {
-        let (trash_seconds, name) = (self.deps.trash_period.as_secs(), &seen.name);
-        let mut expired = seen.clone();
-        expired.expire(self.now(), trash_seconds);
-        let now = self.now();
-        let is_due = move |(start, _): &mut (u64, u64)| now.saturating_sub(*start) > trash_seconds;
-        expired.requests.retain_mut(|request| !is_due(request));
-        // A data directory from a backup would sign an old version again.
-        if expired == seen || !self.deps.catch_up.refresh(name).await {
-            return Ok(());
-        }
+    async fn thin(&self, name: &str) -> Result<()> {
+        let trash_seconds = self.deps.trash_period.as_secs();
         let volume = self.volume(name);
         let _publisher = volume.publisher.lock().await;
         let Some(mut record) = self.retention_record(name)? else { return Ok(()) };
         if let Some(last) = record.expire(self.now(), trash_seconds) {
             self.deps.catalogue.drop_before_deletion(name, last).await?;
         }
-        if let Some(asked) = record.requests.extract_if(.., is_due).map(|(_, below)| below).max() {
+        if let Some(asked) = record.expire_requests(self.now(), trash_seconds) {
             // The name may have been removed and added anew since.
             for line in self.deps.catalogue.writable(name).active() {
                 let below = asked.min(self.deps.catalogue.forgotten_below(line));

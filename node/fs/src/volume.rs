@@ -121,7 +121,7 @@ impl Fs {
             lock(&self.shared.volumes).insert(name, volume.shared.clone());
             volume.watch_unsettled();
             if has_journal {
-                drop(self.deps.tasks.task(volume.run_publisher()));
+                volume.start_publisher();
             }
         }
         Ok(())

@@ -3,7 +3,7 @@
 //! A [`review`] takes the [verdict](crate::verdict), and writes this machine's part on its [card](cards), which the
 //! [`exchange`] spreads. It opens or closes [`alerts`], whose messages wait for their [`delivery`], and allows the
 //! [`heartbeat`]. The [`census`], the [`dates`], the [`archives`], the [`backups`] and a weekly [`drill`] add to
-//! the facts.
+//! the facts. Only the [`saver`] writes to the disk, and the [`watchdog`] speaks up if the reviews stop.
 
 mod alerts;
 mod archives;
@@ -16,6 +16,8 @@ mod drill;
 mod exchange;
 mod heartbeat;
 mod review;
+mod saver;
+mod watchdog;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +31,10 @@ use p2p_node_net::{NetError, protocol_name};
 use p2p_node_util::{boxed, lock};
 use p2p_protocol::{PeerId, admission::Membership};
 use serde::{Deserialize, Serialize};
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 
 use self::{
     alerts::AlertLedger,
@@ -49,7 +54,6 @@ pub(crate) use self::{
 };
 pub use self::{delivery::AlertSender, heartbeat::HeartbeatSender};
 use crate::{
-    identity::write_secret,
     node::{LocalNode, Services},
     report::{Alert, DrillReport, NoticeLine, SafetyLevel},
     settings::{HttpOrigin, Settings},
@@ -60,6 +64,8 @@ const FILE: &str = "monitor.json";
 pub(crate) const HOUR: u64 = 3600;
 pub(crate) const DAY: u64 = 24 * HOUR;
 pub(crate) const WEEK: u64 = 7 * DAY;
+/// One more grace period than freeing waits for a silent machine, which is a week by default.
+const ABSENCE_GRACES: u32 = 8;
 
 /// What outlasts a restart. Times are Unix seconds.
 #[derive(Default, Debug, Serialize, Deserialize)]
@@ -96,10 +102,14 @@ pub struct Monitor {
     /// That of the exchange. An open network has none, because anyone could raise alerts there.
     protocol: Option<String>,
     repair_delay: Duration,
+    /// How long work that is due may wait for other machines before that is a finding.
+    pub(crate) max_absence: Duration,
     started: (Instant, u64),
     record: Mutex<MonitorRecord>,
     /// Keeps two saves in order.
-    saving: tokio::sync::Mutex<()>,
+    saving: Arc<tokio::sync::Mutex<()>>,
+    /// Signals that the record is to be saved.
+    unsaved: Notify,
     /// Signals that the own card is to be sent.
     card_changed: watch::Sender<()>,
     /// Signals that a receiver's queue has changed.
@@ -125,9 +135,11 @@ impl Monitor {
             directory: settings.data_dir.clone(),
             protocol: membership.is_private().then(|| protocol_name(membership.id(), "cards", 1)),
             repair_delay: settings.duty.repair_delay,
+            max_absence: settings.duty.grace.saturating_mul(ABSENCE_GRACES).max(Duration::from_secs(HOUR)),
             started: (Instant::now(), now),
             record: Mutex::new(record),
-            saving: tokio::sync::Mutex::default(),
+            saving: Arc::default(),
+            unsaved: Notify::new(),
             card_changed: watch::Sender::default(),
             queues_changed: watch::Sender::default(),
             news: watch::Sender::default(),
@@ -143,16 +155,6 @@ impl Monitor {
     /// Returns the date, which counts a sleep, in Unix seconds. It runs on if the clock is set back.
     pub(crate) fn now(&self) -> u64 {
         unix_seconds().max(self.started.1 + self.started.0.elapsed().as_secs())
-    }
-
-    /// Writes the record. Alerts must also work on a disk that fails, so that is no error.
-    pub(crate) async fn save(&self) {
-        let _in_order = self.saving.lock().await;
-        let bytes = serde_json::to_vec(&*self.record()).unwrap_or_default();
-        let directory = self.directory.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write_secret(&directory, FILE, &bytes)).await {
-            tracing::debug!(%error, "cannot save the cards and alerts");
-        }
     }
 
     /// Returns the last card of another machine.
@@ -232,6 +234,8 @@ impl LocalNode {
 /// Starts the monitor's tasks.
 pub(crate) async fn start(node: &LocalNode) -> Result<(), NetError> {
     review::start(node);
-    drop(node.tasks().task(drill::run_weekly(node.downgrade())));
+    saver::start(node);
+    watchdog::start(node);
+    drill::start_weekly(node);
     exchange::start(node).await
 }

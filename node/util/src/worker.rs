@@ -4,6 +4,14 @@
 //! tasks there. [`Workers::stop`] stops the groups in reverse order, so no service stops while a higher one uses it. A
 //! task is either cancelled at an await point ([`TaskGroup::spawn`], [`TaskGroup::task`]) or, if that would leave work
 //! half done, may finish until the shutdown deadline ([`TaskGroup::graceful_task`]).
+//!
+//! Every loop is watched (law 20). Work that goes in rounds is a [`Worker`], which the [`driver`] runs. A state machine
+//! or a server keeps its own loop, and reports through its [`WorkerHandle`].
+
+mod driver;
+mod faults;
+mod setback;
+mod status;
 
 use std::{
     collections::BTreeMap,
@@ -17,55 +25,31 @@ use std::{
 };
 
 use tokio::{
+    sync::watch,
     task::JoinHandle,
     time::{Instant, timeout_at},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument as _;
 
+pub use self::faults::WorkerFault;
+pub use self::{
+    driver::{NextRound, ProgressGauge, RoundOutcome, Worker, WorkerPlan},
+    setback::{Setback, SetbackKind, WorstSetback},
+    status::{SetbackStreak, Stall, WorkerActivity, WorkerSnapshot},
+};
 use crate::lock;
 
 /// Time that a cancelled task gets to reach an await point.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How late a worker's report may be. It is many times the longest time-out of a request.
+const HANG_LIMIT: Duration = Duration::from_secs(1800);
+const PANIC_CAUSE: &str = "a bug in the program";
 
-/// Current activity of a worker.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WorkerActivity {
-    /// The worker has nothing to do.
-    Idle,
-    /// The worker is busy.
-    Working {
-        /// Completed work, in the worker's own unit.
-        done: u64,
-        /// Total work, if known.
-        total: Option<u64>,
-    },
-    /// The worker sleeps until a deadline or an event.
-    Waiting {
-        /// The deadline.
-        until: Instant,
-    },
-    /// The worker panicked and is not restarted. This is a bug.
-    Failed,
-}
-
-/// Snapshot of a worker's status.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct WorkerSnapshot {
-    /// The worker's name.
-    pub name: &'static str,
-    /// The current activity.
-    pub state: WorkerActivity,
-    /// Time at which `state` last changed to another variant.
-    pub since: Instant,
-}
-
-impl WorkerSnapshot {
-    /// Returns the units completed per second, if the worker is busy and has made progress.
-    pub fn rate(&self) -> Option<f64> {
-        let WorkerActivity::Working { done, .. } = self.state else { return None };
-        let seconds = self.since.elapsed().as_secs_f64();
-        (done > 0 && seconds > 0.0).then(|| done as f64 / seconds)
+/// Waits for a change, for [`Worker::woken`]. A sender that is gone wakes nothing, or the worker would spin.
+pub async fn changed<T>(receiver: &mut watch::Receiver<T>) {
+    if receiver.changed().await.is_err() {
+        std::future::pending().await
     }
 }
 
@@ -73,6 +57,7 @@ impl WorkerSnapshot {
 #[derive(Default)]
 pub struct Workers {
     groups: Mutex<Vec<TaskGroup>>,
+    faults: faults::InjectedFaults,
 }
 
 impl fmt::Debug for Workers {
@@ -84,7 +69,8 @@ impl fmt::Debug for Workers {
 impl Workers {
     /// Creates a task group that stops before all earlier groups.
     pub fn group(&self) -> TaskGroup {
-        let group = TaskGroup { inner: Arc::default() };
+        let inner = TaskGroupInner { faults: self.faults.clone(), ..TaskGroupInner::default() };
+        let group = TaskGroup { inner: Arc::new(inner) };
         lock(&self.groups).push(group.clone());
         group
     }
@@ -93,6 +79,19 @@ impl Workers {
     pub fn list(&self) -> Vec<WorkerSnapshot> {
         let groups = lock(&self.groups).clone();
         groups.iter().flat_map(|group| lock(&group.inner.statuses).values().cloned().collect::<Vec<_>>()).collect()
+    }
+
+    /// Returns the workers that have [stalled](WorkerSnapshot::stall). It allocates nothing while none has.
+    pub fn stalled(&self, max_absence: Duration) -> Vec<(WorkerSnapshot, Stall)> {
+        let mut stalled = Vec::new();
+        for group in lock(&self.groups).iter() {
+            for status in lock(&group.inner.statuses).values() {
+                if let Some(stall) = status.stall(max_absence) {
+                    stalled.push((status.clone(), stall));
+                }
+            }
+        }
+        stalled
     }
 
     /// Stops the groups, newest first, and cancels any tasks left after the shared timeout `within`. Returns whether
@@ -142,6 +141,7 @@ struct TaskGroupInner {
     abort: CancellationToken,
     statuses: Mutex<BTreeMap<u64, WorkerSnapshot>>,
     next: AtomicU64,
+    faults: faults::InjectedFaults,
 }
 
 impl fmt::Debug for TaskGroup {
@@ -157,6 +157,15 @@ impl TaskGroup {
         F: Future<Output = ()> + Send + 'static,
     {
         self.start(&self.inner.stopping, work(self.register(name)));
+    }
+
+    /// Spawns a loop that only answers to events, and so has nothing to report but a panic.
+    pub fn serve(&self, name: &'static str, work: impl Future + Send + 'static) -> JoinHandle<Option<()>> {
+        let handle = self.register(name);
+        self.start(&self.inner.stopping, async move {
+            let _registered = handle;
+            work.await;
+        })
     }
 
     /// Spawns an unnamed task in the current tracing span. It may be cancelled at any await point, and its handle then
@@ -193,13 +202,12 @@ impl TaskGroup {
 
     fn register(&self, name: &'static str) -> WorkerHandle {
         let id = self.inner.next.fetch_add(1, Ordering::Relaxed);
-        let status = WorkerSnapshot { name, state: WorkerActivity::Idle, since: Instant::now() };
-        lock(&self.inner.statuses).insert(id, status);
+        lock(&self.inner.statuses).insert(id, WorkerSnapshot::new(name));
         WorkerHandle { inner: self.inner.clone(), id }
     }
 }
 
-/// Reports a worker's status. Dropping it unregisters the worker, or marks it as failed during a panic.
+/// Reports a worker's status. Dropping it unregisters the worker, or marks it as crashed during a panic.
 pub struct WorkerHandle {
     inner: Arc<TaskGroupInner>,
     id: u64,
@@ -208,33 +216,61 @@ pub struct WorkerHandle {
 impl WorkerHandle {
     /// Marks the worker as idle.
     pub fn idle(&self) {
-        self.set(WorkerActivity::Idle);
+        self.set(WorkerActivity::Idle, None);
     }
 
     /// Marks the worker as busy and reports its progress.
     pub fn working(&self, done: u64, total: Option<u64>) {
-        self.set(WorkerActivity::Working { done, total });
+        self.set(WorkerActivity::Working { done, total }, None);
     }
 
     /// Marks the worker as sleeping until `until` or an earlier event.
     pub fn waiting(&self, until: Instant) {
-        self.set(WorkerActivity::Waiting { until });
+        self.set(WorkerActivity::Waiting { until }, until.checked_add(HANG_LIMIT));
     }
 
-    fn set(&self, state: WorkerActivity) {
-        if let Some(status) = lock(&self.inner.statuses).get_mut(&self.id) {
-            if std::mem::discriminant(&status.state) != std::mem::discriminant(&state) {
-                status.since = Instant::now();
-            }
-            status.state = state;
+    /// Adds to the last report when the next is due. A worker that is far later hangs.
+    pub fn reports_again(&self, at: Instant) {
+        self.update(|status| status.deadline = at.max(Instant::now()).checked_add(HANG_LIMIT));
+    }
+
+    /// Ends the worker's setbacks.
+    pub fn succeeded(&self) {
+        self.update(WorkerSnapshot::note_success);
+    }
+
+    /// Records a setback. Only the first of a streak is logged.
+    pub fn failed(&self, setback: Setback) {
+        let first = self.update(|status| status.note_setback(setback.clone()).then(|| status.clone()));
+        let Some(WorkerSnapshot { name, subject, .. }) = first.flatten() else { return };
+        let cause = setback.cause.replace(char::is_control, "?");
+        if setback.kind >= SetbackKind::Fault {
+            tracing::warn!(subject, "the task \"{name}\" has failed: {cause}");
+        } else {
+            tracing::debug!(subject, "the task \"{name}\" waits: {cause}");
         }
+    }
+
+    fn pending(&self) {
+        self.update(|status| status.pending_since = Some(Instant::now()));
+    }
+
+    fn set(&self, state: WorkerActivity, deadline: Option<Instant>) {
+        self.update(|status| {
+            status.set_state(state);
+            status.deadline = deadline;
+        });
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut WorkerSnapshot) -> T) -> Option<T> {
+        lock(&self.inner.statuses).get_mut(&self.id).map(change)
     }
 }
 
 impl Drop for WorkerHandle {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.set(WorkerActivity::Failed);
+            self.update(|status| status.note_setback(Setback::new(SetbackKind::Panic, PANIC_CAUSE)));
         } else {
             lock(&self.inner.statuses).remove(&self.id);
         }
@@ -338,7 +374,7 @@ mod tests {
             let _worker = work;
             panic!("deliberate test panic");
         });
-        while workers.list().iter().all(|status| status.state != WorkerActivity::Failed) {
+        while !matches!(workers.stalled(Duration::MAX)[..], [(_, Stall::Crashed)]) {
             tokio::task::yield_now().await;
         }
         assert!(workers.stop(Duration::from_secs(4)).await);

@@ -2,10 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use p2p_node_util::lock;
+use p2p_node_util::{
+    lock,
+    worker::{NextRound, ProgressGauge, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan},
+};
 use tokio::{
     sync::oneshot,
-    time::{Instant, sleep},
+    time::{Interval, MissedTickBehavior, interval},
 };
 
 use super::OwnBackup;
@@ -27,37 +30,83 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MIN_RETRY: Duration = Duration::from_secs(4);
 const MAX_RETRY: Duration = Duration::from_secs(1800);
 const CHECK_SECONDS: u64 = 7 * 24 * 3600;
+/// Thinning and checking a large repository over a slow line show no progress for hours.
+const HANG_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
-/// Runs until it is dropped.
-pub(super) async fn keep(backup: Arc<OwnBackup>) {
-    let interval = Duration::from_secs(backup.settings.every);
-    let mut was_plugged_in = backup.is_plugged_in().await;
-    let mut retry_at = Instant::now();
-    let mut pause = MIN_RETRY;
-    loop {
-        let is_plugged_in = backup.is_plugged_in().await;
-        let has_appeared = is_plugged_in && !was_plugged_in;
-        was_plugged_in = is_plugged_in;
+/// Keeps a backup up to date until it is removed, or the node stops.
+pub(super) fn start(backup: Arc<OwnBackup>) {
+    let every = Duration::from_secs(backup.settings.every).max(POLL_INTERVAL);
+    let progress = backup.progress.subscribe();
+    let plan = WorkerPlan {
+        subject: Some(backup.name.clone()),
+        retry: MIN_RETRY.min(every)..=MAX_RETRY.min(every),
+        hang_limit: HANG_LIMIT,
+        gauge: Some(ProgressGauge::Own(Box::new(move || progress.borrow().bytes))),
+        ..WorkerPlan::new("backup")
+    };
+    let mut polls = interval(POLL_INTERVAL);
+    polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let tasks = backup.deps.tasks.clone();
+    tasks.drive(plan, BackupSchedule { backup, polls, was_unplugged: false, has_appeared: false });
+}
+
+struct BackupSchedule {
+    backup: Arc<OwnBackup>,
+    polls: Interval,
+    was_unplugged: bool,
+    /// Whether the disk was plugged in since the last run.
+    has_appeared: bool,
+}
+
+impl BackupSchedule {
+    async fn look_for_disk(&mut self) {
+        let is_plugged_in = self.backup.is_plugged_in().await;
+        self.has_appeared |= is_plugged_in && self.was_unplugged;
+        self.was_unplugged = !is_plugged_in;
+    }
+
+    async fn run_if_due(&mut self) -> Result<()> {
+        self.look_for_disk().await;
+        let backup = &self.backup;
         let ran_at = lock(&backup.ledger).ran_at;
-        let has_failed = lock(&backup.failure).is_some();
-        let is_due = has_failed || ran_at.is_none_or(|at| now().abs_diff(at) >= backup.settings.every);
-        if has_appeared || is_due && retry_at <= Instant::now() {
-            if backup.run().await.is_ok() {
-                pause = MIN_RETRY;
-                // A first run has just read its snapshots back, and its user may be waiting for the disk.
-                if ran_at.is_some() {
-                    backup.check_if_due().await;
-                }
-            } else {
-                retry_at = Instant::now() + pause.min(interval);
-                pause = MAX_RETRY.min(2 * pause);
+        let is_due = ran_at.is_none_or(|at| now().abs_diff(at) >= backup.settings.every);
+        if std::mem::take(&mut self.has_appeared) || is_due || backup.has_failed() {
+            backup.run().await?;
+            // A first run has just read its snapshots back, and its user may be waiting for the disk.
+            if ran_at.is_some() {
+                backup.check_if_due().await;
             }
         }
-        sleep(POLL_INTERVAL).await;
+        Ok(())
+    }
+}
+
+impl Worker for BackupSchedule {
+    async fn round(&mut self) -> RoundOutcome {
+        match self.backup.ended.clone().run_until_cancelled(self.run_if_due()).await {
+            None => Ok(NextRound::Never),
+            Some(Ok(())) => Ok(NextRound::After(POLL_INTERVAL)),
+            Some(Err(why)) => Err(Setback::new(SetbackKind::Reported, why)),
+        }
+    }
+
+    /// Ends the long pause after a failure when the disk is back, or a command has mended or removed the backup.
+    async fn woken(&mut self) {
+        if !self.backup.has_failed() {
+            return self.backup.ended.cancelled().await;
+        }
+        while !self.has_appeared && self.backup.has_failed() && !self.backup.ended.is_cancelled() {
+            self.polls.tick().await;
+            self.look_for_disk().await;
+        }
     }
 }
 
 impl OwnBackup {
+    fn has_failed(&self) -> bool {
+        lock(&self.failure).is_some()
+    }
+
     /// Is true for a target that is no directory.
     async fn is_plugged_in(&self) -> bool {
         let Some(path) = self.settings.target.local_path() else { return true };

@@ -118,9 +118,11 @@ impl ScrubService {
             let remaining = usage.bytes.saturating_sub(pass.bytes);
             worker.working(pass.bytes, Some(usage.bytes.max(pass.bytes)));
             let began = Instant::now();
+            worker.reports_again(began);
             let stepped = self.step(&mut pass, STEP_BYTES).await;
             let wait = match stepped {
                 Ok(read) => {
+                    worker.succeeded();
                     if !pass.is_running() || saved_at.elapsed() >= SAVE_INTERVAL {
                         self.save_progress(&pass);
                         saved_at = Instant::now();
@@ -130,10 +132,12 @@ impl ScrubService {
                 }
                 Err(StoreError::Closed) => return,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot check stored data; retrying in a minute");
+                    worker.failed(error.into());
                     RETRY_DELAY
                 }
             };
+            // Neither the pause nor the check of a large table has a bound to be held to.
+            worker.working(pass.bytes, Some(usage.bytes.max(pass.bytes)));
             let done = !pass.is_running();
             drop(pass);
             if done {

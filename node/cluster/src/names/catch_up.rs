@@ -31,6 +31,7 @@ use p2p_node_util::{
 use p2p_protocol::{
     catch_up::{CatchUpInput, CatchUpOutput, CatchUpScheduler},
     rng::SeededRng,
+    state_machine::StateMachine as _,
     wire::version::{Hello, ProtocolNames},
 };
 use peer_limit::ExchangeLimiter;
@@ -252,6 +253,9 @@ impl StateMachineIo<CatchUpScheduler> for CatchUpDriver {
         match scheduler.running() as u64 {
             0 => self.work.idle(),
             running => self.work.working(self.opened - running, Some(self.opened)),
+        }
+        if let Some((at, _)) = scheduler.poll_timeout() {
+            self.work.reports_again(at.into());
         }
     }
 }

@@ -11,14 +11,13 @@ use std::{
 
 use bytes::Bytes;
 use p2p_node_store::StoreError;
-use p2p_node_util::{boxed, worker::WorkerHandle};
+use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, TaskGroup, Worker, WorkerPlan, WorstSetback};
 use p2p_protocol::{
     catalogue::{EntrySubject, Publication},
     reconcile::Fingerprint,
     replication::LocalTime,
 };
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
 
 use super::{
     catalogue::{Catalogue, excluded::SurplusVersion},
@@ -109,6 +108,7 @@ impl ExcludedSurplus {
 
 struct TrashEmptier {
     repair: RepairService,
+    rollout: ManifestRollout,
     period: Duration,
     prefix: Vec<u8>,
     surplus: ExcludedSurplus,
@@ -117,25 +117,25 @@ struct TrashEmptier {
 }
 
 /// Empties the trash until the node stops.
-#[boxed]
-pub async fn run(repair: RepairService, rollout: ManifestRollout, period: Duration, work: WorkerHandle) {
-    repair.deps().locate.discovered().await;
-    repair.deps().catalogue.caught_up().await;
+pub fn start(repair: RepairService, rollout: ManifestRollout, period: Duration, tasks: &TaskGroup) {
+    let plan = WorkerPlan::periodic("trash", check_interval(period));
     let prefix = [PREFIX, &repair.deps().catalogue.ledger().network_tag()].concat();
-    let mut emptier =
-        TrashEmptier { repair, period, prefix, surplus: ExcludedSurplus::default(), overdue_since: HashMap::new() };
-    loop {
-        rollout.check_readers();
-        if let Err(error) = emptier.check().await {
-            tracing::debug!(%error, "cannot check the trash");
-        }
-        work.idle();
-        sleep(check_interval(period)).await;
+    let surplus = ExcludedSurplus::default();
+    tasks.drive(plan, TrashEmptier { repair, rollout, period, prefix, surplus, overdue_since: HashMap::new() });
+}
+
+impl Worker for TrashEmptier {
+    async fn round(&mut self) -> RoundOutcome {
+        self.repair.deps().locate.discovered().await;
+        self.repair.deps().catalogue.caught_up().await;
+        self.rollout.check_readers();
+        self.check().await?;
+        Ok(NextRound::After(check_interval(self.period)))
     }
 }
 
 impl TrashEmptier {
-    async fn check(&mut self) -> Result<(), StoreError> {
+    async fn check(&mut self) -> Result<(), Setback> {
         let catalogue = self.repair.deps().catalogue.clone();
         let local = catalogue.ledger().local();
         let mut trashed = catalogue.trashed().await;
@@ -150,17 +150,16 @@ impl TrashEmptier {
         let overdue = self.run_timers(timers).await?;
         let ended = self.past_barrier(overdue).await;
         if ended.is_empty() {
-            return Ok(());
+            return if self.overdue_since.is_empty() { Ok(()) } else { Err(Setback::no_quorum()) };
         }
+        let mut worst = WorstSetback::default();
 
         // The catch-ups of the barrier may have brought a policy that retains more.
         self.surplus.update(&catalogue).await?;
         for entry in &self.surplus.entries {
             let last = entry.iter().take_while(|surplus| ended.contains(&self.surplus_key(surplus))).last();
-            if let Some(last) = last
-                && let Err(error) = catalogue.drop_on_behalf(last.version.clone()).await
-            {
-                tracing::debug!(%error, "cannot drop the versions of an excluded machine");
+            if let Some(last) = last {
+                worst.note(catalogue.drop_on_behalf(last.version.clone()).await);
             }
         }
         let mut marks: HashMap<EntrySubject, Vec<Publication>> = HashMap::new();
@@ -170,11 +169,9 @@ impl TrashEmptier {
             }
         }
         for (subject, marks) in marks {
-            if let Err(error) = catalogue.empty_trash(subject, marks).await {
-                tracing::debug!(%error, "cannot empty the trash");
-            }
+            worst.note(catalogue.empty_trash(subject, marks).await);
         }
-        Ok(())
+        worst.into_result()
     }
 
     fn mark_key(&self, mark: &Publication) -> Bytes {

@@ -3,9 +3,13 @@
 use std::{collections::HashSet, time::Duration};
 
 use p2p_node_content::inspect::ReadError;
-use p2p_node_util::{lock, plain_text::composed};
+use p2p_node_util::{
+    lock,
+    plain_text::composed,
+    worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan},
+};
 use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::Instant;
 
 use super::{JournalEntry, WriteStep, unsaved::WrittenFiles};
 use crate::{
@@ -35,6 +39,40 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Returns the copies that the writes to a name wait for. restic takes a finished backup to have all of them.
 fn journal_wait(version: &Publication) -> CopyWait {
     if version.writer_kind() == Some(WriterKind::Restic) { CopyWait::default() } else { CopyWait::BACKGROUND }
+}
+
+struct JournalPublisher {
+    volume: Volume,
+    /// Chosen in the first round, when the catalogue is known.
+    quiet: Option<Duration>,
+}
+
+impl Worker for JournalPublisher {
+    async fn round(&mut self) -> RoundOutcome {
+        let volume = &self.volume;
+        let fs = &volume.fs;
+        if self.quiet.is_none() {
+            fs.deps.inspect.wait_for_catalogue().await;
+        }
+        let usual = || if fs.two_way_versions(&volume.name).is_some() { TWO_WAY_QUIET } else { QUIET };
+        let Some(due) = volume.next_due(*self.quiet.get_or_insert_with(usual)).await else {
+            return Ok(NextRound::Never);
+        };
+        if due > Instant::now() {
+            return Ok(NextRound::Pending(due - Instant::now()));
+        }
+        match volume.clone().publish_due().await {
+            Ok(0) => Ok(NextRound::Pending(MIN_PAUSE)),
+            Ok(_) => Ok(NextRound::Pending(Duration::ZERO)),
+            Err(error) => {
+                if !fs.unpublished().stuck.contains_key(&volume.name) {
+                    tracing::warn!("The latest changes to {} are only on this machine: {error}", volume.name);
+                }
+                fs.count_journal(&volume.name, &volume.state.lock().await.journal, Some(error.clone()));
+                Err(Setback::new(SetbackKind::Reported, error))
+            }
+        }
+    }
 }
 
 impl Volume {
@@ -68,42 +106,29 @@ impl Volume {
     }
 
     /// Publishes writes as they become due, until the journal is empty.
-    pub(crate) async fn run_publisher(self) {
-        self.fs.deps.inspect.wait_for_catalogue().await;
-        let quiet = if self.fs.two_way_versions(&self.name).is_some() { TWO_WAY_QUIET } else { QUIET };
-        let mut pause = MIN_PAUSE;
-        loop {
-            let previous = self.publisher.lock().await.last.as_ref().map(|(_, at)| *at);
-            let due = {
-                let mut state = self.state.lock().await;
-                let times = state.journal.iter().map(|entry| entry.at);
-                let Some((first, last)) = times.clone().min().zip(times.max()) else {
-                    state.has_publisher_task = false;
-                    return;
-                };
-                let settled = match state.journal.iter().all(|entry| entry.step == WriteStep::Last) {
-                    true => (last + MOUNT_QUIET).max(previous.map_or(last, |at| at + MOUNT_INTERVAL)),
-                    false => last + quiet,
-                };
-                settled.min(first + MAX_AGE)
-            };
-            if due > Instant::now() {
-                sleep_until(due).await;
-                continue;
-            }
-            match self.clone().publish_due().await {
-                Ok(0) => sleep(MIN_PAUSE).await,
-                Ok(_) => pause = MIN_PAUSE,
-                Err(error) => {
-                    if pause == MIN_PAUSE {
-                        tracing::warn!("The latest changes to {} are only on this machine: {error}", self.name);
-                    }
-                    self.fs.count_journal(&self.name, &self.state.lock().await.journal, Some(error));
-                    sleep(pause).await;
-                    pause = (2 * pause).min(MAX_PAUSE);
-                }
-            }
-        }
+    pub(crate) fn start_publisher(&self) {
+        let plan = WorkerPlan {
+            first: NextRound::Pending(Duration::ZERO),
+            retry: MIN_PAUSE..=MAX_PAUSE,
+            ..self.fs.worker_plan("publisher", &self.name)
+        };
+        self.fs.deps.tasks.drive(plan, JournalPublisher { volume: self.clone(), quiet: None });
+    }
+
+    /// Returns when the oldest writes are to be published. Without any, the next write starts another publisher.
+    async fn next_due(&self, quiet: Duration) -> Option<Instant> {
+        let previous = self.publisher.lock().await.last.as_ref().map(|(_, at)| *at);
+        let mut state = self.state.lock().await;
+        let times = state.journal.iter().map(|entry| entry.at);
+        let Some((first, last)) = times.clone().min().zip(times.max()) else {
+            state.has_publisher_task = false;
+            return None;
+        };
+        let settled = match state.journal.iter().all(|entry| entry.step == WriteStep::Last) {
+            true => (last + MOUNT_QUIET).max(previous.map_or(last, |at| at + MOUNT_INTERVAL)),
+            false => last + quiet,
+        };
+        Some(settled.min(first + MAX_AGE))
     }
 
     /// Publishes the oldest writes, and returns their number.

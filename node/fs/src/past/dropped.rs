@@ -15,7 +15,10 @@ use p2p_node_cluster::{
 };
 use p2p_node_content::inspect::ReadError;
 use p2p_node_store::StoreError;
-use p2p_node_util::boxed;
+use p2p_node_util::{
+    boxed,
+    worker::{NextRound, RoundOutcome, Worker, WorkerPlan, WorstSetback},
+};
 use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication};
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +57,33 @@ fn number(kept: &Publication) -> u64 {
 fn count_versions<'a>(kept: impl Iterator<Item = &'a Publication>) -> u64 {
     let numbers = kept.map(number).filter(|number| *number > 0);
     numbers.collect::<HashSet<_>>().len() as u64
+}
+
+struct DropWatcher {
+    fs: Fs,
+    /// By name, the drops that are not on this disk yet. The catalogue had them all, and tells of each only once.
+    unlisted: BTreeMap<String, Vec<Publication>>,
+}
+
+impl Worker for DropWatcher {
+    async fn round(&mut self) -> RoundOutcome {
+        let mut worst = WorstSetback::default();
+        for name in Vec::from_iter(self.unlisted.keys().cloned()) {
+            let listed = self.fs.note_foreign_drop(&name, &self.unlisted[&name]).await;
+            if listed.is_ok() {
+                self.unlisted.remove(&name);
+            }
+            worst.note(listed);
+        }
+        worst.into_result()?;
+        Ok(NextRound::WhenWoken)
+    }
+
+    async fn woken(&mut self) {
+        for (name, dropped) in self.fs.deps.catalogue.next_announced_drops().await {
+            self.unlisted.entry(name).or_default().extend(dropped);
+        }
+    }
 }
 
 impl Fs {
@@ -108,14 +138,8 @@ impl Fs {
     }
 
     /// Lists and reports what the users of other machines drop, until the node stops.
-    pub(crate) async fn watch_drops(self) {
-        loop {
-            for (name, dropped) in self.deps.catalogue.next_announced_drops().await {
-                if let Err(error) = self.note_foreign_drop(&name, &dropped).await {
-                    tracing::warn!(%error, "cannot list the versions that another machine has dropped");
-                }
-            }
-        }
+    pub(crate) fn watch_drops(&self) {
+        self.deps.tasks.drive(WorkerPlan::new("drops"), DropWatcher { fs: self.clone(), unlisted: BTreeMap::new() });
     }
 
     async fn note_foreign_drop(&self, name: &str, dropped: &[Publication]) -> Result<(), StoreError> {

@@ -6,7 +6,10 @@
 use std::time::Duration;
 
 use p2p_node_store::StoreError;
-use p2p_node_util::boxed;
+use p2p_node_util::{
+    boxed,
+    worker::{Setback, WorstSetback},
+};
 use p2p_protocol::{
     catalogue::{MAX_VERSIONS, Publication, Timeline},
     dag::attribute_path,
@@ -76,7 +79,9 @@ impl Fs {
                 record.examined = record.examined.max(served.version);
             }
             if let Err(error) = self.link_deleted(line, &mut record, 0, wait).await {
-                tracing::debug!(%error, "cannot put deleted files into the trash, so their versions stay");
+                if record.failure.is_none() {
+                    tracing::info!(%error, "cannot put deleted files into the trash, so their versions stay");
+                }
                 let version = line.heads().map(|head| head.version - 1).min().unwrap_or(0);
                 let first = record.failure.unwrap_or(TrashFailure { first_try: now, last_try: now, version });
                 record.failure = Some(TrashFailure { first_try: first.first_try.min(now), last_try: now, ..first });
@@ -226,15 +231,15 @@ impl Fs {
 
     /// Takes the files whose period is over out of this machine's trash trees.
     #[boxed]
-    pub(crate) async fn expire_deleted(&self) {
-        for (_, record) in DELETED.load::<TrashRecord>(&self.deps.store, None).unwrap_or_default() {
-            if let Err(error) = self.expire_deleted_of(&record).await {
-                tracing::debug!(%error, "cannot free the deleted files of a name");
-            }
+    pub(crate) async fn expire_deleted(&self) -> Result<(), Setback> {
+        let mut worst = WorstSetback::default();
+        for (_, record) in DELETED.load::<TrashRecord>(&self.deps.store, None)? {
+            worst.note(self.expire_if_due(&record).await);
         }
+        worst.into_result()
     }
 
-    async fn expire_deleted_of(&self, seen: &TrashRecord) -> Result<()> {
+    async fn expire_if_due(&self, seen: &TrashRecord) -> Result<(), Setback> {
         let name = &seen.name;
         let Some(start) = seen.oldest else {
             if self.deps.catalogue.current_with_name(name).iter().all(|newest| newest.removed) {
@@ -243,10 +248,13 @@ impl Fs {
             return Ok(());
         };
         let is_running = self.now().checked_sub(start).is_some_and(|age| age <= self.deps.trash_period.as_secs());
-        // A data directory from a backup would replace a newer tree.
-        if is_running || !self.deps.catch_up.refresh(name).await {
+        if is_running {
             return Ok(());
         }
+        self.when_up_to_date(name, self.expire_deleted_of(name)).await
+    }
+
+    async fn expire_deleted_of(&self, name: &str) -> Result<()> {
         let volume = self.volume(name);
         let _publisher = volume.publisher.lock().await;
         let shared = self.writable(name);

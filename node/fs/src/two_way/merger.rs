@@ -1,14 +1,22 @@
 //! Publishes the merge of heads that no writer has joined, so that a NAS which is on alone has both laptops' work.
 
-use std::{collections::HashMap, ops::Range, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    ops::Range,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use futures::StreamExt as _;
+use futures::TryStreamExt as _;
 use p2p_node_cluster::names::catalogue::LiveChange;
-use p2p_node_util::boxed;
+use p2p_node_util::{
+    boxed, lock,
+    worker::{NextRound, RoundOutcome, Worker, WorkerPlan},
+};
 use p2p_protocol::{catalogue::Publication, two_way::VersionVector};
 use tokio::{
-    sync::broadcast::error::RecvError,
-    time::{Instant, sleep_until},
+    sync::broadcast::{Receiver, error::RecvError},
+    time::Instant,
 };
 
 use super::{TwoWayCommit, TwoWayVersions, TwoWayWishes, merge::MergedState};
@@ -18,59 +26,106 @@ use crate::{Fs, FsError, Result, volume::Volume};
 const WRITER_WAIT: Range<u64> = 2_000..20_000;
 const HOLDER_WAIT: Range<u64> = 60_000..90_000;
 
-impl Fs {
-    /// Watches over the two-way names until the node stops.
-    pub(crate) async fn run_merger(self) {
-        let catalogue = &self.deps.catalogue;
-        let mut changes = catalogue.subscribe_live();
-        let mut due = HashMap::new();
-        // Only an older program's version needs a look at the whole name, and only if that is among these.
-        let mut known = std::collections::HashSet::new();
-        let mut lists_at = Some(Instant::now() + Duration::from_millis(WRITER_WAIT.start));
-        loop {
-            let next = due.values().chain(&lists_at).min().copied();
-            let mut changed = Vec::new();
-            tokio::select! {
-                change = changes.recv() => match change {
-                    Ok(LiveChange::Added(version)) => changed.push(version),
-                    Ok(LiveChange::Dropped(_)) => {}
-                    Err(RecvError::Lagged(_)) => {
-                        lists_at = lists_at.or(Some(Instant::now() + Duration::from_millis(HOLDER_WAIT.start)));
-                    }
-                    Err(RecvError::Closed) => return,
-                },
-                () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
-            }
-            if lists_at.take_if(|at| *at <= Instant::now()).is_some() {
-                let mut all = catalogue.list();
-                while let Some(Ok(current)) = all.next().await {
-                    let heads = catalogue.others(&current).into_iter().chain([current]);
-                    changed.extend(heads.filter(|head| head.lineage.has_state));
-                }
-            }
-            for Publication { name, lineage, .. } in changed {
-                let Some(name) = name.filter(|name| lineage.has_state || known.contains(name)) else { continue };
-                if lineage.snapshot_of.is_none() && !due.contains_key(&name) {
-                    known.insert(name.clone());
-                    due.extend(self.merge_time(&name).map(|at| (name, at)));
-                }
-            }
-            let now = Instant::now();
-            for (name, _) in due.extract_if(|_, at| *at <= now).collect::<Vec<_>>() {
-                if let Err(error) = self.volume(&name).join_heads().await {
-                    tracing::debug!(%error, name, "cannot merge the versions of a two-way name");
-                    due.insert(name, Instant::now() + Duration::from_millis(rand::random_range(HOLDER_WAIT)));
-                }
-            }
+/// The names that have a [`NameMerger`], each with whether a version has come since its round began.
+type MergingNames = Arc<Mutex<HashMap<String, bool>>>;
+
+/// Gives each two-way name that changes a merger of its own, so that one which cannot be read holds up no other.
+struct MergeDispatcher {
+    fs: Fs,
+    changes: Receiver<LiveChange>,
+    /// Only an older program's version needs a look at the whole name, and only if that is among these.
+    known: HashSet<String>,
+    /// When the whole catalogue is read, because changes were missed.
+    lists_at: Option<Instant>,
+    merging: MergingNames,
+}
+
+impl MergeDispatcher {
+    fn dispatch(&mut self, Publication { name, lineage, .. }: Publication) {
+        let Some(name) = name.filter(|name| lineage.has_state || self.known.contains(name)) else { return };
+        if lineage.snapshot_of.is_some() {
+            return;
+        }
+        self.known.insert(name.clone());
+        if lock(&self.merging).insert(name.clone(), true).is_none() {
+            let plan = WorkerPlan {
+                first: self.fs.next_merge(&name),
+                retry: Duration::from_millis(rand::random_range(HOLDER_WAIT))..=Duration::from_millis(HOLDER_WAIT.end),
+                ..self.fs.worker_plan("merger", &name)
+            };
+            self.fs.deps.tasks.drive(plan, NameMerger { fs: self.fs.clone(), name, merging: self.merging.clone() });
         }
     }
+}
 
-    fn merge_time(&self, name: &str) -> Option<Instant> {
-        let is_writer = self.two_way_versions(name)?.all().any(|version| version.publisher == self.local());
-        Some(
-            Instant::now()
-                + Duration::from_millis(rand::random_range(if is_writer { WRITER_WAIT } else { HOLDER_WAIT })),
-        )
+impl Worker for MergeDispatcher {
+    async fn round(&mut self) -> RoundOutcome {
+        let Some(lists_at) = self.lists_at else { return Ok(NextRound::WhenWoken) };
+        if lists_at > Instant::now() {
+            return Ok(NextRound::After(lists_at - Instant::now()));
+        }
+        let catalogue = self.fs.deps.catalogue.clone();
+        let mut all = catalogue.list();
+        while let Some(current) = all.try_next().await? {
+            for head in catalogue.others(&current).into_iter().chain([current]) {
+                self.dispatch(head);
+            }
+        }
+        self.lists_at = None;
+        Ok(NextRound::WhenWoken)
+    }
+
+    async fn woken(&mut self) {
+        match self.changes.recv().await {
+            Ok(LiveChange::Added(version)) => self.dispatch(version),
+            Ok(LiveChange::Dropped(_)) => {}
+            Err(RecvError::Lagged(_)) => {
+                self.lists_at.get_or_insert(Instant::now() + Duration::from_millis(HOLDER_WAIT.start));
+            }
+            Err(RecvError::Closed) => std::future::pending().await,
+        }
+    }
+}
+
+struct NameMerger {
+    fs: Fs,
+    name: String,
+    merging: MergingNames,
+}
+
+impl Worker for NameMerger {
+    async fn round(&mut self) -> RoundOutcome {
+        lock(&self.merging).insert(self.name.clone(), false);
+        self.fs.volume(&self.name).join_heads().await.map_err(|error| self.fs.setback(error))?;
+        let mut merging = lock(&self.merging);
+        if !merging[&self.name] {
+            merging.remove(&self.name);
+            return Ok(NextRound::Never);
+        }
+        drop(merging);
+        Ok(self.fs.next_merge(&self.name))
+    }
+}
+
+impl Fs {
+    /// Watches over the two-way names until the node stops.
+    pub(crate) fn start_merger(&self) {
+        let dispatcher = MergeDispatcher {
+            fs: self.clone(),
+            changes: self.deps.catalogue.subscribe_live(),
+            known: HashSet::new(),
+            lists_at: Some(Instant::now() + Duration::from_millis(WRITER_WAIT.start)),
+            merging: MergingNames::default(),
+        };
+        self.deps.tasks.drive(WorkerPlan::new("finding merges"), dispatcher);
+    }
+
+    fn next_merge(&self, name: &str) -> NextRound {
+        // A round frees what is kept in memory for a name that is two-way no longer.
+        let Some(versions) = self.two_way_versions(name) else { return NextRound::After(Duration::ZERO) };
+        let is_writer = versions.all().any(|version| version.publisher == self.local());
+        let wait = Duration::from_millis(rand::random_range(if is_writer { WRITER_WAIT } else { HOLDER_WAIT }));
+        if versions.heads().count() > 1 { NextRound::Pending(wait) } else { NextRound::After(wait) }
     }
 
     /// Makes the version that a front is about to change the merge of all heads, under the newest key.

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use p2p_node_util::boxed;
+use p2p_node_util::{
+    boxed,
+    worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan, changed},
+};
 use tokio::time::timeout;
 
 use super::Monitor;
@@ -26,7 +29,12 @@ impl LocalNode {
     pub fn send_alerts(&self, receivers: BTreeMap<&'static str, AlertSender>) {
         self.monitor().record().alerts.set_receivers(&Vec::from_iter(receivers.keys().copied()));
         for (receiver, send) in receivers {
-            drop(self.tasks().task(self.monitor().clone().deliver(receiver, send)));
+            let plan = WorkerPlan {
+                subject: Some(receiver.to_owned()),
+                retry: MIN_PAUSE..=MAX_PAUSE,
+                ..WorkerPlan::new("alerts")
+            };
+            self.tasks().drive(plan, AlertDelivery { monitor: self.monitor().clone(), receiver, send });
         }
     }
 
@@ -59,41 +67,52 @@ impl Monitor {
         });
         lines.collect()
     }
+}
 
-    /// Waits for a receiver's next message, if it has not failed on it or `after_failure`.
-    async fn next_message(&self, receiver: &str, after_failure: bool) -> Option<AlertEvent> {
-        let mut changes = self.queues_changed.subscribe();
-        loop {
-            if let Some(queue) = self.record().alerts.queues.get(receiver)
-                && let Some(event) = queue.waiting.front().filter(|_| after_failure || queue.error.is_none())
-            {
-                return Some(event.clone());
-            }
-            changes.changed().await.ok()?;
-        }
+struct AlertDelivery {
+    monitor: Arc<Monitor>,
+    receiver: &'static str,
+    send: AlertSender,
+}
+
+impl AlertDelivery {
+    fn next_message(&self) -> Option<AlertEvent> {
+        self.monitor.record().alerts.queues.get(self.receiver)?.waiting.front().cloned()
     }
 
-    async fn deliver(self: Arc<Self>, receiver: &'static str, send: AlertSender) {
-        let mut pause = MIN_PAUSE;
-        while let Some(event) = self.next_message(receiver, true).await {
-            let sent = timeout(TIMEOUT, send(event.clone())).await.unwrap_or(Err("it did not answer in time".into()));
-            if let Some(queue) = self.record().alerts.queues.get_mut(receiver) {
-                queue.error = sent.clone().err();
-                if sent.is_ok() && queue.waiting.front() == Some(&event) {
-                    queue.waiting.pop_front();
-                }
+    fn has_failed(&self) -> bool {
+        self.monitor.record().alerts.queues.get(self.receiver).is_some_and(|queue| queue.error.is_some())
+    }
+}
+
+impl Worker for AlertDelivery {
+    async fn round(&mut self) -> RoundOutcome {
+        let Some(event) = self.next_message() else { return Ok(NextRound::WhenWoken) };
+        let sent =
+            timeout(TIMEOUT, (self.send)(event.clone())).await.unwrap_or(Err("it did not answer in time".into()));
+        if let Err(why) = &sent
+            && !self.has_failed()
+        {
+            tracing::warn!("an alert cannot be sent to {}, and is tried again: {why}", self.receiver);
+        }
+        if let Some(queue) = self.monitor.record().alerts.queues.get_mut(self.receiver) {
+            queue.error = sent.clone().err();
+            if sent.is_ok() && queue.waiting.front() == Some(&event) {
+                queue.waiting.pop_front();
             }
-            self.queues_changed.send_replace(());
-            let Err(why) = sent else {
-                pause = MIN_PAUSE;
-                self.save().await;
-                continue;
-            };
-            if pause == MIN_PAUSE {
-                tracing::warn!("an alert cannot be sent to {receiver}, and is tried again: {why}");
-            }
-            let _ended_by_a_test = timeout(pause, self.next_message(receiver, false)).await;
-            pause = (2 * pause).min(MAX_PAUSE);
+        }
+        self.monitor.queues_changed.send_replace(());
+        // The status shows each receiver's error.
+        sent.map_err(|why| Setback::new(SetbackKind::Reported, why))?;
+        self.monitor.save_soon();
+        Ok(NextRound::After(Duration::ZERO))
+    }
+
+    /// A test message clears the error, and so ends the pause after a failure.
+    async fn woken(&mut self) {
+        let mut changes = self.monitor.queues_changed.subscribe();
+        while self.next_message().is_none() || self.has_failed() {
+            changed(&mut changes).await;
         }
     }
 }

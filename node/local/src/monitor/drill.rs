@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use p2p_node_util::{boxed, progress::JobProgress};
-use tokio::{
-    sync::watch::Sender,
-    time::{Instant, sleep},
+use p2p_node_util::{
+    boxed,
+    progress::JobProgress,
+    worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan},
 };
+use tokio::{sync::watch::Sender, time::Instant};
 
 use super::{DAY, WEEK};
 use crate::{
@@ -71,29 +72,45 @@ impl LocalNode {
     }
 }
 
+pub(super) fn start_weekly(node: &LocalNode) {
+    let plan = WorkerPlan {
+        first: NextRound::After(CHECK_INTERVAL),
+        gauge: Some(node.services().replicate.traffic_gauge()),
+        ..WorkerPlan::periodic("drill", CHECK_INTERVAL)
+    };
+    node.tasks().drive(plan, WeeklyDrill { node: node.downgrade(), doubt: None });
+}
+
 /// A first failure is not recorded, since a machine may have been asleep, or a file just added. The drill is repeated
 /// after the repair delay, when all machines are connected.
-pub(super) async fn run_weekly(node: WeakNode) {
-    let mut doubt: Option<(Instant, Vec<String>)> = None;
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        let Some(node) = node.upgrade() else { return };
+struct WeeklyDrill {
+    node: WeakNode,
+    /// The time of that failure, and the files.
+    doubt: Option<(Instant, Vec<String>)>,
+}
+
+impl Worker for WeeklyDrill {
+    async fn round(&mut self) -> RoundOutcome {
+        let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
         if !node.is_drill_due() || node.services().locate.reachable() == 0 {
-            continue;
+            return Ok(NextRound::After(CHECK_INTERVAL));
         }
-        let is_repeat = doubt.is_some();
-        let suspects = match &doubt {
-            Some((at, _)) if at.elapsed() < node.monitor().repair_delay || !node.fs().is_all_connected() => continue,
+        let in_doubt = Setback::new(SetbackKind::Absence, "some files could not be read, and it needs all machines");
+        let suspects = match &self.doubt {
+            Some((at, _)) if at.elapsed() < node.monitor().repair_delay => return Err(in_doubt),
+            // The machine that was asleep may be back, although another is off now.
+            Some((at, _)) if !node.fs().is_all_connected() && at.elapsed().as_secs() < DAY => return Err(in_doubt),
             Some((_, failed)) => failed.clone(),
             None => node.last_failures(),
         };
         // A name with one copy is not meant to outlast its machine.
-        let Ok(report) = node.try_drill(suspects, 2, &Sender::default()).await else { continue };
-        if report.failed.is_empty() || is_repeat && node.fs().is_all_connected() {
-            doubt = None;
+        let report = node.try_drill(suspects, 2, &Sender::default()).await?;
+        if report.failed.is_empty() || self.doubt.is_some() && node.fs().is_all_connected() {
+            self.doubt = None;
             node.record_drill(report);
-        } else {
-            doubt = Some((Instant::now(), report.failed));
+            return Ok(NextRound::After(CHECK_INTERVAL));
         }
+        self.doubt = Some((Instant::now(), report.failed));
+        Err(in_doubt)
     }
 }

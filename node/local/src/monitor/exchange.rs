@@ -122,8 +122,8 @@ pub(super) async fn start(node: &LocalNode) -> Result<(), NetError> {
     let Some(protocol) = node.monitor().protocol.clone() else { return Ok(()) };
     let network = node.services().network.clone();
     let inbound = network.accept_streams(&*protocol, MAX_INBOUND).await?;
-    drop(node.tasks().task(serve(node.downgrade(), inbound)));
-    drop(node.tasks().task(spread(node.downgrade(), node.monitor().clone(), network, protocol)));
+    drop(node.tasks().serve("cards, served", serve(node.downgrade(), inbound)));
+    drop(node.tasks().serve("cards", spread(node.downgrade(), node.monitor().clone(), network, protocol)));
     Ok(())
 }
 

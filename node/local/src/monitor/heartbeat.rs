@@ -3,9 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan};
+use tokio::time::{Instant, timeout};
 
-use super::Monitor;
+use super::{Monitor, review::POLL_INTERVAL};
 use crate::node::LocalNode;
 
 const INTERVAL: Duration = Duration::from_secs(300);
@@ -16,31 +17,33 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 pub type HeartbeatSender = Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 impl LocalNode {
-    /// Calls `send` every five minutes while no alert is open and no finding is critical, until the node stops.
+    /// Calls `send` every five minutes while a recent review has found all well, until the node stops.
     pub fn send_heartbeats(&self, send: HeartbeatSender) {
-        drop(self.tasks().task(self.monitor().clone().beat(send)));
+        let heartbeat = Heartbeat { monitor: self.monitor().clone(), send, has_warned: false };
+        self.tasks().drive(WorkerPlan::periodic("heartbeat", RETRY_DELAY), heartbeat);
     }
 }
 
-impl Monitor {
-    async fn beat(self: Arc<Self>, send: HeartbeatSender) {
-        let mut reviews = self.reviewed.subscribe();
-        let mut has_warned = false;
-        while reviews.wait_for(|review| review.is_well).await.is_ok() {
-            let began = Instant::now();
-            match timeout(RETRY_DELAY, send()).await.unwrap_or(Err("it did not answer in time".into())) {
-                Ok(()) => {
-                    has_warned = false;
-                    sleep_until(began + INTERVAL).await;
-                }
-                Err(why) => {
-                    if !has_warned {
-                        tracing::warn!("the heartbeat cannot be sent, and is tried again: {why}");
-                    }
-                    has_warned = true;
-                    sleep(RETRY_DELAY).await;
-                }
-            }
+struct Heartbeat {
+    monitor: Arc<Monitor>,
+    send: HeartbeatSender,
+    has_warned: bool,
+}
+
+impl Worker for Heartbeat {
+    async fn round(&mut self) -> RoundOutcome {
+        if !self.monitor.reviewed.borrow().is_well_now() {
+            return Ok(NextRound::After(POLL_INTERVAL));
         }
+        let began = Instant::now();
+        if let Err(why) = timeout(RETRY_DELAY, (self.send)()).await.unwrap_or(Err("it did not answer in time".into())) {
+            if !std::mem::replace(&mut self.has_warned, true) {
+                tracing::warn!("the heartbeat cannot be sent, and is tried again: {why}");
+            }
+            // The service outside reports the silence.
+            return Err(Setback::new(SetbackKind::Reported, why));
+        }
+        self.has_warned = false;
+        Ok(NextRound::After(INTERVAL.saturating_sub(began.elapsed())))
     }
 }

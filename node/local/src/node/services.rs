@@ -337,11 +337,9 @@ impl Services {
         let sync = SyncService::start(sync_deps, workers.group())?;
         let top_tasks = workers.group();
         if catalogue.shares_names() {
-            top_tasks.spawn("trash", |work| trash::run(repair.clone(), rollout.clone(), trash_period, work));
+            trash::start(repair.clone(), rollout.clone(), trash_period, &top_tasks);
         }
-        top_tasks.spawn("numbers of copies", |work| {
-            catalogue.clone().obey_copy_settings(repair.clone(), trash_period, work)
-        });
+        catalogue.obey_copy_settings(repair.clone(), trash_period, &top_tasks);
         let (task_catalogue, task_locate) = (catalogue.clone(), locate.clone());
         top_tasks.spawn("known publishers", |work| track_known_publishers(task_catalogue, task_locate, work));
         Ok(Self {

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use p2p_node_store::StoreError;
-use p2p_node_util::{boxed, lock, worker::WorkerHandle};
+use p2p_node_util::{
+    lock,
+    worker::{NextRound, RoundOutcome, TaskGroup, Worker, WorkerPlan, WorstSetback},
+};
 use p2p_protocol::catalogue::EntryKey;
-use tokio::time::{Instant, sleep_until};
 
 use super::{
     ArchiveRecords, RecordFate,
@@ -20,26 +22,36 @@ const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 /// The time of the first pass. A machine that never runs for an hour must end its periods too.
 const FIRST_PASS: Duration = Duration::from_secs(60);
 
+struct ArchiveExpiry {
+    records: ArchiveRecords,
+    interval: Duration,
+}
+
+impl Worker for ArchiveExpiry {
+    async fn round(&mut self) -> RoundOutcome {
+        let withdrawn = &self.records.0.withdrawn;
+        let entries = lock(withdrawn).clone();
+        let mut worst = WorstSetback::default();
+        for entry in entries {
+            let expired = self.records.expire_in(entry).await;
+            if expired.is_err() {
+                lock(withdrawn).insert(entry);
+            }
+            worst.note(expired);
+            tokio::task::yield_now().await;
+        }
+        worst.into_result()?;
+        Ok(NextRound::After(self.interval))
+    }
+}
+
 impl ArchiveRecords {
     /// Ends the periods of withdrawn versions, until the node stops. A full store changes nothing about that.
-    #[boxed]
-    pub async fn expire(self, work: WorkerHandle) {
+    pub fn start_expiry(&self, tasks: &TaskGroup) {
         let interval = (self.0.trash_period / PASSES_PER_PERIOD).clamp(MIN_INTERVAL, MAX_INTERVAL);
-        let mut next = Instant::now() + interval.min(FIRST_PASS);
-        loop {
-            work.waiting(next);
-            sleep_until(next).await;
-            let entries = lock(&self.0.withdrawn).clone();
-            for entry in entries {
-                if let Err(error) = self.expire_in(entry).await {
-                    tracing::warn!(%error, "cannot update the list of what this archive holds");
-                    lock(&self.0.withdrawn).insert(entry);
-                    break;
-                }
-                tokio::task::yield_now().await;
-            }
-            next = Instant::now() + interval;
-        }
+        let first = NextRound::After(interval.min(FIRST_PASS));
+        let plan = WorkerPlan { first, ..WorkerPlan::periodic("archive periods", interval) };
+        tasks.drive(plan, ArchiveExpiry { records: self.clone(), interval });
     }
 
     async fn expire_in(&self, entry: EntryKey) -> Result<(), StoreError> {

@@ -101,7 +101,7 @@ impl ReadCache {
             writing_permits: Semaphore::new(MAX_WRITING),
         });
         cache.on_disk(Self::load).await?;
-        drop(tasks.task(cache.clone().yield_to_store()));
+        drop(tasks.serve("read cache", cache.clone().yield_to_store()));
         Ok(cache)
     }
 

@@ -26,6 +26,7 @@ use p2p_protocol::{
         CopyCounts, KeyRange, PeerFlags, PullOutcome, ReferenceRow, RepairConfig, RepairInput, RepairLoop,
         RepairOutput, UploaderId, peer_rank::PeerRank,
     },
+    state_machine::StateMachine as _,
 };
 use tokio::{
     sync::{
@@ -350,6 +351,9 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
             self.work.idle();
         } else {
             self.work.working(0, Some(missing as u64));
+        }
+        if let Some((at, _)) = machine.poll_timeout() {
+            self.work.reports_again(at.into());
         }
     }
 }

@@ -11,15 +11,18 @@ use std::{
 
 use futures::{StreamExt as _, TryStreamExt as _, future::ready, stream};
 use p2p_node_store::StoreError;
-use p2p_node_util::lock;
+use p2p_node_util::{
+    lock,
+    worker::{NextRound, ProgressGauge, RoundOutcome, Worker, WorkerPlan, changed},
+};
 use p2p_protocol::{
     ChunkRef, Key, PeerId,
     replicate::max_candidates,
     replication::{LocalTime, ReferenceRow},
 };
 use tokio::{
-    sync::Notify,
-    time::{Instant, sleep},
+    sync::{Notify, watch},
+    time::Instant,
 };
 
 use super::{ReplicateInner, ReplicateService, renew::CONCURRENT_RESENDS};
@@ -77,8 +80,28 @@ impl ReplicateService {
     /// from now on leaves into the `cache`. Unless it `trusts_peers`, a large store is left to the repair loop, which
     /// asks for proofs.
     pub fn start_outbox(&self, cache: Option<Arc<ReadCache>>, trusts_peers: bool) {
-        let started = self.shared.references.local_time();
-        drop(self.shared.workers.task(Outbox { shared: self.shared.clone(), cache, trusts_peers, started }.run()));
+        let outbox = Outbox {
+            shared: self.shared.clone(),
+            cache,
+            trusts_peers,
+            started: self.shared.references.local_time(),
+            settled: LocalTime::default(),
+            peers: self.shared.locate.changes(),
+            pause: MIN_PAUSE,
+            rests_until: Instant::now() + MIN_PAUSE,
+        };
+        let plan =
+            WorkerPlan { retry: MIN_PAUSE..=MAX_PAUSE, gauge: Some(self.traffic_gauge()), ..WorkerPlan::new("outbox") };
+        self.shared.workers.drive(plan, outbox);
+    }
+
+    /// Returns a gauge that moves with each MiB of this node's transfers. Greetings alone take days for that.
+    pub fn traffic_gauge(&self) -> ProgressGauge {
+        let transfer = self.shared.transfer.clone();
+        ProgressGauge::Shared(Box::new(move || {
+            let (sent, received) = transfer.transferred();
+            (sent + received) >> 20
+        }))
     }
 }
 
@@ -87,6 +110,55 @@ struct Outbox {
     cache: Option<Arc<ReadCache>>,
     trusts_peers: bool,
     started: LocalTime,
+    /// No write that still waits has stored a chunk before this time.
+    settled: LocalTime,
+    peers: watch::Receiver<u64>,
+    pause: Duration,
+    /// Not even a write brings a pass before this time.
+    rests_until: Instant,
+}
+
+/// Chunks that no peer takes are no setback: the verdict reports them as missing copies, or as a store over capacity.
+impl Worker for Outbox {
+    async fn round(&mut self) -> RoundOutcome {
+        let shared = &self.shared;
+        shared.locate.discovered().await;
+        if shared.takes_copies() && self.surplus() == 0 {
+            return Ok(NextRound::Never);
+        }
+        if self.rests_until > Instant::now() {
+            return Ok(NextRound::After(self.rests_until - Instant::now()));
+        }
+        // The jobs are read first, because a write passes from its job to the waiting writes.
+        let oldest = shared.outbox.oldest(shared.references.local_time());
+        let mut needed = None;
+        match shared.references.oldest_waiting() {
+            None => self.settled = oldest,
+            Some(since) if since.plus(LONG_WAIT) < oldest && shared.locate.reachable() > 0 => {
+                needed = shared.references.needed_by_waiting().await
+            }
+            Some(_) => {}
+        }
+        let before = if needed.is_some() { oldest } else { self.settled };
+        let began = Instant::now();
+        if self.evict_published(before, &needed.unwrap_or_default()).await? > 0 {
+            self.pause = MIN_PAUSE;
+            self.rests_until = Instant::now() + MIN_PAUSE;
+            return Ok(NextRound::Pending(MIN_PAUSE));
+        }
+        let rest = (IDLE_FACTOR * began.elapsed()).min(MAX_IDLE);
+        self.pause = (2 * self.pause).min(MAX_PAUSE);
+        self.rests_until = Instant::now() + rest + MIN_PAUSE;
+        Ok(NextRound::After(rest + self.pause))
+    }
+
+    async fn woken(&mut self) {
+        tokio::select! {
+            () = self.shared.outbox.wrote.notified() => {}
+            () = changed(&mut self.peers) => {}
+        }
+        self.pause = MIN_PAUSE;
+    }
 }
 
 impl Outbox {
@@ -96,41 +168,6 @@ impl Outbox {
         let usage = store.usage();
         let allowed = if store.takes_copies() { usage.capacity_bytes } else { 0 };
         if self.trusts_peers || store.is_outbox() { usage.disk_bytes.saturating_sub(allowed) } else { 0 }
-    }
-
-    async fn run(self) {
-        let shared = &self.shared;
-        let mut peers = shared.locate.changes();
-        let (mut pause, mut settled) = (MIN_PAUSE, LocalTime::default());
-        shared.locate.discovered().await;
-        while !shared.takes_copies() || self.surplus() > 0 {
-            sleep(MIN_PAUSE).await;
-            // The jobs are read first, because a write passes from its job to the waiting writes.
-            let oldest = shared.outbox.oldest(shared.references.local_time());
-            let mut needed = None;
-            match shared.references.oldest_waiting() {
-                None => settled = oldest,
-                Some(since) if since.plus(LONG_WAIT) < oldest && shared.locate.reachable() > 0 => {
-                    needed = shared.references.needed_by_waiting().await
-                }
-                Some(_) => {}
-            }
-            let before = if needed.is_some() { oldest } else { settled };
-            let began = Instant::now();
-            let evicted = self.evict_published(before, &needed.unwrap_or_default()).await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "cannot empty the outbox");
-                0
-            });
-            if evicted == 0 {
-                sleep((IDLE_FACTOR * began.elapsed()).min(MAX_IDLE)).await;
-            }
-            pause = if evicted > 0 { MIN_PAUSE } else { (2 * pause).min(MAX_PAUSE) };
-            tokio::select! {
-                () = shared.outbox.wrote.notified() => pause = MIN_PAUSE,
-                Ok(()) = peers.changed() => pause = MIN_PAUSE,
-                () = sleep(pause - MIN_PAUSE) => {}
-            }
-        }
     }
 
     /// Evicts the published chunks that were last written before `settled` and are not `needed`, and returns their

@@ -6,12 +6,14 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_util::{boxed, lock, worker::WorkerHandle};
+use p2p_node_util::{
+    boxed, lock,
+    worker::{NextRound, RoundOutcome, TaskGroup, Worker, WorkerPlan},
+};
 use p2p_protocol::{
     PeerId,
     catalogue::{EntrySubject, Lineage, MAX_REPLICAS, Publication, ShortPublisher, Timeline},
 };
-use tokio::time::timeout;
 
 use super::{
     Catalogue, CataloguePublisher, PublishError,
@@ -33,6 +35,35 @@ fn count_in(note: &Publication) -> u8 {
     note.lineage.snapshot_of.unwrap_or(0).min(MAX_REPLICAS.into()) as u8
 }
 
+struct CopySettingsWorker {
+    catalogue: Catalogue,
+    repair: RepairService,
+    trash_period: Duration,
+}
+
+impl Worker for CopySettingsWorker {
+    async fn round(&mut self) -> RoundOutcome {
+        let catalogue = &self.catalogue;
+        let rules = &catalogue.ledger.copy_rules;
+        while let Some(name) = rules.next_unreviewed() {
+            catalogue.review_copies(&name);
+            tokio::task::coop::consume_budget().await;
+        }
+        let now = TrashClock::now(&self.repair);
+        // The machine that asked may have been excluded during the wait, which merges nothing.
+        for name in rules.ending_waits(now, self.trash_period) {
+            catalogue.review_copies(&name);
+        }
+        rules.advance(now, self.trash_period);
+        rules.save(catalogue.ledger.store()).await?;
+        Ok(NextRound::After(check_interval(self.trash_period)))
+    }
+
+    async fn woken(&mut self) {
+        self.catalogue.ledger.copy_rules.has_work.notified().await;
+    }
+}
+
 impl Catalogue {
     /// Returns the number of copies that a user has last set for a timeline. This node may still keep more.
     pub fn copy_setting(&self, line: &Timeline) -> Option<u8> {
@@ -50,26 +81,9 @@ impl Catalogue {
     }
 
     /// Keeps the rules in line with the settings until the node stops.
-    #[boxed]
-    pub async fn obey_copy_settings(self, repair: RepairService, trash_period: Duration, work: WorkerHandle) {
-        let rules = &self.ledger.copy_rules;
-        loop {
-            while let Some(name) = rules.next_unreviewed() {
-                self.review_copies(&name);
-                tokio::task::coop::consume_budget().await;
-            }
-            let now = TrashClock::now(&repair);
-            // The machine that asked may have been excluded during the wait, which merges nothing.
-            for name in rules.ending_waits(now, trash_period) {
-                self.review_copies(&name);
-            }
-            rules.advance(now, trash_period);
-            if let Err(error) = rules.save(self.ledger.store()).await {
-                tracing::debug!(%error, "cannot save the numbers of copies");
-            }
-            work.idle();
-            let _is_time = timeout(check_interval(trash_period), rules.has_work.notified()).await;
-        }
+    pub fn obey_copy_settings(&self, repair: RepairService, trash_period: Duration, tasks: &TaskGroup) {
+        let worker = CopySettingsWorker { catalogue: self.clone(), repair, trash_period };
+        tasks.drive(WorkerPlan::new("numbers of copies"), worker);
     }
 
     fn review_copies(&self, name: &str) {

@@ -1,0 +1,89 @@
+//! The worker that ends the periods of versions and deleted files, and what the file system's workers share.
+
+use std::time::Duration;
+
+use p2p_node_content::inspect::ReadError;
+use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan, WorstSetback};
+use p2p_protocol::reconcile::Fingerprint;
+
+use crate::{Fs, FsError};
+
+/// Leaves the time to meet the other machines after a start.
+const FIRST_ROUND: Duration = Duration::from_secs(300);
+
+impl Fs {
+    /// Returns the plan of a worker whose rounds may wait for a long transfer, their own or that of a name's writer.
+    pub(crate) fn worker_plan(&self, name: &'static str, subject: &str) -> WorkerPlan {
+        WorkerPlan {
+            subject: Some(subject.to_owned()),
+            gauge: Some(self.deps.replicate.traffic_gauge()),
+            retry_on: Some(self.deps.locate.changes()),
+            ..WorkerPlan::new(name)
+        }
+    }
+
+    /// Tells an error that a sleeping machine explains from one that is a failure.
+    pub(crate) fn setback(&self, error: FsError) -> Setback {
+        let is_absence = match &error {
+            // Even with all storing machines here, a laptop may have the only copy. The census reports what is lost.
+            FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }) => true,
+            FsError::Unanswered(_) | FsError::NotUpgraded(_) => true,
+            FsError::Store(_) => false,
+            _ => self.deps.locate.reachable() == 0 && !self.is_all_connected(),
+        };
+        Setback::new(if is_absence { SetbackKind::Absence } else { SetbackKind::Fault }, error)
+    }
+
+    /// Makes a `change` to a name once a quorum has answered. Before that, a data directory from a backup would sign an
+    /// old version again.
+    pub(crate) async fn when_up_to_date(
+        &self,
+        name: &str,
+        change: impl Future<Output = Result<(), FsError>>,
+    ) -> Result<(), Setback> {
+        if !self.deps.catch_up.refresh(name).await {
+            return Err(Setback::no_quorum());
+        }
+        change.await.map_err(|error| self.setback(error))
+    }
+
+    pub(crate) fn start_retention(&self) {
+        let interval = Duration::from_secs(self.check_interval());
+        let plan = WorkerPlan {
+            // A machine that never runs for an hour must end its periods too.
+            first: NextRound::After(interval.min(FIRST_ROUND)),
+            gauge: Some(self.deps.replicate.traffic_gauge()),
+            retry_on: Some(self.deps.locate.changes()),
+            ..WorkerPlan::periodic("retention", interval)
+        };
+        self.deps.tasks.drive(plan, RetentionWorker { fs: self.clone(), examined: None });
+    }
+}
+
+/// Thins the versions and snapshots of names that nothing writes, and frees the deleted files whose time is over.
+struct RetentionWorker {
+    fs: Fs,
+    /// The catalogue in which all periods have been started.
+    examined: Option<Fingerprint>,
+}
+
+impl Worker for RetentionWorker {
+    async fn round(&mut self) -> RoundOutcome {
+        let fs = &self.fs;
+        let mut worst = WorstSetback::default();
+        let fingerprint = Some(fs.deps.catalogue.fingerprint());
+        if self.examined != fingerprint && fs.shares_names() {
+            let started = fs.start_periods().await;
+            if started.is_ok() {
+                self.examined = fingerprint;
+            }
+            worst.note(started);
+        }
+        worst.note(fs.thin_all().await);
+        worst.note(fs.move_renamed_pins().await);
+        worst.note(fs.expire_deleted().await);
+        worst.note(fs.expire_dropped().await);
+        worst.into_result()?;
+        Ok(NextRound::After(Duration::from_secs(fs.check_interval())))
+    }
+}
