@@ -16,6 +16,7 @@ Trials (default: all):
   simulator     networks of repair loops through days of faults
   properties    the protocol's property tests
   chaos         random faults among real daemons; with root, on real links and disks
+  upgrade       four earlier releases beside this one; has no seed or size
   fuzz          every decoder; needs a nightly toolchain and cargo-fuzz
   systems       the release files under Wine and qemu; needs what scripts/platforms.sh does, and has no seed or size
 TEXT
@@ -40,12 +41,12 @@ while (($# > 0)); do
         printf -v "${1#--}" %s "$2"
         shift
         ;;
-    model | simulator | properties | chaos | fuzz | systems) trials+=("$1") ;;
+    model | simulator | properties | chaos | upgrade | fuzz | systems) trials+=("$1") ;;
     *) refuse "there is no trial or option $1; see --help" ;;
     esac
     shift
 done
-((${#trials[@]} > 0)) || trials=(model simulator properties chaos fuzz systems)
+((${#trials[@]} > 0)) || trials=(model simulator properties chaos upgrade fuzz systems)
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
 
 trial_model() {
@@ -69,6 +70,10 @@ trial_properties() {
 
 trial_chaos() {
     scripts/chaos.sh --two-way --minutes "$minutes" --seed "$seed"
+}
+
+trial_upgrade() {
+    scripts/upgrade.sh --all
 }
 
 trial_fuzz() {

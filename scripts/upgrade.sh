@@ -1,27 +1,26 @@
 #!/usr/bin/env bash
 # Runs the upgrade tests: earlier versions share a network with this one, and are upgraded while it is in use.
 #
-#   scripts/upgrade.sh [--if-changed] [REVISION]
+#   scripts/upgrade.sh [--all] [REVISION]
 #
 # REVISION is the earlier version (default: the last release). Each earlier program is built once, and kept in
 # ~/.cache/p2p-node/earlier. Set P2P_NODE_BEFORE to an existing program to use that instead of REVISION.
 #
-# A pass with the last release writes a hash of the code behind the wire and disk formats to
-# tests/fixtures/upgrade.passed; commit it. With --if-changed, nothing runs while that hash is current.
+# With --all, the tests with three older releases run too.
 #
 # Exit codes: 0 passed, 2 usage, any other failed.
 
 set -euo pipefail
 
-readonly last_release=8fe7affe last_without_two_way=5a17eaa last_of_format_2=3fe97ad stamp=tests/fixtures/upgrade.passed
+readonly last_release=f68e528f last_of_format_3=8fe7affe last_without_two_way=5a17eaa last_of_format_2=3fe97ad
 
-if_changed=false
+all=false
 revision=$last_release
 for argument; do
     case $argument in
-    --if-changed) if_changed=true ;;
+    --all) all=true ;;
     -*)
-        sed -n '2,12s/^# \{0,1\}//p' "$0" >&2
+        sed -n '2,11s/^# \{0,1\}//p' "$0" >&2
         [[ $argument == -h || $argument == --help ]] && exit 0
         exit 2
         ;;
@@ -32,13 +31,6 @@ done
 # A relative path refers to the caller's working directory.
 [[ -z ${P2P_NODE_BEFORE-} ]] || P2P_NODE_BEFORE=$(realpath -- "$P2P_NODE_BEFORE")
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
-
-# Every crate that sends a frame or stores a record counts, without its unit tests. So do the libraries.
-formats_hash() {
-    find Cargo.lock protocol/src node/{store,net,cluster,content,fs,folder,local}/src tests/tests/daemons/upgrade.rs \
-        -type f ! -path '*tests.rs' ! -path '*/src/*tests/*' -print0 |
-        LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum | cut -d' ' -f1
-}
 
 # earlier_program REVISION: prints the path of that revision's program, which is built unless it is in the cache
 earlier_program() {
@@ -62,20 +54,18 @@ earlier_program() {
     echo "$program"
 }
 
-hash=$(formats_hash)
-if $if_changed && [[ $hash == "$(cat "$stamp" 2>/dev/null)" ]]; then
-    echo "The formats have not changed since the upgrade tests last passed."
-    exit 0
-fi
-
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # A failed build must end the function that runs inside $(…).
 shopt -s inherit_errexit
-before=${P2P_NODE_BEFORE:-$(earlier_program "$revision")}
-one_way=$(earlier_program "$last_without_two_way")
-format_2=$(earlier_program "$last_of_format_2")
-
-P2P_NODE_BEFORE=$before P2P_NODE_ONE_WAY=$one_way P2P_NODE_FORMAT_2=$format_2 \
-    cargo test --locked --workspace --test daemons upgrade:: -- --ignored
-if [[ $revision == "$last_release" && -z ${P2P_NODE_BEFORE-} ]]; then echo "$hash" >"$stamp"; fi
+P2P_NODE_BEFORE=${P2P_NODE_BEFORE:-$(earlier_program "$revision")}
+export P2P_NODE_BEFORE
+choice=(--ignored --skip upgrade::older_)
+if $all; then
+    P2P_NODE_FORMAT_3=$(earlier_program "$last_of_format_3")
+    P2P_NODE_ONE_WAY=$(earlier_program "$last_without_two_way")
+    P2P_NODE_FORMAT_2=$(earlier_program "$last_of_format_2")
+    export P2P_NODE_FORMAT_3 P2P_NODE_ONE_WAY P2P_NODE_FORMAT_2
+    choice=(--ignored)
+fi
+cargo test --locked --workspace --test daemons upgrade:: -- "${choice[@]}"

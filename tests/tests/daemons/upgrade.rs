@@ -1,4 +1,5 @@
-//! A rolling upgrade of a network that is in use.
+//! A rolling upgrade of a network that is in use. A test whose name begins with `older_` needs a release before the
+//! last, and runs only with `scripts/upgrade.sh --all`.
 
 use rustix::fs::inotify;
 use std::{env, fs, ops::Range, os::unix::fs::MetadataExt as _, path::Path, thread::sleep, time::Duration};
@@ -51,7 +52,7 @@ fn rolling_upgrade_from_the_last_release_keeps_all_content_available() {
 
 #[test]
 #[ignore = "run by scripts/upgrade.sh"]
-fn rolling_upgrade_from_format_2_keeps_all_content_available() {
+fn older_network_keeps_all_content_available_in_a_rolling_upgrade() {
     rolling_upgrade(format_2_release());
 }
 
@@ -195,7 +196,7 @@ fn files_read(folders: [&str; 2], work: impl FnOnce()) -> Vec<String> {
 
 #[test]
 #[ignore = "run by scripts/upgrade.sh"]
-fn an_upgrade_reads_no_folder_again_and_older_machines_keep_attributes() {
+fn older_machines_keep_attributes_and_an_upgrade_reads_no_folder_again() {
     let mut cluster = Cluster::start_with(one_way_release(), 2, |_, daemon| daemon.arguments(["--gc-grace", "5s"]));
     cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
     let work = ScratchDir::new("records");
@@ -283,7 +284,7 @@ fn first_add_of_a_new_cluster_raises_the_format_everywhere() {
 
 #[test]
 #[ignore = "run by scripts/upgrade.sh"]
-fn mixed_network_moves_nothing_and_switches_after_the_last_upgrade() {
+fn older_network_moves_nothing_and_switches_after_the_last_upgrade() {
     let before = format_2_release();
     let (mut cluster, work) = (start_labelled(before, 4), ScratchDir::new("mixed"));
     cluster.nodes[..3].iter_mut().for_each(|node| node.restart_with_program(NODE));
@@ -313,7 +314,7 @@ fn mixed_network_moves_nothing_and_switches_after_the_last_upgrade() {
 
 #[tokio::test]
 #[ignore = "run by scripts/upgrade.sh"]
-async fn machine_that_slept_through_the_switch_loses_nothing() {
+async fn older_machine_that_slept_through_the_switch_loses_nothing() {
     let before = format_2_release();
     let (mut cluster, work) = (start_labelled(before, 3), ScratchDir::new("sleeper"));
     add_with_manifest(&cluster[0], &work.join("flat"), 1);
@@ -384,7 +385,7 @@ fn older_machine_goes_on_reading_names_that_others_share() {
 
 #[test]
 #[ignore = "run by scripts/upgrade.sh"]
-fn a_version_of_an_older_program_changes_no_two_way_folder() {
+fn older_programs_version_changes_no_two_way_folder() {
     let old = UserHome::new(one_way_release().daemon().start(), "");
     let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), "mkdir docs; echo 1 >docs/a; echo 2 >docs/b");
     new.node.wait_for_peers(1);
@@ -486,9 +487,9 @@ fn both_releases_share_a_repository_and_a_database_and_stay_quiet() {
 
 #[test]
 #[ignore = "run by scripts/upgrade.sh"]
-fn new_cuts_make_no_conflict_and_an_upgrade_sends_nothing_again() {
+fn older_cuts_make_no_conflict_and_an_upgrade_sends_nothing_again() {
     let files = "mkdir docs backup; seq 300000 >docs/a; seq 500 >docs/small; seq 2 300000 >backup/b";
-    let mut old = UserHome::new(last_release().daemon().start(), files);
+    let mut old = UserHome::new(earlier_program("P2P_NODE_FORMAT_3").daemon().start(), files);
     old.node.keep_addresses();
     let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), files);
     new.node.wait_for_peers(1);

@@ -1,13 +1,14 @@
-//! Two machines of release 0.2 that were killed in use go on where they were (`tests/fixtures/README.md`).
+//! Two machines of an earlier release that were killed in use go on where they were (`tests/fixtures/README.md`).
 
-use std::{fs, os::unix::fs::MetadataExt as _};
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 
 use libtest_mimic::Trial;
+use p2p_tests::drive::DriveClient;
 use p2p_tests::process::{
-    ScratchDir, TIMEOUT,
+    Daemon, ScratchDir, TIMEOUT,
     fixture::{assert_lines, unpack_used},
     mounts::SmallDisk,
-    placement::wait_for_gc_cycle,
+    placement::stored_chunks,
     tree,
     wait::check,
     wait_until,
@@ -17,14 +18,17 @@ use serde_json::Value;
 use crate::{NODE, trial_with};
 
 pub fn trials() -> Vec<Trial> {
-    vec![trial_with("last_release::folders_history_and_unsent_writes_are_all_there", &["tar"], opens_whole)]
+    vec![
+        trial_with("last_release::all_of_0_2_is_there", &["tar"], || opens_whole("release-0.2")),
+        trial_with("last_release::all_of_0_3_is_there", &["tar"], || opens_whole("release-0.3")),
+    ]
 }
 
-fn opens_whole() -> Result<(), String> {
+fn opens_whole(fixture: &str) -> Result<(), String> {
     let work = ScratchDir::new("last-release");
     let root = work.join("fixture");
     fs::create_dir(&root).expect("create dir");
-    let answers = unpack_used("release-0.2", &root);
+    let answers = unpack_used(fixture, &root);
     // The daemons know their folders by path, so they get a /srv of their own.
     let namespace = SmallDisk::new(1)?;
     assert!(namespace.shell(&format!("mount --bind '{}' /srv", work.path().display())).0);
@@ -33,7 +37,7 @@ fn opens_whole() -> Result<(), String> {
         namespace.visible_to(options).arguments(["--label", label, "--replicas", "1", "--gc-grace", "5s"])
     };
 
-    let nas = machine("nas").start();
+    let nas = machine("nas").arguments(["--http", "127.0.0.1:0"]).start();
     for (command, lines) in answers {
         let mut recorded: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         let mut answered = nas.json_lines(command.split(' '));
@@ -46,8 +50,13 @@ fn opens_whole() -> Result<(), String> {
                 .expect("an object")
                 .retain(|field, _| !["version", "updated", "current"].contains(&&**field));
         }
+        // These follow from today's date.
+        if command == "backup" || command == "ls --removed" {
+            let dated = ["complete_as_of", "checked", "state", "behind_from", "until"];
+            recorded[0].as_object_mut().expect("an object").retain(|field, _| !dated.contains(&&**field));
+        }
         if command == "share" {
-            // The link's port differs, and it ends on 2027-12-30.
+            // The link's port differs, and the earlier of the two ends on 2027-12-30.
             let has_ended = std::time::UNIX_EPOCH.elapsed().expect("a date").as_secs() > 1_830_124_800;
             assert!(has_ended || answered[0]["id"] == recorded[0]["id"], "{answered:?}");
         } else {
@@ -61,7 +70,10 @@ fn opens_whole() -> Result<(), String> {
         let text = fs::read_to_string(root.join("nas-Work/dir/in")).unwrap_or_default();
         check(text == "unsent one\n", text)
     });
-    wait_for_gc_cycle([&nas], 1);
+    // By the time that this is freed, so is all that has lost its reference. An archive frees it only with `--now`.
+    let decoy = nas.add_random(&work.join("decoy"), 1, 1000);
+    nas.run(["rm", "--now", &decoy]).ok();
+    wait_until("garbage is collected", TIMEOUT, || check(!stored_chunks(&nas).contains(&decoy), "not yet"));
     assert_eq!(nas.json_lines(["conflicts"]).len(), 1, "the upgrade makes no conflict");
     for (file, content) in
         [("Secret/s", "secret one\n"), ("Work@1/dir/in", "dir/in one\n"), ("Work@3/later", "later one\n")]
@@ -72,5 +84,26 @@ fn opens_whole() -> Result<(), String> {
     tree::assert_same(&root.join("Backup"), &work.join("Backup"));
     let key = fs::metadata(work.join("Backup/key")).expect("it exists");
     assert_eq!((key.mode() & 0o777, key.nlink(), key.mtime()), (0o600, 2, 1_000_000_000));
+    if fixture == "release-0.3" {
+        archive_backup_and_passwords_go_on(&nas, &root);
+    }
     Ok(())
+}
+
+fn archive_backup_and_passwords_go_on(nas: &Daemon, root: &Path) {
+    wait_until("it is still an archive, and lacks nothing", TIMEOUT, || {
+        let archives = nas.status()["archives"].clone();
+        check(archives[0]["label"] == "nas" && archives[0]["missing_bytes"] == 0, archives)
+    });
+    nas.run(["backup", "run", "usb"]).ok();
+    nas.run(["backup", "verify", "usb"]).ok();
+    let login = |key: &str| {
+        let password = fs::read_to_string(root.join("keys").join(key)).expect("a password").trim().to_owned();
+        DriveClient { password, ..DriveClient::new(nas) }
+    };
+    login("drive").dav("GET Secret/s", &[], "", 200);
+    let device = login("device");
+    device.dav("GET Work/dir/in", &[], "", 200);
+    device.dav("PUT Work/new", &[], "new", 403);
+    assert_ne!(device.request("GET", "/dav/Secret/s", &[], b"").status, 200);
 }
