@@ -3,7 +3,8 @@
 use std::{fs, path::Path, time::Duration};
 
 use p2p_node::api::commands::backup::{BackupAddRequest, BackupPruneRequest, BackupRunRequest, BackupVerifyRequest};
-use p2p_tests::process::tree;
+use p2p_node::local::verdict::FindingKind;
+use p2p_tests::{nodes::follower::Follower, process::tree};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -66,7 +67,7 @@ async fn thinning_frees_a_little_by_itself_and_leaves_much_to_a_person() {
 }
 
 /// Returns a machine whose backup `usb` has snapshots to thin, and the stale lock of a restic on the host `air`.
-pub async fn with_stale_lock() -> Household {
+async fn with_stale_lock() -> Household {
     let home = Household::found(1).await;
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/locked-repository");
     for file in files_below(&fixture) {
@@ -86,14 +87,14 @@ pub async fn with_stale_lock() -> Household {
 
 #[tokio::test(start_paused = true)]
 async fn thinning_waits_for_a_stale_lock_and_a_prune_deletes_it() {
-    let home = with_stale_lock().await;
+    let mut home = with_stale_lock().await;
     let client = home.on(NAS);
-    let locks = || files_below(&home.machines.home(NAS, "usb/locks")).len();
+    let locks = home.machines.home(NAS, "usb/locks");
     assert_eq!(client.status().await.backups[0].stale_lock.as_deref(), Some("air"));
-    for (dry_run, left) in [(true, 1), (false, 0)] {
-        client.command::<BackupPruneRequest>(json!({ "name": "usb", "dry_run": dry_run })).await.expect("it is pruned");
-        assert_eq!(locks(), left);
-    }
+    client.command::<BackupPruneRequest>(json!({ "name": "usb", "dry_run": true })).await.expect("it only reads");
+    assert_eq!(files_below(&locks).len(), 1);
+    Follower::new(&mut home.machines, NAS).cure(FindingKind::BackupLocked).await;
+    assert_eq!(files_below(&locks).len(), 0);
     assert!((1..=2).contains(&snapshots(&home)));
     assert_eq!(client.status().await.backups[0].stale_lock, None);
 }

@@ -3,9 +3,11 @@
 use std::{fs, path::PathBuf};
 
 use p2p_node::{
-    api::commands::{network::RotateRequest, status::DismissRequest, web::NewTokenRequest},
+    api::commands::{network::RotateRequest, web::NewTokenRequest},
     identity::web::{self, DashboardAccess},
+    local::verdict::{Act, FindingKind},
 };
+use p2p_tests::nodes::follower::Follower;
 use serde_json::{Value, json};
 
 use crate::{
@@ -71,8 +73,7 @@ async fn every_machine_replaces_its_token_once_and_says_so_until_dismissed() {
         let new = saved(&home.on(machine));
         home.restart_with(machine, |_| ()).await;
         assert!(notice(&home.on(machine)).await.unwrap().contains("lock-out of laptop"));
-        assert!(!home.on(machine).is_safe().await);
-        home.on(machine).command::<DismissRequest>(json!({})).await.unwrap();
+        Follower::new(&mut home.machines, machine).cure(FindingKind::TokenReplaced).await;
         home.restart_with(machine, |_| ()).await;
         assert_eq!(notice(&home.on(machine)).await, None);
         assert_eq!(accepted(&home.on(machine), &new).await, [true; 3]);
@@ -83,7 +84,8 @@ async fn every_machine_replaces_its_token_once_and_says_so_until_dismissed() {
 async fn logins_of_devices_stay_and_their_unused_codes_end() {
     let mut home = Household::found(3).await;
     let mut devices = Vec::new();
-    for lost in ["desk", "pi"] {
+    for (machine, lost) in [(DESK, "desk"), (PI, "pi")] {
+        home.machines.kill(machine).await;
         let nas = home.on(NAS);
         devices.push(nas.new_device(&[], false));
         let before = saved(&nas);
@@ -107,6 +109,7 @@ async fn logins_of_devices_stay_and_their_unused_codes_end() {
 async fn plain_rotation_and_a_lock_out_before_the_upgrade_replace_no_token() {
     let mut home = Household::found(2).await;
     let old = saved(&home.on(NAS));
+    home.machines.kill(DESK).await;
     rotate(&home, &["desk"]).await;
     let as_of_0_3 = json!({ "token": *old.token, "address": null, "served": false });
     fs::write(file(&home, NAS, web::FILE), as_of_0_3.to_string()).unwrap();
@@ -120,6 +123,7 @@ async fn plain_rotation_and_a_lock_out_before_the_upgrade_replace_no_token() {
 async fn token_ends_although_the_new_one_cannot_be_saved() {
     let mut home = Household::found(2).await;
     let old = saved(&home.on(NAS));
+    home.machines.kill(DESK).await;
     let obstacle = file(&home, NAS, "web.json.new");
     fs::create_dir(&obstacle).unwrap();
     assert!(rotate(&home, &["desk"]).await[0].contains("is closed until"));
@@ -127,6 +131,7 @@ async fn token_ends_although_the_new_one_cannot_be_saved() {
     home.restart_with(NAS, |_| ()).await;
     let nas = home.on(NAS);
     assert_eq!(accepted(&nas, &old).await, [false; 3]);
-    fs::remove_dir(obstacle).unwrap();
-    until("the saved token works", async || accepted(&nas, &saved(&nas)).await == [true; 3]).await;
+    let mend = move |act: &Act| matches!(act, Act::MakeWritable(_)) && fs::remove_dir(&obstacle).is_ok();
+    Follower::new(&mut home.machines, NAS).by_hand(mend).cure(FindingKind::TokenUnsaved).await;
+    assert_eq!(accepted(&nas, &saved(&nas)).await, [true; 3]);
 }

@@ -110,12 +110,11 @@ impl LocalNode {
     /// Returns what a person is to know of the last lock-outs.
     pub(crate) fn lock_out_notice(&self) -> Option<NoticeLine> {
         let state = &self.inner.lock_outs;
-        let kind = "locked_out".to_owned();
         let here = self.services().locate.display_name(&self.fs().local());
         if let Some(why) = &*lock(&state.failure) {
             let message =
                 format!("After a lock-out, the dashboard of {here} is closed until its new token is saved: {why}");
-            return Some(NoticeLine { kind, name: String::new(), message });
+            return Some(NoticeLine { kind: "token_unsaved".to_owned(), name: String::new(), message });
         }
         let unseen = lock(&state.record).as_ref()?.unseen.clone();
         if unseen.is_empty() {
@@ -126,7 +125,7 @@ impl LocalNode {
             "After the lock-out of {name}, {here} has a new dashboard link and new passwords for the drive and restic{}",
             self.staying_logins()
         );
-        Some(NoticeLine { kind, name, message })
+        Some(NoticeLine { kind: "locked_out".to_owned(), name, message })
     }
 
     /// Names the newest logins first, because a thief would have made those.

@@ -31,7 +31,7 @@ impl From<UnpublishedWrites> for UnpublishedReport {
 /// Output of `status --dismiss --json`, one line for each notice that has ended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NoticeLine {
-    /// `conflict`, `unsaved`, `revived`, `lost`, `dropped`, `rewritten` or `locked_out`.
+    /// `conflict`, `unsaved`, `revived`, `lost`, `dropped`, `rewritten`, `locked_out` or `token_unsaved`.
     pub kind: String,
     /// The name that was written, or the machines that were locked out.
     pub name: String,

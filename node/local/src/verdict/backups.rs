@@ -44,6 +44,16 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
             let prune = Remedy::when("To free that", [Act::run(this, "backup prune {}", &[name])]);
             found.push(Finding::new(FindingKind::BackupPrunable, Safe, summary).remedy(prune.losing("drops them")));
         }
+        if let Some(host) = &backup.stale_lock {
+            let summary =
+                format!("Old snapshots stay in the backup {name} on {label}, because {host} has left a lock there");
+            let condition = format!("If restic on {host} has ended, and is not just asleep");
+            let prune = Remedy::when(condition, [Act::run(this, "backup prune {}", &[name])])
+                .losing("drops the lock, the old snapshots and those of removed folders");
+            let locked = Finding::new(FindingKind::BackupLocked, Warning, summary).remedy(prune);
+            // A laptop's night is worth no alert.
+            found.push(locked.alarm(Some(this), &format!("{name}/locked"), Patience::Day));
+        }
         found.extend(behind(facts, backup, Some(this)));
     }
     found

@@ -74,6 +74,10 @@ finding_kinds! {
 
         /// This machine was excluded from the network.
         Excluded => "setup",
+        /// Another machine was locked out, so this one has a new token and new passwords.
+        TokenReplaced => "setup",
+        /// That token cannot be saved, so nobody has one that works.
+        TokenUnsaved => "setup",
         /// This machine is a copy of another.
         IdentityCopied => "setup",
         /// A copy of this machine runs elsewhere.
@@ -150,5 +154,7 @@ finding_kinds! {
         BackupBehind => "backup",
         /// Old snapshots take so much of a backup that only a person drops them.
         BackupPrunable => "backup",
+        /// A stale lock of restic keeps old snapshots from being removed.
+        BackupLocked => "backup",
     }
 }

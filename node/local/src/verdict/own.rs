@@ -290,6 +290,19 @@ impl FaultList<'_> {
     fn notices(&mut self) {
         for (at, notice) in self.status.notices.iter().enumerate() {
             let dismiss = Remedy::when("Once you have seen to that", [Act::run(self.this, "status --dismiss", &[])]);
+            if notice.kind == "locked_out" {
+                let replaced = Finding::new(FindingKind::TokenReplaced, Warning, &notice.message).note(
+                    "`p2p-node web` prints the link, with --password the drive's, and with --logins all devices.",
+                );
+                self.raise(replaced.remedy(dismiss), &format!("token/{}", notice.name), Brief);
+                continue;
+            }
+            if notice.kind == "token_unsaved" {
+                let unsaved = Finding::new(FindingKind::TokenUnsaved, Warning, &notice.message)
+                    .remedy(Act::MakeWritable(self.this.into()));
+                self.raise(unsaved, "token", Brief);
+                continue;
+            }
             if notice.kind == "dropped" {
                 // Every machine notices the same drop, which is one alert until each has dismissed it.
                 let mut dropped = Finding::new(FindingKind::VersionsDropped, Warning, &notice.message).remedy(dismiss);
