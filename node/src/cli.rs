@@ -53,6 +53,7 @@ mod service;
 mod share;
 mod space;
 mod special_file;
+mod starting;
 mod stat;
 mod status;
 mod stop;
@@ -179,6 +180,11 @@ fn dispatch(
 ) -> LocalBoxFuture<'_, Result<(), CliFailure>> {
     Box::pin(async move {
         let client = || daemon_dir(global).map(|dir| ApiClient::new(&dir));
+        if uses_daemon(&command)
+            && let Ok(client) = client()
+        {
+            starting::wait(&client, global).await?;
+        }
         typed::rewrite(&mut command, client).await?;
         let shows_network = matches!(command, CliCommand::Get(_) | CliCommand::Ls(_) | CliCommand::Peers(_));
         let reads_name = matches!(command, CliCommand::Cat(_) | CliCommand::Stat(_) | CliCommand::Export(_));
@@ -234,6 +240,15 @@ fn dispatch(
         }
         if may_be_outdated { status::with_isolation(outcome, &client()?).await } else { outcome }
     })
+}
+
+/// `service` starts and awaits its daemon itself.
+fn uses_daemon(command: &CliCommand) -> bool {
+    match command {
+        CliCommand::Add(arguments) => !arguments.only_hash,
+        CliCommand::Service(_) => false,
+        _ => true,
+    }
 }
 
 /// Whether `--json` was given, for failures before or without parsing.

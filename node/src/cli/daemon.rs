@@ -408,6 +408,7 @@ async fn serve_node(
     stop: &ServerShutdown,
 ) -> Result<StopReason, CliFailure> {
     let data_dir = &settings.data_dir;
+    let starting = super::starting::StartMark::set(data_dir);
     let node = tokio::select! {
         node = start(settings) => node.map_err(|error| with_ownership_hint(error.into(), data_dir))?,
         // Nothing has been acknowledged yet, so exiting loses nothing.
@@ -418,6 +419,7 @@ async fn serve_node(
     }
     let outcome = match DaemonListeners::open(settings, interactive).await {
         Ok(listeners) => {
+            drop(starting);
             super::alerts::start(&node, settings);
             let ready = node.ready();
             print_network_notes(&node, &ready);

@@ -46,6 +46,7 @@ mod retrieval;
 mod scrub;
 mod shared_names;
 mod space;
+mod starting;
 mod status;
 mod sybil;
 mod sync;

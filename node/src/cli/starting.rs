@@ -1,0 +1,76 @@
+//! Lets a command wait for a daemon that is starting, as after `p2p-node daemon &`.
+//!
+//! The store's own lock cannot show that. A program that embeds a node holds it too, and will never answer.
+
+use std::{
+    fs::{self, File, TryLockError},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use p2p_node_api::client::ApiClient;
+use p2p_node_local::error::{Error, Kind, Result};
+use tokio::time::{Instant, sleep};
+
+use super::{global::GlobalOptions, output::note, text};
+
+/// In the data directory. Only its lock counts, so one that a kill has left means nothing.
+const MARK_FILE: &str = "starting";
+/// The time that a new process gets to set its mark. Without a daemon, a command must end within two seconds.
+const LAUNCH_TIME: Duration = Duration::from_secs(1);
+/// A start that takes longer rebuilds a large index, or hangs.
+const MAX_WAIT: Duration = Duration::from_secs(300);
+const NOTE_AFTER: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Says that a daemon is starting, until it is dropped.
+pub(super) struct StartMark {
+    path: PathBuf,
+    _locked: File,
+}
+
+impl StartMark {
+    /// Returns `None` if the disk takes no new file, or another daemon is starting. Neither is this one's to report.
+    pub(super) fn set(data_dir: &Path) -> Option<Self> {
+        if is_starting(data_dir) {
+            return None;
+        }
+        let path = data_dir.join(MARK_FILE);
+        let file = File::create(&path).ok()?;
+        // A command holds the lock only while it looks.
+        file.lock().ok()?;
+        Some(Self { path, _locked: file })
+    }
+}
+
+impl Drop for StartMark {
+    fn drop(&mut self) {
+        let _harmless_if_it_stays = fs::remove_file(&self.path);
+    }
+}
+
+fn is_starting(data_dir: &Path) -> bool {
+    File::open(data_dir.join(MARK_FILE))
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+/// Returns once a daemon answers, or none is starting. The command then finds out which.
+pub(super) async fn wait(client: &ApiClient, global: &GlobalOptions) -> Result<()> {
+    let began = Instant::now();
+    let mut is_note_due = global.quiet == 0;
+    while client.check().await.is_err_and(|why| why.kind == Kind::NoDaemon) {
+        if began.elapsed() >= LAUNCH_TIME && !is_starting(client.data_dir()) {
+            break;
+        }
+        if began.elapsed() >= MAX_WAIT {
+            let message = format!("The daemon on {} is still starting", text::path(client.data_dir()));
+            return Err(Error::new(Kind::NoDaemon, message).hint("its log shows how far it is"));
+        }
+        if is_note_due && began.elapsed() >= NOTE_AFTER {
+            is_note_due = false;
+            note("waiting for the daemon, which is starting");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
