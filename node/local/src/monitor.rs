@@ -235,7 +235,6 @@ impl LocalNode {
 pub(crate) async fn start(node: &LocalNode) -> Result<(), NetError> {
     review::start(node);
     saver::start(node);
-    watchdog::start(node);
     drill::start_weekly(node);
     exchange::start(node).await
 }

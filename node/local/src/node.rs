@@ -485,7 +485,7 @@ impl LocalNode {
         node.apply_lock_outs().await;
         drop(node.tasks().serve("replacing the token after a lock-out", lock_out::follow_keys(node.downgrade())));
         monitor::start(&node).await?;
-        drop(node.tasks().task(shares::end_abandoned(node.downgrade())));
+        drop(node.tasks().serve("links", shares::end_abandoned(node.downgrade())));
         Ok(node)
     }
 

@@ -12,19 +12,20 @@ mod machines;
 mod members;
 mod peers;
 mod space;
+mod tasks;
 mod what_if;
 
 use std::{sync::Arc, time::Duration};
 
-use p2p_node_util::worker::{WorkerActivity, WorkerSnapshot};
 use tokio::time::Instant;
 
+pub(crate) use self::tasks::task_title;
 pub use self::{chunks::GcResponse, counters::NodeCounters, folders::sync_line, peers::peer_label};
 use crate::{
     monitor,
     node::{LocalNode, Services},
     report::{
-        DiskStatus, IdentityFault, LabelledPeer, NoticeLine, ReplicationStatus, SafetyReport, StatusReport, TaskReport,
+        DiskStatus, IdentityFault, LabelledPeer, NoticeLine, ReplicationStatus, SafetyReport, StatusReport,
         TransferTotals,
     },
     verdict::{Facts, Finding, Voice, judge, listed},
@@ -95,11 +96,14 @@ impl NodeStatus<'_> {
             },
             damaged: services.store.damaged(None, MAX_DAMAGED_COUNT).map_or(0, |damaged| damaged.len() as u64),
             transfers: TransferTotals { sent_bytes, received_bytes },
-            work: services.workers.list().iter().map(task_report).collect(),
+            work: services.workers.list().iter().map(tasks::task_report).collect(),
             draining: services.repair.is_draining(),
             cautious: health.cautious,
             catalogue_full: services.catalogue.has_overflowed(),
             complete: services.catch_up.is_complete(),
+            members: services.catch_up.members().iter().map(ToString::to_string).collect(),
+            catalogue: format!("{:032x}", u128::from_be_bytes(services.catalogue.fingerprint().0)),
+            indexing: services.repair.is_indexing(),
             strangers: table.foreign_peers,
             disk: Some(self.disk()),
             identity: identity_fault(node),
@@ -216,43 +220,4 @@ fn identity_fault(node: &LocalNode) -> Option<IdentityFault> {
         () if duplicates.has_duplicate() => Some(IdentityFault::CopyElsewhere),
         () => None,
     }
-}
-
-fn task_report(worker: &WorkerSnapshot) -> TaskReport {
-    let (state, done, total) = match worker.state {
-        WorkerActivity::Idle => ("idle", 0, None),
-        WorkerActivity::Working { done, total } => ("working", done, total),
-        WorkerActivity::Waiting { .. } => ("waiting", 0, None),
-        WorkerActivity::Failed => ("failed", 0, None),
-    };
-    let title = task_title(worker.name).map(str::to_owned);
-    TaskReport { name: worker.name.to_owned(), title, state: state.to_owned(), done, total, rate: worker.rate() }
-}
-
-/// Describes a task for people. The names themselves are fixed, because scripts and metrics use them.
-fn task_title(name: &str) -> Option<&'static str> {
-    Some(match name {
-        "announcing roots" => "announcing files",
-        "archive" => "filling the archive",
-        "archive periods" => "freeing what the archive has held",
-        "audits, served" => "answering checks of copies",
-        "catalogue records" => "saving the list of files",
-        "catch-up" => "updating the list of files",
-        "catch-up, served" => "sending the list of files",
-        "clocks" => "comparing clocks",
-        "copies of this machine" => "detecting copies of this machine",
-        "gossip" => "receiving changes",
-        "greeting" => "greeting machines",
-        "introductions" => "introducing this machine",
-        "journal" => "logging changes",
-        "known publishers" => "tracking machines that add files",
-        "remembering peers" => "saving the list of machines",
-        "scrub" => "checking stored data",
-        "seeing to damage" => "repairing damaged data",
-        "telling of itself" => "announcing this machine's state",
-        "the network's keys" => "exchanging network keys",
-        "transfer, served" => "serving other machines",
-        "upkeep" => "fetching missing copies",
-        _ => return None,
-    })
 }

@@ -17,6 +17,7 @@ mod remedy;
 mod tests;
 mod unreadable;
 mod what_if;
+pub(crate) mod workers;
 
 use std::{
     cmp::Reverse,
@@ -26,6 +27,7 @@ use std::{
 use jiff::Timestamp;
 use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_node_fs::CensusOutcome;
+use p2p_node_util::worker::{Stall, WorkerSnapshot};
 
 use self::finding::report;
 pub use self::{
@@ -62,6 +64,7 @@ pub(crate) struct Facts {
     pub(crate) reported: BTreeMap<String, Vec<Finding>>,
     /// By peer id, what identifies the computer that a machine runs on.
     pub(crate) computers: BTreeMap<String, String>,
+    pub(crate) stalled: Vec<(WorkerSnapshot, Stall)>,
     pub(crate) overruled: Vec<OverruledVersion>,
     /// For each name with a notice of a conflict, the exact references of its sides, the current one first.
     pub(crate) sides: BTreeMap<String, Vec<String>>,
@@ -104,8 +107,14 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
     let mut verdict = Verdict {
         copies: copies::findings(facts),
         names: names::findings(facts),
-        own: [own::findings(facts, voice), archives::own(facts), backups::own(facts), unreadable::findings(facts)]
-            .concat(),
+        own: [
+            own::findings(facts, voice),
+            archives::own(facts),
+            backups::own(facts),
+            workers::findings(facts),
+            unreadable::findings(facts),
+        ]
+        .concat(),
         others: [machines::findings(facts), backups::others(facts)].concat(),
         undecided: undecided(facts),
     };

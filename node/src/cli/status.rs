@@ -470,7 +470,15 @@ mod tests {
     #[test]
     fn older_daemon_gets_details_but_no_verdict() {
         let (name, state) = ("scrub".to_owned(), "working".to_owned());
-        let scrub = TaskReport { name, title: None, state, done: 3 << 20, total: Some(12 << 20), rate: Some(1024.0) };
+        let scrub = TaskReport {
+            name,
+            title: None,
+            state,
+            done: 3 << 20,
+            total: Some(12 << 20),
+            rate: Some(1024.0),
+            ..TaskReport::default()
+        };
         let page = format_status(&StatusReport { work: vec![scrub], ..StatusReport::default() }, None);
         assert!(page.starts_with("The daemon is an older version"), "{page}");
         assert!(page.contains("scrub: working, 3.0 MiB of 12.0 MiB, 1.0 KiB a second"), "{page}");

@@ -9,6 +9,8 @@
 //! or a server keeps its own loop, and reports through its [`WorkerHandle`].
 
 mod driver;
+#[cfg(test)]
+mod driver_tests;
 mod faults;
 mod setback;
 mod status;

@@ -15,6 +15,7 @@ mod faults;
 mod file_systems;
 mod folders;
 mod full_disks;
+mod hanging_disk;
 mod idle;
 mod last_release;
 mod mount;
@@ -69,6 +70,7 @@ fn main() -> ExitCode {
         clients::trials(),
         docs::trials(),
         writer_faults::trials(),
+        hanging_disk::trials(),
         last_release::trials(),
         sync::trials(),
         folders::trials(),

@@ -43,6 +43,7 @@ mod two_way;
 mod unreadable_versions;
 mod versions;
 mod way_back;
+mod workers;
 
 use p2p_tests::nodes::{client, machines, mounted};
 

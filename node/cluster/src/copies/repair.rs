@@ -216,12 +216,17 @@ impl RepairService {
                 };
                 let ended = run_until_lost(&deps, settings, storing, &mut rng, channels, &mut query_rx, &work).await;
                 if let Err(error) = ended {
-                    tracing::warn!(%error, "cannot check which copies this machine should hold; trying again");
+                    work.failed(error.into());
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         });
         Self { health, deps, settings, queries, senders, pins, index_progress, unreadable, acquaintances }
+    }
+
+    /// Returns whether manifests are being read into the reference table.
+    pub fn is_indexing(&self) -> bool {
+        self.index_progress.get().is_reading
     }
 
     /// Returns how long fetching `bytes` takes at the repair rate limit.

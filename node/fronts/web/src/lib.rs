@@ -103,7 +103,8 @@ pub async fn serve(
     stop: ServerShutdown,
     grace: Duration,
 ) {
-    let _preparing = AbortOnDropHandle::new(node.tasks().task(photos::prepare_after_changes(node.clone())));
+    let _preparing =
+        AbortOnDropHandle::new(node.tasks().serve("thumbnails", photos::prepare_after_changes(node.clone())));
     let router = router(listener.address(), (web, names), node, machine, &stop);
     accept_loop(listener, router, stop, grace).await;
 }

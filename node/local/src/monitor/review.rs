@@ -1,13 +1,18 @@
 //! Takes the verdict whenever something has changed, and updates the own card and the alerts.
 //! It causes traffic only if the facts ask for a census.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 use p2p_node_cluster::copies::copy_check::{CopyFindings, WantedCopies, WantedRevision};
 use p2p_node_content::archive::ArchiveService;
+use p2p_node_net::PeerTable;
 use p2p_node_platform::machine::{self, has_battery};
+use p2p_node_util::worker::{NextRound, RoundOutcome, Worker, WorkerPlan};
 use p2p_protocol::token_bucket::TokenBucket;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 
 use super::{
     CardDates, DAY, HOUR, MachineCard, Monitor, WEEK,
@@ -22,8 +27,11 @@ use crate::{
     verdict::{Act, Facts, Finding, FindingKind, NEEDS_ATTENTION, Patience, Verdict, Voice, judge, sentence},
 };
 
+pub(super) const WORKER: &str = "monitor";
+/// Every wait in a review ends within seconds. After this time, the last one is no evidence any more.
+const HANG_LIMIT: Duration = Duration::from_secs(120);
 /// How often the [`VitalSigns`] are read, and the longest time between two reviews.
-const POLL_INTERVAL: Duration = Duration::from_secs(3);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(600);
 /// Even a tiny catalogue can take this long to read, if a write is being synced.
 const FREE_READING: Duration = Duration::from_millis(20);
@@ -44,9 +52,17 @@ const PRESSING_SECONDS: u32 = 10;
 /// What the heartbeat and the metrics show of the last review.
 #[derive(Default, Debug)]
 pub(super) struct ReviewOutcome {
-    pub(super) is_well: bool,
+    is_well: bool,
+    /// When the vital signs last showed that it still holds.
+    confirmed_at: Option<Instant>,
     /// The level of each finding, by its summary.
     pub(super) levels: BTreeMap<String, SafetyLevel>,
+}
+
+impl ReviewOutcome {
+    pub(super) fn is_well_now(&self) -> bool {
+        self.is_well && self.confirmed_at.is_some_and(|at| at.elapsed() < HANG_LIMIT)
+    }
 }
 
 /// What takes microseconds to read, and changes when the verdict is likely to.
@@ -59,6 +75,7 @@ struct VitalSigns {
     is_draining: bool,
     has_duplicate: bool,
     stuck_names: usize,
+    stalled_workers: usize,
     missing_chunks: usize,
     notices: usize,
     pins: u64,
@@ -77,6 +94,7 @@ impl VitalSigns {
             is_draining: services.repair.is_draining(),
             has_duplicate: node.copies().has_duplicate(),
             stuck_names: services.fs.unpublished().stuck.len(),
+            stalled_workers: node.status().stalled_workers().len(),
             missing_chunks: services.repair.health().missing,
             notices: services.fs.notices().len() + usize::from(node.lock_out_notice().is_some()),
             pins: services.repair.pin_changes(),
@@ -87,6 +105,11 @@ impl VitalSigns {
 }
 
 struct Reviewer {
+    node: WeakNode,
+    news: watch::Receiver<()>,
+    peers: watch::Receiver<Arc<PeerTable>>,
+    /// Those of the last poll that came to its end.
+    signs: Option<VitalSigns>,
     has_battery: bool,
     computer: Option<String>,
     polled_at: Instant,
@@ -108,6 +131,10 @@ pub(super) fn start(node: &LocalNode) {
     let now = Instant::now();
     let routine = TokenBucket::new(now.into_std(), ROUTINE_BURST * ROUTINE_SECONDS, 1);
     let mut reviewer = Reviewer {
+        node: node.downgrade(),
+        news: node.monitor().news.subscribe(),
+        peers: node.services().network.peers(),
+        signs: None,
         has_battery: has_battery(),
         computer: computer(node.network_id()),
         polled_at: now,
@@ -125,7 +152,9 @@ pub(super) fn start(node: &LocalNode) {
     let facts = node.status().facts(None);
     reviewer.update_dates(node, &facts);
     reviewer.update_card(node, &facts, &judge(&facts, Voice::Label));
-    drop(node.tasks().task(reviewer.run(node.downgrade())));
+    let plan = WorkerPlan { first: NextRound::After(POLL_INTERVAL), hang_limit: HANG_LIMIT, ..WorkerPlan::new(WORKER) };
+    node.tasks().drive(plan, reviewer);
+    super::watchdog::start(node, facts.status.machines[0].clone());
 }
 
 /// Tells the repair which machines it waits longer for.
@@ -141,28 +170,29 @@ fn computer(network: &str) -> Option<String> {
     Some(blake3::hash(&parts).to_hex()[..16].to_owned())
 }
 
-impl Reviewer {
-    async fn run(mut self, weak: WeakNode) -> Option<()> {
-        let mut news = weak.upgrade()?.monitor().news.subscribe();
-        let mut peers = weak.upgrade()?.services().network.peers();
-        let mut signs = None;
-        loop {
-            sleep(POLL_INTERVAL).await;
-            let node = weak.upgrade()?;
-            self.note_time(node.monitor());
-            self.archives.poll(&node);
-            let has_news = news.borrow_and_update().has_changed() | peers.borrow_and_update().has_changed();
-            let has_changed = signs.replace(VitalSigns::of(&node)).as_ref() != signs.as_ref();
-            if has_news || has_changed || self.review_at <= Instant::now() {
-                let is_unsaved = self.review(&node).await;
-                if has_news || is_unsaved || self.saved_at.is_none_or(|at| at.elapsed().as_secs() >= HOUR) {
-                    self.saved_at = Some(Instant::now());
-                    node.monitor().save().await;
-                }
+impl Worker for Reviewer {
+    async fn round(&mut self) -> RoundOutcome {
+        let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
+        self.note_time(node.monitor());
+        self.archives.poll(&node);
+        let has_news = self.news.borrow_and_update().has_changed() | self.peers.borrow_and_update().has_changed();
+        let signs = Some(VitalSigns::of(&node));
+        // They are taken, so that a review that panics is repeated, and no poll passes for its success.
+        let has_changed = self.signs.take() != signs;
+        if has_news || has_changed || self.review_at <= Instant::now() {
+            let is_unsaved = self.review(&node).await;
+            if has_news || is_unsaved || self.saved_at.is_none_or(|at| at.elapsed().as_secs() >= HOUR) {
+                self.saved_at = Some(Instant::now());
+                node.monitor().save_soon();
             }
         }
+        self.signs = signs;
+        node.monitor().reviewed.send_modify(|outcome| outcome.confirmed_at = Some(Instant::now()));
+        Ok(NextRound::After(POLL_INTERVAL))
     }
+}
 
+impl Reviewer {
     fn note_time(&mut self, monitor: &Monitor) {
         let now = monitor.now();
         let mut record = monitor.record();
@@ -211,7 +241,7 @@ impl Reviewer {
             verdict.findings().map(|of| (of.report.summary.clone(), of.report.level)).collect();
         let is_critical = levels.values().any(|level| *level == SafetyLevel::Critical);
         let is_well = facts.check.is_some() && !is_critical && monitor.open_alerts().is_empty();
-        monitor.reviewed.send_replace(ReviewOutcome { is_well, levels });
+        monitor.reviewed.send_replace(ReviewOutcome { is_well, confirmed_at: Some(Instant::now()), levels });
 
         // These can change while the vital signs do not.
         let is_checked = facts.check.as_ref().is_some_and(CopyFindings::is_conclusive);
@@ -294,7 +324,7 @@ impl Reviewer {
         let settling = SETTLE.min(monitor.repair_delay).saturating_sub(self.woke_at.elapsed());
         let times =
             AlertTimes { now, settled: now + settling.as_secs(), calm: BRIEF.min(monitor.repair_delay).as_secs() };
-        let troubles = troubles(verdict, &facts.status.machines[0].name(), monitor.repair_delay);
+        let troubles = troubles(verdict.findings(), &facts.status.machines[0].name(), monitor.repair_delay);
         let update =
             monitor.record().alerts.update(troubles, &syncing_folders(facts), |key| verdict.is_undecided(key), times);
         if let Some(due) = update.due {
@@ -351,9 +381,13 @@ fn differs(old: &MachineCard, new: &MachineCard) -> bool {
 }
 
 /// Returns the trouble in a verdict by key. Of findings with the same key, the first counts.
-fn troubles(verdict: &Verdict, own_label: &str, repair_delay: Duration) -> BTreeMap<String, Trouble> {
+pub(super) fn troubles<'a>(
+    findings: impl Iterator<Item = &'a Finding>,
+    own_label: &str,
+    repair_delay: Duration,
+) -> BTreeMap<String, Trouble> {
     let mut troubles = BTreeMap::new();
-    for finding in verdict.findings() {
+    for finding in findings {
         if let Some(alarm) = &finding.alarm
             && let Some(key) = finding.key()
         {

@@ -64,6 +64,15 @@ pub struct StatusReport {
     /// Whether this machine has caught up on names published without it, so that it counts for `--fresh`.
     #[serde(default)]
     pub complete: bool,
+    /// Peer ids of the other machines that count for `--fresh`. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<String>,
+    /// A fingerprint that is equal on machines that know the same versions.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub catalogue: String,
+    /// True while this machine works out which chunks of new versions it should hold. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub indexing: bool,
     /// Number of machines on the local network that belong to another network.
     #[serde(default)]
     pub strangers: usize,
@@ -224,7 +233,7 @@ pub enum MachineState {
 }
 
 /// A background task.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct TaskReport {
     /// Name of the task.
     pub name: String,
@@ -239,6 +248,18 @@ pub struct TaskReport {
     pub total: Option<u64>,
     /// Units per second; `null` if there is no progress.
     pub rate: Option<f64>,
+    /// The folder, backup or receiver that it works for. Omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
+    /// When a run last succeeded (RFC 3339). Omitted if that is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_success: Option<String>,
+    /// Since when work is left to do (RFC 3339). Omitted if none is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_since: Option<String>,
+    /// Why the last run left work undone. Omitted after a success.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
 }
 
 /// Replication health of this machine.

@@ -22,6 +22,7 @@ impl NodeStatus<'_> {
         let mut facts =
             Facts { now: crate::report::timestamp_now(), status, check, overruled, dismissed, ..Facts::default() };
         facts.unreadable_names = self.services.repair.long_unreadable_names();
+        facts.stalled = self.stalled_workers();
         facts.lowered = self.services.catalogue.awaited_copy_settings();
         facts.lowered.retain(|name, asked| {
             self.services.fs.writable(name).versions().any(|version| version.is_content() && version.replicas > *asked)

@@ -123,6 +123,11 @@ finding_kinds! {
         /// The machine of a synced folder has been silent for a week.
         FolderSilent => "folder",
 
+        /// A background task has crashed, hangs or keeps failing.
+        WorkStopped => "work",
+        /// A background task has long waited for machines that are away.
+        WorkWaits => "work",
+
         /// A pin of this machine has been incomplete for a week.
         PinIncomplete => "pin",
         /// The machine of a pin has been silent for a week.

@@ -30,7 +30,7 @@ pub enum WorkerActivity {
 }
 
 /// Why a worker's work does not get done.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Stall {
     /// It has panicked, and has not got through a round since.
     Crashed,

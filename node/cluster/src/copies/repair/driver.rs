@@ -347,6 +347,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
             self.deps.references.set_established(self.peers.keys().filter_map(known));
         }
         *self.health.lock().unwrap_or_else(PoisonError::into_inner) = health;
+        self.work.succeeded();
         if missing == 0 {
             self.work.idle();
         } else {

@@ -1,0 +1,85 @@
+//! The background tasks, in the user's words.
+
+use p2p_node_util::worker::{SetbackKind, Stall, WorkerActivity, WorkerSnapshot};
+
+use super::NodeStatus;
+use crate::report::{TaskReport, rfc3339_ago};
+
+impl NodeStatus<'_> {
+    /// Returns the workers of which a person must hear. It reads no disk, and takes microseconds.
+    pub fn stalled_workers(self) -> Vec<(WorkerSnapshot, Stall)> {
+        self.services.workers.stalled(self.node.monitor().max_absence)
+    }
+}
+
+pub(super) fn task_report(worker: &WorkerSnapshot) -> TaskReport {
+    let (state, done, total) = match worker.state {
+        _ if worker.has_setback(SetbackKind::Panic) => ("failed", 0, None),
+        WorkerActivity::Idle => ("idle", 0, None),
+        WorkerActivity::Working { done, total } => ("working", done, total),
+        WorkerActivity::Waiting { .. } => ("waiting", 0, None),
+    };
+    TaskReport {
+        name: worker.name.to_owned(),
+        title: task_title(worker.name).map(str::to_owned),
+        subject: worker.subject.clone(),
+        state: state.to_owned(),
+        done,
+        total,
+        rate: worker.rate(),
+        last_success: worker.last_success.map(|at| rfc3339_ago(at.elapsed())),
+        pending_since: worker.pending_since.map(|at| rfc3339_ago(at.elapsed())),
+        problem: worker.setbacks.as_ref().map(|streak| streak.last.cause.clone()),
+    }
+}
+
+/// Describes a task for people. The names themselves are fixed, because scripts and metrics use them.
+pub(crate) fn task_title(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "alerts" => "sending alerts",
+        "announcing roots" => "announcing files",
+        "archive estimates" => "counting what the archive lacks",
+        "archive periods" => "freeing what the archive has held",
+        "archive" => "filling the archive",
+        "audits, served" => "answering checks of copies",
+        "backup" => "writing a backup",
+        "cards" => "telling the others of its state",
+        "cards, served" => "hearing of the others' state",
+        "catalogue records" => "saving the list of files",
+        "catch-up" => "updating the list of files",
+        "catch-up, served" => "sending the list of files",
+        "clocks" => "comparing clocks",
+        "copies of this machine" => "detecting copies of this machine",
+        "drill" => "running the weekly drill",
+        "drops" => "listing the versions that other machines drop",
+        "finding merges" => "looking for changes to merge",
+        "gossip" => "receiving changes",
+        "greeting" => "greeting machines",
+        "heartbeat" => "sending its heartbeat",
+        "introductions" => "introducing this machine",
+        "journal" => "logging changes",
+        "known publishers" => "tracking machines that add files",
+        "links" => "ending the links to removed files",
+        "merger" => "merging changes",
+        "monitor" => "watching for trouble",
+        "needs of waiting writes" => "listing what unsent changes need",
+        "numbers of copies" => "applying the numbers of copies",
+        "outbox" => "handing its copies to the others",
+        "publisher" => "passing on changes",
+        "read cache" => "trimming its cache",
+        "remembering peers" => "saving the list of machines",
+        "retention" => "freeing old versions and deleted files",
+        "saving alerts" => "saving its alerts",
+        "scrub" => "checking stored data",
+        "seeing to damage" => "repairing damaged data",
+        "settler" => "checking edits against those of the others",
+        "telling of itself" => "announcing this machine's state",
+        "the network's keys" => "exchanging network keys",
+        "thumbnails" => "preparing thumbnails",
+        "transfer, served" => "serving other machines",
+        "trash" => "emptying the trash",
+        "upkeep" => "fetching missing copies",
+        "watchdog" => "watching its own monitor",
+        _ => return None,
+    })
+}

@@ -1,0 +1,41 @@
+//! A disk whose syncs never return is reported by the machine that has it.
+
+use std::{fs, process::Stdio};
+
+use libtest_mimic::Trial;
+use p2p_tests::{
+    drive::local_command,
+    process::{ScratchDir, TIMEOUT, utf8, wait::check, wait_until},
+};
+
+use crate::{NODE, trial_with};
+
+pub fn trials() -> Vec<Trial> {
+    vec![trial_with("hanging_disk::raises_an_alert", &["strace"], raises_an_alert)]
+}
+
+fn raises_an_alert() -> Result<(), String> {
+    let work = ScratchDir::new("hanging-disk");
+    let read = |file: &str| fs::read_to_string(work.join(file)).unwrap_or_default();
+    let receiver = format!("tee -a {}", utf8(&work.join("alerts")));
+    let node = NODE.daemon().arguments(["--on-alert", &receiver, "--repair-delay", "2s"]).start();
+
+    let mut strace = local_command("strace", work.path());
+    strace.args(["-f", "-o", "/dev/null", "-p", &node.pid().to_string(), "-e", "trace=fsync,fdatasync"]);
+    strace.args(["-e", "inject=fsync,fdatasync:delay_enter=600s"]);
+    strace.stderr(fs::File::create(work.join("strace")).expect("create file"));
+    let _holding = KilledOnDrop(strace.spawn().expect("strace starts"));
+    wait_until("the syncs are held", TIMEOUT, || check(read("strace").contains("attached"), read("strace")));
+
+    let _writing = KilledOnDrop(node.command(["mkdir", "docs"]).stderr(Stdio::null()).spawn().expect("it starts"));
+    wait_until("the alert arrives", TIMEOUT, || check(read("alerts").contains("disk is failing"), read("alerts")));
+    Ok(())
+}
+
+struct KilledOnDrop(std::process::Child);
+
+impl Drop for KilledOnDrop {
+    fn drop(&mut self) {
+        let _has_ended = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
