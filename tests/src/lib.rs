@@ -12,5 +12,6 @@ pub mod nodes;
 pub mod photos;
 pub mod process;
 pub mod sessions;
+pub mod settled;
 pub mod swarm;
 pub mod webhook;

@@ -38,7 +38,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-pub use cluster::Cluster;
+pub use cluster::{Cluster, settled};
 pub use daemon::{Daemon, DaemonOptions};
 pub use home::UserHome;
 pub use output::{CommandOutput, text, utf8};

@@ -30,6 +30,8 @@ pub const LAPTOP: Machine = 3;
 pub const REPAIR_DELAY: Duration = Duration::from_secs(120);
 pub const GRACE: Duration = Duration::from_secs(300);
 pub const TRASH_PERIOD: Duration = Duration::from_secs(3600);
+/// Simulated time.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
 pub const CAPACITY_BYTES: u64 = 1 << 30;
 
 /// A machine's disk, apart from its identity.
@@ -184,6 +186,20 @@ impl Machines {
         let mut groups = self.groups();
         groups.iter_mut().for_each(|group| group.retain(|machine| !self.is_full(*machine)));
         groups.into_iter().find(|group| group.len() + 1 >= LABELS.len()).unwrap_or_default()
+    }
+
+    /// Waits until the running machines on each side of the network have [settled](crate::settled).
+    pub async fn settled(&self) {
+        let began = tokio::time::Instant::now();
+        while let Err(why) = self.hosts.iter().try_for_each(|host| self.check_side(host.side)) {
+            assert!(began.elapsed() < SETTLE_TIMEOUT, "the machines do not settle: {why}");
+            tokio::time::sleep(Duration::from_millis(700)).await;
+        }
+    }
+
+    fn check_side(&self, side: usize) -> Result<(), String> {
+        let running = self.hosts.iter().filter(|host| host.side == side).filter_map(|host| host.running.as_ref());
+        crate::settled::check_settled(&Vec::from_iter(running.map(|(client, _)| client.library.status().report())))
     }
 
     /// Starts a machine, unless it runs.

@@ -1,6 +1,17 @@
 //! A cluster of daemons on the loopback interface, bootstrapped from the first daemon.
 
-use super::{Daemon, DaemonOptions, Program};
+use super::{Daemon, DaemonOptions, Program, TIMEOUT, wait_until};
+use crate::settled::check_settled;
+
+/// Waits until these daemons know each other and no other storing one, and have [settled](crate::settled).
+#[track_caller]
+pub fn settled<'a>(nodes: impl IntoIterator<Item = &'a Daemon>) {
+    let nodes = Vec::from_iter(nodes);
+    wait_until("the daemons have settled", TIMEOUT, || {
+        let statuses = nodes.iter().map(|node| serde_json::from_value(node.status()).expect("a status"));
+        check_settled(&Vec::from_iter(statuses))
+    });
+}
 
 /// A group of connected daemons.
 #[derive(Debug)]
@@ -10,7 +21,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `count` daemons and waits until each knows all the others.
+    /// Starts `count` daemons and waits until they have settled.
     #[track_caller]
     pub fn start(program: Program, count: usize) -> Self {
         Self::start_with(program, count, |_, options| options)
@@ -32,25 +43,23 @@ impl Cluster {
             nodes.push(options.start());
         }
         let cluster = Self { nodes };
-        cluster.wait_for_mesh();
+        cluster.settled();
         cluster
     }
 
-    /// Waits until each daemon knows all the others.
+    /// Waits until the daemons have [`settled`].
     #[track_caller]
-    pub fn wait_for_mesh(&self) {
-        for node in &self.nodes {
-            node.wait_for_peers(self.nodes.len() - 1);
-        }
+    pub fn settled(&self) {
+        settled(&self.nodes);
     }
 
-    /// Adds a daemon and waits until all the others know it.
+    /// Adds a daemon and waits until all have settled.
     #[track_caller]
     pub fn join(&mut self, options: DaemonOptions) -> &Daemon {
         let first = self.nodes.first().expect("a cluster has a node");
         let daemon = options.bootstrap(first).start();
         self.nodes.push(daemon);
-        self.wait_for_mesh();
+        self.settled();
         self.nodes.last().expect("just pushed")
     }
 

@@ -106,7 +106,7 @@ fn nothing_is_sent_that_is_there() {
     cluster[0].keep_addresses();
     cluster[0].terminate();
     cluster[0].restart();
-    cluster.wait_for_mesh();
+    cluster.settled();
     assert!(sent_by_add(&cluster[0], &root, &[]) < TREE_BYTES / 50);
 
     write(&root, 0, 1000);
@@ -151,7 +151,7 @@ fn chunks_that_were_freed_since_the_last_add_are_sent_again() {
     assert!(std::process::Command::new("cp").arg("-a").args([&data, &backup]).status().expect("cp").success());
     cluster[0].restart();
     for from_backup in [false, true] {
-        cluster.wait_for_mesh();
+        cluster.settled();
         cluster[0].run(["rm", "--now", "docs"]).ok();
         wait_until("everything is freed", TIMEOUT, || {
             let left: usize = placement::chunks_by_node(&cluster.nodes).iter().map(BTreeSet::len).sum();
@@ -161,7 +161,7 @@ fn chunks_that_were_freed_since_the_last_add_are_sent_again() {
             cluster[0].terminate();
             fs::remove_dir_all(&data).and_then(|()| fs::rename(&backup, &data)).expect("restore");
             cluster[0].restart();
-            cluster.wait_for_mesh();
+            cluster.settled();
         }
         assert!(sent_by_add(&cluster[0], &root, &[]) > 2 * TREE_BYTES);
         assert_holds_all(&cluster[1], &cluster[0]);
@@ -185,7 +185,9 @@ fn an_unchanged_add_makes_the_copies_that_are_missing() {
     cluster[2].terminate();
     ["segments", "index"].iter().for_each(|part| fs::remove_dir_all(cluster[2].data_dir().join(part)).expect("wipe"));
     cluster[2].restart();
-    cluster.wait_for_mesh();
+    // At this rate they would take hours to settle.
+    cluster[0].wait_for_peers(2);
+    cluster[2].wait_for_peers(2);
     assert_eq!(add(&cluster[0], &root, &[])["replicas"]["min"], 3);
     assert_holds_all(&cluster[2], &cluster[0]);
 }
@@ -231,7 +233,7 @@ fn rows_follow_many_versions_also_on_a_machine_that_slept_through_them() {
     let kept = (0..3).fold(Vec::new(), |_, _| next_version(&cluster[0], 2));
     cluster[2].restart();
     cluster.nodes.iter().for_each(|node| wait_for_references(node, &kept));
-    cluster.wait_for_mesh();
+    cluster.settled();
     placement::wait_for_gc_cycle(&cluster.nodes, 3000);
     cluster[2].assert_serves("docs", &root);
     cluster[1].run(["verify", "docs@22"]).ok();

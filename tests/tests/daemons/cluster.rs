@@ -5,7 +5,8 @@
 use std::{collections::BTreeMap, fs};
 
 use p2p_tests::process::{
-    Cluster, CommandOutput, Daemon, ScratchDir, TIMEOUT, Watcher, placement, text, tree, utf8, wait::check, wait_until,
+    Cluster, CommandOutput, Daemon, ScratchDir, TIMEOUT, Watcher, placement, settled, text, tree, utf8, wait::check,
+    wait_until,
 };
 use serde_json::Value;
 
@@ -24,11 +25,10 @@ fn catalogue(node: &Daemon) -> Vec<String> {
 }
 
 #[track_caller]
-fn wait_for_equal_catalogues(nodes: &[Daemon], entries: usize) {
-    wait_until("all catalogues are equal", TIMEOUT, || {
-        let all: Vec<_> = nodes.iter().map(catalogue).collect();
-        check(all.iter().all(|one| *one == all[0] && one.len() == entries), format!("{all:#?}"))
-    });
+fn assert_equal_catalogues(nodes: &[Daemon], entries: usize) {
+    settled(nodes);
+    let all: Vec<_> = nodes.iter().map(catalogue).collect();
+    assert!(all.iter().all(|one| *one == all[0] && one.len() == entries), "{all:#?}");
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn missing_copies_are_made_as_peers_join() {
     let second = NODE.daemon().arguments(audited).bootstrap(&cluster[0]).start();
     let third = NODE.daemon().arguments(audited).bootstrap(&cluster[0]).start();
     cluster.nodes.extend([second, third]);
-    cluster.wait_for_mesh();
+    cluster.settled();
     wait_until("three copies of each chunk are there", TIMEOUT, || {
         let stat = cluster[1].json(["stat", &root]);
         check(stat["replicas"]["min"] == 3, stat)
@@ -229,7 +229,7 @@ fn content_of_a_lone_node_is_replicated_to_joining_peers() {
         let next = NODE.daemon().bootstrap(&cluster[0]).start();
         cluster.nodes.push(next);
     }
-    cluster.wait_for_mesh();
+    cluster.settled();
     // With four nodes, the first is in about three quarters of the replica sets and caches the other chunks.
     wait_until("three copies of each chunk are there", TIMEOUT, || {
         let stat = cluster[3].json(["stat", &root]);
@@ -315,7 +315,7 @@ fn catalogues_converge_on_every_node() {
         cluster[index].add(&file);
     }
     // The entries are the three files and the probe.
-    wait_for_equal_catalogues(&cluster.nodes, 4);
+    assert_equal_catalogues(&cluster.nodes, 4);
     let lines = cluster[1].json_lines(["ls"]);
     let entry = lines.iter().find(|line| line["name"] == "file-0").unwrap_or_else(|| panic!("{lines:?}"));
     for field in ["name", "cid", "kind", "size", "publisher", "version", "updated"] {
@@ -342,13 +342,13 @@ fn catalogues_converge_on_every_node() {
         assert!(matches!(output.code, 0 | 5), "{output}");
     }
     cluster[2].restart();
-    wait_for_equal_catalogues(&cluster.nodes, 6);
+    assert_equal_catalogues(&cluster.nodes, 6);
     cluster[0].kill();
     cluster[0].restart();
-    wait_for_equal_catalogues(&cluster.nodes, 6);
+    assert_equal_catalogues(&cluster.nodes, 6);
     let newcomer = NODE.daemon().bootstrap(&cluster[1]).start();
     cluster.nodes.push(newcomer);
-    wait_for_equal_catalogues(&cluster.nodes, 6);
+    assert_equal_catalogues(&cluster.nodes, 6);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use p2p_tests::process::{Cluster, ScratchDir, TIMEOUT, tree, utf8, wait::check, wait_until};
+use p2p_tests::process::{Cluster, ScratchDir, TIMEOUT, settled, tree, utf8, wait::check, wait_until};
 use rustix::process::Signal;
 
 use super::NODE;
@@ -239,8 +239,7 @@ fn status_peers_and_connect_have_the_documented_fields() {
     let connected = one.json(["connect", &two.listen()[0]]);
     assert_eq!(connected["peer_id"], two.peer_id());
     assert_eq!(one.run(["connect", &two.listen()[0]]).ok().text().trim(), two.peer_id());
-    one.wait_for_peers(1);
-    two.wait_for_peers(1);
+    settled([&one, &two]);
 
     let status = one.status();
     assert_eq!(status["peer_id"], one.peer_id());
@@ -290,8 +289,7 @@ fn nodes_of_different_networks_never_mix() {
     let message = two.run_json(["connect", &one.listen()[0]]).failure(1, "failed");
     assert!(message.contains("network"), "{message}");
     let third = NODE.daemon().network("one").bootstrap(&one).bootstrap(&two).start();
-    third.wait_for_peers(1);
-    one.wait_for_peers(1);
+    settled([&third, &one]);
     let work = ScratchDir::new("networks");
     let file = work.join("file");
     tree::write_random(&file, 1, 100_000);

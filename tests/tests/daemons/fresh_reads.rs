@@ -51,22 +51,6 @@ fn local_version(node: &Daemon) -> u64 {
     node.json_lines(["history", "site"])[0]["version"].as_u64().expect("a version")
 }
 
-/// Waits until every node can serve fresh reads. Until then `add` prints a warning about `--fresh`.
-#[track_caller]
-fn wait_for_quorum(cluster: &Cluster, file: &Path) {
-    // One quorum is not enough: it may include the node that the test stops, without which another stays incomplete.
-    for node in &cluster.nodes {
-        wait_until("the node counts towards a quorum", TIMEOUT, || {
-            let status = node.json(["status"]);
-            if status["complete"] == true { Ok(()) } else { Err(status.to_string()) }
-        });
-    }
-    wait_until("an add reaches a quorum", TIMEOUT, || {
-        let stderr = publish(&cluster[0], file, "first");
-        if stderr.contains("--fresh") { Err(stderr) } else { Ok(()) }
-    });
-}
-
 /// A guard that pauses a daemon with SIGSTOP and resumes it on drop.
 struct PauseGuard<'a>(&'a Daemon);
 
@@ -88,7 +72,7 @@ fn fresh_read_after_downtime_returns_the_newest_version_or_fails() {
     let mut cluster = cluster(5);
     let work = ScratchDir::new("fresh");
     let file = work.join("file");
-    wait_for_quorum(&cluster, &file);
+    assert!(!publish(&cluster[0], &file, "first").contains("--fresh"));
     for node in &cluster.nodes {
         wait_for_content(node, "first");
     }
@@ -143,7 +127,7 @@ fn fresh_read_returns_a_version_missed_in_gossip() {
     let cluster = cluster(4);
     let work = ScratchDir::new("paused");
     let file = work.join("file");
-    wait_for_quorum(&cluster, &file);
+    assert!(!publish(&cluster[0], &file, "first").contains("--fresh"));
     wait_for_content(&cluster[3], "first");
 
     let reader = PauseGuard::pause(&cluster[3]);

@@ -4,8 +4,8 @@ use std::fs;
 
 use p2p_node::{content::migrate, identity, identity::network, report::KeepContent, store::Store};
 use p2p_tests::process::{
-    CommandOutput, Daemon, DaemonOptions, ScratchDir, TIMEOUT, fixture::FormatFixture, text, utf8, wait::check,
-    wait_until,
+    CommandOutput, Daemon, DaemonOptions, ScratchDir, TIMEOUT, fixture::FormatFixture, settled, text, utf8,
+    wait::check, wait_until,
 };
 
 use super::NODE;
@@ -42,8 +42,7 @@ fn names(node: &Daemon, command: &[&str]) -> Vec<String> {
 fn pair() -> (Daemon, Daemon) {
     let laptop = machine("laptop").start();
     let nas = machine("nas").arguments(["--join", &code(&laptop)]).start();
-    laptop.wait_for_peers(1);
-    nas.wait_for_peers(1);
+    settled([&laptop, &nas]);
     (laptop, nas)
 }
 

@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
 use p2p_tests::process::{
-    CommandOutput, Daemon, DaemonOptions, ScratchDir, TIMEOUT, tree, utf8, wait::check, wait_until,
+    CommandOutput, Daemon, DaemonOptions, ScratchDir, TIMEOUT, settled, tree, utf8, wait::check, wait_until,
 };
 use serde_json::Value;
 
@@ -58,17 +58,14 @@ fn first_start_creates_a_private_network_joinable_by_code() {
     // The code tolerates changed case and extra spaces.
     let retyped = format!(" {} {} ", code[..20].to_uppercase(), &code[20..]);
     let mut second = without_join_code().environment("P2P_NODE_JOIN", &retyped).start();
-    first.wait_for_peers(1);
-    second.wait_for_peers(1);
+    settled([&first, &second]);
     first.json(["add", "--name", "file", utf8(&file)]);
     second.json(["get", "file", "-o", utf8(&work.join("copy"))]);
     tree::assert_same(&file, &work.join("copy"));
     assert!(!second.log().contains("Your private network"), "{}", second.log());
     // The founder's catalogue is complete, and so is that of a node introduced to it.
     for node in [&first, &second] {
-        wait_until("the catalogue is complete", TIMEOUT, || {
-            check(node.status()["complete"] == true, node.status().to_string())
-        });
+        assert_eq!(node.status()["complete"], true);
     }
 
     // The network and its members persist across a restart.
@@ -223,7 +220,7 @@ fn rotation_excludes_a_lost_machine_but_not_an_offline_one() {
     let second = start_member(code_before, &[&first]);
     let mut lost = start_member(code_before, &[&first, &second]);
     let mut offline = start_member(code_before, &[&first, &second]);
-    [&first, &second, &lost, &offline].into_iter().for_each(|node| node.wait_for_peers(3));
+    settled([&first, &second, &lost, &offline]);
     let file = work.join("file");
     tree::write_random(&file, 3, 1 << 20);
     lost.json(["add", "--name", "theirs", utf8(&file)]);

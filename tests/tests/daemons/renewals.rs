@@ -113,7 +113,7 @@ fn add_over_several_grace_periods_with_a_paused_peer_loses_no_chunks() {
         assert_eq!(node.run(["cat", &root]).ok().stdout, content);
     }
     cluster[4].signal(Signal::CONT);
-    cluster.wait_for_mesh();
+    cluster.settled();
     assert_eq!(cluster[4].run(["cat", &root]).ok().stdout, content);
     wait_until("every copy is where it belongs", LONG_TIMEOUT, || {
         let wrong = placement::misplaced(&cluster.nodes, &placement::chunks(&cluster[3], &root), K);
@@ -139,7 +139,7 @@ fn chunks_of_a_killed_add_are_freed_on_every_node() {
     let code = child.wait_with_output().expect("wait for child").status.code();
     assert!(code.is_some_and(|code| code != 0), "{code:?}");
     cluster[0].restart();
-    cluster.wait_for_mesh();
+    cluster.settled();
     let referenced: BTreeSet<String> = placement::chunks(&cluster[1], &root).into_iter().collect();
     wait_until("only referenced chunks are stored", LONG_TIMEOUT, || {
         let left: Vec<usize> =

@@ -161,7 +161,7 @@ fn restart_within_the_repair_delay_transfers_nothing() {
     node.keep_addresses();
     node.kill();
     node.restart();
-    cluster.wait_for_mesh();
+    cluster.settled();
     assert_eq!(chunks_by_node(&cluster.nodes), before);
     for (node, baseline) in cluster.nodes[..4].iter().zip(baseline) {
         assert!(received(node) - baseline < 10_000, "{} bytes for a restart", received(node) - baseline);

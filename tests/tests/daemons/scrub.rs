@@ -139,7 +139,7 @@ fn damage_without_a_holder_is_reported_and_repaired_when_one_returns() {
     assert!(!copy.exists());
     assert_eq!(cluster[1].status()["damaged"], 1);
     cluster[0].restart();
-    cluster.wait_for_mesh();
+    cluster.settled();
     let verified = cluster[1].json(["verify"]);
     let (damaged, repaired, missing) = damage_counts(&verified);
     // The repair loop may have fetched the chunk before `verify` ran.

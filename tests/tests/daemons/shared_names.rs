@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use p2p_tests::process::{
-    Cluster, CommandOutput, Daemon, ScratchDir, TIMEOUT, text, tree, utf8, wait::check, wait_until,
+    Cluster, CommandOutput, Daemon, ScratchDir, TIMEOUT, settled, text, tree, utf8, wait::check, wait_until,
 };
 
 use super::NODE;
@@ -69,7 +69,7 @@ fn story(away: usize) {
         cluster.nodes[away].terminate();
         action(&cluster[on]);
         cluster.nodes[away].restart();
-        cluster.wait_for_mesh();
+        cluster.settled();
     };
     let edit = |node: &Daemon, folder: &str, content: &str| {
         node.get("documents", &work.join(folder));
@@ -254,7 +254,7 @@ fn names_and_removals_outlast_the_exclusion_of_their_last_writer() {
     fs::write(&recovery, text(&created["recovery"])).expect("write file");
     let nas = member().data_dir(work.join("data")).start();
     let lost = member().bootstrap(&nas).start();
-    [&nas, &lost].into_iter().for_each(|node| node.wait_for_peers(1));
+    settled([&nas, &lost]);
     for name in ["documents", "old"] {
         save(&nas, name, &work.join(name), "first");
     }

@@ -92,10 +92,6 @@ fn machine_that_joins_after_a_removal_of_more_copies_can_be_checked() {
 #[test]
 fn machine_that_was_never_met_is_not_taken_for_an_older_one() {
     let mut cluster = NODE.cluster(2);
-    // A connection alone makes no member of which the newcomer would hear. A fresh read exchanges the members.
-    for node in &cluster.nodes {
-        node.run(["stat", "--fresh", "nothing"]).expect_code(4);
-    }
     cluster[1].kill();
     let newcomer = NODE.daemon().bootstrap(&cluster[0]).start();
     wait_until("it has heard of that machine", TIMEOUT, || {

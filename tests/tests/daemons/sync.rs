@@ -94,7 +94,7 @@ fn changes_reach_the_other_machines_until_the_folder_is_stopped() {
     cluster.nodes[0].restart();
     cluster[1].wait_for_file("docs/b/stays", Some("changed while the daemon was off"));
 
-    cluster.wait_for_mesh();
+    cluster.settled();
     assert_eq!(folder.sync(&cluster[0], &["--stop"], 0)["state"], "stopped");
     cluster.nodes[0].restart();
     assert!(cluster[0].json_lines(["sync"]).is_empty());
@@ -202,7 +202,7 @@ fn a_machine_from_a_backup_does_not_set_the_name_back() {
     cluster.nodes[0].terminate();
     copy_directory(&data_dir, &folder.work.join("backup"));
     cluster.nodes[0].restart();
-    cluster.wait_for_mesh();
+    cluster.settled();
     folder.write("later", "later");
     cluster[1].wait_for_file("docs/later", Some("later"));
 

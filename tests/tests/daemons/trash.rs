@@ -39,7 +39,7 @@ fn all_versions_outlast_garbage_collection_and_restarts() {
     (1..=3).for_each(|draft| drop(save(&cluster[0], "thesis", &work.join("thesis"), &draft.to_string())));
     cluster[1].run(["rm", "--now", "thesis"]).ok();
     cluster.nodes[0].restart();
-    cluster.wait_for_mesh();
+    cluster.settled();
     wait_for_gc_cycle(&cluster.nodes, 1);
     assert!(cluster[0].run(["cat", "thesis/text"]).failure(4, "not_found").contains("trash"));
     assert!(cluster[0].run(["gc"]).ok().stderr.contains("trash"));

@@ -11,7 +11,7 @@ use p2p_tests::{
     process::{
         Cluster, Daemon, Program, ScratchDir, TIMEOUT, UserHome,
         placement::{chunks_by_node, stored_chunks, wait_for_gc_cycle},
-        tree, utf8,
+        settled, tree, utf8,
         wait::check,
         wait_until,
     },
@@ -74,7 +74,7 @@ fn rolling_upgrade(from: Program) {
     add_and_check(&cluster, 0);
     for index in 0..cluster.nodes.len() {
         cluster.nodes[index].restart_with_program(NODE);
-        cluster.wait_for_mesh();
+        cluster.settled();
         // Content flows in both directions between old and new versions.
         add_and_check(&cluster, index);
         add_and_check(&cluster, (index + 1) % 4);
@@ -135,7 +135,7 @@ fn both_releases_write_in_every_way_and_read_each_other() {
     cluster.nodes.iter_mut().for_each(Daemon::keep_addresses);
     let (work, sides) = (ScratchDir::new("every-way"), ["new", "old"]);
     let write_on_both = |cluster: &Cluster, round: usize| {
-        cluster.wait_for_mesh();
+        cluster.settled();
         sides.iter().zip(&cluster.nodes).for_each(|(side, node)| write_in_every_way(node, side, round, &work));
         sides.iter().for_each(|side| wait_for_every_way(&cluster.nodes, side, 0..round + 1));
     };
@@ -215,7 +215,7 @@ fn older_machines_keep_attributes_and_an_upgrade_reads_no_folder_again() {
 
     let mut read = files_read([&folder, &copy], || {
         cluster[0].restart_with_program(NODE);
-        cluster.wait_for_mesh();
+        cluster.settled();
         let node = &cluster[0];
         assert!(node.run(sync).ok().stderr.contains("sync --preserve"));
         assert_eq!(node.run(sync).ok().stderr, "", "it is said once");
@@ -288,13 +288,13 @@ fn older_network_moves_nothing_and_switches_after_the_last_upgrade() {
     let before = format_2_release();
     let (mut cluster, work) = (start_labelled(before, 4), ScratchDir::new("mixed"));
     cluster.nodes[..3].iter_mut().for_each(|node| node.restart_with_program(NODE));
-    cluster.wait_for_mesh();
+    cluster.settled();
     add_with_manifest(&cluster[0], &work.join("by-new"), 1);
     add_with_manifest(&cluster[3], &work.join("by-old"), 2);
     wait_for_note(&cluster[0], "is upgraded on m3.");
     let held = chunks_by_node(&cluster.nodes);
     cluster[3].restart_with_program(NODE);
-    cluster.wait_for_mesh();
+    cluster.settled();
     wait_for_gc_cycle(&cluster.nodes, 3);
     assert_eq!(chunks_by_node(&cluster.nodes), held);
 
@@ -350,7 +350,7 @@ async fn older_machine_that_slept_through_the_switch_loses_nothing() {
     assert_ne!(cluster[2].run(["cat", "--fresh", "flat"]).code, 0);
 
     cluster[2].restart_with_program(NODE);
-    cluster.wait_for_mesh();
+    cluster.settled();
     wait_until("all hold the same", TIMEOUT, || {
         let held = chunks_by_node(&cluster.nodes);
         check(held.iter().all(|chunks| *chunks == held[0]), "not yet")
@@ -388,7 +388,7 @@ fn older_machine_goes_on_reading_names_that_others_share() {
 fn older_programs_version_changes_no_two_way_folder() {
     let old = UserHome::new(one_way_release().daemon().start(), "");
     let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), "mkdir docs; echo 1 >docs/a; echo 2 >docs/b");
-    new.node.wait_for_peers(1);
+    settled([&old.node, &new.node]);
     new.run("sync --two-way docs").ok();
     old.run("get docs").ok();
     old.shell("rm docs/a");
@@ -428,7 +428,7 @@ fn archive_outlasts_a_house_of_the_last_release() {
 fn both_releases_share_a_two_way_folder_and_their_status() {
     let old = UserHome::new(last_release().daemon().start(), "mkdir docs; echo 1 >docs/a; echo 2 >docs/b");
     let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), "mkdir docs");
-    new.node.wait_for_peers(1);
+    settled([&old.node, &new.node]);
     old.run("sync --two-way docs").ok();
     new.run("sync --two-way docs").ok();
     new.wait_for_docs("a=1 b=2");
@@ -456,7 +456,7 @@ fn both_releases_share_a_repository_and_a_database_and_stay_quiet() {
     };
     let old = UserHome::new(last_release().daemon().start(), &work("one"));
     let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), "");
-    new.node.wait_for_peers(1);
+    settled([&old.node, &new.node]);
     let settle = || [&old, &new, &old].map(|home| home.fields("sync --two-way docs", &["state", "conflicts"]).concat());
     settle();
     for (home, script) in [
@@ -492,7 +492,7 @@ fn older_cuts_make_no_conflict_and_an_upgrade_sends_nothing_again() {
     let mut old = UserHome::new(earlier_program("P2P_NODE_FORMAT_3").daemon().start(), files);
     old.node.keep_addresses();
     let new = UserHome::new(NODE.daemon().bootstrap(&old.node).start(), files);
-    new.node.wait_for_peers(1);
+    settled([&old.node, &new.node]);
     old.run("sync backup").ok();
     let sync = |home: &UserHome| home.fields("sync --two-way docs", &["state", "conflicts"]).concat();
     assert_eq!([&old, &new].map(sync), ["in_step 0"; 2]);

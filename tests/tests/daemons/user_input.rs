@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use p2p_tests::process::{CommandOutput, Daemon, ScratchDir, TIMEOUT, UserHome, text, utf8, wait::check, wait_until};
+use p2p_tests::process::{
+    CommandOutput, Daemon, ScratchDir, TIMEOUT, UserHome, settled, text, utf8, wait::check, wait_until,
+};
 
 use super::NODE;
 
@@ -43,8 +45,7 @@ fn commands_accept_pasted_references() {
 fn messages_name_machines_by_label() {
     let mut nas = NODE.daemon().arguments(["--label", "nas"]).start();
     let mut laptop = NODE.daemon().arguments(["--label", "laptop"]).bootstrap(&nas).start();
-    nas.wait_for_peers(1);
-    laptop.wait_for_peers(1);
+    settled([&nas, &laptop]);
     for name in ["notes", "nas"] {
         add(&nas, name, "of the nas");
     }

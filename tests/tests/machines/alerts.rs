@@ -169,7 +169,7 @@ fn full_catalogue() {
         node.restart();
     };
     set_catalogue_limit(&mut cluster[1], "16");
-    cluster.wait_for_mesh();
+    cluster.settled();
     let work = ScratchDir::new("entries");
     // One publisher may use half of the entries.
     for number in 0..9 {

@@ -9,7 +9,7 @@ use p2p_tests::{
     process::{
         Daemon, ScratchDir, TIMEOUT, UserHome,
         namespace::{IpVersion, Lan, trial},
-        text, tree, utf8,
+        settled, text, tree, utf8,
         wait::check,
         wait_until,
     },
@@ -118,7 +118,7 @@ fn fire() -> Result<(), String> {
     let mut pi = options("pi").arguments(["--archive"]).start();
     let at_home = |label| UserHome::new(options(label).bootstrap(&pi).start(), "");
     let homes = ["desk", "laptop", "nas", "phone", "backup"].map(at_home);
-    homes.iter().for_each(|home| home.node.wait_for_peers(5));
+    settled(homes.iter().map(|home| &home.node).chain([&pi]));
     write_everywhere(&homes, &work);
     homes.iter().for_each(|home| wait_for_archive(&home.node));
     assert!(homes[0].node.status_text().contains("Archive: pi has everything as of "));

@@ -107,7 +107,7 @@ fn read_only() -> Result<Completion, Failed> {
     cluster[READ_ONLY].assert_serves(&late_root, &late);
     // The daemon also starts on that disk, and commands reach it although no socket can be created there.
     cluster[READ_ONLY].restart();
-    cluster.wait_for_mesh();
+    cluster.settled();
     check_disk_state(&cluster[READ_ONLY], "read-only").expect("disk state");
     cluster[READ_ONLY].assert_serves(&own_root, &own);
     cluster[READ_ONLY].assert_serves(&late_root, &late);

@@ -78,7 +78,7 @@ fn killed_at_any_moment() {
             acknowledged.push((file, text(&line["cid"]), copies));
         }
         cluster[victim].restart();
-        cluster.wait_for_mesh();
+        cluster.settled();
         for (file, root, copies) in &acknowledged {
             let reader = rng.random_range(0..3);
             let stat = cluster[reader].json(["stat", root]);
@@ -173,7 +173,7 @@ fn cluster_with_damage(work: &ScratchDir) -> (Cluster, PathBuf, String) {
     cluster[1].kill();
     segments::corrupt(&cluster[1], &file, &[100_000, (2 << 20) + 5000]);
     cluster[1].restart();
-    cluster.wait_for_mesh();
+    cluster.settled();
     (cluster, file, root)
 }
 

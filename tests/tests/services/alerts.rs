@@ -9,7 +9,6 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
-    time::Duration,
 };
 
 use futures::{FutureExt as _, future::ready};
@@ -84,7 +83,7 @@ async fn add_photos(home: &Household, replicas: u8) {
         home.write(NAS, &format!("photos/{number}"), &incompressible_text(&number.to_string(), 1000));
     }
     home.add(NAS, "photos", json!({ "name": "photos", "replicas": replicas })).await;
-    sleep(Duration::from_secs(10)).await;
+    home.settled().await;
 }
 
 async fn sync(home: &Household, paused: Option<bool>) {

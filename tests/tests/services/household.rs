@@ -45,7 +45,7 @@ pub struct Household {
 }
 
 impl Household {
-    /// Starts the first `count` machines, and waits until they know each other.
+    /// Starts the first `count` machines, and waits until they have settled.
     pub async fn found(count: usize) -> Self {
         Self::found_over(crate::machines::NEAR, count).await
     }
@@ -57,7 +57,7 @@ impl Household {
             settings.trash_period = TRASH_PERIOD;
         });
         let household = Self { machines: machines.await, count, _work: work };
-        household.wait_for_mesh().await;
+        household.settled().await;
         household
     }
 
@@ -69,18 +69,16 @@ impl Household {
         (0..self.count).map(|machine| self.on(machine)).collect()
     }
 
-    /// Restarts a machine with other settings, and gives it time to meet the others.
+    /// Restarts a machine with other settings, and waits until all have settled.
     pub async fn restart_with(&mut self, machine: Machine, change: impl FnOnce(&mut p2p_node::Settings)) {
         self.machines.kill(machine).await;
         change(self.machines.settings(machine));
         self.machines.start(machine).await;
-        sleep(Duration::from_secs(10)).await;
+        self.settled().await;
     }
 
-    pub async fn wait_for_mesh(&self) {
-        for client in self.all() {
-            until("the machines have met", async || client.status().await.known_peers as usize == self.count - 1).await;
-        }
+    pub async fn settled(&self) {
+        self.machines.settled().await;
     }
 
     /// Writes a file among those of a machine's user, and returns its path.

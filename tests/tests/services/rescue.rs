@@ -132,7 +132,7 @@ async fn reads_use_the_pin_and_the_cache_of_a_light_machine() {
     for name in ["pinned", "cached"] {
         home.save(NAS, name, name).await;
     }
-    sleep(Duration::from_secs(5)).await;
+    home.settled().await;
     home.on(PI).command::<PinRequest>(json!({ "reference": "pinned" })).await.expect("it is pinned");
     home.on(PI).cat("cached/text").await.expect("it is read");
     home.machines.kill(NAS).await;
@@ -146,7 +146,7 @@ async fn repair_uses_a_pin_as_soon_as_its_laptop_is_back() {
     let mut home = with_laptops(2).await;
     write_photos(&home, NAS);
     home.add(NAS, "photos", json!({ "name": "photos" })).await;
-    sleep(Duration::from_secs(5)).await;
+    home.settled().await;
     home.on(PI).command::<PinRequest>(json!({ "reference": "photos" })).await.expect("it is pinned");
     let all = home.stored(NAS).await;
     home.machines.kill(NAS).await;

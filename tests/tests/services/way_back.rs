@@ -220,11 +220,11 @@ async fn a_folder_that_a_drive_removes_file_by_file_comes_back_whole() {
         for path in steps {
             mounted.remove(path, ["docs", "docs/inner"].contains(path)).await.expect("it is removed");
             // Each step gets a version of its own.
-            sleep(Duration::from_secs(10)).await;
+            home.settled().await;
         }
         home.restore(NAS, steps[steps.len() - 1]).await;
         assert_eq!(home.on(NAS).tree("docs").await.expect("it can be read"), whole);
-        sleep(Duration::from_secs(10)).await;
+        home.settled().await;
     }
 }
 

@@ -15,7 +15,7 @@ fn while_alone(cluster: &mut Cluster, action: impl FnOnce(&Cluster)) {
     cluster.nodes[0].restart();
     action(cluster);
     cluster.nodes[1..].iter_mut().for_each(|node| node.restart());
-    cluster.wait_for_mesh();
+    cluster.settled();
 }
 
 #[test]
