@@ -12,7 +12,7 @@ use tokio::sync::watch::Sender;
 use crate::{
     BackupDeps, BackupError, Result,
     bridge::RuntimeBridge,
-    record::{self, BackupDamage, BackupLedger, BackupSettings, CACHE_DIRECTORY, STATE_FILE},
+    record::{BackupDamage, BackupLedger, BackupSettings, CACHE_DIRECTORY, STATE_FILE},
     selection::BackupSelection,
     session::{RepositorySession, TargetConnection},
 };
@@ -63,7 +63,7 @@ impl BackupJob {
     /// Changes the ledger and saves it. A backup matters most when this machine's disk fails, so that is no error.
     pub(crate) fn note(&self, change: impl FnOnce(&mut BackupLedger)) {
         change(&mut lock(&self.ledger));
-        if let Err(error) = record::save(&self.path(STATE_FILE), &self.ledger()) {
+        if let Err(error) = self.deps.save(&self.name, &STATE_FILE, &self.ledger()) {
             tracing::warn!(%error, "cannot save the state of the backup {}", self.name);
         }
     }

@@ -31,6 +31,7 @@ use std::path::PathBuf;
 
 use p2p_node_fs::Fs;
 use p2p_node_net::BandwidthLimiter;
+use p2p_node_store::Store;
 use p2p_node_util::worker::TaskGroup;
 
 use self::{bridge::RuntimeBridge, session::TargetConnection};
@@ -52,6 +53,7 @@ type Result<T, E = BackupError> = std::result::Result<T, E>;
 #[allow(missing_docs)] // The types document the fields.
 pub struct BackupDeps {
     pub fs: Fs,
+    pub store: Store,
     pub data_dir: PathBuf,
     /// Directory for what a job needs only while it runs.
     pub scratch: PathBuf,
@@ -86,4 +88,9 @@ fn short_hash(text: &str) -> String {
 /// Returns the date in Unix seconds.
 fn now() -> u64 {
     p2p_node_cluster::date::since_epoch().as_secs()
+}
+
+/// Returns the tables and state files of this crate.
+pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
+    record::FORMATS.to_vec()
 }

@@ -2,24 +2,41 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
-    io::{self, Write as _},
+    io,
     path::Path,
 };
 
-use p2p_node_platform::{privacy, sync_directory};
+use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats};
 use p2p_node_util::io_reason::reason;
 use rustic_core::{Id, TreeId, repofile::MasterKey};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::{
-    BackupError, BackupTarget, Result,
+    BackupDeps, BackupError, BackupTarget, Result,
     storage::{RepositoryFile, RepositoryPart},
 };
 
-pub(crate) const SETTINGS_FILE: &str = "settings.json";
-pub(crate) const STATE_FILE: &str = "state.json";
+pub(crate) const SETTINGS_FILE: LocalStateFile<BackupSettings> = LocalStateFile::indented_json(
+    "settings.json",
+    RecordPurpose {
+        what: "a backup",
+        loss: "ends that backup until you add it again with its password (its target stays as it is)",
+    },
+);
+pub(crate) const STATE_FILE: LocalStateFile<BackupLedger> = LocalStateFile::indented_json(
+    "state.json",
+    RecordPurpose {
+        what: "the last runs of a backup",
+        loss: "forgets the ages of its snapshots and what its checks have found",
+    },
+);
+/// That of the directory which has one for each backup.
+pub(crate) const ALL_BACKUPS: RecordPurpose = RecordPurpose {
+    what: "its backups",
+    loss: "ends them until you add them again with their passwords (their targets stay as they are)",
+};
+pub(crate) const FORMATS: StoredFormats = &[&SETTINGS_FILE, &STATE_FILE];
 pub(crate) const CACHE_DIRECTORY: &str = "cache";
 
 /// What the user has chosen, with all secrets. Times are Unix seconds, and durations seconds.
@@ -90,25 +107,23 @@ pub(crate) fn record_error(path: &Path, why: &io::Error) -> BackupError {
     BackupError::Record { path: path.display().to_string(), why: reason(why) }
 }
 
-/// Blocks.
-pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Result<T> {
-    let bytes = Zeroizing::new(fs::read(path).map_err(|why| record_error(path, &why))?);
-    // The parser's message could quote a secret.
-    serde_json::from_slice(&bytes).map_err(|_| record_error(path, &io::Error::other("it is damaged")))
-}
+impl BackupDeps {
+    /// Replaces a file of the backup `name`. Blocks.
+    pub(crate) fn save<T>(&self, name: &str, file: &LocalStateFile<T>, value: &T) -> Result<()> {
+        let path = self.directory().join(name).join(file.name);
+        file.save(&path, value, self.store.unreadable()).map_err(|why| record_error(&path, &why))
+    }
 
-/// Replaces a file that only this user can read. A crash leaves the old or the new one. Blocks.
-pub(crate) fn save(path: &Path, value: &impl Serialize) -> Result<()> {
-    let write = || {
-        let directory = path.parent().ok_or(io::ErrorKind::NotFound)?;
-        let temporary = path.with_extension("new");
-        let _never_made = fs::remove_file(&temporary);
-        let mut file = privacy::create_secret(&temporary)?;
-        file.write_all(&Zeroizing::new(serde_json::to_vec_pretty(value)?))?;
-        file.sync_all()?;
-        drop(file);
-        fs::rename(&temporary, path)?;
-        sync_directory(directory)
-    };
-    write().map_err(|why: io::Error| record_error(path, &why))
+    /// Saves the unreadable files of a backup that its user removes or replaces. One may have the only copy of the
+    /// password. Blocks.
+    pub(crate) fn set_aside_unreadable(&self, name: &str) -> Result<()> {
+        for file in [SETTINGS_FILE.name, STATE_FILE.name] {
+            let path = self.directory().join(name).join(file);
+            let moved = self.store.set_aside_file(&path, &self.data_dir).map_err(|why| record_error(&path, &why))?;
+            if let Some(moved) = moved {
+                tracing::warn!("the unreadable {} is now {}", path.display(), moved.display());
+            }
+        }
+        Ok(())
+    }
 }

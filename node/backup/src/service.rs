@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use p2p_node_util::{boxed, lock, plain_text::composed, progress::JobProgress};
+use p2p_node_util::{boxed, io_reason::reason, lock, plain_text::composed, progress::JobProgress};
 use tokio::sync::watch::Sender;
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
@@ -22,7 +22,7 @@ use crate::{
     check,
     job::BackupJob,
     now, prune,
-    record::{self, BackupLedger, BackupSettings, SETTINGS_FILE, STATE_FILE, record_error},
+    record::{ALL_BACKUPS, BackupLedger, BackupSettings, SETTINGS_FILE, STATE_FILE, record_error},
     restore,
 };
 
@@ -89,21 +89,50 @@ impl BackupService {
     pub fn start(deps: BackupDeps) -> Self {
         let service =
             Self { deps: Arc::new(deps), backups: Arc::default(), changing: Arc::default(), restoring: Arc::default() };
-        for entry in fs::read_dir(service.deps.directory()).into_iter().flatten().flatten() {
-            let settings = entry.path().join(SETTINGS_FILE);
-            // The settings are written last and removed first.
-            if let Ok(name) = entry.file_name().into_string()
-                && entry.path().is_dir()
-                && !matches!(settings.try_exists(), Ok(false))
-            {
-                let ledger = record::load(&entry.path().join(STATE_FILE)).unwrap_or_default();
-                match record::load(&settings) {
-                    Ok(settings) => service.insert(name, settings, ledger),
-                    Err(why) => drop(lock(&service.backups).insert(name, Err(why))),
-                }
-            }
+        if let Err(why) = service.resume_all() {
+            service.deps.store.unreadable().add_file(&service.deps.directory(), ALL_BACKUPS, reason(&why));
         }
         service
+    }
+
+    fn resume_all(&self) -> io::Result<()> {
+        let entries = match fs::read_dir(self.deps.directory()) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(()),
+            entries => entries?.collect::<io::Result<Vec<_>>>()?,
+        };
+        let unreadable = self.deps.store.unreadable();
+        // A file manager may leave files here.
+        for entry in entries.iter().filter(|entry| !entry.path().is_file()) {
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            let path = entry.path().join(SETTINGS_FILE.name);
+            match SETTINGS_FILE.load(&path, unreadable) {
+                Ok(Some(settings)) => {
+                    let ledger = STATE_FILE.load_readable(&entry.path().join(STATE_FILE.name), unreadable);
+                    self.insert(name, settings, ledger.unwrap_or_default());
+                }
+                // The settings are written last and removed first.
+                Ok(None) => {}
+                Err(why) => drop(lock(&self.backups).insert(name, Err(record_error(&path, &why)))),
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the backups whose settings were set aside, and saves the states that had to wait for that. Blocks.
+    pub fn on_set_aside(&self) {
+        let is_listed = |name: &str| {
+            self.deps.store.unreadable().has_file(&self.deps.directory().join(name).join(SETTINGS_FILE.name))
+        };
+        lock(&self.backups).retain(|name, backup| backup.is_ok() || is_listed(name));
+        let backups: Vec<_> = lock(&self.backups).values().flatten().cloned().collect();
+        for backup in backups {
+            // A job that runs saves the state itself.
+            let Ok(_turn) = backup.turn.try_lock() else { continue };
+            let ledger = lock(&backup.ledger).clone();
+            if let Err(error) = self.deps.save(&backup.name, &STATE_FILE, &ledger) {
+                tracing::warn!(%error, "cannot save the state of the backup {}", backup.name);
+            }
+        }
     }
 
     fn insert(&self, name: String, settings: BackupSettings, ledger: BackupLedger) {
@@ -167,7 +196,8 @@ impl BackupService {
             found => found.ok(),
         };
         let directory = self.deps.directory().join(&name);
-        let settings = directory.join(SETTINGS_FILE);
+        self.deps.set_aside_unreadable(&name)?;
+        let settings = directory.join(SETTINGS_FILE.name);
         match fs::remove_file(&settings) {
             Err(why) if why.kind() != io::ErrorKind::NotFound => return Err(record_error(&settings, &why)),
             _ => lock(&self.backups).remove(&name),

@@ -8,3 +8,20 @@ pub mod fixture;
 pub mod names;
 pub mod peers;
 mod sessions;
+
+/// Returns the tables and state files of this crate.
+pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
+    [
+        copies::archive::record::FORMATS,
+        copies::baseline::FORMATS,
+        copies::repair::drain::FORMATS,
+        copies::repair::pins::FORMATS,
+        names::catalogue::copy_rules::FORMATS,
+        names::catalogue::records::FORMATS,
+        names::catch_up::fresh::FORMATS,
+        names::rollout::FORMATS,
+        names::trash::FORMATS,
+        peers::duplicate_identity::FORMATS,
+    ]
+    .concat()
+}

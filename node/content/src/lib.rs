@@ -13,3 +13,8 @@ pub mod migrate;
 pub mod pin;
 pub mod record;
 pub mod scanner;
+
+/// Returns the tables and state files of this crate.
+pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
+    migrate::format_1::FORMATS.to_vec()
+}

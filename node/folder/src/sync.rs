@@ -9,10 +9,10 @@ mod changes;
 mod loss_watch;
 mod one_way;
 mod plan;
-mod record;
+pub(crate) mod record;
 mod save_watch;
 mod schedule;
-mod two_way;
+pub(crate) mod two_way;
 mod view;
 mod worker;
 

@@ -3,22 +3,27 @@
 //! The next add of that folder continues this version, and not whichever the node has heard of since. A lost record is
 //! harmless: the add then continues only what this machine's last version did.
 
-use std::{fs, path::Path};
+use std::{cmp::Reverse, fs, path::Path};
 
 use bytes::Bytes;
 use p2p_node_cluster::{names::catalogue::Catalogue, peers::clock_check::unix_seconds};
-use p2p_node_store::StoreError;
+use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::BaseVersion;
 
-/// Key prefix of the records, followed by the network tag, the hash of the name, and one half of a [`FolderId`].
-const PREFIX: &[u8] = b"base/";
+/// Unix seconds and a version, by the network tag, the hash of the name, and one half of a [`FolderId`].
+const BASES: RecordTable<(u64, BaseVersion)> = RecordTable::new(
+    RecordKind::FolderBase,
+    |(time, base)| [&time.to_be_bytes()[..], &base.to_bytes()].concat().into(),
+    |_, value| {
+        let (time, base) = value.split_first_chunk()?;
+        Some((u64::from_be_bytes(*time), BaseVersion::from_bytes(base)?))
+    },
+);
+pub(crate) const FORMATS: StoredFormats = &[&BASES];
 
 /// Maximum number of records per name, two for each folder. The oldest give way.
 const MAX_RECORDS: usize = 1024;
-
-/// Size of the Unix time that starts a record.
-const TIME_BYTES: usize = 8;
 
 /// Two hashes that identify a folder or file. The first survives a move. The second survives a mount that assigns new
 /// inodes, and an editor that saves a file by replacing it. A folder that is deleted and made again has neither.
@@ -48,37 +53,37 @@ pub async fn identify_async(path: &Path) -> Option<FolderId> {
 /// Returns the version of `name` that `folder` was last in step with.
 pub fn recall(catalogue: &Catalogue, name: &str, folder: &FolderId) -> Option<BaseVersion> {
     let (store, prefix) = (catalogue.ledger().store(), prefix(catalogue, name));
-    let record = folder.iter().find_map(|id| store.record(&[&prefix[..], id].concat()).ok()?)?;
-    BaseVersion::from_bytes(record.get(TIME_BYTES..)?)
+    let (_, base) = folder.iter().find_map(|id| BASES.get(store, &[&prefix[..], id].concat()).ok()?)?;
+    Some(base)
 }
 
 /// Records that `folder` is in step with a version of `name`. Does nothing in an open network.
 #[boxed]
 pub async fn remember(catalogue: &Catalogue, name: &str, folder: &FolderId, base: &BaseVersion) {
     if catalogue.shares_names()
-        && let Err(error) = write(catalogue, name, folder, &base.to_bytes()).await
+        && let Err(error) = write(catalogue, name, folder, base).await
     {
         tracing::debug!(%error, "cannot record which version a folder has");
     }
 }
 
-async fn write(catalogue: &Catalogue, name: &str, folder: &FolderId, base: &[u8]) -> Result<(), StoreError> {
+async fn write(catalogue: &Catalogue, name: &str, folder: &FolderId, base: &BaseVersion) -> Result<(), StoreError> {
     let (store, prefix) = (catalogue.ledger().store(), prefix(catalogue, name));
     let keys = folder.map(|id| Bytes::from([&prefix[..], &id].concat()));
-    let records = store.records(&prefix, None, 2 * MAX_RECORDS)?;
+    let records = BASES.page(store, &prefix, None, 2 * MAX_RECORDS)?;
     let (own, mut others): (Vec<_>, Vec<_>) = records.into_iter().partition(|(key, _)| keys.contains(key));
-    if own.len() == keys.len() && own.iter().all(|(_, value)| value.get(TIME_BYTES..) == Some(base)) {
+    if own.len() == keys.len() && own.iter().all(|(_, (_, saved))| saved.to_bytes() == base.to_bytes()) {
         return Ok(());
     }
-    others.sort_unstable_by(|(_, a), (_, b)| b.cmp(a));
+    others.sort_unstable_by_key(|(_, (time, _))| Reverse(*time));
     let dropped = others.into_iter().skip(MAX_RECORDS - keys.len()).map(|(key, _)| (key, None));
-    let value = Bytes::from([&unix_seconds().to_be_bytes()[..], base].concat());
+    let value = BASES.encode(&(unix_seconds(), base.clone()));
     let changes = dropped.chain(keys.map(|key| (key, Some(value.clone())))).collect();
     store.change_records(changes).await
 }
 
 fn prefix(catalogue: &Catalogue, name: &str) -> Vec<u8> {
-    [PREFIX, &catalogue.ledger().network_tag(), &short_hash(name.as_bytes())].concat()
+    [BASES.prefix(), &catalogue.ledger().network_tag(), &short_hash(name.as_bytes())].concat()
 }
 
 fn short_hash(bytes: &[u8]) -> [u8; 16] {

@@ -153,6 +153,8 @@ struct FsShared {
     volumes: Mutex<HashMap<String, Arc<VolumeShared>>>,
     /// The names whose acknowledged writes are not on other machines yet.
     journals: Mutex<BTreeMap<String, JournalTotals>>,
+    /// The notices as they were last listed.
+    last_notices: Mutex<Vec<FsNotice>>,
     uses: UseCache,
     landmarks: limited::LandmarkCache,
     search: SearchService,
@@ -180,6 +182,7 @@ impl Fs {
         let shared = FsShared {
             volumes: Mutex::default(),
             journals: Mutex::default(),
+            last_notices: Mutex::default(),
             uses: UseCache::default(),
             landmarks: limited::LandmarkCache::default(),
             search,
@@ -195,4 +198,22 @@ impl Fs {
         }
         Ok(fs)
     }
+}
+
+/// Returns the tables and state files of this crate.
+pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
+    [
+        folder_base::FORMATS,
+        journal::record::FORMATS,
+        notices::FORMATS,
+        past::dropped::FORMATS,
+        past::trash::FORMATS,
+        rebase::FORMATS,
+        repository::FORMATS,
+        retention::FORMATS,
+        rewrites::FORMATS,
+        two_way::added::FORMATS,
+        view::dates::FORMATS,
+    ]
+    .concat()
 }

@@ -2,17 +2,20 @@
 //! that rewrote many files: `status` says it until a person has seen it.
 
 use p2p_node_cluster::copies::fetch::FetchJob;
-use p2p_node_store::{Store, StoreError};
-use p2p_node_util::boxed;
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
+use p2p_node_util::{boxed, lock};
 use p2p_protocol::dag::ChildLink;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Fs, Result,
-    records::{self, NOTICES},
+    records::KeyedByName as _,
     rewrites::{RewriteUndo, RewriteWatch, VersionMark},
     tree::{DraftNodes, join_path},
 };
+
+const NOTICES: RecordTable<FsNotice> = RecordTable::json(RecordKind::Notice);
+pub(crate) const FORMATS: StoredFormats = &[&NOTICES];
 
 /// Notices per name. Each is also in the log.
 const MAX_NOTICES: usize = 100;
@@ -93,16 +96,16 @@ pub(crate) struct NoticeBoard<'a>(&'a Store);
 impl NoticeBoard<'_> {
     /// Returns a path of `name` whose loss no person has seen yet.
     pub(crate) fn unseen_loss(&self, name: &str) -> Result<Option<String>, StoreError> {
-        let mut notices = NOTICES.load(self.0, Some(name))?.into_iter();
+        let mut notices = NOTICES.readable_of(self.0, Some(name))?.into_iter();
         Ok(notices.find_map(|(_, notice)| if let FsNotice::Lost { path, .. } = notice { Some(path) } else { None }))
     }
 
     pub(crate) async fn give(&self, notice: FsNotice) -> Result<(), StoreError> {
         tracing::warn!("{}.", notice.to_string().replace(char::is_control, "?"));
-        if NOTICES.load::<FsNotice>(self.0, Some(notice.name()))?.len() >= MAX_NOTICES {
+        if NOTICES.readable_of(self.0, Some(notice.name()))?.len() >= MAX_NOTICES {
             return Ok(());
         }
-        let value = records::encode(&notice);
+        let value = NOTICES.encode(&notice);
         let key = match &notice {
             FsNotice::Rewritten { name, .. } => {
                 // Once all places are taken, the last one has the latest notice.
@@ -115,7 +118,7 @@ impl NoticeBoard<'_> {
     }
 
     pub(crate) fn count_rewrites(&self, name: &str) -> Result<usize, StoreError> {
-        let saved = NOTICES.load(self.0, Some(name))?;
+        let saved = NOTICES.readable_of(self.0, Some(name))?;
         Ok(saved.iter().filter(|(_, notice)| matches!(notice, FsNotice::Rewritten { .. })).count())
     }
 }
@@ -129,14 +132,17 @@ impl Fs {
             }
             _ => true,
         };
-        // The status must be available on a failing disk too.
-        let saved = NOTICES.load(&self.deps.store, None).unwrap_or_default();
-        let mut open: Vec<_> = saved.into_iter().map(|(_, notice)| notice).filter(is_open).collect();
+        let mut open: Vec<_> = match NOTICES.readable_of(&self.deps.store, None) {
+            Ok(saved) => saved.into_iter().map(|(_, notice)| notice).filter(is_open).collect(),
+            // The status must be available on a failing disk too, and that failure must end no alert.
+            Err(_) => return lock(&self.shared.last_notices).clone(),
+        };
         for notice in &mut open {
             if let FsNotice::Rewritten { name, before, undo, .. } = notice {
                 *undo = RewriteWatch { fs: self, name }.undo(before);
             }
         }
+        lock(&self.shared.last_notices).clone_from(&open);
         open
     }
 
@@ -147,7 +153,7 @@ impl Fs {
     #[boxed]
     pub async fn dismiss_notices(&self) -> Result<Vec<FsNotice>> {
         let open = self.notices();
-        let saved = NOTICES.load::<FsNotice>(&self.deps.store, None)?;
+        let saved = NOTICES.readable_of(&self.deps.store, None)?;
         self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await?;
         Ok(open)
     }

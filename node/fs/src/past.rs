@@ -6,12 +6,12 @@
 
 mod changes;
 mod deletions;
-mod dropped;
+pub(crate) mod dropped;
 mod forget;
 mod path_history;
 mod removed;
 mod restore;
-mod trash;
+pub(crate) mod trash;
 mod trash_tree;
 mod usage;
 

@@ -8,7 +8,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
 use p2p_node_cluster::names::catalogue::now_milliseconds;
-use p2p_node_store::{Store, StoreError};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, Worker, WorkerPlan};
 use p2p_protocol::{
     Cid, PeerId,
@@ -20,11 +20,15 @@ use serde::{Deserialize, Serialize};
 use crate::{
     CopyWait, FsError, FsNotice, Receipt, Result,
     commit::{CommitTarget, EditSource, NewVersion, VersionCommit},
-    records::{self, UNSETTLED},
+    records::KeyedByName as _,
     retention::RetentionRule,
     tree::{PathChange, Placed, TreeEdit, TreePath, apply_groups, diff},
     volume::{Publisher, Volume},
 };
+
+const UNSETTLED: RecordTable<UnsettledRecord> = RecordTable::json(RecordKind::Unsettled)
+    .decoded_by(|_, value| serde_json::from_slice(value).ok().filter(UnsettledRecord::is_valid));
+pub(crate) const FORMATS: StoredFormats = &[&UNSETTLED];
 
 /// The time that gossip gets to bring an edit that another machine made at the same moment.
 const GOSSIP_TIME: Duration = Duration::from_secs(1);
@@ -56,6 +60,19 @@ struct UnsettledRecord {
     changes: Vec<(TreePath, RecordedLink, RecordedLink)>,
 }
 
+impl UnsettledRecord {
+    fn version(&self) -> Option<UnsettledVersion> {
+        let base = (self.base.0.parse().ok()?, self.base.1, self.base.2.parse().ok()?);
+        Some(UnsettledVersion { sequence: self.sequence, root: self.root.parse().ok()?, base, is_on_disk: true })
+    }
+
+    fn is_valid(&self) -> bool {
+        // A new link that cannot be read would count as a deletion.
+        let mut links = self.changes.iter().flat_map(|(_, old, new)| [old, new]);
+        self.version().is_some() && links.all(|link| link.is_none() || recorded_link(link).is_some())
+    }
+}
+
 type RecordedLink = Option<(String, u64)>;
 
 fn recorded_link(link: &RecordedLink) -> Option<ChildLink> {
@@ -64,11 +81,8 @@ fn recorded_link(link: &RecordedLink) -> Option<ChildLink> {
 
 /// Returns the unsettled versions that an earlier run left, those of each name in order.
 pub(crate) fn load(store: &Store) -> Result<Vec<(String, UnsettledVersion)>, StoreError> {
-    let version = |(_, UnsettledRecord { name, sequence, root, base, .. })| {
-        let base = (base.0.parse().ok()?, base.1, base.2.parse().ok()?);
-        Some((name, UnsettledVersion { sequence, root: root.parse().ok()?, base, is_on_disk: true }))
-    };
-    let mut versions: Vec<_> = UNSETTLED.load(store, None)?.into_iter().filter_map(version).collect();
+    let version = |(_, record): (_, UnsettledRecord)| record.version().map(|version| (record.name, version));
+    let mut versions: Vec<_> = UNSETTLED.readable_of(store, None)?.into_iter().filter_map(version).collect();
     versions.dedup_by_key(|(name, version)| (name.clone(), version.sequence));
     Ok(versions)
 }
@@ -158,7 +172,7 @@ impl Volume {
             let base = (publisher.to_string(), number, root.to_string());
             let (name, sequence, root) = (self.name.clone(), version.sequence, version.root.to_string());
             let record = UnsettledRecord { name, sequence, root, base, changes };
-            (self.record_key(version, &part.to_be_bytes()), Some(records::encode(&record)))
+            (self.record_key(version, &part.to_be_bytes()), Some(UNSETTLED.encode(&record)))
         };
         self.fs.deps.store.change_records((0..).zip(parts).map(record).collect()).await
     }
@@ -166,7 +180,7 @@ impl Volume {
     /// Returns the changes of `versions`, of which `own` is the last, in order.
     async fn changes_of(&self, versions: &[UnsettledVersion], own: &Publication) -> Result<Vec<PathChange>> {
         let tree = self.fs.open_version(own.clone())?;
-        let saved = UNSETTLED.load::<UnsettledRecord>(&self.fs.deps.store, Some(&self.name))?;
+        let saved = UNSETTLED.list(&self.fs.deps.store, &UNSETTLED.key(&self.name, &[]))?;
         let mut changes = Vec::new();
         for version in versions {
             if !version.is_on_disk {
@@ -186,7 +200,7 @@ impl Volume {
     async fn forget(&self, versions: Vec<UnsettledVersion>) -> Result<(), StoreError> {
         let (store, mut removals) = (&self.fs.deps.store, Vec::new());
         for version in versions.iter().filter(|version| version.is_on_disk) {
-            for record in store.each_record(&self.record_key(version, &[])) {
+            for record in UNSETTLED.each_readable(store, &self.record_key(version, &[])) {
                 removals.push((record?.0, None));
             }
         }
@@ -254,6 +268,8 @@ impl Volume {
             let changes = self.changes_of(lacking, own).await;
             match self.apply_again(publisher, current, own, changes).await {
                 Err(why) if self.fs.is_lost(&why) || matches!(why, FsError::NotFolder(_) | FsError::NoKey(_)) => false,
+                // A part of the changes must not pass for all of them. As a conflict, both versions stay whole.
+                Err(FsError::Store(StoreError::Unreadable(_))) => false,
                 applied => applied?,
             }
         };

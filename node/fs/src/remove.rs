@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use p2p_node_cluster::names::catalogue::PublishError;
 use p2p_node_content::inspect::{ContentPathForm, ReadError, RestoreChoice};
+use p2p_node_store::RecordKind;
 use p2p_node_util::{boxed, plain_text::unicode_forms};
 use p2p_protocol::{
     PeerId,
@@ -14,7 +15,7 @@ use p2p_protocol::{
 use crate::{
     CopyWait, Fs, FsError, Receipt, Result, VersionRemark,
     claim::LOCK_CLAIM,
-    records::{DATES, REWRITES},
+    records::name_key,
     tree::{EditableTree, TreePath},
 };
 
@@ -80,8 +81,8 @@ impl Fs {
         let _stuck = volume.publish_earlier_writes(&mut publisher).await;
         let withdraw = self.withdraw(current, now);
         let receipt = if now { self.with_way_back(&name, withdraw).await? } else { withdraw.await? };
-        self.deps.store.remove_records(&DATES.key(&name, &[])).await?;
-        self.deps.store.remove_records(&REWRITES.key(&name, &[])).await?;
+        self.deps.store.remove_records(&name_key(RecordKind::Date, &name, &[])).await?;
+        self.deps.store.remove_records(&name_key(RecordKind::Rewrites, &name, &[])).await?;
         Ok(receipt)
     }
 

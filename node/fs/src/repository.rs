@@ -5,14 +5,15 @@
 
 use bytes::Bytes;
 use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{ContentKind, WriterKind};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Fs, FsEntry, FsError, Result, View,
-    records::{self, LOCKS},
-};
+use crate::{Fs, FsEntry, FsError, Result, View, records::KeyedByName as _};
+
+const LOCKS: RecordTable<RepositoryLock> = RecordTable::json(RecordKind::Lock);
+pub(crate) const FORMATS: StoredFormats = &[&LOCKS];
 
 /// The only file at the root of a repository.
 pub const REPOSITORY_CONFIG: &str = "config";
@@ -107,7 +108,8 @@ impl Fs {
 
     /// Returns the id and content of each lock of a repository. Fails if the store does.
     pub fn repository_locks(&self, name: &str) -> Result<Vec<(String, Bytes)>> {
-        let locks = LOCKS.load::<RepositoryLock>(&self.deps.store, Some(name))?;
+        // A client that missed a lock could prune what a running backup needs.
+        let locks = LOCKS.list(&self.deps.store, &LOCKS.key(name, &[]))?;
         Ok(locks.into_iter().map(|(_, lock)| (lock.id, lock.content.into())).collect())
     }
 
@@ -117,13 +119,13 @@ impl Fs {
     /// Fails if there are too many, or if the store does.
     #[boxed]
     pub async fn lock_repository(&self, name: &str, id: &str, content: Vec<u8>) -> Result<()> {
-        let (now, all) = (now_milliseconds(), LOCKS.load::<RepositoryLock>(&self.deps.store, None)?);
+        let (now, all) = (now_milliseconds(), LOCKS.readable_of(&self.deps.store, None)?);
         let (stale, live): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|(_, lock)| lock.time.abs_diff(now) > LOCK_MILLISECONDS);
         if live.len() >= MAX_LOCKS {
             return Err(FsError::Busy);
         }
-        let lock = records::encode(&RepositoryLock { id: id.to_owned(), time: now, content });
+        let lock = LOCKS.encode(&RepositoryLock { id: id.to_owned(), time: now, content });
         let changes = stale.into_iter().map(|(key, _)| (key, None)).chain([(lock_key(name, id), Some(lock))]);
         // A machine whose disk is full must still be able to restore, which takes a lock. No client can write to it.
         Ok(self.deps.store.tidy_records(changes.collect()).await?)
@@ -132,7 +134,7 @@ impl Fs {
     /// Ends a lock, and returns whether it existed. Fails if the store does.
     #[boxed]
     pub async fn unlock_repository(&self, name: &str, id: &str) -> Result<bool> {
-        let exists = self.deps.store.record(&lock_key(name, id))?.is_some();
+        let exists = LOCKS.get_readable(&self.deps.store, &lock_key(name, id))?.is_some();
         if exists {
             self.deps.store.tidy_records(vec![(lock_key(name, id), None)]).await?;
         }

@@ -4,7 +4,7 @@
 //! a count of versions. Periods run on this node's own clock, because a wrong date would end them at once.
 
 use futures::TryStreamExt as _;
-use p2p_node_store::StoreError;
+use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::worker::{Setback, WorstSetback};
 use p2p_protocol::{
     Cid,
@@ -15,9 +15,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     CopyWait, Fs, FsNotice, Result, View,
-    records::{self, EARLIER_KEEP, RETENTION},
+    records::KeyedByName as _,
     tree::{EditableTree, TreePath},
 };
+
+const RETENTION: RecordTable<RetentionRecord> = RecordTable::json(RecordKind::Retention);
+/// The last `--keep` of an earlier release, which is only read.
+const EARLIER_KEEP: RecordTable<u64> = RecordTable::number(RecordKind::EarlierKeep);
+pub(crate) const FORMATS: StoredFormats = &[&RETENTION, &EARLIER_KEEP];
 
 const HOUR: u64 = 3600;
 /// A day, from the end of the hour in which a version was replaced.
@@ -107,10 +112,11 @@ impl Fs {
         line.policy().unwrap_or_else(|| {
             // An earlier release noted the count on the adding machine alone. Elsewhere the versions show it.
             let key = EARLIER_KEEP.key(line.current().name.as_deref().unwrap_or_default(), &[]);
-            let noted = self.deps.store.record(&key).ok().flatten().and_then(|value| value.first_chunk().copied());
+            // A count that cannot be read may have been 0, which keeps all versions.
+            let noted = EARLIER_KEEP.get(&self.deps.store, &key).unwrap_or(Some(0));
             let added = line.versions().iter().filter(|old| old.is_content() && old.writer_kind().is_none()).count();
             let shown = Some(added as u64).filter(|added| *added > DEFAULT_KEEP);
-            NamePolicy { keep: noted.map(u64::from_be_bytes).or(shown), preserve: false }
+            NamePolicy { keep: noted.or(shown), preserve: false }
         })
     }
 
@@ -133,7 +139,14 @@ impl Fs {
         };
         let own: Vec<_> = line.by(self.local()).rev().filter(|own| own.is_content()).collect();
         let timed: Vec<_> = own.iter().copied().filter(|own| rule == RetentionRule::Timed || is_timed(own)).collect();
-        let (saved, now) = (self.retention_record(name)?, self.now());
+        let saved = match self.retention_record(name) {
+            // Any period may still run, so all versions stay. The write itself goes ahead.
+            Err(StoreError::Unreadable(_)) => {
+                return self.keep_versions(name, line, &timed, u64::MAX, time, wait).await;
+            }
+            read => read?,
+        };
+        let now = self.now();
         let mut record = saved.clone().unwrap_or_default();
         // Snapshots are dropped by the background task alone.
         let deletions = record.deletions.clone();
@@ -159,6 +172,19 @@ impl Fs {
         if record != saved.unwrap_or_default() {
             self.save_retention(name, record).await?;
         }
+        self.keep_versions(name, line, &timed, keep, time, wait).await
+    }
+
+    /// Does the rest of [`retain`](Self::retain), once `keep` versions are to stay. `timed` are those that get snapshots.
+    async fn keep_versions(
+        &self,
+        name: &str,
+        line: &Timeline,
+        timed: &[&Publication],
+        keep: u64,
+        time: u64,
+        wait: CopyWait,
+    ) -> Result<u64> {
         // A name that keeps all versions needs snapshots only for the day when it has more than an entry can hold.
         let first = if keep == u64::MAX { timed.len().saturating_sub(1) } else { 0 };
         if self.has_snapshots().await {
@@ -171,7 +197,11 @@ impl Fs {
 
     /// Starts all periods anew for a name that has got the history of another. The caller holds the name's lock.
     pub(crate) async fn begin_retention(&self, name: &str) -> Result<()> {
-        let mut record = self.retention_record(name)?.unwrap_or_default();
+        let mut record = match self.retention_record(name) {
+            // Nothing is thinned meanwhile.
+            Err(StoreError::Unreadable(_)) => return Ok(()),
+            read => read?.unwrap_or_default(),
+        };
         record.hours = vec![(self.now(), 0)];
         let last = self.deps.catalogue.snapshot_before_deletion(name);
         record.deletions.extend(last.map(|snapshot| (self.now(), snapshot.version)));
@@ -181,7 +211,7 @@ impl Fs {
     /// Ends all periods of a name, whose user has chosen a count of versions. The caller holds the name's lock.
     pub(crate) async fn end_retention(&self, name: &str) -> Result<()> {
         self.deps.catalogue.drop_own_snapshots(name).await?;
-        if self.retention_record(name)?.is_some() {
+        if RETENTION.get_readable(&self.deps.store, &RETENTION.key(name, &[]))?.is_some() {
             self.deps.store.remove_record(RETENTION.key(name, &[])).await?;
         }
         Ok(())
@@ -211,9 +241,13 @@ impl Fs {
 
     async fn begin_trash_period(&self, name: &str, snapshot: Option<Publication>) -> Result<()> {
         let Some(snapshot) = snapshot else { return Ok(()) };
-        let mut record = self
-            .retention_record(name)?
-            .unwrap_or_else(|| RetentionRecord { hours: vec![(self.now(), 0)], ..RetentionRecord::default() });
+        let saved = match self.retention_record(name) {
+            // The snapshot then stays until the period of a later one ends.
+            Err(StoreError::Unreadable(_)) => return Ok(()),
+            read => read?,
+        };
+        let mut record =
+            saved.unwrap_or_else(|| RetentionRecord { hours: vec![(self.now(), 0)], ..RetentionRecord::default() });
         // The period starts again for a snapshot that serves once more. Ending it a little late bounds the list.
         let start = self.now().next_multiple_of(self.check_interval());
         record.deletions.retain(|(earlier, number)| *number != snapshot.version && *earlier != start);
@@ -235,7 +269,7 @@ impl Fs {
     /// Thins the versions and snapshots of each name in which a period has ended.
     pub(crate) async fn thin_all(&self) -> Result<(), Setback> {
         let mut worst = WorstSetback::default();
-        for (_, record) in RETENTION.load::<RetentionRecord>(&self.deps.store, None)? {
+        for (_, record) in RETENTION.readable_of(&self.deps.store, None)? {
             if record.has_ended_period(self.now(), self.deps.trash_period.as_secs()) {
                 worst.note(self.when_up_to_date(&record.name, self.thin(&record.name)).await);
             }
@@ -261,7 +295,14 @@ impl Fs {
                 let volume = self.volume(name);
                 let _publisher = volume.publisher.lock().await;
                 let unknown_ages = || RetentionRecord { hours: vec![(self.now(), 0)], ..RetentionRecord::default() };
-                let mut record = self.retention_record(name)?.unwrap_or_else(unknown_ages);
+                let mut record = match self.retention_record(name) {
+                    // The other names go on, and this one is tried again.
+                    Err(error) => {
+                        worst.note(Err::<(), _>(self.setback(error.into())));
+                        continue;
+                    }
+                    Ok(saved) => saved.unwrap_or_else(unknown_ages),
+                };
                 if record.requests.iter().all(|(_, known)| *known < below) {
                     let machine = self.machine_name(&self.local());
                     self.notice_board().give(FsNotice::Forgetting { name: name.clone(), machine }).await?;
@@ -326,7 +367,7 @@ impl Fs {
     }
 
     fn retention_record(&self, name: &str) -> Result<Option<RetentionRecord>, StoreError> {
-        Ok(RETENTION.load(&self.deps.store, Some(name))?.pop().map(|(_, record)| record))
+        RETENTION.get(&self.deps.store, &RETENTION.key(name, &[]))
     }
 
     async fn save_retention(&self, name: &str, record: RetentionRecord) -> Result<(), StoreError> {
@@ -337,7 +378,7 @@ impl Fs {
             && record.requests.is_empty();
         self.deps
             .store
-            .change_records(vec![(RETENTION.key(name, &[]), (!is_over).then(|| records::encode(&record)))])
+            .change_records(vec![(RETENTION.key(name, &[]), (!is_over).then(|| RETENTION.encode(&record)))])
             .await
     }
 }

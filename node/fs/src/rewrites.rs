@@ -7,16 +7,16 @@ mod files;
 
 use std::{collections::HashSet, path::PathBuf};
 
+use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
 
 use self::files::{RewrittenFile, count_files, has_all, rewritten_files};
-use crate::{
-    Fs, FsNotice, Result,
-    records::{self, REWRITES},
-    tree::EditableTree,
-};
+use crate::{Fs, FsNotice, Result, records::KeyedByName as _, tree::EditableTree};
+
+const REWRITES: RecordTable<RewriteRecord> = RecordTable::json(RecordKind::Rewrites);
+pub(crate) const FORMATS: StoredFormats = &[&REWRITES];
 
 /// The running time over which rewritten files are added up.
 const WINDOW_SECONDS: u64 = 15 * 60;
@@ -126,7 +126,7 @@ impl RewriteWatch<'_> {
         let files = rewritten_files(fs, old, merged, &new, ALWAYS_MANY).await;
 
         let now = fs.now();
-        let saved = REWRITES.load::<RewriteRecord>(&fs.deps.store, Some(self.name))?.pop();
+        let saved = REWRITES.readable_of(&fs.deps.store, Some(self.name))?.pop();
         let mut record = saved.map(|(_, record)| record).unwrap_or_default();
         record.expire(now);
         let mut known: HashSet<_> = record.paths().collect();
@@ -153,7 +153,7 @@ impl RewriteWatch<'_> {
                 record = RewriteRecord { reported_at: Some(now), ..RewriteRecord::default() };
             }
         }
-        Ok(fs.deps.store.put_record(REWRITES.key(self.name, &[]), records::encode(&record)).await?)
+        Ok(fs.deps.store.put_record(REWRITES.key(self.name, &[]), REWRITES.encode(&record)).await?)
     }
 
     async fn is_many(&self, rewritten: usize, folder: &EditableTree, record: &mut RewriteRecord) -> Result<bool> {

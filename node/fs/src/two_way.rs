@@ -6,7 +6,7 @@
 //! writer does.
 
 mod absorb;
-mod added;
+pub(crate) mod added;
 mod commit;
 mod content;
 mod draw;

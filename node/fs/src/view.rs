@@ -1,6 +1,6 @@
 //! Law 2: a name as every reader on this machine sees it, with the writes that this machine has acknowledged.
 
-mod dates;
+pub(crate) mod dates;
 mod entry;
 mod located;
 mod walk;

@@ -10,7 +10,7 @@ pub mod web;
 
 use std::{
     fs,
-    io::{ErrorKind, Write as _},
+    io::ErrorKind,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
 };
@@ -20,6 +20,7 @@ use p2p_node_platform::{
     privacy::{self, mode},
     sync_directory,
 };
+use p2p_node_store::replace_private_file;
 use zeroize::Zeroizing;
 
 /// Failure to load or save the identity or another secret file.
@@ -188,26 +189,13 @@ fn create_key(directory: &Path, file: &str) -> Result<Keypair> {
 static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// Atomically writes `bytes` to the file `name`, readable only by its owner.
-pub(crate) fn write_secret(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+fn write_secret(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let _held = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    // The rename ensures that a crash leaves either the old or the complete new file.
-    let (path, temporary) = (directory.join(name), directory.join(format!("{name}.new")));
-    let write = || -> std::io::Result<()> {
-        match fs::remove_file(&temporary) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = privacy::create_secret(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        drop(file);
-        fs::rename(&temporary, &path)?;
-        sync_directory(directory)
-    };
-    write().map_err(|error| io_error("create", &path, error))
+    let path = directory.join(name);
+    replace_private_file(&path, bytes).map_err(|error| io_error("create", &path, error))
 }
 
-fn io_error(doing: &'static str, path: &Path, why: std::io::Error) -> IdentityError {
+pub(crate) fn io_error(doing: &'static str, path: &Path, why: std::io::Error) -> IdentityError {
     IdentityError::Io { doing, path: path.to_owned(), why }
 }
 

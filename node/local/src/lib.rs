@@ -7,6 +7,7 @@ pub mod identity;
 pub mod messages;
 pub mod monitor;
 pub mod node;
+pub mod records;
 pub mod report;
 pub mod settings;
 pub mod shares;

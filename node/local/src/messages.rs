@@ -523,6 +523,7 @@ impl From<StoreError> for Error {
             StoreError::Io { .. } | StoreError::Index(_) => {
                 Self::failed(message).hint("check the disk and its permissions, then try again")
             }
+            StoreError::Unreadable(_) => Self::failed(message).hint("`p2p-node status` says how to go on without it"),
             StoreError::Closed => Self::failed("the daemon is stopping"),
         }
     }

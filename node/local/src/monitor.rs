@@ -28,6 +28,7 @@ use std::{
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
 use p2p_node_net::{NetError, protocol_name};
+use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
 use p2p_node_util::{boxed, lock};
 use p2p_protocol::{PeerId, admission::Membership};
 use serde::{Deserialize, Serialize};
@@ -60,7 +61,15 @@ use crate::{
 };
 
 /// In the data directory. Losing it repeats the open alerts once, and the cards come back from the peers.
-const FILE: &str = "monitor.json";
+const FILE: LocalStateFile<MonitorRecord> = LocalStateFile::json(
+    "monitor.json",
+    RecordPurpose {
+        what: "alerts and other machines",
+        loss: "forgets unsent alerts and the absent machines that no other machine knows",
+    },
+);
+pub(crate) const FORMATS: StoredFormats = &[&FILE];
+
 pub(crate) const HOUR: u64 = 3600;
 pub(crate) const DAY: u64 = 24 * HOUR;
 pub(crate) const WEEK: u64 = 7 * DAY;
@@ -98,7 +107,8 @@ struct MonitorRecord {
 /// The cards of all machines, and this machine's alerts.
 #[derive(Debug)]
 pub struct Monitor {
-    directory: PathBuf,
+    path: PathBuf,
+    unreadable: UnreadableRecords,
     /// That of the exchange. An open network has none, because anyone could raise alerts there.
     protocol: Option<String>,
     repair_delay: Duration,
@@ -121,18 +131,19 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    pub(crate) async fn open(settings: &Settings, membership: &Membership, services: &Services) -> Arc<Self> {
-        let saved = tokio::fs::read(settings.data_dir.join(FILE)).await.ok().and_then(|bytes| {
-            let parsed = serde_json::from_slice::<MonitorRecord>(&bytes);
-            parsed.inspect_err(|error| tracing::warn!(%error, "{FILE} is damaged, and is begun anew")).ok()
-        });
+    /// Loads the record. Blocks.
+    pub(crate) fn open(settings: &Settings, membership: &Membership, services: &Services) -> Arc<Self> {
+        let path = settings.data_dir.join(FILE.name);
+        let unreadable = services.store.unreadable().clone();
+        let saved = FILE.load_readable(&path, &unreadable);
         let now = unix_seconds();
         let network = membership.id().to_owned();
         let saved = saved.filter(|saved| saved.network == network);
         let record = saved.unwrap_or(MonitorRecord { network, awake: now, drilled: now, ..MonitorRecord::default() });
         services.locate.restore_labels(record.others.labels());
         Arc::new(Self {
-            directory: settings.data_dir.clone(),
+            path,
+            unreadable,
             protocol: membership.is_private().then(|| protocol_name(membership.id(), "cards", 1)),
             repair_delay: settings.duty.repair_delay,
             max_absence: settings.duty.grace.saturating_mul(ABSENCE_GRACES).max(Duration::from_secs(HOUR)),

@@ -9,7 +9,7 @@ mod lock_out;
 mod membership;
 mod network_file;
 mod network_move;
-mod new_identity;
+pub(crate) mod new_identity;
 mod role;
 mod rotation;
 mod services;
@@ -41,7 +41,7 @@ use p2p_node_folder::sync::SyncService;
 use p2p_node_fs::Fs;
 use p2p_node_net as net;
 use p2p_node_net::{Keyring, Listen, NetDriver, NetError, Network, TransportKind, address};
-use p2p_node_store::{Store, StoreError};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::{
     boxed,
     worker::{TaskGroup, WorkerHandle},
@@ -81,8 +81,14 @@ use crate::{
     shares::{self, Shares},
 };
 
-/// Key of the record that stores the port chosen when the default port was in use.
-const PORT_RECORD: &[u8] = b"setting/port";
+/// The port that was chosen when the default port was in use.
+const PORT: RecordTable<u16> = RecordTable::new(
+    RecordKind::Port,
+    |port| Bytes::from(port.to_string()),
+    |_, value| std::str::from_utf8(value).ok()?.parse().ok(),
+);
+pub(crate) const FORMATS: StoredFormats = &[&PORT];
+
 /// Shutdown timeouts for background work and then for the store's last writes. A whole stop may take 10 s.
 const WORKERS_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -445,6 +451,7 @@ impl LocalNode {
             .spawn("announcing roots", |work| announce(network, services.locate.clone(), catalogue, work));
         let backups = BackupService::start(BackupDeps {
             fs: services.fs.clone(),
+            store: services.store.clone(),
             data_dir: settings.data_dir.clone(),
             scratch: p2p_node_content::ingest::scratch(Some(&settings.data_dir)),
             network_id: membership.id().to_owned(),
@@ -454,10 +461,10 @@ impl LocalNode {
         let node = Self {
             limited_fs: None,
             inner: Arc::new(NodeInner {
-                monitor: Monitor::open(settings, &membership, &services).await,
-                shares: Shares::open(settings, membership.id()).await,
+                monitor: Monitor::open(settings, &membership, &services),
+                shares: Shares::open(settings, membership.id(), services.store.unreadable()),
                 backups,
-                logins: Arc::new(DeviceLogins::open(&settings.data_dir).await),
+                logins: Arc::new(DeviceLogins::open(&settings.data_dir, services.store.unreadable())),
                 settings_files: DecidingFiles::of(settings),
                 requested_change: watch::Sender::default(),
                 exit: CancellationToken::new(),
@@ -697,7 +704,7 @@ fn open(settings: &Settings, store: Store) -> Result<OpenedDataDir> {
     network_state.is_first_start |= created || upgrade::is_unstarted(&store)?;
     upgrade::restore_peers(&store, &network_state.saved.admission)?;
     let known = peer_cache::load(&store, network_state.saved.admission.membership().id())?;
-    let port = store.record(PORT_RECORD)?.and_then(|value| std::str::from_utf8(&value).ok()?.parse().ok());
+    let port = PORT.get_readable(&store, PORT.prefix())?;
     Ok(OpenedDataDir { store, keypair, network_state, known, port })
 }
 
@@ -738,7 +745,7 @@ async fn remember_port(store: &Store, network: &Network, before: Option<u16>) {
     let Some(port) = port.filter(|port| Some(*port) != before && (before.is_some() || *port != DEFAULT_PORT)) else {
         return;
     };
-    if let Err(error) = store.put_record(Bytes::from_static(PORT_RECORD), Bytes::from(port.to_string())).await {
+    if let Err(error) = PORT.put(store, PORT.prefix(), &port).await {
         // The next start takes any free port again.
         tracing::warn!(%error, port, "cannot save the port for the next start");
     }

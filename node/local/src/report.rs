@@ -42,7 +42,7 @@ pub use self::{
     past::{DiffLine, DiskUsageReport, ForgetReport, PathEvent, RemovedPathLine, UsageLine, VersionChanges},
     status::{
         MachineReport, MachineState, ReplicationStatus, SafetyLevel, SafetyReport, StatusReport, TaskReport,
-        TransferTotals,
+        TransferTotals, UnreadableLine,
     },
     sync::{ConflictCopyLine, ConflictLine, SyncLine, SyncState},
     time::{rfc3339, rfc3339_in},

@@ -12,6 +12,7 @@ use std::{
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
 use p2p_node_fs::PathAnchor;
+use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
 use p2p_node_util::{boxed, lock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -20,7 +21,7 @@ pub(crate) use self::table::ShareTable;
 use self::table::{MAX_LINKS, ShareLink, id_of};
 use crate::{
     error::{Error, Result},
-    identity::{scope::LoginScope, web, write_secret},
+    identity::{io_error, scope::LoginScope, web},
     monitor::{self, DAY},
     node::{LocalNode, WeakNode},
     report::{ShareLine, rfc3339},
@@ -28,7 +29,12 @@ use crate::{
 };
 
 /// In the data directory. If it is lost, the links come back from the peers.
-const FILE: &str = "shares.json";
+const FILE: LocalStateFile<SavedShares> = LocalStateFile::json(
+    "shares.json",
+    RecordPurpose { what: "the shared links", loss: "ends the links that no other machine knows" },
+);
+pub(crate) const FORMATS: StoredFormats = &[&FILE];
+
 const MAX_DAYS: u64 = 366;
 /// How long a link lasts unless its maker says otherwise.
 pub const DEFAULT_LIFETIME: Duration = Duration::from_secs(7 * DAY);
@@ -55,11 +61,9 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
-    pub(crate) async fn open(settings: &Settings, network: &str) -> Self {
-        let saved = tokio::fs::read(settings.data_dir.join(FILE)).await.ok().and_then(|bytes| {
-            let parsed = serde_json::from_slice::<SavedShares>(&bytes);
-            parsed.inspect_err(|_| tracing::warn!("{FILE} is damaged, so the links are taken from other machines")).ok()
-        });
+    /// Loads the links. Blocks.
+    pub(crate) fn open(settings: &Settings, network: &str, unreadable: &UnreadableRecords) -> Self {
+        let saved = FILE.load_readable(&settings.data_dir.join(FILE.name), unreadable);
         let table = saved.filter(|saved| saved.network == network).map(|saved| saved.links).unwrap_or_default();
         Self {
             saved: Mutex::new(table.digest()),
@@ -185,8 +189,10 @@ impl LocalNode {
             let links = node.shares().table.borrow().clone();
             let digest = links.digest();
             if *saved != digest {
-                let bytes = serde_json::to_vec(&SavedShares { network: node.network_id().to_owned(), links });
-                write_secret(node.data_dir(), FILE, &bytes.unwrap_or_default())?;
+                let path = node.data_dir().join(FILE.name);
+                let shares = SavedShares { network: node.network_id().to_owned(), links };
+                FILE.save(&path, &shares, node.services().store.unreadable())
+                    .map_err(|why| io_error("create", &path, why))?;
                 *saved = digest;
             }
             Ok(())

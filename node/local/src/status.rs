@@ -117,6 +117,7 @@ impl NodeStatus<'_> {
                 .collect(),
             unpublished: services.fs.unpublished().into(),
             notices: services.fs.notices().iter().map(NoticeLine::from).chain(node.lock_out_notice()).collect(),
+            unreadable_records: services.store.unreadable().list().into_iter().map(Into::into).collect(),
             role: node.role(),
             cache_bytes: services.fetch.read_cache().map(|cache| cache.bytes()),
             archives: monitor::archive_reports(node),

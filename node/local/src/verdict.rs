@@ -12,6 +12,7 @@ mod machines;
 mod names;
 mod obstacles;
 mod own;
+mod records;
 mod remedy;
 #[cfg(test)]
 mod tests;
@@ -112,6 +113,7 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
             archives::own(facts),
             backups::own(facts),
             workers::findings(facts),
+            records::findings(facts, voice),
             unreadable::findings(facts),
         ]
         .concat(),

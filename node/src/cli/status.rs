@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
-    commands::status::{DismissRequest, StatusRequest, TestAlertRequest},
+    commands::status::{DismissRequest, SetAsideRequest, StatusRequest, TestAlertRequest},
 };
 use p2p_node_local::{
     error::{Error, Kind},
@@ -53,6 +53,9 @@ pub struct StatusArgs {
     /// Send a test message to each receiver of alerts, and say whether it arrived
     #[arg(long, conflicts_with_all = ["check", "exit_code", "dismiss"])]
     pub test_alert: bool,
+    /// Go on without the records that this machine cannot read; their bytes move to files in the data directory
+    #[arg(long, conflicts_with_all = ["check", "exit_code", "dismiss", "test_alert"])]
+    pub set_aside: bool,
 }
 
 /// Prints the node's status.
@@ -61,6 +64,8 @@ pub(super) async fn run(args: StatusArgs, client: &ApiClient, output: &mut Print
         return dismiss(client, output).await;
     } else if args.test_alert {
         return test_alert(client, output).await;
+    } else if args.set_aside {
+        return set_aside(client, output).await;
     }
     // Scripts poll the JSON, so by default it causes no traffic and waits for no peer.
     let request = StatusRequest { check: args.check || args.exit_code || !output.is_json() };
@@ -104,6 +109,21 @@ fn receiver_line(AlertReceiverLine { receiver, waiting, error }: &AlertReceiverL
         Some(why) => format!("{receiver}: {waiting} not sent yet: {}", text::escape(why)),
         None => format!("{receiver}: {if_well}"),
     }
+}
+
+/// Sets the unreadable records aside, and prints where they are.
+async fn set_aside(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
+    let mut lines = client.call(&SetAsideRequest {}).await?;
+    while let Some(line) = lines.next(|_| {}).await? {
+        if output.is_json() {
+            output.json(&line)?;
+        } else {
+            let file = line.moved_to.unwrap_or_default();
+            output
+                .line(&text::escape(&format!("The record of {} is now in {file}, which {}.", line.what, line.loss)))?;
+        }
+    }
+    Ok(())
 }
 
 /// Ends the notices, and prints them.

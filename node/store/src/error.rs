@@ -48,6 +48,9 @@ pub enum StoreError {
     /// The index failed and could not be rebuilt.
     #[error("the index failed: {0}")]
     Index(String),
+    /// A record that the operation needs cannot be read.
+    #[error("this machine cannot read its record of {}", .0.purpose().what)]
+    Unreadable(crate::RecordKind),
     /// The store is closed.
     #[error("the store is closed")]
     Closed,

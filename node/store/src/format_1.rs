@@ -19,7 +19,7 @@ use p2p_protocol::catalogue::{Publication, format_1};
 
 use self::reader::OldSegment;
 use super::{
-    PUBLICATION_PREFIX, StoreError,
+    PUBLICATION_PREFIX, RecordKind, StoreError,
     disk::{Disk, DiskFile, WRITE_BYTES},
     index::{Index as _, sled::SledIndex},
     layout::{BASE_FORMAT, StoreLayout},
@@ -29,13 +29,13 @@ use super::{
 };
 
 /// Key prefix of format 1 publications awaiting re-signing. The entry key (32 bytes) and version (8 bytes) follow.
-pub const PUBLICATIONS: &[u8] = b"format-1/publication/";
+pub const PUBLICATIONS: &[u8] = RecordKind::OldPublication.prefix().as_bytes();
 /// Key prefix of the peers that the old index remembered; the peer id follows.
 pub const PEERS: &[u8] = b"format-1/peer/";
 /// An empty record that stays until the node has started once.
 pub const UNSTARTED: &[u8] = b"format-1/unstarted";
 /// Key of the conversion time, in Unix milliseconds (8 bytes). No chunk is freed while this record exists.
-pub const CONVERTED: &[u8] = b"format-1/converted";
+pub const CONVERTED: &[u8] = RecordKind::Converted.prefix().as_bytes();
 
 /// Temporary file name of the segment being written.
 const PARTIAL: &str = "converting";

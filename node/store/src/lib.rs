@@ -18,6 +18,7 @@ mod index;
 mod index_scan;
 mod key_table;
 mod layout;
+mod local_records;
 mod log;
 mod memory;
 mod opening;
@@ -67,6 +68,7 @@ use self::{
     disk::{Disk, SystemDisk},
     index::table::{IndexTable, IndexedValue},
     layout::StoreLayout,
+    local_records::UnreadableValue,
     read::BlockingMode,
     record::{MAX_KEY_BYTES, MAX_VALUE_BYTES},
     shared::{ChunkRead, StoreState, ValueRead},
@@ -82,6 +84,10 @@ pub use self::{
         TableEdit, TableRebuild,
     },
     layout::FORMAT,
+    local_records::{
+        LocalStateFile, RecordKind, RecordPurpose, RecordTable, StoredFormat, StoredFormats, UnreadableGroup,
+        UnreadableRecords, replace_private_file,
+    },
     memory::StoreImage,
     put::ChunkPut,
     scrub::{ScrubCursor, ScrubStep},
@@ -406,6 +412,15 @@ impl Store {
         changes: Vec<(Bytes, Option<Bytes>)>,
         kind: impl Fn(Vec<(Bytes, Option<Bytes>)>) -> WriteRequest,
     ) -> Result<(), StoreError> {
+        let _changing = self.copy_unreadable(&changes).await?;
+        self.write_records(changes, kind).await
+    }
+
+    async fn write_records(
+        &self,
+        changes: Vec<(Bytes, Option<Bytes>)>,
+        kind: impl Fn(Vec<(Bytes, Option<Bytes>)>) -> WriteRequest,
+    ) -> Result<(), StoreError> {
         let long = |(key, value): &(Bytes, Option<Bytes>)| {
             key.len() > MAX_KEY_BYTES || value.as_ref().is_some_and(|value| value.len() > MAX_VALUE_BYTES)
         };
@@ -448,6 +463,10 @@ impl Store {
                     offset = location.offset,
                     "discarding a damaged record in the data directory"
                 );
+                // The caller must know before it acts on the absence, and the disk may take no write.
+                if let Some(lost) = UnreadableValue::lost(key) {
+                    self.unreadable().add_value(lost);
+                }
                 if let WriterAccess::Thread { sender, .. } = &self.inner.writer {
                     let (reply, _) = oneshot::channel();
                     let request = WriteRequest::DamagedValue(Bytes::copy_from_slice(key), location);

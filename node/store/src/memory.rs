@@ -12,7 +12,7 @@ use std::{
 use p2p_node_util::lock;
 
 use super::{
-    Store, StoreError, StoreInner, WriterAccess,
+    Store, StoreError, StoreInner, UnreadableRecords, WriterAccess,
     change_set::ChunkCounters,
     health::{DiskHealth, WriteFault},
     index::{Index as _, memory::MemoryIndex, table::IndexTable},
@@ -55,7 +55,9 @@ impl Store {
             health: Mutex::new(DiskHealth::new(Instant::now(), 0)),
             full: AtomicBool::new(false),
             volume: None,
+            unreadable: UnreadableRecords::default(),
         });
+        shared.report_unreadable();
         let writer = StoreWriter {
             shared: Arc::clone(&shared),
             log: Box::new(MemoryLog::new(payloads, image.log_end)),

@@ -198,6 +198,7 @@ impl StoreWriter {
         self.live = recovered.live;
         self.deletions = recovered.deletions;
         self.shared.set_index(IndexState::Open(recovered.table));
+        self.shared.report_unreadable();
     }
 
     /// Checks the disk, reopens the store if the disk is writable again, and updates the capacity.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use p2p_protocol::{Chunk, ChunkRef};
 
 use super::{
-    StoreError,
+    StoreError, UnreadableValue,
     change_set::{ChunkCounters, IndexChangeSet, RecordRef},
     disk::Disk,
     index::table::{IndexTable, IndexedValue, LogPosition, ValueInfo},
@@ -244,7 +244,10 @@ fn recount(table: IndexTable, log: &mut SegmentLog) -> Result<RecoveredIndex, Re
     }
     let mut lost = RescueWriter::new(&table, log);
     totals.lost.into_iter().try_for_each(|entry| lost.mark_damaged(entry))?;
-    totals.lost_values.into_iter().try_for_each(|key| lost.add(LogRecord::Unset(key, None)))?;
+    for key in totals.lost_values {
+        lost.add(LogRecord::Unset(key.clone(), None))?;
+        lost.mark_lost_value(&key)?;
+    }
     lost.finish()?;
     table.keys().check(totals.keys)?;
     Ok(RecoveredIndex { table, counters: totals.counters, live: totals.live, deletions: BTreeMap::new() })
@@ -310,9 +313,13 @@ fn rescue_lost(old: &IndexTable, table: &IndexTable, log: &mut SegmentLog) -> Re
             );
             match body.map(Bytes::from).filter(|body| body_checksum(body, &[]) == content.checksum) {
                 Some(body) => lost.add(LogRecord::Value(key.clone(), body.slice(key.len()..)))?,
-                // The superseded value must not reappear.
-                None if now.is_some() => lost.add(LogRecord::Unset(key, None))?,
-                None => {}
+                None => {
+                    // The superseded value must not reappear.
+                    if now.is_some() {
+                        lost.add(LogRecord::Unset(key.clone(), None))?;
+                    }
+                    lost.mark_lost_value(&key)?;
+                }
             }
         }
     }
@@ -360,6 +367,14 @@ impl<'a> RescueWriter<'a> {
         self.bytes += record.total_bytes();
         self.records.push(record);
         if self.records.len() >= RESCUE_RECORDS || self.bytes >= RESCUE_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    /// Notes the loss of a value that does not come back by itself, so that it is reported.
+    fn mark_lost_value(&mut self, key: &[u8]) -> Result<(), RecoveryError> {
+        match UnreadableValue::lost(key) {
+            Some(lost) => self.add(LogRecord::Value(lost.copy_key(), Bytes::new())),
+            None => Ok(()),
+        }
     }
 
     fn finish(mut self) -> Result<(), RecoveryError> {

@@ -15,7 +15,7 @@ use p2p_node_util::timing::DurationHistogram;
 use p2p_protocol::{Chunk, ChunkRef, Multihash};
 
 use super::{
-    StoreError, StoreUsage,
+    StoreError, StoreUsage, UnreadableRecords,
     change_set::ChunkCounters,
     disk::Disk,
     health::{DiskHealth, DiskStatus, WriteFault},
@@ -74,6 +74,7 @@ pub(super) struct StoreState {
     pub(super) full: AtomicBool,
     /// The store's file system, or `None` in memory.
     pub(super) volume: Option<StoreVolume>,
+    pub(super) unreadable: UnreadableRecords,
 }
 
 /// The file system that holds the segments, and the space reserved on it.
@@ -146,6 +147,14 @@ impl StoreState {
             self.fail_index(reason);
         }
         outcome
+    }
+
+    /// Lists the unreadable records of which a newly opened index knows.
+    pub(super) fn report_unreadable(&self) {
+        // An index that fails here frees nothing. It is rebuilt, and then asked again.
+        if let Err(error) = self.with_index(|table| table.report_unreadable(&self.unreadable)) {
+            self.fail_index(&error.to_string());
+        }
     }
 
     /// Marks the index as failed and closes it.

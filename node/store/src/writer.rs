@@ -18,7 +18,7 @@ use p2p_protocol::{Chunk, Key, Multihash, PackedChunk};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{
-    PutOutcome, RemovedChunks, StoreError, StoreTuning,
+    PutOutcome, RemovedChunks, StoreError, StoreTuning, UnreadableRecords, UnreadableValue,
     change_set::{IndexChangeSet, LiveDelta, PlannedChunk, RecordRef, stored_bytes},
     disk::Disk,
     health::{DiskHealth, DiskState, WriteFault},
@@ -185,7 +185,9 @@ pub(super) fn open(
         health,
         full: AtomicBool::new(false),
         volume: Some(StoreVolume::new(disk, segments, tuning.reserve_bytes)),
+        unreadable: UnreadableRecords::default(),
     });
+    shared.report_unreadable();
     let (live, deletions) = (recovered.live, recovered.deletions);
     let mut writer = StoreWriter { shared, log: Box::new(log), live, deletions, backend: Some(backend) };
     writer.log_health();
@@ -426,6 +428,13 @@ impl StoreWriter {
                 if plan.changes.value(key)? == Some(RecordRef::Log(*location)) {
                     plan.changes.drop_value(key.clone())?;
                     plan.records.push(LogRecord::Unset(key.clone(), None));
+                    if let Some(lost) = UnreadableValue::lost(key) {
+                        let mark = lost.copy_key();
+                        let at = RecordRef::Batch(plan.records.len());
+                        plan.changes.put_value(mark.clone(), ValueInfo::of(&mark, &Bytes::new()), at)?;
+                        plan.records.push(LogRecord::Value(mark, Bytes::new()));
+                        self.shared.unreadable.add_value(lost);
+                    }
                 }
             }
             WriteRequest::Relocate(moved) => {

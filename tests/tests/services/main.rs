@@ -40,6 +40,7 @@ mod swarm;
 mod throttle;
 mod trash;
 mod two_way;
+mod unreadable_records;
 mod unreadable_versions;
 mod versions;
 mod way_back;

@@ -7,6 +7,7 @@ mod gateway;
 mod guard;
 mod listen;
 mod mount;
+mod records;
 mod root_types;
 mod search;
 mod tree;

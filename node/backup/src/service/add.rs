@@ -13,7 +13,7 @@ use crate::{
     BackupDeps, BackupError, BackupTarget, Result,
     bridge::{RuntimeBridge, run_job},
     now,
-    record::{self, BackupLedger, BackupSettings, CACHE_DIRECTORY, SETTINGS_FILE, STATE_FILE, record_error},
+    record::{BackupLedger, BackupSettings, CACHE_DIRECTORY, SETTINGS_FILE, STATE_FILE, record_error},
 };
 
 /// All of them are on this machine's card.
@@ -104,7 +104,8 @@ impl BackupService {
         if let Some(twin) = others.iter().find(|other| is_same(&other.settings.key, &settings.key)) {
             return Err(twin.exists());
         }
-        record::save(&directory.join(SETTINGS_FILE), &settings)?;
+        self.deps.set_aside_unreadable(&name)?;
+        self.deps.save(&name, &SETTINGS_FILE, &settings)?;
         if let Some(earlier) = &earlier {
             earlier.end().await;
         }
@@ -112,7 +113,7 @@ impl BackupService {
         let continued = earlier.filter(|earlier| is_same(&earlier.settings.key, &settings.key));
         let ledger = continued.map(|earlier| lock(&earlier.ledger).clone()).unwrap_or_default();
         let ledger = BackupLedger { ran_at: None, ..ledger };
-        let saved = record::save(&directory.join(STATE_FILE), &ledger);
+        let saved = self.deps.save(&name, &STATE_FILE, &ledger);
         self.insert(name, settings, ledger);
         saved.map(|()| added)
     }

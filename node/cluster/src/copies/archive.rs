@@ -9,7 +9,7 @@
 //! the records and the catalogue at any time. The repair loop fetches the chunks, and the indexer references them.
 
 mod expiry;
-mod record;
+pub(crate) mod record;
 mod rules;
 
 use std::{
@@ -28,14 +28,12 @@ use p2p_protocol::{
 use tokio::sync::Notify;
 
 use self::{
-    record::{ArchiveRecord, PREFIX, entry_prefix},
+    record::{ARCHIVED, ArchiveRecord, IS_ARCHIVE, PREFIX, entry_prefix},
     rules::{HeldAs, held_as},
 };
 use super::{references::ReferenceTable, repair::short_hash};
 use crate::names::catalogue::{Catalogue, now_milliseconds};
 
-/// The record by which a store remembers that it is an archive.
-const IS_ARCHIVE: &[u8] = b"archive/on";
 /// Records that are read at a time: about a millisecond.
 const PAGE_RECORDS: usize = 128;
 
@@ -93,16 +91,16 @@ struct ArchiveRecordsInner {
 /// Fails if the store does.
 #[boxed]
 pub async fn resolve_setting(store: &Store, setting: Option<bool>) -> Result<bool, StoreError> {
-    let remembered = store.record(IS_ARCHIVE)?.is_some();
+    let remembered = IS_ARCHIVE.get_readable(store, IS_ARCHIVE.prefix())?.is_some();
     match setting {
         Some(true) if !remembered => {
             // An older program would free what only the archive holds.
             store.raise_format().await?;
-            store.put_record(Bytes::from_static(IS_ARCHIVE), Bytes::new()).await?;
+            IS_ARCHIVE.put(store, IS_ARCHIVE.prefix(), &()).await?;
         }
         Some(false) if remembered => {
             store.remove_records(PREFIX).await?;
-            store.remove_record(Bytes::from_static(IS_ARCHIVE)).await?;
+            store.remove_record(IS_ARCHIVE.prefix().into()).await?;
         }
         _ => {}
     }
@@ -147,7 +145,7 @@ impl ArchiveRecords {
         let _changing = self.0.changing.lock().await;
         let mut record = ArchiveRecord::new(version, self.0.catalogue.name_behind(version), self.now());
         // A restored machine can use a number twice. It publishes one of the two again, under a new number.
-        if self.0.store.record(&record.key())?.is_some() {
+        if ARCHIVED.get_readable(&self.0.store, &record.key())?.is_some() {
             return Ok(());
         }
         let mut below = self.below(version)?;
@@ -211,10 +209,10 @@ impl ArchiveRecords {
     /// Returns the entries with a withdrawn version among the records after `cursor`, which it advances. Returns `None`
     /// at the end. Blocks on the disk.
     pub(super) fn next_withdrawn(&self, cursor: &mut Option<Bytes>) -> Result<Option<BTreeSet<EntryKey>>, StoreError> {
-        let page = self.0.store.records(PREFIX, cursor.as_deref(), PAGE_RECORDS)?;
+        let page = ARCHIVED.page(&self.0.store, PREFIX, cursor.as_deref(), PAGE_RECORDS)?;
         let Some((last, _)) = page.last() else { return Ok(None) };
         *cursor = Some(last.clone());
-        let records = page.iter().filter_map(|(_, value)| ArchiveRecord::decode(value));
+        let records = page.into_iter().map(|(_, record)| record);
         let withdrawn = records.filter(|record| !self.is_live(&record.publication));
         let entries: BTreeSet<_> = withdrawn.map(|record| record.publication.key()).collect();
         lock(&self.0.withdrawn).extend(&entries);
@@ -286,23 +284,24 @@ impl ArchiveRecords {
         let mut after = None::<Bytes>;
         loop {
             let count = PAGE_RECORDS.min(limit - records.len());
-            let page = self.0.store.records(&prefix, after.as_deref(), count)?;
-            records.extend(page.iter().filter_map(|(_, value)| ArchiveRecord::decode(value)));
-            if page.len() < count || records.len() == limit {
+            let page = ARCHIVED.page(&self.0.store, &prefix, after.as_deref(), count)?;
+            let is_last = page.len() < count;
+            after = page.last().map(|(key, _)| key.clone());
+            records.extend(page.into_iter().map(|(_, record)| record));
+            if is_last || records.len() == limit {
                 return Ok(records);
             }
-            after = page.last().map(|(key, _)| key.clone());
         }
     }
 
     /// Returns the record with the next lower number.
     fn below(&self, version: &Publication) -> Result<Option<ArchiveRecord>, StoreError> {
-        let page = self.0.store.records(&entry_prefix(&version.key()), Some(&record::key(version)), 1)?;
-        Ok(page.first().and_then(|(_, value)| ArchiveRecord::decode(value)))
+        let page = ARCHIVED.page(&self.0.store, &entry_prefix(&version.key()), Some(&record::key(version)), 1)?;
+        Ok(page.into_iter().next().map(|(_, record)| record))
     }
 
     fn record_of(&self, version: &Publication) -> Result<Option<ArchiveRecord>, StoreError> {
-        let record = self.0.store.record(&record::key(version))?.and_then(|value| ArchiveRecord::decode(&value));
+        let record = ARCHIVED.get_readable(&self.0.store, &record::key(version))?;
         Ok(record.filter(|record| record.publication.root == version.root))
     }
 

@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::join_all;
+use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     ChunkRef, Cid, Codec, Key,
@@ -27,8 +28,11 @@ use super::{
     replicate::ReplicationOptions,
 };
 
-/// Key prefix of the records, followed by the network tag and the hash of the name or label.
-const RECORD_PREFIX: &[u8] = b"baseline/";
+/// By the network tag and the hash of the name or label.
+const BASELINES: RecordTable<BaselineRecord> =
+    RecordTable::new(RecordKind::Baseline, BaselineRecord::encode, |_, value| BaselineRecord::decode(value));
+pub(crate) const FORMATS: StoredFormats = &[&BASELINES];
+
 /// Content of up to this many chunks is no baseline. Asking about all of them costs under 8 KB for three copies.
 const MIN_CHUNKS: u64 = 64;
 /// Number of nearest peers that are compared.
@@ -89,7 +93,7 @@ impl Baselines {
         // A name has no slash.
         let slot = blake3::hash(name.map_or_else(|| format!("/{label}"), str::to_owned).as_bytes());
         let record_key =
-            [RECORD_PREFIX, &deps.catalogue.ledger().network_tag(), &slot.as_bytes()[..16]].concat().into();
+            [BASELINES.prefix(), &deps.catalogue.ledger().network_tag(), &slot.as_bytes()[..16]].concat().into();
         let peer_changes = *deps.locate.changes().borrow();
         BaselineQuery { baselines: self.clone(), name: name.map(str::to_owned), record_key, replication, peer_changes }
     }
@@ -119,16 +123,14 @@ impl BaselineQuery {
     #[boxed]
     pub async fn find(&self) -> Option<Baseline> {
         let deps = self.deps();
-        let record = deps.store.record(&self.record_key).ok()?.filter(|_| !self.replication.local)?;
-        let (&[copies], rest) = record.split_first_chunk()?;
-        let (entry, rest) = rest.split_first_chunk()?;
+        let record = self.recorded().filter(|_| !self.replication.local)?;
+        let copies = record.copies;
         // A data directory from a backup does not know that the version was removed since.
         if deps.locate.reachable() > 0 && !deps.catalogue.ledger().has_compared(COMPARE_TIMEOUT).await {
             return None;
         }
-        let version = u64::from_be_bytes(*rest.first_chunk()?);
-        let publication = deps.catalogue.version(&deps.locate.local(), &EntryKey(*entry), version)?;
-        let is_recorded = encode_record(&publication, copies).is_some_and(|expected| expected == record);
+        let publication = deps.catalogue.version(&deps.locate.local(), &record.entry, record.version)?;
+        let is_recorded = BaselineRecord::of(&publication, copies).is_some_and(|expected| expected == record);
         let suffices = publication.replicas >= self.replication.wanted && self.is_enough(copies);
         // No comparison reveals a chunk whose holders are all away, or whose only holder is this node.
         let may_be_lost = deps.locate.missing().len() >= usize::from(copies)
@@ -144,11 +146,11 @@ impl BaselineQuery {
     #[boxed]
     pub async fn record(&self, publication: &Publication, copies: u8) {
         let qualifies = !self.replication.local && publication.chunks > MIN_CHUNKS && self.is_enough(copies);
-        let Some(record) = encode_record(publication, copies).filter(|_| qualifies) else { return };
+        let Some(record) = BaselineRecord::of(publication, copies).filter(|_| qualifies) else { return };
         let (store, key) = (&self.deps().store, self.record_key.clone());
         self.baselines.fresh_checks().entry(key.clone()).or_insert((Instant::now(), self.peer_changes));
-        if store.record(&key).ok().flatten().as_ref() != Some(&record)
-            && let Err(error) = store.put_record(key, record).await
+        if self.recorded().as_ref() != Some(&record)
+            && let Err(error) = BASELINES.put(store, &key, &record).await
         {
             tracing::debug!(%error, "cannot record a baseline");
         }
@@ -158,16 +160,22 @@ impl BaselineQuery {
     #[boxed]
     pub async fn carry(&self, old: &Publication, new: &Publication, copies: u8) {
         let store = &self.deps().store;
-        let Some(record) = store.record(&self.record_key).ok().flatten() else { return };
-        let Some(&before) = record.first().filter(|of| encode_record(old, **of).as_ref() == Some(&record)) else {
+        let Some(before) = self.recorded() else { return };
+        if BaselineRecord::of(old, before.copies).as_ref() != Some(&before) {
             return;
-        };
-        let copies = copies.min(before);
-        if let Some(record) = encode_record(new, copies).filter(|_| !self.replication.local && self.is_enough(copies))
-            && let Err(error) = store.tidy_records(vec![(self.record_key.clone(), Some(record))]).await
+        }
+        let copies = copies.min(before.copies);
+        if let Some(record) =
+            BaselineRecord::of(new, copies).filter(|_| !self.replication.local && self.is_enough(copies))
+            && let Err(error) = store.tidy_records(vec![(self.record_key.clone(), Some(record.encode()))]).await
         {
             tracing::debug!(%error, "cannot record a baseline");
         }
+    }
+
+    /// Returns the record, if it can be read. Without it, an add asks about every chunk.
+    fn recorded(&self) -> Option<BaselineRecord> {
+        BASELINES.get(&self.deps().store, &self.record_key).ok().flatten()
     }
 
     /// Returns the chunks that have lost a copy, or `None` if that cannot be determined.
@@ -269,10 +277,35 @@ impl Baseline {
     }
 }
 
-/// Encodes the copies, the entry key, the version and the manifest's root. A removal has no record.
-fn encode_record(publication: &Publication, copies: u8) -> Option<Bytes> {
-    let (_, manifest) = publication.listing.manifest().filter(|_| !publication.removed)?;
-    Some(
-        [&[copies][..], &publication.key().0, &publication.version.to_be_bytes(), &manifest.to_bytes()].concat().into(),
-    )
+#[derive(PartialEq, Eq, Debug)]
+struct BaselineRecord {
+    copies: u8,
+    entry: EntryKey,
+    version: u64,
+    /// The address of the manifest's root.
+    manifest: [u8; 36],
+}
+
+impl BaselineRecord {
+    /// Describes a version. A removal has no record.
+    fn of(publication: &Publication, copies: u8) -> Option<Self> {
+        let (_, manifest) = publication.listing.manifest().filter(|_| !publication.removed)?;
+        Some(Self { copies, entry: publication.key(), version: publication.version, manifest: manifest.to_bytes() })
+    }
+
+    fn encode(&self) -> Bytes {
+        [&[self.copies][..], &self.entry.0, &self.version.to_be_bytes(), &self.manifest].concat().into()
+    }
+
+    fn decode(value: &[u8]) -> Option<Self> {
+        let (&copies, rest) = value.split_first()?;
+        let (entry, rest) = rest.split_first_chunk()?;
+        let (version, manifest) = rest.split_first_chunk()?;
+        Some(Self {
+            copies,
+            entry: EntryKey(*entry),
+            version: u64::from_be_bytes(*version),
+            manifest: manifest.try_into().ok()?,
+        })
+    }
 }

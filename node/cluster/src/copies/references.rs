@@ -423,6 +423,11 @@ impl ReferenceTable {
 
     /// Deletes chunks with their rows, and returns them. The caller has read the rows under the exclusive `gc_lock`.
     async fn delete_unreferenced(&self, rows: Vec<ReferenceRow>) -> Result<Vec<ChunkRef>, StoreError> {
+        if self.inner.store.unreadable().holds_chunks() {
+            // This plans another scan, which finds the chunks once the records are set aside.
+            self.inner.new_chunks.store(true, Ordering::Relaxed);
+            return Ok(Vec::new());
+        }
         // Publications of format 1 reference no chunks until they are published again.
         if !self.is_built() || self.inner.store.record(p2p_node_store::format_1::CONVERTED)?.is_some() {
             return Ok(Vec::new());
@@ -443,6 +448,10 @@ impl ReferenceTable {
     /// # Errors
     /// As [`free`](Self::free).
     pub async fn evict(&self, entries: &[ChunkRef], may_evict: impl Fn(&Key, u8) -> bool) -> Result<u64, StoreError> {
+        // The record may be a pin, or ask for more copies.
+        if self.inner.store.unreadable().holds_chunks() {
+            return Ok(0);
+        }
         // The lock blocks acknowledgements during the deletion.
         let _exclusive = self.inner.gc_lock.write().await;
         let mut to_delete = Vec::new();

@@ -7,7 +7,7 @@
 mod buried;
 mod changes;
 mod conflicts;
-mod copy_rules;
+pub(crate) mod copy_rules;
 mod copy_settings;
 mod dropped;
 pub(crate) mod excluded;
@@ -20,7 +20,7 @@ pub mod migrate;
 mod notes;
 mod publish;
 mod rate_limit;
-mod records;
+pub(crate) mod records;
 mod recovery;
 mod rename;
 mod shared;

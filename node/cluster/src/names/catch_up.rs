@@ -5,7 +5,7 @@
 //! A node that was away is up to date within seconds of its first connection.
 
 mod confirm;
-mod fresh;
+pub(crate) mod fresh;
 mod outdated;
 mod peer_limit;
 mod refused;

@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_store::StoreError;
+use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::{
     boxed,
     worker::{TaskGroup, WorkerHandle},
@@ -26,18 +26,32 @@ use tokio::time::{sleep, timeout};
 use crate::{
     copies::locate::{AbilitiesByPeer, LocateService, PeerAbilities},
     names::{
-        catalogue::{Catalogue, ledger::Ledger},
+        catalogue::{Catalogue, ledger::Ledger, records::peer_in_key},
         catch_up::CatchUpService,
     },
     peers::peer_cache,
 };
 
-/// Key prefix of the records of peers' abilities, followed by the network tag and the peer id.
-const PREFIX: &[u8] = b"abilities/";
+/// By the network tag and the peer id.
+const ABILITIES: RecordTable<(PeerId, PeerAbilities)> =
+    RecordTable::new(RecordKind::Abilities, |(_, known)| encode_abilities(known), decode_abilities);
+pub(crate) const FORMATS: StoredFormats = &[&ABILITIES];
+
 /// How long one add per run waits for peers that have just joined to greet. Exceeds the greeter's tie-break delay.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a failed write is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+fn encode_abilities(known: &PeerAbilities) -> Bytes {
+    [known.storing, known.prefix_trees, known.copy_settings].map(u8::from).to_vec().into()
+}
+
+fn decode_abilities(key: &[u8], value: &Bytes) -> Option<(PeerId, PeerAbilities)> {
+    let [storing, trees, rest @ ..] = &value[..] else { return None };
+    let abilities =
+        PeerAbilities { storing: *storing == 1, prefix_trees: *trees == 1, copy_settings: rest.first() == Some(&1) };
+    Some((peer_in_key(RecordKind::Abilities, key)?, abilities))
+}
 
 /// Chooses the form of new manifests. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -61,20 +75,8 @@ impl ManifestRollout {
         tasks: &TaskGroup,
     ) -> Result<Self, StoreError> {
         let rollout = Self { ledger: catalogue.ledger().clone(), locate, catch_up, has_waited: Arc::default() };
-        let (prefix, mut saved) = (rollout.prefix(), AbilitiesByPeer::new());
-        for record in rollout.ledger.store().each_record(&prefix) {
-            let (key, value) = record?;
-            if let (Ok(peer), [storing, trees, rest @ ..]) = (PeerId::from_bytes(&key[prefix.len()..]), &value[..]) {
-                saved.insert(
-                    peer,
-                    PeerAbilities {
-                        storing: *storing == 1,
-                        prefix_trees: *trees == 1,
-                        copy_settings: rest.first() == Some(&1),
-                    },
-                );
-            }
-        }
+        let records = ABILITIES.list_readable(rollout.ledger.store(), &rollout.prefix())?;
+        let saved: AbilitiesByPeer = records.into_iter().map(|(_, record)| record).collect();
         // Members expire and these records do not, so a founder that slept for a month does not believe itself alone.
         let unheard = PeerAbilities { storing: true, prefix_trees: false, copy_settings: false };
         let members = rollout.catch_up.members_at_start().iter().map(|peer| (*peer, unheard));
@@ -182,7 +184,7 @@ impl ManifestRollout {
     }
 
     fn prefix(&self) -> Vec<u8> {
-        [PREFIX, &self.ledger.network_tag()].concat()
+        [ABILITIES.prefix(), &self.ledger.network_tag()].concat()
     }
 
     /// Keeps the records equal to the known abilities, and tells `locate` when prefix trees begin.
@@ -200,10 +202,8 @@ impl ManifestRollout {
             let changed: BTreeSet<_> =
                 known.keys().chain(saved.keys()).filter(|peer| known.get(peer) != saved.get(peer)).collect();
             let record = |peer: &PeerId| {
-                let value = known
-                    .get(peer)
-                    .map(|known| [known.storing, known.prefix_trees, known.copy_settings].map(u8::from).to_vec());
-                (Bytes::from([&prefix[..], &peer.to_bytes()].concat()), value.map(Bytes::from))
+                let value = known.get(peer).map(encode_abilities);
+                (Bytes::from([&prefix[..], &peer.to_bytes()].concat()), value)
             };
             let changes = changed.into_iter().map(record).collect();
             let written = self.ledger.store().change_records(changes).await;

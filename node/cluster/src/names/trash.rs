@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_store::StoreError;
+use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, TaskGroup, Worker, WorkerPlan, WorstSetback};
 use p2p_protocol::{
     catalogue::{EntrySubject, Publication},
@@ -31,9 +31,11 @@ use crate::{
 /// How long removed content can be restored, unless configured otherwise.
 pub const DEFAULT_TRASH_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
-/// Key prefix of the timers, followed by the network tag, this node's entry key and the mark's time. For a surplus
-/// version these are its entry key and number.
-const PREFIX: &[u8] = b"trash/";
+/// By the network tag, this node's entry key and the mark's time. For a surplus version these are its entry key and
+/// number. An unreadable timer starts again.
+const TIMERS: RecordTable<TrashClock> =
+    RecordTable::new(RecordKind::TrashTimer, |clock| clock.encode(), |_, value| TrashClock::decode(value));
+pub(crate) const FORMATS: StoredFormats = &[&TIMERS];
 
 /// Running time that must pass whatever the date says.
 const MIN_RUNNING: Duration = Duration::from_secs(86_400);
@@ -119,7 +121,7 @@ struct TrashEmptier {
 /// Empties the trash until the node stops.
 pub fn start(repair: RepairService, rollout: ManifestRollout, period: Duration, tasks: &TaskGroup) {
     let plan = WorkerPlan::periodic("trash", check_interval(period));
-    let prefix = [PREFIX, &repair.deps().catalogue.ledger().network_tag()].concat();
+    let prefix = [TIMERS.prefix(), &repair.deps().catalogue.ledger().network_tag()].concat();
     let surplus = ExcludedSurplus::default();
     tasks.drive(plan, TrashEmptier { repair, rollout, period, prefix, surplus, overdue_since: HashMap::new() });
 }
@@ -186,12 +188,12 @@ impl TrashEmptier {
     /// Starts the `wanted` timers, ends all others, and returns the keys of those whose period is over.
     async fn run_timers(&self, wanted: Vec<(Bytes, Duration)>) -> Result<Vec<Bytes>, StoreError> {
         let store = &self.repair.deps().store;
-        let timers: BTreeMap<Bytes, Bytes> = store.each_record(&self.prefix).collect::<Result<_, _>>()?;
+        let timers: BTreeMap<_, _> = TIMERS.each_readable(store, &self.prefix).collect::<Result<_, _>>()?;
         let mut changes: BTreeMap<_, _> = timers.keys().map(|key| (key.clone(), None)).collect();
         let now = TrashClock::now(&self.repair);
         let mut overdue = Vec::new();
         for (key, period) in wanted {
-            match timers.get(&key).and_then(|timer| TrashClock::decode(timer)) {
+            match timers.get(&key) {
                 Some(found) if found.is_before(now) => {
                     changes.remove(&key);
                     if found.has_passed(period, now) {

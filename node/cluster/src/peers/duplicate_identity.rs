@@ -18,7 +18,7 @@ use futures::{
 };
 use libp2p::{PeerId, identity::Keypair};
 use p2p_node_net::{InboundStream, NetError, Network, Stream, protocol_name};
-use p2p_node_store::{Store, StoreError};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::{
     boxed, lock,
     worker::{TaskGroup, WorkerHandle},
@@ -31,8 +31,14 @@ use tokio::{
 
 use crate::names::{catalogue::Catalogue, catch_up::CatchUpService};
 
-/// Key of the record that holds the peer id under which this machine has stopped publishing.
-const STOPPED_RECORD: &[u8] = b"identity/stopped";
+/// The peer id under which this machine has stopped publishing.
+const STOPPED: RecordTable<PeerId> = RecordTable::new(
+    RecordKind::IdentityStopped,
+    |peer| peer.to_bytes().into(),
+    |_, value| PeerId::from_bytes(value).ok(),
+);
+pub(crate) const FORMATS: StoredFormats = &[&STOPPED];
+
 /// Maximum number of inbound streams waiting to be accepted.
 const ACCEPT_BACKLOG: usize = 64;
 /// Maximum number of streams served at once, equal to the connection limit.
@@ -97,7 +103,7 @@ impl DuplicateDetector {
 /// Fails if the store fails.
 #[boxed]
 pub async fn clear_stopped(store: &Store) -> Result<(), StoreError> {
-    store.remove_record(Bytes::from_static(STOPPED_RECORD)).await
+    store.remove_record(Bytes::from_static(STOPPED.prefix())).await
 }
 
 /// Starts the detector. `moved` means that the data directory is not where its identity was created.
@@ -111,7 +117,7 @@ pub async fn start(
     (catalogue, catch_up): (Catalogue, CatchUpService),
     tasks: &TaskGroup,
 ) -> Result<DuplicateDetector, DuplicateDetectorError> {
-    let stopped = store.record(STOPPED_RECORD)?.is_some_and(|peer| *peer == network.local().to_bytes());
+    let stopped = STOPPED.get_readable(&store, STOPPED.prefix())? == Some(network.local());
     let protocol = protocol_name(network_name, "copies", 1);
     let inbound = network.accept_streams(&*protocol, ACCEPT_BACKLOG).await?;
     let shared = Arc::new(DuplicateDetectorState {
@@ -262,8 +268,7 @@ impl DuplicateDetectorState {
         }
         self.catalogue.disable_publishing();
         // The marker is saved before the message is logged, so that it survives an immediate restart.
-        let peer = Bytes::from(self.network.local().to_bytes());
-        if let Err(error) = self.store.put_record(Bytes::from_static(STOPPED_RECORD), peer).await {
+        if let Err(error) = STOPPED.put(&self.store, STOPPED.prefix(), &self.network.local()).await {
             tracing::warn!(%error, "cannot save that this machine is a copy; after a restart it has to detect the other machine again");
         }
         if !std::mem::replace(&mut lock(&self.instance).stopped, true) {

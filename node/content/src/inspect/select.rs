@@ -89,7 +89,12 @@ impl Inspect {
         }
         let (active, mut trashed): (Vec<_>, Vec<_>) = found.into_iter().partition(|line| line.is_active());
         // A pin outlasts the trash.
-        let pins = if from_trash { load_pins(&self.store).unwrap_or_default() } else { Vec::new() };
+        let pins = if from_trash {
+            load_pins(&self.store)
+                .map_err(|why| ReadError::Store { reference: reference.to_owned(), why: why.to_string() })?
+        } else {
+            Vec::new()
+        };
         let is_pinned = |line: &Timeline| {
             pins.iter().any(|pin| {
                 pin.name().is_some() && pin.pinned().name == line.current().name && line.includes(pin.pinned())

@@ -11,6 +11,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use bytes::Bytes;
 use libp2p::identity::Keypair;
 use p2p_node_cluster::{
     copies::{
@@ -22,7 +23,7 @@ use p2p_node_cluster::{
     names::catalogue::Catalogue,
 };
 use p2p_node_store::{
-    Store, StoreError,
+    RecordKind, RecordTable, Store, StoreError, StoredFormats,
     format_1::{CONVERTED, PUBLICATIONS, publication_key},
 };
 use p2p_node_util::{blocking::BlockingPool, boxed, worker::WorkerHandle};
@@ -37,6 +38,16 @@ use crate::{
     distinct_chunks::DistinctChunks,
     inspect::{ReadError, measure_dag},
 };
+
+/// Each with its signed bytes, which this program cannot make.
+pub(super) const OLD_PUBLICATIONS: RecordTable<(Publication, Bytes)> = RecordTable::new(
+    RecordKind::OldPublication,
+    |(_, signed)| signed.clone(),
+    |_, value| Some((decode(value)?, value.clone())),
+);
+/// Unix milliseconds.
+const CONVERSION_TIME: RecordTable<u64> = RecordTable::number(RecordKind::Converted);
+pub(crate) const FORMATS: StoredFormats = &[&OLD_PUBLICATIONS, &CONVERSION_TIME];
 
 /// Time that other machines have to upgrade, equal to the time for which a peer is remembered.
 pub const ADOPT_AFTER: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -119,16 +130,19 @@ impl Republisher {
     }
 
     async fn pass(&self, with_peers: bool) -> Result<PassReport, StoreError> {
-        let converted = self.store.record(CONVERTED)?.and_then(|value| value[..].try_into().ok());
-        let converted = converted.map_or(0, u64::from_be_bytes);
+        let converted = match CONVERSION_TIME.get(&self.store, CONVERTED) {
+            // The wait for the other machines must not end because its start is unknown.
+            Err(StoreError::Unreadable(_)) => u64::MAX,
+            read => read?.unwrap_or(0),
+        };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let overdue = with_peers && now >= Duration::from_millis(converted) + ADOPT_AFTER;
         let mut report = PassReport::default();
         // Garbage collection stays suspended for as long as the local disk or catalogue rejects a publication.
         let mut refused_here = false;
-        for record in self.store.each_record(PUBLICATIONS) {
+        for record in OLD_PUBLICATIONS.each_readable(&self.store, PUBLICATIONS) {
             tokio::task::coop::consume_budget().await;
-            let Some(old) = decode(&record?.1) else { continue };
+            let (_, (old, _)) = record?;
             let is_own = old.publisher == self.locate.local();
             let Some(new) = self.successor(old)? else { continue };
             if !is_own && !overdue {
@@ -158,8 +172,8 @@ impl Republisher {
     /// sign of that is a retained version, no higher than `old`, that format 1 did not have.
     fn is_reused(&self, old: &Publication, retained: &[Publication]) -> Result<bool, StoreError> {
         for new in retained.iter().filter(|new| new.version <= old.version && new.root != old.root) {
-            let original = self.store.record(&publication_key(new))?.and_then(|value| decode(&value));
-            if original.is_none_or(|original| original.root != new.root) {
+            let original = OLD_PUBLICATIONS.get_readable(&self.store, &publication_key(new))?;
+            if original.is_none_or(|(original, _)| original.root != new.root) {
                 return Ok(true);
             }
         }

@@ -12,7 +12,7 @@ use p2p_node_store::{Store, StoreError};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     ChunkRef, PeerId,
-    catalogue::{EntryKey, Publication, format_1},
+    catalogue::{EntryKey, Publication},
     manifest::{ChunkListing, ManifestDiff, ManifestReader, ManifestRef, ManifestStep},
     replication::KeyRangeSet,
 };
@@ -139,8 +139,11 @@ pub async fn survey(
     if store.record(store::format_1::UNSTARTED)?.is_some() {
         // The first start publishes these records in the new network. They are sorted by entry.
         let mut last = None;
-        for record in store.each_record(store::format_1::PUBLICATIONS) {
-            let Some(old) = format_1::decode(&record?.1).filter(|old| old.publisher == local) else { continue };
+        for record in super::format_1::OLD_PUBLICATIONS.each_readable(store, store::format_1::PUBLICATIONS) {
+            let (_, (old, _)) = record?;
+            if old.publisher != local {
+                continue;
+            }
             content.versions += 1;
             content.entries += u64::from(last != Some(old.key()));
             last = Some(old.key());

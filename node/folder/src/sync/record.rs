@@ -7,18 +7,18 @@ use std::{
 
 use bytes::Bytes;
 use p2p_node_fs::tree::TreePath;
-use p2p_node_store::{Store, StoreError};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use serde::{Deserialize, Serialize};
 
-/// Key prefix of the records, followed by the hash of the path. They outlast a move to another network.
-const PREFIX: &[u8] = b"sync/";
-/// The same for two-way folders, which an older program would run one way.
-const TWO_WAY_PREFIX: &[u8] = b"two-way/";
-/// The same for the note that the user has been told of `preserve`.
-const TOLD_PREFIX: &[u8] = b"told/";
-
-/// The same for the patterns of a folder that was stopped.
-const STOPPED_PREFIX: &[u8] = b"stopped/";
+/// By the hash of the path, as are the next three. They outlast a move to another network.
+const ONE_WAY: RecordTable<SyncRecord> = RecordTable::json(RecordKind::OneWayFolder).decoded_by(SyncRecord::decode);
+/// An older program would run these folders one way.
+const TWO_WAY: RecordTable<SyncRecord> = RecordTable::json(RecordKind::TwoWayFolder).decoded_by(SyncRecord::decode);
+/// The note that the user has been told of `preserve`.
+const TOLD: RecordTable<()> = RecordTable::new(RecordKind::Told, |()| Bytes::from_static(b"preserve"), |_, _| Some(()));
+/// The patterns of a folder that was stopped.
+const STOPPED: RecordTable<Vec<String>> = RecordTable::json(RecordKind::StoppedFolder);
+pub(crate) const FORMATS: StoredFormats = &[&ONE_WAY, &TWO_WAY, &TOLD, &STOPPED];
 
 /// How a folder is read and stored.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -95,10 +95,18 @@ impl SyncRecord {
     /// Begins a folder. One that was stopped has its patterns again, so that a pause publishes nothing private.
     pub(super) fn new(path: &Path, name: String, store: &Store) -> Result<Self, StoreError> {
         let mut record = Self { path: path.as_os_str().as_encoded_bytes().to_vec(), name, ..Self::default() };
-        let earlier = store.record(&record.key_with(STOPPED_PREFIX))?;
-        record.options.exclude = earlier.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+        // An unreadable record may have such patterns too, so the folder does not begin without it.
+        for table in [&ONE_WAY, &TWO_WAY] {
+            table.get(store, &record.key_in(table))?;
+        }
+        record.options.exclude = STOPPED.get(store, &record.key_in(&STOPPED))?.unwrap_or_default();
         record.options.preserve = true;
         Ok(record)
+    }
+
+    fn decode(_key: &[u8], value: &Bytes) -> Option<Self> {
+        // Every field has a default, so any JSON object would pass for a folder.
+        serde_json::from_slice(value).ok().filter(|record: &Self| !record.path.is_empty())
     }
 
     /// Returns the unsaved record with which the folder goes on in both directions.
@@ -119,18 +127,21 @@ impl SyncRecord {
 
     /// Deletes the record. Of a folder that was ever saved, the patterns stay.
     pub(super) async fn remove(&self, store: &Store) -> Result<(), StoreError> {
-        let mut changes = vec![(self.key(), None), (self.key_with(TOLD_PREFIX), None)];
+        let mut changes = vec![(self.key(), None), (self.key_in(&TOLD), None)];
         if self.has_begun() {
-            let patterns = serde_json::to_vec(&self.options.exclude).ok().filter(|_| !self.options.exclude.is_empty());
-            changes.push((self.key_with(STOPPED_PREFIX), patterns.map(Bytes::from)));
+            let patterns = (!self.options.exclude.is_empty()).then(|| STOPPED.encode(&self.options.exclude));
+            changes.push((self.key_in(&STOPPED), patterns));
         }
         store.change_records(changes).await
     }
 
     pub(super) fn load_all(store: &Store) -> Result<Vec<Self>, StoreError> {
-        let records = store.each_record(PREFIX).chain(store.each_record(TWO_WAY_PREFIX));
-        let records = records.map(|record| Ok(serde_json::from_slice(&record?.1).ok()));
-        records.filter_map(Result::transpose).collect()
+        let mut records = ONE_WAY.list_readable(store, ONE_WAY.prefix())?;
+        let two_way = TWO_WAY.list_readable(store, TWO_WAY.prefix())?;
+        // A one-way record that a crash has left must not take the place of an unreadable two-way one.
+        let unreadable = store.unreadable().keys_under(TWO_WAY.prefix());
+        records.retain(|(_, record)| !unreadable.contains(&record.key_in(&TWO_WAY)));
+        Ok(records.into_iter().chain(two_way).map(|(_, record)| record).collect())
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -140,31 +151,33 @@ impl SyncRecord {
     /// Returns `true` once for a folder that is saved without modes and times, as version 0.1 did by default.
     pub(super) async fn tell_of_preserve(&self, store: &Store) -> Result<bool, StoreError> {
         let has_chosen = self.is_two_way || self.options.preserve || self.options.no_preserve;
-        if has_chosen || store.record(&self.key_with(TOLD_PREFIX))?.is_some() {
+        if has_chosen || TOLD.get_readable(store, &self.key_in(&TOLD))?.is_some() {
             return Ok(false);
         }
-        store.put_record(self.key_with(TOLD_PREFIX), Bytes::from_static(b"preserve")).await.map(|()| true)
+        TOLD.put(store, &self.key_in(&TOLD), &()).await.map(|()| true)
     }
 
-    fn key_with(&self, prefix: &[u8]) -> Bytes {
-        [prefix, &blake3::hash(&self.path).as_bytes()[..16]].concat().into()
+    fn table(&self) -> &'static RecordTable<Self> {
+        if self.is_two_way { &TWO_WAY } else { &ONE_WAY }
+    }
+
+    fn key_in<T>(&self, table: &RecordTable<T>) -> Bytes {
+        [table.prefix(), &blake3::hash(&self.path).as_bytes()[..16]].concat().into()
     }
 
     pub(super) fn key(&self) -> Bytes {
-        self.key_with(if self.is_two_way { TWO_WAY_PREFIX } else { PREFIX })
+        self.key_in(self.table())
     }
 
     /// Writes the record durably, if it has changed.
     pub(super) async fn save(&self, store: &Store) -> Result<(), StoreError> {
-        // Strings and numbers always encode.
-        let value = Bytes::from(serde_json::to_vec(self).unwrap_or_default());
-        if store.record(&self.key())?.as_ref() == Some(&value) {
+        if self.table().get_readable(store, &self.key())?.as_ref() == Some(self) {
             return Ok(());
         }
-        store.put_record(self.key(), value).await?;
+        store.put_record(self.key(), self.table().encode(self)).await?;
         // If a crash leaves both records, the two-way one is loaded last and counts.
-        if self.is_two_way && store.record(&self.key_with(PREFIX))?.is_some() {
-            store.remove_record(self.key_with(PREFIX)).await?;
+        if self.is_two_way && ONE_WAY.get_readable(store, &self.key_in(&ONE_WAY))?.is_some() {
+            store.remove_record(self.key_in(&ONE_WAY)).await?;
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ mod resend;
 mod round;
 mod scan;
 mod send;
-mod settings;
+pub(crate) mod settings;
 mod side_effects;
 mod small_files;
 mod stored_names;

@@ -212,6 +212,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<connect::ConnectRequest>();
     registry.register::<status::StatusRequest>();
     registry.register::<status::DismissRequest>();
+    registry.register::<status::SetAsideRequest>();
     registry.register::<status::TestAlertRequest>();
     registry.register::<verify::DrillRequest>();
     registry.register::<what_if::WhatIfRequest>();

@@ -196,6 +196,7 @@ fn status_and_peers() {
             members: Vec::new(),
             catalogue: String::new(),
             indexing: false,
+            unreadable_records: Vec::new(),
             complete: true,
             strangers: 11,
             alone: None,

@@ -146,6 +146,7 @@ const GRANTS: &[Grant] = &[
             "/api/v1/pin",
             "/api/v1/release",
             "/api/v1/role",
+            "/api/v1/set-aside",
             "/api/v1/settings",
             "/api/v1/unpin",
             "/api/v1/verify",

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use p2p_node_platform::FileTime;
-use p2p_node_store::{Store, StoreError};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_protocol::{
     Cid,
     catalogue::WriterKind,
@@ -17,9 +17,14 @@ use tokio::time::Instant;
 
 use super::WriteStep;
 use crate::{
-    records::{self, JOURNAL},
+    records::KeyedByName as _,
     tree::{EditableTree, TreeEdit, TreePath, WhenTaken},
 };
+
+const JOURNAL: RecordTable<JournalEntry> = RecordTable::new(RecordKind::Journal, JournalEntry::encode, |_, value| {
+    JournalEntry::decode(serde_json::from_slice(value).ok()?)
+});
+pub(crate) const FORMATS: StoredFormats = &[&JOURNAL];
 
 /// One write.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -128,7 +133,7 @@ impl JournalEntry {
             directories,
             expects: self.expects.iter().map(|(path, cid)| (path.clone(), cid.map(|cid| cid.to_string()))).collect(),
         };
-        records::encode(&record)
+        serde_json::to_vec(&record).expect("strings, numbers and lists always encode").into()
     }
 
     pub fn decode(record: JournalRecord) -> Option<Self> {
@@ -164,7 +169,7 @@ impl JournalEntry {
     }
 }
 
-/// Returns all entries, those of each name in order.
+/// Returns the readable entries, those of each name in order. No chunk goes while another is unreadable.
 pub(crate) fn load(store: &Store) -> Result<Vec<JournalEntry>, StoreError> {
-    Ok(JOURNAL.load(store, None)?.into_iter().filter_map(|(_, record)| JournalEntry::decode(record)).collect())
+    Ok(JOURNAL.readable_of(store, None)?.into_iter().map(|(_, entry)| entry).collect())
 }

@@ -14,7 +14,7 @@ use p2p_node_cluster::{
     names::catalogue::{now_milliseconds, trash_tree_name},
 };
 use p2p_node_content::inspect::ReadError;
-use p2p_node_store::StoreError;
+use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::{
     boxed,
     worker::{NextRound, RoundOutcome, Worker, WorkerPlan, WorstSetback},
@@ -22,10 +22,13 @@ use p2p_node_util::{
 use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Fs, FsNotice, Result,
-    records::{self, DROPPED},
-};
+use crate::{Fs, FsNotice, Result, records::KeyedByName as _};
+
+const DROPPED: RecordTable<DropRecord> = RecordTable::json(RecordKind::Dropped).decoded_by(|_, value| {
+    let record: DropRecord = serde_json::from_slice(value).ok()?;
+    Publication::from_unsigned_bytes(&record.publication).is_ok().then_some(record)
+});
+pub(crate) const FORMATS: StoredFormats = &[&DROPPED];
 
 #[derive(Serialize, Deserialize)]
 struct DropRecord {
@@ -159,7 +162,7 @@ impl Fs {
         for publication in dropped.iter().filter_map(|old| old.to_unsigned_bytes().ok()) {
             let key = DROPPED.key(name, &blake3::hash(&publication).as_bytes()[..16]);
             let record = DropRecord { name: name.to_owned(), since, dropped_milliseconds, publication };
-            changes.push((key, Some(records::encode(&record))));
+            changes.push((key, Some(DROPPED.encode(&record))));
         }
         self.deps.store.change_records(changes).await
     }
@@ -172,12 +175,12 @@ impl Fs {
     /// Removes the records whose grace period is over.
     pub(crate) async fn expire_dropped(&self) -> Result<(), StoreError> {
         let mut changes = Vec::new();
-        for (key, record) in DROPPED.load::<DropRecord>(&self.deps.store, None)? {
+        for (key, record) in DROPPED.readable_of(&self.deps.store, None)? {
             if self.grace_left(&record).is_none() {
                 changes.push((key, None));
             } else if record.since > self.now() {
                 // The clock goes back if the index is rebuilt.
-                changes.push((key, Some(records::encode(&DropRecord { since: self.now(), ..record }))));
+                changes.push((key, Some(DROPPED.encode(&DropRecord { since: self.now(), ..record }))));
             }
         }
         if changes.is_empty() { Ok(()) } else { self.deps.store.change_records(changes).await }
@@ -195,7 +198,7 @@ impl Fs {
                 until_milliseconds: now_milliseconds().saturating_add(left.as_secs().saturating_mul(1000)),
             });
         }
-        for (_, record) in DROPPED.load::<DropRecord>(&self.deps.store, name)? {
+        for (_, record) in DROPPED.readable_of(&self.deps.store, name)? {
             if let Some(left) = self.grace_left(&record)
                 && let Ok(version) = Publication::from_unsigned_bytes(&record.publication)
             {

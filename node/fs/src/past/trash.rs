@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use p2p_node_store::StoreError;
+use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::{
     boxed,
     worker::{Setback, WorstSetback},
@@ -20,10 +20,10 @@ use super::{
     deletions::{deletes_into_trash, is_scratch},
     trash_tree::{BatchName, TrashEntry},
 };
-use crate::{
-    CopyWait, Fs, FsError, Result, View,
-    records::{self, DELETED},
-};
+use crate::{CopyWait, Fs, FsError, Result, View, records::KeyedByName as _};
+
+const DELETED: RecordTable<TrashRecord> = RecordTable::json(RecordKind::Deleted);
+pub(crate) const FORMATS: StoredFormats = &[&DELETED];
 
 /// An entry loses its oldest version at [`MAX_VERSIONS`], whatever the name keeps. This leaves room for a second try.
 const CROWDED_VERSIONS: u64 = MAX_VERSIONS as u64 * 3 / 4;
@@ -233,7 +233,7 @@ impl Fs {
     #[boxed]
     pub(crate) async fn expire_deleted(&self) -> Result<(), Setback> {
         let mut worst = WorstSetback::default();
-        for (_, record) in DELETED.load::<TrashRecord>(&self.deps.store, None)? {
+        for (_, record) in DELETED.readable_of(&self.deps.store, None)? {
             worst.note(self.expire_if_due(&record).await);
         }
         worst.into_result()
@@ -273,11 +273,11 @@ impl Fs {
 
     fn trash_record(&self, version: &Publication) -> Result<TrashRecord, StoreError> {
         let name = version.name.clone().unwrap_or_default();
-        let saved = DELETED.load(&self.deps.store, Some(&name))?.pop();
+        let saved = DELETED.readable_of(&self.deps.store, Some(&name))?.pop();
         Ok(saved.map_or_else(|| TrashRecord { name, ..TrashRecord::default() }, |(_, record)| record))
     }
 
     async fn save_trash_record(&self, record: &TrashRecord) -> Result<(), StoreError> {
-        self.deps.store.put_record(DELETED.key(&record.name, &[]), records::encode(record)).await
+        self.deps.store.put_record(DELETED.key(&record.name, &[]), DELETED.encode(record)).await
     }
 }

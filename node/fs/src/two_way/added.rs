@@ -5,6 +5,7 @@
 
 use std::{fs, io, path::PathBuf, sync::Arc};
 
+use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats};
 use p2p_protocol::{
     Chunk, Cid, Codec,
     catalogue::BaseVersion,
@@ -20,27 +21,32 @@ use crate::{
 
 /// Beside the scratch directory. A file there has the blocks of the vector and of each directory, in postcard's format.
 /// They are sealed as the content is, since they have its names.
-const DIRECTORY: &str = "added";
+const ADDED: LocalStateFile<Vec<SealedBlocks>> = LocalStateFile::new(
+    "added",
+    RecordPurpose { what: "the files of an added folder", loss: "may cause conflicts at the next add of that folder" },
+    |groups| postcard::to_allocvec(groups).ok(),
+    |bytes| postcard::from_bytes(bytes).ok(),
+);
+pub(crate) const FORMATS: StoredFormats = &[&ADDED];
 
 type SealedBlocks = Vec<Vec<u8>>;
 
-fn encode(state: &TwoWayState, key: Option<&ContentKey>) -> Option<Vec<u8>> {
+fn encode(state: &TwoWayState, key: Option<&ContentKey>) -> Option<Vec<SealedBlocks>> {
     let seal = |block: Vec<u8>| match key {
         Some(key) => Some(key.seal(Codec::Raw, &block)?.1.bytes().to_vec()),
         None => Some(block),
     };
     let directories = state.directories.values().map(|of| of.to_parts().iter().map(StatePart::encode).collect());
     let groups = [state.seen.to_blocks()].into_iter().chain(directories);
-    let sealed: Option<Vec<SealedBlocks>> = groups.map(|blocks| blocks.into_iter().map(seal).collect()).collect();
-    postcard::to_allocvec(&sealed?).ok()
+    groups.map(|blocks| blocks.into_iter().map(seal).collect()).collect()
 }
 
-fn decode(bytes: &[u8], key: Option<&ContentKey>) -> Option<TwoWayState> {
+fn decode(groups: Vec<SealedBlocks>, key: Option<&ContentKey>) -> Option<TwoWayState> {
     let open = |block: Vec<u8>| {
         let chunk = Chunk::new(Codec::Raw, block).ok()?;
         if let Some(key) = key { key.open(*chunk.cid(), chunk).ok() } else { Some(chunk) }
     };
-    let mut groups = postcard::from_bytes::<Vec<SealedBlocks>>(bytes).ok()?.into_iter();
+    let mut groups = groups.into_iter();
     let mut seen = VersionVector::default();
     groups.next()?.into_iter().try_for_each(|block| seen.add_block(open(block)?.bytes()).ok())?;
     let directory = |blocks: SealedBlocks| {
@@ -54,7 +60,7 @@ fn decode(bytes: &[u8], key: Option<&ContentKey>) -> Option<TwoWayState> {
 impl Fs {
     fn added_path(&self, name: &str, base: &BaseVersion) -> PathBuf {
         let hash = blake3::hash(&[name.as_bytes(), &base.to_bytes()].concat());
-        self.deps.scratch.with_file_name(DIRECTORY).join(&hash.to_hex()[..32])
+        self.deps.scratch.with_file_name(ADDED.name).join(&hash.to_hex()[..32])
     }
 
     /// Returns what the folder with this `base` had, if an add with this `key` has left it so.
@@ -65,7 +71,8 @@ impl Fs {
         key: Option<ContentKey>,
     ) -> Option<TwoWayState> {
         let path = self.added_path(name, base);
-        self.deps.blocking.run(move || decode(&fs::read(path).ok()?, key.as_ref())).await.ok()?
+        let unreadable = self.deps.store.unreadable().clone();
+        self.deps.blocking.run(move || decode(ADDED.load_readable(&path, &unreadable)?, key.as_ref())).await.ok()?
     }
 
     /// Notes that `folder` had the `entries` and the `root` when it went into `version`.
@@ -82,14 +89,12 @@ impl Fs {
         // A later `get` of the same version then gives the folder another base.
         base.root = root;
         let path = self.added_path(name, &base);
-        let old = old.filter(|old| *old != path);
+        let unreadable = self.deps.store.unreadable().clone();
+        let old = old.filter(|old| *old != path && !unreadable.has_file(old));
         let key = version.content_key();
         let write = move || {
             path.parent().map(p2p_node_platform::create_private_directory).transpose()?;
-            let new = path.with_extension("new");
-            fs::write(&new, encode(&entries, key.as_ref()).ok_or(io::ErrorKind::FileTooLarge)?)?;
-            p2p_node_platform::sync_file(&fs::File::open(&new)?)?;
-            fs::rename(new, path)
+            ADDED.save(&path, &encode(&entries, key.as_ref()).ok_or(io::ErrorKind::FileTooLarge)?, &unreadable)
         };
         match self.deps.blocking.run(write).await {
             Ok(Ok(())) => folder_base::remember(catalogue, name, folder, &base).await,

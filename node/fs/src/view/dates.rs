@@ -6,13 +6,17 @@
 use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
-use p2p_node_store::StoreError;
+use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::{boxed, plain_text::composed};
 use p2p_protocol::{Cid, catalogue::Publication};
 use tokio::time::timeout;
 
 use super::{FsEntry, View};
-use crate::records::DATES;
+use crate::records::KeyedByName as _;
+
+const DATES: RecordTable<ShownDate> =
+    RecordTable::new(RecordKind::Date, ShownDate::encode, |_, value| ShownDate::decode(value));
+pub(crate) const FORMATS: StoredFormats = &[&DATES];
 
 /// Bytes of a hash in a key or value. A collision within one directory gives an entry a wrong date.
 const HASH_BYTES: usize = 8;
@@ -25,14 +29,29 @@ fn short_hash(text: &str) -> [u8; HASH_BYTES] {
     blake3::hash(composed(text).as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default()
 }
 
-fn encode(cid: Cid, seconds: i64) -> Bytes {
-    [&cid.hash.digest[..HASH_BYTES], &seconds.to_be_bytes()].concat().into()
+struct ShownDate {
+    /// The start of the content's digest.
+    content: [u8; HASH_BYTES],
+    seconds: i64,
 }
 
-/// Returns a record's date, and whether it is that of the content `cid`.
-fn decode(value: &[u8], cid: Cid) -> Option<(i64, bool)> {
-    let (hash, seconds) = value.split_last_chunk()?;
-    Some((i64::from_be_bytes(*seconds), *hash == cid.hash.digest[..HASH_BYTES]))
+impl ShownDate {
+    fn new(cid: Cid, seconds: i64) -> Self {
+        Self { content: cid.hash.digest.first_chunk().copied().unwrap_or_default(), seconds }
+    }
+
+    fn is_of(&self, cid: Cid) -> bool {
+        cid.hash.digest.starts_with(&self.content)
+    }
+
+    fn encode(&self) -> Bytes {
+        [self.content, self.seconds.to_be_bytes()].concat().into()
+    }
+
+    fn decode(value: &[u8]) -> Option<Self> {
+        let (content, seconds) = value.split_first_chunk()?;
+        Some(Self { content: *content, seconds: i64::from_be_bytes(seconds.try_into().ok()?) })
+    }
 }
 
 impl View {
@@ -59,13 +78,13 @@ impl View {
         let prefix = DATES.key(&self.tree.name, &short_hash(&directory.join("/")));
         let key = |entry: &FsEntry| Bytes::from([&prefix[..], &short_hash(&entry.name)].concat());
         let mut recorded: HashMap<_, _> =
-            if is_all { store.each_record(&prefix).collect::<Result<_, _>>()? } else { HashMap::new() };
+            if is_all { DATES.each_readable(store, &prefix).collect::<Result<_, _>>()? } else { HashMap::new() };
         let mut changed = Vec::new();
         for entry in entries.iter_mut().filter(|entry| entry.annotation.metadata.mtime.is_none()) {
-            let record = if is_all { recorded.remove(&key(entry)) } else { store.record(&key(entry))? };
-            match record.and_then(|record| decode(&record, entry.link.cid)) {
-                Some((seconds, true)) => entry.modified = seconds,
-                earlier => changed.push((entry, earlier.map(|(seconds, _)| seconds))),
+            let record = if is_all { recorded.remove(&key(entry)) } else { DATES.get_readable(store, &key(entry))? };
+            match record {
+                Some(date) if date.is_of(entry.link.cid) => entry.modified = date.seconds,
+                earlier => changed.push((entry, earlier.map(|date| date.seconds))),
             }
         }
         if changed.is_empty() && recorded.is_empty() {
@@ -83,7 +102,7 @@ impl View {
         for (entry, earlier) in changed {
             // Other content has a later date, also within one second or after a `restore`.
             entry.modified = entry.modified.max(earlier.map_or(i64::MIN, |earlier| earlier.saturating_add(1)));
-            changes.push((key(entry), Some(encode(entry.link.cid, entry.modified))));
+            changes.push((key(entry), Some(ShownDate::new(entry.link.cid, entry.modified).encode())));
         }
         store.change_records(changes).await
     }

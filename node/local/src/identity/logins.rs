@@ -10,18 +10,24 @@ use std::{
 };
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
+use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
 use p2p_node_util::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{Result, scope::LoginScope, web::typeable_password, write_secret};
+use super::{Result, io_error, scope::LoginScope, web::typeable_password};
 use crate::{
     monitor::{DAY, HOUR},
     report::{LoginKind, LoginLine, rfc3339},
 };
 
 /// In the data directory. If it is lost, the devices log in again.
-const FILE: &str = "logins.json";
+const FILE: LocalStateFile<Vec<DeviceLogin>> = LocalStateFile::json(
+    "logins.json",
+    RecordPurpose { what: "the logins of devices", loss: "ends the logins and passwords of single devices" },
+);
+pub(crate) const FORMATS: StoredFormats = &[&FILE];
+
 /// How long a login lasts after its last use.
 pub const LOGIN_SECONDS: u64 = 180 * DAY;
 const CODE_SECONDS: u64 = 600;
@@ -89,7 +95,8 @@ impl DeviceLogin {
 /// The devices that are logged in to this machine.
 #[derive(Debug)]
 pub struct DeviceLogins {
-    directory: PathBuf,
+    path: PathBuf,
+    unreadable: UnreadableRecords,
     logins: watch::Sender<Vec<DeviceLogin>>,
     /// Held while the logins are saved, which keeps two saves in order.
     codes: Mutex<VecDeque<OfferedLogin>>,
@@ -105,14 +112,13 @@ fn new_secret() -> String {
 }
 
 impl DeviceLogins {
-    pub(crate) async fn open(directory: &Path) -> Self {
-        let saved = tokio::fs::read(directory.join(FILE)).await.ok().and_then(|bytes| {
-            serde_json::from_slice(&bytes)
-                .inspect_err(|_| tracing::warn!("{FILE} is damaged, so phones log in anew"))
-                .ok()
-        });
+    /// Loads the logins. Blocks.
+    pub(crate) fn open(directory: &Path, unreadable: &UnreadableRecords) -> Self {
+        let path = directory.join(FILE.name);
+        let saved = FILE.load_readable(&path, unreadable);
         Self {
-            directory: directory.to_owned(),
+            path,
+            unreadable: unreadable.clone(),
             logins: watch::Sender::new(saved.unwrap_or_default()),
             codes: Mutex::default(),
         }
@@ -244,8 +250,8 @@ impl DeviceLogins {
 
     fn save(&self) -> Result<()> {
         let _in_order = lock(&self.codes);
-        let bytes = serde_json::to_vec(&*self.logins.borrow()).unwrap_or_default();
-        write_secret(&self.directory, FILE, &bytes)
+        let logins = self.logins.borrow().clone();
+        FILE.save(&self.path, &logins, &self.unreadable).map_err(|why| io_error("create", &self.path, why))
     }
 }
 
@@ -256,7 +262,7 @@ mod tests {
     #[tokio::test]
     async fn login_ends_after_idleness_and_an_unused_one_with_its_code() {
         let directory = tempfile::tempdir().expect("a directory");
-        let logins = DeviceLogins::open(directory.path()).await;
+        let logins = DeviceLogins::open(directory.path(), &UnreadableRecords::default());
         let redeem = || {
             logins
                 .redeem("token", &logins.new_code("token", None, LoginScope::default()).0, String::new())

@@ -9,6 +9,7 @@ use std::{
 };
 
 use p2p_node_net::address::own_ip;
+use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats};
 use p2p_node_util::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -18,6 +19,10 @@ use super::{IdentityError, Result, read_secret, write_secret};
 
 /// Name of the file in the data directory.
 pub const FILE: &str = "web.json";
+/// The daemon does not start while it is unreadable.
+const ACCESS: LocalStateFile<DashboardAccess> =
+    LocalStateFile::json(FILE, RecordPurpose { what: "the dashboard's token", loss: "ends all logins and passwords" });
+pub(crate) const FORMATS: StoredFormats = &[&ACCESS];
 
 /// Held from reading the file to writing it, so that saving an address cannot bring a replaced token back.
 static UPDATE_LOCK: Mutex<()> = Mutex::new(());
@@ -136,7 +141,7 @@ pub fn local_address(address: SocketAddr) -> SocketAddr {
 pub fn load(directory: &Path) -> Result<Option<DashboardAccess>> {
     let path = directory.join(FILE);
     let Some(bytes) = read_secret(&path)? else { return Ok(None) };
-    serde_json::from_slice(&bytes).map(Some).map_err(|_| IdentityError::DamagedDashboard(path))
+    ACCESS.decode(&bytes).map(Some).map_err(|_| IdentityError::DamagedDashboard(path))
 }
 
 /// Saves the dashboard's address, keeping the existing token or generating one. A failed write is only logged.
@@ -200,8 +205,8 @@ fn new_token() -> Zeroizing<String> {
 }
 
 fn write(directory: &Path, web: &DashboardAccess) -> Result<()> {
-    let text = serde_json::to_vec(web).map_err(|why| IdentityError::Encoding(why.to_string()))?;
-    write_secret(directory, FILE, &Zeroizing::new(text))
+    let text = ACCESS.encode(web).map_err(|why| IdentityError::Encoding(why.to_string()))?;
+    write_secret(directory, FILE, &text)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, Worker, WorkerPlan
 use tokio::time::timeout;
 
 use super::{FILE, Monitor};
-use crate::{identity::write_secret, node::LocalNode};
+use crate::node::LocalNode;
 
 /// How long a command or a stop waits for the disk.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -43,12 +43,17 @@ impl Monitor {
 
     async fn write(&self) -> Result<(), Setback> {
         let turn = self.saving.clone().lock_owned().await;
-        let bytes = serde_json::to_vec(&*self.record())?;
-        let directory = self.directory.clone();
+        let bytes = FILE.encode(&self.record())?;
+        let path = self.path.clone();
+        let unreadable = self.unreadable.clone();
         let writing = tokio::task::spawn_blocking(move || {
             // The thread goes on if its caller is cancelled, and must not overwrite a later save.
             let _turn = turn;
-            write_secret(&directory, FILE, &bytes)
+            match FILE.save_encoded(&path, &bytes, &unreadable) {
+                // That is a finding of its own, whose remedy saves the record.
+                Err(_) if unreadable.has_file(&path) => Ok(()),
+                saved => saved,
+            }
         });
         Ok(writing.await??)
     }

@@ -9,7 +9,7 @@ use p2p_node_cluster::{
     names::{catalogue, catch_up},
     peers::{duplicate_identity, peer_cache},
 };
-use p2p_node_store::{Store, StoreError};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::boxed;
 
 use super::{LocalNode, NodeError, Result};
@@ -19,8 +19,17 @@ use crate::{
     report::NewIdentity,
 };
 
-/// Key of the record of where an identity first ran: the peer id, then the location hash.
-const LOCATION_RECORD: &[u8] = b"identity/place";
+/// An identity, and the hash of the location where it first ran.
+const LOCATION: RecordTable<(PeerId, [u8; LOCATION_BYTES])> = RecordTable::new(
+    RecordKind::IdentityPlace,
+    |(peer, location)| [&peer.to_bytes()[..], location].concat().into(),
+    |_, value| {
+        let (peer, location) = value.split_last_chunk()?;
+        Some((PeerId::from_bytes(peer).ok()?, *location))
+    },
+);
+pub(crate) const FORMATS: StoredFormats = &[&LOCATION];
+
 const LOCATION_BYTES: usize = 16;
 
 /// The old and the new identity of a data directory.
@@ -95,13 +104,16 @@ pub(super) async fn activate_pending(directory: &Path, store: &Store, keypair: K
 
 /// Returns whether a node has run on this store, and so has saved its network.
 pub(super) fn has_started(store: &Store) -> Result<bool> {
-    Ok(store.record(LOCATION_RECORD)?.is_some())
+    match LOCATION.get(store, LOCATION.prefix()) {
+        Err(StoreError::Unreadable(_)) => Ok(true),
+        read => Ok(read?.is_some()),
+    }
 }
 
 /// Returns whether the last start used another identity than `peer`. Must precede [`has_moved`], which overwrites the
 /// record.
 pub(super) fn is_renewed(store: &Store, peer: &PeerId) -> Result<bool> {
-    Ok(store.record(LOCATION_RECORD)?.is_some_and(|known| !known.starts_with(&peer.to_bytes())))
+    Ok(LOCATION.get_readable(store, LOCATION.prefix())?.is_some_and(|(known, _)| known != *peer))
 }
 
 /// Returns whether the data directory was copied or restored from a backup since `peer` first started.
@@ -111,11 +123,11 @@ pub(super) async fn has_moved(directory: &Path, store: &Store, peer: &PeerId) ->
         path: directory.join(identity::FILE),
         why,
     })?;
-    let here = [&peer.to_bytes()[..], &location].concat();
-    match store.record(LOCATION_RECORD)? {
-        Some(known) if known.starts_with(&peer.to_bytes()) => Ok(known != here),
+    match LOCATION.get_readable(store, LOCATION.prefix())? {
+        Some((known, first)) if known == *peer => Ok(first != location),
         _ => {
-            store.tidy_records(vec![(Bytes::from_static(LOCATION_RECORD), Some(here.into()))]).await?;
+            let here = LOCATION.encode(&(*peer, location));
+            store.tidy_records(vec![(Bytes::from_static(LOCATION.prefix()), Some(here))]).await?;
             Ok(false)
         }
     }

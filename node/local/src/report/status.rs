@@ -11,6 +11,27 @@ use super::{
 };
 use crate::settings::MachineRole;
 
+/// Output of `status --set-aside --json`: one line for each file, and for each kind of record in the store.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UnreadableLine {
+    /// The file's path, or the start of the records' keys.
+    pub place: String,
+    /// What they are records of, in words.
+    pub what: String,
+    /// Number of records.
+    pub count: u64,
+    /// Why a file cannot be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
+    /// What setting them aside does, such as "ends the drain".
+    pub loss: String,
+    /// Whether the machine frees no space until they are set aside.
+    pub holds_space: bool,
+    /// The file that has their bytes, once they are set aside.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<String>,
+}
+
 /// Output of `status --json`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct StatusReport {
@@ -97,6 +118,9 @@ pub struct StatusReport {
     /// What became of acknowledged writes that did not fit their name, until `status --dismiss`. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notices: Vec<NoticeLine>,
+    /// What this machine has noted for itself and cannot read, until `status --set-aside`. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreadable_records: Vec<UnreadableLine>,
     /// Whether this machine holds copies for the others.
     #[serde(default)]
     pub role: MachineRole,

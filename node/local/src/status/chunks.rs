@@ -138,6 +138,9 @@ impl NodeStatus<'_> {
             let names = crate::verdict::listed(unreadable);
             return vec![format!("No space is freed while versions of {names} cannot be read. See `p2p-node status`.")];
         }
+        if self.services.store.unreadable().holds_chunks() {
+            return vec!["Nothing is freed while a record cannot be read; `p2p-node status` names it.".to_owned()];
+        }
         let usage = self.services.store.usage();
         let copies = match self.services.store.takes_copies() {
             true if usage.disk_bytes <= usage.capacity_bytes => return Vec::new(),

@@ -95,6 +95,8 @@ finding_kinds! {
         DiskFull => "disk",
         /// Chunks on this machine are damaged.
         DataDamaged => "disk",
+        /// This machine cannot read what it has noted for itself.
+        RecordsUnreadable => "disk",
         /// This machine holds more than its capacity.
         OverCapacity => "disk",
         /// A machine's capacity is used up, and the others cannot take its share.

@@ -1,10 +1,20 @@
 //! The record of a version that has been whole on an archive (`SPEC.md`, "Archives").
 
 use bytes::Bytes;
+use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
 use p2p_protocol::catalogue::{EntryKey, Publication};
 use serde::{Deserialize, Serialize};
 
-pub(super) const PREFIX: &[u8] = b"archive/version/";
+pub(super) const ARCHIVED: RecordTable<ArchiveRecord> =
+    RecordTable::new(RecordKind::Archived, ArchiveRecord::encode, |_, value| ArchiveRecord::decode(value));
+/// The record by which a store remembers that it is an archive.
+pub(super) const IS_ARCHIVE: RecordTable<()> =
+    RecordTable::new(RecordKind::IsArchive, |()| Bytes::new(), |_, _| Some(()));
+pub(crate) const FORMATS: StoredFormats = &[&ARCHIVED, &IS_ARCHIVE];
+pub(super) const PREFIX: &[u8] = ARCHIVED.prefix();
+/// Starts a record of layout 2 or later, before the layout's number. Layout 1 has no number: it starts with the length
+/// of its publication, which is never 0.
+const NUMBERED_LAYOUT: u8 = 0;
 const DAY_SECONDS: u64 = 24 * 3600;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -65,7 +75,12 @@ impl ArchiveRecord {
     }
 
     pub(super) fn decode(value: &[u8]) -> Option<Self> {
-        postcard::from_bytes(value).ok()
+        if value.first() == Some(&NUMBERED_LAYOUT) {
+            return None;
+        }
+        // Fields that this program does not know would be lost at the record's next change.
+        let (record, rest) = postcard::take_from_bytes(value).ok()?;
+        rest.is_empty().then_some(record)
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use p2p_node_store::{Store, StoreError};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::{boxed, progress::JobProgress};
 use p2p_protocol::{
     Key, Multihash, PeerId,
@@ -23,8 +23,11 @@ use tokio::{sync::watch, time::sleep};
 use super::{RepairError, RepairService};
 use crate::copies::references::RowPage;
 
-/// Key of the log record that marks this node as draining.
-const RECORD: &[u8] = b"setting/draining";
+/// The record that marks this node as draining.
+const DRAINING: RecordTable<()> =
+    RecordTable::new(RecordKind::Draining, |()| Bytes::from_static(b"yes"), |_, _| Some(()));
+pub(crate) const FORMATS: StoredFormats = &[&DRAINING];
+
 /// Initial interval between polls of the peers. It doubles up to `MAX_POLL_INTERVAL`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(8);
@@ -62,7 +65,7 @@ impl DrainOutcome {
 /// # Errors
 /// Fails if the log's records cannot be read.
 pub fn was_draining(store: &Store) -> Result<bool, StoreError> {
-    Ok(store.record(RECORD)?.is_some())
+    Ok(DRAINING.get_readable(store, DRAINING.prefix())?.is_some())
 }
 
 impl RepairService {
@@ -72,9 +75,9 @@ impl RepairService {
     /// Fails without changing anything if the record cannot be written.
     #[boxed]
     pub async fn set_draining(&self, draining: bool) -> Result<(), StoreError> {
-        let key = Bytes::from_static(RECORD);
+        let key = Bytes::from_static(DRAINING.prefix());
         if draining {
-            self.deps.store.put_record(key, Bytes::from_static(b"yes")).await?;
+            DRAINING.put(&self.deps.store, &key, &()).await?;
         } else {
             self.deps.store.remove_record(key).await?;
         }

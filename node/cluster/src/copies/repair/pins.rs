@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use p2p_node_store::{PutOutcome, Store, StoreError};
+use p2p_node_store::{PutOutcome, RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, PeerId,
@@ -25,7 +25,13 @@ pub const MAX_PINS: usize = 4096;
 const ROOT_PREFIX: &[u8] = b"pin/root/";
 const NAME_PREFIX: &[u8] = b"pin/name/";
 /// Key prefix of the records of pins.
-pub const PIN_PREFIX: &[u8] = b"pin/";
+pub const PIN_PREFIX: &[u8] = PINS.prefix();
+const PINS: RecordTable<PinTarget> = RecordTable::new(
+    RecordKind::Pin,
+    |target| target.value().expect("only valid content is pinned"),
+    |key, value| PinTarget::from_record(key, value),
+);
+pub(crate) const FORMATS: StoredFormats = &[&PINS];
 
 /// The content or name that is pinned.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -137,8 +143,8 @@ impl RepairService {
     pub async fn pin(&self, target: &PinTarget) -> Result<(), RepairError> {
         let store = &self.deps.store;
         let key = target.key();
-        if store.record(&key)?.is_none() {
-            if store.records(PIN_PREFIX, None, MAX_PINS)?.len() >= MAX_PINS {
+        if PINS.get_readable(store, &key)?.is_none() {
+            if load_pins(store)?.len() >= MAX_PINS {
                 return Err(RepairError::TooManyPins);
             }
             store.put_record(key, target.value().ok_or(RepairError::Unpinnable)?).await?;
@@ -174,7 +180,7 @@ impl RepairService {
     /// # Errors
     /// Fails if the records cannot be read.
     pub fn is_pinned(&self, target: &PinTarget) -> Result<bool, StoreError> {
-        Ok(self.deps.store.record(&target.key())?.is_some())
+        Ok(PINS.get_readable(&self.deps.store, &target.key())?.is_some())
     }
 
     /// Resolves a pin to the content that it currently keeps.
@@ -211,10 +217,9 @@ pub struct PinBacklog {
     pub unpinned: usize,
 }
 
-/// Reads all pins, or fails if the store does.
+/// Returns the readable pins, or fails if the store does. No chunk goes while another is unreadable.
 pub fn load_pins(store: &Store) -> Result<Vec<PinTarget>, StoreError> {
-    let records = store.records(PIN_PREFIX, None, MAX_PINS)?;
-    Ok(records.into_iter().filter_map(|(key, value)| PinTarget::from_record(&key, &value)).collect())
+    Ok(PINS.page(store, PIN_PREFIX, None, MAX_PINS)?.into_iter().map(|(_, target)| target).collect())
 }
 
 /// A pin change to report to the indexer.

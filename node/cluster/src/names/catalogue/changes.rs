@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use p2p_node_store::StoreError;
-use p2p_protocol::catalogue::{Publication, SignedPublication};
+use p2p_protocol::catalogue::Publication;
 use tokio::sync::broadcast;
 
 use super::{
@@ -164,12 +164,12 @@ async fn read_positions(ledger: &Ledger, since: u64, last: u64) -> Result<Vec<(u
     let mut past = Vec::new();
     let mut after: Option<Bytes> = None;
     loop {
-        let page = ledger.store().records(records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
+        let page = records::HEADERS.page(ledger.store(), records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
         let Some((end, _)) = page.last() else { break };
         after = Some(end.clone());
         tokio::task::yield_now().await;
         for (key, value) in page {
-            if let Some(PublicationRecord { position, event: Some(_), network, .. }) = PublicationRecord::decode(&value)
+            if let PublicationRecord { position, event: Some(_), network, .. } = value
                 && network == ledger.network_tag()
                 && since < position
                 && position <= last
@@ -184,8 +184,7 @@ async fn read_positions(ledger: &Ledger, since: u64, last: u64) -> Result<Vec<(u
 }
 
 fn read(ledger: &Ledger, position: u64, record: &[u8]) -> Option<CatalogueChange> {
-    let value = PublicationRecord::decode(&ledger.store().record(record).ok()??)?;
+    let (value, signed) = records::PUBLICATIONS.get(ledger.store(), record).ok()??;
     let event = value.event.filter(|_| value.position == position)?;
-    let signed = SignedPublication::decode_trusted(&value.signed_bytes).ok()?;
     Some(CatalogueChange { position, event, publication: signed.into_parts().0 })
 }

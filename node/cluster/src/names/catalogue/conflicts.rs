@@ -35,7 +35,10 @@ pub(super) struct VersionConflicts {
 impl VersionConflicts {
     /// Loads the conflicts saved by earlier runs.
     pub(super) fn load(store: &Store, network: records::NetworkTag) -> Result<Self, StoreError> {
-        let saved = store.records(&[records::CONFLICT, &network].concat(), None, MAX_TOTAL)?.into_iter().collect();
+        let saved = records::CONFLICTS
+            .page(store, &[records::CONFLICT, &network].concat(), None, MAX_TOTAL)?
+            .into_iter()
+            .collect();
         Ok(Self { saved: Mutex::new(saved), latest: Mutex::default(), found: Notify::new() })
     }
 }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_store::{Store, StoreError};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::lock;
 use p2p_protocol::catalogue::{Publication, ShortPublisher};
 use serde::{Deserialize, Serialize};
@@ -18,8 +18,9 @@ use tokio::sync::{Notify, watch};
 use super::{copy_settings::name_of_setting, records::NetworkTag};
 use crate::names::trash::TrashClock;
 
-/// Key prefix of the records, followed by the network tag and the name's [tag](tag_of).
-const PREFIX: &[u8] = b"copies/";
+/// By the network tag and the name's [tag](tag_of).
+const RULES: RecordTable<RuledName> = RecordTable::json(RecordKind::CopyRule);
+pub(crate) const FORMATS: StoredFormats = &[&RULES];
 
 /// The copies of one timeline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -133,12 +134,10 @@ impl CopyRuleTable {
 impl CopyRules {
     /// Loads the rules. A lost record only makes a lowering wait again.
     pub(super) fn load(store: &Store, network: NetworkTag, unreviewed: BTreeSet<String>) -> Result<Self, StoreError> {
-        let prefix = [PREFIX, &network].concat();
+        let prefix = [RULES.prefix(), &network].concat();
         let mut table = CopyRuleTable { unreviewed, ..CopyRuleTable::default() };
-        for record in store.each_record(&prefix) {
-            if let Ok(ruled) = serde_json::from_slice::<RuledName>(&record?.1) {
-                table.by_tag.insert(tag_of(&ruled.name), ruled);
-            }
+        for (_, ruled) in RULES.list_readable(store, &prefix)? {
+            table.by_tag.insert(tag_of(&ruled.name), ruled);
         }
         Ok(Self {
             table: Mutex::new(table),
@@ -259,8 +258,8 @@ impl CopyRules {
         for tag in &tags {
             let table = lock(&self.table);
             let ruled = table.by_tag.get(tag).filter(|ruled| !ruled.timelines.is_empty());
-            let value = ruled.and_then(|ruled| serde_json::to_vec(ruled).ok());
-            records.push(([&self.prefix, tag.as_bytes()].concat().into(), value.map(Into::into)));
+            let value = ruled.map(|ruled| RULES.encode(ruled));
+            records.push(([&self.prefix, tag.as_bytes()].concat().into(), value));
         }
         let written = store.change_records(records).await;
         if written.is_err() {

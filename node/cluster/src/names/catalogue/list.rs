@@ -3,15 +3,12 @@
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use p2p_node_store::StoreError;
-use p2p_protocol::{
-    catalogue::{Publication, SignedPublication},
-    reconcile::Fingerprint,
-};
+use p2p_protocol::{catalogue::Publication, reconcile::Fingerprint};
 
 use super::{
     Catalogue,
     ledger::{Ledger, PAGE_RECORDS},
-    records::{self, PublicationRecord},
+    records,
 };
 
 /// Size of the largest catalogue that is listed in sorted order: about 3 MiB, sorted without noticeable delay.
@@ -119,12 +116,10 @@ fn pages(
 
 /// Reads a page of the log and returns it with the cursor for the next page, which is `None` past the end.
 fn read_page(ledger: &Ledger, after: Option<&[u8]>) -> Result<(Vec<PagedPublication>, Option<Bytes>), StoreError> {
-    let page = ledger.store().records(records::PREFIX, after, PAGE_RECORDS)?;
+    let page = records::PUBLICATIONS.page(ledger.store(), records::PREFIX, after, PAGE_RECORDS)?;
     let next = page.last().map(|(key, _)| key.clone());
-    let values = page.into_iter().filter_map(|(_, value)| PublicationRecord::decode(&value));
-    let values = values.filter(|value| value.network == ledger.network_tag());
-    let read = values.filter_map(|value| SignedPublication::decode_trusted(&value.signed_bytes).ok());
-    let read: Vec<_> = read.map(|signed| (signed.id(), signed.into_parts().0)).collect();
+    let read = page.into_iter().filter(|(_, (value, _))| value.network == ledger.network_tag());
+    let read: Vec<_> = read.map(|(_, (_, signed))| (signed.id(), signed.into_parts().0)).collect();
     let map = ledger.map();
     let retained = read.into_iter().filter(|(id, _)| map.ids().contains(id)).map(|(_, entry)| {
         let current = map.current(&entry.publisher, &entry.key()) == Some(entry.version);

@@ -6,14 +6,14 @@ use bytes::Bytes;
 use p2p_node_store::{Store, StoreError};
 use p2p_protocol::{
     PeerId,
-    catalogue::{CatalogueMap, EntrySubject, MergeReport, SignedPublication},
+    catalogue::{CatalogueMap, EntrySubject, MergeReport},
 };
 
 use super::{
     copy_settings::name_of_setting,
     ledger::PAGE_RECORDS,
     lookup::{PublicationLookup, UnwrittenPublications},
-    records::{self, NetworkTag, PublicationRecord},
+    records::{self, NetworkTag},
 };
 
 /// What the log says besides its publications.
@@ -38,50 +38,41 @@ pub(super) async fn load_map(
 ) -> Result<LoadedLog, StoreError> {
     let (mut last_own, mut prefix_trees, mut marked) = (0, false, HashSet::new());
     let mut with_copies = BTreeSet::new();
-    let last = store.record(records::POSITION)?;
-    let mut position = last.and_then(|value| value[..].try_into().ok()).map_or(0, u64::from_be_bytes);
+    let mut position = records::LAST_POSITION.get_readable(store, records::POSITION)?.unwrap_or(0);
     let pending = UnwrittenPublications::default();
     let lookup = PublicationLookup { pending: &pending, store, network };
     let mut deleted = Vec::new();
     let mut after: Option<Bytes> = None;
     loop {
-        let page = store.records(records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
+        let page = records::PUBLICATIONS.page(store, records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
         let Some((last, _)) = page.last() else { break };
         after = Some(last.clone());
         tokio::task::yield_now().await;
-        for (key, value) in page {
-            let Some(value) = PublicationRecord::decode(&value) else {
-                tracing::debug!("skipped a catalogue record in a newer format");
-                continue;
-            };
+        for (key, (value, signed)) in page {
             position = position.max(value.position);
             // A record of another network stays in the log for that network.
             if value.network != network {
                 continue;
             }
-            // The signature was verified before the record was written.
-            match SignedPublication::decode_trusted(&value.signed_bytes) {
-                Ok(signed) if records::is_key_of(&key, signed.publication()) => {
-                    if signed.publication().publisher == *local {
-                        last_own = last_own.max(value.position);
-                    }
-                    prefix_trees |= signed.publication().has_prefix_tree();
-                    marked.extend(signed.publication().lineage.trash.then(|| signed.publication().subject()));
-                    with_copies.extend(name_of_setting(signed.publication()));
-                    let MergeReport { outcome, dropped } = map.merge(&signed, &lookup);
-                    deleted.extend(dropped.iter().map(|other| records::key(&other.key)));
-                    if !outcome.is_accepted() {
-                        deleted.push(key);
-                    }
-                }
-                Ok(_) => deleted.push(key),
-                // A newer release wrote this record and can read it again.
-                Err(error) => tracing::debug!(%error, "skipped an unreadable publication in the log"),
+            if !records::is_key_of(&key, signed.publication()) {
+                deleted.push(key);
+                continue;
+            }
+            if signed.publication().publisher == *local {
+                last_own = last_own.max(value.position);
+            }
+            prefix_trees |= signed.publication().has_prefix_tree();
+            marked.extend(signed.publication().lineage.trash.then(|| signed.publication().subject()));
+            with_copies.extend(name_of_setting(signed.publication()));
+            let MergeReport { outcome, dropped } = map.merge(&signed, &lookup);
+            deleted.extend(dropped.iter().map(|other| records::key(&other.key)));
+            if !outcome.is_accepted() {
+                deleted.push(key);
             }
         }
     }
     if !deleted.is_empty() {
-        let position = Bytes::copy_from_slice(&position.to_be_bytes());
+        let position = records::LAST_POSITION.encode(&position);
         store.tidy_records(vec![(Bytes::from_static(records::POSITION), Some(position))]).await?;
         deleted.sort_unstable();
         deleted.dedup();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use p2p_node_store::{Store, StoreError};
 use p2p_protocol::catalogue::{SignedBytesSource, VersionKey};
 
-use super::records::{self, NetworkTag, PublicationRecord};
+use super::records::{self, NetworkTag};
 
 /// Merged publications that are not on disk yet, with the sequence number of their change. Bounded by the queue plus
 /// one batch.
@@ -56,6 +56,6 @@ impl SignedBytesSource for PublicationLookup<'_> {
 
 /// Reads the signed bytes under `key` from the log. Blocks on the disk.
 pub(super) fn read(store: &Store, network: NetworkTag, key: &VersionKey) -> Result<Option<Bytes>, StoreError> {
-    let value = store.record(&records::key(key))?.and_then(|value| PublicationRecord::decode(&value));
+    let value = records::HEADERS.get_readable(store, &records::key(key))?;
     Ok(value.filter(|value| value.network == network).map(|value| value.signed_bytes))
 }

@@ -62,9 +62,8 @@ impl StoredNetwork {
     pub fn find(store: &Store, expected: &str) -> Result<Self, StoreError> {
         let expected = records::network_tag(expected);
         let mut found = expected;
-        for record in store.each_record(records::PREFIX) {
-            let Some(value) = PublicationRecord::decode(&record?.1) else { continue };
-            found = value.network;
+        for record in records::HEADERS.each_readable(store, records::PREFIX) {
+            found = record?.1.network;
             if found == expected {
                 break;
             }
@@ -83,12 +82,11 @@ pub fn stored_entries<'a>(
     store: &'a Store,
     StoredNetwork(network): StoredNetwork,
 ) -> impl Iterator<Item = Result<Vec<Publication>, StoreError>> + use<'a> {
-    let decode = move |(_, value): (Bytes, Bytes)| {
-        let value = PublicationRecord::decode(&value).filter(|value| value.network == network)?;
-        Some(SignedPublication::decode_trusted(&value.signed_bytes).ok()?.into_parts().0)
+    let of_network = move |(_, (value, signed)): (Bytes, (PublicationRecord, SignedPublication))| {
+        (value.network == network).then(|| signed.into_parts().0)
     };
-    let mut all =
-        store.each_record(records::PREFIX).filter_map(move |record| record.map(decode).transpose()).peekable();
+    let all = records::PUBLICATIONS.each_readable(store, records::PREFIX);
+    let mut all = all.filter_map(move |record| record.map(of_network).transpose()).peekable();
     std::iter::from_fn(move || {
         Some(all.next()?.map(|first| {
             let (key, mut floor) = (first.key(), first.floor);
@@ -108,8 +106,8 @@ pub fn stored_displaced<'a>(
     store: &'a Store,
     StoredNetwork(network): StoredNetwork,
 ) -> impl Iterator<Item = Result<DisplacedPublication, StoreError>> + use<'a> {
-    let decode = move |(_, value): (Bytes, Bytes)| records::decode_displaced(network, &value);
-    store.each_record(records::DISPLACED).filter_map(move |record| record.map(decode).transpose())
+    let all = records::DISPLACED_VERSIONS.each_readable(store, records::DISPLACED);
+    all.filter_map(move |record| record.map(|(_, (of, displaced))| (of == network).then_some(displaced)).transpose())
 }
 
 /// Returns the key prefix shared by the records of an entry's versions.
@@ -146,10 +144,9 @@ impl<'a> RecordSigner<'a> {
     /// # Errors
     /// Fails if the store fails.
     pub fn new(store: &Store, keypair: &'a Keypair, network: &'a str) -> Result<Self, StoreError> {
-        let noted = store.record(records::POSITION)?.and_then(|value| value[..].try_into().ok());
-        let mut position = noted.map_or(0, u64::from_be_bytes);
-        for record in store.each_record(records::PREFIX) {
-            position = position.max(PublicationRecord::decode(&record?.1).map_or(0, |value| value.position));
+        let mut position = records::LAST_POSITION.get_readable(store, records::POSITION)?.unwrap_or(0);
+        for record in records::HEADERS.each_readable(store, records::PREFIX) {
+            position = position.max(record?.1.position);
         }
         Ok(Self { keypair, network, tag: records::network_tag(network), position })
     }

@@ -1,25 +1,59 @@
 //! The catalogue's records in the store's log (`protocol/SPEC.md`, "On disk"): one per retained publication.
 
 use bytes::Bytes;
-use p2p_node_store::PUBLICATION_PREFIX;
-use p2p_protocol::catalogue::{DisplacedPublication, Publication, RepublishOrder, VersionKey};
+use p2p_node_store::{PUBLICATION_PREFIX, RecordKind, RecordTable, Store, StoreError, StoredFormats};
+use p2p_protocol::{
+    PeerId,
+    catalogue::{DisplacedPublication, Publication, RepublishOrder, SignedPublication, VersionKey},
+};
 
 use super::ChangeKind;
 
 /// Key prefix of publication records, followed by the entry key's prefix and the version.
 pub(super) const PREFIX: &[u8] = PUBLICATION_PREFIX;
 /// Key of the last assigned position, saved in case the publication that had it is deleted.
-pub(super) const POSITION: &[u8] = b"catalogue/position";
+pub(super) const POSITION: &[u8] = LAST_POSITION.prefix();
 /// Key of the position up to which the network has this node's publications.
-pub(super) const CONFIRMED: &[u8] = b"catalogue/settled";
+pub(super) const CONFIRMED: &[u8] = CONFIRMED_POSITION.prefix();
 /// Key prefix of publications to republish, followed by the entry key's prefix, the version and a prefix of the value's
 /// hash.
-pub(super) const DISPLACED: &[u8] = b"catalogue/lost/";
+pub(super) const DISPLACED: &[u8] = DISPLACED_VERSIONS.prefix();
 /// Key prefix of publications to return to their publisher, followed by the network, the publisher and a prefix of the
 /// value's hash.
-pub(super) const CONFLICT: &[u8] = b"catalogue/conflict/";
+pub(super) const CONFLICT: &[u8] = CONFLICTS.prefix();
 /// Length of a value's header: position, event and network.
 const HEAD_BYTES: usize = 8 + 1 + 8;
+
+/// Checks only the header, for readers that do not need the publication decoded.
+pub(super) const HEADERS: RecordTable<PublicationRecord> =
+    RecordTable::new(RecordKind::Publication, PublicationRecord::encode, |_, value| PublicationRecord::decode(value));
+/// The same records with their publications. Each start reads them all.
+pub(super) const PUBLICATIONS: RecordTable<(PublicationRecord, SignedPublication)> = RecordTable::new(
+    RecordKind::Publication,
+    |(record, _)| record.encode(),
+    |_, value| {
+        let record = PublicationRecord::decode(value)?;
+        // The signature was verified before the record was written.
+        let signed = SignedPublication::decode_trusted(&record.signed_bytes).ok()?;
+        Some((record, signed))
+    },
+);
+pub(super) const LAST_POSITION: RecordTable<u64> = RecordTable::number(RecordKind::Position);
+pub(super) const CONFIRMED_POSITION: RecordTable<u64> = RecordTable::number(RecordKind::Confirmed);
+pub(super) const DISPLACED_VERSIONS: RecordTable<(NetworkTag, DisplacedPublication)> = RecordTable::new(
+    RecordKind::Displaced,
+    |(network, displaced)| encode_displaced(*network, displaced).expect("what was signed can be encoded").1,
+    |_, value| {
+        let network = *value.first_chunk()?;
+        Some((network, decode_displaced(network, value)?))
+    },
+);
+/// Signed publications.
+pub(super) const CONFLICTS: RecordTable<Bytes> = RecordTable::new(RecordKind::Conflict, Bytes::clone, |_, value| {
+    SignedPublication::decode_trusted(value).is_ok().then(|| value.clone())
+});
+pub(crate) const FORMATS: StoredFormats =
+    &[&PUBLICATIONS, &LAST_POSITION, &CONFIRMED_POSITION, &DISPLACED_VERSIONS, &CONFLICTS];
 
 /// Identifies the network that a publication was signed for: the first bytes of the BLAKE3 hash of its name.
 pub(super) type NetworkTag = [u8; 8];
@@ -29,6 +63,19 @@ pub(super) fn network_tag(name: &str) -> NetworkTag {
     let mut tag = NetworkTag::default();
     tag.copy_from_slice(&blake3::hash(name.as_bytes()).as_bytes()[..8]);
     tag
+}
+
+/// Returns the peer id that follows the network tag in a key.
+pub(crate) fn peer_in_key(kind: RecordKind, key: &[u8]) -> Option<PeerId> {
+    PeerId::from_bytes(key.get(kind.prefix().len() + size_of::<NetworkTag>()..)?).ok()
+}
+
+/// Reads the position up to which the network has this node's publications. An unreadable one confirms none.
+pub(super) fn confirmed_position(store: &Store) -> Result<Option<u64>, StoreError> {
+    match CONFIRMED_POSITION.get(store, CONFIRMED) {
+        Err(StoreError::Unreadable(_)) => Ok(Some(0)),
+        read => read,
+    }
 }
 
 /// Returns the record key of a version. Keys sort by entry and then by version.
@@ -99,7 +146,7 @@ pub(super) fn encode_displaced(network: NetworkTag, displaced: &DisplacedPublica
 }
 
 /// Decodes a value written by [`encode_displaced`], if it belongs to `network`.
-pub(super) fn decode_displaced(network: NetworkTag, value: &[u8]) -> Option<DisplacedPublication> {
+fn decode_displaced(network: NetworkTag, value: &[u8]) -> Option<DisplacedPublication> {
     let (order, rest) = value.strip_prefix(&network)?.split_first()?;
     let (keep, publication) = rest.split_first_chunk()?;
     let order = match order {

@@ -34,7 +34,7 @@ use super::{
     LiveChange, gossip_payload,
     ledger::{Ledger, PAGE_RECORDS},
     publish::{name_or_label, now_milliseconds},
-    records::{self, PublicationRecord},
+    records,
     writer::{AfterWrite, QueuedChange},
 };
 
@@ -110,19 +110,22 @@ impl OwnPublications {
         network: records::NetworkTag,
         (loaded, last): (u64, u64),
     ) -> Result<Self, StoreError> {
-        let confirmed = match store.record(records::CONFIRMED)?.and_then(|value| value[..].try_into().ok()) {
-            Some(confirmed) => u64::from_be_bytes(confirmed),
+        let confirmed = match records::confirmed_position(store)? {
+            Some(confirmed) => confirmed,
             None => {
                 // The log is new, or from an older release that never held publications back.
                 store
-                    .tidy_records(vec![(Bytes::from_static(records::CONFIRMED), Some(encode_position(loaded)))])
+                    .tidy_records(vec![(
+                        Bytes::from_static(records::CONFIRMED),
+                        Some(records::CONFIRMED_POSITION.encode(&loaded)),
+                    )])
                     .await?;
                 loaded
             }
         };
         let mut unconfirmed = UnconfirmedPublications::default();
-        for record in store.each_record(records::DISPLACED) {
-            unconfirmed.add_displaced(records::decode_displaced(network, &record?.1));
+        for (_, (of, displaced)) in records::DISPLACED_VERSIONS.list_readable(store, records::DISPLACED)? {
+            unconfirmed.add_displaced((of == network).then_some(displaced));
         }
         Ok(Self {
             publishing: Mutex::new(unconfirmed),
@@ -193,12 +196,9 @@ impl Ledger {
             return false;
         }
         let confirmed = self.own.confirmed.load(Ordering::Relaxed);
-        let value =
-            self.store().record(&records::key(key)).ok().flatten().and_then(|value| PublicationRecord::decode(&value));
-        value.filter(|value| value.position > confirmed).is_some_and(|value| {
-            SignedPublication::decode_trusted(&value.signed_bytes)
-                .is_ok_and(|signed| signed.publication().publisher == self.local())
-        })
+        let record = records::PUBLICATIONS.get(self.store(), &records::key(key)).ok().flatten();
+        record
+            .is_some_and(|(value, signed)| value.position > confirmed && signed.publication().publisher == self.local())
     }
 
     /// Merges an own publication received from the network. This happens if the log was lost or a copy of the data
@@ -241,8 +241,9 @@ impl Ledger {
         let recent = unconfirmed.recent.get(&key);
         let made_now = |version: &u64| recent.is_some_and(|recent| recent.first <= *version);
         let position = |version: u64| {
-            let record = self.store().record(&records::key(&VersionKey { entry: key.prefix(), version }));
-            record.ok().flatten().and_then(|value| PublicationRecord::decode(&value)).map(|value| value.position)
+            let record =
+                records::HEADERS.get(self.store(), &records::key(&VersionKey { entry: key.prefix(), version }));
+            record.ok().flatten().map(|value| value.position)
         };
         let made_here =
             |version: &u64| made_now(version) || position(*version).is_some_and(|at| self.own.is_unconfirmed(at));
@@ -403,7 +404,7 @@ impl Ledger {
         if unconfirmed.positions.is_empty() && self.own.confirmed.load(Ordering::Relaxed) < last {
             let position = self.position();
             self.own.confirmed.store(position, Ordering::Relaxed);
-            let value = encode_position(position);
+            let value = records::CONFIRMED_POSITION.encode(&position);
             if let Err(error) = self.store().put_record(Bytes::from_static(records::CONFIRMED), value).await {
                 tracing::debug!(%error, "cannot save the confirmed catalogue position");
             }
@@ -482,21 +483,16 @@ impl Ledger {
 /// Fails if the store fails.
 #[boxed]
 pub async fn retire_identity(store: &Store, publisher: &PeerId) -> Result<(), StoreError> {
-    let confirmed = store.record(records::CONFIRMED)?.and_then(|value| value[..].try_into().ok());
-    let confirmed = confirmed.map_or(u64::MAX, u64::from_be_bytes);
+    let confirmed = records::confirmed_position(store)?.unwrap_or(u64::MAX);
     let mut after: Option<Bytes> = None;
     loop {
-        let page = store.records(records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
+        let page = records::PUBLICATIONS.page(store, records::PREFIX, after.as_deref(), PAGE_RECORDS)?;
         let Some((end, _)) = page.last() else { return Ok(()) };
         after = Some(end.clone());
         let mut notes = Vec::new();
-        for (_, value) in page {
-            let Some(value) = PublicationRecord::decode(&value).filter(|value| value.position > confirmed) else {
-                continue;
-            };
-            let Ok(signed) = SignedPublication::decode_trusted(&value.signed_bytes) else { continue };
+        for (_, (value, signed)) in page {
             let publication = signed.into_parts().0;
-            if publication.publisher == *publisher {
+            if value.position > confirmed && publication.publisher == *publisher {
                 let displaced = DisplacedPublication { publication, order: RepublishOrder::ByTime };
                 notes.extend(
                     records::encode_displaced(value.network, &displaced).map(|(key, value)| (key, Some(value))),
@@ -507,8 +503,4 @@ pub async fn retire_identity(store: &Store, publisher: &PeerId) -> Result<(), St
             store.change_records(notes).await?;
         }
     }
-}
-
-fn encode_position(position: u64) -> Bytes {
-    Bytes::copy_from_slice(&position.to_be_bytes())
 }

@@ -196,7 +196,7 @@ async fn write(ledger: &Ledger, items: &[(u64, QueuedChange)]) -> Result<(), Sto
         && let Some((_, last)) = items.last()
     {
         // The position of a deleted record must not be reused.
-        let position = Bytes::copy_from_slice(&last.position.to_be_bytes());
+        let position = records::LAST_POSITION.encode(&last.position);
         writes.insert(Bytes::from_static(records::POSITION), Some(position));
     }
     if prefix_trees {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream, stream::FuturesUnordered};
 use libp2p::PeerId;
 use p2p_node_net::{BAN_DURATION, Network};
-use p2p_node_store::{Store, StoreError};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::{boxed, worker::WorkerHandle};
 use p2p_protocol::{
     catalogue::{SignedBytesSource as _, SignedPublication},
@@ -29,12 +29,28 @@ use tokio::{
 };
 
 use super::{CatchUpService, SessionError, capable_peers, hello, run_session, session};
-use crate::{names::catalogue::ledger::Ledger, peers::clock_check::unix_seconds};
+use crate::{
+    names::catalogue::{ledger::Ledger, records::peer_in_key},
+    peers::clock_check::unix_seconds,
+};
 
-/// Key prefix of member records, followed by the network tag and the peer id.
-const MEMBER_PREFIX: &[u8] = b"fresh/member/";
-/// Key of the record of the identity created with this log: the peer id, then whether it founded the network.
-const ORIGIN_RECORD: &[u8] = b"fresh/born";
+/// By the network tag and the peer id.
+const MEMBERS: RecordTable<(PeerId, MemberRecord)> = RecordTable::new(
+    RecordKind::Member,
+    |(_, row)| encode_row(row),
+    |key, value| peer_in_key(RecordKind::Member, key).zip(decode_row(value)),
+);
+/// The identity that was created with this log, and whether it founded the network.
+const ORIGIN: RecordTable<(PeerId, bool)> = RecordTable::new(
+    RecordKind::LogOrigin,
+    |(peer, founding)| [&peer.to_bytes()[..], &[u8::from(*founding)]].concat().into(),
+    |_, value| {
+        let (founding, peer) = value.split_last()?;
+        Some((PeerId::from_bytes(peer).ok()?, *founding != 0))
+    },
+);
+pub(crate) const FORMATS: StoredFormats = &[&MEMBERS, &ORIGIN];
+
 /// Timeout for querying one peer: many times a disk write plus the round trips of a slow link.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a whole fresh read.
@@ -66,9 +82,8 @@ const FURTHER_REPORTS_TIMEOUT: Duration = Duration::from_millis(200);
 /// Fails if the store fails.
 #[boxed]
 pub async fn record_log_origin(store: &Store, peer: &PeerId, founding: bool) -> Result<(), StoreError> {
-    store.remove_records(MEMBER_PREFIX).await?;
-    let value = [&peer.to_bytes()[..], &[u8::from(founding)]].concat();
-    store.put_record(Bytes::from_static(ORIGIN_RECORD), value.into()).await
+    store.remove_records(MEMBERS.prefix()).await?;
+    ORIGIN.put(store, ORIGIN.prefix(), &(*peer, founding)).await
 }
 
 /// This node's quorum members, in memory and on disk.
@@ -97,16 +112,19 @@ impl MemberStore {
     pub(super) fn load(ledger: Arc<Ledger>, network: Network) -> Result<Self, StoreError> {
         let (store, local) = (ledger.store().clone(), ledger.local());
         let prefix = prefix(&ledger);
-        let mut rows = Vec::new();
-        for record in store.each_record(&prefix) {
-            let (key, value) = record?;
-            rows.extend(PeerId::from_bytes(&key[prefix.len()..]).ok().zip(decode_row(&value)));
+        let mut rows: Vec<_> = MEMBERS.list_readable(&store, &prefix)?.into_iter().map(|(_, row)| row).collect();
+        // Leaving a member out would make the quorum too small, so one with an unreadable record is introduced again.
+        for key in store.unreadable().keys_under(&prefix) {
+            if let Some(peer) = peer_in_key(RecordKind::Member, &key)
+                && peer != local
+                && rows.iter().all(|(known, _)| *known != peer)
+            {
+                rows.push((peer, MemberRecord { last_seen: unix_seconds(), complete: false, introduced: None }));
+            }
         }
-        let origin = match store.record(ORIGIN_RECORD)?.as_deref().and_then(<[u8]>::split_last) {
-            Some((founding, peer)) if *peer == local.to_bytes() => match founding {
-                0 => LogOrigin::Joining,
-                _ => LogOrigin::Founding,
-            },
+        let origin = match ORIGIN.get_readable(&store, ORIGIN.prefix())? {
+            Some((peer, true)) if peer == local => LogOrigin::Founding,
+            Some((peer, false)) if peer == local => LogOrigin::Joining,
             _ => LogOrigin::Lost,
         };
         let stores = store.takes_copies();
@@ -526,7 +544,7 @@ fn has_name(signed_bytes: &[u8], name: &str) -> bool {
 }
 
 fn prefix(ledger: &Ledger) -> Vec<u8> {
-    [MEMBER_PREFIX, &ledger.network_tag()].concat()
+    [MEMBERS.prefix(), &ledger.network_tag()].concat()
 }
 
 /// Encodes a member record: last-seen time, complete flag and introduction state.

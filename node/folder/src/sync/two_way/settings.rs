@@ -1,21 +1,21 @@
 //! What a folder leaves out, noted in the folder itself, so that it outlasts a stop, a move and a new data directory
 //! (`SPEC.md`, "The record of a two-way folder").
 
-use std::{
-    io::{self, Read as _, Write as _},
-    path::Path,
-};
+use std::{io, path::Path};
 
 use p2p_node_content::scanner::{PatternList, TWO_WAY_DIRECTORY};
 use p2p_node_fs::tree::TreePath;
-use p2p_node_platform::{Dir, sync_file};
+use p2p_node_platform::Dir;
+use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats};
 use serde::{Deserialize, Serialize};
 
 use super::pattern_files::AbsentPatterns;
 use crate::sync::SyncOptions;
 
-const FILE: &str = "settings";
-const NEW_FILE: &str = "settings.new";
+const PURPOSE: RecordPurpose =
+    RecordPurpose { what: "what a folder leaves out", loss: "may send files that it left out" };
+const FILE: LocalStateFile<FolderSettings> = LocalStateFile::json("settings", PURPOSE);
+pub(crate) const FORMATS: StoredFormats = &[&FILE];
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
@@ -36,15 +36,12 @@ pub(super) struct FolderSettingsFile {
 impl FolderSettingsFile {
     /// Fails if the file is damaged, because the folder could then expose files that must not leave it.
     pub(super) fn load(private: &Dir) -> io::Result<Self> {
-        let mut json = Vec::new();
-        match private.open_file(FILE) {
-            Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
-            file => file?.read_to_end(&mut json)?,
-        };
-        let Ok(saved) = serde_json::from_slice::<FolderSettings>(&json) else {
-            return Err(io::Error::other(format!(
-                "{TWO_WAY_DIRECTORY}/{FILE} is damaged; see that your patterns leave out all that is private, and delete it"
-            )));
+        let saved = match FILE.load_in(private) {
+            Err(why) if why.kind() == io::ErrorKind::InvalidData => {
+                let advice = "see that your patterns leave out all that is private, and delete it";
+                return Err(io::Error::other(format!("{TWO_WAY_DIRECTORY}/{} is damaged; {advice}", FILE.name)));
+            }
+            loaded => loaded?.unwrap_or_default(),
         };
         Ok(Self { now: saved.clone(), saved })
     }
@@ -70,13 +67,7 @@ impl FolderSettingsFile {
         if self.now == self.saved {
             return Ok(());
         }
-        let _absent = private.remove_file(NEW_FILE);
-        let mut file = private.create_file(NEW_FILE, 0o600)?;
-        file.write_all(&serde_json::to_vec(&self.now)?)?;
-        sync_file(&file)?;
-        drop(file);
-        private.rename(NEW_FILE, private, FILE)?;
-        private.sync()?;
+        FILE.save_in(private, &self.now)?;
         self.saved.clone_from(&self.now);
         Ok(())
     }

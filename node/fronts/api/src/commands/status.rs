@@ -3,7 +3,7 @@
 use futures::FutureExt as _;
 use p2p_node_local::{
     node::LocalNode,
-    report::{AlertReceiverLine, NoticeLine, StatusReport},
+    report::{AlertReceiverLine, NoticeLine, StatusReport, UnreadableLine},
 };
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +41,19 @@ impl ApiCommand for DismissRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<NoticeLine> {
         async move { Ok(item_stream(node.dismiss().await?)) }.boxed()
+    }
+}
+
+/// `status --set-aside`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SetAsideRequest {}
+
+impl ApiCommand for SetAsideRequest {
+    const PATH: &'static str = "set-aside";
+    type Answer = UnreadableLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<UnreadableLine> {
+        async move { Ok(item_stream(node.set_aside_unreadable().await?)) }.boxed()
     }
 }
 

@@ -1,5 +1,5 @@
 // The open alerts of all machines, and where this machine sends them.
-import { actionButton, notify } from './dialog.js';
+import { actionButton, notify, openDialog } from './dialog.js';
 import { h, plural, post } from './node.js';
 import { note, record, redraw, withCode } from './parts.js';
 import { readOnly, session } from './permissions.js';
@@ -28,8 +28,14 @@ function receiverText({ receiver, waiting, error }) {
   return error ? `Alerts do not reach ${name}${queue}: ${error}` : `Alerts go to ${name}${queue}.`;
 }
 
+/** @param {NonNullable<Status['unreadable_records']>} records */
+function askToSetAside(records) {
+  const losses = records.map(({ what, loss }) => h('li', {}, `Setting the record of ${what} aside ${loss}.`));
+  openDialog('Go on without these records?', h('ul', {}, losses), 'Set aside', () => post('set-aside'));
+}
+
 /** @param {Status} status */
-export function showAlerts({ alerts = [], notices = [], receivers = [], machines }) {
+export function showAlerts({ alerts = [], notices = [], receivers = [], unreadable_records = [], machines }) {
   const hasSilentMachine = machines.some((of) => !of.connected && alerts.some(({ label }) => label === of.label));
   const dismissal = hasSilentMachine ? 'Dismiss notices, and alerts about absent machines' : 'Dismiss the notices';
   const unannounced = notices.filter((notice) => !alerts.some(({ message }) => message.includes(notice.message)));
@@ -41,5 +47,7 @@ export function showAlerts({ alerts = [], notices = [], receivers = [], machines
     receivers.length ? null : note('To hear of trouble on your phone, give this machine an ',
       h('a', { href: '#machine' }, 'alert address'), '.'),
     session.owner && (notices.length || hasSilentMachine) ? actionButton(dismissal, () => post('dismiss')) : null,
+    session.owner && unreadable_records.length
+      ? actionButton('Set unreadable records aside', () => askToSetAside(unreadable_records)) : null,
   ]);
 }

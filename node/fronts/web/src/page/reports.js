@@ -76,6 +76,7 @@
  * @property {LocalFolder[]} [folders]
  * @property {{ message: string, label: string }[]} [alerts]
  * @property {{ message: string }[]} [notices]
+ * @property {{ what: string, loss: string }[]} [unreadable_records]
  * @property {Receiver[]} [receivers]
  * @property {Drill} [drill]
  */

@@ -1,0 +1,115 @@
+//! The kinds of values in the log: their keys, and what depends on them (`protocol/SPEC.md`, "On disk").
+
+/// What a record or state file is for, in a user's words.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct RecordPurpose {
+    /// Completes "its record of …".
+    pub what: &'static str,
+    /// What is lost without it. Completes "setting it aside …".
+    pub loss: &'static str,
+}
+
+/// What depends on a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RecordStake {
+    /// It may be the only reason why some chunks stay.
+    Chunks,
+    /// The same, but a catch-up brings it back.
+    SharedChunks,
+    /// It has what a user has chosen or must be told.
+    Choice,
+    /// The node makes it again.
+    Nothing,
+}
+
+macro_rules! record_kinds {
+    ($($kind:ident: $prefix:literal, $stake:ident, $what:expr, $loss:expr;)*) => {
+        /// The values with one key prefix. No prefix starts with another.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum RecordKind {
+            $(#[doc = concat!("`", $prefix, "`")] $kind,)*
+        }
+
+        impl RecordKind {
+            /// Every kind.
+            pub const ALL: &[Self] = &[$(Self::$kind,)*];
+
+            /// Returns the start of its keys. For a kind with a single record that is the whole key.
+            pub const fn prefix(self) -> &'static str {
+                match self { $(Self::$kind => $prefix,)* }
+            }
+
+            /// Returns what it is for.
+            pub fn purpose(self) -> RecordPurpose {
+                match self { $(Self::$kind => RecordPurpose { what: $what, loss: $loss },)* }
+            }
+
+            fn stake(self) -> RecordStake {
+                match self { $(Self::$kind => RecordStake::$stake,)* }
+            }
+        }
+    };
+}
+
+const NO_LOSS: &str = "loses a note that the machine makes again";
+const VERSION_LOSS: &str = "frees that version unless another machine lists it";
+const FOLDER_LOSS: &str = "forgets that folder's options (give all its exclude patterns when you sync it again)";
+
+record_kinds! {
+    Publication: "publication/", SharedChunks, "a stored version", VERSION_LOSS;
+    Position: "catalogue/position", Nothing, "the number of changes", NO_LOSS;
+    Confirmed: "catalogue/settled", Nothing, "which versions the other machines know", NO_LOSS;
+    Displaced: "catalogue/lost/", Chunks, "a version that waits for a new number", VERSION_LOSS;
+    Conflict: "catalogue/conflict/", Choice, "a version whose number was used twice", VERSION_LOSS;
+    CopyRule: "copies/", Chunks, "a number of copies", "may lower it to what another machine has set";
+    TrashTimer: "trash/", Nothing, "when something went into the trash", "starts its time in the trash again";
+    Abilities: "abilities/", Nothing, "whether another machine is upgraded", NO_LOSS;
+    Member: "fresh/member/", Nothing, "another machine", NO_LOSS;
+    LogOrigin: "fresh/born", Nothing, "how it joined the network", NO_LOSS;
+    Baseline: "baseline/", Nothing, "the copies of an earlier add", NO_LOSS;
+    Pin: "pin/", Chunks, "a pin", "ends that pin and frees the files that only it holds";
+    IsArchive: "archive/on", Chunks, "being an archive",
+        "frees the removed versions here unless this machine is made an archive again first";
+    Archived: "archive/version/", Chunks, "an archived version", VERSION_LOSS;
+    Draining: "setting/draining", Choice, "being drained", "ends the drain";
+    Port: "setting/port", Nothing, "its port", NO_LOSS;
+    IdentityPlace: "identity/place", Nothing, "where it first ran", NO_LOSS;
+    IdentityStopped: "identity/stopped", Nothing, "a machine with the same identity", NO_LOSS;
+    Journal: "journal/", Chunks, "a write that is in no version yet",
+        "loses that write (check the last files that came through a drive, a mount or restic)";
+    Unsettled: "unsettled/", Chunks, "a change that was made offline",
+        "may leave that change only in an earlier version";
+    Retention: "retention/", Choice, "how long earlier versions stay",
+        "lets them be thinned to the number that is set now";
+    EarlierKeep: "keep/", Choice, "how many versions stay", "forgets that number";
+    Deleted: "deleted/", Nothing, "which deleted files are in the trash", NO_LOSS;
+    Dropped: "dropped/", Chunks, "a dropped version", "frees that version";
+    Notice: "notice/", Choice, "a notice", "leaves that notice only in the log";
+    Rewrites: "rewrites/", Nothing, "how many files were rewritten lately", NO_LOSS;
+    Lock: "lock/", Choice, "a restic lock", "ends that lock (let running backups finish first)";
+    Date: "date/", Nothing, "the date of a file", "may change the date that the drive shows";
+    FolderBase: "base/", Nothing, "which version a folder has", "may make the next add of that folder a conflict";
+    OneWayFolder: "sync/", Choice, "a synced folder", FOLDER_LOSS;
+    TwoWayFolder: "two-way/", Choice, "a two-way folder", FOLDER_LOSS;
+    StoppedFolder: "stopped/", Choice, "what a folder leaves out", FOLDER_LOSS;
+    Told: "told/", Nothing, "a hint that was shown", NO_LOSS;
+    OldPublication: "format-1/publication/", Chunks, "a version from before the upgrade", VERSION_LOSS;
+    Converted: "format-1/converted", Chunks, "the time of its upgrade",
+        "may free versions that still wait for the upgrade of another machine";
+}
+
+impl RecordKind {
+    pub(super) fn of(key: &[u8]) -> Option<Self> {
+        Self::ALL.iter().copied().find(|kind| key.starts_with(kind.prefix().as_bytes()))
+    }
+
+    /// Returns whether no chunk may go while such a record is unreadable.
+    pub(super) fn holds_chunks(self) -> bool {
+        matches!(self.stake(), RecordStake::Chunks | RecordStake::SharedChunks)
+    }
+
+    /// Returns whether the node mends the loss of such a record by itself, as it does that of a chunk.
+    pub(super) fn comes_back(self) -> bool {
+        matches!(self.stake(), RecordStake::SharedChunks | RecordStake::Nothing)
+    }
+}

@@ -1,0 +1,156 @@
+//! The typed table: the one reader of a node's own values in the log.
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{RecordKind, StoredFormat, UnreadableValue};
+use crate::{Store, StoreError};
+
+type Result<T> = std::result::Result<T, StoreError>;
+
+/// The records of one kind, as values of `T`. Keys and prefixes are whole: they start with the kind's prefix.
+///
+/// Every read blocks on the disk, fails if the store does, and reports the records that it cannot decode.
+#[derive(Debug)]
+pub struct RecordTable<T> {
+    kind: RecordKind,
+    encode: fn(&T) -> Bytes,
+    decode: fn(&[u8], &Bytes) -> Option<T>,
+}
+
+impl<T: Serialize + DeserializeOwned> RecordTable<T> {
+    /// Returns a table of JSON values. The keys of maps in `T` must be strings.
+    pub const fn json(kind: RecordKind) -> Self {
+        Self::new(
+            kind,
+            |record| serde_json::to_vec(record).expect("strings, numbers and lists always encode").into(),
+            |_, value| serde_json::from_slice(value).ok(),
+        )
+    }
+}
+
+impl RecordTable<u64> {
+    /// Returns a table of big-endian numbers.
+    pub const fn number(kind: RecordKind) -> Self {
+        Self::new(
+            kind,
+            |number| Bytes::copy_from_slice(&number.to_be_bytes()),
+            |_, value| value[..].try_into().ok().map(u64::from_be_bytes),
+        )
+    }
+}
+
+impl<T> RecordTable<T> {
+    /// Returns a table with its own encoding. `decode` gets the key and the value, and must check all that a user of
+    /// the record relies on: what is rejected later is not reported.
+    pub const fn new(kind: RecordKind, encode: fn(&T) -> Bytes, decode: fn(&[u8], &Bytes) -> Option<T>) -> Self {
+        Self { kind, encode, decode }
+    }
+
+    /// Returns the same table with a stricter decoder.
+    #[must_use]
+    pub const fn decoded_by(self, decode: fn(&[u8], &Bytes) -> Option<T>) -> Self {
+        Self { decode, ..self }
+    }
+
+    /// Returns the kind of its records.
+    pub const fn kind(&self) -> RecordKind {
+        self.kind
+    }
+
+    /// Returns the prefix of all its keys, which is the key if the kind has a single record.
+    pub const fn prefix(&self) -> &'static [u8] {
+        self.kind.prefix().as_bytes()
+    }
+
+    /// Returns the record under `key`. An unreadable one is [`StoreError::Unreadable`].
+    pub fn get(&self, store: &Store, key: &[u8]) -> Result<Option<T>> {
+        match self.get_readable(store, key)? {
+            None if store.unreadable().has_key(key) => Err(StoreError::Unreadable(self.kind)),
+            found => Ok(found),
+        }
+    }
+
+    /// Like [`get`](Self::get), for a caller that is on the safe side without the record: an unreadable one is `None`.
+    pub fn get_readable(&self, store: &Store, key: &[u8]) -> Result<Option<T>> {
+        Ok(store.record(key)?.and_then(|value| self.decode_or_report(store, key, &value)))
+    }
+
+    /// Returns all records under `prefix` in key order, or [`StoreError::Unreadable`] if one would be missing.
+    pub fn list(&self, store: &Store, prefix: &[u8]) -> Result<Vec<(Bytes, T)>> {
+        let found = self.list_readable(store, prefix)?;
+        let is_found = |key: &Bytes| found.binary_search_by(|(other, _)| other.cmp(key)).is_ok();
+        if !store.unreadable().keys_under(prefix).iter().all(is_found) {
+            return Err(StoreError::Unreadable(self.kind));
+        }
+        Ok(found)
+    }
+
+    /// Returns the readable records under `prefix` in key order.
+    pub fn list_readable(&self, store: &Store, prefix: &[u8]) -> Result<Vec<(Bytes, T)>> {
+        self.each_readable(store, prefix).collect()
+    }
+
+    /// Like [`list_readable`](Self::list_readable), with only a page in memory. Stops after an error.
+    pub fn each_readable<'a>(&'a self, store: &'a Store, prefix: &'a [u8]) -> impl Iterator<Item = Result<(Bytes, T)>> {
+        store.each_record(prefix).filter_map(move |record| match record {
+            Ok((key, value)) => self.decode_or_report(store, &key, &value).map(|record| Ok((key, record))),
+            Err(error) => Some(Err(error)),
+        })
+    }
+
+    /// Returns up to `limit` readable records under `prefix`, strictly after `after`. A shorter page is the last.
+    pub fn page(&self, store: &Store, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<(Bytes, T)>> {
+        let mut found = Vec::new();
+        let mut after = after.map(Bytes::copy_from_slice);
+        // Unreadable records must not shorten the page, which would hide all that follow them.
+        while found.len() < limit {
+            let wanted = limit - found.len();
+            let page = store.records(prefix, after.as_deref(), wanted)?;
+            let is_last = page.len() < wanted;
+            after = page.last().map(|(key, _)| key.clone());
+            for (key, value) in page {
+                if let Some(record) = self.decode_or_report(store, &key, &value) {
+                    found.push((key, record));
+                }
+            }
+            if is_last {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the value of a record, for [`Store::change_records`]. Its key must have been read in this run, or be
+    /// new: the store saves only those bytes from being overwritten that it knows to be unreadable.
+    pub fn encode(&self, record: &T) -> Bytes {
+        (self.encode)(record)
+    }
+
+    /// Writes a record durably.
+    pub async fn put(&self, store: &Store, key: &[u8], record: &T) -> Result<()> {
+        // Without this read, the store would not know that the old value is unreadable.
+        self.get_readable(store, key)?;
+        store.put_record(Bytes::copy_from_slice(key), self.encode(record)).await
+    }
+
+    fn decode_or_report(&self, store: &Store, key: &[u8], value: &Bytes) -> Option<T> {
+        debug_assert!(key.starts_with(self.prefix()));
+        let record = (self.decode)(key, value);
+        if record.is_none() {
+            store.unreadable().add_value(UnreadableValue::new(self.kind, key, value));
+        }
+        record
+    }
+}
+
+impl<T> StoredFormat for RecordTable<T> {
+    fn name(&self) -> &'static str {
+        self.kind.prefix()
+    }
+
+    fn rewrite(&self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+        let record = (self.decode)(key, &Bytes::copy_from_slice(value))?;
+        Some(self.encode(&record).into())
+    }
+}
