@@ -107,6 +107,8 @@ pub enum FolderSyncError {
     Offline,
     #[error("it has made no progress for {STALL_MINUTES} minutes; its disk may not be answering")]
     Stalled,
+    #[error("no machine has a version of {0} any more")]
+    Lost(String),
     #[error("an internal error has interrupted it")]
     Panicked,
     #[error("syncing was stopped")]

@@ -229,6 +229,9 @@ impl From<FolderSyncError> for Error {
                 Self::failed(message).hint("`p2p-node sync --confirm` saves the folder without them")
             }
             FolderSyncError::Disk(_) | FolderSyncError::Offline => Self::failed(message),
+            FolderSyncError::Lost(_) => {
+                Self::not_found(message).hint("to store the folder's files again, add --confirm")
+            }
             FolderSyncError::Stalled => Self::failed(message).hint("check the disk, and then restart the daemon"),
             FolderSyncError::Panicked => Self::failed(message).hint("the daemon tries again; please report its log"),
             FolderSyncError::Nested { .. } => Self::refused(message).hint("`p2p-node sync --stop` ends one of them"),

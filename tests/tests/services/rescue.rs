@@ -270,3 +270,27 @@ async fn lost_files_do_not_each_wait_for_a_dead_publisher() {
     assert_eq!(lost_files(&home).await.len(), 60);
     assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
 }
+
+/// The folder's machine has the last copy of the state in memory. After a restart only the user can give it up.
+#[tokio::test(start_paused = true)]
+async fn a_two_way_folder_saves_again_after_a_commit_has_met_the_loss() {
+    for restarts in [false, true] {
+        let mut home = Household::found(2).await;
+        home.restart_with(DESK, |settings| settings.capacity_bytes = Some(0)).await;
+        write_photos(&home, DESK);
+        let path = home.machines.home(DESK, "photos");
+        let mut request = json!({ "path": path, "options": {}, "confirm": false, "replace": false, "two_way": true });
+        home.on(DESK).command::<SyncStartRequest>(request.clone()).await.expect("it is synced");
+        sleep(REPAIR_DELAY).await;
+        lose(&home, home.stored(NAS).await).await;
+        home.write(DESK, "photos/0/3", "edited");
+        until("the commit has failed", async || home.on(DESK).status().await.folders[0].needs_attention()).await;
+        if restarts {
+            home.restart_with(DESK, |_| ()).await;
+            until("it asks", async || home.on(DESK).status().await.folders[0].confirm.is_some()).await;
+            request["confirm"] = json!(true);
+        }
+        home.on(DESK).command::<SyncStartRequest>(request).await.expect("it is synced");
+        assert_eq!(home.on(NAS).tree("photos").await.expect("it is whole"), files_in(&path), "restarts: {restarts}");
+    }
+}

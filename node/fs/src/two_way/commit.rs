@@ -93,7 +93,11 @@ impl<'a> TwoWayCommit<'a> {
         let versions = fs.two_way_versions(&name);
         let state = &mut publisher.two_way;
         match &versions {
-            Some(versions) => volume.merge(state, versions).await?,
+            Some(versions) => match volume.merge(state, versions).await {
+                // Every state is lost, and the user has agreed to begin with an empty one.
+                Err(why) if wishes.replaces_heads && fs.is_lost(&why) => state.is_unpublished = true,
+                merged => merged?,
+            },
             None if wishes.founds => volume.found(state).await?,
             None => return Err(FsError::Changed(name)),
         }
@@ -193,6 +197,18 @@ impl<'a> TwoWayCommit<'a> {
         let is_sole_head = self.versions.as_ref()?.heads().eq([&base.head]);
         let has_all = fs.vector_of(&base.head).await.ok()? == state.seen && !self.state().is_unpublished;
         (is_sole_head && has_all).then_some(sent)
+    }
+
+    /// Replaces the state with what the retained versions give. It stays if they cannot be read: it is then the last
+    /// copy, from which a folder mends them.
+    async fn merge_anew(&mut self) {
+        let mut fresh = MergedState::default();
+        if let Some(versions) = self.volume.fs.two_way_versions(&self.nodes.name)
+            && Box::pin(self.volume.merge(&mut fresh, &versions)).await.is_err()
+        {
+            return;
+        }
+        self.publisher.two_way = fresh;
     }
 
     async fn publish(&mut self, layout: Arc<StateLayout>) -> Result<Receipt> {
@@ -316,7 +332,7 @@ impl<'a> PreparedCommit<'a> {
             match &receipt {
                 Ok(_) => commit.publisher.two_way.writer = commit.writer,
                 // The state may have entries of a version that was dropped and freed since it was merged.
-                Err(why) if commit.volume.fs.is_lost(why) => commit.publisher.two_way = MergedState::default(),
+                Err(why) if commit.volume.fs.is_lost(why) => commit.merge_anew().await,
                 Err(_) => {}
             }
             Ok(Receipt { before, ..receipt? })

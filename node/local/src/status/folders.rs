@@ -67,6 +67,10 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
             let question = format!("{why}. Start over with this folder, which deletes nothing?");
             (SyncState::Failed, question, Some("Start over".to_owned()))
         }
+        FolderCondition::Failed(why @ FolderSyncError::Lost(_)) => {
+            let question = format!("{why}: store this folder's files as its next version?");
+            (SyncState::Failed, question, Some("Store them".to_owned()))
+        }
         FolderCondition::Removed => {
             let question = "the name was removed, so nothing is saved: add the folder again?";
             (SyncState::Removed, question.to_owned(), Some("Add it again".to_owned()))

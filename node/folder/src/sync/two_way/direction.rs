@@ -7,6 +7,7 @@ use std::{
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
+use p2p_node_content::inspect::ReadError;
 use p2p_node_fs::{
     FsError, PublishError,
     tree::TreePath,
@@ -194,6 +195,10 @@ impl TwoWayWorker {
                     | FolderSyncError::DamagedRecord(_)
                     | FolderSyncError::Differs { .. },
                 ) => order.may_begin = true,
+                FolderCondition::Failed(FolderSyncError::Lost(_)) => {
+                    order.wishes.replaces_heads = true;
+                    order.answer = Some(UserAnswer::GoOn);
+                }
                 FolderCondition::Ahead => order.answer = Some(UserAnswer::GoOn),
                 FolderCondition::Withholds(_) => order.answer = Some(UserAnswer::Send),
                 FolderCondition::Unmerged(..) => order.wishes.replaces_heads = true,
@@ -274,6 +279,11 @@ impl TwoWayWorker {
     async fn round(&mut self, order: &TwoWayOrder) -> Result<TwoWayOutcome> {
         let snapshot = match self.direction.name.snapshot(&order.wishes).await {
             Ok(snapshot) => snapshot,
+            Err(FsError::Read(ReadError::Missing { .. }))
+                if self.record.version.is_some() && self.deps.fs.is_all_connected() =>
+            {
+                return Err(FolderSyncError::Lost(self.record.name.clone()));
+            }
             Err(why) => return Err(self.deps.explain(why.into())),
         };
         tracing::debug!(is_partial = snapshot.is_partial, "merged the versions");
