@@ -279,7 +279,9 @@ impl LocalNode {
         network: &net::simulated::SimulatedNetwork,
         seed: u64,
     ) -> Result<Self> {
-        let connect = |config: net::NetConfig| std::future::ready(Ok(network.start(config.keypair.public().into())));
+        let connect = |config: net::NetConfig| {
+            std::future::ready(Ok(network.start(config.keypair.public().into(), config.keyring)))
+        };
         Self::start_on(settings, store, seed, net::BandwidthLimiter::default(), connect).await
     }
 

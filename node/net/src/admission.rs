@@ -107,6 +107,18 @@ impl Keyring {
         proofs.insert(peer, secret.clone());
     }
 
+    /// Does what a handshake with `peer` would, for the simulated network: proves an equal key, or hands on a newer one.
+    #[cfg(any(test, feature = "simulated"))]
+    pub(crate) fn simulate_admission(&self, peer: PeerId, theirs: &Self) {
+        let membership = self.current();
+        if membership.secret() == theirs.current().secret() {
+            self.record_proof(peer, &membership);
+        }
+        if membership.key_version() > theirs.current().key_version() && self.is_entitled(&membership, &peer) {
+            let _is_another_network = theirs.merge(&membership.rotations());
+        }
+    }
+
     /// Sends all rotations to a member and merges the member's rotations. Returns whether any was new.
     ///
     /// # Errors

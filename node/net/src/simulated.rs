@@ -27,8 +27,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    BAN_DURATION, COMMAND_QUEUE_LEN, GossipMessage, GossipVerdict, InboundStream, Liveness, NetCommand, NetDriver,
-    NetError, Network, PeerInfo, PeerSource, PeerTable, Stream,
+    BAN_DURATION, COMMAND_QUEUE_LEN, GossipMessage, GossipVerdict, InboundStream, Keyring, Liveness, NetCommand,
+    NetDriver, NetError, Network, PeerInfo, PeerSource, PeerTable, Stream,
 };
 
 /// How nodes are connected when they join.
@@ -54,6 +54,8 @@ struct SimulatedState {
     link: LinkProfile,
     rng: StdRng,
     nodes: BTreeMap<PeerId, SimulatedNode>,
+    /// The keys of the whole nodes.
+    keyrings: BTreeMap<PeerId, Keyring>,
     /// Connected pairs, smaller id first, with the token that cancels their streams.
     links: BTreeMap<(PeerId, PeerId), CancellationToken>,
     /// Pairs that cannot connect.
@@ -121,6 +123,7 @@ impl SimulatedNetwork {
             link,
             rng: StdRng::seed_from_u64(seed),
             nodes: BTreeMap::new(),
+            keyrings: BTreeMap::new(),
             links: BTreeMap::new(),
             severed: BTreeSet::new(),
             banned: HashMap::new(),
@@ -177,7 +180,8 @@ impl SimulatedNetwork {
     }
 
     /// Like [`join`](Self::join), but in the form of [`start`](crate::start). Stopping the driver removes the node.
-    pub fn start(&self, local: PeerId) -> (Network, NetDriver) {
+    pub fn start(&self, local: PeerId, keyring: Keyring) -> (Network, NetDriver) {
+        self.lock().keyrings.insert(local, keyring);
         let (network, handle) = (self.clone(), self.join(local));
         let (alive, (stop, stopped)) = (self.lock().nodes[&local].alive.clone(), oneshot::channel());
         let task = tokio::spawn(async move {
@@ -493,6 +497,10 @@ impl SimulatedState {
         let offline = self.offline.contains(&a) || self.offline.contains(&b);
         if a == b || banned || offline || !exist || self.severed.contains(&link) {
             return false;
+        }
+        if let (Some(of_a), Some(of_b)) = (self.keyrings.get(&a), self.keyrings.get(&b)) {
+            of_a.simulate_admission(b, of_b);
+            of_b.simulate_admission(a, of_a);
         }
         self.links.insert(link, CancellationToken::new());
         self.epoch += 1;
