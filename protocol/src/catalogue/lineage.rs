@@ -298,7 +298,10 @@ impl BaseVersion {
 
     /// Makes an add from this base replace `head`, as if the folder had come from it.
     pub fn take_over(&mut self, head: &Publication) {
-        if self.versions.values().all(|number| *number <= head.version) {
+        // The root must be that of the highest version, and among equal numbers that of the highest publisher. An add
+        // takes any other root for the sign of a copied data directory, and would leave that version standing.
+        let rank = (head.version, head.place().0);
+        if self.versions.iter().all(|(publisher, number)| (*number, *publisher) <= rank) {
             self.root = head.root;
         }
         self.join(head);

@@ -77,6 +77,9 @@ stories! {
         "nas add docs/a; nas drive-put docs/b; nas drive-put docs/c hurried; nas wipe",
     confirmed_folder_becomes_current:
         "nas sync docs/a x3; desk restore docs; nas sync-confirm docs",
+    confirmed_folder_replaces_a_head_with_its_own_number:
+        "laptop no-capacity; nas add docs/a; desk offline; pi add-into docs/b; desk sync docs/a; nas heal;
+         desk sync-confirm docs",
     forgetting_leaves_the_heads_whole:
         "nas add docs/a; desk add-into docs/b; pi offline; pi add-into docs/c; nas restore-path docs/a; desk rm docs/a;
          nas forget docs; pi online; desk wait-trash; desk add-into docs/a",
