@@ -24,14 +24,16 @@ impl Fs {
 
     /// Tells an error that a sleeping machine explains from one that is a failure.
     pub(crate) fn setback(&self, error: FsError) -> Setback {
-        let is_absence = match &error {
-            // Even with all storing machines here, a laptop may have the only copy. The census reports what is lost.
-            FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }) => true,
-            FsError::Unanswered(_) | FsError::NotUpgraded(_) => true,
-            FsError::Store(_) => false,
-            _ => self.deps.locate.reachable() == 0 && !self.is_all_connected(),
+        let kind = match &error {
+            // The census names what is lost, and how to give it up.
+            _ if self.is_lost(&error) => SetbackKind::Reported,
+            FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }) => SetbackKind::Absence,
+            FsError::Unanswered(_) | FsError::NotUpgraded(_) => SetbackKind::Absence,
+            FsError::Store(_) => SetbackKind::Fault,
+            _ if self.deps.locate.reachable() == 0 && !self.is_all_connected() => SetbackKind::Absence,
+            _ => SetbackKind::Fault,
         };
-        Setback::new(if is_absence { SetbackKind::Absence } else { SetbackKind::Fault }, error)
+        Setback::new(kind, error)
     }
 
     /// Makes a `change` to a name once a quorum has answered. Before that, a data directory from a backup would sign an

@@ -6,14 +6,19 @@ use p2p_node_util::worker::{Stall, WorkerSnapshot};
 
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, labels, listed, obstacles::make_room};
 use crate::{
-    report::{DiskState, MachineState, SafetyLevel::Warning},
+    report::{DiskState, IdentityFault, MachineState, SafetyLevel::Warning},
     status::task_title,
 };
 
 /// Returns one finding for all workers of a name that have stalled in the same way.
 pub(crate) fn findings(facts: &Facts) -> Vec<Finding> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
+    // Such a machine may not publish. Its identity has a finding, with the only remedy that helps.
+    let is_barred = matches!(facts.status.identity, Some(IdentityFault::ShutOut | IdentityFault::Copied));
     for (worker, stall) in &facts.stalled {
+        if is_barred && matches!(stall, Stall::Failing | Stall::Blocked) {
+            continue;
+        }
         groups.entry((worker.name, *stall)).or_default().push(worker);
     }
     groups.into_iter().map(|((_, stall), workers)| finding(facts, stall, &workers)).collect()
@@ -25,11 +30,15 @@ fn finding(facts: &Facts, stall: Stall, workers: &[&WorkerSnapshot]) -> Finding 
     let has_bad_disk = this.disk.as_ref().is_some_and(|disk| disk.state != DiskState::Ok);
     let is_due_to_disk = has_bad_disk && matches!(stall, Stall::Hung | Stall::Failing);
     let stopped = |why: &str| Finding::new(FindingKind::WorkStopped, Warning, format!("{undone}, because {why}"));
+    let room = make_room(&facts.in_state(&[MachineState::Full]));
     let restart = Act::Restart(this.into());
     let mut finding = match stall {
         _ if is_due_to_disk => stopped("of its disk").remedy(Remedy::new(make_room(&[this]))),
         Stall::Crashed => stopped("the task has crashed").remedy(restart),
         Stall::Hung => stopped("the task hangs").remedy(restart),
+        Stall::Failing if !room.is_empty() => stopped("each try fails")
+            .remedy(Remedy::new(room))
+            .remedy(Remedy::when("If room is not the cause", [restart])),
         Stall::Failing => stopped("each try fails").remedy(restart),
         Stall::Blocked => blocked(facts, &undone),
     };
