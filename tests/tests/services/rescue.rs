@@ -278,6 +278,8 @@ async fn a_two_way_folder_saves_again_after_a_commit_has_met_the_loss() {
         let mut home = Household::found(2).await;
         home.restart_with(DESK, |settings| settings.capacity_bytes = Some(0)).await;
         write_photos(&home, DESK);
+        // It has a leaf below its root.
+        home.write(DESK, "photos/0/3", &"large".repeat(2000));
         let path = home.machines.home(DESK, "photos");
         let mut request = json!({ "path": path, "options": {}, "confirm": false, "replace": false, "two_way": true });
         home.on(DESK).command::<SyncStartRequest>(request.clone()).await.expect("it is synced");
@@ -292,5 +294,7 @@ async fn a_two_way_folder_saves_again_after_a_commit_has_met_the_loss() {
         }
         home.on(DESK).command::<SyncStartRequest>(request).await.expect("it is synced");
         assert_eq!(home.on(NAS).tree("photos").await.expect("it is whole"), files_in(&path), "restarts: {restarts}");
+        let checked = home.on(NAS).command::<VerifyReferenceRequest>(json!({ "reference": "photos" })).await;
+        assert_eq!(checked.expect("it is checked")[0].missing, 0, "it lists nothing of the replaced file");
     }
 }

@@ -1,6 +1,9 @@
 //! Stores what a tree has beyond a version that can be trusted: its new nodes and its changed manifest.
 
-use std::io;
+use std::{
+    io,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use futures::{StreamExt as _, stream};
 use p2p_node_cluster::copies::{fetch::FetchJob, replicate::ReplicationJob};
@@ -41,13 +44,23 @@ pub(crate) struct StoredTree {
     pub(crate) size: u64,
 }
 
+/// What one tree has beyond another.
+pub(crate) struct TreeGain {
+    /// The difference of their use counts.
+    difference: DistinctChunks,
+    /// In content bytes.
+    growth: i128,
+    /// Whether a replaced node is lost, so that the chunks below it are not subtracted.
+    has_gaps: bool,
+}
+
 impl Fs {
     /// Stores what the tree at `root` has beyond `old`, and its manifest. With `is_sent`, the chunks that are stored
     /// already have their copies.
     pub(crate) async fn store_tree(
         &self,
         nodes: &DraftNodes<FetchJob>,
-        old: Option<&EditableTree>,
+        mut old: Option<&EditableTree>,
         root: TreeRoots,
         (job, is_sent): (&ReplicationJob, bool),
     ) -> Result<StoredTree> {
@@ -57,9 +70,16 @@ impl Fs {
             return Ok(StoredTree { listing: head.listing.clone(), chunks: head.chunks, size: head.size });
         }
         let roots = (old.map(EditableTree::roots), root);
-        let (mut difference, growth) = self.confirm_gained(nodes, roots, (job, is_sent)).await?;
+        let TreeGain { mut difference, mut growth, has_gaps } =
+            self.confirm_gained(nodes, roots, (job, is_sent)).await?;
+        // Counted from nothing, a tree that is whole lists no chunk of the lost files that it has replaced.
+        if has_gaps && let Ok(whole) = Box::pin(self.confirm_gained(nodes, (None, root), (job, true))).await {
+            difference = whole.difference;
+            growth = whole.growth;
+            old = None;
+        }
         let size = growth.saturating_add(old.map_or(0, |old| old.head.size).into()).clamp(0, u64::MAX.into()) as u64;
-        let uses = self.uses_of(nodes, roots.0).await?;
+        let uses = self.uses_of(nodes, old.map(EditableTree::roots)).await?;
         let update = move |uses: &mut DistinctChunks| {
             let keys = difference.few_keys(MAX_MANIFEST_CHANGES);
             uses.append(difference)?;
@@ -83,16 +103,20 @@ impl Fs {
         Ok(StoredTree { listing, chunks, size })
     }
 
-    /// Stores or confirms the chunks that the second of `roots` has beyond the first. Returns the difference of their
-    /// use counts, and the growth in content bytes.
+    /// Stores or confirms the chunks that the second of `roots` has beyond the first.
     pub(crate) async fn confirm_gained(
         &self,
         nodes: &DraftNodes<FetchJob>,
         roots: (Option<TreeRoots>, TreeRoots),
         (job, is_sent): (&ReplicationJob, bool),
-    ) -> Result<(DistinctChunks, i128)> {
+    ) -> Result<TreeGain> {
         let (empty, disk) = (DistinctChunks::new(&self.deps.scratch), (&*self.deps.scratch, &self.deps.blocking));
-        let is_lost = |why: &FsError, uses: i64| uses < 0 && self.is_lost(why);
+        let has_gaps = AtomicBool::new(false);
+        let is_lost = |why: &FsError, uses: i64| {
+            let is_gap = uses < 0 && self.is_lost(why);
+            has_gaps.fetch_or(is_gap, Ordering::Relaxed);
+            is_gap
+        };
         let (difference, growth) = add_difference(nodes, roots, empty, disk, is_lost).await?;
         if growth < 0 || self.has_waiting_removal(&nodes.name).await {
             job.allow_reserve();
@@ -102,7 +126,7 @@ impl Fs {
             let mut batch;
             (gained, batch) = self.on_disk(gained, |gained| gained.take(CONFIRM_BATCH)).await?;
             if batch.is_empty() {
-                return Ok((difference, growth));
+                return Ok(TreeGain { difference, growth, has_gaps: has_gaps.load(Ordering::Relaxed) });
             }
             let made = batch.iter().filter_map(|chunk| nodes.made.get(&chunk.cid.hash).cloned()).collect();
             submit_all(made, job).await?;

@@ -118,9 +118,14 @@ impl<'a> TwoWayCommit<'a> {
         };
         if needs_key {
             let mut sealed = TwoWayState::clone(&state.layout.state);
-            volume
-                .reseal(&mut sealed, &TwoWayState::default(), [state.key.clone(), fs.name_key(&name)], replicas)
-                .await?;
+            let keys = [state.key.clone(), fs.name_key(&name)];
+            if let Err(why) = volume.reseal(&mut sealed, &TwoWayState::default(), keys, replicas).await {
+                // Without its content this state can never be published. The next merge shows what is left.
+                if fs.is_lost(&why) {
+                    *state = MergedState::default();
+                }
+                return Err(why);
+            }
             state.set(sealed, fs.name_key(&name));
             state.is_unpublished = true;
         }

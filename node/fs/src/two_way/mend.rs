@@ -9,6 +9,16 @@ use super::{TwoWayName, TwoWayWishes, draw::DrawnTree, stored::StateBlocks};
 use crate::{CopyWait, Result, tree::submit_all};
 
 impl TwoWayName {
+    /// Returns whether the last merge could read no version, although all machines are connected.
+    #[boxed]
+    pub async fn has_lost_every_state(&self) -> bool {
+        let publisher = self.0.publisher.lock().await;
+        let state = &publisher.two_way;
+        state.merged.is_empty()
+            && !state.unavailable.is_empty()
+            && state.unavailable.values().all(|why| self.0.fs.is_lost(why))
+    }
+
     /// Returns whether the connected machines hold every chunk of `version`.
     ///
     /// # Errors

@@ -7,7 +7,6 @@ use std::{
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
-use p2p_node_content::inspect::ReadError;
 use p2p_node_fs::{
     FsError, PublishError,
     tree::TreePath,
@@ -279,9 +278,7 @@ impl TwoWayWorker {
     async fn round(&mut self, order: &TwoWayOrder) -> Result<TwoWayOutcome> {
         let snapshot = match self.direction.name.snapshot(&order.wishes).await {
             Ok(snapshot) => snapshot,
-            Err(FsError::Read(ReadError::Missing { .. }))
-                if self.record.version.is_some() && self.deps.fs.is_all_connected() =>
-            {
+            Err(_) if self.record.version.is_some() && self.direction.name.has_lost_every_state().await => {
                 return Err(FolderSyncError::Lost(self.record.name.clone()));
             }
             Err(why) => return Err(self.deps.explain(why.into())),
