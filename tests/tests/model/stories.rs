@@ -128,6 +128,8 @@ stories! {
     busy_files_are_stored_and_advice_replaces_two_lost_machines:
         "nas add docs/a; desk busy-folder; desk busy-two-way; desk busy-drive; nas gone; pi gone; desk neglect;
          desk follow-advice",
+    versions_that_an_offline_add_had_to_keep_go_without_another_add:
+        "nas add docs/a; desk image; desk put-back; desk discard-file; desk neglect; desk follow-advice",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }

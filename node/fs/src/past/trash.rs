@@ -11,7 +11,7 @@ use p2p_node_util::{
     worker::{Setback, WorstSetback},
 };
 use p2p_protocol::{
-    catalogue::{MAX_VERSIONS, Publication, Timeline},
+    catalogue::{MAX_VERSIONS, Publication, SharedName, Timeline},
     dag::attribute_path,
 };
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use super::{
     deletions::{deletes_into_trash, is_scratch},
     trash_tree::{BatchName, TrashEntry},
 };
-use crate::{CopyWait, Fs, FsError, Result, View, records::KeyedByName as _};
+use crate::{CopyWait, Fs, FsError, Result, View, records::KeyedByName as _, retention::RetentionRule};
 
 const DELETED: RecordTable<TrashRecord> = RecordTable::json(RecordKind::Deleted);
 pub(crate) const FORMATS: StoredFormats = &[&DELETED];
@@ -235,8 +235,48 @@ impl Fs {
         let mut worst = WorstSetback::default();
         for (_, record) in DELETED.readable_of(&self.deps.store, None)? {
             worst.note(self.expire_if_due(&record).await);
+            if let Some(failure) = record.failure
+                && self.now().abs_diff(failure.last_try) > self.deps.trash_period.as_secs()
+                && self.last_add(&self.writable(&record.name)).is_some()
+            {
+                worst.note(self.when_up_to_date(&record.name, self.thin_after(&record.name, failure)).await);
+            }
         }
         worst.into_result()
+    }
+
+    /// Returns this machine's newest version, if it is retained by count. Timed ones are thinned when a period ends.
+    fn last_add<'a>(&self, shared: &'a SharedName) -> Option<(&'a Timeline, &'a Publication)> {
+        let line = shared.timeline_by(&self.local())?;
+        let newest = line.newest_by(&self.local())?;
+        let rule = RetentionRule::of(newest.writer_kind(), newest.terms().is_edit);
+        (rule == RetentionRule::Counted).then_some((line, newest))
+    }
+
+    /// Drops the versions that an add has kept because of a `failure`. Otherwise only the next add would, if one came.
+    #[boxed]
+    async fn thin_after(&self, name: &str, failure: TrashFailure) -> Result<()> {
+        let volume = self.volume(name);
+        let _publisher = volume.publisher.lock().await;
+        let shared = self.writable(name);
+        let Some((line, newest)) = self.last_add(&shared) else { return Ok(()) };
+        if !self.has_snapshots().await {
+            return Err(FsError::NotUpgraded(name.to_owned()));
+        }
+        let policy = newest.terms().policy.stronger(self.policy_of(line));
+        // The count includes a new version. None comes, so one more stays than the next add would leave.
+        let keep = self
+            .retain(name, Some(line), RetentionRule::Counted, policy, newest.time_milliseconds, CopyWait::default())
+            .await?;
+        if keep > 0 {
+            self.deps.catalogue.thin(name, keep).await?;
+        }
+        // It is still there if no version was left to examine.
+        let record = self.trash_record(newest)?;
+        if record.failure == Some(failure) {
+            self.save_trash_record(&TrashRecord { failure: None, ..record }).await?;
+        }
+        Ok(())
     }
 
     async fn expire_if_due(&self, seen: &TrashRecord) -> Result<(), Setback> {
