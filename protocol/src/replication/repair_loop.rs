@@ -470,7 +470,8 @@ impl RepairLoop {
 
     /// Updates `full` from the usage and from recent refusals by the disk.
     fn update_full(&mut self, now: Instant) {
-        self.refused.take_if(|(until, at)| *until <= now || self.used <= *at * (RESUME_THRESHOLD / FULL_THRESHOLD));
+        // Strictly less, or an empty store that is too small for any chunk would never count as full.
+        self.refused.take_if(|(until, at)| *until <= now || self.used < *at * (RESUME_THRESHOLD / FULL_THRESHOLD));
         let before = self.full;
         self.full = self.refused.is_some()
             || if self.full { self.used > RESUME_THRESHOLD } else { self.used >= FULL_THRESHOLD };

@@ -226,6 +226,8 @@ async fn weekly_drill_finds_what_only_this_machine_has() {
     let inbox = Inbox::without(&home, NAS, &["disk"]);
     inbox.gets(&["Raised drill nas"]).await;
     assert_eq!(home.on(NAS).status().await.drill.expect("a drill").failed, ["docs"]);
+    let is_full = async || home.on(DESK).library.services().repair.health().is_full;
+    until("a store that takes no chunk counts as full", is_full).await;
     home.restart_with(DESK, |settings| settings.capacity_bytes = Some(1 << 30)).await;
     sleep(REPAIR_DELAY).await;
     let drill = home.on(NAS).command::<DrillRequest>(json!({})).await.expect("it runs").remove(0);
