@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use p2p_node_content::inspect::ReadError;
+use p2p_node_store::StoreError;
 use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan, WorstSetback};
 use p2p_protocol::reconcile::Fingerprint;
 
@@ -29,6 +30,7 @@ impl Fs {
             _ if self.is_lost(&error) => SetbackKind::Reported,
             FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }) => SetbackKind::Absence,
             FsError::Unanswered(_) | FsError::NotUpgraded(_) => SetbackKind::Absence,
+            FsError::Store(StoreError::Unreadable(_)) => SetbackKind::Reported,
             FsError::Store(_) => SetbackKind::Fault,
             _ if self.deps.locate.reachable() == 0 && !self.is_all_connected() => SetbackKind::Absence,
             _ => SetbackKind::Fault,

@@ -492,7 +492,7 @@ impl LocalNode {
         };
         // The last run may have ended between saving a new key and a new token. No front serves yet.
         node.apply_lock_outs().await;
-        drop(node.tasks().serve("replacing the token after a lock-out", lock_out::follow_keys(node.downgrade())));
+        lock_out::follow_keys(&node);
         monitor::start(&node).await?;
         drop(node.tasks().serve("links", shares::end_abandoned(node.downgrade())));
         Ok(node)

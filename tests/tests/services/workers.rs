@@ -18,7 +18,10 @@ use p2p_node::{
     settings::MachineRole,
     util::worker::WorkerFault::{self, Fail, Hang, Panic},
 };
-use p2p_tests::nodes::follower::{Follower, findings};
+use p2p_tests::{
+    nodes::follower::{Follower, findings},
+    process::utf8,
+};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -49,6 +52,7 @@ const WORKERS: &[(&str, Machine, &str)] = &[
     ("drill", NAS, "running the weekly drill"),
     ("saving alerts", DESK, "saving its alerts"),
     ("alerts", DESK, "sending alerts"),
+    ("lock-outs", NAS, "replacing its token after lock-outs"),
     ("heartbeat", NAS, "sending its heartbeat"),
 ];
 
@@ -122,6 +126,9 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     let location = json!({ "target": home.machines.home(NAS, "usb"), "directory": "/" });
     let request = json!({ "name": "usb", "location": location, "choices": { "only": [] } });
     nas.command::<BackupAddRequest>(request).await.expect("it is added");
+    let recovery = nas.library.data_dir().join("recovery.txt");
+    let rotate = ["network", "rotate", "--recovery-file", utf8(&recovery)];
+    Follower::new(&mut home.machines, NAS).run(NAS, &rotate).await.expect("there is a new key");
     receive_alerts(&home.on(DESK));
     count_heartbeats(&nas);
 

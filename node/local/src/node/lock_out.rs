@@ -3,11 +3,19 @@
 //! The token is saved in one file with the machines that were excluded when it was made. So a machine that hears of a
 //! lock-out late, or is killed right after it has, finds the difference and replaces the token once.
 
-use std::{collections::BTreeSet, path::Path, sync::Mutex, time::Duration};
+use std::{
+    collections::BTreeSet,
+    path::Path,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use p2p_node_util::{boxed, lock};
+use p2p_node_util::{
+    boxed, lock,
+    worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan, changed},
+};
 use p2p_protocol::admission::Membership;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::{sync::watch, task::spawn_blocking};
 
 use super::{LocalNode, WeakNode};
 use crate::{
@@ -165,15 +173,27 @@ impl LocalNode {
 }
 
 /// Applies the lock-outs that other machines tell of.
-pub(super) async fn follow_keys(node: WeakNode) -> Option<()> {
-    let mut keys = node.upgrade()?.inner.keyring.changes();
-    loop {
-        node.upgrade()?.apply_lock_outs().await;
-        let has_failed = lock(&node.upgrade()?.inner.lock_outs.failure).is_some();
-        if has_failed {
-            let _either_is_a_reason = timeout(RETRY_INTERVAL, keys.changed()).await;
-        } else {
-            keys.changed().await.ok()?;
+pub(super) fn follow_keys(node: &LocalNode) {
+    let worker = LockOutWorker { node: node.downgrade(), keys: node.inner.keyring.changes() };
+    node.tasks().drive(WorkerPlan::periodic("lock-outs", RETRY_INTERVAL), worker);
+}
+
+struct LockOutWorker {
+    node: WeakNode,
+    keys: watch::Receiver<Arc<Membership>>,
+}
+
+impl Worker for LockOutWorker {
+    async fn round(&mut self) -> RoundOutcome {
+        let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
+        node.apply_lock_outs().await;
+        match &*lock(&node.inner.lock_outs.failure) {
+            Some(why) => Err(Setback::new(SetbackKind::Reported, why)),
+            None => Ok(NextRound::WhenWoken),
         }
+    }
+
+    async fn woken(&mut self) {
+        changed(&mut self.keys).await;
     }
 }

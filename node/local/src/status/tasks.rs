@@ -60,6 +60,7 @@ pub(crate) fn task_title(name: &str) -> Option<&'static str> {
         "journal" => "logging changes",
         "known publishers" => "tracking machines that add files",
         "links" => "ending the links to removed files",
+        "lock-outs" => "replacing its token after lock-outs",
         "merger" => "merging changes",
         "monitor" => "watching for trouble",
         "needs of waiting writes" => "listing what unsent changes need",
