@@ -26,9 +26,9 @@ use crate::{
     machines::{GRACE, LABELS, Machine},
 };
 
-pub const ADVICE_LEADS_TO_SAFE: &str = "law 21, the advice leads to \"Safe\"";
+const ADVICE_LEADS_TO_SAFE: &str = "law 21, the advice leads to \"Safe\"";
 const ADVICE_LOSES_NOTHING: &str = "law 21, the advice loses no file";
-pub const ADVICE_FREES_SPACE: &str = "law 21, expired files are freed after the advice";
+const ADVICE_FREES_SPACE: &str = "law 21, expired files are freed after the advice";
 
 /// How often a person tries the same advice on the same machine.
 const MAX_TRIES: usize = 3;
@@ -240,7 +240,8 @@ async fn tick_off(client: &Client, root: String, read: &mut BTreeSet<String>, lo
 }
 
 fn expired_is_freed(world: &World) -> Verdict {
-    for file in &world.neglect.discarded {
+    // A story has the stall of the others.
+    for file in world.neglect.discarded.iter().filter(|file| !world.neglect.unmissed.contains(&file.writer)) {
         for holder in world.running() {
             require!(
                 ADVICE_FREES_SPACE,

@@ -137,6 +137,13 @@ async fn one_way_out(world: &World, step: &Step, file: &str, content: Option<&st
             Err(Failure { status: Some(404), .. }) if matches!(reader, "the drive" | "the mount") => content.is_none(),
             Err(_) => content.is_none() || may_fail,
         };
+        // A reader that needs a CID gets the last version if the journal cannot be published, and `status` says so.
+        if !holds && may_fail && !matches!(reader, "the drive" | "the mount") {
+            let stuck = world.machines.client(step.machine).status().await.unpublished.stuck;
+            if stuck.contains_key(step.name) {
+                continue;
+            }
+        }
         require!(ONE_WAY_OUT, holds, "after `{step}`, {reader} gives {answer:?} for {file}, not {content:?}");
     }
     Ok(())

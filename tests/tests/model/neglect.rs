@@ -32,6 +32,8 @@ pub struct NeglectLedger {
     /// Whether the trace has had its own ending, so that no healing follows.
     pub has_ended: bool,
     pub gone: BTreeSet<Machine>,
+    /// The machines that stored no copies when they went. No finding misses them, so none advises locking them out.
+    pub unmissed: BTreeSet<Machine>,
     pub discarded: Vec<DiscardedFile>,
     pub single_copies: Vec<SingleCopy>,
     pub busy: Vec<BusyFile>,
@@ -113,6 +115,9 @@ pub async fn gone(world: &mut World, step: &Step) -> Verdict {
     if world.neglect.gone.is_empty() {
         two_way::at_the_end(world).await?;
         events::heal(world, step).await?;
+    }
+    if !world.machines.store(step.machine).takes_copies() {
+        world.neglect.unmissed.insert(step.machine);
     }
     world.machines.kill(step.machine).await;
     world.neglect.gone.insert(step.machine);

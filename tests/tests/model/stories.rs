@@ -27,6 +27,9 @@ macro_rules! stalls {
 stalls! {
     trash_of_an_absent_writer_stays_without_a_finding:
         "desk discard; desk kill; nas expect-freeing" => super::progress::EXPIRED_IS_FREED,
+    no_advice_frees_the_trash_of_a_light_machine_that_is_gone:
+        "laptop light; nas add docs/a; laptop discard; laptop gone; nas neglect; nas follow-advice; nas expect-freeing"
+        => super::progress::EXPIRED_IS_FREED,
 }
 
 stories! {
