@@ -82,7 +82,9 @@ impl World {
     /// Returns the step's path if the name has it, and else another one that it has.
     fn existing_path(&mut self, step: &Step) -> Option<String> {
         let files = self.record.name(step.name).files.as_ref()?;
-        files.get_key_value(step.path).or(files.first_key_value()).map(|(path, _)| path.clone())
+        // A restored version may have the lock file of a `look`, and changing that claims nothing.
+        let other = files.iter().find(|(path, _)| !path.starts_with(".~lock"));
+        files.get_key_value(step.path).or(other).map(|(path, _)| path.clone())
     }
 
     /// Makes `folder` a copy of the name, or empty if there is no such name. Returns whether that worked.
