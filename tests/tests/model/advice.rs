@@ -84,7 +84,11 @@ async fn reach_safety(world: &mut World) -> Verdict {
             }
         }
         shown.retain(|shown| applies(world, &shown.remedy) && tries.get(&shown.text()) < Some(&MAX_TRIES));
-        let caution = |shown: &ShownRemedy| (shown.remedy.loss.is_some(), tries.get(&shown.text()).copied());
+        let caution = |shown: &ShownRemedy| {
+            let text = shown.text();
+            // Giving a whole version up also costs its readable files, so it comes last.
+            (shown.remedy.loss.is_some(), text.contains("--give-up"), tries.get(&text).copied())
+        };
         if let Some(next) = shown.into_iter().min_by_key(caution) {
             let answer = perform(world, &next).await;
             tracing::info!("{} {answer:?}", next.text());
@@ -143,6 +147,13 @@ async fn perform(world: &mut World, ShownRemedy { at, remedy }: &ShownRemedy) ->
                 follower(world, *at).filling("FILE", file).follow(&removal).await?;
             }
             Ok(())
+        }
+        [Act::Run(command)] if matches!(&command.arguments[..], [verb, _] if verb == "rm") => {
+            let request = json!({ "reference": command.arguments[1] });
+            if world.machines.client(*at).command::<LsInsideRequest>(request).await.is_ok() {
+                return Err(Failure::undecided("its list of files can be read"));
+            }
+            follower(world, *at).follow(remedy).await
         }
         _ => follower(world, *at).follow(remedy).await,
     }

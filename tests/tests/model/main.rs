@@ -189,6 +189,15 @@ fn seeds_that_found_a_fault() {
     }
 }
 
+/// The advice for lost files needed the directory that was lost with them.
+#[test]
+#[ignore = "run by .ci/run"]
+fn name_without_its_top_directory_can_be_given_up() {
+    if let Err(report) = check(7019, steps::draw_unhealed(7019)) {
+        panic!("\n{report}");
+    }
+}
+
 fn check_seeds(draw: fn(u64) -> Vec<Step>) {
     let number = |name| env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let (seed, given) = (number("P2P_TEST_SEED"), env::var("P2P_TEST_TRACE").ok());

@@ -57,7 +57,12 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
     }
     let find = Act::inspect(RunOn::Any, "verify {}", &[reference], "which they are");
     let give_up = Remedy::when("To give the files up", [find, Act::run(RunOn::Any, "rm FILE", &[])]);
-    lost.remedy(store_again(facts, name)).remedy(give_up.losing("removes that file everywhere"))
+    // Without its top directory, no file of it can be named or removed.
+    let remove =
+        Remedy::when("If not even its list of files can be read", [Act::run(RunOn::Any, "rm {}", &[reference])]);
+    lost.remedy(store_again(facts, name))
+        .remedy(give_up.losing("removes that file everywhere"))
+        .remedy(remove.losing("moves all its versions to the trash"))
 }
 
 fn short(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
