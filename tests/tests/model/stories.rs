@@ -133,6 +133,8 @@ stories! {
          desk follow-advice",
     versions_that_an_offline_add_had_to_keep_go_without_another_add:
         "nas add docs/a; desk image; desk put-back; desk discard-file; desk neglect; desk follow-advice",
+    advice_ends_the_problem_that_a_lost_laptop_had_reported:
+        "laptop no-capacity; nas add docs/a x3; nas unforget docs; laptop gone; nas neglect; nas follow-advice",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }

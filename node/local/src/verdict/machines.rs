@@ -14,6 +14,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     for machine in facts.status.machines.iter().filter(|machine| machine.state != MachineState::Excluded) {
         if !machine.connected && !machine.this {
             found.extend(silence(facts, machine));
+            found.extend(absent_reporter(facts, machine));
             found.extend(super::archives::behind(facts, machine));
         }
         if !machine.this {
@@ -39,6 +40,18 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         found.extend(shared_computers(facts));
     }
     found
+}
+
+/// Says how to end the problems on the card of a light machine that has been silent for a week. Their own advice needs
+/// that machine, and nothing else misses it.
+fn absent_reporter(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
+    let has_problems = facts.reported.get(&machine.peer_id)?.iter().any(|problem| !problem.is_about_chunks());
+    if !has_problems || machine.state != MachineState::NotStoring || !facts.is_week_old(&machine.last_seen) {
+        return None;
+    }
+    let summary = format!("{} has reported a problem, and has not been connected for a week", machine.name());
+    let absent = Finding::new(FindingKind::MachineAway, Safe, summary);
+    Some(absent.remedy(Act::SwitchOn(vec![machine.into()])).remedy(facts.if_gone(machine)))
 }
 
 /// Speaks for a machine that cannot say that its folders and pins have fallen behind.
