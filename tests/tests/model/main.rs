@@ -189,12 +189,14 @@ fn seeds_that_found_a_fault() {
     }
 }
 
-/// The advice for lost files needed the directory that was lost with them.
+/// The advice for lost files needed the directory that was lost with them, or a laptop that it did not name.
 #[test]
 #[ignore = "run by .ci/run"]
-fn name_without_its_top_directory_can_be_given_up() {
-    if let Err(report) = check(7019, steps::draw_unhealed(7019)) {
-        panic!("\n{report}");
+fn seeds_whose_advice_led_nowhere() {
+    for seed in [7019, 7088] {
+        if let Err(report) = check(seed, steps::draw_unhealed(seed)) {
+            panic!("\n{report}");
+        }
     }
 }
 

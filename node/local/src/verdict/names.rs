@@ -4,7 +4,7 @@ use p2p_node_fs::{AilingName, NameHealth};
 
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, copies::UNTIL_COPIED};
 use crate::report::{
-    MachineState,
+    MachineReport, MachineState,
     SafetyLevel::{Critical, Warning},
 };
 
@@ -53,7 +53,11 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
         return lost.remedy(switch_on);
     }
     if name.health != NameHealth::Unreadable {
-        return lost.remedy(drop_history(facts, name));
+        let lost = lost.remedy(drop_history(facts, name));
+        let Some(writer) = absent_publisher(facts, name) else { return lost };
+        let condition = format!("Since only {} can drop its own versions", writer.name());
+        let lost = lost.remedy(Remedy::when(condition, [Act::SwitchOn(vec![writer.into()])]));
+        return if facts.status.private { lost.remedy(facts.if_gone(writer)) } else { lost };
     }
     let find = Act::inspect(RunOn::Any, "verify {}", &[reference], "which they are");
     let give_up = Remedy::when("To give the files up", [find, Act::run(RunOn::Any, "rm FILE", &[])]);
@@ -63,6 +67,12 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
     lost.remedy(store_again(facts, name))
         .remedy(give_up.losing("removes that file everywhere"))
         .remedy(remove.losing("moves all its versions to the trash"))
+}
+
+/// Returns a machine with versions of the name that is not connected. A light one is not "away".
+fn absent_publisher<'a>(facts: &'a Facts, name: &AilingName) -> Option<&'a MachineReport> {
+    let mut absent = facts.in_state(&[MachineState::NotStoring]).into_iter().filter(|machine| !machine.connected);
+    absent.find(|machine| name.publishers.iter().any(|publisher| publisher.to_string() == machine.peer_id))
 }
 
 fn short(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
