@@ -17,13 +17,12 @@ use crate::{
     storage::{RepositoryFile, RepositoryPart},
 };
 
-pub(crate) const SETTINGS_FILE: LocalStateFile<BackupSettings> = LocalStateFile::indented_json(
-    "settings.json",
-    RecordPurpose {
-        what: "a backup",
-        loss: "ends that backup until you add it again with its password (its target stays as it is)",
-    },
-);
+pub(crate) const SETTINGS_FILE: LocalStateFile<BackupSettings> =
+    LocalStateFile::indented_json("settings.json", ONE_BACKUP);
+pub(crate) const ONE_BACKUP: RecordPurpose = RecordPurpose {
+    what: "a backup",
+    loss: "ends that backup until you add it again with its password (its target stays as it is)",
+};
 pub(crate) const STATE_FILE: LocalStateFile<BackupLedger> = LocalStateFile::indented_json(
     "state.json",
     RecordPurpose {

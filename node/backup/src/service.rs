@@ -22,7 +22,7 @@ use crate::{
     check,
     job::BackupJob,
     now, prune,
-    record::{ALL_BACKUPS, BackupLedger, BackupSettings, SETTINGS_FILE, STATE_FILE, record_error},
+    record::{ALL_BACKUPS, BackupLedger, BackupSettings, ONE_BACKUP, SETTINGS_FILE, STATE_FILE, record_error},
     restore,
 };
 
@@ -110,7 +110,11 @@ impl BackupService {
                     let ledger = STATE_FILE.load_readable(&entry.path().join(STATE_FILE.name), unreadable);
                     self.insert(name, settings, ledger.unwrap_or_default());
                 }
-                // The settings are written last and removed first.
+                // A removal that was cut short looks the same, but a backup must not end on that guess.
+                Ok(None) if entry.path().join(STATE_FILE.name).exists() => {
+                    unreadable.add_file(&path, ONE_BACKUP, "it is missing".to_owned());
+                    lock(&self.backups).insert(name, Err(record_error(&path, &io::ErrorKind::NotFound.into())));
+                }
                 Ok(None) => {}
                 Err(why) => drop(lock(&self.backups).insert(name, Err(record_error(&path, &why)))),
             }
@@ -123,7 +127,11 @@ impl BackupService {
         let is_listed = |name: &str| {
             self.deps.store.unreadable().has_file(&self.deps.directory().join(name).join(SETTINGS_FILE.name))
         };
-        lock(&self.backups).retain(|name, backup| backup.is_ok() || is_listed(name));
+        let ended: Vec<_> =
+            lock(&self.backups).extract_if(.., |name, backup| backup.is_err() && !is_listed(name)).collect();
+        for (name, _) in ended {
+            let _else_reported_again = fs::remove_file(self.deps.directory().join(name).join(STATE_FILE.name));
+        }
         let backups: Vec<_> = lock(&self.backups).values().flatten().cloned().collect();
         for backup in backups {
             // A job that runs saves the state itself.

@@ -219,6 +219,18 @@ async fn unreadable_settings_of_a_backup_outlast_its_end() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backup_whose_settings_have_vanished_is_reported() {
+    let mut home = Household::found(1).await;
+    add_backup(&home).await;
+    home.on(NAS).command::<BackupRunRequest>(json!({ "name": "usb" })).await.expect("it runs");
+    fs::remove_file(data_file(&home, "backups/usb/settings.json")).expect("it is there");
+    home.restart_with(NAS, |_| ()).await;
+    follow_advice(&mut home).await;
+    home.restart_with(NAS, |_| ()).await;
+    assert!(unreadable(&home).await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn backups_that_cannot_be_listed_are_reported() {
     let mut home = Household::found(1).await;
     spoil_files(&mut home, &["backups"]).await;

@@ -15,6 +15,10 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
     let label = this.name();
     let mut found = Vec::new();
     for backup in facts.status.backups.iter().filter(|backup| backup.peer_id == this.peer_id) {
+        // Its settings are unreadable, so nothing is known of its target. That record has the finding.
+        if backup.target.as_deref() == Some("") {
+            continue;
+        }
         let BackupLine { name, state, problem, prunable_bytes, .. } = backup;
         let trouble = |kind, words: &str, subject: &str, remedy: Remedy| {
             let summary = format!("The backup {name} on {label} {words}: {}", problem.as_deref().unwrap_or_default());
