@@ -48,6 +48,8 @@ const ROUTINE_BURST: u32 = 20;
 const ROUTINE_SECONDS: u32 = 60;
 /// The same for an archive and the writer of a backup, whose cards must follow each save and each run.
 const PRESSING_SECONDS: u32 = 10;
+/// A message has two such lines, and ntfy takes no more than 4,096 bytes.
+const MAX_LINE_CHARS: usize = 400;
 
 /// What the heartbeat and the metrics show of the last review.
 #[derive(Default, Debug)]
@@ -403,7 +405,7 @@ pub(super) fn troubles<'a>(
             let summary = sentence(&plain(&finding.report.summary));
             // A machine's notes name files, which may be encrypted. Those of the network name only folders.
             let notes = if alarm.peer.is_empty() { &finding.report.notes[..] } else { &[] };
-            let details = [notes, &finding.report.advice].concat().join(" ");
+            let details = whole_sentences([notes, &finding.report.advice].concat());
             let message = format!("{summary} {}", plain(&details)).trim_end().to_owned();
             let alert = Alert { kind: plain(&alarm.kind), label: plain(label), message };
             // At the end, a folder's question must not be asked again.
@@ -432,8 +434,29 @@ fn syncing_folders(facts: &Facts) -> BTreeMap<String, String> {
     news
 }
 
-/// Makes one short line of a text with names in it. ntfy takes no more than 4,096 bytes.
+/// Joins the sentences that fit a line. Advice that is cut off would give a command without what that destroys.
+fn whole_sentences(mut sentences: Vec<String>) -> String {
+    let mut text = sentences.join(" ");
+    while text.chars().count() > MAX_LINE_CHARS {
+        sentences.pop();
+        text = format!("{} `p2p-node status` says more.", sentences.join(" ")).trim_start().to_owned();
+    }
+    text
+}
+
+/// Makes one short line of a text with names in it.
 fn plain(text: &str) -> String {
     let chars = p2p_protocol::label::classify_chars(text);
-    chars.map(|(c, is_visible)| if is_visible { c } else { char::REPLACEMENT_CHARACTER }).take(400).collect()
+    chars.map(|(c, is_visible)| if is_visible { c } else { char::REPLACEMENT_CHARACTER }).take(MAX_LINE_CHARS).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alert_has_no_half_of_a_remedy() {
+        let long = format!("Run it, which drops {}.", "a".repeat(MAX_LINE_CHARS));
+        assert_eq!(whole_sentences(vec!["Restart it.".into(), long]), "Restart it. `p2p-node status` says more.");
+    }
 }

@@ -61,9 +61,13 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
     }
     let find = Act::inspect(RunOn::Any, "verify {}", &[reference], "which they are");
     let give_up = Remedy::when("To give the files up", [find, Act::run(RunOn::Any, "rm FILE", &[])]);
-    // Without its top directory, no file of it can be named or removed.
+    // Both other remedies edit the name, which needs its directories and its list of chunks.
     let remove =
-        Remedy::when("If not even its list of files can be read", [Act::run(RunOn::Any, "rm {}", &[reference])]);
+        Remedy::when("If these fail, because its list of files is lost too", [Act::run(RunOn::Any, "rm {}", &[reference])]);
+    let lost = match facts.status.backups.first() {
+        Some(backup) => lost.note(format!("Before you give files up, look for them in the backup {}.", backup.name)),
+        None => lost,
+    };
     lost.remedy(store_again(facts, name))
         .remedy(give_up.losing("removes that file everywhere"))
         .remedy(remove.losing("moves all its versions to the trash"))
@@ -97,12 +101,12 @@ fn store_again(facts: &Facts, AilingName { name, reference, .. }: &AilingName) -
         let acts = switch_on.into_iter().chain([Act::scan(machine, name)]);
         return Remedy::when("To store them again from the synced folder", acts);
     }
-    let add = if name == reference {
-        Act::run(RunOn::Any, "add PATH --name {} --reread", &[name])
-    } else {
-        Act::run(RunOn::Any, "add PATH --reread", &[])
-    };
-    Remedy::when(format!("If you have the original of {name}"), [add])
+    let condition = format!("If you have the original of {name}");
+    if name != reference {
+        return Remedy::when(condition, [Act::run(RunOn::Any, "add PATH --reread", &[])]);
+    }
+    let add = Act::run(RunOn::Any, "add PATH --name {} --reread", &[name]);
+    Remedy::when(condition, [add]).losing("replaces any newer files")
 }
 
 fn drop_history(facts: &Facts, name: &AilingName) -> Remedy {

@@ -70,6 +70,22 @@ async fn a_lost_file_is_given_up_and_then_its_versions() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_name_whose_directory_is_lost_is_begun_anew() {
+    let mut home = with_films("add ~/films --name films").await;
+    // Only the directory has the name of a file.
+    for machine in [NAS, DESK] {
+        home.machines.store(machine).damage(b"good");
+    }
+    for machine in [NAS, DESK] {
+        scrub(&home.machines.store(machine));
+    }
+    user(&mut home, NAS).choosing("list of files").losing("films").cure(FindingKind::FilesLost).await;
+    user(&mut home, NAS).losing("films").cure(FindingKind::HistoryLost).await;
+    run(&mut home, NAS, "add ~/films --name films").await;
+    home.wait_for_file("films/good", "a sound film").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_version_that_another_machine_has_added() {
     let mut home = with_films("add ~/films --name films").await;
     home.rm(NAS, "films/bad").await;
