@@ -98,8 +98,14 @@ fn household_follows_the_manual_and_replaces_a_lost_laptop() {
     reader.follow(include_str!("../../../docs/start/tutorial.md"));
     reader.daemons.remove("air");
     reader.follow(include_str!("../../../docs/trouble/new-laptop.md"));
+    for machine in ["new", "nas", "laptop"] {
+        reader.enter(machine, "p2p-node status", &format!("… lock-out of air, {machine} has a new dashboard link …"));
+        reader.enter(machine, "p2p-node status --dismiss", "…");
+    }
     reader.enter("new", "p2p-node status --exit-code", "Safe on 2 machines … air excluded …");
     let messages =
         reader.phone.messages().into_iter().map(|of| ["event", "kind", "label"].map(|key| text(&of[key])).join(" "));
+    // Those reminders are sent only if they last for 15 seconds.
+    let messages = messages.filter(|message| !message.contains(" setup "));
     assert_eq!(Vec::from_iter(messages), ["raised test nas", "raised folder air", "cleared folder air"]);
 }

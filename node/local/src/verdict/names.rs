@@ -62,8 +62,10 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
     let find = Act::inspect(RunOn::Any, "verify {}", &[reference], "which they are");
     let give_up = Remedy::when("To give the files up", [find, Act::run(RunOn::Any, "rm FILE", &[])]);
     // Both other remedies edit the name, which needs its directories and its list of chunks.
-    let remove =
-        Remedy::when("If these fail, because its list of files is lost too", [Act::run(RunOn::Any, "rm {}", &[reference])]);
+    let remove = Remedy::when(
+        "If these fail, because its list of files is lost too",
+        [Act::run(RunOn::Any, "rm {}", &[reference])],
+    );
     let lost = match facts.status.backups.first() {
         Some(backup) => lost.note(format!("Before you give files up, look for them in the backup {}.", backup.name)),
         None => lost,
