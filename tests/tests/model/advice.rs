@@ -26,7 +26,7 @@ use crate::{
     machines::{GRACE, LABELS, Machine},
 };
 
-const ADVICE_LEADS_TO_SAFE: &str = "law 21, the advice leads to \"Safe\"";
+pub const ADVICE_LEADS_TO_SAFE: &str = "law 21, the advice leads to \"Safe\"";
 const ADVICE_LOSES_NOTHING: &str = "law 21, the advice loses no file";
 const ADVICE_FREES_SPACE: &str = "law 21, expired files are freed after the advice";
 

@@ -2,7 +2,7 @@
 //!
 //! A step reads `MACHINE WORD [NAME[/PATH]] [xTIMES] [hurried | killed-MILLISECONDS]`, and `;` separates steps.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use futures::future::LocalBoxFuture;
 use rand::{
@@ -326,6 +326,9 @@ pub fn draw_unhealed(seed: u64) -> Vec<Step> {
     add(&[user], &["restart", "lose-index", "online"], &[]);
     add(&[user], &["neglect"], &[]);
     add(&[user], &["follow-advice"], &[]);
+    // Only one machine syncs each name. A story has the stall of two.
+    let mut syncing = BTreeMap::new();
+    trace.retain(|step| step.row.word != "sync" || *syncing.entry(step.name).or_insert(step.machine) == step.machine);
     trace
 }
 
