@@ -461,7 +461,7 @@ impl Network {
 
     /// Names the storing members of a private network, which are dialled until a later call leaves them out.
     pub async fn keep_dialling(&self, members: Vec<(PeerId, Vec<Multiaddr>)>) {
-        // A stopped driver dials nobody.
+        // A stopped driver dials no peer.
         let _ = self.commands.send(NetCommand::KeepDialling(members)).await;
     }
 

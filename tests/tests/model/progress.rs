@@ -43,7 +43,7 @@ const WHY_NOT_STORED: &[FindingKind] = &[
 ];
 const WHY_NOT_FREED: &[FindingKind] = &[FindingKind::WorkWaits, FindingKind::VersionUnreadable, FindingKind::DiskFull];
 
-/// Nobody looks after the machines for more than a week.
+/// Leaves the machines alone for more than a week.
 pub async fn neglect(world: &mut World, _: &Step) -> Verdict {
     world.neglect.has_ended = true;
     let is_on_a_disk = |world: &World, chunk: &_| world.survivors().into_iter().any(|at| world.has_chunk(at, chunk));

@@ -1,6 +1,6 @@
 //! Law 20: notices a folder whose round hangs, or whose rounds keep leaving the same change unsaved.
 //!
-//! The worker only reports. Whoever shows the folder judges, because a worker that hangs cannot.
+//! The worker only reports. The status judges, because a worker that hangs cannot.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 

@@ -76,7 +76,7 @@ finding_kinds! {
         Excluded => "setup",
         /// Another machine was locked out, so this one has a new token and new passwords.
         TokenReplaced => "setup",
-        /// That token cannot be saved, so nobody has one that works.
+        /// That token cannot be saved, so none works.
         TokenUnsaved => "setup",
         /// This machine is a copy of another.
         IdentityCopied => "setup",

@@ -19,7 +19,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     if let Some(switch_on) = facts.switch_on_absent() {
         finding = finding.remedy(switch_on);
     }
-    // A laptop that reaches nobody cannot tell what is gone, and need not wake its user.
+    // A laptop that reaches no peer cannot tell what is gone, and need not wake its user.
     let patience = if facts.is_travelling() { Patience::Endless } else { Patience::RepairDelay };
     let mut command = AdvisedCommand::new(this.into(), "gc", &[]);
     command.arguments.extend(names.iter().flat_map(|name| match name.starts_with('-') {
