@@ -81,6 +81,8 @@ impl<S: Subscriber> Layer<S> for PanicInFolderWorker {
 
 #[tokio::test(start_paused = true)]
 async fn a_worker_that_panics_is_reported_and_replaced() {
+    // With a single dispatcher, `tracing` lets the first thread that reaches a log line switch it off for all others.
+    let _second_dispatcher = tracing::Dispatch::new(tracing_subscriber::registry());
     for two_way in [true, false] {
         let home = Household::with_safe_folder(two_way).await;
         // It holds for this thread, which runs all tasks of this test and of no other.
