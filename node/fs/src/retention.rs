@@ -169,6 +169,7 @@ impl Fs {
             let oldest = timed.iter().map(|own| own.version).find(|version| *version >= day_ago);
             record.keeps(line, oldest.unwrap_or(u64::MAX), policy.versions() - 1).saturating_add(1)
         };
+        debug_assert!(keep >= policy.versions(), "a new version drops more than the name's policy allows");
         if record != saved.unwrap_or_default() {
             self.save_retention(name, record).await?;
         }
@@ -341,6 +342,7 @@ impl Fs {
             if keep < u64::MAX {
                 self.deps.catalogue.take_snapshots(name, &older, newest.time_milliseconds).await?;
                 let needed = self.keep_deleted(line, keep, CopyWait::default()).await?;
+                debug_assert!(needed >= count, "thinning drops more than the name's policy allows");
                 self.deps.catalogue.thin(name, needed).await?;
                 if needed > keep && record.hours.is_empty() {
                     // Without a period that ends, nothing would try again.

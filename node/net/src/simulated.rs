@@ -5,6 +5,7 @@
 //! lookups use global knowledge, gossip floods every link, identify takes only the link's latency, and links fail in
 //! both directions. It is compiled only for tests (feature `simulated`), so its tables have no bounds.
 
+mod panics;
 mod pipe;
 
 use std::{
@@ -116,8 +117,10 @@ impl SimulatedNetwork {
         Self::new(1, Topology::Partial { degree: 0 }, LinkProfile::LAN)
     }
 
-    /// Creates an empty network in which every link has the profile `link`.
+    /// Creates an empty network in which every link has the profile `link`. From then on, a panic in a node's task
+    /// ends the process.
     pub fn new(seed: u64, topology: Topology, link: LinkProfile) -> Self {
+        panics::make_fatal();
         let state = SimulatedState {
             topology,
             link,

@@ -85,6 +85,7 @@ impl<T, const MOST: usize> EntryVersions<T, MOST> {
         if new.version < self.floor() {
             return VersionOutcome::Obsolete;
         }
+        let highest = self.current().map_or(new.version, |current| current.version.max(new.version));
         // Only the new floor can drop versions, because none is below the current floor.
         let floor = new.floor;
         let mut dropped = Vec::new();
@@ -103,6 +104,7 @@ impl<T, const MOST: usize> EntryVersions<T, MOST> {
         let below = self.retained.partition_point(|retained| retained.version < floor);
         let over = self.retained.len().saturating_sub(MOST);
         dropped.extend(self.retained.drain(..below.max(over)));
+        debug_assert!(self.get(highest).is_some(), "the highest version of an entry is dropped");
         VersionOutcome::Accepted(dropped)
     }
 

@@ -28,6 +28,11 @@ impl EvictionProvers {
     /// Chooses among `likely` holders and `full` peers, if they are enough. Full peers often lack the chunk, and are
     /// asked first, so that the others do not hash it in vain.
     pub(super) fn choose(needed: usize, mut likely: Vec<PeerId>, full: Vec<PeerId>) -> Option<Self> {
+        debug_assert_eq!(
+            likely.iter().chain(&full).collect::<BTreeSet<_>>().len(),
+            likely.len() + full.len(),
+            "one peer's proof would count twice"
+        );
         if needed == 0 || likely.len() + full.len() < needed {
             return None;
         }

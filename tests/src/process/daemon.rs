@@ -462,8 +462,18 @@ impl Drop for Daemon {
             let log = self.log();
             let tail = log.char_indices().rev().nth(LOG_TAIL_CHARS).map_or(log.as_str(), |(start, _)| &log[start..]);
             eprintln!("--- log of {} on {} ({state}):\n{tail}", self.peer_id, self.data_dir.display());
+        } else if let Some(line) = own_panic(&self.log()) {
+            // A daemon survives the panic of a task, so a broken invariant shows only here.
+            panic!("{} has panicked: {line}", self.peer_id);
         }
     }
+}
+
+/// Returns the line of a log that reports a panic in the product's own code. Libraries, whose paths are absolute, may
+/// panic on damaged data.
+fn own_panic(log: &str) -> Option<&str> {
+    let is_own = |line: &str| ["\"node/", "\"protocol/"].iter().any(|folder| line.contains(folder));
+    log.lines().find(|line| line.contains("internal error: ") && is_own(line))
 }
 
 /// Reads a daemon's log to the end, keeping the first `MAX_LOG_BYTES`.
@@ -473,5 +483,21 @@ fn capture_log(mut pipe: impl Read, log: &Mutex<Vec<u8>>) {
         let mut log = log.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let space = MAX_LOG_BYTES.saturating_sub(log.len());
         log.extend_from_slice(&buffer[..read.min(space)]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_panic_of_our_own_code_counts() {
+        let text = r#"ERROR internal error: a head is dropped location="protocol/src/catalogue.rs:1:1""#;
+        let json = r#"{"fields":{"message":"internal error: overflow","location":"node/fs/src/lib.rs:1:1"}}"#;
+        let library = r#"ERROR internal error: bad page location="/registry/redb/src/node/page.rs:1:1""#;
+        for own in [text, json] {
+            assert_eq!(own_panic(&format!("INFO ready\n{library}\n{own}\n")), Some(own));
+        }
+        assert_eq!(own_panic(library), None);
     }
 }

@@ -1,6 +1,7 @@
 //! The unit tests of `fs`, `web`, `dav` and `mount`. Inside those crates, they would have each compiled a second time.
 //! The modules that they use are public for that, and `#[doc(hidden)]`.
 
+mod assertions;
 mod dav;
 mod fs;
 mod gateway;

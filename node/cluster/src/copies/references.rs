@@ -423,6 +423,8 @@ impl ReferenceTable {
 
     /// Deletes chunks with their rows, and returns them. The caller has read the rows under the exclusive `gc_lock`.
     async fn delete_unreferenced(&self, rows: Vec<ReferenceRow>) -> Result<Vec<ChunkRef>, StoreError> {
+        debug_assert!(self.inner.gc_lock.try_read().is_err(), "chunks are freed while others are acknowledged");
+        debug_assert!(!rows.iter().any(ReferenceRow::is_referenced), "a chunk is freed that a version or pin needs");
         if self.inner.store.unreadable().holds_chunks() {
             // This plans another scan, which finds the chunks once the records are set aside.
             self.inner.new_chunks.store(true, Ordering::Relaxed);
@@ -458,7 +460,9 @@ impl ReferenceTable {
         for entry in entries {
             let key = entry.key();
             let cached = |row: &ReferenceRow| row.is_published() && !row.is_pinned();
-            if self.row(&key)?.is_some_and(|row| cached(&row) && may_evict(&key, row.copies())) {
+            let Some(row) = self.row(&key)?.filter(cached) else { continue };
+            debug_assert!(row.copies() > 0, "a published chunk could be evicted with no copy elsewhere");
+            if may_evict(&key, row.copies()) {
                 to_delete.push(entry.cid.hash);
             }
         }

@@ -58,7 +58,7 @@ impl SharedName {
                 heads.filter(|head| !merged.iter().any(|of| of.place() == head.place() && of.root == head.root));
             let lineage = Lineage { spares: spares.map(Publication::place).collect(), ..content.lineage.own_part() };
             let next = self.numbered(content, base, lineage)?;
-            return Some(NextVersion::New(Publication { floor: self.floor_for(&next, keep), ..next }));
+            return Some(NextVersion::New(self.keeping(next, keep)));
         }
         let related: Vec<_> = self.timelines.iter().filter(|line| !line.origins.is_disjoint(&base.origins)).collect();
         let trusted = related.iter().flat_map(|line| line.versions()).filter(|other| self.trust.covers(other));
@@ -119,8 +119,7 @@ impl SharedName {
         {
             return Some(NextVersion::Unchanged(last.clone()));
         }
-        next.floor = self.floor_for(&next, keep);
-        Some(NextVersion::New(next))
+        Some(NextVersion::New(self.keeping(next, keep)))
     }
 
     /// Returns the retained version that an add by `local` is a change of, or else the nearest to it.
@@ -186,7 +185,7 @@ impl SharedName {
         let marks = awaited.filter_map(|line| line.by(local).find(|own| own.lineage.trash));
         let floor = marks.map(|mark| mark.version).fold(self.lowest_needed(local, &ended)?, u64::min);
         let highest = self.by(local).max_by_key(|own| own.version)?;
-        (self.lowest_by(local)? < floor).then(|| Publication { floor, ..highest.clone() })
+        (self.lowest_by(local)? < floor).then(|| self.with_floor(highest.clone(), floor))
     }
 
     /// Returns the lowest version of `local` in a timeline that has content and has not `ended`.
@@ -198,8 +197,8 @@ impl SharedName {
     /// Returns the highest version of `local` with the floor that keeps `keep` versions, if that drops any.
     pub fn thin(&self, local: PeerId, keep: u64) -> Option<Publication> {
         let highest = self.by(local).max_by_key(|own| own.version).filter(|own| own.is_content())?;
-        let floor = self.floor_for(highest, keep);
-        (self.lowest_by(local)? < floor).then(|| Publication { floor, ..highest.clone() })
+        let thinned = self.keeping(highest.clone(), keep);
+        (self.lowest_by(local)? < thinned.floor).then_some(thinned)
     }
 
     /// Returns the version with which `local` drops its versions of `line` that have a number under `below`, if it has
@@ -209,7 +208,7 @@ impl SharedName {
         let heads = line.heads().filter(|head| head.publisher == local).map(|head| head.version);
         let needed = heads.chain(self.lowest_needed(local, |other| other == line)).fold(below, u64::min);
         if needed <= highest.version {
-            return (self.lowest_by(local)? < needed).then(|| Publication { floor: needed, ..highest.clone() });
+            return (self.lowest_by(local)? < needed).then(|| self.with_floor(highest.clone(), needed));
         }
         // No floor passes the last version. Its removal replaces nothing more than it did, and counts as a snapshot's,
         // which nothing shows.
@@ -322,6 +321,32 @@ impl SharedName {
         {
             lineage.continues.remove(&publisher);
         }
+    }
+
+    /// Returns `top` with the floor that keeps `keep` versions.
+    fn keeping(&self, top: Publication, keep: u64) -> Publication {
+        let floor = self.floor_for(&top, keep);
+        debug_assert!(
+            self.timelines
+                .iter()
+                .filter(|line| line.is_in_trash() && !line.includes(&top))
+                .flat_map(|line| line.by(top.publisher))
+                .all(|trashed| trashed.version >= floor),
+            "a count of versions empties the trash"
+        );
+        self.with_floor(top, floor)
+    }
+
+    /// Returns `top` with a `floor` that drops its publisher's lower versions.
+    fn with_floor(&self, top: Publication, floor: u64) -> Publication {
+        debug_assert!(
+            self.active().all(|line| {
+                let mut dropped = line.heads().filter(|head| head.publisher == top.publisher && head.version < floor);
+                dropped.all(|head| line.includes(&top) && top.continues(head))
+            }),
+            "a head is dropped that nothing replaces"
+        );
+        Publication { floor, ..top }
     }
 
     /// Returns the floor with which `top` keeps `keep` versions. It passes no head and nothing in the trash.
