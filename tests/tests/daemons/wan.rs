@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use p2p_tests::process::{
-    Cluster, ScratchDir, TIMEOUT,
+    TIMEOUT,
     link::WanLink,
     timing::{read_over_links, time_over_link},
-    tree, utf8,
-    wait::check,
     wait_until,
 };
 
@@ -30,32 +28,6 @@ fn first_reported_latency_includes_the_link_delay() {
         });
         assert!(latency >= 2.0 * DELAY.as_secs_f64(), "{latency} s over a link of twice {DELAY:?}");
     }
-}
-
-#[test]
-fn add_sends_content_over_a_narrow_link_only_once() {
-    const BYTES: u64 = 32 << 20;
-    let others = Cluster::start(NODE.for_benchmark(), 4);
-    let uplink = WanLink::new(Duration::from_millis(10), BYTES_PER_SECOND);
-    let addresses = others.nodes.iter().map(|node| format!("/ip4/127.0.0.1/tcp/{}", uplink.proxy_tcp(node.tcp_port())));
-    let options = NODE.for_benchmark().daemon();
-    let adder = addresses.fold(options, |options, address| options.bootstrap_address(address)).start();
-    wait_until("the latency of every peer is measured", TIMEOUT, || {
-        let peers = adder.json_lines(["peers"]);
-        let far = peers.iter().filter(|peer| peer["latency"].as_f64().is_some_and(|latency| latency >= 0.02)).count();
-        check(far == 4, format!("{peers:?}"))
-    });
-    let work = ScratchDir::new("uplink");
-    let file = work.join("file");
-    tree::write_random(&file, 1, BYTES);
-    let before = uplink.bytes_up();
-    let added = adder.json(["add", utf8(&file)]);
-    let sent = uplink.bytes_up() - before;
-    assert_eq!(added["replicas"]["min"], 3, "{added}");
-    let ratio = sent as f64 / BYTES as f64;
-    // Without chains it is 2.4. A peer whose disk stalls for a second is passed by, so `chain_tests` has the exact bound.
-    assert!((0.98..1.9).contains(&ratio), "{sent} bytes were uploaded for a file of {BYTES}");
-    others[3].assert_serves(added["cid"].as_str().expect("a root"), &file);
 }
 
 #[test]
