@@ -3,8 +3,8 @@
 #
 #   scripts/upgrade.sh [--all] [REVISION]
 #
-# REVISION is the earlier version (default: the last release). Each earlier program is built once, and kept in
-# ~/.cache/p2p-node/earlier. Set P2P_NODE_BEFORE to an existing program to use that instead of REVISION.
+# REVISION is the earlier version (default: the last release). scripts/earlier-program.sh builds it once. Set
+# P2P_NODE_BEFORE to an existing program to use that instead.
 #
 # With --all, the tests with three older releases run too.
 #
@@ -12,10 +12,10 @@
 
 set -euo pipefail
 
-readonly last_release=f68e528f last_of_format_3=8fe7affe last_without_two_way=5a17eaa last_of_format_2=3fe97ad
+readonly last_of_format_3=8fe7affe last_without_two_way=5a17eaa last_of_format_2=3fe97ad
 
 all=false
-revision=$last_release
+revision=
 for argument; do
     case $argument in
     --all) all=true ;;
@@ -32,39 +32,13 @@ done
 [[ -z ${P2P_NODE_BEFORE-} ]] || P2P_NODE_BEFORE=$(realpath -- "$P2P_NODE_BEFORE")
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
 
-# earlier_program REVISION: prints the path of that revision's program, which is built unless it is in the cache
-earlier_program() {
-    local commit program
-    if ! commit=$(git rev-parse --verify --quiet "$1^{commit}"); then
-        echo "upgrade: there is no commit $1; a shallow clone needs \`git fetch --unshallow\`" >&2
-        exit 2
-    fi
-    program=${XDG_CACHE_HOME:-$HOME/.cache}/p2p-node/earlier/$commit
-    if [[ ! -x $program ]]; then
-        echo "Building $(git log -1 --format='%h of %cs' "$commit")" >&2
-        mkdir -p "$work/$commit" "$(dirname "$program")"
-        git archive "$commit" | tar -x -m -C "$work/$commit"
-        # The tests move little data, so an unoptimised program is quick enough, and builds in half the time.
-        (cd "$work/$commit" && CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-            cargo build --quiet --locked --target-dir "$work/target" -p p2p-node)
-        # An interrupted copy must not pass for a program.
-        cp "$work/target/debug/p2p-node" "$program.part"
-        mv "$program.part" "$program"
-    fi
-    echo "$program"
-}
-
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-# A failed build must end the function that runs inside $(…).
-shopt -s inherit_errexit
-P2P_NODE_BEFORE=${P2P_NODE_BEFORE:-$(earlier_program "$revision")}
+P2P_NODE_BEFORE=${P2P_NODE_BEFORE:-$(scripts/earlier-program.sh "$revision")}
 export P2P_NODE_BEFORE
 choice=(--ignored --skip upgrade::older_)
 if $all; then
-    P2P_NODE_FORMAT_3=$(earlier_program "$last_of_format_3")
-    P2P_NODE_ONE_WAY=$(earlier_program "$last_without_two_way")
-    P2P_NODE_FORMAT_2=$(earlier_program "$last_of_format_2")
+    P2P_NODE_FORMAT_3=$(scripts/earlier-program.sh "$last_of_format_3")
+    P2P_NODE_ONE_WAY=$(scripts/earlier-program.sh "$last_without_two_way")
+    P2P_NODE_FORMAT_2=$(scripts/earlier-program.sh "$last_of_format_2")
     export P2P_NODE_FORMAT_3 P2P_NODE_ONE_WAY P2P_NODE_FORMAT_2
     choice=(--ignored)
 fi

@@ -15,3 +15,9 @@ pub mod sessions;
 pub mod settled;
 pub mod swarm;
 pub mod webhook;
+
+/// Returns whether a test may leave out what needs a missing tool. nextest would count that as a pass, and hide the
+/// reason.
+pub fn may_skip() -> bool {
+    std::env::var_os("NEXTEST").is_none()
+}

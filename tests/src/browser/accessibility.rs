@@ -14,8 +14,9 @@ static AXE_SOURCE: LazyLock<Option<String>> = LazyLock::new(|| {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/page/node_modules/axe-core/axe.min.js");
     let source = fs::read_to_string(path).ok();
     if source.is_none() {
-        // The gate fails on a line that begins with this word.
-        println!("\nskipped: axe-core is missing; `scripts/check-page.sh --install` fetches it");
+        let reason = "axe-core is missing; `scripts/check-page.sh --install` fetches it";
+        assert!(crate::may_skip(), "{reason}");
+        println!("\nskipped: {reason}");
     }
     source
 });

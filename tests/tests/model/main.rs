@@ -27,6 +27,7 @@ mod mishaps;
 mod neglect;
 mod progress;
 mod record;
+mod stalls;
 mod steps;
 mod stories;
 mod truth;

@@ -1,0 +1,165 @@
+# shellcheck shell=bash
+# The parts of the gate, for `.ci/run`. Each can run alone: it installs and builds what it needs.
+
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# The scripts check the test build, which saves a release build.
+tested=$target/debug/p2p-node-tested
+# With p2p-tests among them, packages get the features of the whole workspace, and are not built again.
+slow_targets=(
+  -p p2p-protocol -p p2p-simulator -p p2p-tests --lib
+  --test daemons --test machines --test model --test services --test simulation
+)
+
+fail() { echo "gate: $*" >&2 && exit 1; }
+need_root() { ((EUID == 0)) || fail "this needs root. \`cargo test --workspace\` needs none."; }
+build_tested() { cargo build --quiet --locked --workspace --bin p2p-node-tested; }
+
+# A fresh clone starts from the libraries that the last run has compiled. Cargo checks that each still fits. Our own
+# crates are left out, so they are always built anew.
+libraries=${XDG_CACHE_HOME:-$HOME/.cache}/p2p-node/libraries
+save_libraries() {
+  mkdir -p "$libraries"
+  rsync -a --delete --exclude='/*/p2p[-_]*' --exclude='/deps/libp2p_'{node,protocol,simulator,tests}'*' \
+    --include='/deps/lib*' --exclude='/deps/*' "$target"/debug/{build,deps,.fingerprint} "$libraries"
+}
+restore_libraries() {
+  if [[ -d $libraries && ! -e $target/debug ]]; then
+    mkdir -p "$target"
+    cp -a "$libraries" "$target/debug"
+  fi
+}
+
+part_format() {
+  # A minimal toolchain lacks this component, and clippy.
+  cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt
+  cargo fmt --all --check
+}
+
+part_shellcheck() {
+  need shellcheck
+  # SC2016 is excluded because code for `bash -c` and awk is single-quoted on purpose.
+  shellcheck --exclude=SC2016 scripts/*.sh scripts/*/*.sh scripts/cross/zig-* .ci/run .ci/*.sh packaging/debian/p*
+}
+
+part_page() {
+  need node npm
+  scripts/check-page.sh
+}
+
+part_clippy() {
+  cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
+  cargo clippy --locked --workspace --all-targets -- -D warnings
+  # That leaves out the targets with `test = false` and `bench = false`.
+  cargo clippy --locked --workspace --test '*' --bench '*' -- -D warnings
+}
+
+part_network() {
+  cargo test --quiet --locked --workspace --no-run
+  local output
+  output=$(scripts/local-network.sh 2>&1) || fail "$output"
+  echo "$output"
+  # The tests have built everything but the program's `main`.
+  if grep '^ *Compiling ' <<<"$output" | grep -v ' p2p-node v'; then
+    fail "the script and the tests use different features; see [dependencies] in tests/Cargo.toml"
+  fi
+}
+
+# without_skips COMMAND...: also fails if the command reports a check that it has left out, and that nothing else runs
+without_skips() {
+  local log
+  log=$(mktemp -p "${logs:?}")
+  "$@" 2>&1 | tee "$log"
+  if grep -E '^(test .* \.\.\. ignored|skipped: )' "$log" | grep -vE 'ignored, (started|run) by '; then
+    fail "these checks did not run"
+  fi
+}
+
+part_tests() {
+  need fusermount3
+  RUST_TEST_THREADS=6 without_skips cargo test --locked --workspace --no-fail-fast
+}
+
+part_suites() {
+  need_root
+  need_all
+  scripts/check-page.sh --install
+  local before
+  before=$(scripts/earlier-program.sh)
+  # `cargo test` runs the model's stories.
+  P2P_NODE_BEFORE=$before cargo nextest run --locked --profile gate --run-ignored all "${slow_targets[@]}" \
+    --filterset 'not (binary(model) & test(/^stories::/))'
+}
+
+part_chaos() {
+  scripts/chaos.sh --minutes 2 --seed 2
+
+  local code=0 output
+  output=$(scripts/chaos.sh --no-build --minutes 0 --seed 2 --sabotage 2>&1) || code=$?
+  if [[ $code != 1 ]] || ! grep -qx 'lost=[1-9][0-9]*' <<<"$output"; then
+    echo "$output"
+    fail "the chaos test missed deliberate data loss (exit code $code)"
+  fi
+  echo "the chaos test detected deliberate data loss"
+}
+
+part_package() {
+  need_root
+  need_all
+  build_tested
+  P2P_NODE=$tested without_skips scripts/service.sh
+}
+
+# Debian's clients are years older than those that many people use.
+part_clients() {
+  need_root
+  need_all
+  local clients=${conda_root:?}/clients/bin
+  if [[ ! -x $clients/restic ]]; then
+    if ! is_installed micromamba; then
+      echo "micromamba is not installed, so restic and rclone are tested in one version only"
+      return
+    fi
+    from_conda clients restic rclone
+  fi
+  "$clients/restic" version
+  "$clients/rclone" version | sed -n 1p
+  PATH=$clients:$PATH cargo nextest run --locked --profile gate --workspace --test machines --test-threads 2 \
+    --filterset 'test(/^(clients|backup)::/) - test(litmus)'
+}
+
+part_benchmark() {
+  build_tested
+  P2P_NODE=$tested scripts/bench.sh -s 1 -f 10
+}
+
+# Private items are documented too, for contributors.
+part_rustdoc() {
+  # With the examples, dependencies have the same features as for clippy, and are not checked again.
+  # The pattern leaves out the p2p-node program, whose pages would overwrite the library's.
+  RUSTDOCFLAGS="-D warnings" nice -n 5 \
+    cargo doc --locked --workspace --lib --bin '[!p]*' --examples --no-deps --document-private-items
+}
+
+# check_ignored_tests_ran CARGO_LOG NEXTEST_LOG: fails unless nextest has run each test that cargo has left to the gate
+check_ignored_tests_ran() {
+  local missed
+  missed=$(comm -23 <(sed -n 's|^test \(.*\) \.\.\. ignored, run by \.ci/run$|\1|p' "$1" | sort -u) \
+    <(awk '/^ *(TRY 2 )?[A-Z]+ \[/ { print $NF }' "$2" | sort -u))
+  [[ -z $missed ]] || { printf 'These tests are left to the gate, which did not run them:\n%s\n' "$missed" && false; }
+}
+
+# print_second_tries NEXTEST_LOG...: names each test that passed only when tried again, and prints its first failure
+print_second_tries() {
+  local log suite name
+  for log; do
+    [[ -f $log ]] || continue
+    while read -r suite name; do
+      printf '\n== %s %s passed only at its second try, and is owed a mend. Its first failure:\n' "$suite" "$name"
+      # A status line has a word in capitals and a time in brackets. The test's output follows it.
+      awk -v suite="$suite" -v name="$name" '
+        /^ *(TRY [0-9] )?[A-Z+]+ \[[ >]*[0-9.]+s\] / { is_first_try = /^ *TRY 1 / && $(NF - 1) == suite && $NF == name }
+        is_first_try
+      ' "$log"
+    done < <(awk '/^ *FLAKY / { print $(NF - 1), $NF }' "$log")
+  done
+}

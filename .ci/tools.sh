@@ -1,0 +1,59 @@
+# shellcheck shell=bash
+# Installs the programs that the checks run. Source it in the top folder, and call `need`.
+
+declare -A debian_packages=(
+  [chromedriver]=chromium-driver [chromium]=chromium [faketime]=faketime [fusermount3]=fuse3 [ip]=iproute2
+  [git]=git [node]=nodejs [npm]=npm [python3]=python3 [rsync]=rsync [vim.tiny]=vim-tiny
+  [litmus]=litmus [miniupnpd]=miniupnpd [mkfs.exfat]=exfatprogs [mmdebstrap]=mmdebstrap [mount.exfat-fuse]=exfat-fuse
+  [nft]=nftables [ntfs-3g]=ntfs-3g [prometheus]=prometheus [rclone]=rclone [restic]=restic
+  [mkfs.ext4]=e2fsprogs [shellcheck]=shellcheck [systemd-nspawn]=systemd-container
+  [ffmpeg]=ffmpeg [heif-enc]=libheif-examples [firefox]=firefox-esr [WebKitWebDriver]=webkit2gtk-driver [Xvfb]=xvfb
+  [exiftool]=libimage-exiftool-perl [strace]=strace
+)
+# Debian lacks these. It has Firefox, but not its driver.
+declare -A conda_packages=([cargo-nextest]=cargo-nextest [geckodriver]=geckodriver [weed]=seaweedfs)
+
+# Each package of conda-forge gets a folder of its own here.
+conda_root=$(realpath -m "${CARGO_TARGET_DIR:-target}")/tools
+for program in "${!conda_packages[@]}"; do PATH=$PATH:$conda_root/$program/bin; done
+
+is_installed() { command -v "$1" >/dev/null; }
+
+# from_conda FOLDER PACKAGE...
+from_conda() {
+  micromamba create --quiet --yes --prefix "$conda_root/$1" --channel conda-forge "${@:2}"
+}
+
+from_debian() {
+  # Under systemd these packages start their daemons, which is unwanted on a machine in use.
+  if [[ -d /run/systemd/system && $* = *@(miniupnpd|prometheus)* ]]; then
+    echo "Install miniupnpd and prometheus, and stop their services." >&2
+    return 1
+  fi
+  apt-get update -qq
+  DEBIAN_FRONTEND=noninteractive apt-get install -qq -y "$@" >/dev/null
+}
+
+# need PROGRAM...: installs those that are missing, or else names their packages and fails
+need() {
+  local program debian=() missing=()
+  for program; do
+    if is_installed "$program"; then
+      continue
+    elif [[ -v debian_packages[$program] ]]; then
+      debian+=("${debian_packages[$program]}")
+    elif is_installed micromamba; then
+      from_conda "$program" "${conda_packages[$program]}"
+    fi
+  done
+  if ((${#debian[@]} > 0 && EUID == 0)) && is_installed apt-get; then from_debian "${debian[@]}"; fi
+  for program; do
+    is_installed "$program" || missing+=("${debian_packages[$program]-${conda_packages[$program]}}")
+  done
+  if ((${#missing[@]} > 0)); then
+    echo "Install ${missing[*]}. With root, apt-get and micromamba, this script does so itself." >&2
+    return 1
+  fi
+}
+
+need_all() { need "${!debian_packages[@]}" "${!conda_packages[@]}"; }
