@@ -1,5 +1,5 @@
 //! Tests that need root or another program: namespaces, real file systems, other users, clients and a browser. A test
-//! that lacks what it needs is reported as ignored, with the reason.
+//! that lacks what it needs is reported as ignored, with the reason. Under nextest it fails.
 
 mod addresses;
 mod alerts;
@@ -7,6 +7,7 @@ mod archive;
 mod backup;
 mod bad_input;
 mod browser;
+mod changed_tests;
 mod clients;
 mod clocks;
 mod disks;
@@ -83,9 +84,14 @@ fn main() -> ExitCode {
         browser::trials(),
         file_systems::trials(),
         bad_input::trials(),
+        changed_tests::trials(),
     ];
     let trials = trials.into_iter().flatten();
     #[cfg(target_os = "linux")]
     let trials = trials.chain(service::trials());
-    libtest_mimic::run(&arguments, trials.collect()).exit_code()
+    let conclusion = libtest_mimic::run(&arguments, trials.collect());
+    if conclusion.num_ignored > 0 && !p2p_tests::may_skip() {
+        return ExitCode::FAILURE;
+    }
+    conclusion.exit_code()
 }

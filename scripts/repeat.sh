@@ -1,0 +1,105 @@
+#!/usr/bin/env bash
+# Repeats tests under load, to find those that fail only now and then. Needs cargo-nextest.
+# Exit codes: 0 every run passed, 1 some failed, 2 usage.
+
+set -euo pipefail
+
+usage() {
+    cat <<'TEXT'
+Usage: scripts/repeat.sh [-n COUNT] [--since REVISION]
+       scripts/repeat.sh [-n COUNT] SUITE PATTERN
+
+Runs each new or changed test COUNT times, beside copies of itself and a busy loop for each core.
+
+  -n COUNT          runs of each test (default 20)
+  --since REVISION  what the changes are compared with (default: the upstream of main, or else main)
+  SUITE PATTERN     run the tests of this suite whose names match instead, as in `daemons repair::`
+TEXT
+}
+
+refuse() {
+    echo "repeat: $*" >&2
+    exit 2
+}
+
+# Runs of nextest side by side, and tests at a time in each. Together they load a machine more than the gate does.
+readonly lanes=4 tests_per_lane=2
+
+count=20
+since=
+named=()
+while (($# > 0)); do
+    case $1 in
+    -h | --help) usage && exit 0 ;;
+    -n) count=${2-} && shift ;;
+    --since) since=${2-} && shift ;;
+    -*) refuse "there is no option $1; see --help" ;;
+    *) named+=("$1") ;;
+    esac
+    shift || true
+done
+[[ $count =~ ^[1-9][0-9]{0,5}$ ]] || refuse "-n takes a number from 1 to 999999"
+cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
+
+case ${#named[@]} in
+0)
+    since=${since:-$(git rev-parse --abbrev-ref 'main@{upstream}' 2>/dev/null)} || since=main
+    git rev-parse --verify --quiet "$since^{commit}" &>/dev/null || refuse "there is no $since; give --since REVISION"
+    selection=$(scripts/changed-tests.sh "$since")
+    ;;
+2) selection="p2p-tests --test=${named[0]} ${named[1]}" ;;
+*) refuse "give a suite and a pattern, or neither; see --help" ;;
+esac
+if [[ -z $selection ]]; then
+    echo "No test is new or changed since $since."
+    exit 0
+fi
+
+# With p2p-tests among them, packages get the features of the whole workspace, and are not built again.
+arguments=(--locked --run-ignored all --package p2p-tests)
+while read -r package target pattern; do
+    for argument in "--package=$package" "$target"; do
+        [[ " ${arguments[*]} " == *" $argument "* ]] || arguments+=("$argument")
+    done
+    [[ $target == --lib ]] && binary='kind(lib)' || binary="binary(=${target#*=})"
+    arguments+=(--filterset "package(=$package) & $binary & test(/$pattern/)")
+done <<<"$selection"
+
+# shellcheck source=.ci/tools.sh
+source .ci/tools.sh
+need cargo-nextest
+tests=$(cargo nextest list --message-format oneline "${arguments[@]}") || exit 1
+[[ -n $tests ]] || refuse "no test matches"$'\n'"$selection"
+echo "$tests"
+if [[ $tests == *' upgrade::'* ]]; then
+    P2P_NODE_BEFORE=${P2P_NODE_BEFORE:-$(scripts/earlier-program.sh)}
+    export P2P_NODE_BEFORE
+fi
+
+logs=$(mktemp -d)
+trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$logs"' EXIT
+for ((core = 0; core < $(nproc); core++)); do
+    # It ends with this script, even if that is killed.
+    (while kill -0 $$ 2>/dev/null; do :; done) &
+done
+runs=()
+for ((lane = 0; lane < lanes && lane < count; lane++)); do
+    share=$(((count - lane + lanes - 1) / lanes))
+    # Without --fail-fast, the exit code would be that of the last round alone.
+    cargo nextest run "${arguments[@]}" --stress-count "$share" --test-threads "$tests_per_lane" --retries 0 \
+        --fail-fast --status-level fail --final-status-level none >"$logs/$lane" 2>&1 &
+    runs+=("$!")
+done
+echo "Running each $count times"
+failed=false
+for lane in "${!runs[@]}"; do
+    if ! wait "${runs[lane]}"; then
+        cat "$logs/$lane"
+        failed=true
+    fi
+done
+if $failed; then
+    echo "repeat: some runs failed" >&2
+    exit 1
+fi
+echo "ok: $(wc -l <<<"$tests") tests passed $count times each"
