@@ -8,7 +8,7 @@
 #   p2p-tests --test=daemons ^wan::(\w+::)*a_slow_holder_is_asked_for_little$
 #
 # A change inside a test selects that test. Any other change of a module of tests, such as of a helper, selects the
-# module and those below it. Comments and imports select nothing, nor do the product and the harness in tests/src.
+# module and those below it, unless it is a comment or an import. The product and the harness select nothing.
 
 set -euo pipefail
 
@@ -39,11 +39,12 @@ changed_names() {
             end = $0; sub(/#.*/, "}", end)
         }
         /^ *(pub(\(.*\))? )?use / { in_import = 1 }
-        { counts = NR in changed && !in_import && $0 !~ /^ *(\/\/.*|(pub )?mod .*[;{]|\}|)$/ }
+        { is_code = !in_import && $0 != "}" && $0 !~ /^ *(\/\/.*|(pub )?mod .*[;{])?$/ }
         /;$/ { in_import = 0 }
-        !in_test { if (counts && is_test_code) print "-"; next }
+        !in_test { if (NR in changed && is_code && is_test_code) print "-"; next }
         name == "" && match($0, /fn [a-z0-9_$]+/) { name = substr($0, RSTART + 3, RLENGTH - 3); is_empty = /\{\}$/ }
-        counts { is_changed = 1 }
+        # A deletion after the last line was that of another item.
+        NR in changed && $0 != end { is_changed = 1 }
         $0 == end || name != "" && is_empty {
             in_test = 0
             # A macro makes tests whose names it is given.
