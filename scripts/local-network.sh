@@ -182,12 +182,13 @@ toolchain_part() {
 # Builds the program, and sets $program.
 build() {
     # Only with --workspace do the libraries get the features that they have in the tests.
-    local arguments=(--workspace --bin p2p-node) profile=debug processor_minutes=16 cores
-    if $release; then arguments=(--release -p p2p-node) profile=release processor_minutes=26; fi
+    local arguments=(--workspace --bin p2p-node) profile=debug processor_minutes=20 cores
+    if $release; then arguments=(--release -p p2p-node) profile=release processor_minutes=30; fi
     cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
     # The program's own crates wait for each other, so more than four cores gain little.
-    local minutes=$((processor_minutes / (cores < 4 ? cores : 4) + 1))
-    say "Building p2p-node ($profile). The first time, that takes about $minutes minutes here; less on a fast processor."
+    local minutes=$((processor_minutes / (cores < 4 ? cores : 4)))
+    # A busy machine takes twice as long.
+    say "Building p2p-node ($profile). The first time, that takes $minutes to $((2 * minutes)) minutes if the cores are slow."
     (cd -- "$root" && cargo build --locked "${arguments[@]}") || fail "the build failed"
     program=$(cd -- "$root" && cd -- "${CARGO_TARGET_DIR:-target}/$profile" && pwd)/p2p-node
 }
