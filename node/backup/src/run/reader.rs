@@ -82,16 +82,9 @@ impl VersionFile {
         self.context.progress.send_modify(|progress| progress.bytes += length);
         Ok(true)
     }
-}
 
-/// Returns the bytes that are left of a file after `length` more, unless that contradicts its size.
-fn remaining(left: u64, length: u64, is_last: bool) -> Result<u64, String> {
-    let left = left.checked_sub(length).filter(|left| !is_last || *left == 0);
-    left.ok_or_else(|| "it has another size than its folder says".to_owned())
-}
-
-impl Read for VersionFile {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+    /// Reads no further than the end of the next piece.
+    fn read_piece(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             if let Some(piece) = self.pieces.last_mut() {
                 let length = piece.len().min(buffer.len());
@@ -115,9 +108,45 @@ impl Read for VersionFile {
     }
 }
 
+/// Returns the bytes that are left of a file after `length` more, unless that contradicts its size.
+fn remaining(left: u64, length: u64, is_last: bool) -> Result<u64, String> {
+    let left = left.checked_sub(length).filter(|left| !is_last || *left == 0);
+    left.ok_or_else(|| "it has another size than its folder says".to_owned())
+}
+
+impl Read for VersionFile {
+    /// Fills the buffer unless the file ends. The library's chunker shrinks its buffer to each short read for the rest
+    /// of the file, and would soon read byte by byte.
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        fill(buffer, |rest| self.read_piece(rest))
+    }
+}
+
+/// Calls `read` until the buffer is full or the input has ended, and returns the length.
+fn fill(buffer: &mut [u8], mut read: impl FnMut(&mut [u8]) -> io::Result<usize>) -> io::Result<usize> {
+    let mut filled = 0;
+    while filled < buffer.len() {
+        match read(&mut buffer[filled..])? {
+            0 => break,
+            length => filled += length,
+        }
+    }
+    Ok(filled)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_last_read_is_short() {
+        let mut pieces = Read::chain(Read::chain(&b"abc"[..], &b"d"[..]), &b"efghij"[..]);
+        let mut buffer = [0; 4];
+        for expected in ["abcd", "efgh", "ij", ""] {
+            let length = fill(&mut buffer, |rest| pieces.read(rest)).expect("it is in memory");
+            assert_eq!(&buffer[..length], expected.as_bytes());
+        }
+    }
 
     #[test]
     fn file_that_ends_early_or_late_is_an_error() {
