@@ -123,7 +123,7 @@ part_clients() {
   fi
   "$clients/restic" version
   "$clients/rclone" version | sed -n 1p
-  PATH=$clients:$PATH cargo nextest run --locked --profile gate --workspace --test machines --test-threads 2 \
+  PATH=$clients:$PATH cargo nextest run --locked --profile gate --workspace --test machines \
     --filterset 'test(/^(clients|backup)::/) - test(litmus)'
 }
 
