@@ -183,7 +183,7 @@ toolchain_part() {
 build() {
     # Only with --workspace do the libraries get the features that they have in the tests.
     local arguments=(--workspace --bin p2p-node) profile=debug processor_minutes=20 cores
-    if $release; then arguments=(--release -p p2p-node) profile=release processor_minutes=30; fi
+    if $release; then arguments=(--release -p p2p-node) profile=release processor_minutes=26; fi
     cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
     # The program's own crates wait for each other, so more than four cores gain little.
     local minutes=$((processor_minutes / (cores < 4 ? cores : 4)))
