@@ -188,7 +188,7 @@ build() {
     # The program's own crates wait for each other, so more than four cores gain little.
     local minutes=$((processor_minutes / (cores < 4 ? cores : 4)))
     # A busy machine takes twice as long.
-    say "Building p2p-node ($profile). The first time, that takes $minutes to $((2 * minutes)) minutes if the cores are slow."
+    say "Building p2p-node ($profile). The first time, that takes $minutes to $((2 * minutes)) minutes on slow cores."
     (cd -- "$root" && cargo build --locked "${arguments[@]}") || fail "the build failed"
     program=$(cd -- "$root" && cd -- "${CARGO_TARGET_DIR:-target}/$profile" && pwd)/p2p-node
 }
