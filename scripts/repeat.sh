@@ -71,6 +71,9 @@ need cargo-nextest
 tests=$(cargo nextest list --message-format oneline "${arguments[@]}") || exit 1
 [[ -n $tests ]] || refuse "no test matches"$'\n'"$selection"
 echo "$tests"
+while read -r _ target pattern; do
+    grep -qE -- "$pattern" <(awk '{ print $2 }' <<<"$tests") || echo "repeat: no test of $target matches $pattern" >&2
+done <<<"$selection"
 if [[ $tests == *' upgrade::'* ]]; then
     P2P_NODE_BEFORE=${P2P_NODE_BEFORE:-$(scripts/earlier-program.sh)}
     export P2P_NODE_BEFORE

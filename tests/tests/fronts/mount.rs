@@ -8,6 +8,7 @@ use crate::laptop_and_nas;
 
 fn mount(home: &UserHome) -> Option<Mount> {
     if missing_program(&["fusermount3"]).is_some() || File::options().write(true).open("/dev/fuse").is_err() {
+        assert!(p2p_tests::may_skip(), "the mount needs FUSE");
         // Unlike `eprintln!`, this is not captured. The gate fails on such a line.
         std::io::Write::write_all(&mut std::io::stderr(), b"skipped: the mount needs FUSE\n").expect("an open stream");
         return None;
