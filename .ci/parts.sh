@@ -38,7 +38,8 @@ part_format() {
 part_shellcheck() {
   need shellcheck
   # SC2016 is excluded because code for `bash -c` and awk is single-quoted on purpose.
-  shellcheck --exclude=SC2016 scripts/*.sh scripts/*/*.sh scripts/cross/zig-* .ci/run .ci/*.sh packaging/debian/p*
+  shellcheck --exclude=SC2016 scripts/*.sh scripts/*/*.sh scripts/cross/zig-* packaging/debian/p* \
+    .ci/{run,optimising-rustc,*.sh}
 }
 
 part_page() {
@@ -76,7 +77,9 @@ without_skips() {
 
 part_tests() {
   need fusermount3
-  RUST_TEST_THREADS=6 without_skips cargo test --locked --workspace --no-fail-fast
+  cargo test --quiet --locked --workspace --no-run
+  # `cargo test` has no time limit of its own. This is three times what two slow and busy cores take.
+  RUST_TEST_THREADS=6 without_skips timeout --foreground --verbose 30m cargo test --locked --workspace --no-fail-fast
 }
 
 part_suites() {
@@ -146,20 +149,4 @@ check_ignored_tests_ran() {
   missed=$(comm -23 <(sed -n 's|^test \(.*\) \.\.\. ignored, run by \.ci/run$|\1|p' "$1" | sort -u) \
     <(awk '/^ *(TRY 2 )?[A-Z]+ \[/ { print $NF }' "$2" | sort -u))
   [[ -z $missed ]] || { printf 'These tests are left to the gate, which did not run them:\n%s\n' "$missed" && false; }
-}
-
-# print_second_tries NEXTEST_LOG...: names each test that passed only when tried again, and prints its first failure
-print_second_tries() {
-  local log suite name
-  for log; do
-    [[ -f $log ]] || continue
-    while read -r suite name; do
-      printf '\n== %s %s passed only at its second try, and is owed a mend. Its first failure:\n' "$suite" "$name"
-      # A status line has a word in capitals and a time in brackets. The test's output follows it.
-      awk -v suite="$suite" -v name="$name" '
-        /^ *(TRY [0-9] )?[A-Z+]+ \[[ >]*[0-9.]+s\] / { is_first_try = /^ *TRY 1 / && $(NF - 1) == suite && $NF == name }
-        is_first_try
-      ' "$log"
-    done < <(awk '/^ *FLAKY / { print $(NF - 1), $NF }' "$log")
-  done
 }

@@ -23,7 +23,7 @@ if [[ ! -x $program ]]; then
     git archive "$commit" | tar -x -m -C "$work"
     # The tests move little data, so an unoptimised program is quick enough, and builds in half the time.
     (cd "$work" && CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-        cargo build --quiet --locked --target-dir target -p p2p-node)
+        RUSTC_WORKSPACE_WRAPPER='' cargo build --quiet --locked --target-dir target -p p2p-node)
     # An interrupted copy must not pass for a program.
     cp "$work/target/debug/p2p-node" "$program.$$"
     mv "$program.$$" "$program"

@@ -16,6 +16,7 @@ mod faults;
 mod file_systems;
 mod folders;
 mod full_disks;
+mod gate_report;
 mod hanging_disk;
 mod idle;
 mod last_release;
@@ -85,6 +86,7 @@ fn main() -> ExitCode {
         file_systems::trials(),
         bad_input::trials(),
         changed_tests::trials(),
+        gate_report::trials(),
     ];
     let trials = trials.into_iter().flatten();
     #[cfg(target_os = "linux")]

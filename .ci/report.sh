@@ -1,0 +1,54 @@
+# shellcheck shell=bash
+# Finds in the logs of the gate's parts what needs attention, for the end of the output of `.ci/run`.
+
+# summary LOG: prints the status lines of nextest's summary, which lists only the tests that have failed at least once
+summary() { sed -n '/^ *Summary \[/,$p' "$1" | sed -nE '1d; /s\] /p'; }
+flaky_tests() { summary "$1" | awk '$1 == "FLAKY" { print $(NF - 1), $NF }'; }
+failed_tests() { summary "$1" | awk '$1 != "FLAKY" { print $(NF - 1), $NF }'; }
+
+# first_try SUITE NAME LOG: prints what the test printed at its first try
+first_try() {
+  # A status line has a word in capitals and a time in brackets. The test's output follows it.
+  awk -v suite="$1" -v name="$2" '
+    /^ *(TRY [0-9] )?[A-Z+]+ \[[ >]*[0-9.]+s\] / { is_first_try = /^ *TRY 1 / && $(NF - 1) == suite && $NF == name }
+    is_first_try
+  ' "$3"
+}
+
+# print_second_tries LOG...: names each test that passed only when tried again, and prints its first failure
+print_second_tries() {
+  local log suite name
+  for log; do
+    [[ -f $log ]] || continue
+    while read -r suite name; do
+      printf '\n== %s %s passed only at its second try, and is owed a mend. Its first failure:\n' "$suite" "$name"
+      first_try "$suite" "$name" "$log"
+    done < <(flaky_tests "$log")
+  done
+}
+
+# print_tests HEADING LOG: reads suites and names, and prints each with the start of its first panic
+print_tests() {
+  local suite name
+  while read -r suite name; do
+    echo "$1: $suite $name"
+    first_try "$suite" "$name" "$2" | awk '/panicked|^ *TRY 1 (TMT|SIG)/ && !first { first = NR }
+      first && NR < first + 2 && NF { print substr($0, 1, 200) }'
+  done
+}
+
+# print_causes FOLDER: says in a few lines what has failed, since a build service may show only the end of the output
+print_causes() {
+  local outcome part log
+  while read -r outcome part; do
+    log=$1/$part
+    flaky_tests "$log" | print_tests "second try" "$log"
+    [[ $outcome == FAILED ]] || continue
+    printf '\n== why %s failed\n' "$part"
+    if [[ -n $(failed_tests "$log") ]]; then
+      failed_tests "$log" | print_tests "failed twice" "$log"
+    else
+      grep -E '^test .* FAILED$' "$log" || tail -n 15 "$log"
+    fi
+  done < <(awk '{ print $1, $NF }' "$1/outcomes")
+}
