@@ -32,13 +32,13 @@ restore_libraries() {
 part_format() {
   # A minimal toolchain lacks this component, and clippy.
   cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt
-  cargo fmt --all --check
+  cargo fmt --all --check -- --files-with-diff || fail "run \`cargo fmt --all\`"
 }
 
 part_shellcheck() {
   need shellcheck
   # SC2016 is excluded because code for `bash -c` and awk is single-quoted on purpose.
-  shellcheck --exclude=SC2016 scripts/*.sh scripts/*/*.sh scripts/cross/zig-* packaging/debian/p* \
+  shellcheck --exclude=SC2016 --format=gcc scripts/*.sh scripts/*/*.sh scripts/cross/zig-* packaging/debian/p* \
     .ci/{run,optimising-rustc,*.sh}
 }
 

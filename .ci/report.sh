@@ -37,6 +37,12 @@ print_tests() {
   done
 }
 
+print_end() {
+  local lines=15
+  (($(wc -l <"$1") <= lines)) || echo "(the last $lines lines; the rest is above)"
+  tail -n "$lines" "$1"
+}
+
 # print_causes FOLDER: says in a few lines what has failed, since a build service may show only the end of the output
 print_causes() {
   local outcome part log
@@ -48,7 +54,7 @@ print_causes() {
     if [[ -n $(failed_tests "$log") ]]; then
       failed_tests "$log" | print_tests "failed twice" "$log"
     else
-      grep -E '^test .* FAILED$' "$log" || tail -n 15 "$log"
+      grep -E '^test .* FAILED$' "$log" || print_end "$log"
     fi
   done < <(awk '{ print $1, $NF }' "$1/outcomes")
 }

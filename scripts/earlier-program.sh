@@ -7,6 +7,10 @@ set -euo pipefail
 
 readonly last_release=f68e528f
 
+if [[ ${1-} == -h || ${1-} == --help ]]; then
+    sed -n '2,4s/^# \{0,1\}//p' "$0"
+    exit 0
+fi
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
 revision=${1:-$last_release}
 if ! commit=$(git rev-parse --verify --quiet --end-of-options "$revision^{commit}"); then

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Repeats tests under load, to find those that fail only now and then. Needs cargo-nextest.
-# Exit codes: 0 every run passed, 1 some failed, 2 usage.
 
 set -euo pipefail
 
@@ -13,13 +12,30 @@ Runs each new or changed test COUNT times, beside copies of itself and a busy lo
 
   -n COUNT          runs of each test (default 20)
   --since REVISION  what the changes are compared with (default: the upstream of main, or else main)
-  SUITE PATTERN     run the tests of this suite whose names match instead, as in `daemons repair::`
+  SUITE PATTERN     run the tests whose names match this regular expression instead, as in `daemons repair::`.
+                    For the unit tests of a crate, give its name as the suite, as in `p2p-node-store log::`.
+
+A failure ends the runs early. Exit codes: 0 every run passed, 1 one failed, 2 nothing was run.
 TEXT
 }
 
 refuse() {
     echo "repeat: $*" >&2
     exit 2
+}
+
+# target_of SUITE: prints its package, and cargo's option for it
+target_of() {
+    case $1 in
+    p2p-*) echo "$1 --lib" ;;
+    formats) echo "p2p-protocol --test=$1" ;;
+    protocol) echo "p2p-protocol-tests --test=$1" ;;
+    simulation) echo "p2p-simulator --test=$1" ;;
+    *)
+        [[ -f tests/tests/$1.rs || -f tests/tests/$1/main.rs ]] || refuse "there is no suite $1; see docs/dev/testing.md"
+        echo "p2p-tests --test=$1"
+        ;;
+    esac
 }
 
 # Runs of nextest side by side, and tests at a time in each. Together they load a machine more than the gate does.
@@ -32,7 +48,10 @@ while (($# > 0)); do
     case $1 in
     -h | --help) usage && exit 0 ;;
     -n) count=${2-} && shift ;;
-    --since) since=${2-} && shift ;;
+    --since)
+        [[ -n ${2-} ]] || refuse "--since takes a revision"
+        since=$2 && shift
+        ;;
     -*) refuse "there is no option $1; see --help" ;;
     *) named+=("$1") ;;
     esac
@@ -47,7 +66,10 @@ case ${#named[@]} in
     git rev-parse --verify --quiet "$since^{commit}" &>/dev/null || refuse "there is no $since; give --since REVISION"
     selection=$(scripts/changed-tests.sh "$since")
     ;;
-2) selection="p2p-tests --test=${named[0]} ${named[1]}" ;;
+2)
+    [[ -z $since ]] || refuse "give --since or a suite, not both"
+    selection="$(target_of "${named[0]}") ${named[1]}"
+    ;;
 *) refuse "give a suite and a pattern, or neither; see --help" ;;
 esac
 if [[ -z $selection ]]; then
@@ -68,7 +90,7 @@ done <<<"$selection"
 # shellcheck source=.ci/tools.sh
 source .ci/tools.sh
 need cargo-nextest
-tests=$(cargo nextest list --message-format oneline "${arguments[@]}") || exit 1
+tests=$(cargo nextest list --message-format oneline "${arguments[@]}") || refuse "the tests cannot be listed"
 [[ -n $tests ]] || refuse "no test matches"$'\n'"$selection"
 echo "$tests"
 while read -r _ target pattern; do
@@ -102,7 +124,8 @@ for lane in "${!runs[@]}"; do
     fi
 done
 if $failed; then
-    echo "repeat: some runs failed" >&2
+    echo "repeat: these failed at least once, which ended the runs early:" >&2
+    awk '/^ *[A-Z+]+ \[ *[0-9.]+s\] / { print "  " $(NF - 1), $NF }' "$logs"/* | sort -u >&2
     exit 1
 fi
 echo "ok: $(wc -l <<<"$tests") tests passed $count times each"
