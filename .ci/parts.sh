@@ -78,8 +78,8 @@ without_skips() {
 part_tests() {
   need fusermount3
   cargo test --quiet --locked --workspace --no-run
-  # `cargo test` has no time limit of its own. This is three times what two slow and busy cores take.
-  RUST_TEST_THREADS=6 without_skips timeout --foreground --verbose 30m cargo test --locked --workspace --no-fail-fast
+  # `cargo test` has no time limit of its own. This is four times what two slow and busy cores take.
+  RUST_TEST_THREADS=6 without_skips timeout --verbose 30m cargo test --locked --workspace --no-fail-fast </dev/null
 }
 
 part_suites() {
