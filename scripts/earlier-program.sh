@@ -25,7 +25,7 @@ if [[ ! -x $program ]]; then
     trap 'rm -rf "$work" "$program.$$"' EXIT
     mkdir -p "$(dirname "$program")"
     git archive "$commit" | tar -x -m -C "$work"
-    # The tests move little data, so an unoptimised program is quick enough, and builds in half the time.
+    # The tests move little data, so an unoptimised program is quick enough, and builds a third sooner.
     (cd "$work" && CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
         RUSTC_WORKSPACE_WRAPPER='' cargo build --quiet --locked --target-dir target -p p2p-node)
     # An interrupted copy must not pass for a program.
