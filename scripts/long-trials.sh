@@ -56,7 +56,7 @@ trial_model() {
 trial_simulator() {
     cargo build --quiet --locked --workspace --bin simulate
     local survey=("${CARGO_TARGET_DIR:-target}/debug/simulate" --seed "$seed" --survey $((50 * minutes)))
-    { "${survey[@]}" && "${survey[@]}" --homes; } |
+    { "${survey[@]}" && "${survey[@]}" --homes && "${survey[@]}" --offices; } |
         awk '!/ ok$/ { print; failed++ } END { print NR " networks, " failed + 0 " failed"; exit failed > 0 }'
 }
 

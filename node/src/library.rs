@@ -19,7 +19,7 @@ use p2p_node_local::{
     error::{Error, Result},
     node::{LocalNode, NodeError, ReadyInfo},
     report::{AddOptions, Added, Changed, Got, Update},
-    settings::Settings,
+    settings::{NodeOptions, Settings},
 };
 use tokio::{io::AsyncRead, sync::watch};
 
@@ -49,6 +49,14 @@ impl Node {
     /// The data directory is in use or unreadable, or an address cannot be bound.
     pub async fn start(settings: Settings) -> Result<Self, NodeError> {
         LocalNode::start(settings).await.map(Self)
+    }
+
+    /// Like [`start`](Self::start), with further options.
+    ///
+    /// # Errors
+    /// As for `start`, or the data directory of a lasting machine is to be ephemeral.
+    pub async fn start_with(settings: Settings, options: NodeOptions) -> Result<Self, NodeError> {
+        LocalNode::start_with(settings, options).await.map(Self)
     }
 
     /// Returns the details for the `ready` line.

@@ -18,7 +18,7 @@ pub use self::{
         NONCE_BYTES, Nonce, PROOF_BYTES, VERSION,
     },
     recovery::{RECOVERY_BYTES, RecoveryCode},
-    rotation::{InvalidRotation, MAX_ROTATIONS_BYTES},
+    rotation::{InvalidRotation, MAX_ROTATIONS, MAX_ROTATIONS_BYTES},
 };
 
 /// Bytes of a private network's secret.
@@ -150,6 +150,11 @@ impl Admission {
 
 /// Digits of RFC 4648, section 6, in lower case.
 const BASE32: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+
+/// Returns the id of the network whose recovery code has this public key.
+pub(crate) fn network_of_recovery_key(key: &libp2p_identity::PublicKey) -> String {
+    Membership::private(&recovery::first_secret(key)).id
+}
 
 #[cfg(test)]
 mod tests {

@@ -45,8 +45,12 @@ const MAX_BANNED: usize = 4096;
 pub const MAX_ATTEMPTS: usize = 16;
 /// Maximum backoff for a peer that has never connected.
 const MAX_UNSEEN_BACKOFF: Duration = Duration::from_secs(10 * 60);
-/// Maximum backoff for a storing member that is long away. Even 256 dials that time out fit into it.
+/// Bounds of the longest backoff for a storing member, which grows by a second for each that is away. Even 256 dials
+/// that time out fit into the upper.
+const MIN_MEMBER_BACKOFF: Duration = Duration::from_secs(45);
 const MAX_MEMBER_BACKOFF: Duration = Duration::from_secs(4 * 60);
+/// The time that mDNS and the usual lookups get to find a member's addresses, before it has a lookup of its own.
+const ADDRESS_WAIT: Duration = Duration::from_secs(10);
 /// Relative jitter of the backoff, so that nodes do not dial in lockstep.
 const JITTER: f64 = 0.2;
 /// Dial delay for the node with the greater id, so that mutual discovery creates only one connection.
@@ -61,6 +65,8 @@ const OFFLINE_BACKOFF_FACTOR: u32 = 5;
 /// Consecutive failures after which a peer leaves the routing table, so that it does not slow down lookups. Its address
 /// is then looked up, and again after 4, 8, 16… failures, in case it has changed.
 const MAX_ROUTE_FAILURES: u32 = 3;
+/// With more connected peers than this, one that mDNS finds is unlikely to lead to others (a guess).
+const SETTLED_PEERS: usize = 4;
 /// The target of a dial: a bootstrap address by index, or a peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum DialTarget {
@@ -173,6 +179,12 @@ impl<A: Clone + Eq> Discovery<A> {
         self.known.recent().count()
     }
 
+    /// Returns whether each storing member has been dialled, so that a lookup would find no further holder.
+    pub fn has_tried_all_members(&self) -> bool {
+        let mut members = self.known.iter().filter(|known| known.is_storing_member).peekable();
+        members.peek().is_some() && members.all(|known| known.tried)
+    }
+
     /// Returns how a known peer was discovered.
     pub fn source(&self, peer: &PeerId) -> Option<PeerSource> {
         let bootstrap = self.bootstraps(peer).next().map(|_| PeerSource::Bootstrap);
@@ -191,8 +203,12 @@ impl<A: Clone + Eq> Discovery<A> {
         distinct(self.bootstraps(peer).chain(known).cloned())
     }
 
+    fn is_ignored(&self, peer: &PeerId) -> bool {
+        *peer == self.local || self.foreign.contains(peer) || self.banned.contains(peer)
+    }
+
     fn learn(&mut self, peer: PeerId, addresses: Vec<A>, source: PeerSource, now: Instant) {
-        if peer == self.local || self.foreign.contains(&peer) || self.banned.contains(&peer) {
+        if self.is_ignored(&peer) {
             return;
         }
         let next = now + self.tie_break_delay(&peer);
@@ -236,7 +252,13 @@ impl<A: Clone + Eq> Discovery<A> {
     fn on_storing_members(&mut self, members: Vec<(PeerId, Vec<A>)>, now: Instant) {
         let ids: BTreeSet<PeerId> = members.iter().map(|(peer, _)| *peer).collect();
         for (peer, addresses) in members {
+            if self.is_ignored(&peer) {
+                continue;
+            }
             match self.known.get_mut(&peer) {
+                None if addresses.is_empty() => {
+                    self.insert(peer, addresses, PeerSource::Kademlia, now + ADDRESS_WAIT, now);
+                }
                 None => self.learn(peer, addresses, PeerSource::Bootstrap, now),
                 Some(known) if known.connected => {}
                 // An address is dropped when another machine answers there, which may have had it only for a while.
@@ -320,13 +342,15 @@ impl<A: Clone + Eq> Discovery<A> {
                 self.record_bootstrap_failure(index, now);
             }
         }
+        let away = self.known.iter().filter(|known| known.is_storing_member && !known.connected).count();
+        let member_backoff = Duration::from_secs(away as u64).clamp(MIN_MEMBER_BACKOFF, MAX_MEMBER_BACKOFF);
         let Some(known) = self.known.get_mut(&peer).filter(|known| !known.connected) else { return 0 };
         known.tried = true;
         known.failures = known.failures.saturating_add(1);
         let (min, max) = match known.last_seen {
-            _ if known.is_long_away => (self.config.redial_min, MAX_MEMBER_BACKOFF),
+            _ if known.is_long_away => (self.config.redial_min, member_backoff),
             Some(_) => (self.config.redial_min * OFFLINE_BACKOFF_FACTOR, self.config.redial_max),
-            None if known.is_storing_member => (self.config.redial_min, MAX_MEMBER_BACKOFF),
+            None if known.is_storing_member => (self.config.redial_min, member_backoff),
             None => (self.config.redial_min, MAX_UNSEEN_BACKOFF),
         };
         let (failures, next) = (known.failures, now + backoff(min, max, known.failures, &mut self.rng));
@@ -376,11 +400,18 @@ impl<A: Clone + Eq> Discovery<A> {
             self.insert(peer, Vec::new(), source, now, now);
         }
         self.last_connected = Some(now);
+        // A newcomer on the LAN runs its own lookups. If it restarted those of all others, a join would cost n² lookups.
+        let is_settled = self.discovered && self.known.iter().filter(|known| known.connected).count() > SETTLED_PEERS;
         let mut is_new = false;
         if let Some(known) = self.known.get_mut(&peer) {
             // Remembered peers are not new, and inbound peers run their own lookups.
             is_new = known.last_seen.is_none()
-                && matches!(known.source, PeerSource::Mdns | PeerSource::Kademlia | PeerSource::Manual);
+                && match known.source {
+                    PeerSource::Mdns => !is_settled,
+                    PeerSource::Kademlia => !known.is_storing_member,
+                    PeerSource::Manual => true,
+                    PeerSource::Bootstrap | PeerSource::Incoming => false,
+                };
             known.connected = true;
             known.last_seen = Some(now);
             known.tried = true;
@@ -458,6 +489,13 @@ impl<A: Clone + Eq> Discovery<A> {
             self.next_attempt += 1;
             let target = self.resolve(target);
             self.attempts.insert(attempt, target);
+            if let DialTarget::Peer(peer) = target
+                && self.addresses(&peer).is_empty()
+            {
+                // Failures lead to a lookup of its addresses.
+                self.on_failed(attempt, DialFailure::Unreachable, now);
+                continue;
+            }
             self.outputs.push_back(match target {
                 DialTarget::Peer(peer) => DiscoveryOutput::DialPeer { attempt, peer, addresses: self.addresses(&peer) },
                 DialTarget::Bootstrap(index) => {
@@ -472,7 +510,8 @@ impl<A: Clone + Eq> Discovery<A> {
         let dialable = |peer: PeerId| !self.is_connected(&peer) && !self.banned.contains(&peer);
         let bootstraps = self.bootstraps.iter().enumerate();
         let bootstraps = bootstraps.filter(move |(_, b)| !b.is_self && b.peer.is_none_or(dialable));
-        let known = self.mesh().filter(|known| !known.connected && !known.addresses.is_empty());
+        let known =
+            self.mesh().filter(|known| !known.connected && (known.is_storing_member || !known.addresses.is_empty()));
         let known = known.map(|known| (known.next_dial, DialTarget::Peer(known.peer)));
         let targets = bootstraps.map(|(index, b)| (b.next_dial, DialTarget::Bootstrap(index))).chain(known);
         targets.filter(|(_, target)| !self.is_in_flight(*target))

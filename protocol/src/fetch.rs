@@ -7,7 +7,8 @@
 //!
 //! Windows use additive increase, multiplicative decrease (Jacobson, 1988; RFC 5681); hedging follows Dean and Barroso,
 //! "The Tail at Scale" (2013). A want is assigned to, or waits for, the peer expected to respond first. Requests to a
-//! stalled peer are hedged at once, and idle peers take over from slow peers.
+//! stalled peer are hedged at once, and idle peers take over from slow peers. Nothing is hedged while the other peers
+//! are about as slow: the cause is then a crowd of readers or this reader's link, and a hedge would add to the load.
 
 #[cfg(test)]
 mod link_tests;
@@ -32,6 +33,8 @@ const MAX_REQUESTS_PER_WANT: usize = 3;
 /// One in this many in-flight requests may be a hedge (two are always allowed), so that hedging does not double the
 /// load on a slow shared link.
 const REQUESTS_PER_HEDGE: usize = 8;
+/// How many times slower than the median of the others a peer must be for its requests to be hedged.
+const STRAGGLER_FACTOR: u32 = 3;
 /// Time after which a request counts as failed. Longer than any session's own timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time to wait for candidates before assuming there are none. Longer than a lookup takes.
@@ -275,10 +278,13 @@ impl FetchScheduler {
             self.fail(now, id, peer);
         }
         for (id, peer) in late {
+            let is_load_general = self.is_load_general(now, id);
             let Some(want) = self.wants.get_mut(&id) else { continue };
             let Some(attempt) = want.attempt_mut(&peer) else { continue };
             // The request is checked again when its age has doubled, because a peer may have capacity by then.
-            attempt.late_at = now + (now - attempt.sent_at).max(Duration::from_millis(50));
+            // The other peers may show sooner that they are quicker.
+            let pause = (now - attempt.sent_at) / if is_load_general { 4 } else { 1 };
+            attempt.late_at = now + pause.max(Duration::from_millis(50));
             if !attempt.late {
                 attempt.late = true;
                 if let Some(state) = self.peers.get_mut(&peer) {
@@ -288,6 +294,7 @@ impl FetchScheduler {
             let is_stalled = |peer| self.peers.get(peer).is_some_and(|state: &FetchPeer| state.is_stalled(now));
             let stalled = want.in_flight() == 1 && is_stalled(&peer);
             if want.in_flight() < MAX_REQUESTS_PER_WANT
+                && !is_load_general
                 && (stalled || self.hedges < max_hedges(self.in_flight))
                 && let Some((backup, _)) = want.hedge_peer(now, &self.peers, stalled)
                 && !(stalled && is_stalled(&backup))
@@ -316,10 +323,29 @@ impl FetchScheduler {
             if remaining > peer::MIN_HEDGE_DELAY
                 && let Some((backup, expected)) = want.hedge_peer(now, &self.peers, false)
                 && remaining - peer::MIN_HEDGE_DELAY > expected * 2
+                && !self.is_load_general(now, id)
             {
                 self.send_request(now, id, backup, true);
             }
         }
+    }
+
+    /// Returns whether the peers that were asked for a want are no stragglers among those that serve other wants. One
+    /// other peer is no measure: two machines often fail together.
+    fn is_load_general(&self, now: Instant, id: WantId) -> bool {
+        let Some(want) = self.wants.get(&id) else { return false };
+        let Some(since) = want.attempts().map(|(_, attempt)| attempt.sent_at).min() else { return false };
+        let paces = |asked: bool| {
+            let peers = self.peers.iter().filter(move |(id, _)| want.attempts().any(|(peer, _)| peer == *id) == asked);
+            peers.filter_map(|(_, peer)| peer.pace(now, since, want.bytes()))
+        };
+        let mut others: Vec<Duration> = paces(false).collect();
+        if others.len() < 2 {
+            return false;
+        }
+        others.sort_unstable();
+        let median = others[(others.len() - 1) / 2];
+        paces(true).any(|pace| pace < median.saturating_mul(STRAGGLER_FACTOR))
     }
 
     fn fail(&mut self, now: Instant, want: WantId, peer: PeerId) {

@@ -46,8 +46,17 @@
 //! identity, or it is complete and has thus recovered its committed writes. A name without a publisher may have unknown
 //! publishers, so it always needs a quorum.
 //!
+//! # Leaving
+//!
+//! A member that drains first stops counting itself: it answers as an incomplete one. Then it commits all that it has,
+//! as one write, to a write quorum of those that stay ([`WriteQuorum::missing_to_leave`]). Every write that it has
+//! acknowledged is thus committed among the others, and only then do they drop it. A node takes in its peers' members
+//! before it drops one, or it could be left with too few. A member that returns is incomplete until it is introduced.
+//!
 //! # Assumptions
 //!
+//! - A member that is forgotten or locked out hands nothing over. Each one lowers the read quorum, so a read can miss a
+//!   write that the member acknowledged, until that write has spread.
 //! - A disk keeps all synced data or loses everything; it never rolls back (a restored backup does). Any
 //!   number of disks may be lost if one of A(w) survives until the affected nodes are complete again, because
 //!   `required_introductions` assumes that the node itself may have had w.

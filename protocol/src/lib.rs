@@ -33,6 +33,7 @@ pub mod reconcile;
 pub mod replicate;
 pub mod replication;
 pub mod rng;
+pub mod roster;
 pub mod seal;
 pub mod state_machine;
 pub mod token_bucket;

@@ -18,6 +18,7 @@ use libp2p_identity::PeerId;
 use crate::{
     key::Key,
     label::Label,
+    placement,
     placement::{EXTRA_CANDIDATES, KeyedPeer, Region, RegionCache},
     ranking::Ranking,
     replication::PeerFlags,
@@ -150,7 +151,8 @@ impl LocateTable {
         for (peer, ago) in storing.into_iter().filter(|(_, ago)| *ago < SEEN_WINDOW).take(MAX_KNOWN_PEERS) {
             // The monotonic clock may not reach back that far after a reboot.
             let last_seen = now.checked_sub(ago).unwrap_or(now);
-            let status = PeerFlags { storing: !self.excluded.contains(&peer), full: false, draining: false };
+            let status =
+                PeerFlags { storing: !self.excluded.contains(&peer), full: false, draining: false, indexes_all: false };
             let (key, label) = (Key::from(&peer), Label::default());
             let known = GreetedPeer { key, status, label, epoch: None, connected: false, last_seen };
             self.known.entry(peer).or_insert(known);
@@ -165,6 +167,22 @@ impl LocateTable {
         }
         self.excluded = excluded;
         self.update_rankings() || changed
+    }
+
+    /// Drops the absent peers that `has_left`, so that no write expects a copy from them. Returns whether any stored.
+    pub fn forget(&mut self, has_left: impl Fn(&PeerId) -> bool) -> bool {
+        let gone = self.known.extract_if(.., |peer, known| !known.connected && has_left(peer));
+        gone.filter(|(_, known)| known.status.storing).count() > 0
+    }
+
+    /// Returns the [`placement::candidates`] for a chunk. `own` are this node's flags.
+    pub fn candidates(&self, key: &Key, copies: usize, own: PeerFlags) -> Vec<PeerId> {
+        placement::candidates(&self.ranking, key, copies, |peer| self.known.get(peer).map_or(own, |known| known.status))
+    }
+
+    /// Returns the [`placement::sources`] of a chunk. This node has looked in its own store, and so counts as full.
+    pub fn read_order(&self, key: &Key, limit: usize) -> Vec<PeerId> {
+        placement::sources(&self.sources, key, limit, |peer| self.known.get(peer).is_none_or(|known| known.status.full))
     }
 
     /// Sets whether this node is draining. Returns whether the value changed.

@@ -9,14 +9,45 @@ use std::{
 
 use libp2p_identity::PeerId;
 
-use crate::key::Key;
+use crate::{key::Key, ranking::Ranking, replication::PeerFlags};
 
 /// Maximum number of copies that a publication may want.
 pub const MAX_REPLICAS: u8 = 16;
 /// Number of peers beyond the k nearest that are asked early for a chunk, and always keep a row for it.
 pub const EXTRA_CANDIDATES: usize = 4;
-/// Number of peers beyond the k nearest that may stand in for a full or broken one. Rows end there.
+/// Number of peers beyond the k nearest that may stand in for a full or broken one. A further one must have indexed all
+/// keys: any other would find no reference to the chunk, and free it.
 pub const STAND_INS: usize = 12;
+/// The most storing machines of a private network at which each indexes all keys. That is four times its usual rows.
+pub const MAX_INDEXING_ALL: usize = 64;
+
+/// Returns the peers that may be given a chunk with so many `copies`, nearest first.
+pub fn candidates(ranking: &Ranking, key: &Key, copies: usize, flags: impl Fn(&PeerId) -> PeerFlags) -> Vec<PeerId> {
+    let mut peers = ranking.nearest(key, copies + STAND_INS);
+    if peers.len() < ranking.len() && peers.iter().any(|peer| flags(peer).full) {
+        let further = ranking.nearest(key, MAX_INDEXING_ALL).into_iter().skip(peers.len());
+        peers.extend(further.filter(|peer| flags(peer).indexes_all));
+    }
+    peers
+}
+
+/// Returns the first `limit` peers that a reader asks for a chunk. Where most of the nearest are full, the chunk came
+/// either before that, and is on the very nearest, or afterwards, and is on the nearest with room.
+pub fn sources(ranking: &Ranking, key: &Key, limit: usize, is_full: impl Fn(&PeerId) -> bool) -> Vec<PeerId> {
+    /// The usual number of copies, which is a reader's first round.
+    const FIRST_ROUND: usize = 3;
+    let mut peers = ranking.nearest(key, limit.max(FIRST_ROUND));
+    if peers.iter().take(FIRST_ROUND).filter(|peer| is_full(peer)).count() > 1 {
+        peers = ranking.nearest(key, limit.max(MAX_INDEXING_ALL));
+        for place in 1..FIRST_ROUND {
+            if let Some(skipped) = peers.iter().skip(place).position(|peer| !is_full(peer)) {
+                peers[place..=place + skipped].rotate_right(1);
+            }
+        }
+    }
+    peers.truncate(limit);
+    peers
+}
 
 /// A peer with its key computed once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

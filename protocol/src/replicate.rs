@@ -1,25 +1,19 @@
 //! Chooses the peers that store a new chunk and counts their acknowledgements.
 //!
 //! A [`ReplicaPlan`] covers one chunk: it asks the k nearest peers, then the next nearest for each refusal or timeout,
-//! up to k + [`STAND_INS`]. A [`ReplicaTally`] covers a whole add. Both count only acknowledged copies.
+//! among its [candidates](crate::placement::candidates). A [`ReplicaTally`] covers a whole add. Both count only
+//! acknowledged copies.
 
 use libp2p_identity::PeerId;
 
-use crate::placement::STAND_INS;
-
 /// The copies after which a background save need not wait for a slow peer.
 pub const QUICK_COPIES: u8 = 2;
-
-/// Returns the maximum number of peers to ask for a chunk with `wanted` copies.
-pub fn max_candidates(wanted: u8) -> usize {
-    usize::from(wanted.max(1)) + STAND_INS
-}
 
 /// Tracks the requested and acknowledged copies of one chunk.
 #[derive(Clone, Debug)]
 pub struct ReplicaPlan {
     wanted: usize,
-    /// Candidates, nearest first, truncated to the maximum number to ask.
+    /// Candidates, nearest first.
     ranked: Vec<PeerId>,
     /// Index of the first peer in `ranked` not yet asked.
     next: usize,
@@ -32,9 +26,8 @@ pub struct ReplicaPlan {
 impl ReplicaPlan {
     /// Creates a plan for `wanted` copies (at least 1). `ranked` holds distinct storing peers, nearest first, including
     /// this node if it stores.
-    pub fn new(wanted: u8, mut ranked: Vec<PeerId>) -> Self {
+    pub fn new(wanted: u8, ranked: Vec<PeerId>) -> Self {
         let wanted = usize::from(wanted.max(1));
-        ranked.truncate(wanted + STAND_INS);
         Self { wanted, ranked, next: 0, in_flight: Vec::new(), overdue: Vec::new(), holders: Vec::new() }
     }
 
@@ -187,9 +180,10 @@ mod tests {
 
     #[test]
     fn refusals_fall_back_to_at_most_twelve_more_peers() {
-        let ranked: Vec<PeerId> = (0..20).map(peer).collect();
-        let mut plan = ReplicaPlan::new(3, ranked.clone());
-        let mut asked = Vec::new();
+let ranking = crate::ranking::Ranking::new((0..20).map(|number| peer(number).into()));
+let ranked = crate::placement::candidates(&ranking, &(&peer(0)).into(), 3, |_| crate::replication::PeerFlags::default());
+let mut plan = ReplicaPlan::new(3, ranked.clone());
+let mut asked = Vec::new();
         while let Some(peer) = plan.poll_request() {
             asked.push(peer);
         }
@@ -294,9 +288,8 @@ mod tests {
             }
             prop_assert!(open.is_empty() && plan.is_finished());
             prop_assert_eq!(&asked[..], &ranked[..asked.len()]);
-            prop_assert!(asked.len() <= usize::from(wanted) + STAND_INS);
             if !plan.is_complete() {
-                prop_assert_eq!(asked.len(), ranked.len().min(usize::from(wanted) + STAND_INS));
+                prop_assert_eq!(asked.len(), ranked.len());
             }
             prop_assert_eq!(usize::from(plan.copies()), acknowledged.len());
         }

@@ -20,6 +20,9 @@
 //! many while it reports fetching; it gets up to eight delays before other peers step in. When a full peer has space
 //! again, its missing chunks are forgotten.
 //!
+//! In a private network of up to 64 storing machines, each indexes all keys, and then stands in at any rank. A few large
+//! disks thus take what many small ones cannot.
+//!
 //! A laptop that is away for longer than the repair delay is *asleep*, and stays in view for three days. Meanwhile
 //! its chunks pass to other peers only as far as they need two copies on running machines, and fill a disk to 85 %.
 //!
@@ -216,6 +219,8 @@ pub enum RepairInput {
     Flags(PeerId, PeerFlags),
     /// A peer's last connection ended; it was last seen at the given time.
     Left(PeerId, Instant),
+    /// A peer has left the network, and is not connected.
+    Retired(PeerId),
     /// The store's usage. Also sent before [`PullOutcome::NoSpace`], to record the usage at which the disk refused.
     Space {
         /// Bytes in use.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use p2p_protocol::{
-    ChunkRef, Key,
+    ChunkRef, Key, placement,
     placement::STAND_INS,
     replication::{EXTRA, RepairInput},
 };
@@ -131,7 +131,13 @@ impl World {
             self.count_lookups(node, 1);
             ranked
         } else {
-            view.ranking().nearest(&key, reach).iter().map(|peer| self.by_peer[peer]).collect()
+            let own = &self.nodes[node];
+            let flags = |peer: &_| if *peer == own.peer { own.flags() } else { view.flags(peer) };
+            let mut peers = placement::candidates(view.ranking(), &key, k, flags);
+            if own.traits.is_old {
+                peers.truncate(reach);
+            }
+            peers.iter().map(|peer| self.by_peer[peer]).collect()
         };
         let mut acknowledged = 0;
         for to in ranked {

@@ -56,10 +56,12 @@ impl World {
                 break;
             }
         }
+        let flags = self.nodes[id].flags();
         if let Some(running) = &mut self.nodes[id].running
-            && running.full != running.repair.is_full()
+            && (running.full != flags.full || running.indexes_all != flags.indexes_all)
         {
-            running.full = running.repair.is_full();
+            running.full = flags.full;
+            running.indexes_all = flags.indexes_all;
             self.announce_flags(id);
         }
         self.arm_timer(id);
@@ -280,6 +282,12 @@ impl World {
                 self.drop_chunk(id, &key);
                 self.stats.freed += 1;
                 self.check_copies(&key, "freed");
+                if self.settings.is_private
+                    && self.model.is_live(&key)
+                    && self.model.copies(&key) < self.model.wanted_copies(&key)
+                {
+                    self.model.fail(format!("at {} s node {id} freed a needed copy of {key:?}", self.now.as_secs()));
+                }
                 self.check_pinned(id, &key, "freed");
             }
         }

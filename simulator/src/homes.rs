@@ -127,7 +127,7 @@ impl World {
     }
 
     /// Checks that an archive with room has everything, and that no other machine with room leaves a copy missing.
-    fn check_home_settled(&mut self) {
+    pub(crate) fn check_home_settled(&mut self) {
         let live: Vec<(Key, u8)> = self.model.live().map(|(key, copies)| (*key, copies)).collect();
         for (id, node) in self.nodes.iter().enumerate().filter(|(_, node)| !node.traits.is_old) {
             if node.running.as_ref().is_none_or(|running| running.repair.is_full()) {

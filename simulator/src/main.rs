@@ -3,7 +3,8 @@
 use clap::Parser;
 use p2p_simulator::{
     churn::{ChurnPlan, run},
-    homes,
+    homes, offices,
+    stats::RunStats,
     trace::Trace,
     world::quick_settings,
 };
@@ -56,6 +57,9 @@ struct Options {
     /// Makes the networks of --survey homes: unequal disks, laptops, archives and machines of an older release
     #[arg(long, requires = "survey")]
     homes: bool,
+    /// Makes them offices: a few large disks among many small ones, and machines that leave
+    #[arg(long, requires = "survey", conflicts_with = "homes")]
+    offices: bool,
 }
 
 /// Runs the test suite's small traces without stopping at a violation.
@@ -67,9 +71,9 @@ fn survey(seeds: impl Iterator<Item = u64>) {
     }
 }
 
-fn survey_homes(seeds: impl Iterator<Item = u64>) {
+fn survey_private(seeds: impl Iterator<Item = u64>, run: fn(u64) -> Result<RunStats, String>) {
     for seed in seeds {
-        match homes::run(seed) {
+        match run(seed) {
             Ok(stats) => println!("seed={seed} fetched={} evicted={} ok", stats.pulls, stats.evicted),
             Err(violation) => println!("seed={seed} {violation}"),
         }
@@ -80,7 +84,13 @@ fn main() {
     let options = Options::parse();
     if let Some(count) = options.survey {
         let seeds = options.seed..options.seed.saturating_add(count);
-        return if options.homes { survey_homes(seeds) } else { survey(seeds) };
+        return if options.homes {
+            survey_private(seeds, homes::run)
+        } else if options.offices {
+            survey_private(seeds, offices::run)
+        } else {
+            survey(seeds)
+        };
     }
     let usual = ChurnPlan::new(options.nodes.max(1));
     let plan = ChurnPlan {

@@ -10,7 +10,7 @@ use libp2p_identity::{Keypair, PeerId};
 use p2p_protocol::{
     Key,
     replication::{
-        KeyRangeSet, LocalTime, ReferenceRow, RepairConfig, RepairLoop, history::HistoryVersions,
+        KeyRangeSet, LocalTime, PeerFlags, ReferenceRow, RepairConfig, RepairLoop, history::HistoryVersions,
         indexer::ManifestIndexer, peer_rank::PeerRank,
     },
     rng::SeededRng,
@@ -130,6 +130,8 @@ pub struct RunningNode {
     pub caught_up: bool,
     /// The full flag last announced to peers.
     pub full: bool,
+    /// The same for whether it stands in at any rank.
+    pub indexes_all: bool,
     /// Each neighbour's last clean comparison: its inputs and the compared keys.
     pub audit_cache: BTreeMap<NodeId, (AuditCacheKey, Vec<Key>)>,
 }
@@ -217,6 +219,18 @@ impl Node {
         self.running.is_some()
     }
 
+    /// Returns what its greeting says.
+    pub fn flags(&self) -> PeerFlags {
+        let running = self.running.as_ref();
+        PeerFlags {
+            storing: true,
+            full: running.is_some_and(|running| running.repair.is_full()),
+            draining: self.disk.draining,
+            indexes_all: running
+                .is_some_and(|running| running.repair.stands_in_anywhere() && running.indexer.has_all_keys()),
+        }
+    }
+
     /// Starts the state machines at `now`.
     pub fn start(&mut self, now: Instant, settings: RepairConfig, rng: SeededRng) {
         self.starts += 1;
@@ -237,6 +251,7 @@ impl Node {
             discovered: false,
             caught_up: false,
             full: false,
+            indexes_all: false,
             audit_cache: BTreeMap::new(),
         });
     }

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use p2p_protocol::{manifest::ManifestForm, replication::RepairConfig, rng::SeededRng};
+use p2p_protocol::{
+    manifest::ManifestForm,
+    replication::{RepairConfig, RepairInput},
+    rng::SeededRng,
+};
 
 use crate::{catalogue::PublicationKey, node::NodeId, world::World};
 
@@ -17,6 +21,8 @@ pub enum TraceEvent {
     Start(NodeId),
     /// A node leaves permanently, with its disk.
     Depart(NodeId),
+    /// The same with a note, so that no node of this release waits for it.
+    Retire(NodeId),
     /// A node restarts with an empty disk and its old identity.
     Wipe(NodeId),
     /// The given nodes are partitioned from the rest.
@@ -101,6 +107,7 @@ impl World {
             TraceEvent::Stop(node) => self.stop(node % count),
             TraceEvent::Start(node) => self.start(node % count),
             TraceEvent::Depart(node) => self.depart(node % count),
+            TraceEvent::Retire(node) => self.retire(node % count),
             TraceEvent::Wipe(node) => self.wipe(node % count),
             TraceEvent::Partition(nodes) => {
                 for node in nodes {
@@ -200,6 +207,15 @@ impl World {
         self.destroy(node);
         self.nodes[node].departed = true;
         self.forget(node);
+    }
+
+    fn retire(&mut self, node: NodeId) {
+        self.depart(node);
+        for other in 0..self.nodes.len() {
+            if self.nodes[node].departed && !self.nodes[other].traits.is_old {
+                self.send(other, RepairInput::Retired(self.nodes[node].peer));
+            }
+        }
     }
 
     pub(crate) fn wipe(&mut self, node: NodeId) {

@@ -339,7 +339,10 @@ impl World {
                 self.send(id, RepairInput::Remembered(peer));
                 self.recall(id, *other);
                 let draining = self.nodes[*other].disk.draining;
-                self.send(id, RepairInput::Flags(peer, PeerFlags { storing: true, full: false, draining }));
+                self.send(
+                    id,
+                    RepairInput::Flags(peer, PeerFlags { storing: true, full: false, draining, indexes_all: false }),
+                );
             }
         }
         let (used, capacity) = (self.nodes[id].disk.used, self.nodes[id].disk.capacity);
@@ -410,13 +413,11 @@ impl World {
     fn connect(&mut self, node: NodeId, other: NodeId) {
         self.nodes[node].connected.insert(other);
         let peer = self.nodes[other].peer;
-        let full = self.nodes[other].running.as_ref().is_some_and(|running| running.repair.is_full());
         self.send(node, RepairInput::Seen(peer));
         if self.nodes[other].traits.is_laptop {
             self.send(node, RepairInput::Sleeps(peer, Some(Duration::ZERO)));
         }
-        let draining = self.nodes[other].disk.draining;
-        self.send(node, RepairInput::Flags(peer, PeerFlags { storing: true, full, draining }));
+        self.send(node, RepairInput::Flags(peer, self.nodes[other].flags()));
     }
 
     fn disconnect(&mut self, node: NodeId, other: NodeId) {
@@ -517,8 +518,7 @@ impl World {
 
     /// Sends a node's flags to its connected peers.
     pub(crate) fn announce_flags(&mut self, id: NodeId) {
-        let Some(full) = self.nodes[id].running.as_ref().map(|running| running.repair.is_full()) else { return };
-        let flags = PeerFlags { storing: true, full, draining: self.nodes[id].disk.draining };
+        let flags = self.nodes[id].flags();
         let peer = self.nodes[id].peer;
         let connected: Vec<NodeId> = self.nodes[id].connected.iter().copied().collect();
         for other in connected {

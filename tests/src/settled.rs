@@ -29,7 +29,8 @@ fn check_met(machine: &StatusReport, others: &[&StatusReport]) -> Result<(), Str
     if machine.catalogue.is_empty() {
         return Ok(());
     }
-    for other in storing {
+    // One that has drained is a member no more.
+    for other in storing.into_iter().filter(|other| !other.draining) {
         check(machine.members.contains(&other.peer_id), format!("{} is no member yet", other.peer_id))?;
     }
     // A full catalogue leaves out what the others have.

@@ -22,6 +22,7 @@ pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
         names::rollout::FORMATS,
         names::trash::FORMATS,
         peers::duplicate_identity::FORMATS,
+        peers::roster::FORMATS,
     ]
     .concat()
 }

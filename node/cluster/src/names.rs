@@ -2,5 +2,7 @@
 
 pub mod catalogue;
 pub mod catch_up;
+pub mod estates;
 pub mod rollout;
+mod timers;
 pub mod trash;

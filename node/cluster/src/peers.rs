@@ -3,5 +3,6 @@
 pub mod clock_check;
 pub mod duplicate_identity;
 pub mod key_rotation;
+pub mod leaving;
 pub mod peer_cache;
-mod storing_members;
+pub mod roster;

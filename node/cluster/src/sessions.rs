@@ -106,18 +106,27 @@ impl<T: SessionFrame> SessionRequester<T> {
         Ok(())
     }
 
-    /// Receives the response to the last request.
+    /// Waits for the peer's greeting, which needs no request, and returns its features.
     ///
     /// # Errors
-    /// [`SessionError::Unsupported`] if the peer does not support the request. Also fails on a protocol violation,
-    /// timeout or disconnect.
-    pub(super) async fn receive(&mut self) -> Result<T, SessionError> {
+    /// Fails on a protocol violation, timeout or disconnect.
+    pub(super) async fn greeting(&mut self) -> Result<u64, SessionError> {
         if self.features.is_none() {
             let first = read::<T>(&mut self.stream, self.frame_timeout).await?;
             let first = first.ok_or_else(unexpected_eof)?;
             self.bytes += first.bytes;
             self.features = Some(check_greeting::<T>(first)?);
         }
+        Ok(self.features())
+    }
+
+    /// Receives the response to the last request.
+    ///
+    /// # Errors
+    /// [`SessionError::Unsupported`] if the peer does not support the request. Also fails on a protocol violation,
+    /// timeout or disconnect.
+    pub(super) async fn receive(&mut self) -> Result<T, SessionError> {
+        self.greeting().await?;
         let received = read::<T>(&mut self.stream, self.frame_timeout).await?.ok_or_else(unexpected_eof)?;
         if received.request != self.request {
             return Err(unexpected_frame());

@@ -123,9 +123,11 @@ impl Fs {
         let restored =
             (kind != Some(WriterKind::Restic) && self.is_restored_repository(head)).then_some(WriterKind::Restic);
         let claimed = head.writer_kind().or(restored);
-        let Some(theirs) = claimed.filter(|_| !self.deps.catalogue.is_excluded(&head.publisher)) else {
+        let Some(theirs) = claimed else { return Ok(()) };
+        let catalogue = &self.deps.catalogue;
+        if catalogue.is_excluded(&head.publisher) || !is_local && catalogue.roster().is_gone(&head.publisher) {
             return Ok(());
-        };
+        }
         if is_local && (theirs == WriterKind::Drive || kind == Some(theirs)) {
             return Ok(());
         }

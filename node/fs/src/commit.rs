@@ -183,7 +183,8 @@ impl Fs {
     /// Stores a receipt's publication on the storing peers nearest to its entry. A named entry also goes to enough
     /// peers for every fresh read to see it.
     pub(crate) async fn confirm(&self, mut receipt: Receipt, wait: CopyWait) -> Receipt {
-        if !wait.local {
+        let is_ephemeral = self.deps.store.is_ephemeral();
+        if !wait.local || is_ephemeral {
             let (publication, locate) = (&receipt.publication, &self.deps.locate);
             let wanted = publication.replicas.min(wait.copies.unwrap_or(u8::MAX));
             let mut candidates =
@@ -194,6 +195,8 @@ impl Fs {
                 candidates.sort_by_cached_key(is_avoided);
                 expected = expected.min(QUICK_COPIES);
             }
+            // What only an ephemeral machine has is as good as lost, however few machines it has seen.
+            expected = expected.max(is_ephemeral.into());
             receipt.confirmation =
                 Some((self.deps.catch_up.confirm(publication, candidates, expected).await, expected));
         }

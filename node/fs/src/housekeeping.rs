@@ -5,7 +5,7 @@ use std::time::Duration;
 use p2p_node_content::inspect::ReadError;
 use p2p_node_store::StoreError;
 use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan, WorstSetback};
-use p2p_protocol::reconcile::Fingerprint;
+use p2p_protocol::{reconcile::Fingerprint, replication::LocalTime};
 
 use crate::{Fs, FsError};
 
@@ -38,17 +38,15 @@ impl Fs {
         Setback::new(kind, error)
     }
 
-    /// Makes a `change` to a name once a quorum has answered. Before that, a data directory from a backup would sign an
-    /// old version again.
-    pub(crate) async fn when_up_to_date(
-        &self,
-        name: &str,
-        change: impl Future<Output = Result<(), FsError>>,
-    ) -> Result<(), Setback> {
-        if !self.deps.catch_up.refresh(name).await {
-            return Err(Setback::no_quorum());
+    /// Returns the running time up to which this machine knows what the others have done to a name, once that has passed
+    /// `due`. A quorum tells it at once. Where some machines are always off, the barrier does in time.
+    pub(crate) async fn informed_until(&self, name: &str, due: u64) -> Result<u64, Setback> {
+        let now = self.now();
+        if self.deps.catch_up.refresh(name).await {
+            return Ok(now);
         }
-        change.await.map_err(|error| self.setback(error))
+        let barrier = self.deps.repair.barrier_past(LocalTime(due.min(now))).await;
+        barrier.map(|time| time.0).ok_or_else(Setback::no_quorum)
     }
 
     pub(crate) fn start_retention(&self) {

@@ -56,7 +56,7 @@ use std::{
 use p2p_node_cluster::{
     copies::{
         archive::ArchiveRecords, baseline::Baselines, fetch::FetchService, locate::LocateService,
-        references::ReferenceTable, replicate::ReplicateService,
+        references::ReferenceTable, repair::RepairService, replicate::ReplicateService,
     },
     names::{catalogue::CataloguePublisher, catch_up::CatchUpService, rollout::ManifestRollout},
 };
@@ -118,6 +118,7 @@ pub struct FsDeps {
     pub fetch: FetchService,
     pub replicate: ReplicateService,
     pub baselines: Baselines,
+    pub repair: RepairService,
     pub catalogue: CataloguePublisher,
     pub catch_up: CatchUpService,
     pub rollout: ManifestRollout,

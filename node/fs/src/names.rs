@@ -72,10 +72,14 @@ impl Fs {
         let mut versions = self.find_after_catch_up(reference, || self.deps.inspect.history(reference)).await?;
         // Such a removal only drops a machine's last version.
         versions.retain(|version| !version.removed || version.lineage.snapshot_of.is_none());
-        // So does one on behalf of an excluded machine, below a later version.
+        // So does one on behalf of a machine that is excluded or has left, below a later version.
         let highest = versions.iter().map(|version| version.version).max().unwrap_or(0);
-        versions
-            .retain(|old| !old.removed || old.version == highest || !self.deps.catalogue.is_excluded(&old.publisher));
+        let catalogue = &self.deps.catalogue;
+        let is_on_behalf = |old: &Publication| {
+            catalogue.is_excluded(&old.publisher)
+                || old.lineage.is_empty() && catalogue.roster().departure(&old.publisher).is_some()
+        };
+        versions.retain(|old| !old.removed || old.version == highest || !is_on_behalf(old));
         Ok(versions)
     }
 

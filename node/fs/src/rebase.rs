@@ -1,8 +1,9 @@
 //! Law 4: a write to a path is a change, not a tree.
 //!
 //! An edit is published at once, on the newest version that this machine knows. It stays *unsettled* until a quorum has
-//! confirmed that the current version contains it. If a head turns up that lacks it, its changes are made again on that
-//! head. The changes of a provisional edit are on disk, because the version that it edited may be freed by then.
+//! confirmed that the current version contains it, or the barrier has passed it. If a head turns up that lacks it, its
+//! changes are made again on that head. The changes of a provisional edit are on disk, because the version that it edited
+//! may be freed by then.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -14,6 +15,7 @@ use p2p_protocol::{
     Cid, PeerId,
     catalogue::{EntryKey, Publication, Timeline, VersionParent},
     dag::{ChildLink, DirectoryEditor},
+    replication::LocalTime,
 };
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +49,8 @@ pub(crate) struct UnsettledVersion {
     /// The version that was edited: its publisher, number and root.
     base: (PeerId, u64, Cid),
     is_on_disk: bool,
+    /// When it was published.
+    since: LocalTime,
 }
 
 /// A part of the changes of a provisional version. Each part repeats the fields of the version.
@@ -56,6 +60,9 @@ struct UnsettledRecord {
     sequence: u64,
     root: String,
     base: (String, u64, String),
+    /// In running seconds. Release 0.3 wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    since: Option<u64>,
     /// Each path with its old and its new link.
     changes: Vec<(TreePath, RecordedLink, RecordedLink)>,
 }
@@ -63,7 +70,13 @@ struct UnsettledRecord {
 impl UnsettledRecord {
     fn version(&self) -> Option<UnsettledVersion> {
         let base = (self.base.0.parse().ok()?, self.base.1, self.base.2.parse().ok()?);
-        Some(UnsettledVersion { sequence: self.sequence, root: self.root.parse().ok()?, base, is_on_disk: true })
+        Some(UnsettledVersion {
+            sequence: self.sequence,
+            root: self.root.parse().ok()?,
+            base,
+            is_on_disk: true,
+            since: LocalTime(self.since.unwrap_or(0)),
+        })
     }
 
     fn is_valid(&self) -> bool {
@@ -103,16 +116,24 @@ impl Worker for EditSettler {
         let deps = &volume.fs.deps;
         deps.inspect.wait_for_catalogue().await;
         // The answer says nothing about a version that is published while it is awaited.
-        let asked_for = volume.publisher.lock().await.unsettled.last().map(|last| last.sequence);
+        let mut confirmed = volume.publisher.lock().await.unsettled.clone();
         let is_fresh = deps.catch_up.refresh(&volume.published_name()).await;
+        if !is_fresh && let Some(first) = confirmed.first() {
+            // Time alone must not settle what a laptop has edited on a long journey.
+            let barrier = match deps.locate.reachable() {
+                0 => None,
+                _ => deps.repair.barrier_past(first.since.plus(GOSSIP_TIME)).await,
+            };
+            confirmed.retain(|version| Some(version.since) < barrier);
+        }
         let mut publisher = volume.publisher.lock().await;
-        let settled = volume.settle(&mut publisher, if is_fresh { asked_for } else { None }).await;
+        let settled = volume.settle(&mut publisher, confirmed.last().map(|last| last.sequence)).await;
         if publisher.unsettled.is_empty() {
             volume.is_unsettled.store(false, Ordering::Relaxed);
             return Ok(NextRound::Never);
         }
         settled.map_err(|error| volume.fs.setback(error))?;
-        if !is_fresh {
+        if !is_fresh && confirmed.is_empty() {
             return Err(Setback::no_quorum());
         }
         Ok(NextRound::Pending(GOSSIP_TIME))
@@ -134,6 +155,7 @@ impl Volume {
             root: new.draft.root,
             base: (base.publisher, base.version, base.root),
             is_on_disk: new.terms.is_provisional,
+            since: LocalTime(self.fs.now()),
         };
         // A version that a crash keeps from being published is forgotten at the next attempt to settle it.
         if version.is_on_disk {
@@ -171,7 +193,7 @@ impl Volume {
         let record = |(part, changes): (u32, _)| {
             let base = (publisher.to_string(), number, root.to_string());
             let (name, sequence, root) = (self.name.clone(), version.sequence, version.root.to_string());
-            let record = UnsettledRecord { name, sequence, root, base, changes };
+            let record = UnsettledRecord { name, sequence, root, base, since: Some(version.since.0), changes };
             (self.record_key(version, &part.to_be_bytes()), Some(UNSETTLED.encode(&record)))
         };
         self.fs.deps.store.change_records((0..).zip(parts).map(record).collect()).await

@@ -75,22 +75,31 @@ struct RetentionRecord {
 }
 
 impl RetentionRecord {
-    /// Ends the periods that are over, and returns the last snapshot that is due.
-    fn expire(&mut self, now: u64, trash_seconds: u64) -> Option<u64> {
-        // The clock goes back if the index is rebuilt.
+    /// Moves no period's start past `now`: the clock goes back if the index is rebuilt. Returns whether any was.
+    fn rewind(&mut self, now: u64) -> bool {
         let starts =
             self.hours.iter_mut().chain(&mut self.lowered).chain(&mut self.deletions).chain(&mut self.requests);
-        starts.for_each(|(start, _)| *start = now.min(*start));
-        self.hours.retain(|(start, _)| now - start < YOUNG_SECONDS);
-        self.lowered = self.lowered.filter(|(start, _)| now - start <= trash_seconds);
-        self.deletions.extract_if(.., |(start, _)| now - *start > trash_seconds).map(|(_, number)| number).max()
+        let mut was_ahead = false;
+        for (start, _) in starts.filter(|(start, _)| *start > now) {
+            *start = now;
+            was_ahead = true;
+        }
+        was_ahead
     }
 
-    fn has_ended_period(&self, now: u64, trash_seconds: u64) -> bool {
-        let mut expired = self.clone();
-        expired.expire(now, trash_seconds);
-        expired.expire_requests(now, trash_seconds);
-        expired != *self
+    /// Ends the periods that were over at `time`, and returns the last snapshot that is due.
+    fn expire(&mut self, time: u64, trash_seconds: u64) -> Option<u64> {
+        let age = |start: &u64| time.saturating_sub(*start);
+        self.hours.retain(|(start, _)| age(start) < YOUNG_SECONDS);
+        self.lowered = self.lowered.filter(|(start, _)| age(start) <= trash_seconds);
+        self.deletions.extract_if(.., |(start, _)| age(start) > trash_seconds).map(|(_, number)| number).max()
+    }
+
+    /// Returns when the first period is over.
+    fn first_end(&self, trash_seconds: u64) -> Option<u64> {
+        let others = self.lowered.iter().chain(&self.deletions).chain(&self.requests);
+        let ends = others.map(|(start, _)| start.saturating_add(trash_seconds).saturating_add(1));
+        ends.chain(self.hours.iter().map(|(start, _)| start + YOUNG_SECONDS)).min()
     }
 
     /// Ends the requests whose period is over, and returns the number of the first version that stays.
@@ -150,6 +159,7 @@ impl Fs {
         let mut record = saved.clone().unwrap_or_default();
         // Snapshots are dropped by the background task alone.
         let deletions = record.deletions.clone();
+        record.rewind(now);
         record.expire(now, self.deps.trash_period.as_secs());
         record.deletions = deletions;
 
@@ -270,9 +280,14 @@ impl Fs {
     /// Thins the versions and snapshots of each name in which a period has ended.
     pub(crate) async fn thin_all(&self) -> Result<(), Setback> {
         let mut worst = WorstSetback::default();
-        for (_, record) in RETENTION.readable_of(&self.deps.store, None)? {
-            if record.has_ended_period(self.now(), self.deps.trash_period.as_secs()) {
-                worst.note(self.when_up_to_date(&record.name, self.thin(&record.name)).await);
+        for (_, mut record) in RETENTION.readable_of(&self.deps.store, None)? {
+            let due =
+                if record.rewind(self.now()) { Some(0) } else { record.first_end(self.deps.trash_period.as_secs()) };
+            if let Some(due) = due.filter(|due| *due <= self.now()) {
+                worst.note(match self.informed_until(&record.name, due).await {
+                    Ok(time) => self.thin(&record.name, time).await.map_err(|error| self.setback(error)),
+                    Err(setback) => Err(setback),
+                });
             }
         }
         worst.into_result()
@@ -315,15 +330,17 @@ impl Fs {
         worst.into_result()
     }
 
-    async fn thin(&self, name: &str) -> Result<()> {
+    /// Ends the periods of a name that were over at `time`.
+    async fn thin(&self, name: &str, time: u64) -> Result<()> {
         let trash_seconds = self.deps.trash_period.as_secs();
         let volume = self.volume(name);
         let _publisher = volume.publisher.lock().await;
         let Some(mut record) = self.retention_record(name)? else { return Ok(()) };
-        if let Some(last) = record.expire(self.now(), trash_seconds) {
+        record.rewind(self.now());
+        if let Some(last) = record.expire(time, trash_seconds) {
             self.deps.catalogue.drop_before_deletion(name, last).await?;
         }
-        if let Some(asked) = record.expire_requests(self.now(), trash_seconds) {
+        if let Some(asked) = record.expire_requests(time, trash_seconds) {
             // The name may have been removed and added anew since.
             for line in self.deps.catalogue.writable(name).active() {
                 let below = asked.min(self.deps.catalogue.forgotten_below(line));

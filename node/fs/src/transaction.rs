@@ -343,11 +343,15 @@ impl Fs {
             }
         }
         let written = volume.write(tree, kind, write).await?;
-        if durability == Durability::Journal && files.iter().all(|file| file.report.is_here) {
+        let is_ephemeral = self.deps.store.is_ephemeral();
+        if durability == Durability::Journal && !is_ephemeral && files.iter().all(|file| file.report.is_here) {
             return Ok(written);
         }
         let Some(published) = volume.publish().await? else { return Ok(written) };
         let receipt = self.confirm(Receipt { placed: written.placed, ..published }, CopyWait::default()).await;
+        if is_ephemeral && receipt.confirmation.as_ref().is_some_and(|(confirmed, _)| confirmed.copies == 0) {
+            return Err(FsError::Unanswered(volume.name.clone()));
+        }
         if let (Some(mut report), Some((confirmed, _))) = (receipt.report.clone(), &receipt.confirmation) {
             report.failures.extend(confirmed.failures.iter().cloned());
             self.check_copies(report.min.min(confirmed.copies), wanted, &report)?;

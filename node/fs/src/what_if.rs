@@ -8,7 +8,7 @@ use futures::TryStreamExt as _;
 use p2p_node_cluster::copies::holders::HolderFinder;
 use p2p_node_content::inspect::{DRILL_FILES, DrillOutcome};
 use p2p_node_util::{boxed, progress::JobProgress};
-use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication, manifest::ManifestRef, replicate::max_candidates};
+use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication, manifest::ManifestRef};
 use rand::seq::SliceRandom as _;
 use tokio::sync::watch::Sender;
 
@@ -112,7 +112,7 @@ impl SurvivorCensus {
     fn count_repair(&mut self, chunk: &ChunkRef, holders: &[PeerId], replicas: u8) {
         let bytes = u64::from(chunk.length);
         // As in repair, the nearest machines that have the chunk or room for it become its replica set.
-        let mut heirs = self.fs.deps.locate.ranked_cached(&chunk.key(), max_candidates(replicas) + self.dead.len());
+        let mut heirs = self.fs.deps.locate.candidates_cached(&chunk.key(), usize::from(replicas) + self.dead.len());
         heirs.retain(|peer| !self.dead.contains(peer) && (holders.contains(peer) || !self.full.contains(peer)));
         heirs.truncate(replicas.into());
         heirs.retain(|peer| !holders.contains(peer));

@@ -34,6 +34,9 @@ pub enum IdentityError {
         /// Its permissions.
         mode: u32,
     },
+    /// The data directory cannot be that of an ephemeral machine.
+    #[error("this machine cannot be ephemeral, because {0}")]
+    NotEphemeral(&'static str),
     /// The file contains no valid key.
     #[error("the identity key {} is damaged", .0.display())]
     Damaged(PathBuf),

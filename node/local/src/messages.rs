@@ -189,7 +189,7 @@ impl From<FsError> for Error {
             FsError::EndsHistory(_) => Self::refused(message).hint("copy it instead, or move it with `p2p-node mv`"),
             FsError::CopiesOfOneVersion(_) => Self::usage(message).hint("give the name alone"),
             FsError::CopiesNeedUpgrade(_) => Self::refused(message)
-                .hint("upgrade and start each, or lock out one that is gone with `p2p-node network rotate --without`"),
+                .hint("upgrade and start each, or run `p2p-node network forget` for one that is gone"),
             FsError::SeveralInTrash(_) => {
                 Self::usage(message).hint("give the CID that `p2p-node ls --removed -l` shows")
             }
@@ -495,6 +495,9 @@ impl From<IdentityError> for Error {
                 .hint("move it away, and run `p2p-node network join CODE` with this network's code"),
             IdentityError::Rotations { .. } => Self::failed(message)
                 .hint("restore that file from a backup, or move it away; another machine then sends the keys again"),
+            IdentityError::NotEphemeral(_) => Self::refused(message).hint(
+                "give --ephemeral an empty data directory, and --join with the code from `p2p-node network code`",
+            ),
             IdentityError::Encoding(_) => Self::failed(message),
             IdentityError::Io { .. } => {
                 Self::failed(message).hint("check that the data directory belongs to you and that its disk is healthy")

@@ -26,16 +26,13 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_cluster::peers::clock_check::unix_seconds;
+use p2p_node_cluster::peers::roster::SharedRoster;
 use p2p_node_net::{NetError, protocol_name};
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
 use p2p_node_util::{boxed, lock};
-use p2p_protocol::{PeerId, admission::Membership};
+use p2p_protocol::admission::Membership;
 use serde::{Deserialize, Serialize};
-use tokio::{
-    sync::{Notify, watch},
-    time::Instant,
-};
+use tokio::sync::{Notify, watch};
 
 use self::{
     alerts::AlertLedger,
@@ -114,7 +111,7 @@ pub struct Monitor {
     repair_delay: Duration,
     /// How long work that is due may wait for other machines before that is a finding.
     pub(crate) max_absence: Duration,
-    started: (Instant, u64),
+    roster: Arc<SharedRoster>,
     record: Mutex<MonitorRecord>,
     /// Keeps two saves in order.
     saving: Arc<tokio::sync::Mutex<()>>,
@@ -136,10 +133,13 @@ impl Monitor {
         let path = settings.data_dir.join(FILE.name);
         let unreadable = services.store.unreadable().clone();
         let saved = FILE.load_readable(&path, &unreadable);
-        let now = unix_seconds();
+        let roster = services.catalogue.roster().clone();
+        let now = roster.now();
         let network = membership.id().to_owned();
         let saved = saved.filter(|saved| saved.network == network);
-        let record = saved.unwrap_or(MonitorRecord { network, awake: now, drilled: now, ..MonitorRecord::default() });
+        let mut record =
+            saved.unwrap_or(MonitorRecord { network, awake: now, drilled: now, ..MonitorRecord::default() });
+        record.others.follow(&mut roster.current(), now);
         services.locate.restore_labels(record.others.labels());
         Arc::new(Self {
             path,
@@ -147,7 +147,7 @@ impl Monitor {
             protocol: membership.is_private().then(|| protocol_name(membership.id(), "cards", 1)),
             repair_delay: settings.duty.repair_delay,
             max_absence: settings.duty.grace.saturating_mul(ABSENCE_GRACES).max(Duration::from_secs(HOUR)),
-            started: (Instant::now(), now),
+            roster,
             record: Mutex::new(record),
             saving: Arc::default(),
             unsaved: Notify::new(),
@@ -165,7 +165,7 @@ impl Monitor {
 
     /// Returns the date, which counts a sleep, in Unix seconds. It runs on if the clock is set back.
     pub(crate) fn now(&self) -> u64 {
-        unix_seconds().max(self.started.1 + self.started.0.elapsed().as_secs())
+        self.roster.now()
     }
 
     /// Returns the last card of another machine.
@@ -173,18 +173,20 @@ impl Monitor {
         self.record().others.card(peer)
     }
 
-    /// Lowers each time since a machine was seen to what other machines have told, and adds the unknown machines.
-    pub(crate) fn add_sightings(&self, seen: &mut BTreeMap<PeerId, Duration>) {
-        for (peer, ago) in self.record().others.absences(self.now()) {
-            seen.entry(peer).and_modify(|known| *known = ago.min(*known)).or_insert(ago);
-        }
+    /// Locks the record, with the cards and times that the roster has now.
+    fn current_record(&self) -> MutexGuard<'_, MonitorRecord> {
+        let mut record = self.record();
+        record.others.follow(&mut self.roster.current(), self.now());
+        record
     }
 
     /// Returns the public address for links of the other machine that has one and was seen last.
     pub(crate) fn share_origin(&self, node: &LocalNode) -> Option<String> {
         let record = self.record();
-        let members =
-            record.others.absences(self.now()).filter(|(peer, _)| !node.services().catalogue.is_excluded(peer));
+        let members = record
+            .others
+            .absences(self.now())
+            .filter(|(peer, _)| !node.services().catalogue.is_excluded(peer) && !self.roster.is_gone(peer));
         let origins =
             members.filter_map(|(peer, ago)| Some((ago, record.others.card(&peer.to_string())?.share_origin.clone()?)));
         Some(origins.min()?.1.parse::<HttpOrigin>().ok()?.to_string())
@@ -195,7 +197,7 @@ impl Monitor {
     }
 
     pub(crate) fn open_alerts(&self) -> Vec<Alert> {
-        self.record().alerts.open().cloned().collect()
+        self.record().alerts.open()
     }
 
     pub(crate) fn last_drill(&self) -> Option<DrillReport> {

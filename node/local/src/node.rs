@@ -34,7 +34,7 @@ use p2p_node_cluster::{
     },
     peers::{
         clock_check, clock_check::WrongClock, duplicate_identity, duplicate_identity::DuplicateDetector, key_rotation,
-        peer_cache,
+        peer_cache, roster,
     },
 };
 use p2p_node_folder::sync::SyncService;
@@ -50,6 +50,7 @@ use p2p_protocol::{
     Label,
     admission::{Admission, InvalidRotation, JoinCode},
     catalogue::{CatalogueLimits, MAX_ENTRIES, PRIVATE_ENTRIES},
+    fresh::MEMBER_TTL,
     replication,
 };
 use tokio::{
@@ -77,7 +78,7 @@ use crate::{
     identity,
     identity::{IdentityError, logins::DeviceLogins, network::SavedNetwork, web::ReplacedAccess},
     monitor::{self, Monitor},
-    settings::{DEFAULT_PORT, DecidingFiles, MachineRole, SettingChange, Settings},
+    settings::{DEFAULT_PORT, DecidingFiles, MachineRole, NodeOptions, SettingChange, Settings},
     shares::{self, Shares},
 };
 
@@ -260,7 +261,16 @@ impl LocalNode {
     /// Opens the store (taking the data directory's lock first), joins the network, starts the services.
     #[boxed]
     pub async fn start(settings: Settings) -> Result<Self> {
+        Self::start_with(settings, NodeOptions::default()).await
+    }
+
+    /// Like [`start`](Self::start), with further options.
+    #[boxed]
+    pub async fn start_with(settings: Settings, options: NodeOptions) -> Result<Self> {
         let store = network_move::open_store(&settings.data_dir, settings.capacity_bytes).await?;
+        if options.ephemeral {
+            store.make_ephemeral();
+        }
         let bandwidth = net::BandwidthLimiter::new(net::BandwidthLimits {
             upload: NonZeroU64::new(settings.upload_rate),
             download: NonZeroU64::new(settings.download_rate),
@@ -362,7 +372,7 @@ impl LocalNode {
         let labels = known.iter().filter_map(|known| Some((known.peer, Label::new(known.label.as_ref()?)))).collect();
         let expected = ExpectedPeers {
             remembered: known.iter().map(|known| known.peer).filter(|peer| !membership.is_excluded(peer)).collect(),
-            addresses: bootstrap(settings, &admission, known.is_empty()),
+            addresses: bootstrap(settings, &admission, known.iter().all(|known| known.last_seen_ago > MEMBER_TTL)),
         };
         let has_others =
             (membership.is_private() && !founded) || !expected.remembered.is_empty() || !settings.bootstrap.is_empty();
@@ -371,7 +381,7 @@ impl LocalNode {
             keyring: keyring.clone(),
             listen,
             bootstrap: expected.addresses.clone(),
-            known: known.into_iter().map(|known| (known.peer, known.addresses)).collect(),
+            known: known.iter().map(|known| (known.peer, known.addresses.clone())).collect(),
             mdns: settings.mdns,
             transport: TransportKind::Real,
             relays: settings.relay,
@@ -410,6 +420,10 @@ impl LocalNode {
         services.repair.restore_meetings(met);
         services.locate.restore_peers(storing);
         services.locate.restore_labels(labels);
+        peer_cache::fill_roster(services.catalogue.roster(), &known);
+        // The cards say which machines are watched, so they come before anything lets the roster expire.
+        let monitor = Monitor::open(settings, &membership, &services);
+        services.leaving.start(&services.top_tasks).await?;
         upgrade::republish(&services, &keypair, &settings.data_dir).await?;
         let name = membership.id().to_owned();
         let (locate, catalogue) = (services.locate.clone(), services.catalogue.clone());
@@ -446,7 +460,7 @@ impl LocalNode {
         };
         services.top_tasks.spawn("journal", |work| journal::run(sources, log, work));
         services.top_tasks.spawn("remembering peers", |work| {
-            peer_cache::run(network.clone(), store, locate.clone(), keyring.clone(), work)
+            peer_cache::run(network.clone(), store, locate.clone(), catalogue.roster().clone(), name, known, work)
         });
         services
             .top_tasks
@@ -463,7 +477,7 @@ impl LocalNode {
         let node = Self {
             limited_fs: None,
             inner: Arc::new(NodeInner {
-                monitor: Monitor::open(settings, &membership, &services),
+                monitor,
                 shares: Shares::open(settings, membership.id(), services.store.unreadable()),
                 backups,
                 logins: Arc::new(DeviceLogins::open(&settings.data_dir, services.store.unreadable())),
@@ -542,6 +556,7 @@ impl LocalNode {
         self.inner.stopping.cancel();
         let Some(driver) = self.inner.driver.lock().await.take() else { return Ok(()) };
         self.inner.services.stop(WORKERS_STOP_TIMEOUT).await;
+        self.inner.services.leaving.say_farewell().await;
         let Services { network, store, locate, .. } = &self.inner.services;
         peer_cache::finish(network, store, locate, &self.inner.network_id).await;
         driver.stop().await;
@@ -550,6 +565,11 @@ impl LocalNode {
             Ok(closed) => Ok(closed?),
             Err(_) => Err(NodeError::NotClosed),
         }
+    }
+
+    /// Returns the options that it was started with.
+    pub fn options(&self) -> NodeOptions {
+        NodeOptions { ephemeral: self.services().store.is_ephemeral() }
     }
 
     /// Returns the node's services.
@@ -698,6 +718,9 @@ struct OpenedDataDir {
 }
 
 fn open(settings: &Settings, store: Store) -> Result<OpenedDataDir> {
+    if store.is_ephemeral() && settings.network.is_none() && !settings.data_dir.join(identity::network::FILE).exists() {
+        return Err(IdentityError::NotEphemeral("it has no network to join").into());
+    }
     // The data directory is locked, so no other process can create the identity in between.
     let created = !settings.data_dir.join(identity::FILE).exists();
     let keypair = identity::load_or_create(&settings.data_dir)?;
@@ -706,6 +729,15 @@ fn open(settings: &Settings, store: Store) -> Result<OpenedDataDir> {
     network_state.is_first_start |= created || upgrade::is_unstarted(&store)?;
     upgrade::restore_peers(&store, &network_state.saved.admission)?;
     let known = peer_cache::load(&store, network_state.saved.admission.membership().id())?;
+    // Its folders, copies and alerts would no longer be missed.
+    let is_used = !known.is_empty() || store.usage().bytes > 0;
+    if store.is_ephemeral()
+        && is_used
+        && network_state.membership.is_private()
+        && !roster::was_ephemeral(&store, &keypair.public().to_peer_id())?
+    {
+        return Err(IdentityError::NotEphemeral("it is a lasting member of its network").into());
+    }
     let port = PORT.get_readable(&store, PORT.prefix())?;
     Ok(OpenedDataDir { store, keypair, network_state, known, port })
 }

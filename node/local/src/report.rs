@@ -36,8 +36,8 @@ pub use self::{
     },
     names::{CopiesLine, OtherVersion, RemovalScope, RemovedLine},
     network::{
-        DashboardLink, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer, MigratedContent,
-        NetworkMember, NetworkReport, NewIdentity, RotatedKey,
+        DashboardLink, ForgottenMachines, IdentityFault, JoinCodeReport, JoinedNetwork, KeepContent, LabelledPeer,
+        MigratedContent, NetworkMember, NetworkReport, NewIdentity, RotatedKey,
     },
     past::{DiffLine, DiskUsageReport, ForgetReport, PathEvent, RemovedPathLine, UsageLine, VersionChanges},
     status::{
@@ -586,6 +586,9 @@ pub struct GcReport {
 pub struct DrainReport {
     /// Whether the machine is draining; false after `--cancel`.
     pub draining: bool,
+    /// The machines that did not answer, if this one still counts as a member for that reason. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaited: Vec<LabelledPeer>,
     /// Number of local chunks that now have copies on other machines.
     pub chunks: u64,
     /// Total size of these chunks in bytes.

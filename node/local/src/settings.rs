@@ -7,6 +7,7 @@ mod change;
 mod display;
 mod environment;
 mod file;
+mod options;
 mod origin;
 mod receivers;
 mod role;
@@ -42,6 +43,7 @@ pub use self::{
     display::DisplayedSetting,
     environment::DATA_DIR_VARIABLE,
     file::{CONFIG_FILE, save_setting},
+    options::NodeOptions,
     origin::HttpOrigin,
     receivers::{AlertCommand, AlertUrl},
     role::MachineRole,
@@ -238,6 +240,8 @@ pub struct PartialSettings {
     pub relay: Option<bool>,
     /// As [`Settings::replicas`].
     pub replicas: Option<u8>,
+    /// As [`NodeOptions::ephemeral`].
+    pub ephemeral: Option<bool>,
     /// As [`Settings::keep_going`].
     pub keep_going: Option<bool>,
     /// As [`Settings::append_only`].
@@ -342,6 +346,7 @@ impl PartialSettings {
             mdns: self.mdns.or(other.mdns),
             relay: self.relay.or(other.relay),
             replicas: self.replicas.or(other.replicas),
+            ephemeral: self.ephemeral.or(other.ephemeral),
             keep_going: self.keep_going.or(other.keep_going),
             append_only: self.append_only.or(other.append_only),
             repair_delay: self.repair_delay.or(other.repair_delay),
@@ -390,6 +395,19 @@ impl Settings {
         flags: PartialSettings,
         variable: impl Fn(&str) -> Option<std::ffi::OsString>,
     ) -> Result<Self> {
+        Ok(Self::load_with_options(data_dir, config, flags, variable)?.0)
+    }
+
+    /// Like [`load`](Self::load), and also returns the options for `Node::start_with`.
+    ///
+    /// # Errors
+    /// As for `load`.
+    pub fn load_with_options(
+        data_dir: &Path,
+        config: Option<&Path>,
+        flags: PartialSettings,
+        variable: impl Fn(&str) -> Option<std::ffi::OsString>,
+    ) -> Result<(Self, NodeOptions)> {
         let environment = environment::read(&variable)?;
         let named = config.map(Path::to_path_buf).or_else(|| environment::config(&variable));
         let file = match &named {
@@ -401,12 +419,15 @@ impl Settings {
         };
         let given = flags.or(environment);
         let path = named.unwrap_or_else(|| data_dir.join(CONFIG_FILE));
-        Ok(Self {
-            role_file: given.role.is_none().then(|| path.clone()),
-            http_file: given.http.is_none().then(|| path.clone()),
-            alert_url_file: given.alert_url.is_none().then_some(path),
-            ..Self::resolve(data_dir, given.or(file))?
-        })
+        let role_file = given.role.is_none().then(|| path.clone());
+        let http_file = given.http.is_none().then(|| path.clone());
+        let alert_url_file = given.alert_url.is_none().then_some(path);
+        let mut partial = given.or(file);
+        let options = NodeOptions::resolve(&partial)?;
+        if options.ephemeral {
+            partial.role = Some(MachineRole::Light);
+        }
+        Ok((Self { role_file, http_file, alert_url_file, ..Self::resolve(data_dir, partial)? }, options))
     }
 
     /// Returns the default settings for `data_dir`.

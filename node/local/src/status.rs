@@ -7,6 +7,7 @@ mod chunks;
 mod counters;
 mod facts;
 mod folders;
+mod forget;
 mod isolation;
 mod machines;
 mod members;
@@ -95,7 +96,11 @@ impl NodeStatus<'_> {
                 copies: (0..).zip(health.copies).filter(|(_, chunks)| *chunks > 0).collect(),
             },
             damaged: services.store.damaged(None, MAX_DAMAGED_COUNT).map_or(0, |damaged| damaged.len() as u64),
-            transfers: TransferTotals { sent_bytes, received_bytes },
+            transfers: TransferTotals {
+                sent_bytes,
+                received_bytes,
+                requested_chunks: services.transfer.requested_chunks(),
+            },
             work: services.workers.list().iter().map(tasks::task_report).collect(),
             draining: services.repair.is_draining(),
             cautious: health.cautious,

@@ -8,9 +8,11 @@ mod command;
 mod copies;
 mod finding;
 mod kind;
+pub(crate) mod limits;
 mod machines;
 mod names;
 mod obstacles;
+pub(crate) mod outage;
 mod own;
 mod records;
 mod remedy;
@@ -67,6 +69,7 @@ pub(crate) struct Facts {
     pub(crate) computers: BTreeMap<String, String>,
     pub(crate) stalled: Vec<(WorkerSnapshot, Stall)>,
     pub(crate) overruled: Vec<OverruledVersion>,
+    pub(crate) roster: limits::RosterFacts,
     /// For each name with a notice of a conflict, the exact references of its sides, the current one first.
     pub(crate) sides: BTreeMap<String, Vec<String>>,
     /// By name, the number of copies that another machine has set, while this one keeps to a higher one.
@@ -99,6 +102,8 @@ pub(crate) struct Verdict {
     names: Vec<Finding>,
     own: Vec<Finding>,
     others: Vec<Finding>,
+    /// The findings for which one about many machines stands.
+    merged: Vec<Finding>,
     /// Beginnings of the keys of alarms on which the facts are silent. Those neither begin nor end.
     undecided: Vec<String>,
 }
@@ -117,7 +122,8 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
             unreadable::findings(facts),
         ]
         .concat(),
-        others: [machines::findings(facts), backups::others(facts)].concat(),
+        others: [machines::findings(facts), backups::others(facts), limits::findings(facts)].concat(),
+        merged: Vec::new(),
         undecided: undecided(facts),
     };
     let is_dismissed = |finding: &Finding| finding.key().is_some_and(|key| facts.dismissed.contains(&key));
@@ -126,6 +132,7 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
     for finding in verdict.copies.iter_mut().filter(|finding| is_dismissed(finding)) {
         finding.alarm = None;
     }
+    verdict.merged = outage::merge(facts, &mut verdict.copies);
     debug_assert_eq!(verdict.findings().find(|finding| !finding.has_fitting_remedies()), None);
     verdict
 }
@@ -248,6 +255,11 @@ impl Facts {
 impl Verdict {
     pub(crate) fn findings(&self) -> impl Iterator<Item = &Finding> {
         [&self.own, &self.names, &self.others, &self.copies].into_iter().flatten()
+    }
+
+    /// Returns the findings that may raise an alert.
+    pub(crate) fn for_alerts(&self) -> impl Iterator<Item = &Finding> {
+        self.findings().chain(&self.merged)
     }
 
     /// Returns the findings that other machines cannot see for themselves.

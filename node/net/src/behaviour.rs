@@ -149,6 +149,9 @@ fn gossip(network: &str) -> Result<gossipsub::Behaviour, NetError> {
         // A message must stay cached during validation, which may wait for the disk.
         .history_length(12)
         .history_gossip(6)
+        // Each heartbeat names a new message to two peers. The default of a quarter of all would grow with the network.
+        .gossip_factor(0.0)
+        .gossip_lazy(2)
         .duplicate_cache_time(Duration::from_secs(300))
         .connection_handler_queue_len(1024)
         .build()

@@ -440,8 +440,11 @@ impl SwarmLoop {
         self.dials.on_lost(peer, BANNED_REASON);
     }
 
-    /// Returns whether the peer table can hold the whole network.
+    /// Returns whether the peer table can hold the whole network, or at least has all storing members.
     fn is_complete(&mut self) -> bool {
+        if self.discovery.machine().has_tried_all_members() && !self.peers.has_surplus() {
+            return true;
+        }
         let max = self.tuning.full_mesh;
         self.peers.len() <= max
             && self.discovery.machine().known_count() <= max

@@ -151,6 +151,16 @@ impl LivenessTracker {
         liveness
     }
 
+    /// Returns about how many peers are connected.
+    pub(super) fn peer_count(&self) -> usize {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .values()
+            .filter(|stamps| stamps.strong_count() > 0)
+            .count()
+    }
+
     /// Marks a peer as seen after its handshake, and returns its record.
     pub(super) fn on_handshake(&self, peer: &PeerId) -> Liveness {
         let liveness = self.get_or_create(peer);

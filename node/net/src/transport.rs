@@ -54,6 +54,10 @@ const READ_BUFFER_BYTES: usize = 128 * 1024;
 /// packets that wake no process.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(40);
 const KEEPALIVE_PROBES: (u32, Duration) = (3, Duration::from_secs(5));
+/// Connections beyond so many have the longer idle time: among a hundred machines, probes are most of the traffic at
+/// rest. A peer that owes an answer is still found dead within 18 s.
+const CLOSELY_PROBED_PEERS: usize = 16;
+const LONG_KEEPALIVE_IDLE: Duration = Duration::from_secs(120);
 
 /// A transport whose connections have passed admission.
 pub type AdmittedTransport = Boxed<(PeerId, StreamMuxerBox)>;
@@ -104,7 +108,9 @@ pub fn build_transport(
                 tracing::warn!("QUIC is not available on this system: {error}; using TCP");
             }
             let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
-            let tcp = DelayedTransport { inner: tcp, delay: tcp_delay }.map(|socket, _| with_keepalive(socket));
+            let peers = tracker.clone();
+            let tcp = DelayedTransport { inner: tcp, delay: tcp_delay }
+                .map(move |socket, _| with_keepalive(socket, peers.peer_count()));
             let tcp = admission.wrap(secure(tcp, keypair, tracker)?);
             let track = {
                 let tracker = tracker.clone();
@@ -135,9 +141,10 @@ pub fn build_transport(
 }
 
 /// Enables TCP keep-alive.
-fn with_keepalive(socket: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
+fn with_keepalive(socket: tcp::tokio::TcpStream, peers: usize) -> tcp::tokio::TcpStream {
+    let idle = if peers < CLOSELY_PROBED_PEERS { KEEPALIVE_IDLE } else { LONG_KEEPALIVE_IDLE };
     let (probes, interval) = KEEPALIVE_PROBES;
-    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(interval).with_retries(probes);
+    let keepalive = TcpKeepalive::new().with_time(idle).with_interval(interval).with_retries(probes);
     if let Err(error) = SockRef::from(&socket.0).set_tcp_keepalive(&keepalive) {
         // The driver still pings after ten minutes of silence.
         tracing::debug!(%error, "cannot enable TCP keep-alive");

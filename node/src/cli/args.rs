@@ -295,7 +295,7 @@ standard output:
   ready peer=PEER listen=MULTIADDR[,MULTIADDR...]
 
 Each option can be set by an environment variable: P2P_NODE_LISTEN and \
-P2P_NODE_BOOTSTRAP (comma-separated addresses), P2P_NODE_NO_MDNS, P2P_NODE_RELAY, P2P_NODE_REPLICAS, P2P_NODE_KEEP_GOING, P2P_NODE_APPEND_ONLY, \
+P2P_NODE_BOOTSTRAP (comma-separated addresses), P2P_NODE_NO_MDNS, P2P_NODE_RELAY, P2P_NODE_REPLICAS, P2P_NODE_KEEP_GOING, P2P_NODE_EPHEMERAL, P2P_NODE_APPEND_ONLY, \
 P2P_NODE_ROLE, P2P_NODE_ARCHIVE, P2P_NODE_UPLOAD_RATE, P2P_NODE_DOWNLOAD_RATE, P2P_NODE_ON_ALERT, P2P_NODE_ALERT_URL, P2P_NODE_HEARTBEAT_URL, \
 P2P_NODE_DESKTOP_ALERTS, \
 P2P_NODE_CAPACITY, P2P_NODE_REPAIR_DELAY, P2P_NODE_REPAIR_RATE, P2P_NODE_AUDIT_INTERVAL, \
@@ -340,10 +340,11 @@ networks only by taking that content along, which lets the machines of the new n
 
   p2p-node network join CODE --keep-content
 
-If a machine is lost, `rotate` gives all others a new key. It needs the recovery code, which `create` \
+If a machine is dead, `forget` ends the wait for it. If it is stolen, `rotate` gives all others a new key. \
+Both need the recovery code, which `create` \
 prints and a first start saves as recovery.txt in the data directory:
 
-  p2p-node network rotate --without nas      a label or id from `p2p-node network show`
+  p2p-node network forget nas                a label or id from `p2p-node network show`
   sudo cat recovery.txt | p2p-node network rotate --without nas
 
 Offline machines receive the key when they return. Earlier join codes stop working.

@@ -20,8 +20,8 @@ use p2p_node_local::{
     node,
     node::{LocalNode, NodeError, ReadyInfo},
     settings::{
-        AlertCommand, AlertUrl, HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, MachineRole, PartialSettings,
-        SettingChange, Settings, admission, multiaddr, read_join_file,
+        AlertCommand, AlertUrl, HttpOrigin, ListenSetting, LogFormat, MAX_REPLICAS, MachineRole, NodeOptions,
+        PartialSettings, SettingChange, Settings, admission, multiaddr, read_join_file,
         units::{TypedCapacity, TypedRate, parse_duration, parse_period, parse_size},
     },
     system_service,
@@ -80,6 +80,9 @@ pub struct DaemonArgs {
     /// Remembered until --archive=false, which gives those versions up
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub archive: Option<bool>,
+    /// For containers and CI: be a light machine that leaves the network when it stops, or an hour after it is killed
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    pub ephemeral: Option<bool>,
     /// Number of copies of content added on this machine, 1 to 16 [default: 3]
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_REPLICAS)))]
     pub replicas: Option<u8>,
@@ -210,6 +213,7 @@ impl DaemonArgs {
             archive: self.archive,
             replicas: self.replicas,
             keep_going: self.keep_going,
+            ephemeral: self.ephemeral,
             append_only: self.append_only,
             repair_delay: self.repair_delay,
             repair_rate: self.repair_rate,
@@ -288,7 +292,8 @@ fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), Cli
     let data_dir = own_data_dir(global, args.join.is_some())?;
     system_service::refuse_root(&data_dir)?;
     let interactive = listeners::given_interactively([args.http, args.gateway, args.metrics, args.share_listen]);
-    let settings = Settings::load(&data_dir, args.config.as_deref(), args.partial()?, |name| std::env::var_os(name))?;
+    let (settings, options) =
+        Settings::load_with_options(&data_dir, args.config.as_deref(), args.partial()?, |name| std::env::var_os(name))?;
     if let Some(marker) = &settings.mount_check {
         mount_check::check(marker, &settings.data_dir)?;
     }
@@ -307,7 +312,7 @@ fn run_in_foreground(args: DaemonArgs, global: &GlobalOptions) -> Result<(), Cli
         .enable_all()
         .build()
         .map_err(|error| Error::failed(format!("Cannot start threads: {error}")))?;
-    let outcome = runtime.block_on(supervise(settings, interactive, global.json, recent));
+    let outcome = runtime.block_on(supervise(settings, options, interactive, global.json, recent));
     runtime.shutdown_timeout(TASKS_GRACE);
     outcome
 }
@@ -337,6 +342,7 @@ fn own_data_dir(global: &GlobalOptions, joins: bool) -> Result<PathBuf> {
 /// Runs the daemon until the first signal; a second one ends it at once.
 async fn supervise(
     settings: Settings,
+    options: NodeOptions,
     interactive: [bool; 4],
     json: bool,
     recent: LogBuffer,
@@ -344,7 +350,7 @@ async fn supervise(
     let cannot = |error: std::io::Error| Error::failed(format!("Cannot install signal handlers: {error}"));
     let mut signals = StopSignals::install().map_err(cannot)?;
     let stop = ServerShutdown::default();
-    let mut daemon = std::pin::pin!(daemon(settings, interactive, json, recent, stop.clone()));
+    let mut daemon = std::pin::pin!(daemon(settings, options, interactive, json, recent, stop.clone()));
     tokio::select! {
         outcome = daemon.as_mut() => return outcome,
         () = signals.wait() => tracing::info!("p2p-node is stopping."),
@@ -374,6 +380,7 @@ enum StopReason {
 /// Serves until `stop.stopping`, restarting the node when its network, identity or a setting changes.
 async fn daemon(
     mut settings: Settings,
+    options: NodeOptions,
     interactive: [bool; 4],
     json: bool,
     recent: LogBuffer,
@@ -382,7 +389,7 @@ async fn daemon(
     let (version, data_dir) = (env!("CARGO_PKG_VERSION"), settings.data_dir.display());
     tracing::info!("p2p-node {version} is starting. Its data is in {data_dir}");
     loop {
-        let network = match serve_node(&settings, interactive, json, &recent, &stop).await? {
+        let network = match serve_node(&settings, &options, interactive, json, &recent, &stop).await? {
             StopReason::Shutdown => return Ok(()),
             StopReason::JoinNetwork(network) => network,
             StopReason::RenewIdentity => continue,
@@ -402,6 +409,7 @@ async fn daemon(
 /// Starts a node, serves until `stop.stopping` or a restart request, then stops the node.
 async fn serve_node(
     settings: &Settings,
+    options: &NodeOptions,
     interactive: [bool; 4],
     json: bool,
     recent: &LogBuffer,
@@ -410,7 +418,7 @@ async fn serve_node(
     let data_dir = &settings.data_dir;
     let starting = super::starting::StartMark::set(data_dir);
     let node = tokio::select! {
-        node = start(settings) => node.map_err(|error| with_ownership_hint(error.into(), data_dir))?,
+        node = start(settings, options) => node.map_err(|error| with_ownership_hint(error.into(), data_dir))?,
         // Nothing has been acknowledged yet, so exiting loses nothing.
         () = stop.stopping.cancelled() => return Ok(StopReason::Shutdown),
     };
@@ -464,8 +472,8 @@ async fn serve_node(
 
 /// Starts the node while extending the service manager's timeout. Rebuilding a large index after a crash is slow, and
 /// would start over if the daemon were killed.
-async fn start(settings: &Settings) -> Result<LocalNode, NodeError> {
-    let mut node = std::pin::pin!(LocalNode::start(settings.clone()));
+async fn start(settings: &Settings, options: &NodeOptions) -> Result<LocalNode, NodeError> {
+    let mut node = std::pin::pin!(LocalNode::start_with(settings.clone(), options.clone()));
     let mut ticks = tokio::time::interval(START_EXTENSION / 3);
     loop {
         tokio::select! {
@@ -496,7 +504,7 @@ async fn serve_all(
         };
         let names = DashboardNames::new([host_name().as_str(), settings.label.as_str()], settings.http_origin.clone());
         let machine = MachineInfo {
-            settings: settings.shown(),
+            settings: [settings.shown(), node.options().shown()].concat(),
             log: recent.clone(),
             append_only: settings.append_only,
             has_guests: settings.group.is_some(),
@@ -614,7 +622,8 @@ mod tests {
     #[test]
     fn every_option_appears_in_displayed_settings() {
         let settings = Settings::resolve(Path::new("/d"), PartialSettings::default()).expect("the defaults are good");
-        let mut shown: Vec<&str> = settings.shown().into_iter().map(|(name, _)| name).collect();
+        let mut shown: Vec<&str> =
+            settings.shown().into_iter().chain(NodeOptions::default().shown()).map(|(name, _)| name).collect();
         // These options are not displayed: the join code is secret, and `config` only locates other settings.
         shown.extend(["join", "join-file", "config"]);
         let command = DaemonArgs::augment_args(clap::Command::new("daemon"));

@@ -9,8 +9,9 @@ use p2p_node_local::report::{ConfirmedCopies, DrainReport};
 
 use super::{
     global::GlobalOptions,
-    output::{CliFailure, Printer, single_result, warn_version_mismatch},
+    output::{CliFailure, Printer, single_result, warn, warn_version_mismatch},
     progress::ProgressMeter,
+    text,
 };
 
 /// Arguments of `drain`.
@@ -34,6 +35,14 @@ pub(super) async fn run(
     let drained: Result<DrainReport, _> = single_result(answer, |now| meter.show(now)).await;
     meter.finish();
     let drained = drained?;
+    if !drained.awaited.is_empty() {
+        let names = Vec::from_iter(drained.awaited.iter().map(|of| text::machine(&of.peer_id, of.label.as_deref())));
+        warn(&format!(
+            "This machine still counts for --fresh, because too few others answered. Run `p2p-node drain` again with {} \
+             on, or `p2p-node network forget` for this machine once it is off.",
+            names.join(", ")
+        ));
+    }
     if output.is_json() {
         return output.json(&drained);
     }
@@ -81,7 +90,7 @@ mod tests {
             (9, None, 3, "Everything is on other machines."),
             (0, None, 3, "There was nothing to hand over."),
         ] {
-            let drained = DrainReport { draining: true, chunks, bytes: 9, replicas, seconds: 1.0 };
+            let drained = DrainReport { draining: true, awaited: Vec::new(), chunks, bytes: 9, replicas, seconds: 1.0 };
             assert_eq!(summary(&drained, Some(others)).lines().next(), Some(expected));
         }
     }

@@ -1,4 +1,4 @@
-//! `network`: shows, creates and joins networks, prints join codes, and rotates keys.
+//! `network`: shows, creates and joins networks, prints join codes, forgets machines, and rotates keys.
 
 use std::{
     fs::File,
@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use p2p_node_api::{
     client::ApiClient,
     commands::{
-        network::{CodeRequest, NewIdentityRequest, RotateRequest, ShowRequest},
+        network::{CodeRequest, ForgetMachinesRequest, NewIdentityRequest, RotateRequest, ShowRequest},
         status::StatusRequest,
     },
 };
@@ -19,7 +19,9 @@ use p2p_node_local::{
     identity::network::{self, FIRST_NAME, SavedNetwork},
     messages::machines,
     node,
-    report::{JoinCodeReport, MigratedContent, NetworkReport, NewIdentity, RotatedKey, StatusReport},
+    report::{
+        ForgottenMachines, JoinCodeReport, MigratedContent, NetworkReport, NewIdentity, RotatedKey, StatusReport,
+    },
     settings,
     settings::{MAX_CODE_INPUT, read_code},
     system_service,
@@ -34,6 +36,7 @@ use super::{
     joining::{ContentArgs, JoinTarget},
     local_time,
     output::{self, CliFailure, Printer, is_interactive, single_result},
+    progress::ProgressMeter,
     restart, text,
 };
 
@@ -75,7 +78,16 @@ pub enum NetworkCommand {
     },
     /// Print the join code; anyone who has it can join
     Code,
-    /// Replace the network key, optionally excluding lost machines
+    /// Stop waiting for machines that are dead; the key and the join code stay
+    Forget {
+        /// Label or id of a machine that is not connected
+        #[arg(value_name = "MACHINE", required = true)]
+        machines: Vec<String>,
+        /// Read the recovery code from FILE; - reads standard input [default: piped input, or else a prompt]
+        #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+        recovery_file: Option<PathBuf>,
+    },
+    /// Replace the network key, optionally excluding stolen machines
     Rotate(RotateArgs),
     /// Give this machine a new identity and keep its content; use it after copying a data directory, or to rejoin after
     /// being excluded
@@ -160,6 +172,11 @@ pub(super) async fn run(
             output::note(&format!("the files that this machine added as {} stay in the network", renewed.before));
             Ok(())
         }
+        NetworkCommand::Forget { machines, recovery_file } => {
+            let client = client()?;
+            let recovery = read_recovery_code(recovery_file.as_deref())?.trim().to_owned();
+            forget(&ForgetMachinesRequest { recovery, machines }, &client, global, output).await
+        }
         NetworkCommand::Rotate(RotateArgs { without, recovery_file }) => {
             let client = client()?;
             let recovery = read_recovery_code(recovery_file.as_deref())?;
@@ -179,6 +196,33 @@ pub(super) async fn run(
             Ok(())
         }
     }
+}
+
+async fn forget(
+    request: &ForgetMachinesRequest,
+    client: &ApiClient,
+    global: &GlobalOptions,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let answer = client.call(request).await?;
+    let meter = ProgressMeter::new("check", "the copies", global);
+    let report: Result<ForgottenMachines> = single_result(answer, |now| meter.show(now)).await;
+    meter.finish();
+    let report = report?;
+    if output.is_json() {
+        return output.json(&report);
+    }
+    for machine in &report.forgotten {
+        output.line(&format!("{} no longer counts.", text::machine(&machine.peer_id, machine.label.as_deref())))?;
+    }
+    output.flush()?;
+    for warning in &report.warnings {
+        output::warn(&text::escape(warning));
+    }
+    let hint =
+        "a forgotten machine keeps its key and can come back; lock a stolen one out with `network rotate --without`";
+    print_hint(global, Some(hint.to_owned()));
+    Ok(())
 }
 
 async fn create(
@@ -325,8 +369,10 @@ fn format_network(page: &NetworkReport, long: bool) -> String {
         let line = format!("{}, {state}", name(&member.peer_id, member.label.as_deref()));
         rows.push((if index == 0 { "Machines" } else { "" }, line));
     }
-    for (index, machine) in page.shut_out.iter().enumerate() {
-        rows.push((if index == 0 { "Excluded" } else { "" }, name(&machine.peer_id, machine.label.as_deref())));
+    for (title, machines) in [("Left", &page.left), ("Excluded", &page.shut_out)] {
+        for (index, machine) in machines.iter().enumerate() {
+            rows.push((if index == 0 { title } else { "" }, name(&machine.peer_id, machine.label.as_deref())));
+        }
     }
     text::table(&rows)
 }
@@ -347,6 +393,7 @@ mod tests {
         };
         let members = vec![member("12D3", Some("nas"), true), member("12D4", None, false)];
         let page = NetworkReport {
+            left: Vec::new(),
             name: "home".to_owned(),
             private: true,
             members,

@@ -29,8 +29,11 @@ use super::{
 const WIDTH: usize = 80;
 /// Width at which a name in the table of machines is cut.
 const NAME_WIDTH: usize = 16;
-/// Maximum rows in the table of machines.
-const MAX_MACHINES: usize = 20;
+/// The most machines that all get a row, with their folders. Of more, only a few that are not simply online do.
+const MAX_MACHINES: usize = 12;
+const NOTABLE_MACHINES: usize = 4;
+/// The most absences that get a sentence each. The table has the times of more.
+const MAX_ABSENCES: usize = 2;
 /// How often `--exit-code` asks while the copies are being checked, and the pause between.
 const CHECKS: u32 = 10;
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
@@ -174,11 +177,15 @@ pub(super) async fn with_isolation(mut outcome: Result<(), CliFailure>, client: 
 
 fn format_status(status: &StatusReport, usage: Option<&DiskUsageReport>) -> String {
     let mut machines: Vec<_> = status.machines.iter().collect();
-    if machines.len() > MAX_MACHINES {
-        machines.sort_by_key(|machine| (!machine.this, machine.repair_at.is_none(), !machine.connected));
-        machines.truncate(MAX_MACHINES);
-    }
     let mut page = verdict(status, &machines);
+    let is_fleet = machines.len() > MAX_MACHINES;
+    if is_fleet {
+        machines.retain(|machine| {
+            machine.this || !matches!(machine.state, MachineState::Online | MachineState::NotStoring)
+        });
+        machines.sort_by_key(|machine| (!machine.this, machine.state == MachineState::Excluded, &machine.last_seen));
+        machines.truncate(NOTABLE_MACHINES);
+    }
     page.extend(alert_lines(status).iter().map(|line| wrap("Alert: ", &text::escape(line))));
     page.extend(status.archives.iter().map(|archive| wrap("Archive: ", &text::escape(&archive_line(archive)))));
     page.extend(status.backups.iter().map(|it| wrap("Backup: ", &text::escape(&super::backup::words::standing(it)))));
@@ -190,14 +197,14 @@ fn format_status(status: &StatusReport, usage: Option<&DiskUsageReport>) -> Stri
     if !machines.is_empty() {
         page += &format!("\n{}", machine_table(&machines));
     }
-    if status.machines.len() > MAX_MACHINES {
-        page += &format!("and {} more: `p2p-node network show` lists all\n", status.machines.len() - MAX_MACHINES);
+    if is_fleet {
+        page += &wrap("", &fleet_line(&status.machines));
     }
     if !status.folders.is_empty() {
         page += "\nFolders\n";
         page.extend(status.folders.iter().map(|folder| wrap("", &super::sync::describe(folder))));
     }
-    for machine in machines.iter().filter(|machine| !machine.this && !machine.folders.is_empty()) {
+    for machine in machines.iter().filter(|machine| !is_fleet && !machine.this && !machine.folders.is_empty()) {
         page += &format!("\nFolders on {}\n", text::escape(&machine.name()));
         for folder in &machine.folders {
             let saved = folder.last_save.as_deref().map_or_else(|| "never".to_owned(), local_time::format);
@@ -271,9 +278,37 @@ fn verdict(status: &StatusReport, machines: &[&MachineReport]) -> String {
             (_, at) => Some(format!("The copies of {} are replaced from {} on.", machine.name(), at?)),
         }
     };
-    let lines = [&safety.summary].into_iter().chain(&safety.notes).cloned().chain(machines.iter().filter_map(absence));
+    let mut absences = Vec::from_iter(machines.iter().filter_map(absence));
+    if absences.len() > MAX_ABSENCES {
+        let first = machines.iter().filter_map(|machine| machine.repair_at.as_deref()).min().map(local_time::format);
+        absences = Vec::from_iter(first.map(|at| format!("New copies are made from {at} on if they stay away.")));
+    }
+    let lines = [&safety.summary].into_iter().chain(&safety.notes).cloned().chain(absences);
     let advice = safety.advice.iter().map(|advice| wrap("What to do: ", &text::escape(advice)));
     lines.map(|line| wrap("", &text::escape(&line))).chain(advice).collect()
+}
+
+fn state_name(machine: &MachineReport) -> &'static str {
+    match machine.state {
+        MachineState::Online => "online",
+        MachineState::Copying => "copying",
+        MachineState::Full => "no room",
+        MachineState::Unreliable => "unreliable",
+        MachineState::Draining => "draining",
+        MachineState::Away => "away",
+        MachineState::NotStoring if machine.role != Some(MachineRole::Light) => "not storing",
+        MachineState::NotStoring if machine.connected => "light",
+        MachineState::NotStoring => "light, off",
+        MachineState::Excluded => "excluded",
+    }
+}
+
+/// Counts the machines by their state.
+fn fleet_line(machines: &[MachineReport]) -> String {
+    let mut states = Vec::from_iter(machines.iter().map(state_name));
+    states.sort_unstable_by_key(|state| (*state != "online", *state));
+    let counts = Vec::from_iter(states.chunk_by(|a, b| a == b).map(|same| format!("{} {}", same.len(), same[0])));
+    format!("{} machines: {}. `p2p-node network show` lists all.", machines.len(), counts.join("; "))
 }
 
 fn machine_table(machines: &[&MachineReport]) -> String {
@@ -283,23 +318,7 @@ fn machine_table(machines: &[&MachineReport]) -> String {
         if name.chars().count() > NAME_WIDTH {
             name = name.chars().take(NAME_WIDTH - 1).chain(['…']).collect();
         }
-        let state = match machine.state {
-            MachineState::Online => "online",
-            MachineState::Copying => "copying",
-            MachineState::Full => "no room",
-            MachineState::Unreliable => "unreliable",
-            MachineState::Draining => "draining",
-            MachineState::Away => "away",
-            MachineState::NotStoring if machine.role == Some(MachineRole::Light) => {
-                if machine.connected {
-                    "light"
-                } else {
-                    "light, off"
-                }
-            }
-            MachineState::NotStoring => "not storing",
-            MachineState::Excluded => "excluded",
-        };
+        let state = state_name(machine);
         let space = match (machine.free_bytes.zip(machine.capacity), &machine.disk) {
             (Some((free, capacity)), _) => format!("{} of {}", human_size(free), human_size(capacity)),
             (None, Some(disk)) => format!("{} on its disk", human_size(disk.free_bytes)),
@@ -471,7 +490,7 @@ mod tests {
         let page = format_status(
             &StatusReport {
                 safety: Some(SafetyReport { level: SafetyLevel::Warning, summary, notes: Vec::new(), advice }),
-                machines: vec![away; MAX_MACHINES + 2],
+                machines: vec![away; MAX_ABSENCES],
                 peer_id: "1".repeat(52),
                 listen: vec![format!("/ip4/192.0.2.1/udp/4242/quic-v1/p2p/{}", "1".repeat(52))],
                 alone: Some("no answer ".repeat(20)),
@@ -479,12 +498,31 @@ mod tests {
             },
             None,
         );
-        assert!(page.starts_with("laptop is away\n") && page.contains("and 2 more") && !page.contains('\u{1b}'));
+        assert!(page.starts_with("laptop is away\n") && !page.contains('\u{1b}'));
         assert!(page.lines().all(|line| line.chars().count() <= WIDTH), "{page}");
         assert_eq!(page.matches("`p2p-node network code`").count(), 5, "{page}");
         let [since, repair] = [since, repair].map(local_time::format);
         let expected = format!("is away since {since}; new copies are made from {repair} on if it stays away");
         assert!(page.replace('\n', " ").contains(&expected), "{page}");
+    }
+
+    #[test]
+    fn a_hundred_machines_fit_on_a_screen() {
+        let machine = |number| MachineReport {
+            label: Some(format!("lab-{number}")),
+            this: number == 0,
+            state: if number < 80 { MachineState::Online } else { MachineState::Away },
+            repair_at: (number >= 80).then(|| "2020-01-01T19:49:00Z".to_owned()),
+            ..MachineReport::default()
+        };
+        let summary = "20 machines are away".to_owned();
+        let safety = Some(SafetyReport { level: SafetyLevel::Warning, summary, notes: Vec::new(), advice: Vec::new() });
+        let page = format_status(
+            &StatusReport { safety, machines: (0..100).map(machine).collect(), ..StatusReport::default() },
+            None,
+        );
+        assert!(page.lines().count() <= 24, "{page}");
+        assert!(page.contains("100 machines: 80 online; 20 away.") && page.contains("lab-80"), "{page}");
     }
 
     #[test]

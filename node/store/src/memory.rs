@@ -52,6 +52,7 @@ impl Store {
             timings: StoreTimings::default(),
             capacity_bytes: AtomicU64::new(capacity_bytes),
             is_light: AtomicBool::new(false),
+            is_ephemeral: AtomicBool::new(false),
             health: Mutex::new(DiskHealth::new(Instant::now(), 0)),
             full: AtomicBool::new(false),
             volume: None,

@@ -69,6 +69,7 @@ pub(super) struct StoreState {
     pub(super) capacity_bytes: AtomicU64,
     /// Whether that space is only for this machine's own use.
     pub(super) is_light: AtomicBool,
+    pub(super) is_ephemeral: AtomicBool,
     pub(super) health: Mutex<DiskHealth>,
     /// Last value of [`StoreUsage::full`], for hysteresis.
     pub(super) full: AtomicBool,

@@ -77,6 +77,17 @@ impl Store {
         self.inner.shared.is_light.store(true, Ordering::Relaxed);
     }
 
+    /// Makes it light, and says that it may vanish at any moment. Call it before the services start.
+    pub fn make_ephemeral(&self) {
+        self.make_light();
+        self.inner.shared.is_ephemeral.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether no write may be acknowledged because it is in this store.
+    pub fn is_ephemeral(&self) -> bool {
+        self.inner.shared.is_ephemeral.load(Ordering::Relaxed)
+    }
+
     /// Returns whether this machine holds copies for the network. One without capacity is light too.
     pub fn takes_copies(&self) -> bool {
         let shared = &self.inner.shared;

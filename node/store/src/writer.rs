@@ -182,6 +182,7 @@ pub(super) fn open(
         timings: StoreTimings::default(),
         capacity_bytes: AtomicU64::new(0),
         is_light: AtomicBool::new(false),
+        is_ephemeral: AtomicBool::new(false),
         health,
         full: AtomicBool::new(false),
         volume: Some(StoreVolume::new(disk, segments, tuning.reserve_bytes)),

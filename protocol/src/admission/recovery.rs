@@ -42,8 +42,8 @@ impl RecoveryCode {
         first_secret(&self.keypair().public())
     }
 
-    /// Returns the key pair that signs rotations.
-    pub(super) fn keypair(&self) -> Keypair {
+    /// Returns the key pair that signs rotations, and that a machine is forgotten.
+    pub(crate) fn keypair(&self) -> Keypair {
         let seed = Zeroizing::new(blake3::derive_key(KEY_CONTEXT, &*self.0));
         // Any 32 bytes are an ed25519 secret key.
         Keypair::ed25519_from_bytes(*seed).expect("32 bytes are a key")

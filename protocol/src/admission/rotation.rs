@@ -326,7 +326,7 @@ impl Membership {
                 continue;
             }
             let rotation = Rotation::decode(one)?;
-            if Self::private(&first_secret(&rotation.signer)).id != self.id {
+            if super::network_of_recovery_key(&rotation.signer) != self.id {
                 return Err(InvalidRotation::WrongSigner);
             }
             if history.rotations.len() == MAX_ROTATIONS {

@@ -209,6 +209,11 @@ impl CatalogueMap {
         }
     }
 
+    /// Returns whether anything of this publisher is retained, if only a removal.
+    pub fn has_publisher(&self, publisher: &PeerId) -> bool {
+        body::public_key_bytes(publisher).is_ok_and(|publisher| self.quotas.number(&publisher).is_some())
+    }
+
     fn forget_handle(&mut self, handle: u32, publisher: PublisherKey) {
         if let Some(id) = self.ids.find(|held| held == handle) {
             self.ids.take(&id);

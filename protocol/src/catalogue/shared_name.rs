@@ -81,6 +81,15 @@ impl SharedName {
         self.timelines.iter().filter(|timeline| timeline.is_active())
     }
 
+    /// Returns whether the heads stay the same without the versions of `publisher` up to the number `last`. One of them may
+    /// be all that continues an older version.
+    pub fn can_spare(&self, publisher: &PeerId, last: u64) -> bool {
+        let staying = self.versions().filter(|old| !(old.publisher == *publisher && old.version <= last));
+        let after = Self::new(staying.cloned().collect(), |peer| self.trust.excluded.contains(peer));
+        let heads = |name: &Self| BTreeSet::from_iter(name.active().flat_map(Timeline::heads).map(Publication::place));
+        heads(self) == heads(&after)
+    }
+
     /// Returns the timelines that the plain name stands for. Several with different content make it ambiguous.
     pub fn offered(&self) -> Vec<&Timeline> {
         let trusted: Vec<_> = self.active().filter(|timeline| self.trust.covers(timeline.current())).collect();

@@ -19,7 +19,7 @@ impl<A: Clone + Eq> Discovery<A> {
             .bootstraps
             .iter()
             .all(|b| b.tried || b.is_self || b.peer.is_some_and(|peer| self.banned.contains(&peer)));
-        let known = self.nearest().all(|known| known.tried);
+        let known = self.nearest().all(|known| known.tried || known.addresses.is_empty());
         let alone = self.known.iter().all(|known| !known.connected);
         let quiet = !alone && self.quiet_deadline().is_some_and(|at| now >= at);
         mdns_done && (quiet || bootstraps && known && (alone || self.first_lookup_done))

@@ -122,6 +122,12 @@ fn three_equal_links_carry_a_third_each() {
 }
 
 #[test]
+fn nothing_is_hedged_while_all_holders_are_late() {
+    let crowded = read(17, &[link(0.1), link(0.12), link(0.15)]);
+    assert_eq!(crowded.duplicates(17), 0, "{:?}", crowded.transferred);
+}
+
+#[test]
 fn a_slow_link_among_fast_ones_costs_nothing() {
     for chunks in [48, 200, 1024] {
         let fast_only = read(chunks, &[link(10.0), link(10.0)]);

@@ -122,6 +122,14 @@ impl FetchPeer {
             .map_or(unknown, |time| time.max(unknown))
     }
 
+    /// Returns the time that the peer takes for a chunk of `bytes`, as far as it has shown. `None` if it has had
+    /// nothing to deliver since `since`, because an older figure says nothing about the present load.
+    pub(super) fn pace(&self, now: Instant, since: Instant, bytes: u32) -> Option<Duration> {
+        let is_active = self.in_flight > 0 || self.last_delivery.is_some_and(|last| last > since);
+        let measured = self.throughput.transfer_time(u64::from(bytes), 1).or(self.latency.map(|(mean, _)| mean));
+        is_active.then(|| measured.unwrap_or_default().max(self.silence(now)))
+    }
+
     /// Returns whether the peer's throughput is known.
     pub(super) fn has_estimate(&self) -> bool {
         self.throughput.transfer_time(0, 0).is_some()

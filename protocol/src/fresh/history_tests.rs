@@ -1,5 +1,5 @@
-//! A randomised model of the quorum rules: every message is delayed independently while nodes join, lose their disks
-//! and are partitioned. A fresh read must never miss an earlier committed write.
+//! A randomised model of the quorum rules: every message is delayed independently while nodes join, lose their disks,
+//! drain, return and are partitioned. A fresh read must never miss an earlier committed write.
 //!
 //! `tests/tests/services/fresh_history.rs` does the same with the real services, more slowly and with far fewer
 //! interleavings.
@@ -24,6 +24,10 @@ struct QuorumModelNode {
     incarnation: u32,
     /// The node's partition. Only nodes in the same partition can communicate.
     partition: usize,
+    /// For each node, the number of its notes that this one knows. After an odd number it has left.
+    notes: SeenVersions,
+    /// A node of release 0.3 takes no notes, and learns of a drain only from the drained node.
+    is_old: bool,
 }
 
 /// A response in flight.
@@ -32,11 +36,13 @@ struct QuorumModelResponse {
     incarnation: u32,
     response: FreshResponse,
     versions: SeenVersions,
+    notes: SeenVersions,
 }
 
 enum QuorumModelTask {
     /// An introduction whose member exchange is done and whose catch-up is pending.
     Introduction(QuorumModelResponse),
+    Drain(WriteQuorum),
     Write {
         version: u32,
         quorum: WriteQuorum,
@@ -67,6 +73,7 @@ struct QuorumModel {
     log: Vec<String>,
     fresh_reads: usize,
     writes: usize,
+    drains: usize,
 }
 
 fn merge(into: &mut SeenVersions, from: &SeenVersions) {
@@ -93,6 +100,7 @@ impl QuorumModel {
             log: Vec::new(),
             fresh_reads: 0,
             writes: 0,
+            drains: 0,
         };
         run.join();
         run
@@ -118,6 +126,8 @@ impl QuorumModel {
             versions: vec![0; MAX_NODES],
             incarnation: 0,
             partition,
+            notes: vec![0; MAX_NODES],
+            is_old: self.rng.below(6) == 0,
         };
         self.nodes.push(node);
         self.log.push(format!("{number} joins, stores: {stores}"));
@@ -137,13 +147,12 @@ impl QuorumModel {
         let (stores, reported) = (self.nodes[from].members.stores(), self.nodes[from].members.report(NOW, |_| true));
         let (id, node) = (self.peers[from], &mut self.nodes[peer]);
         node.members.merge(NOW, &reported);
-        if stores {
-            node.members.record_seen(NOW, id, false);
-        }
-        node.members.mark_if_complete(NOW);
+        node.members.record_statement(NOW, id, stores, false);
+        self.take_notes(peer, &self.nodes[from].notes.clone(), &reported);
+        let node = &self.nodes[peer];
         let members = &node.members;
         let reported = FreshResponse {
-            complete: members.is_complete(),
+            complete: members.is_complete() && !(stores && members.retired().contains(&id)),
             has_own_history: members.has_own_publications(),
             stores: members.stores(),
             members: members.report(NOW, |_| true),
@@ -154,17 +163,74 @@ impl QuorumModel {
             reported.complete,
             reported.members.len()
         ));
-        QuorumModelResponse { peer, incarnation: node.incarnation, response: reported, versions: node.versions.clone() }
+        QuorumModelResponse {
+            peer,
+            incarnation: node.incarnation,
+            response: reported,
+            versions: node.versions.clone(),
+            notes: node.notes.clone(),
+        }
+    }
+
+    /// Applies a peer's notes, along with the members that it has `reported`.
+    fn take_notes(&mut self, number: usize, notes: &SeenVersions, reported: &[super::ReportedMember]) {
+        let node = &mut self.nodes[number];
+        if !node.is_old {
+            merge(&mut node.notes, notes);
+            let retired = (0..MAX_NODES).filter(|other| node.notes[*other] % 2 == 1);
+            node.members.retire(retired.map(|other| self.peers[other]).collect());
+            node.members.merge(NOW, reported);
+        }
+        node.members.mark_if_complete(NOW);
+    }
+
+    /// Begins a drain, or lets a drained node return.
+    fn drain_or_return(&mut self, number: usize) {
+        let is_draining =
+            self.tasks.iter().any(|(of, _, task)| *of == number && matches!(task, QuorumModelTask::Drain(_)));
+        let node = &mut self.nodes[number];
+        if node.notes[number] % 2 == 1 {
+            node.notes[number] += 1;
+            node.members.rejoin(true);
+            // An introduction that began before the return does not count.
+            self.tasks.retain(|(of, _, task)| *of != number || !matches!(task, QuorumModelTask::Introduction(_)));
+            self.log.push(format!("{number} returns"));
+        } else if node.members.stores() && node.members.is_complete() && !node.is_old && !is_draining {
+            node.members.set_leaving(true);
+            self.tasks.push((number, node.incarnation, QuorumModelTask::Drain(WriteQuorum::default())));
+            self.log.push(format!("{number} drains"));
+        }
+    }
+
+    /// Hands the catalogue to one more peer, and leaves or gives up.
+    fn continue_drain(&mut self, number: usize, mut quorum: WriteQuorum) {
+        let peer = self.rng.below(self.nodes.len());
+        if self.are_connected(number, peer) {
+            let own = self.nodes[number].versions.clone();
+            merge(&mut self.nodes[peer].versions, &own);
+            let answer = self.query(number, peer);
+            self.receive(number, &answer);
+            quorum.on_ack(self.peers[peer], answer.response.complete);
+        }
+        let node = &mut self.nodes[number];
+        if quorum.missing_to_leave(&node.members) == 0 {
+            node.members.leave();
+            node.notes[number] += 1;
+            self.drains += 1;
+            self.log.push(format!("{number} has left"));
+        } else if self.rng.below(12) > 0 {
+            self.tasks.push((number, node.incarnation, QuorumModelTask::Drain(quorum)));
+        } else {
+            node.members.set_leaving(false);
+        }
     }
 
     /// Merges the members in a peer's response.
     fn receive(&mut self, number: usize, answer: &QuorumModelResponse) {
         let (peer, members) = (self.peers[answer.peer], &mut self.nodes[number].members);
         members.merge(NOW, &answer.response.members);
-        if answer.response.stores {
-            members.record_seen(NOW, peer, answer.response.complete);
-        }
-        members.mark_if_complete(NOW);
+        members.record_statement(NOW, peer, answer.response.stores, answer.response.complete);
+        self.take_notes(number, &answer.notes, &answer.response.members);
     }
 
     /// Returns whether losing this node's disk respects the assumptions: fewer than a write quorum are recovering, and
@@ -200,7 +266,7 @@ impl QuorumModel {
                 (node.members, node.versions, node.incarnation) = (members, vec![0; MAX_NODES], incarnation + 1);
                 self.log.push(format!("{number} loses its disk"));
             }
-            5 if self.nodes.iter().all(|node| !node.members.is_complete()) => {
+            5 if self.nodes.iter().all(|node| !node.members.is_founded()) => {
                 let members = &mut self.nodes[number].members;
                 members.end_founding_delay();
                 members.mark_if_complete(NOW);
@@ -217,6 +283,7 @@ impl QuorumModel {
                     QuorumModelTask::Write { version, quorum: settling, answers: Vec::new() },
                 ));
             }
+            22..24 => self.drain_or_return(number),
             12..22 => {
                 let publisher = (self.rng.below(3) > 0).then(|| self.rng.below(count));
                 let connected: Vec<PeerId> =
@@ -259,6 +326,7 @@ impl QuorumModel {
         }
         let reachable = self.reachable_from(number);
         match task {
+            QuorumModelTask::Drain(quorum) => self.continue_drain(number, quorum),
             QuorumModelTask::Introduction(answer) => {
                 let peer = answer.peer;
                 if self.are_connected(number, peer) && self.nodes[peer].incarnation == answer.incarnation {
@@ -278,7 +346,7 @@ impl QuorumModel {
                     let answer = answers.swap_remove(self.rng.below(answers.len()));
                     if self.are_connected(number, answer.peer) {
                         self.receive(number, &answer);
-                        settling.on_ack(self.peers[answer.peer], answer.response.complete);
+                        settling.on_ack(self.peers[answer.peer], answer.response.complete && answer.response.stores);
                     }
                 } else if !reachable.is_empty() {
                     let peer = reachable[self.rng.below(reachable.len())];
@@ -368,12 +436,15 @@ fn fresh_read_sees_committed_writes_under_any_delay() {
     let first = number("P2P_TEST_SEED").unwrap_or(1);
     let runs = number("P2P_TEST_RUNS").unwrap_or(if number("P2P_TEST_SEED").is_some() { 1 } else { 3000 });
     let (mut fresh, mut writes) = (0, 0);
+    let mut drains = 0;
     for seed in first..first + runs {
         let mut run = QuorumModel::new(seed);
         if let Err(what) = run.run() {
             panic!("seed {seed}: {what}\n  {}", run.log.join("\n  "));
         }
         (fresh, writes) = (fresh + run.fresh_reads, writes + run.writes);
+        drains += run.drains;
     }
+    assert!(runs < 1000 || drains > 500, "too little coverage: {drains} drains");
     assert!(runs < 1000 || (fresh > 10_000 && writes > 5000), "too little coverage: {fresh} reads, {writes} writes");
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use libp2p_identity::PeerId;
 
 use super::{MAX_MEMBERS, MEMBER_TTL, ReportedMember, required_introductions, write_quorum};
+use crate::reconcile::Fingerprint;
 
 /// Minimum advance of a last-seen time that counts as an update. Otherwise rounding would let two nodes keep pushing an
 /// absent member's time forward.
@@ -54,6 +55,10 @@ pub struct QuorumMembers {
     light: BTreeSet<PeerId>,
     /// The peers that a rotation has locked out, whatever others still report.
     excluded: BTreeSet<PeerId>,
+    /// The peers that have left by a note, whatever others still report.
+    retired: BTreeSet<PeerId>,
+    /// Whether this node is handing its catalogue over, and so acknowledges nothing.
+    is_leaving: bool,
 }
 
 impl QuorumMembers {
@@ -75,6 +80,8 @@ impl QuorumMembers {
             has_met_founder: false,
             light: BTreeSet::new(),
             excluded: BTreeSet::new(),
+            retired: BTreeSet::new(),
+            is_leaving: false,
         };
         for (peer, row) in rows {
             members.was_complete |= peer == local && row.complete;
@@ -102,7 +109,11 @@ impl QuorumMembers {
 
     /// Returns another member's record, creating it if the limit allows.
     fn row(&mut self, peer: PeerId) -> Option<&mut MemberRecord> {
-        if peer == self.local || self.light.contains(&peer) || self.excluded.contains(&peer) {
+        if peer == self.local
+            || self.light.contains(&peer)
+            || self.excluded.contains(&peer)
+            || self.retired.contains(&peer)
+        {
             return None;
         }
         if !self.rows.contains_key(&peer) && self.rows.len() >= MAX_MEMBERS {
@@ -126,6 +137,64 @@ impl QuorumMembers {
     pub fn exclude(&mut self, excluded: BTreeSet<PeerId>) -> ChangedMembers {
         self.excluded = excluded;
         self.rows.extract_if(.., |peer, _| self.excluded.contains(peer)).map(|(peer, _)| peer).collect()
+    }
+
+    /// Takes the peers that have left out of every quorum, and returns those that were members.
+    pub fn retire(&mut self, retired: BTreeSet<PeerId>) -> ChangedMembers {
+        // What a peer said as it left must not keep it out once it is back.
+        self.light.retain(|peer| !self.retired.contains(peer));
+        self.retired = retired;
+        self.rows.extract_if(.., |peer, _| self.retired.contains(peer)).map(|(peer, _)| peer).collect()
+    }
+
+    /// Returns the peers that have left.
+    pub fn retired(&self) -> &BTreeSet<PeerId> {
+        &self.retired
+    }
+
+    /// Stops remembering that peers store nothing, except for those that `is_known`.
+    pub fn retain_light(&mut self, is_known: impl FnMut(&PeerId) -> bool) {
+        self.light.retain(is_known);
+    }
+
+    /// Stops or resumes counting this node's answers and acknowledgements.
+    pub fn set_leaving(&mut self, is_leaving: bool) {
+        self.is_leaving = is_leaving;
+    }
+
+    /// Ends this node's membership, once [`WriteQuorum::missing_to_leave`] is zero.
+    pub fn leave(&mut self) {
+        self.stores = false;
+        self.is_leaving = false;
+    }
+
+    /// Makes this node a newcomer, because writes were committed without it. Its own record is among the changed.
+    pub fn rejoin(&mut self, stores: bool) -> ChangedMembers {
+        self.stores = stores;
+        self.was_complete = false;
+        self.has_met_founder = false;
+        if self.origin == LogOrigin::Founding {
+            self.origin = LogOrigin::Joining;
+        }
+        for row in self.rows.values_mut() {
+            row.introduced = None;
+        }
+        self.others().chain([self.local]).collect()
+    }
+
+    /// Returns a hash of all members, this node included, and of which were ever complete. Two nodes with the same have
+    /// nothing to tell each other but times.
+    pub fn digest(&self) -> Fingerprint {
+        let mut all = Vec::from_iter(self.rows.iter().map(|(peer, row)| (*peer, row.complete)));
+        all.extend(self.stores.then_some((self.local, self.was_complete)));
+        all.sort_unstable();
+        let mut hasher = blake3::Hasher::new();
+        for (peer, complete) in all {
+            hasher.update(&peer.to_bytes()).update(&[complete.into()]);
+        }
+        let mut digest = [0; 16];
+        hasher.finalize_xof().fill(&mut digest);
+        Fingerprint(digest)
     }
 
     /// Merges the members reported by another node.
@@ -193,7 +262,7 @@ impl QuorumMembers {
 
     /// Returns the peers that are known to store nothing for this network.
     pub(super) fn light(&self) -> impl Iterator<Item = PeerId> + '_ {
-        self.light.union(&self.excluded).copied()
+        self.light.union(&self.excluded).chain(&self.retired).copied()
     }
 
     /// Returns the number of members, including this node if it stores.
@@ -208,7 +277,7 @@ impl QuorumMembers {
 
     /// Returns whether this node is complete: it has every write whose quorum did not count it as a member.
     pub fn is_complete(&self) -> bool {
-        if self.overflowed {
+        if self.overflowed || self.is_leaving {
             return false;
         }
         let complete = self.rows.values().filter(|row| row.complete).count();
@@ -288,6 +357,12 @@ impl WriteQuorum {
             return 0;
         }
         write_quorum(members.count()).saturating_sub(self.acknowledged.len())
+    }
+
+    /// Like [`missing`](Self::missing), for the catalogue of a node that leaves. Only those that stay count.
+    pub fn missing_to_leave(&self, members: &QuorumMembers) -> usize {
+        let staying = members.others().filter(|peer| self.acknowledged.contains(peer));
+        write_quorum(members.rows.len()).saturating_sub(staying.count())
     }
 }
 

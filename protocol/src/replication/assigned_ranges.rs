@@ -40,6 +40,11 @@ impl AssignedRanges {
         self.rank.is_some()
     }
 
+    /// Returns whether the ranges are the whole keyspace, for any number of copies.
+    pub(super) fn is_everywhere(&self) -> bool {
+        self.rank.as_ref().is_some_and(|rank| within(rank, 1, 0) == *self.everywhere)
+    }
+
     /// Returns the ranges by wanted copies, excluding pins.
     pub(super) fn by_copies(&self) -> &BTreeMap<u8, Arc<KeyRangeSet>> {
         &self.by_copies

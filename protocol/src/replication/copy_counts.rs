@@ -18,11 +18,7 @@ use super::{
     prefix_counts::{CopyHistogram, PREFIX_BITS, PrefixCounts},
     repair_queue::{RepairQueue, queried_ranks},
 };
-use crate::{
-    key::Key,
-    placement::{KeyedPeer, STAND_INS},
-    ranking::Ranking,
-};
+use crate::{key::Key, placement::KeyedPeer, ranking::Ranking};
 
 /// Assigned chunks by number of existing copies.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -39,6 +35,8 @@ pub(super) struct CopyCounter<'a> {
     pub(super) holdings: &'a PeerHoldings,
     pub(super) queue: &'a RepairQueue,
     pub(super) counts: &'a PrefixCounts,
+    /// The ranks beyond k at which a peer may stand in.
+    pub(super) stand_ins: usize,
 }
 
 impl CopyCounter<'_> {
@@ -79,7 +77,11 @@ impl CopyCounter<'_> {
         let (mut slots, mut copies) = (usize::from(wanted), 0);
         // A chunk that none of the queried peers has is not assumed to be on a further one.
         let is_queried = known && self.queue.is_missing(key);
-        let reach = if is_queried { queried_ranks(wanted, self.view.nearer(key)) } else { slots + STAND_INS };
+        let reach = if is_queried {
+            queried_ranks(wanted, self.view.nearer(key), self.stand_ins)
+        } else {
+            slots + self.stand_ins
+        };
         for (rank, peer) in ranking.nearest(key, reach).iter().enumerate() {
             let local = *peer == self.view.local();
             let available = (local || self.view.is_connected(peer)) && !self.view.is_liar(peer);

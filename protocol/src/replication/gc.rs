@@ -21,7 +21,8 @@ use super::{GC_WAIT_GRACES, LocalTime, PeerView, ReferenceRow, view::MAX_PEERS};
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// Expired chunks are collected at most this often per grace period. Otherwise each dropped version would cost a scan.
 const SCANS_PER_GRACE: u32 = 24;
-/// Interval between barrier checks when nothing has changed. Departed peers expire with time alone.
+/// Interval between barrier checks when nothing has changed, capped by the grace period. Departed peers expire with
+/// time alone.
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval between catch-up requests to one peer, capped by the grace period.
 const CATCH_UP_RETRY: Duration = Duration::from_secs(60);
@@ -149,6 +150,10 @@ impl GcSchedule {
         }
     }
 
+    pub(super) fn caught_up_at(&self, peer: &PeerId) -> Option<LocalTime> {
+        self.caught_up.get(peer).copied()
+    }
+
     /// Records that a stored chunk became unreferenced or arrived without a reference.
     pub(super) fn on_unreferenced(&mut self, now: Instant) {
         self.record_expiry(self.local_time(now).plus(self.grace));
@@ -274,7 +279,7 @@ impl GcSchedule {
         let ends = self.grace_ends.map(|ends| started + Duration::from_secs(ends.0.saturating_sub(first.0)));
         let after = |wait: Duration| self.last_check.map_or(started, |at| at + wait);
         let interval = self.cap_to_grace(SCAN_INTERVAL);
-        let blocked = self.blocked.map(|_| after(if self.dirty { interval } else { IDLE_INTERVAL }));
+        let blocked = self.blocked.map(|_| after(if self.dirty { interval } else { self.cap_to_grace(IDLE_INTERVAL) }));
         let ends = ends.map(|ends| ends.max(after(interval)).max(self.next_scan));
         ends.into_iter().chain(blocked).min()
     }
@@ -312,7 +317,7 @@ mod tests {
         let mut view = PeerView::new(peer(0), true, GRACE);
         for (other, storing) in [(1, true), (2, true), (3, false)] {
             view.on_seen(start, peer(other), true);
-            view.set_flags(start, peer(other), PeerFlags { storing, full: false, draining: false });
+            view.set_flags(start, peer(other), PeerFlags { storing, full: false, draining: false, indexes_all: false });
         }
         (GcSchedule::new(GRACE, start, FIRST), view)
     }
@@ -434,7 +439,7 @@ mod tests {
             let now = start + GRACE / 10 * number;
             let other = numbered_peer(number.into());
             view.on_seen(now, other, true);
-            view.set_flags(now, other, PeerFlags { storing: true, full: false, draining: false });
+            view.set_flags(now, other, PeerFlags { storing: true, full: false, draining: false, indexes_all: false });
             gc.on_caught_up(other, now);
             all.insert(other, gc.local_time(now));
             view.on_left(now, &other, now);
@@ -469,7 +474,7 @@ mod tests {
         let is_recorded = |number: u64| {
             let (mut view, other) = (PeerView::new(numbered_peer(u64::MAX), true, GRACE), numbered_peer(number));
             view.on_seen(start, other, true);
-            view.set_flags(start, other, PeerFlags { storing: true, full: false, draining: false });
+            view.set_flags(start, other, PeerFlags { storing: true, full: false, draining: false, indexes_all: false });
             gc.barrier(start, &view) >= FIRST
         };
         assert_eq!([0, 9, 10, MAX_PEERS as u64 + 9].map(is_recorded), [false, false, true, true]);

@@ -126,6 +126,8 @@ pub struct ManifestIndexer {
     /// In a private network, the live publications whose last read failed. They are not `unindexed` as well, unless they
     /// have changed since.
     unreadable: BTreeSet<u64>,
+    /// `None` unless the ranges are the whole keyspace. Then whether all was indexed at some time since.
+    has_all_keys: Option<bool>,
     gc_pause: Option<GcPause>,
     /// Digest of all live publications.
     digest: PublicationDigest,
@@ -152,6 +154,7 @@ impl ManifestIndexer {
             unindexed: BTreeSet::new(),
             is_private: false,
             unreadable: BTreeSet::new(),
+            has_all_keys: None,
             gc_pause: None,
             digest: PublicationDigest::new(0),
             outputs: VecDeque::new(),
@@ -191,6 +194,11 @@ impl ManifestIndexer {
         self.reading == 0 && self.ready.is_empty() && self.waiting.is_empty() && replayed
     }
 
+    /// Returns whether a chunk at any key finds its references here, or garbage collection waits until it does.
+    pub fn has_all_keys(&self) -> bool {
+        self.has_all_keys == Some(true)
+    }
+
     /// Returns the number of ready and in-flight reads. The driver uses it for backpressure.
     pub fn pending(&self) -> usize {
         self.reading + self.ready.len()
@@ -199,6 +207,7 @@ impl ManifestIndexer {
     fn on_rank_change(&mut self, rank: PeerRank) {
         let first = !self.ranges.has_rank();
         let moved = self.ranges.set_rank(rank);
+        self.has_all_keys = self.ranges.is_everywhere().then_some(self.has_all_keys());
         for RangeChange { copies, ranges: assigned, narrowed } in &moved {
             if *narrowed {
                 self.outputs.push_back(IndexerOutput::Narrowed { copies: *copies, ranges: assigned.clone() });
@@ -438,6 +447,9 @@ impl ManifestIndexer {
     }
 
     fn advance(&mut self, now: Instant) {
+        if self.has_all_keys == Some(false) && self.is_idle() {
+            self.has_all_keys = Some(true);
+        }
         self.end_backoffs(now);
         while self.ranges.has_rank()
             && self.reading < MAX_IN_FLIGHT

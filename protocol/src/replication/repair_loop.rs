@@ -20,7 +20,13 @@ use super::{
     range_scan::RangeScanner,
     repair_queue::{HoldingsResult, LocatedChunk, RepairQueue, queried_ranks},
 };
-use crate::{ChunkRef, key::Key, placement::STAND_INS, rng::SeededRng, state_machine::StateMachine};
+use crate::{
+    ChunkRef,
+    key::Key,
+    placement::{MAX_INDEXING_ALL, STAND_INS},
+    rng::SeededRng,
+    state_machine::StateMachine,
+};
 
 /// Usage fraction at which the store stops accepting chunks, until it drops to [`RESUME_THRESHOLD`].
 pub const FULL_THRESHOLD: f64 = 0.95;
@@ -35,6 +41,10 @@ const RUNNING_COPIES: usize = 2;
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(600);
 /// Number of audited neighbours, as a multiple of the peers that may share a chunk.
 const NEIGHBOUR_FACTOR: usize = 2;
+
+/// A node that has stopped indexing all keys begins again at so many storing machines. Without the gap, each machine
+/// that is switched on and off at the limit would make all others read every manifest.
+const RESUME_INDEXING_ALL: usize = MAX_INDEXING_ALL - 8;
 
 /// The role of a chunk on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,6 +64,10 @@ pub struct RepairLoop {
     view: PeerView,
     /// Set if the key ranges do not depend on the peers: an archive has all, and a node that stores nothing has none.
     fixed_rank: Option<PeerRank>,
+    /// The rank of a node that is nearest to every key.
+    first_rank: PeerRank,
+    /// Whether there are too many storing machines for each to index all keys.
+    is_crowded: bool,
     holdings: PeerHoldings,
     rng: SeededRng,
     max_copies: u8,
@@ -91,6 +105,8 @@ impl RepairLoop {
             if storing { settings.is_archive.then(|| view.rank().clone()) } else { Some(view.rank().excluded()) };
         Self {
             settings,
+            first_rank: view.rank().clone(),
+            is_crowded: false,
             view,
             fixed_rank,
             holdings: PeerHoldings::default(),
@@ -124,7 +140,21 @@ impl RepairLoop {
 
     /// Returns the rank from which the indexer takes the key ranges of the rows.
     pub fn indexed_rank(&self) -> &PeerRank {
-        self.fixed_rank.as_ref().unwrap_or(self.view.rank())
+        self.fixed_rank.as_ref().unwrap_or(if self.stands_in_anywhere() { &self.first_rank } else { self.view.rank() })
+    }
+
+    /// Returns whether this node indexes all keys in order to stand in beyond rank k + 12. Small networks have no such
+    /// rank.
+    pub fn stands_in_anywhere(&self) -> bool {
+        self.settings.is_private
+            && self.view.is_storing()
+            && !self.is_crowded
+            && self.view.ranking().len() > 1 + STAND_INS
+    }
+
+    /// Returns the ranks beyond k at which a peer may stand in.
+    fn stand_ins(&self) -> usize {
+        if self.stands_in_anywhere() { MAX_INDEXING_ALL } else { STAND_INS }
     }
 
     /// Returns whether a missing chunk is being fetched or waits for its turn, and not for a retry.
@@ -150,12 +180,17 @@ impl RepairLoop {
     /// Like `copies`, but also counts the under-replicated chunks.
     pub fn copy_counts(&self) -> CopyCounts {
         let Self { view, holdings, queue, counts, .. } = self;
-        CopyCounter { view, holdings, queue, counts }.count()
+        CopyCounter { view, holdings, queue, counts, stand_ins: self.stand_ins() }.count()
     }
 
     /// Returns the barrier: the time since which every awaited peer has caught up.
     pub fn barrier(&self, now: Instant) -> LocalTime {
         self.gc.barrier(now, &self.view)
+    }
+
+    /// Returns when the last completed catch-up with a peer began, if that was lately.
+    pub fn caught_up_at(&self, peer: &PeerId) -> Option<LocalTime> {
+        self.gc.caught_up_at(peer)
     }
 
     /// Returns which expired chunks may be deleted.
@@ -200,17 +235,26 @@ impl RepairLoop {
         if self.settings.is_archive {
             return true;
         }
-        if !self.view.is_storing() || self.draining || nearer >= k + STAND_INS {
+        if !self.view.is_storing() || self.draining || nearer >= k + self.stand_ins() {
             return false;
         }
         // The rank nearly always decides. Nearer peers are examined only if this node may have to replace one.
         if nearer < k || !(self.view.has_unreliable() || self.holdings.contains(key)) {
             return nearer < k;
         }
-        let mut credible = self.view.ranking().nearest(key, nearer);
-        credible.retain(|peer| self.is_credible(now, key, peer));
-        let running = credible.iter().filter(|peer| !self.view.is_asleep(peer)).count();
-        credible.len() < k || (running < k.min(RUNNING_COPIES) && self.may_stand_in())
+        let mut credible = 0;
+        let mut running = 0;
+        for (rank, peer) in self.view.ranking().nearest(key, nearer).iter().enumerate() {
+            let has_rows = rank < k + STAND_INS || self.view.flags(peer).indexes_all;
+            if has_rows && self.is_credible(now, key, peer) {
+                credible += 1;
+                running += usize::from(!self.view.is_asleep(peer));
+            }
+            if running == k {
+                return false;
+            }
+        }
+        credible < k || (running < k.min(RUNNING_COPIES) && self.may_stand_in())
     }
 
     fn may_stand_in(&self) -> bool {
@@ -234,6 +278,13 @@ impl RepairLoop {
         }
         self.gc.mark_dirty();
         let count = usize::from(self.max_copies) + EXTRA + 1;
+        let most = if self.is_crowded { RESUME_INDEXING_ALL } else { MAX_INDEXING_ALL };
+        let was_crowded = std::mem::replace(&mut self.is_crowded, self.view.ranking().len() > most);
+        // A change far from a key matters only where the nearer peers do not hold their share.
+        let has_unreliable = self.view.has_unreliable() || self.holdings.lacked_count() > 0;
+        if has_unreliable && (self.stands_in_anywhere() || self.settings.is_private && self.is_crowded != was_crowded) {
+            self.scanner.mark(KeyRange::ALL);
+        }
         let reach = usize::from(self.max_copies) + STAND_INS + 1;
         let mut near = false;
         for key in changed {
@@ -318,7 +369,8 @@ impl RepairLoop {
 
     /// Returns the connected peers to ask for a chunk.
     fn possible_holders(&self, key: &Key, copies: u8) -> Vec<PeerId> {
-        let mut peers = self.view.ranking().nearest(key, queried_ranks(copies, self.view.nearer(key)));
+        let mut peers =
+            self.view.ranking().nearest(key, queried_ranks(copies, self.view.nearer(key), self.stand_ins()));
         peers.retain(|peer| *peer != self.view.local() && self.view.is_connected(peer));
         peers
     }
@@ -341,7 +393,7 @@ impl RepairLoop {
         if nearer < k {
             return;
         }
-        let mut provers = self.view.ranking().nearest(key, nearer.min(k + STAND_INS));
+        let mut provers = self.view.ranking().nearest(key, nearer.min(k + self.stand_ins()));
         provers.retain(|peer| {
             self.view.is_connected(peer) && !self.view.is_liar(peer) && !self.holdings.is_missing(key, peer)
         });
@@ -402,7 +454,7 @@ impl RepairLoop {
     /// for their answers.
     fn has_nearer_copies(&self, chunk: &LocatedChunk) -> bool {
         let k = usize::from(chunk.copies);
-        let nearer = self.view.ranking().nearest(&chunk.key, self.view.nearer(&chunk.key).min(k + STAND_INS));
+        let nearer = self.view.ranking().nearest(&chunk.key, self.view.nearer(&chunk.key).min(k + self.stand_ins()));
         let holds = |peer: &&PeerId| self.queue.is_holder(&chunk.key, peer) && !self.view.is_liar(peer);
         !self.settings.is_archive && nearer.iter().filter(holds).count() >= k
     }
@@ -572,6 +624,12 @@ impl StateMachine for RepairLoop {
             }
             RepairInput::Left(peer, last_seen) => {
                 let changed = self.view.on_left(now, &peer, last_seen);
+                self.on_view_change(now, &changed);
+            }
+            RepairInput::Retired(peer) => {
+                self.holdings.forget_peer(&peer);
+                let changed = self.view.remove(now, peer);
+                self.gc.mark_dirty();
                 self.on_view_change(now, &changed);
             }
             RepairInput::Space { used, capacity } => self.on_space(now, used, capacity),

@@ -21,7 +21,7 @@ const CAUTION_FACTOR: u32 = 8;
 pub(super) const MAX_PEERS: usize = 8192;
 
 /// The storage state that a peer announces.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct PeerFlags {
     /// Whether the peer accepts chunks.
     pub storing: bool,
@@ -29,6 +29,8 @@ pub struct PeerFlags {
     pub full: bool,
     /// Whether the peer is draining. Its chunks can be fetched but do not count as replicas.
     pub draining: bool,
+    /// Whether the peer has indexed all keys, and so can stand in at any rank.
+    pub indexes_all: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -63,7 +65,7 @@ pub struct PeerView {
     sleep_delay: Duration,
     peers: BTreeMap<PeerId, ViewEntry>,
     ranking: Ranking,
-    /// Incremented whenever `ranking` changes.
+    /// Incremented whenever `ranking` or the set of full peers changes.
     version: u64,
     /// This node's rank among the peers in view.
     rank: PeerRank,
@@ -128,7 +130,7 @@ impl PeerView {
     fn entry(&mut self, now: Instant, peer: PeerId) -> &mut ViewEntry {
         self.peers.entry(peer).or_insert_with(|| ViewEntry {
             key: Key::from(&peer),
-            flags: PeerFlags { storing: false, full: false, draining: false },
+            flags: PeerFlags::default(),
             connected: false,
             last_seen: now,
             since: now,
@@ -169,6 +171,7 @@ impl PeerView {
     pub fn set_flags(&mut self, now: Instant, peer: PeerId, flags: PeerFlags) -> Vec<Key> {
         let Some(entry) = self.peers.get_mut(&peer).filter(|entry| entry.flags != flags) else { return Vec::new() };
         let (viewed, key) = (entry.in_view, entry.key);
+        self.version += u64::from(entry.flags.full != flags.full);
         entry.flags = flags;
         let mut changed = self.refresh(now);
         if viewed && !changed.contains(&key) {
@@ -185,6 +188,23 @@ impl PeerView {
             entry.sleep_ends = entry.sleep_ends.map(|_| entry.last_seen + self.sleep_delay);
         }
         self.refresh(now)
+    }
+
+    /// Drops a peer that has left the network. Neither repair nor the barrier waits for it.
+    pub fn remove(&mut self, now: Instant, peer: PeerId) -> Vec<Key> {
+        let changed = self.set_flags(now, peer, PeerFlags::default());
+        self.peers.remove(&peer);
+        changed
+    }
+
+    /// Returns the number of peers that are tracked, whether in view or not.
+    pub fn tracked(&self) -> usize {
+        self.peers.len()
+    }
+
+    /// Returns what a peer has last announced.
+    pub fn flags(&self, peer: &PeerId) -> PeerFlags {
+        self.peers.get(peer).map(|peer| peer.flags).unwrap_or_default()
     }
 
     /// Distrusts a peer for `time` because it claimed chunks that it lacks.
@@ -322,7 +342,7 @@ impl PeerView {
         &self.ranking
     }
 
-    /// Returns a counter that changes whenever a peer enters or leaves the view.
+    /// Returns a counter that changes whenever a peer enters or leaves the view, or its room ends or returns.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -417,7 +437,7 @@ mod tests {
     use super::*;
 
     const DELAY: Duration = Duration::from_secs(100);
-    const STORING: PeerFlags = PeerFlags { storing: true, full: false, draining: false };
+    const STORING: PeerFlags = PeerFlags { storing: true, full: false, draining: false, indexes_all: false };
 
     /// Distinct peers; any 32 bytes are an ed25519 secret key.
     fn peer(seed: u8) -> PeerId {

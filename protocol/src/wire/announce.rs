@@ -7,10 +7,12 @@ const FORMAT: u8 = 1;
 
 /// Encodes the gossip payload for `publication`.
 pub fn encode(publication: &SignedPublication) -> Vec<u8> {
-    let mut payload = Vec::with_capacity(1 + publication.bytes().len());
-    payload.push(FORMAT);
-    payload.extend_from_slice(publication.bytes());
-    payload
+    encode_bytes(publication.bytes())
+}
+
+/// Encodes the gossip payload for a signed publication or roster note.
+pub fn encode_bytes(signed: &[u8]) -> Vec<u8> {
+    [&[FORMAT], signed].concat()
 }
 
 /// Returns a payload's signed bytes without verifying them, for duplicate detection.

@@ -12,6 +12,7 @@ use crate::{
     catalogue::{MAX_ENTRY_BYTES, MAX_NAME_BYTES},
     fresh::{MAX_MEMBERS, ReportedMember},
     peer_id::{PEER_BYTES, decode_peer_id},
+    reconcile::Fingerprint,
 };
 
 /// Size of an encoded member: peer id, seconds since last seen, flags.
@@ -31,6 +32,28 @@ pub struct FreshRequest {
     pub members: Vec<ReportedMember>,
     /// The name whose entries are requested, if any.
     pub name: Option<NameQuery>,
+}
+
+/// What a requester knows already, so that the response need not repeat it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StateDigest {
+    /// See [`QuorumMembers::digest`](crate::fresh::QuorumMembers::digest).
+    pub members: Fingerprint,
+    /// That of its whole catalogue. A responder with the same sends no versions.
+    pub catalogue: Fingerprint,
+}
+
+impl StateDigest {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend(self.members.0);
+        out.extend(self.catalogue.0);
+    }
+
+    pub(super) fn decode(payload: &[u8]) -> Option<(Self, &[u8])> {
+        let (members, rest) = payload.split_first_chunk()?;
+        let (catalogue, rest) = rest.split_first_chunk()?;
+        Some((Self { members: Fingerprint(*members), catalogue: Fingerprint(*catalogue) }, rest))
+    }
 }
 
 /// The name requested by an ASK.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{
     frame::{EXTENSIBLE_LIMIT, GREETING, UNKNOWN_LIMIT, UNSUPPORTED},
-    fresh_read::{FreshRequest, FreshResponse},
+    fresh_read::{FreshRequest, FreshResponse, StateDigest},
     session::{SessionFrame, SessionFrameError, read_greeting},
     version::Hello,
 };
@@ -21,12 +21,15 @@ pub const MAX_WANT_IDS: usize = 512;
 
 const RECONCILE: u8 = 0x10;
 const DIFFERENCE: u8 = 0x11;
+const RECONCILE_NOTES: u8 = 0x18;
 const WANT: u8 = 0x20;
 const ENTRIES: u8 = 0x21;
 const PUSH: u8 = 0x30;
 const TAKEN: u8 = 0x31;
 const ASK: u8 = 0x40;
 const TOLD: u8 = 0x41;
+const ASK_BRIEFLY: u8 = 0x48;
+const MEMBERS_DIFFER: u8 = 0x49;
 
 /// A frame of the catch-up protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,7 +38,9 @@ pub enum CatchUpFrame {
     Greeting(Hello),
     /// A set reconciliation request.
     Reconcile(Bytes),
-    /// Response to `Reconcile`.
+    /// The same for the set of roster notes.
+    ReconcileNotes(Bytes),
+    /// Response to `Reconcile` and `ReconcileNotes`.
     Difference(Bytes),
     /// Requests publications by id.
     Want(Vec<ItemId>),
@@ -52,7 +57,11 @@ pub enum CatchUpFrame {
     Taken(u16),
     /// Requests the receiver's versions of a name and its known storing peers.
     Ask(FreshRequest),
-    /// Response to `Ask`.
+    /// Like `Ask`, with a digest in place of the members. Its `Told` lists none either.
+    AskBriefly(StateDigest, FreshRequest),
+    /// Response to `AskBriefly`: the lists are needed.
+    MembersDiffer,
+    /// Response to `Ask` and `AskBriefly`.
     Told(FreshResponse),
     /// The request is not understood.
     Unsupported,
@@ -75,7 +84,10 @@ impl SessionFrame for CatchUpFrame {
     fn limit(kind: u8) -> Option<u32> {
         Some(match kind {
             GREETING | UNSUPPORTED => EXTENSIBLE_LIMIT,
-            RECONCILE | DIFFERENCE | ENTRIES | PUSH | ASK | TOLD => MAX_PAYLOAD_BYTES as u32,
+MEMBERS_DIFFER => 0,
+            RECONCILE | RECONCILE_NOTES | DIFFERENCE | ENTRIES | PUSH | ASK | ASK_BRIEFLY | TOLD => {
+                MAX_PAYLOAD_BYTES as u32
+            }
             WANT => (MAX_WANT_IDS * size_of::<ItemId>()) as u32,
             TAKEN => 2,
             _ => return None,
@@ -92,6 +104,10 @@ impl SessionFrame for CatchUpFrame {
             Self::Reconcile(message) => {
                 out.extend_from_slice(message);
                 RECONCILE
+            }
+            Self::ReconcileNotes(message) => {
+                out.extend_from_slice(message);
+                RECONCILE_NOTES
             }
             Self::Difference(message) => {
                 out.extend_from_slice(message);
@@ -118,6 +134,12 @@ impl SessionFrame for CatchUpFrame {
                 request.encode(out);
                 ASK
             }
+            Self::AskBriefly(digest, request) => {
+                digest.encode(out);
+                request.encode(out);
+                ASK_BRIEFLY
+            }
+            Self::MembersDiffer => MEMBERS_DIFFER,
             Self::Told(response) => {
                 response.encode(out);
                 TOLD
@@ -130,6 +152,7 @@ impl SessionFrame for CatchUpFrame {
         Ok(match kind {
             GREETING => Self::Greeting(read_greeting(&payload)?),
             RECONCILE => Self::Reconcile(payload),
+            RECONCILE_NOTES => Self::ReconcileNotes(payload),
             DIFFERENCE => Self::Difference(payload),
             WANT => {
                 let (ids, rest) = payload.as_chunks();
@@ -150,6 +173,13 @@ impl SessionFrame for CatchUpFrame {
                 Err(_) => return Err(SessionFrameError::Malformed("missing count of accepted entries")),
             },
             ASK => Self::Ask(FreshRequest::decode(&payload)?),
+            ASK_BRIEFLY => {
+                let (digest, rest) =
+                    StateDigest::decode(&payload).ok_or(SessionFrameError::Malformed("missing digest"))?;
+                Self::AskBriefly(digest, FreshRequest::decode(rest)?)
+            }
+            MEMBERS_DIFFER if payload.is_empty() => Self::MembersDiffer,
+MEMBERS_DIFFER => return Err(SessionFrameError::Malformed("unexpected payload")),
             TOLD => Self::Told(FreshResponse::decode(&payload)?),
             UNSUPPORTED => Self::Unsupported,
             kind => return Err(SessionFrameError::Unsupported(kind)),

@@ -3,6 +3,7 @@
 mod churn;
 mod histories;
 mod homes;
+mod offices;
 mod pins;
 mod scenarios;
 mod small;

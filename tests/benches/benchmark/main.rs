@@ -9,6 +9,7 @@ mod compare;
 mod dashboard;
 mod engine;
 mod figures;
+mod fleet;
 mod folders;
 mod growth;
 mod heal;
@@ -79,6 +80,8 @@ enum Benchmark {
     Growth(growth::GrowthOptions),
     /// The cost of an idle network and of a restart; needs root and iproute2
     Idle(idle::IdleOptions),
+    /// A hundred daemons, each in a network namespace; one run, which needs root, iproute2 and libfaketime
+    Fleet(fleet::FleetOptions),
     /// Repair and removal; exits with 1 if they miss their bounds
     #[command(subcommand)]
     Heal(heal::HealScenario),
@@ -109,6 +112,7 @@ fn main() -> ExitCode {
         Benchmark::Compare(options) => compare::run(setup, &options),
         Benchmark::Growth(options) => growth::run(setup, &options),
         Benchmark::Idle(options) => idle::run(setup, &options),
+        Benchmark::Fleet(options) => fleet::run(setup.program, &options),
         Benchmark::Heal(scenario) => return heal::run(setup.program, scenario),
     }
     ExitCode::SUCCESS

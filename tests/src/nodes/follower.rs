@@ -147,7 +147,7 @@ impl<'a> Follower<'a> {
     pub fn run<'b>(&'b self, machine: Machine, arguments: &'b [&str]) -> LocalBoxFuture<'b, Answer<String>> {
         async move {
             if !self.machines.is_running(machine) {
-                return Err(Failure::undecided(format!("{} is off", LABELS[machine])));
+                return Err(Failure::undecided(format!("{} is off", super::machines::label(machine))));
             }
             let node = LocalNode::clone(&self.machines.client(machine).library);
             // With --json nothing is asked, even if the test has a terminal.
@@ -284,7 +284,8 @@ impl<'a> Follower<'a> {
             *moment = rfc3339_in(second);
         }
         // A person would type the recovery code at the prompt.
-        if arguments.starts_with(&["network".to_owned(), "rotate".to_owned()]) {
+        if matches!(&arguments[..], [first, second, ..] if first == "network" && (second == "rotate" || second == "forget"))
+        {
             let file = self.machines.recovery_file();
             arguments.push(format!("--recovery-file={}", file.display()));
         }

@@ -19,7 +19,7 @@ use p2p_protocol::{Label, admission::Admission};
 
 use super::client::Client;
 
-/// An index into [`LABELS`].
+/// An index into [`LABELS`], or beyond them in a larger network.
 pub type Machine = usize;
 
 pub const LABELS: [&str; 4] = ["nas", "desk", "pi", "laptop"];
@@ -33,6 +33,10 @@ pub const TRASH_PERIOD: Duration = Duration::from_secs(3600);
 /// Simulated time.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
 pub const CAPACITY_BYTES: u64 = 1 << 30;
+
+pub fn label(machine: Machine) -> String {
+    LABELS.get(machine).map_or_else(|| format!("m{machine}"), ToString::to_string)
+}
 
 /// A machine's disk, apart from its identity.
 #[derive(Clone, Default)]
@@ -48,6 +52,7 @@ struct Host {
     running: Option<(Client, Store)>,
     /// The store as the last kill left it.
     stopped: StoreImage,
+    is_ephemeral: bool,
     is_full: bool,
     /// Machines reach each other if they are on the same side.
     side: usize,
@@ -93,8 +98,34 @@ impl Machines {
 
     /// Starts the next machine, with the join code of the `inviter`.
     pub async fn add(&mut self, inviter: Option<Machine>, configure: impl Fn(&mut Settings)) {
+        let machine = self.set_up(inviter, configure);
+        self.start(machine).await;
+    }
+
+    /// Starts the next machine as an ephemeral one, with the periods of the `inviter`.
+    pub async fn add_ephemeral(&mut self, inviter: Machine) -> Machine {
+        let like = self.hosts[inviter].settings.clone();
+        let machine = self.set_up(Some(inviter), |settings| {
+            settings.duty = like.duty;
+            settings.trash_period = like.trash_period;
+        });
+        self.make_ephemeral(machine);
+        self.start(machine).await;
+        machine
+    }
+
+    /// Applies to its next start.
+    pub fn make_ephemeral(&mut self, machine: Machine) {
+        self.hosts[machine].is_ephemeral = true;
+    }
+
+    pub fn peer(&self, machine: Machine) -> PeerId {
+        self.hosts[machine].peer
+    }
+
+    fn set_up(&mut self, inviter: Option<Machine>, configure: impl Fn(&mut Settings)) -> Machine {
         let machine = self.hosts.len();
-        let label = LABELS[machine];
+        let label = &label(machine);
         let mut settings = Settings::new(&self.root.join(label).join("data")).expect("an absolute path");
         settings.label = Label::new(label);
         settings.capacity_bytes = Some(CAPACITY_BYTES);
@@ -107,8 +138,8 @@ impl Machines {
         }
         let peer = give_identity(&settings.data_dir, self.first_seed.wrapping_mul(16) + machine as u64);
         let stopped = StoreImage::default();
-        self.hosts.push(Host { settings, peer, running: None, stopped, is_full: false, side: 0 });
-        self.start(machine).await;
+        self.hosts.push(Host { settings, peer, running: None, stopped, is_ephemeral: false, is_full: false, side: 0 });
+        machine
     }
 
     /// Starts a new machine with the label of one that is gone, beside the `inviter`. Each can be replaced once.
@@ -124,8 +155,15 @@ impl Machines {
         let peer =
             give_identity(&settings.data_dir, self.first_seed.wrapping_mul(16) + (LABELS.len() + machine) as u64);
         let _was_absent = fs::remove_dir_all(self.home(machine, ""));
-        self.hosts[machine] =
-            Host { settings, peer, running: None, stopped: StoreImage::default(), is_full: false, side: 0 };
+        self.hosts[machine] = Host {
+            settings,
+            peer,
+            running: None,
+            stopped: StoreImage::default(),
+            is_ephemeral: false,
+            is_full: false,
+            side: 0,
+        };
         self.start(machine).await;
         self.move_to(machine, self.hosts[inviter].side);
     }
@@ -145,7 +183,7 @@ impl Machines {
 
     /// Returns a path among the files of a machine's user.
     pub fn home(&self, machine: Machine, path: &str) -> PathBuf {
-        self.root.join(LABELS[machine]).join("home").join(path)
+        self.root.join(label(machine)).join("home").join(path)
     }
 
     pub fn client(&self, machine: Machine) -> Client {
@@ -215,6 +253,9 @@ impl Machines {
         }
         fs::create_dir_all(host.settings.data_dir.join("tmp")).expect("a data directory");
         let store = Store::from_image(host.stopped.clone(), host.settings.capacity_bytes.unwrap_or_default());
+        if host.is_ephemeral {
+            store.make_ephemeral();
+        }
         self.seed = self.seed.wrapping_mul(31).wrapping_add(1);
         let node = LocalNode::start_simulated(host.settings.clone(), store.clone(), &self.network, self.seed).await;
         let node = node.map_err(|why| why.to_string())?;
@@ -233,6 +274,14 @@ impl Machines {
         host.is_full = false;
         self.network.kill(host.peer);
         let _thrown_away = client.library.stop().await;
+    }
+
+    /// Stops a machine in good order, and throws its disk away.
+    pub async fn end(&mut self, machine: Machine) {
+        let host = &mut self.hosts[machine];
+        let (client, _) = host.running.take().expect("the machine runs");
+        client.library.stop().await.expect("it stops");
+        self.network.kill(host.peer);
     }
 
     /// Moves a machine to a side of the network. Side 0 is the main one.

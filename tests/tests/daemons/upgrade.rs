@@ -1,7 +1,6 @@
 //! A rolling upgrade of a network that is in use. A test whose name begins with `older_` needs a release before the
 //! last, and runs only with `scripts/upgrade.sh --all`.
 
-use rustix::fs::inotify;
 use std::{env, fs, ops::Range, os::unix::fs::MetadataExt as _, path::Path, thread::sleep, time::Duration};
 
 use p2p_node::{cluster::peers::peer_cache, store::Store};
@@ -11,11 +10,12 @@ use p2p_tests::{
     process::{
         Cluster, Daemon, Program, ScratchDir, TIMEOUT, UserHome,
         placement::{chunks_by_node, stored_chunks, wait_for_gc_cycle},
-        settled, tree, utf8,
+        settled, text, tree, utf8,
         wait::check,
         wait_until,
     },
 };
+use rustix::fs::inotify;
 
 use super::{
     NODE,
@@ -81,6 +81,45 @@ fn rolling_upgrade(from: Program) {
     }
     let catalogues: Vec<_> = cluster.nodes.iter().map(|node| node.json_lines(["ls"]).len()).collect();
     assert_eq!(catalogues, [9; 4]);
+}
+
+#[test]
+#[ignore = "run by scripts/upgrade.sh"]
+fn machines_leave_beside_the_last_release_and_are_thinned_after_its_upgrade() {
+    let work = ScratchDir::new("upgrade");
+    let quick = |program: Program| program.daemon().fast_repair("1s").arguments(["--trash-period", "2s"]);
+    let nas = quick(NODE).environment("P2P_NODE_JOIN", "").start();
+    let code = text(&nas.json(["network", "code"])["code"]);
+    let member = |program| quick(program).environment("P2P_NODE_JOIN", &code).bootstrap(&nas);
+    let mut old = member(last_release()).start();
+    let mut leavers = [(); 4].map(|()| member(NODE).start());
+    settled(leavers.iter().chain([&nas, &old]));
+    for number in 1..=3 {
+        let mut job = member(NODE).arguments(["--ephemeral"]).start();
+        fs::write(work.join("build"), number.to_string()).expect("write file");
+        job.run(["add", "--name", "build", "--replace", "--keep", "1", utf8(&work.join("build"))]).ok();
+        job.terminate();
+    }
+    for leaver in &mut leavers[1..] {
+        leaver.run(["drain"]).ok();
+        leaver.kill();
+    }
+    leavers[0].kill();
+    nas.wait_for_peers(1);
+    let recovery = nas.data_dir().join("recovery.txt");
+    nas.run(["network", "forget", leavers[0].peer_id(), "--recovery-file", utf8(&recovery)]).ok();
+    for node in [&nas, &old] {
+        assert_eq!(node.run(["cat", "--fresh", "build"]).ok().text(), "3");
+    }
+    wait_for_gc_cycle([&nas], 1);
+    assert_eq!(nas.json_lines(["history", "build"]).len(), 3);
+    assert!(nas.json(["status", "--check"])["safety"].to_string().contains("until you upgrade"));
+    old.restart_with_program(NODE);
+    for node in [&nas, &old] {
+        wait_until("the builds are thinned", TIMEOUT, || {
+            check(node.json_lines(["history", "build"]).len() == 1, "not yet")
+        });
+    }
 }
 
 /// Writes five names in the five ways, on `node`. Each name starts with `side`, and each round adds a file to it.

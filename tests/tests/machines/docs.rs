@@ -68,6 +68,23 @@ const FIRE: &str = r#"
         command p2p-node "$@" | sed -n 's/^  Password  //p' >password.txt
     }"#;
 
+/// A lab of which one machine has died. Each line runs on the machine that the comment above it names.
+const LAB: &str = r#"
+    export P2P_NODE_LISTEN=/ip4/127.0.0.1/tcp/0 P2P_NODE_NO_MDNS=true P2P_NODE_HTTP=off P2P_NODE_REPLICAS=1
+    on() { export P2P_NODE_DATA_DIR=~/$1; }
+    lab() { timeout 120 p2p-node "$@"; }
+    wait_for() { until lab network show | grep -q $1; do [ $SECONDS -lt 120 ]; sleep 0.1; done; }
+    trap 'for machine in lab-0{1,2,3} runner; do on $machine; lab stop || true; done; wait' EXIT
+    mv scans dist
+    on lab-01; lab daemon --label lab-01 & wait_for lab-01
+    code=$(lab network code)
+    on lab-03; lab daemon --label lab-03 --join $code &
+    on lab-01; wait_for lab-03
+    mv lab-01/recovery.txt .
+    lab network forget lab-03 <recovery.txt || refusal=$?
+    [ $refusal = 6 ]
+    on lab-03; lab stop"#;
+
 /// Returns what a page takes for granted, and a check of what it has done. A new page needs neither.
 fn story(page: &str) -> (&'static str, &'static str) {
     match page {
@@ -88,7 +105,8 @@ fn story(page: &str) -> (&'static str, &'static str) {
             ("versions photos 1 holiday/2024; versions docs 4 scans", "grep -x 3 out/count; test -s old/a.jpg")
         }
         "ignoring" => ("p2p-node sync --two-way Documents", "p2p-node cat Documents/.p2pignore | grep node_modules"),
-        "names" => ("versions documents 1 Documents", ""),
+        "many-machines" => (LAB, "lab get --fresh build out; diff -r dist out; ! lab status | grep '^lab-0[23]  '"),
+"names" => ("versions documents 1 Documents", ""),
         "retention" => (
             "versions thesis 2 scans",
             "p2p-node ls --removed | grep thesis@1; ! p2p-node ls --removed | grep ^thesis/",
@@ -116,6 +134,10 @@ pub fn trials() -> Vec<Trial> {
         let mut text = fs::read_to_string(path).expect("read");
         if story(&page).0.contains("start_daemon") {
             text = text.replace("p2p-node daemon &", "start_daemon");
+        }
+        if story(&page).0 == LAB {
+            text = text.replace("\np2p-node ", "\nlab ").replace("# On ", "on ").replace(":\n", "\n");
+            text = text.replace("lab-02 &", "lab-02 & wait_for lab-01");
         }
         let script = script_of(&text);
         let programs: &[_] = match (script.contains("restic "), script.contains("rclone ")) {

@@ -117,10 +117,12 @@ fn applies(world: &World, remedy: &Remedy) -> bool {
         Act::SwitchOn(machines) => machines.iter().any(|machine| is_left(&machine.peer_id)),
         Act::AddMachine { .. } => !gone.is_empty(),
         Act::Run(command) => match &Vec::from_iter(command.arguments.iter().map(String::as_str))[..] {
-            ["network", "rotate", "--without", machine] => match LABELS.iter().position(|label| label == machine) {
-                Some(machine) => gone.contains(&machine),
-                None => !is_left(machine),
-            },
+            ["network", "forget", machine] | ["network", "rotate", "--without", machine] => {
+                match LABELS.iter().position(|label| label == machine) {
+                    Some(machine) => gone.contains(&machine),
+                    None => !is_left(machine),
+                }
+            }
             // The person has no originals, but learns from `verify` which files are lost.
             _ => command.blanks.iter().all(|blank| *blank == "FILE"),
         },

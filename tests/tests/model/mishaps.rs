@@ -6,8 +6,9 @@ use p2p_node::{
     api::commands::{
         backup::{BackupAddRequest, BackupRestoreRequest, BackupRmRequest, BackupRunRequest},
         copies::CopiesRequest,
+        drain::DrainRequest,
         edit::MvRequest,
-        network::RotateRequest,
+        network::{ForgetMachinesRequest, RotateRequest},
         pin::{PinRequest, UnpinRequest},
         restore::RestoreRequest,
     },
@@ -26,7 +27,7 @@ use super::{
 };
 use crate::{
     client::Tree,
-    machines::{CAPACITY_BYTES, LABELS, Machine},
+    machines::{CAPACITY_BYTES, LABELS, Machine, TRASH_PERIOD},
     mounted::Mounted,
 };
 
@@ -216,6 +217,30 @@ pub async fn holiday(world: &mut World, step: &Step) -> Verdict {
     world.wait(SETTLE).await;
     events::skip_date(world, 10 * DAY);
     if has_folders { truth::alert_comes(world, neighbour(step), "folder", step.machine).await } else { Ok(()) }
+}
+
+/// The machine is given up for dead, stays off until the others have thinned its versions, and then comes back.
+pub async fn forgotten(world: &mut World, step: &Step) -> Verdict {
+    events::reunite(world).await;
+    world.machines.kill(step.machine).await;
+    let recovery = fs::read_to_string(world.machines.recovery_file()).expect("a code");
+    let request = json!({ "recovery": recovery, "machines": [LABELS[step.machine]] });
+    world.machines.client(neighbour(step)).command::<ForgetMachinesRequest>(request).await.expect("it is forgotten");
+    world.wait(TRASH_PERIOD * 5 / 4).await;
+    events::reunite(world).await;
+    Ok(())
+}
+
+/// The machine leaves by `drain`, is restarted, and is put to use again.
+pub async fn drained(world: &mut World, step: &Step) -> Verdict {
+    events::reunite(world).await;
+    for cancel in [false, true] {
+        let client = world.machines.client(step.machine);
+        client.command::<DrainRequest>(json!({ "cancel": cancel })).await.expect("the others take its copies");
+        world.machines.kill(step.machine).await;
+        events::reunite(world).await;
+    }
+    Ok(())
 }
 
 /// All other machines are stolen, and locked out.

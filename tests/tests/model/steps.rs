@@ -152,6 +152,8 @@ static TABLE: &[Row] = table![
     "lose-others"     Machine     0  events::lose_others,
     "fire"            Machine     0  mishaps::fire,
     "burglary"        Machine     0  mishaps::burglary,
+    "forgotten"       Machine     0  mishaps::forgotten,
+    "drained"         Machine     0  mishaps::drained,
     "sleep"           Machine     3  events::sleep,
     "holiday"         Machine     1  mishaps::holiday,
     "watch"           Machine     2  mishaps::watch,

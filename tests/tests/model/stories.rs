@@ -17,6 +17,12 @@ stories! {
     archive_that_was_put_back_catches_up_before_the_fire:
         "pi archive; nas add docs/a; pi image; desk restic-backup; laptop sync photos/a; nas drive-put docs/b;
          pi put-back; nas add-into docs/c; nas heal; pi fire",
+    forgotten_machine_returns_and_is_put_back:
+        "desk add docs/a; desk sync photos/a; desk save shared/a; nas add-into docs/b x12; desk image; desk forgotten;
+         desk add-into docs/c; desk sync photos/b; desk put-back; desk save shared/b",
+    drained_machine_goes_on_with_every_front:
+        "nas add docs/a; nas drive-put docs/b; nas restic-backup; nas save shared/a; nas image; nas drained;
+         nas mount-write docs/c; nas put-back; nas restic-backup; pi save shared/b",
     restored_drive_adds_to_the_real_head:
         "nas add docs/a; nas drive-put docs/b; nas image; nas drive-put docs/c; nas put-back; nas drive-put docs/a",
     restored_add_does_not_hide_another_machine:

@@ -90,7 +90,7 @@ async fn ends_safe(home: &Household, machine: Machine) {
 }
 
 /// Runs a test on a paused clock, with a date that it can move.
-fn with_date(test: impl AsyncFnOnce(&SimulatedDate)) {
+pub fn with_date(test: impl AsyncFnOnce(&SimulatedDate)) {
     let date = SimulatedDate::default();
     date.install();
     let on_thread = date.clone();

@@ -24,8 +24,8 @@ pub const DESK: Machine = 1;
 pub const PI: Machine = 2;
 
 /// The periods are short, because idle machines cost processor time too.
-const GRACE: Duration = Duration::from_secs(20);
-const TRASH_PERIOD: Duration = Duration::from_secs(120);
+pub const GRACE: Duration = Duration::from_secs(20);
+pub const TRASH_PERIOD: Duration = Duration::from_secs(120);
 /// Simulated time after which a wait fails. It covers several trash periods.
 const TIMEOUT: Duration = Duration::from_secs(1200);
 
@@ -63,6 +63,19 @@ impl Household {
 
     pub fn on(&self, machine: Machine) -> Client {
         self.machines.client(machine)
+    }
+
+    /// Starts one more machine that stores copies, and waits until all have settled.
+    pub async fn join(&mut self, inviter: Machine) -> Machine {
+        let like = self.machines.settings(inviter).clone();
+        self.machines
+            .add(Some(inviter), |settings| {
+                settings.duty = like.duty;
+                settings.trash_period = like.trash_period;
+            })
+            .await;
+        self.settled().await;
+        self.machines.all().end - 1
     }
 
     pub fn all(&self) -> Vec<Client> {

@@ -38,6 +38,8 @@ const HOUR: Duration = Duration::from_secs(3600);
 const WORKERS: &[(&str, Machine, &str)] = &[
     ("retention", NAS, "freeing old versions and deleted files"),
     ("trash", NAS, "emptying the trash"),
+    ("estates", NAS, "freeing the versions of machines that have left"),
+    ("roster", NAS, "noting which machines have left"),
     ("finding merges", NAS, "looking for changes to merge"),
     ("merger", DESK, "merging the changes to shared"),
     ("drops", NAS, "listing the versions that other machines drop"),

@@ -8,6 +8,7 @@ mod auditor;
 mod serve;
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -55,6 +56,8 @@ pub struct ViewSnapshot {
     pub ranking: Ranking,
     /// Highest number of copies that any live publication wants.
     pub max_copies: u8,
+    /// The peers without room, for which others stand in.
+    pub full: BTreeSet<PeerId>,
 }
 
 impl ViewSnapshot {

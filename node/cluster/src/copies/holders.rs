@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use p2p_protocol::{Key, Multihash, PeerId, replicate::max_candidates};
+use p2p_protocol::{Key, Multihash, PeerId};
 
 use super::{locate::LocateService, transfer::TransferService};
 
@@ -36,9 +36,8 @@ impl HolderFinder {
             // then.
             self.locate.ranked(first, 1).await;
         }
-        let limit = max_candidates(copies);
         let locate = self.locate.clone();
-        let near = |hash: &Multihash| locate.ranked_cached(&Key::from(hash), limit);
+        let near = |hash: &Multihash| locate.candidates_cached(&Key::from(hash), copies.into());
         let queries = group_by_peer((0..).zip(hashes).map(|(at, hash)| (at, near(hash))));
         self.ask(queries, hashes, &mut found).await;
         let not_found: Vec<usize> = (0..hashes.len()).filter(|at| found[*at].is_empty()).collect();

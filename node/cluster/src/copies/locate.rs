@@ -27,7 +27,7 @@ use p2p_protocol::{
         greeter::{GreetRequest, Greeter, GreeterInput},
     },
     replication::PeerFlags,
-    wire::version::{COPY_SETTINGS, PREFIX_TREES},
+    wire::version::{ALL_KEYS, COPY_SETTINGS, PREFIX_TREES},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -35,6 +35,7 @@ use tokio::{
 };
 
 use super::transfer::{Greeting, TransferService};
+use crate::peers::roster::SharedRoster;
 
 /// Maximum wait for the first discovery round.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -120,7 +121,8 @@ impl LocateInner {
             known.insert(peer, abilities) != Some(abilities)
         });
         let outdated = !abilities.prefix_trees && self.requires_trees.load(Ordering::Relaxed);
-        let reported = PeerFlags { storing, full, draining: draining || outdated };
+        let reported =
+            PeerFlags { storing, full, draining: draining || outdated, indexes_all: hello.features & ALL_KEYS != 0 };
         let changed = table.on_greeting(now(), (peer, label), epoch, connected, reported);
         drop(table);
         self.notify_if(changed || stored_before && !storing);
@@ -359,10 +361,25 @@ impl LocateService {
         self.shared.table().ranking().nearest(key, limit)
     }
 
+    /// Returns the peers that may be given a chunk with `wanted` copies, nearest first: its replica set and the stand-ins.
+    pub async fn candidates(&self, hash: &Multihash, wanted: u8) -> Vec<PeerId> {
+        let complete = self.shared.network.peers().borrow().complete;
+        if !complete {
+            self.shared.look_up(hash).await;
+        }
+        self.candidates_cached(&Key::from(hash), wanted.into())
+    }
+
+    /// Like [`candidates`](Self::candidates), without a lookup.
+    pub fn candidates_cached(&self, key: &Key, wanted: usize) -> Vec<PeerId> {
+        let own = PeerFlags { indexes_all: self.shared.transfer.indexes_all(), ..PeerFlags::default() };
+        self.shared.table().candidates(key, wanted.max(1), own)
+    }
+
     /// Like [`sources`](Self::sources), but returns `None` unless discovery has finished and all peers are known.
     pub fn try_sources(&self, hash: &Multihash, limit: usize) -> Option<Vec<PeerId>> {
         let known = *self.settled.borrow() && self.shared.network.peers().borrow().complete;
-        known.then(|| self.shared.table().sources().nearest(&Key::from(hash), limit))
+        known.then(|| self.shared.table().read_order(&Key::from(hash), limit))
     }
 
     /// Like [`sources`](Self::sources), but at startup waits only until peers stop appearing. An offline machine
@@ -377,18 +394,17 @@ impl LocateService {
         tokio::select! {
             biased;
             () = self.discovered() => self.sources(hash, limit).await,
-            () = pause => self.shared.table().sources().nearest(&Key::from(hash), limit),
+            () = pause => self.shared.table().read_order(&Key::from(hash), limit),
         }
     }
 
-    /// Like [`ranked`](Self::ranked), but for reading, so it includes peers that are draining.
+    /// Like [`ranked`](Self::ranked), but for reading: it includes peers that are draining, and puts likely holders first.
     pub async fn sources(&self, hash: &Multihash, limit: usize) -> Vec<PeerId> {
         let complete = self.shared.network.peers().borrow().complete;
         if !complete {
             self.shared.look_up(hash).await;
         }
-        let sources = self.shared.table().sources();
-        sources.nearest(&Key::from(hash), limit)
+        self.shared.table().read_order(&Key::from(hash), limit)
     }
 
     /// Sets whether this node is draining and accepts no more chunks, and notifies its peers.
@@ -402,6 +418,30 @@ impl LocateService {
     pub(crate) fn exclude(&self, excluded: BTreeSet<PeerId>) {
         let changed = self.shared.table().exclude(excluded);
         self.shared.notify_if(changed);
+    }
+
+    /// Stops expecting the machines that have left, and keeps labels and abilities only of those that the roster knows.
+    pub(crate) fn follow_roster(&self, roster: &SharedRoster) {
+        let roster = roster.current().clone();
+        let retired = roster.retired();
+        let changed = self.shared.table().forget(|peer| retired.contains(peer));
+        self.shared.notify_if(changed);
+        {
+            let mut labels = lock(&self.shared.remembered_labels);
+            labels.retain(|peer, _| roster.get(peer).is_some() || roster.is_given_up(peer));
+            for note in roster.notes().map(|signed| signed.note()).filter(|note| !note.label.is_empty()) {
+                labels.entry(note.machine).or_insert_with(|| note.label.clone());
+            }
+        }
+        let connected = self.connected();
+        self.shared.abilities.send_if_modified(|known| {
+            let before = known.len();
+            // That of a storing machine shows a founder that it is not alone, however long it has slept.
+            known.retain(|peer, of| {
+                connected.contains(peer) || roster.get(peer).is_some() || of.storing && !retired.contains(peer)
+            });
+            known.len() < before
+        });
     }
 
     /// Treats peers that cannot read prefix trees as draining from now on, which takes them out of all replica sets.

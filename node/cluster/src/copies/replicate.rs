@@ -329,7 +329,11 @@ impl ReplicateService {
         self.begin_with(options, LocalCopies::Outbox).await
     }
 
-    async fn begin_with(&self, options: ReplicationOptions, local_copies: LocalCopies) -> ReplicationJob {
+    async fn begin_with(&self, mut options: ReplicationOptions, mut local_copies: LocalCopies) -> ReplicationJob {
+        if self.shared.store.is_ephemeral() {
+            options.local = false;
+            local_copies = LocalCopies::Assigned;
+        }
         if !options.local {
             self.shared.locate.discovered().await;
         }

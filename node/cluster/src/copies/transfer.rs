@@ -18,7 +18,10 @@ mod want_batch;
 use std::{
     collections::HashMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, atomic::Ordering},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -35,7 +38,7 @@ use p2p_protocol::{
     token_bucket::TokenBucket,
     wire::{
         transfer::{MAX_HAVES, MAX_RENEWALS},
-        version::{Hello, PACKED_CHUNKS, ProtocolNames},
+        version::{ALL_KEYS, Hello, PACKED_CHUNKS, ProtocolNames},
     },
 };
 use tokio::{
@@ -152,6 +155,7 @@ struct TransferInner {
     inbound: Mutex<HashMap<PeerId, Vec<(u64, CancellationToken)>>>,
     /// Traffic counters for direct and relayed sessions, in that order.
     traffic: [Arc<TransferTraffic>; 2],
+    requested_chunks: AtomicU64,
     /// Budgets for chunk bytes being sent to peers and received from them.
     send_budget: TransferBudget,
     receive_budget: TransferBudget,
@@ -215,8 +219,9 @@ impl TransferInner {
         let usage = self.store.usage();
         let storing = self.storing && usage.capacity_bytes > 0;
         let dialect = self.network.protocol_support();
-        let hello = Hello { version: dialect.transfer.newest(), features: dialect.features };
         let mut presence = lock(&self.presence);
+        let features = dialect.features | if presence.indexes_all() { ALL_KEYS } else { 0 };
+        let hello = Hello { version: dialect.transfer.newest(), features };
         let (label, draining) = (presence.label.clone(), presence.draining);
         let (capacity_bytes, free_bytes) = (usage.capacity_bytes, usage.free_bytes);
         let full = storing && usage.full;
@@ -354,6 +359,7 @@ impl TransferService {
             slots: Mutex::default(),
             inbound: Mutex::default(),
             traffic: Default::default(),
+            requested_chunks: AtomicU64::new(0),
             send_budget: TransferBudget::default(),
             receive_budget: TransferBudget::default(),
             strangers_requests: Mutex::new(serve::request_limiter()),
@@ -389,6 +395,7 @@ impl TransferService {
     /// Fetches a batch of small chunks and returns them in order once all have arrived. In a batch of several, a chunk
     /// over 64 KiB counts as missing. Otherwise as [`fetch`](Self::fetch).
     pub async fn fetch_all(&self, peer: PeerId, cids: Vec<Cid>) -> Result<Vec<Option<Chunk>>, TransferError> {
+        self.shared.requested_chunks.fetch_add(cids.len() as u64, Ordering::Relaxed);
         self.scaled_session(peer).await?.want(cids).await
     }
 
@@ -556,6 +563,11 @@ impl TransferService {
             .traffic
             .each_ref()
             .map(|traffic| (traffic.sent_bytes.load(Ordering::Relaxed), traffic.received_bytes.load(Ordering::Relaxed)))
+    }
+
+    /// Returns how often a peer was asked for a chunk.
+    pub fn requested_chunks(&self) -> u64 {
+        self.shared.requested_chunks.load(Ordering::Relaxed)
     }
 
     /// Returns the background throttle. This service records peer activity; higher services record user activity.

@@ -9,6 +9,7 @@ mod changes;
 mod conflicts;
 pub(crate) mod copy_rules;
 mod copy_settings;
+mod deferred;
 mod dropped;
 pub(crate) mod excluded;
 mod forget;
@@ -23,6 +24,7 @@ mod rate_limit;
 pub(crate) mod records;
 mod recovery;
 mod rename;
+mod roster_notes;
 mod shared;
 mod snapshots;
 mod trash_trees;
@@ -53,7 +55,8 @@ use p2p_node_util::{
 use p2p_protocol::{
     Cid, PeerId,
     catalogue::{CatalogueLimits, EntryKey, MergeOutcome, Publication, SignedPublication},
-    reconcile::{Fingerprint, IdBound, IdRanges as _},
+    reconcile::Fingerprint,
+    roster::SignedRosterNote,
     wire::announce,
 };
 use rate_limit::GossipLimiter;
@@ -69,6 +72,7 @@ pub use self::{
     snapshots::{local_date, local_offset_minutes},
     trash_trees::trash_tree_name,
 };
+use crate::peers::roster::SharedRoster;
 
 /// Capacity of the gossip queue. A message is under a kilobyte and takes about 50 µs to verify. Catch-up recovers any
 /// that overflow.
@@ -206,6 +210,16 @@ impl Catalogue {
         entries
     }
 
+    /// Returns the machines of the network, whose notes travel with the publications.
+    pub fn roster(&self) -> &Arc<SharedRoster> {
+        &self.ledger.roster
+    }
+
+    /// Returns whether anything of this publisher is retained.
+    pub fn has_publisher(&self, publisher: &PeerId) -> bool {
+        self.ledger.map().has_publisher(publisher)
+    }
+
     /// Returns whether a publisher was excluded from the network.
     pub fn is_excluded(&self, publisher: &PeerId) -> bool {
         self.ledger.is_excluded(publisher)
@@ -243,7 +257,7 @@ impl Catalogue {
 
     /// Returns the fingerprint of all retained publication ids. Equal catalogues have equal fingerprints.
     pub fn fingerprint(&self) -> Fingerprint {
-        self.ledger.map().ids().fingerprint(&(IdBound::START..IdBound::End))
+        self.ledger.fingerprint()
     }
 
     /// Returns whether it shows versions that the indexer has not been told of. On a full disk that can last for days.
@@ -295,6 +309,10 @@ async fn validate_gossip(ledger: &Ledger, limiter: &mut GossipLimiter, message: 
     match announce::signed_bytes(&message.data) {
         Ok(bytes) if ledger.contains(bytes) => return GossipVerdict::Ignore,
         _ if !limiter.allow_forwarder(message.from, now()) => return GossipVerdict::Ignore,
+        Ok(bytes) if SignedRosterNote::is_note(bytes) => {
+            let is_new = ledger.receive_note(bytes).await == Some(true);
+            return if is_new { GossipVerdict::Accept } else { GossipVerdict::Ignore };
+        }
         _ => {}
     }
     match announce::decode(ledger.network_name(), &message.data) {

@@ -6,6 +6,7 @@
 
 mod confirm;
 pub(crate) mod fresh;
+mod leave;
 mod outdated;
 mod peer_limit;
 mod refused;

@@ -20,7 +20,7 @@ use p2p_node_util::{
     boxed,
     worker::{TaskGroup, WorkerHandle},
 };
-use p2p_protocol::{PeerId, manifest::ManifestForm};
+use p2p_protocol::{PeerId, fresh::MEMBER_TTL, manifest::ManifestForm};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -29,7 +29,6 @@ use crate::{
         catalogue::{Catalogue, ledger::Ledger, records::peer_in_key},
         catch_up::CatchUpService,
     },
-    peers::peer_cache,
 };
 
 /// By the network tag and the peer id.
@@ -171,11 +170,14 @@ impl ManifestRollout {
     /// Returns the storing peers that any node saw within 30 days, and connected readers. An absent reader holds no
     /// copies, so it delays nothing.
     fn relevant_peers(&self) -> BTreeSet<PeerId> {
-        // The members include nearly all remembered peers, so an unreadable index changes little.
-        let remembered = peer_cache::load(self.ledger.store(), self.ledger.network_name()).unwrap_or_default();
-        let remembered = remembered.iter().filter(|known| known.last_storing_ago.is_some()).map(|known| known.peer);
+        let oldest = self.ledger.roster.now().saturating_sub(MEMBER_TTL.as_secs());
+        let remembered: Vec<_> = {
+            let roster = self.ledger.roster.lock();
+            let recent = roster.entries().filter(|(peer, entry)| entry.last_seen >= oldest && roster.stores(peer));
+            recent.map(|(peer, _)| *peer).collect()
+        };
         let greeted = self.locate.storing().into_iter().map(|(peer, ..)| peer);
-        let all = remembered.chain(greeted).chain(self.catch_up.members()).chain(self.locate.connected());
+        let all = remembered.into_iter().chain(greeted).chain(self.catch_up.members()).chain(self.locate.connected());
         all.filter(|peer| !self.ledger.is_excluded(peer)).collect()
     }
 

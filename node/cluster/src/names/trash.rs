@@ -4,10 +4,7 @@
 //! The period begins when this node finds the mark, and the mark's own time is ignored. Neither a wrong date on the
 //! remover nor a long absence can therefore undo a restoration that this node has yet to hear of.
 
-use std::{
-    collections::{BTreeMap, HashMap, HashSet},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
@@ -15,25 +12,22 @@ use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, TaskGroup, Worker,
 use p2p_protocol::{
     catalogue::{EntrySubject, Publication},
     reconcile::Fingerprint,
-    replication::LocalTime,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
     catalogue::{Catalogue, excluded::SurplusVersion},
     rollout::ManifestRollout,
+    timers::SavedTimers,
 };
-use crate::{
-    copies::repair::{RepairDeps, RepairService},
-    peers::clock_check::unix_seconds,
-};
+use crate::{copies::repair::RepairService, peers::clock_check::unix_seconds};
 
 /// How long removed content can be restored, unless configured otherwise.
 pub const DEFAULT_TRASH_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 
 /// By the network tag, this node's entry key and the mark's time. For a surplus version these are its entry key and
 /// number. An unreadable timer starts again.
-const TIMERS: RecordTable<TrashClock> =
+pub(super) const TIMERS: RecordTable<TrashClock> =
     RecordTable::new(RecordKind::TrashTimer, |clock| clock.encode(), |_, value| TrashClock::decode(value));
 pub(crate) const FORMATS: StoredFormats = &[&TIMERS];
 
@@ -41,7 +35,7 @@ pub(crate) const FORMATS: StoredFormats = &[&TIMERS];
 const MIN_RUNNING: Duration = Duration::from_secs(86_400);
 
 /// How long every edit stays.
-const DAY: Duration = Duration::from_secs(25 * 3600);
+pub(super) const DAY: Duration = Duration::from_secs(25 * 3600);
 
 /// The trash is checked this often per period, within the two bounds below.
 const CHECKS_PER_PERIOD: u32 = 24;
@@ -51,8 +45,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 /// A moment on both of this node's clocks, in seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct TrashClock {
-    date: u64,
-    running: u64,
+    pub(super) date: u64,
+    pub(super) running: u64,
 }
 
 impl TrashClock {
@@ -112,18 +106,17 @@ struct TrashEmptier {
     repair: RepairService,
     rollout: ManifestRollout,
     period: Duration,
-    prefix: Vec<u8>,
     surplus: ExcludedSurplus,
-    /// By the key of a timer, when its period was first found to be over.
-    overdue_since: HashMap<Bytes, LocalTime>,
+    starts: SavedTimers,
+    ends: SavedTimers,
 }
 
 /// Empties the trash until the node stops.
 pub fn start(repair: RepairService, rollout: ManifestRollout, period: Duration, tasks: &TaskGroup) {
     let plan = WorkerPlan::periodic("trash", check_interval(period));
-    let prefix = [TIMERS.prefix(), &repair.deps().catalogue.ledger().network_tag()].concat();
-    let surplus = ExcludedSurplus::default();
-    tasks.drive(plan, TrashEmptier { repair, rollout, period, prefix, surplus, overdue_since: HashMap::new() });
+    let starts = SavedTimers::new(&repair, "");
+    let ends = SavedTimers::new(&repair, "due/");
+    tasks.drive(plan, TrashEmptier { repair, rollout, period, surplus: ExcludedSurplus::default(), starts, ends });
 }
 
 impl Worker for TrashEmptier {
@@ -147,19 +140,21 @@ impl TrashEmptier {
         let mut timers: Vec<_> = trashed.iter().map(|line| (self.mark_key(line.current()), self.period)).collect();
         for surplus in self.surplus.entries.iter().flatten() {
             let period = if surplus.stays_a_day { self.period.max(DAY) } else { self.period };
-            timers.push((self.surplus_key(surplus), period));
+            timers.push((surplus_key(surplus), period));
         }
-        let overdue = self.run_timers(timers).await?;
-        let ended = self.past_barrier(overdue).await;
+        let now = TrashClock::now(&self.repair);
+        let starts = self.starts.keep(timers.iter().map(|(key, _)| key.clone()).collect(), now).await?;
+        timers.retain(|(key, period)| starts[key].has_passed(*period, now));
+        let ended = self.ends.past_barrier(timers.iter().map(|(key, _)| key.clone()).collect()).await?;
         if ended.is_empty() {
-            return if self.overdue_since.is_empty() { Ok(()) } else { Err(Setback::no_quorum()) };
+            return if timers.is_empty() { Ok(()) } else { Err(Setback::no_quorum()) };
         }
         let mut worst = WorstSetback::default();
 
         // The catch-ups of the barrier may have brought a policy that retains more.
         self.surplus.update(&catalogue).await?;
         for entry in &self.surplus.entries {
-            let last = entry.iter().take_while(|surplus| ended.contains(&self.surplus_key(surplus))).last();
+            let last = entry.iter().take_while(|surplus| ended.contains(&surplus_key(surplus))).last();
             if let Some(last) = last {
                 worst.note(catalogue.drop_on_behalf(last.version.clone()).await);
             }
@@ -178,51 +173,12 @@ impl TrashEmptier {
 
     fn mark_key(&self, mark: &Publication) -> Bytes {
         let entry = mark.subject().key(&self.repair.deps().locate.local());
-        [&self.prefix[..], &entry.prefix(), &mark.time_milliseconds.to_be_bytes()].concat().into()
+        [&entry.prefix()[..], &mark.time_milliseconds.to_be_bytes()].concat().into()
     }
+}
 
-    fn surplus_key(&self, SurplusVersion { version, .. }: &SurplusVersion) -> Bytes {
-        [&self.prefix[..], &version.key().prefix(), &version.version.to_be_bytes()].concat().into()
-    }
-
-    /// Starts the `wanted` timers, ends all others, and returns the keys of those whose period is over.
-    async fn run_timers(&self, wanted: Vec<(Bytes, Duration)>) -> Result<Vec<Bytes>, StoreError> {
-        let store = &self.repair.deps().store;
-        let timers: BTreeMap<_, _> = TIMERS.each_readable(store, &self.prefix).collect::<Result<_, _>>()?;
-        let mut changes: BTreeMap<_, _> = timers.keys().map(|key| (key.clone(), None)).collect();
-        let now = TrashClock::now(&self.repair);
-        let mut overdue = Vec::new();
-        for (key, period) in wanted {
-            match timers.get(&key) {
-                Some(found) if found.is_before(now) => {
-                    changes.remove(&key);
-                    if found.has_passed(period, now) {
-                        overdue.push(key);
-                    }
-                }
-                _ => drop(changes.insert(key, Some(now.encode()))),
-            }
-        }
-        if !changes.is_empty() {
-            store.change_records(changes.into_iter().collect()).await?;
-        }
-        Ok(overdue)
-    }
-
-    /// Returns the timers that have been overdue since before the catch-ups that also guard garbage collection.
-    async fn past_barrier(&mut self, overdue: Vec<Bytes>) -> HashSet<Bytes> {
-        let now = self.repair.local_time();
-        let since = &mut self.overdue_since;
-        *since = overdue.iter().map(|key| (key.clone(), since.get(key).copied().unwrap_or(now))).collect();
-        // The barrier forgets peers after a week, so it would not stop a machine that is back but still offline.
-        let RepairDeps { catalogue, catch_up, .. } = self.repair.deps();
-        let has_members = catch_up.members_at_start().iter().any(|member| !catalogue.is_excluded(member));
-        if overdue.is_empty() || has_members && !catalogue.ledger().has_compared(Duration::ZERO).await {
-            return HashSet::new();
-        }
-        let Ok(barrier) = self.repair.barrier().await else { return HashSet::new() };
-        overdue.into_iter().filter(|key| since[key] <= barrier).collect()
-    }
+pub(super) fn surplus_key(SurplusVersion { version, .. }: &SurplusVersion) -> Bytes {
+    [&version.key().prefix()[..], &version.version.to_be_bytes()].concat().into()
 }
 
 #[cfg(test)]

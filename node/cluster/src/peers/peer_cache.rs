@@ -1,7 +1,8 @@
 //! Saves the peers seen in this run, so that the next start can dial them.
 //!
 //! It also records which are storing peers: those seen within the last hour still count as such after a restart. The
-//! data is in the index tree `peers`; losing it only requires a bootstrap address. Only identified members are saved.
+//! data is in the index tree `peers`; losing it only requires a bootstrap address. Only identified members are saved,
+//! for as long as the roster has them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,24 +12,17 @@ use std::{
 
 use bytes::Bytes;
 use libp2p::{Multiaddr, PeerId};
-use p2p_node_net::{Keyring, Network, PeerInfo, PeerTable, address};
+use p2p_node_net::{Network, PeerInfo, PeerTable, address};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{boxed, worker::WorkerHandle};
 use p2p_protocol::{addresses::PEER_CACHE_BUDGET, locate::SEEN_WINDOW};
 use serde::{Deserialize, Serialize};
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep_until, timeout},
-};
+use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{clock_check::unix_seconds, storing_members::StoringMembers};
+use super::{clock_check::unix_seconds, roster::SharedRoster};
 use crate::copies::locate::LocateService;
 
 const TREE: &str = "peers";
-/// Maximum saved storing peers, and maximum others: far above the target network size (a guess).
-const MAX_PEERS: usize = 1024;
-/// How long a peer counts after it was last seen. A storing peer's row stays beyond that, so that it can be dialled.
-const RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// Delay between writes, so that a burst of table changes needs only one.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 /// Interval for rewriting connected peers. After a crash, last-seen times are stale by at most this much.
@@ -73,50 +67,57 @@ pub struct CachedPeer {
     pub label: Option<String>,
 }
 
-/// Loads the peers seen within 30 days, most recently seen first.
+/// Loads the saved peers, most recently seen first.
 pub fn load(store: &Store, network: &str) -> Result<Vec<CachedPeer>, StoreError> {
-    let recent = load_all(store, network)?.into_iter().filter(|known| known.last_seen_ago <= RETENTION);
-    Ok(recent.take(MAX_PEERS).collect())
+    let now = unix_seconds();
+    let ago = |seconds: u64| Duration::from_secs(now.saturating_sub(seconds));
+    let mut known = Vec::new();
+    for (key, value) in store.meta(TREE)? {
+        if let Ok(peer) = PeerId::from_bytes(&key)
+            && let Ok(row) = serde_json::from_slice::<PeerCacheRow>(&value)
+        {
+            let last_seen_ago = ago(row.met_unix_seconds);
+            known.push(CachedPeer {
+                peer,
+                last_seen_ago,
+                last_storing_ago: (row.stores_in.as_deref() == Some(network)).then_some(last_seen_ago),
+                first_storing_ago: row.storing_since(network).map(ago),
+                addresses: row.addresses,
+                label: row.label,
+            });
+        }
+    }
+    known.sort_by_key(|known| known.last_seen_ago);
+    Ok(known)
 }
 
-/// Loads the saved peers, most recently seen first. Deletes expired and unreadable rows.
-fn load_all(store: &Store, network: &str) -> Result<Vec<CachedPeer>, StoreError> {
-    let now = unix_seconds();
-    let oldest = now.saturating_sub(RETENTION.as_secs());
-    let mut known: Vec<(u64, CachedPeer)> = Vec::new();
-    for (key, value) in store.meta(TREE)? {
-        let Ok(peer) = PeerId::from_bytes(&key) else { continue };
-        match serde_json::from_slice::<PeerCacheRow>(&value) {
-            Ok(remembered)
-                if remembered.met_unix_seconds >= oldest || remembered.stores_in.as_deref() == Some(network) =>
-            {
-                let ago = |seconds: u64| Duration::from_secs(now.saturating_sub(seconds));
-                let first_storing_ago = remembered.storing_since(network).map(ago);
-                let PeerCacheRow { addresses, met_unix_seconds: met, stores_in, label, .. } = remembered;
-                let last_storing_ago = (stores_in.as_deref() == Some(network)).then(|| ago(met));
-                known.push((
-                    met,
-                    CachedPeer { peer, addresses, last_seen_ago: ago(met), last_storing_ago, first_storing_ago, label },
-                ));
-            }
-            _ => store.remove_meta(TREE, &key)?,
+/// Puts the peers of earlier runs on the roster.
+pub fn fill_roster(roster: &SharedRoster, saved: &[CachedPeer]) {
+    let now = roster.now();
+    for known in saved {
+        let seen = now.saturating_sub(known.last_seen_ago.as_secs());
+        roster.lock().on_greeting(now, known.peer, seen, known.last_storing_ago.is_some());
+    }
+}
+
+/// Tells the roster of the latest greetings, and returns the machines that are on it.
+fn update_roster(shared: &SharedRoster, locate: &LocateService) -> BTreeSet<PeerId> {
+    let storing = locate.last_seen();
+    let not_storing = locate.not_storing();
+    let now = shared.now();
+    let mut roster = shared.current();
+    for (peer, ago) in storing {
+        // Running time leaves out this machine's own sleep, so it only dates a connection that no look has caught.
+        let seen = if roster.get(&peer).is_some() { 0 } else { now.saturating_sub(ago.as_secs()) };
+        roster.on_greeting(now, peer, seen, true);
+    }
+    for peer in not_storing {
+        if roster.get(&peer).is_some() {
+            roster.on_greeting(now, peer, 0, false);
         }
     }
-    known.sort_by_key(|(met, ..)| std::cmp::Reverse(*met));
-    let mut kept = Vec::new();
-    // They are counted apart, so that short-lived light machines push out no storing one.
-    let mut storing = 0;
-    let mut others = 0;
-    for (_, known) in known {
-        let count = if known.last_storing_ago.is_some() { &mut storing } else { &mut others };
-        *count += 1;
-        if *count > MAX_PEERS {
-            store.remove_meta(TREE, &known.peer.to_bytes())?;
-        } else {
-            kept.push(known);
-        }
-    }
-    Ok(kept)
+    roster.expire(now);
+    roster.entries().map(|(peer, _)| *peer).collect()
 }
 
 /// The last saved addresses, storing flag and label of each peer, to detect changes.
@@ -125,30 +126,54 @@ type SavedPeerStates = BTreeMap<PeerId, (Vec<Multiaddr>, bool, Option<String>)>;
 /// Saves peers as the table changes, until the network stops. The first peer is saved immediately, in case the node is
 /// killed early. Also keeps the storing members dialled.
 #[boxed]
-pub async fn run(network: Network, store: Store, locate: LocateService, keyring: Keyring, worker: WorkerHandle) {
-    let name = keyring.current().id().to_owned();
-    let saved = load_all(&store, &name).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot read the list of known machines");
-        Vec::new()
-    });
-    let mut members = StoringMembers::new(keyring, saved);
+pub async fn run(
+    network: Network,
+    store: Store,
+    locate: LocateService,
+    roster: Arc<SharedRoster>,
+    name: String,
+    saved: Vec<CachedPeer>,
+    worker: WorkerHandle,
+) {
+    let mut addresses: BTreeMap<_, _> = saved.into_iter().map(|known| (known.peer, known.addresses)).collect();
+    let mut dialled = Vec::new();
+    let mut news = roster.changes();
     let (mut table, mut storing) = (network.peers(), locate.changes());
     let mut written = SavedPeerStates::new();
     let mut next_refresh = Instant::now() + REFRESH_INTERVAL;
     table.mark_changed();
     loop {
         worker.waiting(next_refresh);
+        let mut is_refresh = false;
         tokio::select! {
             changed = table.changed() => if changed.is_err() { return },
             changed = storing.changed() => if changed.is_err() { return },
+            Ok(()) = news.changed() => {}
             () = sleep_until(next_refresh) => {
                 next_refresh = Instant::now() + REFRESH_INTERVAL;
                 written.clear();
-                members.repeat();
+                is_refresh = true;
             }
         }
-        members.update(&network, &locate).await;
-        let Some(done) = write_now(&mut table, &store, &locate, &name, std::mem::take(&mut written)).await else {
+        // One reading serves all steps: a change that comes during them causes another round.
+        let peers = Arc::clone(&table.borrow_and_update());
+        let known = update_roster(&roster, &locate);
+        for (peer, row) in peers.peers.iter().filter(|(peer, row)| known.contains(peer) && !row.addresses.is_empty()) {
+            addresses.insert(*peer, row.addresses.clone());
+        }
+        let dropped = Vec::from_iter(addresses.extract_if(.., |peer, _| !known.contains(peer)).map(|(peer, _)| peer));
+        written.retain(|peer, _| known.contains(peer));
+        if !dropped.is_empty() {
+            roster.notify();
+        }
+        let with_addresses = |peer| (peer, addresses.get(&peer).cloned().unwrap_or_default());
+        let members = Vec::from_iter(roster.lock().dialled().map(with_addresses));
+        // Discovery forgets a banned peer and a wrong address, so the same list is worth repeating.
+        if members != dialled || is_refresh {
+            dialled = members;
+            network.keep_dialling(dialled.clone()).await;
+        }
+        let Some(done) = write_now(peers, dropped, &store, &locate, &name, std::mem::take(&mut written)).await else {
             return;
         };
         written = done;
@@ -171,7 +196,8 @@ pub async fn run(network: Network, store: Store, locate: LocateService, keyring:
 #[boxed]
 pub async fn finish(network: &Network, store: &Store, locate: &LocateService, name: &str) {
     // The write fails only on a panic, which would lose just a few peers.
-    let _ = write_now(&mut network.peers(), store, locate, name, SavedPeerStates::new()).await;
+    let peers = Arc::clone(&network.peers().borrow());
+    let _ = write_now(peers, Vec::new(), store, locate, name, SavedPeerStates::new()).await;
 }
 
 /// Parses a row, and returns the network in which its peer was a storing peer.
@@ -192,13 +218,13 @@ pub fn clear(store: &Store) -> Result<(), StoreError> {
 /// Saves the peers and syncs them to disk. Otherwise a node killed early would restart with too few peers, and fetch
 /// more than its share.
 async fn write_now(
-    table: &mut watch::Receiver<Arc<PeerTable>>,
+    now: Arc<PeerTable>,
+    dropped: Vec<PeerId>,
     store: &Store,
     locate: &LocateService,
     name: &str,
     written: SavedPeerStates,
 ) -> Option<SavedPeerStates> {
-    let now = Arc::clone(&table.borrow_and_update());
     let labels = now.peers.keys().filter_map(|peer| Some((*peer, locate.label(peer)?.as_str().to_owned())));
     let greetings =
         PeerGreetings { storing: locate.last_seen(), not_storing: locate.not_storing(), labels: labels.collect() };
@@ -206,6 +232,9 @@ async fn write_now(
     // sled may block on the disk, so the write runs on a blocking thread.
     let writing = store.clone();
     let step = move || {
+        for peer in dropped {
+            let _dropped_after_the_next_start = writing.remove_meta(TREE, &peer.to_bytes());
+        }
         let mut dirty = false;
         let written = write(&writing, &now, &greetings, &name, written, &mut dirty);
         (written, dirty)
@@ -241,7 +270,7 @@ fn write(
     let parse = |(peer, value): (Bytes, Bytes)| Some((peer, serde_json::from_slice(&value).ok()?));
     let before: BTreeMap<Bytes, PeerCacheRow> = before.into_iter().filter_map(parse).collect();
     let is_present = |(peer, state): &(&PeerId, &Arc<PeerInfo>)| state.connected || storing.contains_key(peer);
-    for (peer, state) in table.peers.iter().filter(is_present).take(MAX_PEERS) {
+    for (peer, state) in table.peers.iter().filter(is_present) {
         let saved = before.get(&peer.to_bytes()[..]);
         // By running time a peer is still recent after this machine has slept for days. Its saved date is the true one.
         let silent_seconds = saved.map_or(0, |saved| unix_seconds().saturating_sub(saved.met_unix_seconds));

@@ -229,6 +229,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<network::ShowRequest>();
     registry.register::<network::CodeRequest>();
     registry.register::<network::RotateRequest>();
+    registry.register::<network::ForgetMachinesRequest>();
     registry.register::<network::JoinRequest>();
     registry.register::<web::LinkRequest>();
     registry.register::<web::NewTokenRequest>();

@@ -141,6 +141,7 @@ const GRANTS: &[Grant] = &[
             "/api/v1/login-password",
             "/api/v1/network/code",
             "/api/v1/network/new-identity",
+            "/api/v1/network/forget",
             "/api/v1/network/rotate",
             "/api/v1/network/show",
             "/api/v1/pin",

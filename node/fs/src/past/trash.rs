@@ -224,7 +224,7 @@ impl Fs {
         let _publisher = volume.publisher.lock().await;
         let record = self.trash_record(current)?;
         if record.oldest.is_none() {
-            self.expire_batches(current, record).await?;
+            self.expire_batches(current, record, self.now()).await?;
         }
         Ok(())
     }
@@ -239,7 +239,11 @@ impl Fs {
                 && self.now().abs_diff(failure.last_try) > self.deps.trash_period.as_secs()
                 && self.last_add(&self.writable(&record.name)).is_some()
             {
-                worst.note(self.when_up_to_date(&record.name, self.thin_after(&record.name, failure)).await);
+                let due = failure.last_try.saturating_add(self.deps.trash_period.as_secs());
+                worst.note(match self.informed_until(&record.name, due).await {
+                    Ok(_) => self.thin_after(&record.name, failure).await.map_err(|error| self.setback(error)),
+                    Err(setback) => Err(setback),
+                });
             }
         }
         worst.into_result()
@@ -291,21 +295,24 @@ impl Fs {
         if is_running {
             return Ok(());
         }
-        self.when_up_to_date(name, self.expire_deleted_of(name)).await
+        // A start in the future, after the index was rebuilt, is only set back.
+        let due = if start > self.now() { 0 } else { start + self.deps.trash_period.as_secs() + 1 };
+        let time = self.informed_until(name, due).await?;
+        self.expire_deleted_of(name, time).await.map_err(|error| self.setback(error))
     }
 
-    async fn expire_deleted_of(&self, name: &str) -> Result<()> {
+    async fn expire_deleted_of(&self, name: &str, time: u64) -> Result<()> {
         let volume = self.volume(name);
         let _publisher = volume.publisher.lock().await;
         let shared = self.writable(name);
         match shared.timeline_by(&self.local()).or(shared.timelines().first()).map(Timeline::current) {
-            Some(current) => self.expire_batches(current, self.trash_record(current)?).await,
+            Some(current) => self.expire_batches(current, self.trash_record(current)?, time).await,
             None => Ok(()),
         }
     }
 
-    async fn expire_batches(&self, current: &Publication, mut record: TrashRecord) -> Result<()> {
-        let ended_before = self.now().saturating_sub(self.deps.trash_period.as_secs());
+    async fn expire_batches(&self, current: &Publication, mut record: TrashRecord, time: u64) -> Result<()> {
+        let ended_before = time.saturating_sub(self.deps.trash_period.as_secs());
         let is_over = move |batch: &BatchName| batch.since < ended_before;
         record.oldest = self.change_trash(current, Vec::new(), &is_over, CopyWait::default()).await?;
         Ok(self.save_trash_record(&record).await?)

@@ -4,10 +4,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::report::{Alert, AlertChange, AlertEvent};
+use super::DAY;
+use crate::{
+    report::{Alert, AlertChange, AlertEvent},
+    verdict::outage::{MANY_MACHINES, many_are_away},
+};
 
 /// Messages that wait for one receiver. The oldest give way.
 const MAX_QUEUED: usize = 256;
+/// Machines that are missed within so many seconds have gone off together. Idle connections take minutes to break.
+const OUTAGE_SPREAD: u64 = 300;
 
 /// Trouble that a verdict shows.
 pub(super) struct Trouble {
@@ -41,6 +47,9 @@ pub(super) struct AlertUpdate {
 struct OpenAlert {
     alert: Alert,
     summary: String,
+    /// The start of the *outage* that it belongs to: the absences of many machines, which share their two messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    outage: Option<u64>,
 }
 
 impl OpenAlert {
@@ -74,8 +83,58 @@ pub(super) struct AlertLedger {
 }
 
 impl AlertLedger {
-    pub(super) fn open(&self) -> impl Iterator<Item = &Alert> {
-        self.open.values().map(|open| &open.alert)
+    /// Returns the open alerts, with one for each outage.
+    pub(super) fn open(&self) -> Vec<Alert> {
+        let outages = BTreeSet::from_iter(self.open.values().filter_map(|open| open.outage));
+        let single = self.open.values().filter(|open| open.outage.is_none()).map(|open| open.alert.clone());
+        outages.into_iter().filter_map(|start| self.outage_alert(start)).chain(single).collect()
+    }
+
+    /// Returns the alert about the machines of an outage that are still away.
+    fn outage_alert(&self, start: u64) -> Option<Alert> {
+        let parts = Vec::from_iter(self.open.values().filter(|open| open.outage == Some(start)));
+        let first = parts.first()?;
+        if parts.len() == 1 {
+            return Some(first.alert.clone());
+        }
+        let subject = many_are_away(parts.iter().map(|open| open.alert.label.clone()).collect());
+        let message =
+            format!("{subject}. Bring them back online. `p2p-node status` says whether all files can be read.");
+        Some(Alert { message, ..first.alert.clone() })
+    }
+
+    /// Closes an alert, and returns the message about that. In an outage only the last one has a message.
+    fn close(&mut self, key: &str, words: impl FnOnce(&str) -> String) -> Option<AlertEvent> {
+        let open = self.open.remove(key)?;
+        match open.outage {
+            Some(start) if self.outage_alert(start).is_some() => None,
+            Some(_) => Some(
+                open.ending(words(&format!("{} and the machines that went off with it are away.", open.alert.label))),
+            ),
+            None => Some(open.ending(words(&open.summary))),
+        }
+    }
+
+    /// Returns the start of the outage of each absence that belongs to one and is not open yet.
+    fn new_outages(&self, troubles: &BTreeMap<String, Trouble>, now: u64) -> BTreeMap<String, u64> {
+        let mut absences = Vec::new();
+        for (key, trouble) in troubles {
+            if trouble.alert.kind == "away" && trouble.patience.is_some() && !self.open.contains_key(key) {
+                absences.push((self.begun.get(key).map_or(now, |since| now.min(*since)), key));
+            }
+        }
+        absences.sort_unstable();
+        let mut outages = BTreeMap::new();
+        for together in absences.chunk_by(|(earlier, _), (later, _)| later - earlier <= OUTAGE_SPREAD) {
+            let first = together[0].0;
+            // With a short repair delay, the alert can be open before the last connection has broken.
+            let open =
+                self.open.values().filter_map(|open| open.outage).find(|start| start.abs_diff(first) <= OUTAGE_SPREAD);
+            if open.is_some() || together.len() >= MANY_MACHINES {
+                outages.extend(together.iter().map(|(_, key)| ((*key).clone(), open.unwrap_or(first))));
+            }
+        }
+        outages
     }
 
     /// Takes the `troubles` of a verdict. Where that `is_undecided`, an alert stays open, and a wait goes on.
@@ -97,32 +156,47 @@ impl AlertLedger {
         };
         let gone = self.open.keys().filter(|key| !troubles.contains_key(*key) && !is_undecided(key));
         self.gone = gone.map(|key| (key.clone(), self.gone.get(key).copied().unwrap_or(now))).collect();
-        for (key, since) in &self.gone {
-            if is_over(*since, calm)
-                && let Some(open) = self.open.remove(key)
-            {
-                let message = match good_news.get(key) {
+        for (key, since) in self.gone.clone() {
+            if is_over(since, calm) {
+                let words = |summary: &str| match good_news.get(&key) {
                     Some(news) => news.clone(),
-                    None => format!("No longer the case: {}", open.summary),
+                    None => format!("No longer the case: {summary}"),
                 };
-                update.events.push(open.ending(message));
+                update.events.extend(self.close(&key, words));
+                update.is_unsaved = true;
             }
         }
+        let outages = self.new_outages(&troubles, now);
+        let told = BTreeSet::from_iter(self.open.values().filter_map(|open| open.outage));
+        let is_in_outage = told.iter().chain(outages.values()).any(|start| now.abs_diff(*start) < DAY);
 
         let before = self.begun.clone();
         self.begun.retain(|key, _| !troubles.contains_key(key) && (now < settled || is_undecided(key)));
         for (key, Trouble { alert, summary, patience }) in troubles {
+            let outage = self.open.get(&key).map_or(outages.get(&key).copied(), |open| open.outage);
             if !self.open.contains_key(&key) {
-                let Some(patience) = patience else { continue };
+                let Some(mut patience) = patience else { continue };
+                // Each name with all copies in that room would have an alert of its own.
+                if is_in_outage && alert.kind == "lost" {
+                    patience = patience.max(DAY);
+                }
                 // A clock that was set back must not prolong the wait.
                 let since = before.get(&key).map_or(now, |since| now.min(*since));
-                if !is_over(since, patience) {
+                if !is_over(outage.unwrap_or(since), patience) {
                     self.begun.insert(key, since);
                     continue;
                 }
-                update.events.push(AlertEvent { event: AlertChange::Raised, alert: alert.clone() });
+                update.is_unsaved = true;
+                if outage.is_none() {
+                    update.events.push(AlertEvent { event: AlertChange::Raised, alert: alert.clone() });
+                }
             }
-            self.open.insert(key, OpenAlert { alert, summary });
+            self.open.insert(key, OpenAlert { alert, summary, outage });
+        }
+        for start in BTreeSet::from_iter(outages.into_values()).difference(&told) {
+            update
+                .events
+                .extend(self.outage_alert(*start).map(|alert| AlertEvent { event: AlertChange::Raised, alert }));
         }
         if now < settled && !self.begun.is_empty() {
             update.due = Some(settled);
@@ -130,18 +204,20 @@ impl AlertLedger {
         for event in &update.events {
             self.queue(event);
         }
-        update.is_unsaved = !update.events.is_empty() || self.begun != before;
+        update.is_unsaved |= self.begun != before;
         update
     }
 
     /// Ends the open alerts about a machine, and returns them.
     pub(super) fn dismiss(&mut self, peer: &str) -> Vec<Alert> {
-        let ended: Vec<_> = self.open.extract_if(.., |key, _| key.starts_with(peer)).collect();
+        let keys = Vec::from_iter(self.open.keys().filter(|key| key.starts_with(peer)).cloned());
         let mut alerts = Vec::new();
-        for (key, open) in ended {
-            self.queue(&open.ending(format!("Dismissed: {}", open.summary)));
+        for key in keys {
+            alerts.push(self.open[&key].alert.clone());
+            if let Some(event) = self.close(&key, |summary| format!("Dismissed: {summary}")) {
+                self.queue(&event);
+            }
             self.dismissed.insert(key);
-            alerts.push(open.alert);
         }
         alerts
     }
@@ -159,7 +235,8 @@ impl AlertLedger {
     pub(super) fn set_receivers(&mut self, receivers: &[&str]) {
         self.queues.retain(|name, _| receivers.contains(&&**name));
         for receiver in receivers {
-            let waiting = self.open().cloned().map(|alert| AlertEvent { event: AlertChange::Raised, alert }).collect();
+            let waiting =
+                self.open().into_iter().map(|alert| AlertEvent { event: AlertChange::Raised, alert }).collect();
             self.queues.entry((*receiver).to_owned()).or_insert(ReceiverQueue { waiting, error: None });
         }
     }

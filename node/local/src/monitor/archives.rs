@@ -89,7 +89,7 @@ fn known_archives(node: &LocalNode, record: &MonitorRecord) -> Vec<KnownArchive>
     let own = record
         .archive
         .map(|card| known(services.network.local(), card, record.is_in_contact, services.repair.health().is_full));
-    let others = record.others.cards().filter(|(peer, _)| !services.catalogue.is_excluded(peer));
+    let others = record.others.cards().filter(|(peer, _)| !services.catalogue.roster().is_given_up(peer));
     let others = others.filter_map(|(peer, card)| {
         let is_connected = table.peers.get(&peer).is_some_and(|row| row.connected);
         Some(known(peer, card.archive()?, is_connected, card.lacks_room))

@@ -66,10 +66,11 @@ pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
         let backups = card.dates.iter().flat_map(|dates| &dates.backups);
         others.extend(backups.map(|(name, backup)| (peer, name.clone(), *backup)));
     }
-    others.sort_by_key(|(peer, ..)| node.services().catalogue.is_excluded(peer));
+    others.sort_by_key(|(peer, ..)| node.services().catalogue.roster().is_given_up(peer));
     for (peer, name, backup) in others {
         // Another machine has taken it over.
-        let is_replaced = node.services().catalogue.is_excluded(&peer) && lines.iter().any(|line| line.name == name);
+        let is_replaced =
+            node.services().catalogue.roster().is_given_up(&peer) && lines.iter().any(|line| line.name == name);
         if !is_replaced {
             lines.push(backup.line(node, &peer, &name));
         }

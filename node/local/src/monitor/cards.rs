@@ -2,20 +2,21 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use p2p_protocol::{Label, PeerId};
+use p2p_protocol::{
+    Label, PeerId,
+    roster::{CardSummary, Departure, Roster, RosterNote},
+};
 use serde::{Deserialize, Serialize};
 
-use super::{CardDates, DAY};
+use super::CardDates;
 use crate::{
     report::{DiskStatus, MachineFolder, SyncState},
     settings::MachineRole,
     verdict::Finding,
 };
 
-/// Four times the machines that stay connected to each other.
-const MAX_CARDS: usize = 256;
-/// For the card of a machine that no one would miss: as long as it counts as a member.
-const RETENTION: u64 = 30 * DAY;
+/// So many of the greatest size fit a message. The next exchange brings the rest.
+const CARDS_PER_MESSAGE: usize = 256;
 /// A card has at most so many folders, and as many problems.
 pub(super) const MAX_CARD_ROWS: usize = 32;
 /// A card with a few folders has 1 KB.
@@ -41,12 +42,15 @@ pub(crate) struct MachineCard {
     pub(crate) problems: Vec<Finding>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) share_origin: Option<String>,
-    /// `None` if an older program has written the card or passed it on. The same goes for the next field.
+    /// `None` if an older program has written the card or passed it on. The same goes for the next fields.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dates: Option<CardDates>,
     /// Equal for the daemons of one computer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) computer: Option<String>,
+    /// Its trash period. Only a release that knows the roster's notes says it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) trash_seconds: Option<u64>,
 }
 
 impl MachineCard {
@@ -66,10 +70,10 @@ impl MachineCard {
         }
     }
 
-    /// Returns whether an alert can rest on this card, which must then not end by age.
-    fn is_watched(&self) -> bool {
+    fn summary(&self) -> CardSummary {
         let has_dates = self.dates.as_ref().is_some_and(|dates| !dates.pins.is_empty() || !dates.backups.is_empty());
-        self.stores || has_dates || !self.folders.is_empty() || !self.problems.is_empty()
+        let has_duties = has_dates || !self.folders.is_empty() || !self.problems.is_empty();
+        CardSummary { stores: self.stores, has_duties, trash_seconds: self.trash_seconds }
     }
 
     /// Fills in what an older program has left out, from the card before.
@@ -97,6 +101,9 @@ pub(super) type CardsByPeer = BTreeMap<String, Arc<MachineCard>>;
 struct KnownCard {
     card: Arc<MachineCard>,
     seen: u64,
+    /// Whether the machine has been watched, and its leaving is yet to be reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    was_watched: bool,
 }
 
 /// The cards of the other machines, by peer id.
@@ -141,7 +148,7 @@ impl CardBoard {
     pub(super) fn newer_than(&self, digest: &CardDigest) -> CardsByPeer {
         let newer =
             self.0.iter().filter(|(peer, known)| digest.get(*peer).is_none_or(|row| row.0 < known.card.sequence));
-        newer.map(|(peer, known)| (peer.clone(), known.card.clone())).collect()
+        newer.take(CARDS_PER_MESSAGE).map(|(peer, known)| (peer.clone(), known.card.clone())).collect()
     }
 
     /// Takes over what `sender` knows, and returns whether a card is new. Its own card always counts, because its
@@ -152,35 +159,71 @@ impl CardBoard {
             if let Some(known) = self.0.get(&peer).filter(|_| card.dates.is_none() && peer != sender) {
                 Arc::make_mut(&mut card).inherit(known);
             }
+            // Release 0.3 passes a card on without this field.
+            if let Some(known) = self.0.get(&peer)
+                && card.trash_seconds.is_none()
+                && card.version == known.card.version
+                && peer != sender
+            {
+                Arc::make_mut(&mut card).trash_seconds = known.card.trash_seconds;
+            }
             let is_new = match self.0.get(&peer) {
                 Some(known) if peer == sender => card != known.card,
                 Some(known) => card.sequence > known.card.sequence,
-                None => self.0.len() < MAX_CARDS && is_peer_id(&peer),
+                None => is_peer_id(&peer),
             };
             if is_new && card.fits() {
-                self.0.entry(peer).and_modify(|known| known.card = card.clone()).or_insert(KnownCard { card, seen: 0 });
+                self.0.entry(peer).and_modify(|known| known.card = card.clone()).or_insert(KnownCard {
+                    card,
+                    seen: 0,
+                    was_watched: false,
+                });
                 has_news = true;
             }
         }
         digest.iter().for_each(|(peer, (_, ago))| self.see(peer, now.saturating_sub(*ago)));
-        self.expire(now, |_| false);
         has_news
     }
 
-    pub(super) fn see(&mut self, peer: &str, time: u64) {
+    fn see(&mut self, peer: &str, time: u64) {
         if let Some(known) = self.0.get_mut(peer) {
             known.seen = known.seen.max(time);
         }
     }
 
-    pub(super) fn expire(&mut self, now: u64, is_given_up: impl Fn(&PeerId) -> bool) {
+    /// Tells the roster of the cards, and keeps those of the machines that stay on it.
+    pub(super) fn follow(&mut self, roster: &mut Roster, now: u64) {
+        for (peer, known) in self.by_peer() {
+            roster.on_card(now, peer, known.seen, known.card.summary());
+        }
+        roster.expire(now);
         self.0.retain(|peer, known| {
-            // A time from a clock that ran ahead would hide a silence.
-            known.seen = known.seen.min(now);
-            now - known.seen < RETENTION
-                || known.card.is_watched() && !peer.parse().is_ok_and(|peer| is_given_up(&peer))
+            let Ok(peer) = peer.parse() else { return false };
+            // One that has gone stays until that is reported.
+            let Some(entry) = roster.get(&peer) else { return known.was_watched && has_retired(roster, &peer) };
+            known.seen = entry.last_seen;
+            known.was_watched |= roster.is_watched(&peer) && !has_retired(roster, &peer);
+            true
         });
     }
+
+    /// Returns the notes of the watched machines that have left since the last call.
+    pub(super) fn take_departures(&mut self, roster: &Roster) -> Vec<RosterNote> {
+        let mut notes = Vec::new();
+        for (peer, known) in self.0.iter_mut().filter(|(_, known)| known.was_watched) {
+            if let Ok(peer) = peer.parse()
+                && has_retired(roster, &peer)
+            {
+                known.was_watched = false;
+                notes.extend(roster.note(&peer).cloned());
+            }
+        }
+        notes
+    }
+}
+
+fn has_retired(roster: &Roster, peer: &PeerId) -> bool {
+    roster.departure(peer).is_some_and(Departure::ends_storing)
 }
 
 /// The length comes first, because decoding takes time with its square.
@@ -191,6 +234,7 @@ fn is_peer_id(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::monitor::DAY;
 
     #[test]
     fn card_goes_back_only_on_its_own_word_and_expires() {
@@ -202,7 +246,7 @@ mod tests {
         };
         assert_eq!([tell("nas", 5), tell("nas", 4), tell(&laptop, 3), tell(&laptop, 3)], [true, false, true, false]);
         assert_eq!(board.digest(101 * DAY)[&laptop], (3, 2 * DAY + 1));
-        board.expire(129 * DAY, |_| false);
+        board.follow(&mut Roster::new(true), 129 * DAY);
         assert_eq!(board.card(&laptop), None);
     }
 
@@ -222,9 +266,11 @@ mod tests {
             let card = Arc::new(MachineCard { sequence, dates, folders: folders.clone(), ..MachineCard::default() });
             assert!(board.merge("nas", &CardDigest::new(), [(laptop.clone(), card)].into(), DAY));
         }
-        board.expire(1000 * DAY, |_| false);
+        let mut roster = Roster::new(true);
+        board.follow(&mut roster, 1000 * DAY);
         assert_eq!(board.card(&laptop).expect("it stays").dates, Some(dates));
-        board.expire(1000 * DAY, |_| true);
+        roster.set_excluded([laptop.parse().expect("an id")].into());
+        board.follow(&mut roster, 1000 * DAY);
         assert_eq!(board.card(&laptop), None);
     }
 }

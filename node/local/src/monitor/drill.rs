@@ -13,7 +13,7 @@ use super::{DAY, WEEK};
 use crate::{
     error::Result,
     node::{LocalNode, WeakNode},
-    report::{DrillReport, rfc3339_in},
+    report::{DrillReport, MachineReport, MachineState, rfc3339_in},
 };
 
 /// How often the date is looked at.
@@ -45,7 +45,10 @@ impl LocalNode {
         let began = Instant::now();
         let found = self.fs().drill(suspects, min_replicas, progress).await?;
         let seconds = began.elapsed().as_secs_f64();
+        let mut away = self.status().facts(None).status.machines;
+        away.retain(|machine| machine.state == MachineState::Away && !found.failed.is_empty());
         Ok(DrillReport {
+            away: away.iter().map(MachineReport::name).collect(),
             files: found.files,
             bytes: found.bytes,
             failed: found.failed,
@@ -82,7 +85,7 @@ pub(super) fn start_weekly(node: &LocalNode) {
 }
 
 /// A first failure is not recorded, since a machine may have been asleep, or a file just added. The drill is repeated
-/// after the repair delay, when all machines are connected.
+/// after the repair delay when all machines are connected, and otherwise after a day. A second failure is recorded.
 struct WeeklyDrill {
     node: WeakNode,
     /// The time of that failure, and the files.
@@ -95,7 +98,7 @@ impl Worker for WeeklyDrill {
         if !node.is_drill_due() || node.services().locate.reachable() == 0 {
             return Ok(NextRound::After(CHECK_INTERVAL));
         }
-        let in_doubt = Setback::new(SetbackKind::Absence, "some files could not be read, and it needs all machines");
+        let in_doubt = Setback::new(SetbackKind::Absence, "some files could not be read, so it is repeated");
         let suspects = match &self.doubt {
             Some((at, _)) if at.elapsed() < node.monitor().repair_delay => return Err(in_doubt),
             // The machine that was asleep may be back, although another is off now.
@@ -105,7 +108,7 @@ impl Worker for WeeklyDrill {
         };
         // A name with one copy is not meant to outlast its machine.
         let report = node.try_drill(suspects, 2, &Sender::default()).await?;
-        if report.failed.is_empty() || self.doubt.is_some() && node.fs().is_all_connected() {
+        if report.failed.is_empty() || self.doubt.is_some() {
             self.doubt = None;
             node.record_drill(report);
             return Ok(NextRound::After(CHECK_INTERVAL));

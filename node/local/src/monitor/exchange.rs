@@ -43,6 +43,18 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 const LINK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Peers that are asked a question at once, so that one that has just died delays nothing.
 const JUDGES: usize = 3;
+/// Up to so many rows of a digest cost less than the card beside them.
+const ALWAYS_LISTED: usize = 8;
+/// Of a burst of new connections, one in this time compares all cards. Each peer of a hundred would say the same.
+const COMPARISON_PAUSE: Duration = Duration::from_secs(5);
+
+/// The cards that an exchange is about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CardScope {
+    All,
+    /// Those of its two ends, so that it costs the same in any network.
+    Pair,
+}
 
 /// A request or its response.
 #[derive(Default, Serialize, Deserialize)]
@@ -50,6 +62,9 @@ const JUDGES: usize = 3;
 struct CardMessage {
     known: CardDigest,
     cards: CardsByPeer,
+    /// Whether `known` has only the two ends.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pair: bool,
     /// In a request: the fingerprint of the catalogue whose copies are to be checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     check: Option<[u8; 16]>,
@@ -65,16 +80,23 @@ struct CardMessage {
 
 impl CardMessage {
     /// Returns this node's digest, with its own card or with those that a peer with the digest `theirs` lacks.
-    fn of(node: &LocalNode, theirs: Option<&CardDigest>) -> Self {
+    fn of(node: &LocalNode, peer: PeerId, scope: CardScope, theirs: Option<&CardDigest>) -> Self {
         let local = node.fs().local().to_string();
-        let record = node.monitor().record();
-        let mut cards = theirs.map(|theirs| record.others.newer_than(theirs)).unwrap_or_default();
+        let pair = scope == CardScope::Pair;
+        let record = if pair { node.monitor().record() } else { node.monitor().current_record() };
+        let mut cards = match theirs {
+            Some(theirs) if !pair => record.others.newer_than(theirs),
+            _ => CardsByPeer::new(),
+        };
         if theirs.and_then(|theirs| theirs.get(&local)).is_none_or(|row| row.0 != record.own.sequence) {
             cards.insert(local.clone(), Arc::new(record.own.clone()));
         }
         let mut known = record.others.digest(node.monitor().now());
+        if pair {
+            known = known.remove_entry(&peer.to_string()).into_iter().collect();
+        }
         known.insert(local, (record.own.sequence, 0));
-        Self { known, cards, links_digest: Some(node.shares().table.borrow().digest()), ..Self::default() }
+        Self { known, cards, pair, links_digest: Some(node.shares().table.borrow().digest()), ..Self::default() }
     }
 
     /// Takes over the sender's links, and returns this node's if the sender lacks some of them.
@@ -97,8 +119,14 @@ impl CardMessage {
             record.own.sequence = sequence.saturating_add(1);
             monitor.card_changed.send_replace(());
         }
-        if record.others.merge(&sender.to_string(), &self.known, std::mem::take(&mut self.cards), monitor.now()) {
+        let has_news =
+            record.others.merge(&sender.to_string(), &self.known, std::mem::take(&mut self.cards), monitor.now());
+        if has_news || !self.pair {
+            record.others.follow(&mut monitor.roster.current(), monitor.now());
+        }
+        if has_news {
             node.services().locate.restore_labels(record.others.labels());
+            monitor.roster.notify();
             monitor.news.send_replace(());
         }
     }
@@ -143,7 +171,8 @@ async fn respond(node: &LocalNode, peer: PeerId, mut stream: Stream) -> io::Resu
     let mut request = CardMessage::read(&mut stream).await?;
     request.merge_into(node, peer);
     let links = request.merge_links(node).await;
-    let mut response = CardMessage { links, ..CardMessage::of(node, Some(&request.known)) };
+    let scope = if request.pair { CardScope::Pair } else { CardScope::All };
+    let mut response = CardMessage { links, ..CardMessage::of(node, peer, scope, Some(&request.known)) };
     // A verdict on another catalogue would leave the peer's newest files out.
     if request.check.is_some_and(|theirs| theirs == node.services().catalogue.fingerprint().0) {
         response.verdict = Some(node.status().verdict_on_copies().await);
@@ -152,10 +181,20 @@ async fn respond(node: &LocalNode, peer: PeerId, mut stream: Stream) -> io::Resu
     stream.close().await
 }
 
-async fn exchange(node: &LocalNode, peer: PeerId, check: Option<[u8; 16]>) -> io::Result<Option<SafetyReport>> {
-    let mut response = request(node, peer, CardMessage { check, ..CardMessage::of(node, None) }).await?;
+async fn exchange(
+    node: &LocalNode,
+    peer: PeerId,
+    mut scope: CardScope,
+    check: Option<[u8; 16]>,
+) -> io::Result<Option<SafetyReport>> {
+    // An older release would send every card that a digest lacks.
+    let is_older = node.monitor().card(&peer.to_string()).is_none_or(|card| card.trash_seconds.is_none());
+    if is_older || node.monitor().roster.lock().entries().count() <= ALWAYS_LISTED {
+        scope = CardScope::All;
+    }
+    let mut response = request(node, peer, CardMessage { check, ..CardMessage::of(node, peer, scope, None) }).await?;
     if let links @ Some(_) = response.merge_links(node).await {
-        request(node, peer, CardMessage { links, ..CardMessage::of(node, None) }).await?;
+        request(node, peer, CardMessage { links, ..CardMessage::of(node, peer, scope, None) }).await?;
     }
     Ok(response.verdict)
 }
@@ -178,14 +217,24 @@ async fn spread(node: WeakNode, monitor: Arc<Monitor>, network: Network, protoco
     // A peer has one exchange at a time, so that an older card cannot overtake a newer one.
     let mut busy = BTreeSet::new();
     let mut running = FuturesUnordered::new();
+    // The peers that have had an exchange on their present connection.
+    let mut met = BTreeMap::new();
+    let mut compare_from = Instant::now();
     let mut refresh_at = Instant::now() + REFRESH_INTERVAL;
     loop {
         let peers = table.borrow_and_update().clone();
-        told.retain(|peer, epoch| peers.peers.get(peer).is_some_and(|row| row.connected && row.epoch == *epoch));
+        for list in [&mut told, &mut met] {
+            list.retain(|peer, epoch| peers.peers.get(peer).is_some_and(|row| row.connected && row.epoch == *epoch));
+        }
         for (peer, row) in peers.peers.iter().filter(|(_, row)| row.connected && row.protocols.contains(&protocol)) {
             if !told.contains_key(peer) && busy.insert(*peer) {
                 told.insert(*peer, row.epoch);
-                running.push(tell(node.clone(), *peer));
+                let mut scope = CardScope::Pair;
+                if met.insert(*peer, row.epoch).is_none() && compare_from <= Instant::now() {
+                    compare_from = Instant::now() + COMPARISON_PAUSE;
+                    scope = CardScope::All;
+                }
+                running.push(tell(node.clone(), *peer, scope));
             }
         }
         tokio::select! {
@@ -194,21 +243,25 @@ async fn spread(node: WeakNode, monitor: Arc<Monitor>, network: Network, protoco
             Ok(()) = links.changed() => told.clear(),
             Some((peer, is_told)) = running.next() => {
                 busy.remove(&peer);
-                told.retain(|other, _| is_told || *other != peer);
+                if !is_told {
+                    told.remove(&peer);
+                    met.remove(&peer);
+                }
             }
             () = sleep_until(refresh_at) => {
                 refresh_at = Instant::now() + REFRESH_INTERVAL;
                 let next = told.keys().nth((monitor.now() / HOUR) as usize % told.len().max(1)).copied();
                 told.retain(|peer, _| Some(*peer) != next);
+                met.retain(|peer, _| Some(*peer) != next);
             }
         }
     }
 }
 
 /// Returns whether the peer has got the own card, after a pause if not.
-async fn tell(node: WeakNode, peer: PeerId) -> (PeerId, bool) {
+async fn tell(node: WeakNode, peer: PeerId, scope: CardScope) -> (PeerId, bool) {
     if let Some(node) = node.upgrade()
-        && let Ok(Ok(_)) = timeout(TIMEOUT, exchange(&node, peer, None)).await
+        && let Ok(Ok(_)) = timeout(TIMEOUT, exchange(&node, peer, scope, None)).await
     {
         return (peer, true);
     }
@@ -222,16 +275,17 @@ fn exchanges(node: &LocalNode, most: usize) -> FuturesUnordered<impl Future<Outp
     let protocol = node.monitor().protocol.as_ref();
     let peers =
         table.peers.iter().filter(|(_, row)| row.connected && protocol.is_some_and(|own| row.protocols.contains(own)));
-    let with = |peer| async move { timeout(LINK_TIMEOUT, exchange(node, peer, None)).await.ok()?.ok().map(|_| peer) };
+    let with = |peer| async move {
+        timeout(LINK_TIMEOUT, exchange(node, peer, CardScope::Pair, None)).await.ok()?.ok().map(|_| peer)
+    };
     peers.take(most).map(|(peer, _)| with(*peer)).collect()
 }
 
 /// Gives all connected peers this node's links, and returns the machines that have not got them.
 pub(crate) async fn tell_all(node: &LocalNode) -> Vec<PeerId> {
     let told: Vec<_> = exchanges(node, usize::MAX).collect().await;
-    let record = node.monitor().record();
-    let known = record.others.absences(0).map(|(peer, _)| peer);
-    known.filter(|peer| !told.contains(&Some(*peer)) && !node.services().catalogue.is_excluded(peer)).collect()
+    let others = node.members().into_iter().map(|(peer, _)| peer);
+    others.filter(|peer| !told.contains(&Some(*peer)) && node.monitor().card(&peer.to_string()).is_some()).collect()
 }
 
 /// Takes over the links of the peer that answers first.
@@ -248,7 +302,7 @@ pub(crate) async fn ask_for_verdict(node: &LocalNode) -> Option<SafetyReport> {
     let mut answers: FuturesUnordered<_> = judges
         .into_iter()
         .take(JUDGES)
-        .map(|peer| timeout(VERDICT_TIMEOUT, exchange(node, peer, Some(catalogue))))
+        .map(|peer| timeout(VERDICT_TIMEOUT, exchange(node, peer, CardScope::Pair, Some(catalogue))))
         .collect();
     while let Some(answer) = answers.next().await {
         if let Ok(Ok(Some(verdict))) = answer

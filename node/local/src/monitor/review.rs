@@ -8,7 +8,7 @@ use p2p_node_content::archive::ArchiveService;
 use p2p_node_net::PeerTable;
 use p2p_node_platform::machine::{self, has_battery};
 use p2p_node_util::worker::{NextRound, RoundOutcome, Worker, WorkerPlan};
-use p2p_protocol::token_bucket::TokenBucket;
+use p2p_protocol::{roster::Departure, token_bucket::TokenBucket};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -23,8 +23,8 @@ use super::{
 };
 use crate::{
     node::{LocalNode, WeakNode},
-    report::{Alert, BackupLine, DiskState, MachineFolder, SafetyLevel, SyncState},
-    verdict::{Act, Facts, Finding, FindingKind, NEEDS_ATTENTION, Patience, Verdict, Voice, judge, sentence},
+    report::{Alert, AlertChange, AlertEvent, BackupLine, DiskState, MachineFolder, SafetyLevel, SyncState},
+    verdict::{Act, Facts, Finding, FindingKind, NEEDS_ATTENTION, Patience, Verdict, Voice, judge, listed, sentence},
 };
 
 pub(super) const WORKER: &str = "monitor";
@@ -111,6 +111,7 @@ impl VitalSigns {
 struct Reviewer {
     node: WeakNode,
     news: watch::Receiver<()>,
+    roster: watch::Receiver<()>,
     peers: watch::Receiver<Arc<PeerTable>>,
     /// Those of the last poll that came to its end.
     signs: Option<VitalSigns>,
@@ -120,8 +121,6 @@ struct Reviewer {
     /// The date of the poll before that one.
     last_look: u64,
     woke_at: Instant,
-    /// The peer ids that were connected at the last review.
-    connected: Vec<String>,
     /// The last reading of the catalogue, its revision then, and the earliest time for the next.
     wanted: Option<(WantedCopies, WantedRevision, Instant)>,
     archives: ArchiveWatch,
@@ -144,7 +143,7 @@ pub(super) fn start(node: &LocalNode) {
         polled_at: now,
         last_look: 0,
         woke_at: now,
-        connected: Vec::new(),
+        roster: node.monitor().roster.changes(),
         wanted: None,
         archives: ArchiveWatch::start(node),
         routine,
@@ -164,8 +163,25 @@ pub(super) fn start(node: &LocalNode) {
 /// Tells the repair which machines it waits longer for.
 fn name_sleepers(node: &LocalNode) {
     let mut sleepers = node.monitor().record().others.sleepers(node.monitor().now());
-    sleepers.retain(|peer, _| !node.services().catalogue.is_excluded(peer));
+    sleepers.retain(|peer, _| node.monitor().roster.lock().stores(peer));
     node.services().repair.set_sleepers(sleepers);
+}
+
+/// Sends one message about the watched machines that have left. It opens no alert, since nothing is left to do.
+fn report_departures(node: &LocalNode) {
+    let monitor = node.monitor();
+    let notes = monitor.current_record().others.take_departures(&monitor.roster.lock());
+    for (departure, how) in [(Departure::Drained, "drain"), (Departure::Forgotten, "network forget")] {
+        let machines = notes.iter().filter(|note| note.departure == departure);
+        let names = Vec::from_iter(machines.map(|note| node.services().locate.display_name(&note.machine)));
+        let Some(label) = names.first().map(|name| plain(name)) else { continue };
+        let message = plain(&format!("{} left the network by `p2p-node {how}`.", listed(names)));
+        tracing::info!("{message}");
+        let alert = Alert { kind: "left".into(), label, message };
+        monitor.record().alerts.queue(&AlertEvent { event: AlertChange::Raised, alert });
+        monitor.queues_changed.send_replace(());
+        monitor.save_soon();
+    }
 }
 
 /// Identifies this computer within the network. Machines that were set up from one image differ only in their names.
@@ -179,7 +195,9 @@ impl Worker for Reviewer {
         let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
         self.note_time(node.monitor());
         self.archives.poll(&node);
-        let has_news = self.news.borrow_and_update().has_changed() | self.peers.borrow_and_update().has_changed();
+        let has_news = self.news.borrow_and_update().has_changed()
+            | self.peers.borrow_and_update().has_changed()
+            | self.roster.borrow_and_update().has_changed();
         let signs = Some(VitalSigns::of(&node));
         // They are taken, so that a review that panics is repeated, and no poll passes for its success.
         let has_changed = self.signs.take() != signs;
@@ -201,7 +219,8 @@ impl Reviewer {
         let now = monitor.now();
         let mut record = monitor.record();
         let before = std::mem::replace(&mut record.awake, now);
-        self.connected.iter().for_each(|peer| record.others.see(peer, before));
+        // This look dates the connected machines.
+        drop(monitor.roster.current());
         if now > before + self.polled_at.elapsed().as_secs() + MIN_SLEEP {
             self.woke_at = Instant::now();
             self.review_at = Instant::now();
@@ -222,20 +241,19 @@ impl Reviewer {
     async fn review(&mut self, node: &LocalNode) -> bool {
         self.review_at = Instant::now() + REVIEW_INTERVAL;
         let monitor = node.monitor();
-        let membership = node.membership();
-        let dismissed = monitor.dismissed();
-        monitor.record().others.expire(monitor.now(), |peer| {
-            membership.is_excluded(peer) || dismissed.iter().any(|key| key.starts_with(&peer.to_string()))
-        });
+        report_departures(node);
         name_sleepers(node);
         if let Some(wait) = self.archives.review(node).await {
             self.review_within(wait);
         }
         let check = self.local_findings(node).await;
         let facts = node.status().counted_facts(check, Instant::now() + POLL_INTERVAL).await;
-        let connected = facts.status.machines.iter().filter(|machine| machine.connected && !machine.this);
-        self.connected = connected.map(|machine| machine.peer_id.clone()).collect();
-        monitor.record().alerts.dismissed.retain(|key| !self.connected.iter().any(|peer| key.starts_with(peer)));
+        let absent = facts.status.machines.iter().filter(|machine| !machine.connected);
+        monitor.record().alerts.dismissed.retain(|key| absent.clone().any(|machine| key.starts_with(&machine.peer_id)));
+        if facts.status.machines.len() < node.members().len() {
+            // One is not listed while it is being dialled for the first time.
+            self.review_within(BRIEF);
+        }
 
         let verdict = judge(&facts, Voice::Label);
         let mut is_unsaved = self.update_dates(node, &facts);
@@ -306,6 +324,7 @@ impl Reviewer {
             problems: card_problems(facts, verdict, &record.own.problems),
             dates: Some(CardDates { backups, ..record.dates() }),
             computer: self.computer.clone(),
+            trash_seconds: Some(node.services().trash_period.as_secs()),
             share_origin: node.shares().origin(),
         };
         card.shorten();
@@ -328,7 +347,7 @@ impl Reviewer {
         let settling = SETTLE.min(monitor.repair_delay).saturating_sub(self.woke_at.elapsed());
         let times =
             AlertTimes { now, settled: now + settling.as_secs(), calm: BRIEF.min(monitor.repair_delay).as_secs() };
-        let troubles = troubles(verdict.findings(), &facts.status.machines[0].name(), monitor.repair_delay);
+        let troubles = troubles(verdict.for_alerts(), &facts.status.machines[0].name(), monitor.repair_delay);
         let update =
             monitor.record().alerts.update(troubles, &syncing_folders(facts), |key| verdict.is_undecided(key), times);
         if let Some(due) = update.due {

@@ -43,7 +43,7 @@ impl Monitor {
 
     async fn write(&self) -> Result<(), Setback> {
         let turn = self.saving.clone().lock_owned().await;
-        let bytes = FILE.encode(&self.record())?;
+        let bytes = FILE.encode(&self.current_record())?;
         let path = self.path.clone();
         let unreadable = self.unreadable.clone();
         let writing = tokio::task::spawn_blocking(move || {

@@ -38,6 +38,11 @@ impl LocalNode {
         if role == self.role() {
             return Ok(());
         }
+        if self.services().store.is_ephemeral() {
+            return Err(
+                Error::refused("An ephemeral machine is always light").hint("start the daemon without --ephemeral")
+            );
+        }
         if self.services().archive.is_some() {
             return Err(NodeError::LightArchive.into());
         }

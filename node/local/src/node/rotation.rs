@@ -3,9 +3,11 @@
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
 use libp2p::PeerId;
-use p2p_node_cluster::peers::peer_cache;
 use p2p_node_util::{boxed, worker::WorkerHandle};
-use p2p_protocol::admission::{Admission, InvalidRotation, JoinCode, Membership, RecoveryCode};
+use p2p_protocol::{
+    admission::{Admission, InvalidRotation, JoinCode, Membership, RecoveryCode},
+    roster::{RosterEntry, RosterNote},
+};
 use tokio::sync::watch;
 
 use super::{LocalNode, NodeError, Result};
@@ -24,24 +26,28 @@ pub struct RotationOutcome {
 
 impl LocalNode {
     /// Returns the network's members and the time since each was last seen, this node first.
-    ///
-    /// # Errors
-    /// Fails if the index cannot be read.
-    pub fn members(&self) -> Result<Vec<(PeerId, Duration)>> {
-        let services = self.services();
-        let (local, membership) = (services.network.local(), self.inner.keyring.current());
-        // Every peer that was ever admitted is a member, including peers from earlier runs.
-        let known = peer_cache::load(&services.store, self.network_id())?;
-        let mut ago: std::collections::BTreeMap<_, _> =
-            known.into_iter().map(|known| (known.peer, known.last_seen_ago)).collect();
-        self.monitor().add_sightings(&mut ago);
-        for (peer, row) in &services.network.peers().borrow().peers {
-            ago.insert(*peer, if row.connected { Duration::ZERO } else { row.liveness.last_seen().elapsed() });
-        }
-        ago.insert(local, Duration::ZERO);
-        let mut members: Vec<_> = ago.into_iter().filter(|(peer, _)| !membership.is_excluded(peer)).collect();
-        members.sort_unstable_by_key(|(peer, ago)| (*peer != local, *ago, *peer));
-        Ok(members)
+    pub fn members(&self) -> Vec<(PeerId, Duration)> {
+        let roster = self.services().catalogue.roster();
+        let now = roster.now();
+        let ago = |entry: &RosterEntry| Duration::from_secs(now.saturating_sub(entry.last_seen));
+        let mut members = Vec::from_iter(roster.current().members(now).map(|(peer, entry)| (*peer, ago(entry))));
+        members.sort_unstable_by_key(|(peer, ago)| (*ago, *peer));
+        members.insert(0, (self.services().network.local(), Duration::ZERO));
+        members.retain(|(peer, _)| !self.services().catalogue.is_excluded(peer));
+        members
+    }
+
+    /// Returns the notes of the other machines that have left and are not locked out, the latest first.
+    pub(crate) fn departed(&self) -> Vec<RosterNote> {
+        let catalogue = &self.services().catalogue;
+        let now = catalogue.roster().now();
+        let roster = catalogue.roster().current();
+        let mut notes = Vec::from_iter(roster.notes().map(|signed| signed.note().clone()));
+        notes.retain(|note| roster.is_gone(now, &note.machine));
+        drop(roster);
+        notes.retain(|note| note.machine != self.fs().local() && !catalogue.is_excluded(&note.machine));
+        notes.sort_by_key(|note| std::cmp::Reverse(note.time));
+        notes
     }
 
     /// Returns the network's known keys.
@@ -55,8 +61,10 @@ impl LocalNode {
     /// [`NodeError::Rotation`] if `code` belongs to another network or the network is open. Also fails on disk errors.
     #[boxed]
     pub async fn rotate(&self, code: &RecoveryCode, without: BTreeSet<PeerId>) -> Result<RotationOutcome> {
-        let members: Vec<_> = self.members()?.into_iter().map(|(peer, _)| peer).collect();
+        let mut members: Vec<_> = self.members().into_iter().map(|(peer, _)| peer).collect();
         let kept = members.iter().filter(|peer| !without.contains(peer)).count();
+        // Leaving is no exclusion: a machine that was given up too soon can still come back.
+        members.extend(self.departed().iter().filter(|note| !note.departure.is_ephemeral()).map(|note| note.machine));
         let before = self.inner.keyring.current();
         let next = before.rotated(code, rand::random(), members, &without).map_err(NodeError::Rotation)?;
         // A failure must not keep a stolen machine in the network.

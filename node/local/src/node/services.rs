@@ -25,7 +25,8 @@ use p2p_node_cluster::{
         scrub::ScrubService,
         transfer::TransferService,
     },
-    names::{catalogue::Catalogue, catch_up, catch_up::CatchUpService, rollout::ManifestRollout, trash},
+    names::{catalogue::Catalogue, catch_up, catch_up::CatchUpService, estates, rollout::ManifestRollout, trash},
+    peers::leaving::LeavingService,
 };
 use p2p_node_content::{
     archive::{ArchiveDeps, ArchiveService},
@@ -134,6 +135,8 @@ pub struct Services {
     pub audit: AuditService,
     /// Repairs this node's assigned replicas.
     pub repair: RepairService,
+    /// Lets this machine or others leave the network.
+    pub leaving: LeavingService,
     /// Set on an archive.
     pub archive: Option<ArchiveService>,
     /// Checks on request whether the neighbours hold their copies.
@@ -217,7 +220,7 @@ impl Services {
         let publisher = Catalogue::start(
             network.clone(),
             store.clone(),
-            keypair,
+            keypair.clone(),
             (network_name, keyring.clone()),
             limits,
             &workers,
@@ -257,6 +260,7 @@ impl Services {
             );
             locate.set_draining(true);
         }
+        let leaving = LeavingService::new(repair_deps.clone(), keypair);
         let repair = RepairService::start(repair_deps, replication, storing, seed ^ REPAIR_SEED_SALT, &workers.group());
         let archive = archive_records.clone().map(|records| {
             let deps = ArchiveDeps {
@@ -309,6 +313,7 @@ impl Services {
             fetch: fetch.clone(),
             replicate: replicate.clone(),
             baselines: baselines.clone(),
+            repair: repair.clone(),
             catalogue: publisher.clone(),
             catch_up: catch_up.clone(),
             rollout: rollout.clone(),
@@ -338,6 +343,7 @@ impl Services {
         let top_tasks = workers.group();
         if catalogue.shares_names() {
             trash::start(repair.clone(), rollout.clone(), trash_period, &top_tasks);
+            estates::start(repair.clone(), trash_period, &top_tasks);
         }
         catalogue.obey_copy_settings(repair.clone(), trash_period, &top_tasks);
         let (task_catalogue, task_locate) = (catalogue.clone(), locate.clone());
@@ -360,6 +366,7 @@ impl Services {
             audit,
             copy_check: CopyCheck::new(repair.clone(), top_tasks.clone()),
             repair,
+            leaving,
             archive,
             pin,
             scrub,

@@ -102,6 +102,9 @@ pub struct DrillReport {
     pub bytes: u64,
     /// The first 20 files and folders that could not be rebuilt.
     pub failed: Vec<String>,
+    /// If it failed, the names of the machines with copies that were away. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub away: Vec<String>,
     /// Duration of the drill.
     pub seconds: f64,
     /// When it ended.

@@ -17,6 +17,9 @@ pub struct NetworkReport {
     /// Machines excluded by key rotation. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shut_out: Vec<LabelledPeer>,
+    /// Machines that were drained or forgotten, the latest first. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left: Vec<LabelledPeer>,
     /// Path of the recovery code on this machine. Omitted if the file does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_file: Option<String>,
@@ -30,6 +33,19 @@ pub struct LabelledPeer {
     /// The machine's label. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
+}
+
+/// Output of `network forget --json`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ForgottenMachines {
+    /// The machines that no longer count.
+    pub forgotten: Vec<LabelledPeer>,
+    /// Stored folders and files with current content that no connected machine has.
+    pub lost: Vec<String>,
+    /// Those of which only earlier versions are affected.
+    pub lost_history: Vec<String>,
+    /// The same in sentences, and what else is worth knowing.
+    pub warnings: Vec<String>,
 }
 
 /// Output of `network rotate --json`.

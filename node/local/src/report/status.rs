@@ -312,6 +312,9 @@ pub struct TransferTotals {
     pub sent_bytes: u64,
     /// Bytes received from other machines.
     pub received_bytes: u64,
+    /// Requests for a chunk that this machine has sent, also those to a machine that lacked it.
+    #[serde(default)]
+    pub requested_chunks: u64,
 }
 
 impl SafetyReport {

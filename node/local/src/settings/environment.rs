@@ -29,6 +29,7 @@ pub(super) fn read(variable: &impl Fn(&str) -> Option<OsString>) -> Result<Parti
         replicas: value(variable, "P2P_NODE_REPLICAS", |text| {
             text.trim().parse().map_err(|_| format!("\"{}\" is not a number from 1 to 16", text.escape_debug()))
         })?,
+        ephemeral: value(variable, "P2P_NODE_EPHEMERAL", parse_bool)?,
         keep_going: value(variable, "P2P_NODE_KEEP_GOING", parse_bool)?,
         append_only: value(variable, "P2P_NODE_APPEND_ONLY", parse_bool)?,
         repair_delay: value(variable, "P2P_NODE_REPAIR_DELAY", parse_duration)?,

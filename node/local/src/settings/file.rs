@@ -40,6 +40,8 @@ struct SettingsFile {
     replicas: Option<u8>,
     #[serde(alias = "keep_going", default, deserialize_with = "boolean")]
     keep_going: Option<bool>,
+    #[serde(default, deserialize_with = "boolean")]
+    ephemeral: Option<bool>,
     #[serde(alias = "append_only", default, deserialize_with = "boolean")]
     append_only: Option<bool>,
     capacity: Option<SizeValue>,
@@ -239,6 +241,7 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
         archive: file.archive,
         replicas: file.replicas,
         keep_going: file.keep_going,
+        ephemeral: file.ephemeral,
         append_only: file.append_only,
         repair_delay: duration("repair-delay", file.repair_delay)?,
         repair_rate: size("repair-rate", file.repair_rate)?,

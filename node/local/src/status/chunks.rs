@@ -1,5 +1,7 @@
 //! Upkeep of the stored chunks on request: listing, verifying, freeing and handing over.
 
+use std::collections::BTreeSet;
+
 use futures::{StreamExt as _, future::OptionFuture, stream, stream::BoxStream};
 use p2p_node_cluster::copies::{
     fetch::ReadCache,
@@ -11,7 +13,7 @@ use p2p_protocol::{ChunkRef, PeerId};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch::Sender, time::Instant};
 
-use super::{NodeStatus, peer_label};
+use super::{NodeStatus, members::with_labels, peer_label};
 use crate::{
     error::{Error, Result},
     report::{
@@ -163,8 +165,10 @@ impl NodeStatus<'_> {
     /// Hands this node's replicas to its peers, or with `cancel` takes replicas again.
     pub async fn drain(self, cancel: bool, progress: &Sender<JobProgress>) -> Result<DrainReport> {
         let (began, repair) = (Instant::now(), &self.services.repair);
+        let mut awaited = BTreeSet::new();
         let handed = if cancel {
             repair.set_draining(false).await?;
+            self.services.leaving.correct_own_note().await?;
             DrainOutcome::default()
         } else if self.services.archive.is_some() {
             return Err(Error::refused("This machine is an archive, and has versions that no other machine takes")
@@ -173,10 +177,13 @@ impl NodeStatus<'_> {
             // No peers are known right after a start.
             self.services.locate.discovered().await;
             repair.set_draining(true).await?;
-            repair.hand_over(progress).await?
+            let handed = repair.hand_over(progress).await?;
+            awaited = self.services.leaving.finish_drain().await?;
+            handed
         };
         Ok(DrainReport {
             draining: !cancel,
+            awaited: with_labels(self.node, &awaited),
             chunks: handed.chunks,
             bytes: handed.bytes,
             replicas: (handed.chunks > 0).then_some(ConfirmedCopies { wanted: handed.wanted, min: handed.copies }),

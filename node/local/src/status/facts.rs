@@ -6,8 +6,8 @@ use tokio::time::Instant;
 
 use super::{NodeStatus, machines};
 use crate::{
-    monitor::take_census,
-    verdict::{Facts, OverruledVersion},
+    monitor::{DAY, take_census},
+    verdict::{Facts, OverruledVersion, limits::RosterFacts},
 };
 
 impl NodeStatus<'_> {
@@ -23,6 +23,7 @@ impl NodeStatus<'_> {
             Facts { now: crate::report::timestamp_now(), status, check, overruled, dismissed, ..Facts::default() };
         facts.unreadable_names = self.services.repair.long_unreadable_names();
         facts.stalled = self.stalled_workers();
+        facts.roster = self.roster_facts();
         facts.lowered = self.services.catalogue.awaited_copy_settings();
         facts.lowered.retain(|name, asked| {
             self.services.fs.writable(name).versions().any(|version| version.is_content() && version.replicas > *asked)
@@ -46,6 +47,29 @@ impl NodeStatus<'_> {
         let mut facts = self.facts(check);
         facts.census = take_census(self.node, &facts, deadline).await;
         facts
+    }
+
+    fn roster_facts(self) -> RosterFacts {
+        let catalogue = &self.services.catalogue;
+        let departed = self.node.departed();
+        let now = catalogue.roster().now();
+        let roster = catalogue.roster().lock();
+        let watched = roster.entries().filter(|(peer, _)| roster.is_watched(peer)).count();
+        let mut outdated = roster.longest_trash_seconds().err().unwrap_or_default();
+        drop(roster);
+        // One that has just connected has yet to say its release.
+        outdated.retain(|peer| self.node.monitor().card(&peer.to_string()).is_some());
+        if !departed.iter().any(|note| catalogue.has_publisher(&note.machine)) {
+            outdated.clear();
+        }
+        let recent = departed.iter().filter(|note| !note.departure.is_ephemeral() && now.abs_diff(note.time) < DAY);
+        RosterFacts {
+            key_version: self.node.key_version(),
+            watched,
+            former_labels: departed.iter().map(|note| note.label.to_string()).collect(),
+            just_left: recent.map(|note| self.services.locate.display_name(&note.machine)).collect(),
+            outdated: outdated.iter().map(|peer| self.services.locate.display_name(peer)).collect(),
+        }
     }
 
     fn sides(self, name: &str) -> Vec<String> {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use p2p_node_cluster::{copies::copy_check::CopyFindings, peers::peer_cache};
+use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_protocol::{PeerId, replication::PeerFlags};
 use tokio::time::Instant;
 
@@ -21,20 +21,21 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     let mut storing: BTreeMap<_, _> =
         services.locate.storing().into_iter().map(|(peer, connected, flags)| (peer, (connected, flags))).collect();
     if own.storing {
-        storing.insert(local, (true, PeerFlags { storing: true, full: own.full, draining: own.draining }));
+        storing.insert(
+            local,
+            (true, PeerFlags { storing: true, full: own.full, draining: own.draining, indexes_all: false }),
+        );
     }
-    // The status must be available on a failing disk too.
-    let cached = peer_cache::load(&services.store, node.network_id()).unwrap_or_default();
-    // Later sources are more exact.
-    let mut seen: BTreeMap<_, _> = cached.iter().map(|known| (known.peer, known.last_seen_ago)).collect();
-    node.monitor().add_sightings(&mut seen);
-    seen.extend(table.peers.iter().filter(|(_, row)| row.connected).map(|(peer, _)| (*peer, Duration::ZERO)));
-    for (peer, running) in services.locate.last_seen() {
-        // Running time leaves out this machine's own sleep, and would make a week's silence look like minutes.
-        if seen.get(&peer).is_none_or(|by_date| *by_date <= p2p_protocol::locate::SEEN_WINDOW) {
-            seen.insert(peer, running);
+    let shared = services.catalogue.roster();
+    let date = shared.now();
+    let mut seen = BTreeMap::new();
+    let roster = shared.current();
+    for (peer, entry) in roster.members(date) {
+        if storing.contains_key(peer) || !roster.is_being_found(date, peer) {
+            seen.insert(*peer, Duration::from_secs(date.saturating_sub(entry.last_seen)));
         }
     }
+    drop(roster);
     seen.insert(local, Duration::ZERO);
 
     let is_copying = |peer: PeerId| {
@@ -51,7 +52,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     let now = crate::report::timestamp_now();
     let report = |(peer, ago): (PeerId, Duration)| {
         let card = node.monitor().card(&peer.to_string());
-        let was_storing = cached.iter().any(|known| known.peer == peer && known.last_storing_ago.is_some());
+        let stores = shared.lock().stores(&peer);
         let lacks_room = if peer == local {
             services.repair.health().is_full
         } else {
@@ -66,7 +67,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             Some((_, flags)) if flags.full || lacks_room => MachineState::Full,
             Some(_) if is_copying(peer) => MachineState::Copying,
             Some(_) => MachineState::Online,
-            None if card.as_ref().map_or(was_storing, |card| card.stores) => MachineState::Away,
+            None if stores => MachineState::Away,
             None => MachineState::NotStoring,
         };
         let connected = peer == local || table.peers.get(&peer).is_some_and(|row| row.connected);
@@ -78,8 +79,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         let space = space.or(card.as_ref().filter(|card| card.stores).map(|card| (card.capacity, card.free_bytes)));
         let mut machine = MachineReport {
             peer_id: peer.to_string(),
-            label: peer_label(&services.locate, &peer)
-                .or_else(|| cached.iter().find(|known| known.peer == peer)?.label.clone()),
+            label: peer_label(&services.locate, &peer),
             this: peer == local,
             state,
             connected,

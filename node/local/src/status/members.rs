@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use p2p_node_util::plain_text::composed;
-use p2p_protocol::{PeerId, admission::RecoveryCode};
+use p2p_protocol::{
+    PeerId,
+    admission::{MAX_ROTATIONS, RecoveryCode},
+};
 
 use super::{NodeStatus, peer_label};
 use crate::{
@@ -11,6 +14,7 @@ use crate::{
     identity::network::RECOVERY_FILE,
     node::LocalNode,
     report::{LabelledPeer, NetworkMember, NetworkReport, RotatedKey, rfc3339_ago},
+    verdict::limits::{self, NEW_NETWORK, RESERVED_ROTATIONS},
 };
 
 impl NodeStatus<'_> {
@@ -24,10 +28,12 @@ impl NodeStatus<'_> {
             last_seen: rfc3339_ago(ago),
             this: peer == local,
         };
+        let left = node.departed().into_iter().filter(|note| !note.departure.is_ephemeral());
         Ok(NetworkReport {
             name: node.network_name().to_owned(),
             private: membership.is_private(),
-            members: node.members()?.into_iter().map(member).collect(),
+            members: node.members().into_iter().map(member).collect(),
+            left: left.flat_map(|note| with_labels(node, &[note.machine].into())).collect(),
             key_version: membership.key_version() as u64,
             shut_out: with_labels(node, &membership.excluded_peers()),
             recovery_file: self.recovery_file(),
@@ -45,13 +51,27 @@ impl NodeStatus<'_> {
         let node = self.node;
         let without = resolve_peers(node, without, false)?;
         let locks_out = !without.is_subset(&node.membership().excluded_peers());
+        match limits::rotations_left(node.key_version()) {
+            0 => {
+                let why = format!("The network's key has been changed {MAX_ROTATIONS} times, which is the limit");
+                return Err(Error::refused(why).hint(NEW_NETWORK));
+            }
+            left if left <= RESERVED_ROTATIONS && !locks_out => {
+                let why =
+                    format!("The last {left} changes of the key are kept for stolen machines, and need --without");
+                return Err(Error::refused(why).hint(NEW_NETWORK));
+            }
+            _ => {}
+        }
         let rotated = node.rotate(code, without).await?;
+        let mut warnings = if locks_out { self.lock_out_warnings(&rotated.excluded) } else { Vec::new() };
+        warnings.extend(limits::rotation_warning(rotated.key_version));
         Ok(RotatedKey {
             name: node.network_name().to_owned(),
             key_version: rotated.key_version as u64,
             members: rotated.kept,
             shut_out: with_labels(node, &rotated.excluded),
-            warnings: if locks_out { self.lock_out_warnings(&rotated.excluded) } else { Vec::new() },
+            warnings,
         })
     }
 
@@ -85,7 +105,8 @@ fn replaces_its_token(version: &str) -> bool {
 /// Resolves ids and labels to peers. Naming this node is an error unless it `may_be_local`.
 pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bool) -> Result<BTreeSet<PeerId>> {
     let (locate, local) = (&node.services().locate, node.services().network.local());
-    let members = node.members()?;
+    let members = Vec::from_iter(node.members().into_iter().map(|(peer, _)| peer));
+    let departed = Vec::from_iter(node.departed().iter().map(|note| note.machine));
     let mut peers = BTreeSet::new();
     for name in names {
         let mut candidates: Vec<PeerId> = match name.parse() {
@@ -94,7 +115,12 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
                 let labelled = |spell: fn(&str) -> String| {
                     let has =
                         |peer: &PeerId| peer_label(locate, peer).is_some_and(|label| spell(&label) == spell(name));
-                    Vec::from_iter(members.iter().map(|(peer, _)| *peer).filter(has))
+                    let mut found = Vec::from_iter(members.iter().copied().filter(has));
+                    // A lock-out must not hit the successor of a stolen machine that has left, so both are candidates.
+                    if !may_be_local || found.is_empty() {
+                        found.extend(departed.iter().copied().filter(has));
+                    }
+                    found
                 };
                 let exact = labelled(str::to_owned);
                 if exact.is_empty() { labelled(|label| composed(label).to_lowercase()) } else { exact }

@@ -15,7 +15,7 @@ impl NodeStatus<'_> {
         let network = &self.services.network;
         let table = network.peers().borrow().clone();
         let is_connected = |peer| peer == network.local() || table.peers.get(&peer).is_some_and(|peer| peer.connected);
-        self.node.members().is_ok_and(|members| members.iter().all(|(peer, _)| is_connected(*peer)))
+        self.node.members().iter().all(|(peer, _)| is_connected(*peer))
     }
 
     /// Lists the connected peers.

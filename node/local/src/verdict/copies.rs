@@ -90,7 +90,7 @@ fn absence(facts: &Facts, machine: &MachineReport, level: SafetyLevel, effect: &
         .remedy(Act::SwitchOn(vec![machine.into()]));
     let patience = if facts.is_asleep(machine) { Patience::Endless } else { facts.patience_with_others() };
     if facts.status.private && patience == Patience::RepairDelay {
-        absent = absent.remedy(facts.if_gone(machine));
+        absent = absent.remedy(facts.if_gone(machine)).remedy(facts.if_stolen(machine));
     }
     absent.alarm(Some(machine), "", patience)
 }

@@ -45,6 +45,8 @@ finding_kinds! {
         FullButCovered,
         /// Several daemons run on one computer.
         SharedComputer,
+        /// A machine has left, or the roster or the key is near a limit.
+        Roster,
     }
     troubles {
         /// No other machine was ever reached.

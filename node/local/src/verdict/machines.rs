@@ -10,6 +10,7 @@ use crate::report::{
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
+    let mut full = Vec::new();
     let has_counted = facts.whole_census().is_some();
     for machine in facts.status.machines.iter().filter(|machine| machine.state != MachineState::Excluded) {
         if !machine.connected && !machine.this {
@@ -26,7 +27,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         // A greeting also says "full" for a disk that cannot be written, which the machine reports itself.
         let has_sound_disk = machine.disk.as_ref().is_none_or(|disk| disk.state == DiskState::Ok);
         if machine.state == MachineState::Full && has_sound_disk {
-            found.push(without_room(facts, machine));
+            full.push(machine);
         }
         if machine.state == MachineState::Unreliable {
             let summary = format!("The copies on {} failed a check and do not count", machine.name());
@@ -36,6 +37,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
             found.push(unreliable.alarm(Some(machine), "damaged", Patience::RepairDelay));
         }
     }
+    found.extend(lack_of_room(facts, &full));
     if facts.check.as_ref().is_some_and(|check| !check.wanted.counts.is_empty()) {
         found.extend(shared_computers(facts));
     }
@@ -77,15 +79,21 @@ fn silence(facts: &Facts, machine: &MachineReport) -> Vec<Finding> {
 }
 
 /// A full machine needs a person only if the others cannot take its share.
-fn without_room(facts: &Facts, machine: &MachineReport) -> Finding {
-    let label = machine.name();
+fn lack_of_room(facts: &Facts, full: &[&MachineReport]) -> Vec<Finding> {
     let with_room = facts.in_state(&[MachineState::Online, MachineState::Copying, MachineState::Away]).len();
     let most = facts.check.as_ref().and_then(|check| check.wanted.counts.last().copied());
     let wanted = usize::from(most.unwrap_or(facts.status.replication.factor));
-    if with_room >= wanted {
-        let summary = format!("{label} is full: the other machines take its share");
-        return Finding::new(FindingKind::FullButCovered, Safe, summary);
-    }
+    let summary = match full {
+        _ if with_room < wanted => return full.iter().map(|machine| without_room(machine)).collect(),
+        [] => return Vec::new(),
+        [one] => format!("{} is full: the other machines take its share", one.name()),
+        _ => format!("{} are full: the other machines take their share", labels(full)),
+    };
+    vec![Finding::new(FindingKind::FullButCovered, Safe, summary)]
+}
+
+fn without_room(machine: &MachineReport) -> Finding {
+    let label = machine.name();
     let remove = Act::run(RunOn::Described("the machine that added it"), "rm NAME --now", &[]);
     let remove = Remedy::when("To free the room of a folder", [remove]);
     Finding::new(FindingKind::MachineFull, Warning, format!("{label} is full: new files get too few copies"))

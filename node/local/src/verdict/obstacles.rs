@@ -26,12 +26,24 @@ impl Facts {
         Act::AddMachine { is_private: self.status.private }
     }
 
-    pub(super) fn if_gone(&self, machine: &MachineReport) -> Remedy {
+    /// Returns what names a machine in a command.
+    fn argument<'a>(&self, machine: &'a MachineReport) -> &'a str {
         // A machine that was set up again has the label of the one that it replaces.
         let is_unique = self.status.machines.iter().filter(|other| other.label == machine.label).count() == 1;
-        let argument = machine.label.as_ref().filter(|_| is_unique).unwrap_or(&machine.peer_id);
-        let lock_out = Act::run(RunOn::Any, "network rotate --without {}", &[argument]);
-        Remedy::when(format!("If {} is gone for good", machine.name()), [lock_out])
+        match &machine.label {
+            Some(label) if is_unique && !self.roster.former_labels.contains(label) => label,
+            _ => &machine.peer_id,
+        }
+    }
+
+    pub(super) fn if_gone(&self, machine: &MachineReport) -> Remedy {
+        let forget = Act::run(RunOn::Any, "network forget {}", &[self.argument(machine)]);
+        Remedy::when(format!("If {} is gone for good", machine.name()), [forget])
+    }
+
+    pub(super) fn if_stolen(&self, machine: &MachineReport) -> Remedy {
+        let lock_out = Act::run(RunOn::Any, "network rotate --without {}", &[self.argument(machine)]);
+        Remedy::when(format!("If {} was stolen", machine.name()), [lock_out])
     }
 }
 
@@ -56,7 +68,7 @@ pub(super) fn make_room(machines: &[&MachineReport]) -> Vec<Act> {
 }
 
 /// Sorts them, since two machines that find the same must say it in the same words.
-fn named(machines: &[&MachineReport]) -> Vec<NamedMachine> {
+pub(super) fn named(machines: &[&MachineReport]) -> Vec<NamedMachine> {
     let mut named = Vec::from_iter(machines.iter().copied().map(NamedMachine::from));
     named.sort_by(|a, b| a.label.cmp(&b.label));
     named

@@ -350,8 +350,13 @@ impl FaultList<'_> {
         let summary = format!("The drill failed: some files cannot be rebuilt without {}", self.machine);
         let mut acts = self.facts.obstacles();
         acts.extend([Act::Wait(UNTIL_COPIED), Act::run(self.this, "verify --drill", &[])]);
-        let failed =
+        let mut failed =
             Finding::new(FindingKind::DrillFailed, Warning, summary).note(format!("One of them is {example}."));
+        if let Some(drill) = &self.status.drill
+            && !drill.away.is_empty()
+        {
+            failed.report.summary += &format!(" and those that were away ({})", super::listed(drill.away.clone()));
+        }
         self.raise(failed.remedy(Remedy::new(acts)), "", Brief);
     }
 }

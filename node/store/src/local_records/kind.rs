@@ -65,6 +65,7 @@ record_kinds! {
     TrashTimer: "trash/", Nothing, "when something went into the trash", "starts its time in the trash again";
     Abilities: "abilities/", Nothing, "whether another machine is upgraded", NO_LOSS;
     Member: "fresh/member/", Nothing, "another machine", NO_LOSS;
+    RosterNote: "roster/", Nothing, "a machine that has left", NO_LOSS;
     LogOrigin: "fresh/born", Nothing, "how it joined the network", NO_LOSS;
     Baseline: "baseline/", Nothing, "the copies of an earlier add", NO_LOSS;
     Pin: "pin/", Chunks, "a pin", "ends that pin and frees the files that only it holds";

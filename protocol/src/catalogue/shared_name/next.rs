@@ -13,6 +13,8 @@ use crate::{
 /// Maximum numbers of origins and spared heads in a new lineage. Together they fit even with the longest numbers.
 const MAX_ORIGINS: usize = 16;
 const MAX_SPARES: usize = 8;
+/// The publishers with the lowest numbers that a shortened lineage keeps.
+const KEPT_OLDEST: usize = 8;
 
 /// What the content of an add came from.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -308,13 +310,16 @@ impl SharedName {
     }
 
     /// Leaves out publishers without content first, then the lowest numbers, and heads last. Other retained versions
-    /// continue those that are no heads.
+    /// continue those that are no heads. The very oldest stay, so that the links to a lasting machine's version can be
+    /// dropped.
     fn shorten(&self, lineage: &mut Lineage) {
+        let with_heads = BTreeSet::from_iter(self.active().flat_map(Timeline::heads).map(|head| head.place().0));
+        let with_content = BTreeSet::from_iter(self.versions().filter(|old| old.is_content()).map(|old| old.place().0));
         let mut ranked: Vec<_> = lineage.continues.clone().into_iter().collect();
+        ranked.sort_by_key(|(publisher, number)| (!with_content.contains(publisher), *number));
+        let oldest = BTreeSet::from_iter(ranked.iter().take(KEPT_OLDEST).map(|(publisher, _)| *publisher));
         ranked.sort_by_cached_key(|(publisher, number)| {
-            let is_theirs =
-                |other: &Publication| other.is_content() && ShortPublisher::from(&other.publisher) == *publisher;
-            Reverse((self.active().flat_map(Timeline::heads).any(is_theirs), self.versions().any(is_theirs), *number))
+            Reverse(([&with_heads, &with_content, &oldest].map(|set| set.contains(publisher)), *number))
         });
         while lineage.encode_items().len() > MAX_LINEAGE_BYTES
             && let Some((publisher, _)) = ranked.pop()

@@ -212,7 +212,7 @@ fn more_machines_than_fit_share_one_history() {
         let signed = SignedPublication::sign(&keypair(machine), "net", sealed).expect("it fits");
         assert_eq!(SignedPublication::decode("net", signed.bytes()), Ok(signed));
     }
-    assert_eq!(last.lineage.continues.len(), 42);
+    assert_eq!(last.lineage.continues.len(), 43);
 }
 
 #[test]

@@ -11,7 +11,9 @@ use crate::wire::{
 #[test]
 fn frames_match_spec() {
     let hello = Hello { version: 1, features: 2 };
-    let cases: [(CatchUpFrame, &[u8]); 8] = [
+    let cases: [(CatchUpFrame, &[u8]); 10] = [
+        (CatchUpFrame::ReconcileNotes(Bytes::from_static(&[0xff, 0])), &[0x18, 0, 0, 0, 7, 0, 0, 0, 2, 0xff, 0]),
+        (CatchUpFrame::MembersDiffer, &[0x49, 0, 0, 0, 7, 0, 0, 0, 0]),
         (CatchUpFrame::Greeting(hello), &[1, 0, 0, 0, 7, 0, 0, 0, 9, 1, 0, 0, 0, 0, 0, 0, 0, 2]),
         (CatchUpFrame::Reconcile(Bytes::from_static(&[0xff, 2, 0, 0])), &[0x10, 0, 0, 0, 7, 0, 0, 0, 4, 0xff, 2, 0, 0]),
         (CatchUpFrame::Difference(Bytes::from_static(&[0xff, 0])), &[0x11, 0, 0, 0, 7, 0, 0, 0, 2, 0xff, 0]),
@@ -30,6 +32,14 @@ fn frames_match_spec() {
     }
     let wanted = CatchUpFrame::Want(vec![[0x11; 32]]).encode(0);
     assert_eq!((&wanted[..9], &wanted[9..]), (&[0x20, 0, 0, 0, 0, 0, 0, 0, 32][..], &[0x11; 32][..]));
+}
+
+#[test]
+fn brief_question_is_two_digests_before_an_ask() {
+    let golden = [&[0x48, 0, 0, 0, 7, 0, 0, 0, 36][..], &[1; 16], &[2; 16], &[1, 0, 0, 0]].concat();
+    let Ok(CatchUpFrame::AskBriefly(digest, request)) = decode_whole(&golden) else { panic!("another frame") };
+    assert_eq!([digest.members.0, digest.catalogue.0], [[1; 16], [2; 16]]);
+    assert_eq!(CatchUpFrame::AskBriefly(digest, request).encode(7), golden);
 }
 
 #[test]

@@ -19,6 +19,7 @@ const ORIGIN: &str = "http://nas.invalid";
 pub(super) fn trials() -> Vec<(&'static str, fn())> {
     vec![
         ("folders_are_synced_and_machines_are_checked", folders_and_machines),
+        ("dead_machine_is_forgotten_with_the_recovery_code", dead_machine),
         ("phone_logs_in_by_a_code_and_friend_opens_a_link", guests),
     ]
 }
@@ -93,6 +94,29 @@ fn other_machine(home: &NasDashboard) {
     browser.wait_for_text("dialog", "Nothing would be lost.");
     browser.wait_for_text("dialog", "1 machine with copies would be left");
     home.assert_usable("what if");
+}
+
+fn dead_machine() {
+    let work = ScratchDir::new("dead");
+    let nas = NODE.daemon().environment("P2P_NODE_JOIN", "").start();
+    let code = text(&nas.json(["network", "code"])["code"]);
+    let mut desk = NODE.daemon().environment("P2P_NODE_JOIN", &code).arguments(["--label", "desk"]).start();
+    let browser = Browser::start(&work.join("profile"), 1200, 800);
+    browser.open(&text(&nas.json(["web"])["url"]));
+    browser.wait_for_text("#empty", "Add your files");
+    browser.open_view("Machines");
+    browser.wait_for_text("#machines tr", "desk");
+    assert!(!has_button(&browser, "Forget"));
+
+    desk.terminate();
+    browser.click("#machines button", "Forget");
+    browser.assert_accessible("forget dialog");
+    let file = fs::read_to_string(nas.data_dir().join("recovery.txt")).expect("the first start saves it");
+    let recovery = file.split_whitespace().max_by_key(|word| word.len());
+    browser.run(&format!("document.querySelector('dialog input').value = {}", json!(recovery)));
+    browser.click("dialog button", "Forget");
+    browser.wait_for_text("body", "no longer counts.");
+    assert_eq!(nas.json(["network", "show"])["left"][0]["label"], "desk");
 }
 
 fn guests() {

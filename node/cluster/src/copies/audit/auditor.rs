@@ -5,11 +5,13 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use p2p_node_store::StoreError;
 use p2p_protocol::{
     ChunkRef, Key, Multihash, PeerId,
     audit::{AuditChallenge, CommonRange, OVERFLOWED, PROOF_BYTES},
+    placement,
     reconcile::{IdBound, IdRanges as _, Initiator, ReconcileLimits, ReconcileStep},
-    replication::{AuditOutcome, EXTRA},
+    replication::{AuditOutcome, EXTRA, KeyRange},
     wire::audit::{AuditFrame, MAX_MESSAGE_BYTES, MAX_PROOFS},
 };
 
@@ -21,6 +23,8 @@ use crate::{
 
 /// Chunks proved per audit. A peer that holds half of its claimed chunks passes only one audit in 256.
 const PROOFS_PER_AUDIT: usize = 8;
+/// Chunks beyond its own share about which a peer is asked, to find those that it holds as a stand-in.
+const STAND_IN_SAMPLE: usize = 64;
 /// Maximum number of other holders asked in turn to confirm a proof.
 const MAX_WITNESSES: usize = 3;
 /// This many "not here" answers for chunks just claimed count as a lie, if they are over half of the sample. A disk
@@ -45,7 +49,13 @@ pub(super) async fn compare(shared: &Arc<AuditState>, peer: PeerId) -> Result<Au
     let view = shared.view().ok_or(NOT_READY)?;
     let common = Arc::new(view.common_range(&shared.network.local(), &peer));
     let mut session = shared.open(peer).await?;
-    let outcome = audit(shared, peer, &view, &common, &mut session).await?;
+    let mut outcome = audit(shared, peer, &view, &common, &mut session).await?;
+    if !view.full.is_empty() && matches!(outcome, AuditOutcome::Equal | AuditOutcome::Lacks { .. }) {
+        let lied = audit_stand_in(shared, peer, &view, &mut session).await?;
+        if !lied.is_empty() {
+            outcome = AuditOutcome::Lied(lied);
+        }
+    }
     session.close().await;
     Ok(outcome)
 }
@@ -112,6 +122,44 @@ async fn audit(
         }
     }
     Ok(if lied.is_empty() { AuditOutcome::Equal } else { AuditOutcome::Lied(lied) })
+}
+
+/// Returns the copies that `peer` claims beyond its own share and cannot prove, from a sample. No range says which it
+/// should hold there, since that depends on what the full peers have. The census finds those that it admits to lack.
+async fn audit_stand_in(
+    shared: &Arc<AuditState>,
+    peer: PeerId,
+    view: &ViewSnapshot,
+    session: &mut AuditSession,
+) -> Result<Vec<Key>, SessionError> {
+    let references = shared.references.clone();
+    let range = KeyRange { from: Key(rand::random()), ..KeyRange::ALL };
+    let page = shared.blocking.run(move || references.rows(&range)).await.map_err(|_| StoreError::Closed)??;
+    let rank = view.rank_of(&peer);
+    let beyond = page.rows.iter().filter(|of| (1..=rank.nearer(&of.key)).contains(&of.row.copies().into()));
+    let mut claimed = claimed_by(shared, peer, beyond.take(STAND_IN_SAMPLE).map(|of| of.row.entry).collect()).await;
+    claimed.truncate(PROOFS_PER_AUDIT);
+    let (mut lied, absent) = verify_sample(shared, peer, view, session, &claimed).await?;
+    // It may have evicted them meanwhile, or found them damaged, and then no longer claims them.
+    claimed.retain(|entry| absent.contains(&entry.key()));
+    let repeated = claimed_by(shared, peer, claimed).await;
+    if repeated.len() >= ABSENT_THRESHOLD {
+        lied.extend(repeated.iter().map(ChunkRef::key));
+    }
+    Ok(lied)
+}
+
+async fn claimed_by(shared: &AuditState, peer: PeerId, entries: Vec<ChunkRef>) -> Vec<ChunkRef> {
+    if entries.is_empty() {
+        return entries;
+    }
+    let held = shared.transfer.holdings(peer, entries.iter().map(|entry| entry.cid.hash).collect()).await;
+    entries
+        .into_iter()
+        .zip(held.unwrap_or_default())
+        .filter(|(_, held)| held.is_some())
+        .map(|(entry, _)| entry)
+        .collect()
 }
 
 /// Finds the chunks of the common range that the peer lacks, by set reconciliation.
@@ -213,7 +261,8 @@ async fn verify_with_witnesses(
     for round in 0..MAX_WITNESSES {
         let mut asked: BTreeMap<PeerId, Vec<(ChunkRef, PossessionProof)>> = BTreeMap::new();
         for (entry, proof) in std::mem::take(&mut unverified) {
-            let near = view.ranking.nearest(&entry.key(), usize::from(view.max_copies) + EXTRA);
+            let limit = usize::from(view.max_copies) + EXTRA;
+            let near = placement::sources(&view.ranking, &entry.key(), limit, |other| view.full.contains(other));
             let witness = near.into_iter().filter(|other| *other != peer && *other != local).nth(round);
             if let Some(witness) = witness {
                 asked.entry(witness).or_default().push((entry, proof));

@@ -15,7 +15,6 @@ use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::{boxed, progress::JobProgress};
 use p2p_protocol::{
     Key, Multihash, PeerId,
-    placement::STAND_INS,
     replication::{KeyRange, ReferenceRow, ScannedRow},
 };
 use tokio::{sync::watch, time::sleep};
@@ -178,7 +177,7 @@ impl RepairService {
             let k = usize::from(row.copies());
             // The next nearest peer replaces a full peer.
             let (mut asked, mut with_space) = (Vec::new(), 0);
-            for peer in self.deps.locate.ranked_cached(key, k + STAND_INS) {
+            for peer in self.deps.locate.candidates_cached(key, k) {
                 if with_space == k {
                     break;
                 }

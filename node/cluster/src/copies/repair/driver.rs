@@ -68,6 +68,9 @@ pub(super) struct RepairDriver<'a> {
     incoming: mpsc::Receiver<RepairInput>,
     catch_ups: broadcast::Receiver<CompletedCatchUp>,
     topology: watch::Receiver<u64>,
+    roster: watch::Receiver<()>,
+    /// The absent peers that were reported as having left.
+    retired: BTreeSet<PeerId>,
     rank: watch::Sender<Option<PeerRank>>,
     /// Storing peers as last reported to the repair loop: whether connected, and their flags.
     peers: BTreeMap<PeerId, (bool, PeerFlags)>,
@@ -123,6 +126,8 @@ impl<'a> RepairDriver<'a> {
         let locate = deps.locate.clone();
         let discovering = async move { locate.discovered().await }.boxed();
         Self {
+            roster: deps.catalogue.roster().changes(),
+            retired: BTreeSet::new(),
             deps,
             settings,
             _inputs: inputs,
@@ -161,8 +166,11 @@ impl<'a> RepairDriver<'a> {
             self.draining = draining;
             self.pending.push_back(RepairInput::Draining(draining));
         }
-        let present: BTreeMap<_, _> =
+        let mut present: BTreeMap<_, _> =
             self.deps.locate.storing().into_iter().map(|(peer, connected, flags)| (peer, (connected, flags))).collect();
+        let mut retired = self.deps.catalogue.roster().lock().retired();
+        retired.retain(|peer| present.get(peer).is_none_or(|(connected, _)| !connected));
+        present.retain(|peer, _| !retired.contains(peer));
         for (peer, (connected, flags)) in &present {
             let before = self.peers.get(peer).copied();
             if before == Some((*connected, *flags)) {
@@ -187,10 +195,14 @@ impl<'a> RepairDriver<'a> {
             }
         }
         self.peers = present;
+        self.pending.extend(retired.difference(&self.retired).copied().map(RepairInput::Retired));
+        self.retired = retired;
     }
 
     fn update_acquaintances(&mut self) {
-        let PeerAcquaintance { met, sleepers } = self.acquaintances.borrow_and_update().clone();
+        let PeerAcquaintance { mut met, mut sleepers } = self.acquaintances.borrow_and_update().clone();
+        met.retain(|peer, _| !self.retired.contains(peer));
+        sleepers.retain(|peer, _| !self.retired.contains(peer));
         let running = now().saturating_duration_since(self.began);
         self.pending.extend(met.into_iter().map(|(peer, ago)| RepairInput::Met(peer, ago + running)));
         let before = std::mem::replace(&mut self.sleepers, sleepers.keys().copied().collect());
@@ -266,6 +278,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                     changed.ok()?;
                     self.update_peers();
                 }
+                Ok(()) = self.roster.changed() => self.update_peers(),
                 Ok(()) = self.acquaintances.changed() => self.update_acquaintances(),
                 compared = self.catch_ups.recv() => match compared {
                     Ok(CompletedCatchUp { peer, started }) => return Some(RepairInput::CaughtUp(peer, started)),
@@ -305,6 +318,7 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
 
     fn on_idle(&mut self, machine: &RepairLoop) {
         if self.discovering.is_none() {
+            self.deps.transfer.set_stands_in_anywhere(machine.stands_in_anywhere());
             let rank = machine.indexed_rank();
             self.rank.send_if_modified(|known| {
                 let changed = known.as_ref() != Some(rank);
@@ -341,7 +355,12 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
         let seen = (machine.view().version(), machine.max_copies());
         if self.discovering.is_none() && self.audit_view != Some(seen) {
             self.audit_view = Some(seen);
-            self.deps.audit.set_view(ViewSnapshot { ranking: machine.view().ranking().clone(), max_copies: seen.1 });
+            let full = self.peers.keys().copied().filter(|peer| machine.view().is_full(peer)).collect();
+            self.deps.audit.set_view(ViewSnapshot {
+                ranking: machine.view().ranking().clone(),
+                max_copies: seen.1,
+                full,
+            });
             let known =
                 |peer: &PeerId| Some((UploaderId::from(peer), machine.view().since(peer)? + self.settings.newcomer));
             self.deps.references.set_established(self.peers.keys().filter_map(known));
@@ -529,7 +548,7 @@ mod tests {
         let all: Vec<PeerId> = (1..=5).map(peer).collect();
         let view = || {
             let ranking = Ranking::new(all.iter().copied().map(KeyedPeer::from));
-            Arc::new(ViewSnapshot { ranking, max_copies: 4 })
+            Arc::new(ViewSnapshot { ranking, max_copies: 4, full: BTreeSet::new() })
         };
         let (proved, another) = (view(), view());
         let key = Key::from(&Multihash::of(HashCode::Blake3, b"a chunk"));

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use p2p_node_util::{boxed, progress::JobProgress, runner::now};
-use p2p_protocol::replication::{KeyRange, LocalTime};
+use p2p_protocol::replication::{GC_WAIT_GRACES, KeyRange, LocalTime};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
 
-use super::{RepairError, RepairService, query::RepairQuery};
+use super::{RepairDeps, RepairError, RepairService, query::RepairQuery};
 use crate::copies::references::RowPage;
 
 /// How long to wait for catch-ups before leaving the affected chunks to the repair loop (a guess).
@@ -135,6 +135,35 @@ impl RepairService {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns the barrier if it has passed `due`. Housekeeping that fell due until then may go ahead, although the
+    /// machines were never connected at once: each has caught up since, or has been awaited for seven grace periods.
+    #[boxed]
+    pub async fn barrier_past(&self, due: LocalTime) -> Option<LocalTime> {
+        let RepairDeps { catalogue, catch_up, .. } = &self.deps;
+        let shared = catalogue.roster();
+        // Before its first catch-up, a data directory from a backup would sign an old version again.
+        let retired = shared.lock().retired();
+        let has_members =
+            catch_up.members_at_start().iter().any(|peer| !catalogue.is_excluded(peer) && !retired.contains(peer));
+        if has_members && !catalogue.ledger().has_compared(Duration::ZERO).await {
+            return None;
+        }
+        // The repair loop knows only the machines of this run, and of the hour before it.
+        let longest = self.settings.grace.saturating_mul(GC_WAIT_GRACES).as_secs();
+        let absent = {
+            let roster = shared.current();
+            let recent = roster.entries().filter(|(_, entry)| shared.now().saturating_sub(entry.last_seen) < longest);
+            recent.filter(|(peer, entry)| !entry.is_connected && roster.stores(peer)).map(|(peer, _)| *peer).collect()
+        };
+        let heard = self.query(|answer| RepairQuery::CaughtUpWith(absent, answer)).await.ok()?;
+        let heard = heard.max(LocalTime(self.local_time().0.saturating_sub(longest)));
+        if heard < due {
+            return None;
+        }
+        let barrier = self.barrier().await.ok()?.min(heard).min(self.local_time());
+        (barrier >= due).then_some(barrier)
     }
 
     /// Returns whether every known storing peer is connected.

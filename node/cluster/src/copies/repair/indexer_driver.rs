@@ -573,6 +573,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
 
     fn on_idle(&mut self, indexer: &ManifestIndexer) {
         self.pending = indexer.pending();
+        self.deps.transfer.set_has_all_keys(indexer.has_all_keys());
         self.progress.note_state(indexer, self.replay.is_some());
         if self.batch.is_none() && !self.inline.is_empty() {
             let inline = std::mem::take(&mut self.inline);

@@ -86,6 +86,8 @@ impl RepairOverview {
 pub(super) enum RepairQuery {
     /// Asks for the time since which every awaited peer has caught up.
     GcBarrier(oneshot::Sender<LocalTime>),
+    /// Asks for the time since which all of these peers have caught up.
+    CaughtUpWith(Vec<PeerId>, oneshot::Sender<LocalTime>),
     /// Asks which expired chunks may be deleted.
     GcLimit(oneshot::Sender<GcLimit>),
     /// Asks for the current state.
@@ -110,6 +112,10 @@ impl RepairQuery {
         let now = now();
         match self {
             Self::GcBarrier(answer) => drop(answer.send(repair_loop.barrier(now))),
+            Self::CaughtUpWith(peers, answer) => {
+                let earliest = peers.iter().map(|peer| repair_loop.caught_up_at(peer).unwrap_or_default()).min();
+                let _asker_has_gone = answer.send(earliest.unwrap_or(LocalTime(u64::MAX)));
+            }
             Self::GcLimit(answer) => drop(answer.send(repair_loop.gc_limit(now))),
             Self::Overview(answer) => drop(answer.send(RepairOverview::of(repair_loop, now))),
             Self::Hurry(_, chunks, answer) => {

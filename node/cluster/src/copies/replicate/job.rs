@@ -22,7 +22,7 @@ use p2p_node_store::{PutOutcome, PutTarget, StoreError};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Chunk, ChunkRef, Multihash, PeerId,
-    replicate::{ReplicaPlan, ReplicaTally, max_candidates},
+    replicate::{ReplicaPlan, ReplicaTally},
     replication::LocalTime,
     wire::transfer::MAX_RENEWALS,
 };
@@ -198,6 +198,13 @@ impl ReplicationJobState {
 
     /// Stores a chunk that no peer took. On a light machine it then waits in the outbox.
     async fn put_as_last_copy(&self, chunk: Chunk, missing: bool) -> Result<PutOutcome, StoreError> {
+        if self.shared.store.is_ephemeral() {
+            let why = "no machine that stores copies took the data, and this one is ephemeral";
+            return Err(StoreError::Io {
+                doing: "sending a file".into(),
+                source: Arc::new(std::io::Error::other(why)),
+            });
+        }
         let entry = chunk.to_ref();
         let mut stored = self.shared.references.put_hinted(chunk, missing, PutTarget::Copies).await;
         if stored.is_ok() {
@@ -270,7 +277,7 @@ impl ReplicationJobState {
             // There is no room here, and the job has not waited for the peers yet.
             shared.locate.discovered().await;
         }
-        let mut ranked = shared.locate.ranked(&hash, max_candidates(wanted)).await;
+        let mut ranked = shared.locate.candidates(&hash, wanted).await;
         if self.options.local && is_here {
             pending.complete(ranked.iter().take(wanted.into()).any(|peer| *peer == local).into());
             return;

@@ -17,7 +17,6 @@ use p2p_node_util::{
 };
 use p2p_protocol::{
     ChunkRef, Key, PeerId,
-    replicate::max_candidates,
     replication::{LocalTime, ReferenceRow},
 };
 use tokio::{
@@ -208,7 +207,7 @@ impl Outbox {
     async fn heirs(&self, row: &ReferenceRow) -> (Vec<PeerId>, usize) {
         let locate = &self.shared.locate;
         let wanted = usize::from(row.copies());
-        let mut heirs = locate.ranked(&row.entry.cid.hash, max_candidates(row.copies())).await;
+        let mut heirs = locate.candidates(&row.entry.cid.hash, row.copies()).await;
         if !self.shared.takes_copies() {
             return (heirs, wanted.min(locate.seen()).max(1));
         }

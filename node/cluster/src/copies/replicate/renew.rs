@@ -25,10 +25,7 @@ use std::{
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use p2p_node_net::suspend::SuspendDetector;
 use p2p_node_store::StoreError;
-use p2p_protocol::{
-    Chunk, ChunkRef, Key, Multihash, PeerId,
-    replicate::{ReplicaPlan, max_candidates},
-};
+use p2p_protocol::{Chunk, ChunkRef, Key, Multihash, PeerId, replicate::ReplicaPlan};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::{
@@ -281,10 +278,10 @@ impl ReplicationJobState {
             let mut peers = if is_local {
                 Vec::new()
             } else {
-                let limit = max_candidates(self.options.wanted);
+                let wanted = self.options.wanted;
                 // A dead peer can delay the lookup too.
-                let ranked = timeout_at(deadline, shared.locate.ranked(hash, limit)).await;
-                ranked.unwrap_or_else(|_| shared.locate.ranked_cached(&Key::from(hash), limit))
+                let ranked = timeout_at(deadline, shared.locate.candidates(hash, wanted)).await;
+                ranked.unwrap_or_else(|_| shared.locate.candidates_cached(&Key::from(hash), wanted.into()))
             };
             let known = peers.len();
             if is_full && !is_here {

@@ -4,7 +4,7 @@
 
 use p2p_node_store::PutTarget;
 use p2p_node_util::boxed;
-use p2p_protocol::{Chunk, replicate::max_candidates};
+use p2p_protocol::Chunk;
 
 use super::{TransferError, job::ReplicationJobState};
 
@@ -14,7 +14,7 @@ impl ReplicationJobState {
     pub(super) async fn store_in_reserves(&self, chunk: &Chunk, missing: bool) -> u8 {
         let shared = &self.shared;
         let mut copies = 0;
-        for peer in shared.locate.ranked(&chunk.cid().hash, max_candidates(self.options.wanted)).await {
+        for peer in shared.locate.candidates(&chunk.cid().hash, self.options.wanted).await {
             let is_stored = match shared.backoff_error(&peer) {
                 _ if peer == shared.locate.local() => {
                     shared.references.put_hinted(chunk.clone(), missing, PutTarget::Reserve).await.is_ok()

@@ -20,17 +20,23 @@ const CONCURRENT_ANNOUNCEMENTS: usize = 16;
 pub(super) struct LocalPresence {
     pub(super) label: Label,
     pub(super) draining: bool,
-    /// `(storing, full, leaving, label)` of the last greeting that was built.
-    last: Option<(bool, bool, bool, Label)>,
+    stands_in_anywhere: bool,
+    has_all_keys: bool,
+    /// The last greeting that was built, without its space.
+    last: Option<Greeting>,
     /// Number of greetings that differed from their predecessor.
     changes: u64,
 }
 
 impl LocalPresence {
+    /// Returns whether this node takes a chunk at any rank.
+    pub(super) fn indexes_all(&self) -> bool {
+        self.stands_in_anywhere && self.has_all_keys
+    }
+
     /// Records a greeting that is about to be sent.
     pub(super) fn record(&mut self, greeting: &Greeting) {
-        let Greeting { storing, full, draining, label, .. } = greeting;
-        let status = (*storing, *full, *draining, label.clone());
+        let status = Greeting { capacity_bytes: 0, free_bytes: 0, ..greeting.clone() };
         if self.last.as_ref() != Some(&status) {
             self.changes += 1;
             self.last = Some(status);
@@ -49,6 +55,21 @@ impl TransferService {
     pub fn set_draining(&self, draining: bool) {
         lock(&self.shared.presence).draining = draining;
         self.shared.presence_changed.notify_one();
+    }
+
+    /// Sets whether the network has a size at which this node stands in at any rank. Peers hear of it within seconds.
+    pub(crate) fn set_stands_in_anywhere(&self, stands_in: bool) {
+        lock(&self.shared.presence).stands_in_anywhere = stands_in;
+    }
+
+    /// Sets whether the reference table is ready for that.
+    pub(crate) fn set_has_all_keys(&self, has_all: bool) {
+        lock(&self.shared.presence).has_all_keys = has_all;
+    }
+
+    /// Returns whether both hold.
+    pub(crate) fn indexes_all(&self) -> bool {
+        lock(&self.shared.presence).indexes_all()
     }
 
     /// Returns whether this node is draining.

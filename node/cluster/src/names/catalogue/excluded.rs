@@ -1,4 +1,4 @@
-//! Law 16: finds the versions and snapshots that an excluded machine would have dropped, had it stayed.
+//! Law 16: finds the versions and snapshots that a machine would have dropped, had it not been excluded or left.
 //!
 //! A removal on its behalf takes the number of the last version that goes. Its floor drops those below, and higher ones
 //! stay. So only the lowest versions of an entry can go.
@@ -10,11 +10,12 @@ use p2p_node_store::StoreError;
 use p2p_protocol::{
     PeerId,
     catalogue::{DEFAULT_KEEP, EntryKey, EntrySubject, NamePolicy, Publication, Timeline, WriterKind},
+    roster::Departure,
 };
 
 use super::{Catalogue, PublishError, snapshots::SnapshotSeries};
 
-/// A version or snapshot of an excluded machine that only a period still protects.
+/// A version or snapshot of such a machine that only a period still protects.
 #[derive(Clone, Debug)]
 pub(crate) struct SurplusVersion {
     pub(crate) version: Publication,
@@ -43,12 +44,60 @@ impl Catalogue {
         Ok(surplus)
     }
 
+    /// Returns the surplus of `writers` that have left, by entry. What is in the trash is part of it, and comes with the
+    /// time of its mark, so that each removal has a period of its own.
+    pub(crate) fn surplus_of_departed(
+        &self,
+        subject: &EntrySubject,
+        writers: &[PeerId],
+    ) -> Vec<(Vec<SurplusVersion>, u64)> {
+        let (shared, is_whole) = self.ledger.read_shared(subject);
+        let mut surplus = Vec::new();
+        if !is_whole {
+            return surplus;
+        }
+        let plain = |version: Publication| SurplusVersion { version, stays_a_day: false };
+        for writer in writers {
+            let needed = shared.lowest_needed(*writer, Timeline::is_in_trash).unwrap_or(u64::MAX);
+            let trash =
+                shared.timelines().iter().filter(|line| line.is_in_trash() && line.by(*writer).next().is_some());
+            let mut trashed = Vec::from_iter(trash.clone().flat_map(|line| line.by(*writer)).cloned());
+            trashed.retain(|old| !old.removed && old.version < needed);
+            trashed.sort_by_key(|old| old.version);
+            let marked = trash.map(|line| line.current().time_milliseconds).max().unwrap_or(0);
+            surplus.push((trashed.into_iter().map(plain).collect(), marked));
+
+            let EntrySubject::Name(name) = subject else { continue };
+            if let Some(line) = shared.timeline_by(writer) {
+                surplus.extend(self.surplus_in(line, name, *writer).into_iter().map(|entry| (entry, 0)));
+                continue;
+            }
+            for series in SnapshotSeries::ALL {
+                let snapshots = self.live_versions(writer, &series.name(name)).into_iter();
+                surplus.push((snapshots.take_while(|old| old.lineage.snapshot_of.is_some()).map(plain).collect(), 0));
+            }
+        }
+        surplus.retain(|(entry, _)| !entry.is_empty());
+        surplus
+    }
+
+    /// Returns whether the heads stay as they are without `last` and the lower versions of its entry.
+    pub(crate) fn can_spare(&self, last: &Publication) -> bool {
+        let (shared, is_whole) = self.ledger.read_shared(&last.subject());
+        is_whole && (last.lineage.snapshot_of.is_some() || shared.can_spare(&last.publisher, last.version))
+    }
+
+    /// Returns those of one entry, lowest first, or none if one cannot be read.
+    fn live_versions(&self, writer: &PeerId, entry: &str) -> Vec<Publication> {
+        let versions = self.whole_history(writer, &EntryKey::named(writer, entry)).unwrap_or_default();
+        versions.into_iter().rev().filter(|version| !version.removed).collect()
+    }
+
     fn surplus_in(&self, line: &Timeline, name: &str, writer: PeerId) -> Vec<Vec<SurplusVersion>> {
         let forgotten_below = self.forgotten_below(line);
-        let live = |entry: &str| {
-            let versions = self.whole_history(&writer, &EntryKey::named(&writer, entry)).unwrap_or_default();
-            versions.into_iter().rev().filter(|version| !version.removed).collect::<Vec<_>>()
-        };
+        let live = |entry: &str| self.live_versions(&writer, entry);
+        // Each container's only edit would otherwise stay for ever.
+        let keeps_last_edit = !self.roster().departure(&writer).is_some_and(Departure::is_ephemeral);
         let mut surplus = Vec::new();
         let mut has_snapshots = false;
         for series in SnapshotSeries::ALL {
@@ -84,7 +133,7 @@ impl Catalogue {
                 let has_policy = is_repository || version.terms().policy != NamePolicy::default();
                 let is_inherited = has_policy && line.heads().any(|head| head.lineage.terms.is_none());
                 // Snapshots count only below a version of their publisher, and its last day has got none.
-                if is_inherited || has_snapshots || is_timed && !is_forgotten {
+                if is_inherited || has_snapshots || is_timed && !is_forgotten && keeps_last_edit {
                     break;
                 }
             }
@@ -94,7 +143,7 @@ impl Catalogue {
         surplus
     }
 
-    /// Drops the version `last` of an excluded machine, and the lower ones of its entry.
+    /// Drops the version `last` of a machine that is excluded or has gone, and the lower ones of its entry.
     pub(crate) async fn drop_on_behalf(&self, last: Publication) -> Result<Publication, PublishError> {
         let removal = Publication { floor: last.version, removed: true, ..last };
         let ledger = self.ledger.clone();

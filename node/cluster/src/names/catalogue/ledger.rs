@@ -3,7 +3,7 @@
 use std::{
     collections::HashSet,
     fmt,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use p2p_protocol::{
         CatalogueLimits, CatalogueMap, EntryKey, EntrySubject, MAX_SIGNED_BYTES, MergeOutcome, MergeReport,
         Publication, PublicationId, PublisherClass, SignedBytesSource as _, SignedPublication, VersionKey,
     },
+    reconcile::{Fingerprint, IdBound, IdRanges as _},
     wire::version::PREFIX_TREES,
 };
 use tokio::sync::{Notify, broadcast, oneshot, watch};
@@ -25,6 +26,7 @@ use super::{
     CatalogueChange, ChangeKind, LiveChange, PublishError,
     conflicts::VersionConflicts,
     copy_rules::CopyRules,
+    deferred::{DeferredRemovals, is_tombstone},
     dropped::RecentDrops,
     gossip_payload,
     load::{LoadedLog, load_map},
@@ -35,6 +37,7 @@ use super::{
     writer,
     writer::{AfterWrite, CatalogueWriteProgress, ChangeQueue, PendingPublish, QueuedChange},
 };
+use crate::peers::roster::SharedRoster;
 
 /// Number of changes by which a subscriber may lag: a few seconds of catch-up, about 1 MiB.
 const CHANGE_BUFFER_LEN: usize = 1024;
@@ -65,6 +68,8 @@ pub struct Ledger {
     pub(super) conflicts: VersionConflicts,
     pub(crate) copy_rules: CopyRules,
     pub(super) recent_drops: RecentDrops,
+    pub(crate) roster: Arc<SharedRoster>,
+    pub(crate) deferred: DeferredRemovals,
     changes: broadcast::Sender<CatalogueChange>,
     live: broadcast::Sender<LiveChange>,
     new_publications: Notify,
@@ -132,6 +137,7 @@ impl Ledger {
         let own = OwnPublications::load(&store, network_tag, (position, last_own)).await?;
         let conflicts = VersionConflicts::load(&store, network_tag)?;
         let copy_rules = CopyRules::load(&store, network_tag, with_copies)?;
+        let roster = Arc::new(SharedRoster::load(network.clone(), store.clone(), keyring.clone(), &network_tag)?);
         Ok(Self {
             network,
             store,
@@ -155,6 +161,8 @@ impl Ledger {
             conflicts,
             copy_rules,
             recent_drops: RecentDrops::default(),
+            roster,
+            deferred: DeferredRemovals::default(),
             changes: broadcast::Sender::new(CHANGE_BUFFER_LEN),
             live: broadcast::Sender::new(CHANGE_BUFFER_LEN),
             new_publications: Notify::new(),
@@ -208,6 +216,11 @@ impl Ledger {
     /// Locks the map. Hold the guard only briefly.
     pub(crate) fn map(&self) -> MapGuard<'_> {
         MapGuard(self.state())
+    }
+
+    /// Returns the fingerprint of all retained publication ids.
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
+        self.map().ids().fingerprint(&(IdBound::START..IdBound::End))
     }
 
     /// Calls `f` with the locked map and a source of signed bytes, which may read from disk.
@@ -347,9 +360,11 @@ impl Ledger {
         if signed.publication().has_prefix_tree() && !self.reads_prefix_trees() {
             return MergeOutcome::Refused;
         }
-        if signed.is_on_behalf() && !self.is_excluded(&signed.publication().publisher) {
-            // The exclusion may not have arrived yet. A later catch-up then fetches the removal again.
+        if self.is_spent(signed.publication()) {
             return MergeOutcome::Refused;
+        }
+        if signed.is_on_behalf() && !self.is_excluded(&signed.publication().publisher) {
+            return self.receive_for_departed(signed);
         }
         if signed.publication().publisher == self.local {
             return self.receive_own(signed).await;
@@ -380,11 +395,16 @@ impl Ledger {
         self.publish_on_behalf(removal_of(current)?).await
     }
 
-    /// Signs and publishes a removal for its excluded publisher. Not cancel-safe.
+    /// Signs and publishes a removal for its publisher, which is excluded or has gone. Not cancel-safe.
     pub(super) async fn publish_on_behalf(&self, removal: Publication) -> Result<Publication, PublishError> {
         let signed = SignedPublication::sign_on_behalf(&self.keypair, &self.network_name, removal.clone())
             .map_err(|why| PublishError::invalid(&removal, why.to_string()))?;
-        if !self.receive(signed.clone()).await.is_accepted() {
+        let outcome = if self.is_excluded(&removal.publisher) {
+            self.receive(signed.clone()).await
+        } else {
+            self.accept_removal(signed.clone())
+        };
+        if !outcome.is_accepted() {
             return Err(PublishError::NotFound);
         }
         self.flushed().await?;
@@ -512,6 +532,22 @@ impl Ledger {
         publication
     }
 
+    /// Deletes a [spent](Self::is_spent) tombstone.
+    pub(crate) fn purge(&self, tombstone: &Publication) {
+        let mut state = self.state();
+        state.map.forget(&tombstone.publisher, &tombstone.key(), tombstone.version);
+        let deleted = vec![tombstone.version_key()];
+        let position = state.position;
+        state.queue.push(QueuedChange {
+            write: None,
+            deleted,
+            position,
+            live: Vec::new(),
+            after_write: AfterWrite::Nothing,
+        });
+        self.wake_writer();
+    }
+
     /// Wakes the writer after a change was queued.
     pub(super) fn wake_writer(&self) {
         self.queued.notify_one();
@@ -576,6 +612,9 @@ impl Ledger {
         }
         // Such a removal takes the place of the last version that an excluded machine is relieved of.
         if new.removed && previous.is_some_and(|last| last.version == new.version) && self.is_excluded(&new.publisher) {
+            return None;
+        }
+        if is_tombstone(new) && self.roster.departure(&new.publisher).is_some() {
             return None;
         }
         if !self.shares_names() {

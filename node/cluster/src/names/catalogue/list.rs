@@ -1,9 +1,14 @@
 //! Lists the retained publications page by page from the log, because a catalogue may not fit in memory.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use p2p_node_store::StoreError;
-use p2p_protocol::{catalogue::Publication, reconcile::Fingerprint};
+use p2p_protocol::{
+    catalogue::{EntrySubject, Publication},
+    reconcile::Fingerprint,
+};
 
 use super::{
     Catalogue,
@@ -13,6 +18,9 @@ use super::{
 
 /// Size of the largest catalogue that is listed in sorted order: about 3 MiB, sorted without noticeable delay.
 const MAX_SORTED: usize = 4096;
+
+/// A listing reads a name with more writers than this only once. Hundreds of containers may have written one.
+const MANY_WRITERS: usize = 8;
 
 /// A retained publication, and whether it is the current version.
 type PagedPublication = (Publication, bool);
@@ -30,12 +38,13 @@ impl Catalogue {
     /// may or may not appear.
     pub fn list(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
         let ledger = self.ledger.clone();
+        let mut crowded = HashMap::new();
         let all = pages(ledger.clone()).map(move |page| {
             page.map(|page| {
                 let highest = page
                     .into_iter()
                     .filter(|(entry, current)| *current && !entry.removed && entry.lineage.snapshot_of.is_none());
-                highest.flat_map(|(entry, _)| current_versions(&ledger, entry)).collect::<Vec<_>>()
+                highest.flat_map(|(entry, _)| current_versions(&ledger, entry, &mut crowded)).collect::<Vec<_>>()
             })
         });
         if self.ledger.map().len() > MAX_SORTED {
@@ -60,6 +69,14 @@ impl Catalogue {
         self.signed_live_pages().map(move |page| page.map(|page| ledger.copy_rules.apply_all(page))).boxed()
     }
 
+    /// Streams the highest version of each entry, which may be a removal.
+    pub(crate) fn highest_pages(&self) -> BoxStream<'static, Result<Vec<Publication>, StoreError>> {
+        let highest = |page: Vec<PagedPublication>| {
+            page.into_iter().filter(|(_, is_highest)| *is_highest).map(|(entry, _)| entry).collect()
+        };
+        pages(self.ledger.clone()).map(move |page| page.map(highest)).boxed()
+    }
+
     /// Like [`live_pages`](Self::live_pages), with the numbers of copies that were signed.
     pub(crate) fn signed_live_pages(&self) -> BoxStream<'static, Result<Vec<Publication>, StoreError>> {
         let live = |page: Vec<PagedPublication>| {
@@ -70,12 +87,25 @@ impl Catalogue {
 }
 
 /// Returns the versions of an entry that are current in their timelines, given its highest version.
-fn current_versions(ledger: &Ledger, highest: Publication) -> Vec<Publication> {
+fn current_versions(
+    ledger: &Ledger,
+    highest: Publication,
+    crowded: &mut HashMap<EntrySubject, Vec<Publication>>,
+) -> Vec<Publication> {
     if !ledger.shares_names() || !ledger.map().is_shared(&highest) {
         return vec![ledger.copy_rules.apply(highest)];
     }
-    let (name, _) = ledger.read_shared(&highest.subject());
-    name.active().map(|line| line.current()).filter(|current| current.publisher == highest.publisher).cloned().collect()
+    let subject = highest.subject();
+    let mut current = crowded.get(&subject).cloned().unwrap_or_else(|| {
+        let (name, _) = ledger.read_shared(&subject);
+        let current = Vec::from_iter(name.active().map(|line| line.current().clone()));
+        if name.timelines().iter().map(|line| line.keepers().len()).sum::<usize>() > MANY_WRITERS {
+            crowded.insert(subject, current.clone());
+        }
+        current
+    });
+    current.retain(|current| current.publisher == highest.publisher);
+    current
 }
 
 fn flatten_page<T>(page: Result<Vec<T>, StoreError>) -> Vec<Result<T, StoreError>> {

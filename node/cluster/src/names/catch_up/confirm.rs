@@ -120,7 +120,7 @@ impl CatchUpService {
             match answered {
                 Ok(Some((peer, Ok(response)))) => {
                     confirmed.copies = confirmed.copies.saturating_add(1);
-                    let complete = response.is_some_and(|response| response.complete);
+                    let complete = response.is_some_and(|response| response.complete && response.stores);
                     quorum.on_ack(peer, complete);
                     if !complete {
                         incomplete.insert(peer);
@@ -147,7 +147,7 @@ impl CatchUpService {
             for peer in incomplete.clone() {
                 let complete = match peer == self.ledger.local() {
                     true => own,
-                    false => self.query(peer, None).await.is_ok_and(|response| response.complete),
+                    false => self.query(peer, None).await.is_ok_and(|response| response.complete && response.stores),
                 };
                 if complete {
                     incomplete.remove(&peer);
@@ -169,10 +169,19 @@ impl CatchUpService {
 
     /// Pushes a publication to one peer, which may be this node. If `asked` is set, also returns the peer's status and
     /// members.
-    async fn push_to(&self, peer: PeerId, bytes: Bytes, asked: bool) -> Result<Option<FreshResponse>, String> {
+    pub(super) async fn push_to(
+        &self,
+        peer: PeerId,
+        bytes: Bytes,
+        asked: bool,
+    ) -> Result<Option<FreshResponse>, String> {
         if peer == self.ledger.local() {
-            let complete = self.member_store.members().is_complete();
-            return Ok(Some(FreshResponse { complete, ..FreshResponse::default() }));
+            let members = self.member_store.members();
+            return Ok(Some(FreshResponse {
+                complete: members.is_complete(),
+                stores: members.stores(),
+                ..FreshResponse::default()
+            }));
         }
         if !self.ledger.has_compared(Duration::ZERO).await {
             return Err("this machine has not caught up with any other since it started".to_owned());

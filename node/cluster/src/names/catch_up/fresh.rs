@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -20,8 +20,12 @@ use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::{boxed, worker::WorkerHandle};
 use p2p_protocol::{
     catalogue::{SignedBytesSource as _, SignedPublication},
-    fresh::{ChangedMembers, FOUNDING_DELAY, LogOrigin, MemberRecord, QuorumMembers, QuorumStatus, ReadQuorum},
-    wire::fresh_read::{FreshRequest, FreshResponse, NameQuery},
+    fresh::{
+        ChangedMembers, FOUNDING_DELAY, LogOrigin, MemberRecord, QuorumMembers, QuorumStatus, ReadQuorum,
+        ReportedMember,
+    },
+    roster::Departure,
+    wire::fresh_read::{FreshRequest, FreshResponse, NameQuery, StateDigest},
 };
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify},
@@ -74,6 +78,10 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 const REPORT_TTL: Duration = Duration::from_secs(600);
 /// Wait for further lists of members after the first, so that a silent peer does not hold up an add.
 const FURTHER_REPORTS_TIMEOUT: Duration = Duration::from_millis(200);
+/// Up to so many members take less than a packet, and a digest that differs would cost a round trip.
+const ALWAYS_LISTED: usize = 4;
+/// Seconds after which one request lists the members anyway, because a digest says nothing of when each was seen.
+const LIST_INTERVAL: u64 = 3600;
 
 /// Records that the log starts with the new identity `peer`, which has published nothing, and deletes all member
 /// records. `founding` means that the node has no network to join.
@@ -86,6 +94,14 @@ pub async fn record_log_origin(store: &Store, peer: &PeerId, founding: bool) -> 
     ORIGIN.put(store, ORIGIN.prefix(), &(*peer, founding)).await
 }
 
+/// A request, and what may stand in for its members.
+pub(super) struct MemberQuestion {
+    pub(super) request: FreshRequest,
+    pub(super) digest: Option<StateDigest>,
+    /// What a peer with the same digest would report, and itself.
+    pub(super) agreed: Vec<ReportedMember>,
+}
+
 /// This node's quorum members, in memory and on disk.
 pub(super) struct MemberStore {
     ledger: Arc<Ledger>,
@@ -95,6 +111,12 @@ pub(super) struct MemberStore {
     at_start: Vec<PeerId>,
     /// When a storing peer last reported its members, in Unix seconds, which advance while the machine sleeps.
     reported_at: AtomicU64,
+    /// When a request last listed the members whatever their digest, in Unix seconds.
+    listed_at: AtomicU64,
+    /// When an earlier run last knew a member to be running, in Unix seconds.
+    contact_before_start: u64,
+    /// Set when a machine leaves or returns, after which the outcomes of earlier introductions no longer hold.
+    must_introduce_anew: AtomicBool,
     /// Held while rows are written, so that a response also waits for concurrent writes.
     writing: AsyncMutex<()>,
     /// Signals a change that may require an introduction.
@@ -127,7 +149,8 @@ impl MemberStore {
             Some((peer, false)) if peer == local => LogOrigin::Joining,
             _ => LogOrigin::Lost,
         };
-        let stores = store.takes_copies();
+        let stores = store.takes_copies() && ledger.roster.departure(&local) != Some(Departure::Drained);
+        let contact_before_start = rows.iter().map(|(_, row)| row.last_seen).max().unwrap_or(0);
         let members = QuorumMembers::new(local, stores, origin, rows);
         Ok(Self {
             ledger,
@@ -135,6 +158,9 @@ impl MemberStore {
             at_start: members.others().collect(),
             members: Mutex::new(members),
             reported_at: AtomicU64::new(0),
+            listed_at: AtomicU64::new(0),
+            contact_before_start,
+            must_introduce_anew: AtomicBool::new(false),
             writing: AsyncMutex::default(),
             changed: Notify::new(),
         })
@@ -172,14 +198,68 @@ impl MemberStore {
         self.network.peers().borrow().peers.get(peer).is_some_and(|row| row.connected)
     }
 
-    /// Builds a request that carries this node's members.
-    pub(super) fn build_request(&self, name: Option<NameQuery>) -> FreshRequest {
-        let members = self.members();
-        FreshRequest {
-            stores: members.stores(),
-            members: members.report(unix_seconds(), |peer| self.is_connected(peer)),
-            name,
+    /// Replaces the set of machines that have left.
+    pub(super) async fn retire(&self, retired: BTreeSet<PeerId>) -> Result<(), StoreError> {
+        let has_returner = !self.members().retired().is_subset(&retired);
+        let saved = self.update(|members| members.retire(retired)).await;
+        if has_returner {
+            self.introduce_anew();
         }
+        saved
+    }
+
+    /// See [`QuorumMembers::rejoin`].
+    pub(super) async fn rejoin(&self) -> Result<(), StoreError> {
+        let store = self.ledger.store();
+        if self.members().origin() == LogOrigin::Founding {
+            ORIGIN.put(store, ORIGIN.prefix(), &(self.ledger.local(), false)).await?;
+        }
+        self.update(|members| members.rejoin(store.takes_copies())).await?;
+        self.introduce_anew();
+        Ok(())
+    }
+
+    fn introduce_anew(&self) {
+        self.must_introduce_anew.store(true, Ordering::Relaxed);
+        self.changed.notify_one();
+    }
+
+    /// Builds a request that carries this node's members.
+    pub(super) fn build_request(&self, name: Option<NameQuery>) -> MemberQuestion {
+        let now = unix_seconds();
+        let catalogue = self.ledger.fingerprint();
+        let members = self.members();
+        let is_list_due = now.abs_diff(self.listed_at.load(Ordering::Relaxed)) >= LIST_INTERVAL;
+        if is_list_due {
+            self.listed_at.store(now, Ordering::Relaxed);
+        }
+        let is_brief = !is_list_due && members.count() > ALWAYS_LISTED && !members.has_overflowed();
+        let listed = members.report(now, |peer| self.is_connected(peer));
+        let own = ReportedMember { peer: members.local(), ago_seconds: 0, complete: false };
+        MemberQuestion {
+            digest: is_brief.then(|| StateDigest { members: members.digest(), catalogue }),
+            agreed: listed.iter().copied().chain(members.stores().then_some(own)).collect(),
+            request: FreshRequest { stores: members.stores(), members: listed, name },
+        }
+    }
+
+    /// Responds without the members, or returns `None` if the requester has others.
+    pub(super) async fn handle_brief_request(
+        &self,
+        peer: PeerId,
+        digest: StateDigest,
+        mut request: FreshRequest,
+    ) -> Result<Option<FreshResponse>, StoreError> {
+        if digest.catalogue == self.ledger.fingerprint() {
+            request.name = None;
+        }
+        let before = self.members().digest();
+        if before != digest.members {
+            return Ok(None);
+        }
+        let response = self.handle_request(peer, &request).await?;
+        // Its completeness must be about the members that the requester fills in.
+        Ok((self.members().digest() == before).then_some(FreshResponse { members: Vec::new(), ..response }))
     }
 
     /// Responds to a peer, after saving the peer and its members.
@@ -201,11 +281,17 @@ impl MemberStore {
         .await?;
         let mut response = {
             let members = self.members();
+            // A requester that lacks a note, as release 0.3 does, counts only the answers that know all its members.
+            let retired = request.members.iter().filter(|member| members.retired().contains(&member.peer));
+            let mut listed = members.report(now, |peer| self.is_connected(peer));
+            listed.extend(retired);
+            // One that is back was not saved before its note is cancelled here, so this is no introduction.
+            let is_unsaved = request.stores && members.retired().contains(&peer);
             FreshResponse {
-                complete: compared && members.is_complete(),
+                complete: compared && members.is_complete() && !is_unsaved,
                 has_own_history: compared && members.has_own_publications(),
                 stores: members.stores(),
-                members: members.report(now, |peer| self.is_connected(peer)),
+                members: listed,
                 ..FreshResponse::default()
             }
         };
@@ -299,7 +385,7 @@ impl CatchUpService {
                 && let Some(peer) = waiting.pop_front()
             {
                 let name = NameQuery { publisher, name: name.to_owned() };
-                in_flight.push(async move { (peer, self.query(peer, Some(name)).await) });
+                in_flight.push(async move { (peer, self.query_versions(peer, name).await) });
             }
             match quorum.status(&self.member_store.members()) {
                 QuorumStatus::Pending => {}
@@ -380,6 +466,21 @@ impl CatchUpService {
             let _ = timeout(FURTHER_REPORTS_TIMEOUT, queries.count()).await;
         }
         is_current() && !self.member_store.members().has_overflowed()
+    }
+
+    /// Returns when an earlier run last knew a member to be running, in Unix seconds. Zero for a new log.
+    pub(crate) fn contact_before_start(&self) -> u64 {
+        self.member_store.contact_before_start
+    }
+
+    /// Gets a peer's versions of a name. Those of a hundred writers fit no response, and come by a catch-up.
+    async fn query_versions(&self, peer: PeerId, name: NameQuery) -> Result<FreshResponse, String> {
+        let mut response = self.query(peer, Some(name)).await?;
+        if response.truncated && self.ledger.shares_names() {
+            let session = run_session(&self.ledger, &self.refused, &self.blocking, &self.network, peer, &self.protocol);
+            response.truncated = !session.await.is_ok_and(|summary| !summary.withheld);
+        }
+        Ok(response)
     }
 
     /// Queries one peer and merges the publications and members in its response.
@@ -463,6 +564,9 @@ pub(super) async fn run(catch_up: CatchUpService, work: WorkerHandle) {
         let connected: BTreeMap<PeerId, u64> =
             capable_peers(&peers.borrow_and_update(), &catch_up.protocol).into_iter().collect();
         retries.retain(|peer, retry| connected.get(peer) == Some(&retry.epoch));
+        if catch_up.member_store.must_introduce_anew.swap(false, Ordering::Relaxed) {
+            retries.clear();
+        }
         let now = Instant::now();
         if founding.is_some_and(|at| at <= now) {
             founding = None;

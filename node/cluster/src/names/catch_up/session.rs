@@ -12,18 +12,23 @@ use p2p_node_net::Stream;
 use p2p_node_util::{blocking::BlockingPool, runner::now};
 use p2p_protocol::{
     catalogue::{InvalidPublication, MergeOutcome, SignedPublication},
-    reconcile::{Initiator, ItemId, ReconcileLimits, ReconcileStep, respond},
+    reconcile::{IdSet, Initiator, ItemId, ReconcileLimits, ReconcileStep, respond},
+    roster::SignedRosterNote,
     token_bucket::TokenBucket,
     wire::{
         fresh_read::{FreshRequest, FreshResponse},
         session::SessionFrameError,
         sync::{CatchUpFrame, MAX_PAYLOAD_BYTES, MAX_WANT_IDS, try_pack},
-        version::Hello,
+        version::{Hello, ROSTER},
     },
 };
 use tokio::time::sleep;
 
-use super::{fresh::MemberStore, outdated, refused::RefusalCache};
+use super::{
+    fresh::{MemberQuestion, MemberStore},
+    outdated,
+    refused::RefusalCache,
+};
 use crate::{
     names::catalogue::ledger::Ledger,
     sessions,
@@ -58,6 +63,8 @@ pub(super) struct CatchUpSummary {
     pub(super) returned: bool,
     /// The peer listed publications that it then did not send.
     pub(super) withheld: bool,
+    /// The peer took none of a push with content, as when its disk is full.
+    pub(super) was_refused: bool,
     /// Whether this node opened the session and found the peer [`outdated`].
     pub(super) outdated: bool,
     /// Hash of the message with which an outdated peer began a comparison.
@@ -110,6 +117,7 @@ async fn reconcile(
 ) -> Result<(), SessionError> {
     let mut initiator = Initiator::new(ReconcileLimits::default());
     let mut message = initiator.initiate(ledger.map().ids());
+    let mut wants_notes = ledger.shares_names();
     loop {
         let CatchUpFrame::Difference(response) = requester.request(&CatchUpFrame::Reconcile(message.into())).await?
         else {
@@ -117,7 +125,12 @@ async fn reconcile(
         };
         let step = initiator.handle(ledger.map().ids(), &response)?;
         summary.outdated = ledger.is_outdated(requester.features());
+        // Notes come first, because a removal for a machine that has left is refused without its note.
+        if std::mem::take(&mut wants_notes) && requester.features() & ROSTER != 0 {
+            ignore_unsupported(reconcile_notes(ledger, peer, refused, blocking, requester, summary).await)?;
+        }
         let (mut need, mut have) = initiator.take_found();
+        ledger.deferred.record_holder(peer, &need);
         refused.remove_refused(&ledger.local(), &mut need);
         refused.remove_refused(&peer, &mut have);
         ignore_unsupported(pull(ledger, refused, blocking, requester, need, summary).await)?;
@@ -126,6 +139,54 @@ async fn reconcile(
             ReconcileStep::Send(next) => message = next,
             ReconcileStep::Done => return Ok(()),
         }
+    }
+}
+
+/// Makes the two sets of roster notes equal.
+async fn reconcile_notes(
+    ledger: &Ledger,
+    peer: PeerId,
+    refused: &RefusalCache,
+    blocking: &BlockingPool,
+    requester: &mut CatchUpRequester,
+    summary: &mut CatchUpSummary,
+) -> Result<(), SessionError> {
+    let own: IdSet = ledger.note_ids();
+    let mut initiator = Initiator::new(ReconcileLimits::default());
+    let mut step = ReconcileStep::Send(initiator.initiate(&own));
+    // A note that was replaced meanwhile is neither withheld nor refused.
+    let mut moved = CatchUpSummary::default();
+    while let ReconcileStep::Send(message) = step {
+        let CatchUpFrame::Difference(response) =
+            requester.request(&CatchUpFrame::ReconcileNotes(message.into())).await?
+        else {
+            return Err(unexpected_frame());
+        };
+        step = initiator.handle(&own, &response)?;
+        let (need, have) = initiator.take_found();
+        pull(ledger, refused, blocking, requester, need, &mut moved).await?;
+        push(ledger, (peer, refused), requester, &have, &mut moved).await?;
+    }
+    summary.pulled += moved.pulled;
+    Ok(())
+}
+
+/// Sends a digest of the members if the peer takes one, and the list if theirs differs.
+async fn ask(requester: &mut CatchUpRequester, question: MemberQuestion) -> Result<FreshResponse, SessionError> {
+    let MemberQuestion { request, digest, agreed } = question;
+    if let Some(digest) = digest
+        && requester.greeting().await? & ROSTER != 0
+    {
+        let brief = FreshRequest { stores: request.stores, members: Vec::new(), name: request.name.clone() };
+        match requester.request(&CatchUpFrame::AskBriefly(digest, brief)).await? {
+            CatchUpFrame::Told(response) => return Ok(FreshResponse { members: agreed, ..response }),
+            CatchUpFrame::MembersDiffer => {}
+            _ => return Err(unexpected_frame()),
+        }
+    }
+    match requester.request(&CatchUpFrame::Ask(request)).await? {
+        CatchUpFrame::Told(response) => Ok(response),
+        _ => Err(unexpected_frame()),
     }
 }
 
@@ -150,23 +211,24 @@ async fn return_conflicts(
     Ok(())
 }
 
-/// Pushes one publication. Returns whether the peer has it on disk, and the response to `ask` if that is given and
+/// Pushes one publication. Returns whether the peer has it on disk, and the response to a `question` that is given and
 /// supported.
 pub(super) async fn push_one(
     greeting: Hello,
     stream: Stream,
     signed_bytes: Bytes,
-    ask: Option<FreshRequest>,
+    question: Option<MemberQuestion>,
 ) -> Result<(bool, Option<FreshResponse>), SessionError> {
     let mut requester = CatchUpRequester::begin(stream, greeting, FRAME_TIMEOUT).await?;
     let CatchUpFrame::Taken(count) = requester.request(&CatchUpFrame::Push(vec![signed_bytes])).await? else {
         return Err(unexpected_frame());
     };
     let mut answer = None;
-    if let Some(ask) = ask.filter(|_| count > 0) {
-        answer = match requester.request(&CatchUpFrame::Ask(ask)).await {
-            Ok(CatchUpFrame::Told(response)) => Some(response),
-            Ok(_) => return Err(unexpected_frame()),
+    if count > 0
+        && let Some(question) = question
+    {
+        answer = match ask(&mut requester, question).await {
+            Ok(response) => Some(response),
             Err(SessionError::Unsupported) => None,
             Err(error) => return Err(error),
         };
@@ -181,12 +243,10 @@ pub(super) async fn query(
     blocking: &BlockingPool,
     greeting: Hello,
     stream: Stream,
-    ask: FreshRequest,
+    question: MemberQuestion,
 ) -> Result<FreshResponse, SessionError> {
     let mut requester = CatchUpRequester::begin(stream, greeting, FRAME_TIMEOUT).await?;
-    let CatchUpFrame::Told(mut response) = requester.request(&CatchUpFrame::Ask(ask)).await? else {
-        return Err(unexpected_frame());
-    };
+    let mut response = ask(&mut requester, question).await?;
     verify_and_merge(ledger, blocking, std::mem::take(&mut response.entries), None).await?;
     // An outdated peer does not know which versions it has skipped.
     response.complete &= !ledger.is_outdated(requester.features());
@@ -258,9 +318,13 @@ async fn push(
             break;
         }
         let pushed: Vec<ItemId> = entries.iter().map(|entry| *blake3::hash(entry).as_bytes()).collect();
+        let has_content = entries
+            .iter()
+            .any(|entry| SignedPublication::decode_trusted(entry).is_ok_and(|signed| !signed.publication().removed));
         let CatchUpFrame::Taken(count) = requester.request(&CatchUpFrame::Push(entries)).await? else {
             return Err(unexpected_frame());
         };
+        summary.was_refused |= has_content && count == 0;
         summary.pushed += usize::from(count);
         // The peer does not say which it refused, so all are recorded. Accepted ids leave the difference anyway.
         if usize::from(count) < pushed.len() {
@@ -294,6 +358,13 @@ pub(super) async fn serve_session(
                 summary.compared = true;
                 let response = respond(ledger.map().ids(), &message, MAX_PAYLOAD_BYTES)?;
                 CatchUpFrame::Difference(response.into())
+            }
+            Ok(CatchUpFrame::ReconcileNotes(message)) => {
+                CatchUpFrame::Difference(respond(&ledger.note_ids(), &message, MAX_PAYLOAD_BYTES)?.into())
+            }
+            Ok(CatchUpFrame::AskBriefly(digest, request)) => {
+                let response = member_store.handle_brief_request(peer, digest, request).await?;
+                response.map_or(CatchUpFrame::MembersDiffer, CatchUpFrame::Told)
             }
             Ok(CatchUpFrame::Want(ids)) => {
                 let mut ids = ids.iter().peekable();
@@ -351,7 +422,7 @@ fn pack_publications<'a>(
             ids.next();
             continue;
         }
-        if let Some(bytes) = ledger.signed_bytes(id).filter(|bytes| may_send(bytes)) {
+        if let Some(bytes) = ledger.signed_bytes(id).or_else(|| ledger.note_bytes(id)).filter(|bytes| may_send(bytes)) {
             if !try_pack(&mut packed, bytes.len()) {
                 break;
             }
@@ -394,6 +465,12 @@ async fn verify_and_merge(
             if !wanted.any(|other| id == *other) {
                 return Err(SessionError::Hostile("it sent a publication that was not requested".to_owned()));
             }
+        }
+        if SignedRosterNote::is_note(&entry) {
+            let is_new = ledger.receive_note(&entry).await;
+            received.new += usize::from(is_new == Some(true));
+            received.retained += usize::from(is_new.is_some());
+            continue;
         }
         new.push(entry);
     }

@@ -1,4 +1,4 @@
-//! `network`: shows members and the join code, joins another network, rotates the key, and renews the identity.
+//! `network`: shows members and the join code, joins a network, rotates the key, forgets machines, renews the identity.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use p2p_node_local::{
     error::{Error, Result},
     identity::network::SavedNetwork,
     node::{LocalNode, MoveOptions},
-    report::{JoinCodeReport, JoinedNetwork, KeepContent, NetworkReport, NewIdentity, RotatedKey},
+    report::{ForgottenMachines, JoinCodeReport, JoinedNetwork, KeepContent, NetworkReport, NewIdentity, RotatedKey},
     settings::admission,
 };
 use p2p_protocol::admission::RecoveryCode;
@@ -142,12 +142,45 @@ impl ApiCommand for RotateRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RotatedKey> {
         async move {
-            let code = RecoveryCode::parse(&self.recovery).map_err(|error| {
-                let why = if self.recovery.trim().is_empty() { "it is empty".to_owned() } else { error.to_string() };
-                Error::usage(format!("The recovery code is invalid: {why}"))
-                    .hint("the network's first machine saved it as recovery.txt in its data directory")
-            })?;
+            let code = parse_recovery(&self.recovery)?;
             Ok(single_item(node.status().rotate_key(&code, &self.without).await?))
+        }
+        .boxed()
+    }
+}
+
+fn parse_recovery(text: &str) -> Result<RecoveryCode> {
+    RecoveryCode::parse(text).map_err(|error| {
+        let why = if text.trim().is_empty() { "it is empty".to_owned() } else { error.to_string() };
+        Error::usage(format!("The recovery code is invalid: {why}"))
+            .hint("the network's first machine saved it as recovery.txt in its data directory")
+    })
+}
+
+/// `network forget`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForgetMachinesRequest {
+    /// The recovery code.
+    pub recovery: String,
+    /// Ids or labels of the machines.
+    pub machines: Vec<String>,
+}
+
+/// Omits the secret code, to keep it out of logs.
+impl fmt::Debug for ForgetMachinesRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ForgetMachinesRequest").field("machines", &self.machines).finish_non_exhaustive()
+    }
+}
+
+impl ApiCommand for ForgetMachinesRequest {
+    const PATH: &'static str = "network/forget";
+    type Answer = ForgottenMachines;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<ForgottenMachines> {
+        async move {
+            let code = parse_recovery(&self.recovery)?;
+            Ok(single_item(node.status().forget(&code, &self.machines, &call.progress).await?))
         }
         .boxed()
     }

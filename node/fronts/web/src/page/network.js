@@ -3,6 +3,7 @@ import { showArchives } from './archives.js';
 import { showBackups } from './backups.js';
 import { actionButton, notify, openDialog } from './dialog.js';
 import { whatIfButton } from './drill.js';
+import { forgetButton } from './forget-machine.js';
 import { byId, formatDuration, formatSize, formatTime, get, h, machineName, plural, post, tableRow, update } from './node.js';
 import { redraw } from './parts.js';
 import { session } from './permissions.js';
@@ -57,6 +58,7 @@ function machineRow(machine, isPrivate) {
     spaceCell(machine),
     machine.connected ? 'now' : formatTime(machine.last_seen),
     h('div', { class: 'record-actions' },
+      canExclude ? forgetButton(machine) : null,
       canExclude ? actionButton('Exclude', () => exclude(machine), { class: 'quiet' }) : null, whatIfButton(machine)));
 }
 

@@ -1,0 +1,49 @@
+//! Carries the roster's notes the way that publications go: by gossip, pushes and catch-ups.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use p2p_node_store::StoreError;
+use p2p_protocol::{
+    PeerId,
+    reconcile::{IdSet, ItemId},
+    roster::SignedRosterNote,
+    wire::announce,
+};
+
+use super::ledger::Ledger;
+
+impl Ledger {
+    /// See [`Roster::spent_notes`](p2p_protocol::roster::Roster::spent_notes).
+    pub(crate) fn spent_notes(&self) -> BTreeSet<PeerId> {
+        let map = self.map();
+        self.roster.lock().spent_notes(self.roster.now(), |peer| *peer == self.local() || map.has_publisher(peer))
+    }
+
+    /// Returns the notes that a catch-up compares. Spent ones are left out, or the machines would keep handing them
+    /// back to each other.
+    pub(crate) fn note_ids(&self) -> IdSet {
+        let spent = self.spent_notes();
+        let roster = self.roster.lock();
+        roster.notes().filter(|signed| !spent.contains(&signed.note().machine)).map(SignedRosterNote::id).collect()
+    }
+
+    pub(crate) fn note_bytes(&self, id: &ItemId) -> Option<Bytes> {
+        self.roster.lock().notes().find(|note| note.id() == *id).map(|note| note.bytes().clone())
+    }
+
+    /// Returns whether a note was news, or `None` if it is void or cannot be saved. A void one may be a later release's.
+    pub(crate) async fn receive_note(&self, bytes: &[u8]) -> Option<bool> {
+        self.roster.merge(SignedRosterNote::decode(self.network_name(), bytes)?).await.ok()
+    }
+
+    /// Saves a note that was signed here, and gossips it.
+    pub(crate) async fn publish_roster_note(&self, note: SignedRosterNote) -> Result<(), StoreError> {
+        let payload = announce::encode_bytes(note.bytes());
+        if self.roster.merge(note).await? {
+            self.gossip(payload.into()).await;
+            self.notify_new();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,22 @@
+// Gives a dead machine up, without a new key.
+import { actionButton, notify, openDialog } from './dialog.js';
+import { h, machineName, post } from './node.js';
+
+/** @import { Machine } from './reports.js' */
+
+/** @param {Machine} machine */
+function forget({ peer_id: id, label }) {
+  const name = machineName(id, label);
+  const input = h('input', { required: true, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
+  const content = [
+    h('p', {}, `The other machines stop waiting for ${name}, and replace its copies. If it comes back, it counts again.`),
+    h('p', {}, 'It keeps its key. If it was stolen, choose Exclude instead.'),
+    h('label', { class: 'labelled' }, 'Recovery code', input),
+  ];
+  openDialog(`Forget ${name}?`, content, 'Forget', async () => {
+    notify(`${name} no longer counts.`, await post('network/forget', { recovery: input.value.trim(), machines: [id] }));
+  });
+}
+
+/** @param {Machine} machine */
+export const forgetButton = (machine) => (machine.connected ? null : actionButton('Forget', () => forget(machine), { class: 'quiet' }));

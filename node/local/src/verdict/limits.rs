@@ -1,0 +1,55 @@
+//! Remarks about the roster and the key: departures, and the limits that years of use come near.
+
+use p2p_protocol::{admission::MAX_ROTATIONS, roster::MAX_MACHINES};
+
+use super::{Facts, Finding, FindingKind, listed};
+use crate::report::SafetyLevel::Safe;
+
+/// The last rotations, which must each lock a machine out.
+pub(crate) const RESERVED_ROTATIONS: usize = 8;
+const FIRST_WARNED_ROTATION: usize = 48;
+pub(crate) const NEW_NETWORK: &str = "a dead machine needs only `p2p-node network forget`. For a new network, pin \
+    everything on one machine and run `p2p-node network create --keep-content` there, then \
+    `p2p-node network join CODE --keep-content` on the others";
+
+/// What the roster adds to the list of machines.
+#[derive(Default)]
+pub(crate) struct RosterFacts {
+    pub(crate) key_version: usize,
+    pub(crate) watched: usize,
+    /// The labels of all machines that have left.
+    pub(crate) former_labels: Vec<String>,
+    /// Those that were drained or forgotten within a day.
+    pub(crate) just_left: Vec<String>,
+    /// The machines whose release keeps the versions of those that have left from being thinned.
+    pub(crate) outdated: Vec<String>,
+}
+
+pub(crate) fn rotations_left(key_version: usize) -> usize {
+    (MAX_ROTATIONS + 1).saturating_sub(key_version)
+}
+
+pub(crate) fn rotation_warning(key_version: usize) -> Option<String> {
+    let used = key_version.saturating_sub(1);
+    (used >= FIRST_WARNED_ROTATION).then(|| {
+        format!("The network's key has been changed {used} of {MAX_ROTATIONS} possible times: keep the rest for stolen machines")
+    })
+}
+
+pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
+    let RosterFacts { key_version, watched, just_left, outdated, .. } = &facts.roster;
+    let mut remarks = Vec::from_iter(rotation_warning(*key_version));
+    if *watched >= MAX_MACHINES * 3 / 4 {
+        remarks.push(format!("{watched} of at most {MAX_MACHINES} machines are watched: forget those that are gone"));
+    }
+    if !just_left.is_empty() {
+        remarks.push(format!("{} left the network", listed(just_left.clone())));
+    }
+    if !outdated.is_empty() {
+        remarks.push(format!(
+            "Old versions of machines that have left stay until you upgrade {}",
+            listed(outdated.clone())
+        ));
+    }
+    remarks.into_iter().map(|summary| Finding::new(FindingKind::Roster, Safe, summary)).collect()
+}

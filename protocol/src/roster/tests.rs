@@ -1,0 +1,157 @@
+//! Who may sign a note, and who stays on the roster.
+
+use libp2p_identity::Keypair;
+
+use super::{Departure::*, *};
+use crate::{
+    Label,
+    admission::{Membership, RecoveryCode},
+};
+
+const DAY: u64 = 86_400;
+const NOW: u64 = 20_000 * DAY;
+const IDLE: CardSummary = CardSummary { stores: false, has_duties: false, trash_seconds: Some(DAY) };
+const SERVER: CardSummary = CardSummary { stores: true, ..IDLE };
+const LAPTOP: CardSummary = CardSummary { has_duties: true, ..IDLE };
+
+fn key(number: u8) -> Keypair {
+    Keypair::ed25519_from_bytes([number; 32]).unwrap()
+}
+
+fn peer(number: u8) -> PeerId {
+    key(number).public().to_peer_id()
+}
+
+fn code() -> RecoveryCode {
+    RecoveryCode::new([7; 16])
+}
+
+fn network() -> String {
+    Membership::private(&code().first_secret()).id().to_owned()
+}
+
+fn note(number: u8, departure: Departure, time: u64) -> RosterNote {
+    RosterNote { machine: peer(number), time, departure, label: Label::new("nas") }
+}
+
+fn signed(number: u8, departure: Departure, time: u64) -> SignedRosterNote {
+    let note = note(number, departure, time);
+    note.sign(&key(number), &network()).or_else(|| note.sign_with_code(&code(), &network())).unwrap()
+}
+
+fn roster_of(cards: &[CardSummary]) -> Roster {
+    let mut roster = Roster::new(true);
+    for (number, card) in (0..).zip(cards) {
+        roster.on_card(NOW, peer(number), NOW, *card);
+    }
+    roster
+}
+
+#[test]
+fn only_the_machine_or_the_recovery_code_signs() {
+    for departure in [Cancelled, WhenSilent, Ended, Drained, Forgotten] {
+        let note = note(1, departure, NOW);
+        assert_eq!(note.sign(&key(2), &network()), None);
+        assert_eq!(note.sign_with_code(&RecoveryCode::new([8; 16]), &network()), None);
+        assert_eq!(note.sign(&key(1), &network()).is_some(), departure != Forgotten);
+        assert_eq!(note.sign_with_code(&code(), &network()).is_some(), departure == Forgotten);
+    }
+}
+
+#[test]
+fn note_is_void_after_any_change_and_in_another_network() {
+    let bytes = signed(1, Drained, NOW).bytes().to_vec();
+    assert_eq!(blake3::hash(&bytes).to_hex().as_str(), "a05fbb7522f564e6950695e7536908e19ff3d64b162fa385b5bd82988ac50085");
+    assert_eq!(SignedRosterNote::decode("another", &bytes), None);
+    for at in 0..bytes.len() {
+        let mut changed = bytes.clone();
+        changed[at] ^= 1;
+        assert_eq!(SignedRosterNote::decode(&network(), &changed), None);
+        assert_eq!(SignedRosterNote::decode(&network(), &bytes[..at]), None);
+    }
+    assert!(crate::catalogue::SignedPublication::decode(&network(), &bytes).unwrap_err().is_unknown());
+}
+
+#[test]
+fn latest_note_wins_in_any_order_and_the_recovery_code_wins_a_tie() {
+    for (time, winner) in [(NOW + 1, Cancelled), (NOW, Forgotten)] {
+        let notes = [signed(0, Forgotten, NOW), signed(0, Cancelled, time)];
+        for order in [[0, 1], [1, 0]] {
+            let mut roster = roster_of(&[SERVER]);
+            for at in order {
+                roster.merge_note(notes[at].clone());
+            }
+            assert_eq!(roster.departure(&peer(0)), Some(winner));
+            assert_eq!(roster.dialled().count(), usize::from(winner == Cancelled));
+        }
+    }
+}
+
+#[test]
+fn watched_machine_outlasts_any_silence_and_any_crowd() {
+    let mut roster = roster_of(&[SERVER, LAPTOP, IDLE]);
+    for card in [IDLE, LAPTOP] {
+        for _ in 0..MAX_MACHINES {
+            roster.on_card(NOW + 1, PeerId::random(), NOW + 1, card);
+        }
+        roster.expire(NOW + 1);
+        assert_eq!(roster.entries().count(), MAX_MACHINES);
+        assert_eq!([0, 1, 2].map(|number| roster.get(&peer(number)).is_some()), [true, true, false]);
+        roster.expire(NOW + 3000 * DAY);
+    }
+    assert_eq!(Vec::from_iter(roster.dialled()), [peer(0)]);
+}
+
+#[test]
+fn open_network_watches_no_machine_and_takes_no_note() {
+    let mut roster = Roster::new(false);
+    roster.on_greeting(NOW, peer(0), NOW, true);
+    roster.merge_note(signed(0, Drained, NOW));
+    assert!(roster.stores(&peer(0)));
+    assert_eq!(roster.dialled().count(), 0);
+    roster.expire(NOW + 30 * DAY);
+    assert_eq!(roster.get(&peer(0)), None);
+}
+
+#[test]
+fn own_note_ends_no_watch_over_folders_or_copies() {
+    let mut roster = roster_of(&[SERVER, LAPTOP, SERVER, LAPTOP]);
+    for (number, departure) in (0..).zip([Drained, Drained, Ended, Forgotten]) {
+        roster.merge_note(signed(number, departure, NOW));
+    }
+    assert_eq!([0, 1, 2, 3].map(|number| roster.is_gone(NOW, &peer(number))), [true, false, false, true]);
+}
+
+#[test]
+fn killed_container_has_gone_after_an_hour_and_its_note_after_its_versions() {
+    let mut roster = roster_of(&[LAPTOP]);
+    roster.merge_note(signed(0, WhenSilent, NOW - DAY));
+    assert!(!roster.is_gone(NOW + 3599, &peer(0)));
+    roster.expire(NOW + 3600);
+    assert!(roster.is_gone(NOW + 3600, &peer(0)) && roster.get(&peer(0)).is_none());
+    roster.merge_note(signed(1, Forgotten, NOW));
+    assert_eq!(roster.spent_notes(NOW + DAY, |_| false), [].into());
+    assert_eq!(roster.spent_notes(NOW + 99 * DAY, |_| true), [].into());
+    assert_eq!(roster.spent_notes(NOW + 99 * DAY, |_| false), [peer(0)].into());
+}
+
+#[test]
+fn connection_says_nothing_about_the_time_of_a_sleep() {
+    let mut roster = Roster::new(true);
+    roster.on_connections(NOW, &[peer(0)].into());
+    roster.on_connections(NOW + 7 * DAY, &[].into());
+    assert_eq!(roster.get(&peer(0)).unwrap().last_seen, NOW);
+}
+
+#[test]
+fn thinning_waits_for_the_longest_period_and_for_older_programs() {
+    let mut roster = roster_of(&[
+        SERVER,
+        CardSummary { trash_seconds: Some(90 * DAY), ..SERVER },
+        CardSummary { trash_seconds: None, ..LAPTOP },
+        CardSummary { trash_seconds: None, ..IDLE },
+    ]);
+    assert_eq!(roster.longest_trash_seconds(), Err(vec![peer(2)]));
+    roster.merge_note(signed(2, Forgotten, NOW));
+    assert_eq!(roster.longest_trash_seconds(), Ok(90 * DAY));
+}

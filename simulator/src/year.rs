@@ -1,0 +1,255 @@
+//! A year of an office: 40 machines, a tenth of them off, ten containers a day, and each machine replaced once.
+//!
+//! Each machine has a real repair loop and a real [`Roster`]. Cards and notes spread once a day among those that run, and
+//! a build is withdrawn after a month. `tests/tests/services/office.rs` has whole nodes, on a smaller scale.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use libp2p_identity::Keypair;
+use p2p_protocol::{
+    Label, PeerId,
+    admission::{Membership, RecoveryCode},
+    replication::{RepairConfig, RepairInput},
+    rng::SeededRng,
+    roster::{CardSummary, Departure, Roster, RosterNote, SignedRosterNote},
+};
+
+use crate::{
+    catalogue::PublicationKey,
+    homes::home_settings,
+    node::{Node, NodeId},
+    trace::TraceEvent,
+    world::World,
+};
+
+const DAY: Duration = Duration::from_secs(86_400);
+const MACHINES: usize = 40;
+const CONTAINERS_A_DAY: usize = 10;
+const DAYS_PER_REPLACEMENT: u32 = 9;
+/// One machine goes off and one comes back in so many days, so each is off for longer than the barrier waits.
+const DAYS_PER_SWITCH: u32 = 3;
+const BUILD_DAYS: usize = 30;
+const CONTAINER: CardSummary = CardSummary { stores: false, has_duties: true, trash_seconds: Some(0) };
+const SERVER: CardSummary = CardSummary { stores: true, has_duties: false, ..CONTAINER };
+
+/// The greatest sizes on any running machine, at the end of one day.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct OfficeSizes {
+    /// Machines on its roster.
+    pub entries: usize,
+    /// Notes on its roster.
+    pub notes: usize,
+    /// Peers that its repair loop tracks.
+    pub tracked: usize,
+    /// Rows of its reference table.
+    pub rows: usize,
+    /// Bytes on the disks of all machines together.
+    pub bytes: u64,
+}
+
+struct OfficeMachine {
+    key: Keypair,
+    roster: Roster,
+}
+
+struct SimulatedOffice {
+    world: World,
+    rng: SeededRng,
+    code: RecoveryCode,
+    machines: BTreeMap<NodeId, OfficeMachine>,
+    off: VecDeque<NodeId>,
+    builds: VecDeque<(PeerId, PublicationKey)>,
+}
+
+/// Runs the year, and returns the sizes of each day.
+///
+/// # Errors
+/// Fails if a chunk is lost, or a machine misses any others than those that are off.
+pub fn run(seed: u64) -> Result<Vec<OfficeSizes>, String> {
+    // At the usual interval, audits would take nearly all of the run's time.
+    let settings = RepairConfig { grace: DAY, audit_interval: DAY, ..home_settings() };
+    let mut office = SimulatedOffice {
+        world: World::new(seed, settings),
+        rng: SeededRng::new(!seed),
+        code: RecoveryCode::new([1; 16]),
+        machines: BTreeMap::new(),
+        off: VecDeque::new(),
+        builds: VecDeque::new(),
+    };
+    office.world.protect_last_copy = false;
+    for _ in 0..MACHINES {
+        office.join();
+    }
+    office.pass(DAY / 24);
+    office.world.apply(TraceEvent::Add(0, 200, 3, Duration::ZERO));
+    office.spread();
+    (0..365).map(|day| office.live(day).map_err(|fault| format!("day {day}: {fault}"))).collect()
+}
+
+impl SimulatedOffice {
+    fn live(&mut self, day: u32) -> Result<OfficeSizes, String> {
+        while self.off.len() < MACHINES / 10 + usize::from(day.is_multiple_of(DAYS_PER_SWITCH)) {
+            self.pass(DAY / 24);
+            let next = self.any_running();
+            self.world.stop(next);
+            self.off.push_back(next);
+        }
+        if self.off.len() > MACHINES / 10
+            && let Some(longest) = self.off.pop_front()
+        {
+            self.world.start(longest);
+        }
+        self.pass(DAY / 24);
+        let oldest = (day / DAYS_PER_REPLACEMENT) as NodeId;
+        if day.is_multiple_of(DAYS_PER_REPLACEMENT) && oldest < MACHINES {
+            self.replace(oldest);
+        }
+        for _ in 0..CONTAINERS_A_DAY {
+            self.run_container();
+        }
+        self.world.run(DAY * (day + 1));
+        self.spread();
+        self.check()
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.world.run(self.world.now() + time);
+    }
+
+    fn running(&self) -> Vec<NodeId> {
+        self.machines.keys().copied().filter(|id| self.world.nodes[*id].is_up()).collect()
+    }
+
+    fn any_running(&mut self) -> NodeId {
+        let running = self.running();
+        running[self.rng.below(running.len())]
+    }
+
+    fn roster(&mut self, id: NodeId) -> &mut Roster {
+        &mut self.machines.get_mut(&id).expect("only machines that have left are removed").roster
+    }
+
+    fn new_key(&mut self) -> Keypair {
+        Keypair::ed25519_from_bytes(self.rng.bytes()).expect("any 32 bytes are a key")
+    }
+
+    fn join(&mut self) {
+        let key = self.new_key();
+        let peer = key.public().to_peer_id();
+        let id = self.world.add_node(Node { peer, key: (&peer).into(), ..Node::new(&mut self.rng) }, None);
+        self.machines.insert(id, OfficeMachine { key, roster: Roster::new(true) });
+    }
+
+    /// Gives one running machine a note about the machine with this key.
+    fn tell(&mut self, key: &Keypair, departure: Departure) {
+        let network = Membership::private(&self.code.first_secret()).id().to_owned();
+        let time = self.world.now().as_secs();
+        let note = RosterNote { machine: key.public().to_peer_id(), time, departure, label: Label::default() };
+        let signed = note.sign(key, &network).or_else(|| note.sign_with_code(&self.code, &network));
+        let hearer = self.any_running();
+        self.roster(hearer).merge_note(signed.expect("one of the two may sign"));
+    }
+
+    /// Every other machine is drained. The rest die, and are forgotten.
+    fn replace(&mut self, id: NodeId) {
+        self.join();
+        let is_drained = id.is_multiple_of(2) && self.world.nodes[id].is_up();
+        self.world.set_draining(id, is_drained);
+        self.pass(DAY / 24);
+        self.world.depart(id);
+        self.off.retain(|other| *other != id);
+        if let Some(machine) = self.machines.remove(&id) {
+            self.tell(&machine.key, if is_drained { Departure::Drained } else { Departure::Forgotten });
+        }
+    }
+
+    /// Every third container is killed.
+    fn run_container(&mut self) {
+        let key = self.new_key();
+        let peer = key.public().to_peer_id();
+        let now = self.world.now().as_secs();
+        for id in self.running() {
+            self.roster(id).on_card(now, peer, now, CONTAINER);
+        }
+        let departure = if self.rng.below(3) == 0 { Departure::WhenSilent } else { Departure::Ended };
+        self.tell(&key, departure);
+        let through = self.any_running();
+        self.builds.push_back((peer, self.world.publications.len() as PublicationKey));
+        self.world.apply(TraceEvent::Add(through, 1, 3, Duration::ZERO));
+        if self.builds.len() > BUILD_DAYS * CONTAINERS_A_DAY
+            && let Some(&(builder, build)) = self.builds.front()
+            && self.roster(through).is_gone(now, &builder)
+        {
+            self.builds.pop_front();
+            self.world.publications[build as usize].publisher = through;
+            self.world.withdraw(build);
+        }
+        self.pass(Duration::from_secs(60));
+    }
+
+    /// Lets the running machines tell each other all that they know, also what is outdated.
+    fn spread(&mut self) {
+        let now = self.world.now().as_secs();
+        let running = self.running();
+        let connected = BTreeSet::from_iter(running.iter().map(|id| self.world.nodes[*id].peer));
+        let builders = BTreeSet::from_iter(self.builds.iter().map(|(builder, _)| *builder));
+        let mut notes = BTreeMap::<_, SignedRosterNote>::new();
+        let mut seen = BTreeMap::from_iter(connected.iter().map(|peer| (*peer, now)));
+        for roster in running.iter().map(|id| &self.machines[id].roster) {
+            notes.extend(roster.notes().map(|note| (note.id(), note.clone())));
+            for (peer, entry) in roster.entries() {
+                let latest = seen.entry(*peer).or_default();
+                *latest = entry.last_seen.max(*latest);
+            }
+        }
+        for (id, OfficeMachine { roster, .. }) in self.machines.iter_mut().filter(|(id, _)| running.contains(id)) {
+            for note in notes.values() {
+                roster.merge_note(note.clone());
+            }
+            roster.on_connections(now, &connected);
+            for (peer, time) in &seen {
+                roster.on_card(
+                    now,
+                    *peer,
+                    *time,
+                    if self.world.by_peer.contains_key(peer) { SERVER } else { CONTAINER },
+                );
+            }
+            roster.expire(now);
+            for spent in roster.spent_notes(now, |peer| builders.contains(peer)) {
+                roster.remove_note(&spent);
+            }
+            for peer in roster.retired() {
+                self.world.send(*id, RepairInput::Retired(peer));
+            }
+        }
+    }
+
+    fn check(&mut self) -> Result<OfficeSizes, String> {
+        if let Some(violation) = self.world.model.violation.take() {
+            return Err(violation);
+        }
+        let model = &self.world.model;
+        if self.world.stats.lost > 0 || model.live().any(|(key, _)| model.copies(key) < 3) {
+            return Err("a chunk is lost, or lacks a copy".to_owned());
+        }
+        let off = BTreeSet::from_iter(self.off.iter().map(|id| self.world.nodes[*id].peer));
+        let mut sizes =
+            OfficeSizes { bytes: self.world.nodes.iter().map(|node| node.disk.used).sum(), ..OfficeSizes::default() };
+        for id in self.running() {
+            let roster = &self.machines[&id].roster;
+            let missed = roster.entries().filter(|(peer, entry)| roster.is_watched(peer) && !entry.is_connected);
+            if !missed.map(|(peer, _)| peer).eq(&off) {
+                return Err(format!("machine {id} misses others than those that are off"));
+            }
+            sizes.entries = sizes.entries.max(roster.entries().count());
+            sizes.notes = sizes.notes.max(roster.notes().count());
+            sizes.tracked = sizes.tracked.max(self.world.view(id).map_or(0, |view| view.tracked()));
+            sizes.rows = sizes.rows.max(self.world.nodes[id].disk.rows.len());
+        }
+        Ok(sizes)
+    }
+}

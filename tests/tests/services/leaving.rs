@@ -1,0 +1,331 @@
+//! Law 23: machines leave by `drain`, `network forget` or their end, and no machine can abuse that.
+
+use std::{
+    fs,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures::{FutureExt as _, future::ready};
+use p2p_node::{
+    api::commands::{
+        add::AddRequest,
+        drain::DrainRequest,
+        network::{ForgetMachinesRequest, RotateRequest},
+        sync::SyncStartRequest,
+    },
+    local::monitor::AlertSender,
+    net::{protocol_name, simulated::keypair},
+    report::{AlertEvent, ForgottenMachines},
+};
+use p2p_protocol::{
+    catalogue::{Publication, SignedPublication},
+    wire::announce,
+};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    client::{Answer, Client, Login},
+    household::{DESK, GRACE, Household, NAS, PI, TRASH_PERIOD, until},
+    machines::{LAPTOP, Machine, REPAIR_DELAY, label},
+};
+
+fn recovery_code(home: &Household) -> String {
+    fs::read_to_string(home.machines.recovery_file()).unwrap()
+}
+
+pub async fn forget(home: &Household, on: Machine, machine: Machine) -> Answer<ForgottenMachines> {
+    let request = json!({ "recovery": recovery_code(home), "machines": [label(machine)] });
+    Ok(home.on(on).command::<ForgetMachinesRequest>(request).await?.remove(0))
+}
+
+pub async fn drain(home: &Household, machine: Machine) {
+    assert_eq!(home.on(machine).command::<DrainRequest>(json!({})).await.unwrap()[0].awaited, []);
+}
+
+pub async fn reads_fresh(client: &Client, name: &str) -> bool {
+    client.library.services().catch_up.fresh_read(None, name).await.is_ok()
+}
+
+pub fn receive_alerts(client: &Client) -> Arc<Mutex<Vec<AlertEvent>>> {
+    let inbox = Arc::new(Mutex::new(Vec::new()));
+    let events = inbox.clone();
+    let send: AlertSender = Box::new(move |event| {
+        events.lock().unwrap().push(event);
+        ready(Ok(())).boxed()
+    });
+    client.library.send_alerts([("test", send)].into());
+    inbox
+}
+
+/// Starts a container, which adds `content` as the next version of `build`. Returns it and the CID.
+pub async fn build(home: &mut Household, inviter: Machine, content: &str) -> (Machine, String) {
+    let job = home.machines.add_ephemeral(inviter).await;
+    home.write(job, "build", content);
+    (job, home.add(job, "build", json!({ "name": "build", "replace": true, "keep": 2 })).await)
+}
+
+async fn numbers(home: &Household, on: Machine, name: &str) -> Vec<u64> {
+    home.on(on).history(name).await.unwrap().iter().map(|line| line.version).collect()
+}
+
+async fn shows(home: &Household, on: Machine, machine: Machine) -> bool {
+    home.on(on).status().await.machines.iter().any(|shown| shown.label == Some(label(machine)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_eight_machines_are_replaced_by_drain_under_writes() {
+    let mut home = Household::found(8).await;
+    home.save(NAS, "log", "first").await;
+    for old in 0..8 {
+        let new = home.join(old).await;
+        let write = async {
+            for (number, writer) in [old, new, old].into_iter().enumerate() {
+                home.put(writer, &format!("log/{old}-{number}"), &format!("{old} {number}")).await;
+                sleep(Duration::from_millis(300)).await;
+            }
+        };
+        tokio::join!(drain(&home, old), write);
+        home.machines.kill(old).await;
+    }
+    home.settled().await;
+    for client in (8..16).map(|machine| home.on(machine)) {
+        assert!(reads_fresh(&client, "log").await);
+        assert_eq!(client.tree("log").await.unwrap().len(), 25);
+        until("all is safe", async || client.is_safe().await).await;
+        let status = client.status().await;
+        assert_eq!((status.machines.len(), status.members.len(), status.complete), (8, 7, true));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn machines_drain_at_once_and_one_takes_it_back() {
+    let mut home = Household::found(6).await;
+    home.save(NAS, "docs", "text").await;
+    futures::future::join_all((0..4).map(|machine| drain(&home, machine))).await;
+    for machine in 0..4 {
+        home.machines.kill(machine).await;
+    }
+    assert!(reads_fresh(&home.on(4), "docs").await);
+    home.machines.start(NAS).await;
+    home.settled().await;
+    assert_eq!(home.on(4).status().await.members.len(), 1, "the drain outlasts a restart");
+    home.on(NAS).command::<DrainRequest>(json!({ "cancel": true })).await.unwrap();
+    home.settled().await;
+    home.machines.kill(5).await;
+    assert!(reads_fresh(&home.on(4), "docs").await, "nas counts again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_without_a_quorum_stays_a_member_and_says_so() {
+    let mut home = Household::found(3).await;
+    home.machines.kill(PI).await;
+    let report = home.on(DESK).command::<DrainRequest>(json!({})).await.unwrap().remove(0);
+    assert_eq!(Vec::from_iter(report.awaited.into_iter().filter_map(|of| of.label)), ["pi"]);
+    assert!(reads_fresh(&home.on(NAS), "docs").await);
+    home.machines.start(PI).await;
+    home.settled().await;
+    drain(&home, DESK).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn forgotten_machine_is_reported_once_and_can_return_or_be_locked_out() {
+    let mut home = Household::found(3).await;
+    let inbox = receive_alerts(&home.on(DESK));
+    for number in 0..20 {
+        home.write(PI, &format!("single/{number}"), &number.to_string());
+    }
+    home.add(PI, "single", json!({ "name": "single", "replicas": 1 })).await;
+    assert!(forget(&home, NAS, PI).await.is_err(), "it is connected");
+    home.machines.kill(PI).await;
+    assert_eq!(forget(&home, NAS, PI).await.unwrap().lost, ["single"]);
+    sleep(2 * REPAIR_DELAY).await;
+    assert!(!shows(&home, DESK, PI).await);
+    assert_eq!(home.machines.dialled_by(DESK), [NAS]);
+    let kinds = Vec::from_iter(inbox.lock().unwrap().iter().map(|event| event.alert.kind.clone()));
+    assert_eq!(kinds, ["left", "lost"], "the finding about its files stays");
+
+    home.machines.start(PI).await;
+    home.settled().await;
+    home.wait_for_file("single/7", "7").await;
+    until("it is dialled again", async || home.machines.dialled_by(DESK) == [NAS, PI]).await;
+    home.machines.kill(PI).await;
+    forget(&home, NAS, PI).await.unwrap();
+    let request = json!({ "recovery": recovery_code(&home), "without": ["pi"] });
+    assert_eq!(home.on(DESK).command::<RotateRequest>(request).await.unwrap()[0].shut_out.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn machine_with_a_folder_cannot_stop_being_missed() {
+    let mut home = Household::found(4).await;
+    home.write(LAPTOP, "mail/inbox", "hello");
+    let request =
+        json!({ "path": home.machines.home(LAPTOP, "mail"), "options": {}, "confirm": false, "replace": false });
+    home.on(LAPTOP).command::<SyncStartRequest>(request).await.unwrap();
+    drain(&home, LAPTOP).await;
+    let has_folder = async || home.on(NAS).status().await.machines.iter().any(|of| !of.folders.is_empty());
+    until("its card has come", has_folder).await;
+    home.machines.kill(LAPTOP).await;
+    home.machines.make_ephemeral(LAPTOP);
+    assert!(home.machines.try_start(LAPTOP).await.unwrap_err().contains("lasting member"));
+    assert!(shows(&home, NAS, LAPTOP).await);
+    forget(&home, NAS, LAPTOP).await.unwrap();
+    assert!(!shows(&home, NAS, LAPTOP).await);
+    // Its claim has ended too.
+    home.put(NAS, "mail/new", "new").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn removal_for_a_machine_that_has_left_waits_for_each_ones_own_period() {
+    let mut home = Household::found(4).await;
+    home.restart_with(LAPTOP, |settings| settings.trash_period = Duration::from_secs(1)).await;
+    for name in ["current", "removed"] {
+        home.save(PI, name, name).await;
+    }
+    home.save(DESK, "present", "present").await;
+    drain(&home, PI).await;
+    home.machines.kill(PI).await;
+    sleep(2 * TRASH_PERIOD).await;
+
+    let laptop = home.on(LAPTOP).library;
+    let names = ["current", "removed", "present"];
+    let versions = names.map(|name| laptop.fs().find_version(name).unwrap().0);
+    home.rm_now(LAPTOP, "removed").await;
+    // An infected laptop signs what its own program never would.
+    for version in versions.clone() {
+        let removal = Publication { floor: version.version, removed: true, ..version };
+        let signed = SignedPublication::sign_on_behalf(&keypair(99), laptop.network_id(), removal).unwrap();
+        let topic = protocol_name(laptop.network_id(), "catalogue", 1);
+        laptop.services().network.publish(&topic, announce::encode(&signed).into()).await.unwrap();
+    }
+    let live = || versions.each_ref().map(|version| home.on(NAS).library.services().catalogue.is_live(version));
+    sleep(TRASH_PERIOD - GRACE).await;
+    assert_eq!(live(), [true; 3]);
+    sleep(3 * TRASH_PERIOD).await;
+    assert_eq!(live(), [true, false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn builds_of_containers_are_thinned_for_the_longest_trash_period() {
+    let mut home = Household::found(2).await;
+    home.restart_with(DESK, |settings| settings.trash_period = 3 * TRASH_PERIOD).await;
+    let mut builds = Vec::new();
+    for number in 1..=4 {
+        let (job, cid) = build(&mut home, NAS, &format!("build {number}")).await;
+        builds.push(cid);
+        home.machines.end(job).await;
+        assert!(!shows(&home, NAS, job).await);
+    }
+    sleep(2 * TRASH_PERIOD).await;
+    assert_eq!(numbers(&home, NAS, "build").await, [4, 3, 2, 1]);
+    home.wait_until_freed(&builds[..2]).await;
+    assert_eq!(numbers(&home, DESK, "build").await, [4, 3]);
+    home.wait_for_file("build", "build 4").await;
+    home.rm(NAS, "build").await;
+    home.wait_until_freed(&builds).await;
+    home.wait_for_empty_trash().await;
+    assert_eq!(home.on(DESK).ls().await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn container_acknowledges_only_what_another_machine_has() {
+    let mut home = Household::found(2).await;
+    home.save(NAS, "out", "first").await;
+    let job = home.machines.add_ephemeral(NAS).await;
+    home.settled().await;
+    home.write(job, "log", "log");
+    home.add(job, "log", json!({ "name": "log", "local": true })).await;
+    home.on(job).http(Login::Drive, "PUT /dav/out/result", "result").await.unwrap();
+    home.machines.move_to(job, 1);
+    home.wait_for_file("out/result", "result").await;
+    home.wait_for_file("log", "log").await;
+    for request in ["PUT /dav/out/late", "DELETE /dav/out/result"] {
+        assert!(home.on(job).http(Login::Drive, request, "late").await.is_err(), "{request}");
+    }
+    let request = json!({ "path": home.write(job, "late", "late"), "shown": "late", "options": {} });
+    assert!(home.on(job).command::<AddRequest>(request).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn power_cut_in_one_room_is_one_alert_and_hides_no_later_one() {
+    let mut home = Household::found(9).await;
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        home.save(8, name, name).await;
+    }
+    let inbox = receive_alerts(&home.on(NAS));
+    let messages = || Vec::from_iter(inbox.lock().unwrap().iter().map(|event| event.alert.message.clone()));
+    for machine in 4..9 {
+        home.machines.kill(machine).await;
+        sleep(Duration::from_secs(10)).await;
+    }
+    sleep(4 * REPAIR_DELAY).await;
+    assert!(matches!(&messages()[..], [one] if one.starts_with("5 machines are away")), "{:?}", messages());
+    assert_eq!(home.on(NAS).status().await.alerts.len(), 1);
+    home.machines.kill(PI).await;
+    until("pi is missed", async || messages().len() == 2).await;
+    for machine in (4..9).chain([PI]) {
+        home.machines.start(machine).await;
+        sleep(Duration::from_secs(30)).await;
+    }
+    until("all is well", async || home.on(NAS).status().await.alerts.is_empty()).await;
+    assert_eq!(messages().len(), 4, "{:?}", messages());
+}
+
+#[test]
+fn expired_files_are_freed_with_three_machines_always_off_and_nightly_restarts() {
+    crate::advice::with_date(async |_| {
+        let mut home = Household::found(7).await;
+        home.save(NAS, "work", "text").await;
+        let mut chunks = vec![home.save(NAS, "old", "old").await];
+        home.rm(NAS, "old").await;
+        home.write(NAS, "plain/film", "another film");
+        home.save(NAS, "plain", "with the film").await;
+        chunks.extend(home.stat(NAS, "plain/film").await.0);
+        fs::remove_file(home.machines.home(NAS, "plain/film")).unwrap();
+        for number in 0..11 {
+            home.save(NAS, "plain", &number.to_string()).await;
+        }
+        // One machine changes sides each night, so that the absent ones have always been seen lately.
+        let deadline = Instant::now() + TRASH_PERIOD + 16 * GRACE;
+        let mut night = 0;
+        while Instant::now() < deadline {
+            for machine in 0..7 {
+                if home.machines.is_running(machine) {
+                    // A node does so each minute, which is longer than these days.
+                    home.on(machine).library.services().repair.deps().references.save_clock().unwrap();
+                }
+                home.machines.kill(machine).await;
+            }
+            for machine in [NAS, DESK, PI, 3 + night % 4] {
+                home.machines.start(machine).await;
+            }
+            night += 1;
+            sleep(GRACE).await;
+        }
+        for machine in [NAS, DESK, PI] {
+            assert!(!home.stored(machine).await.iter().any(|chunk| chunks.contains(chunk)), "{machine}");
+        }
+        assert!(!reads_fresh(&home.on(NAS), "work").await);
+        home.put(NAS, "work/provisional", "edit").await;
+        let is_settled = async || home.on(NAS).status().await.work.iter().all(|task| task.name != "settler");
+        until("the edit has settled", is_settled).await;
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_eight_changes_of_the_key_are_kept_for_lock_outs() {
+    let home = Household::found(1).await;
+    for number in 1..=65 {
+        let rotate = async |without: &[String]| {
+            home.on(NAS).command::<RotateRequest>(json!({ "recovery": recovery_code(&home), "without": without })).await
+        };
+        let mut answer = rotate(&[]).await;
+        assert_eq!(answer.is_ok(), number <= 56);
+        if answer.is_err() {
+            answer = rotate(&[keypair(1000 + number).public().to_peer_id().to_string()]).await;
+        }
+        let warns = answer.ok().map(|rotated| rotated[0].warnings.iter().any(|warning| warning.contains("of 64")));
+        assert_eq!(warns, (number <= 64).then_some(number >= 48));
+    }
+}

@@ -1,0 +1,97 @@
+//! Whole nodes in an office where machines and containers come and go. `simulator/src/year.rs` has one of full size.
+
+use std::{collections::VecDeque, time::Duration};
+
+use p2p_node::cluster::date;
+use tokio::time::sleep;
+
+use crate::{
+    advice::with_date,
+    household::{Household, NAS, TRASH_PERIOD, until},
+    leaving::{build, drain, forget, reads_fresh, receive_alerts},
+    machines::label,
+};
+
+const WEEK: Duration = Duration::from_secs(7 * 86_400);
+
+/// Idle machines cost processor time, so a week has one trash period of running time, and then the date jumps.
+#[test]
+fn year_loses_nothing_and_keeps_nothing_of_the_machines_that_have_gone() {
+    with_date(async |date| {
+        let mut home = Household::found(5).await;
+        home.save(NAS, "docs", "text").await;
+        let mut machines = VecDeque::from_iter(0..5);
+        let mut sizes = Vec::new();
+        for week in 0..52 {
+            if week % 10 == 5 {
+                let old = *machines.iter().min().unwrap();
+                machines.retain(|machine| *machine != old);
+                machines.push_back(home.join(old).await);
+                if old % 2 == 0 {
+                    drain(&home, old).await;
+                    home.machines.kill(old).await;
+                } else {
+                    home.machines.kill(old).await;
+                    forget(&home, machines[0], old).await.unwrap();
+                }
+            }
+            machines.rotate_left(1);
+            let off = machines[0];
+            let watcher = home.on(machines[1]);
+            let inbox = receive_alerts(&watcher);
+            home.machines.kill(off).await;
+            let (killed, _) = build(&mut home, machines[1], &format!("nightly {week}")).await;
+            home.machines.kill(killed).await;
+            let (ended, _) = build(&mut home, machines[1], &format!("release {week}")).await;
+            home.machines.end(ended).await;
+            sleep(TRASH_PERIOD).await;
+            date.set(date::since_epoch() + WEEK);
+            sleep(TRASH_PERIOD / 4).await;
+            home.machines.start(off).await;
+            home.settled().await;
+
+            until("all is safe", async || home.on(off).is_safe().await).await;
+            assert_eq!(home.on(off).cat("build").await.unwrap(), format!("release {week}"));
+            assert_eq!(home.on(off).cat("docs/text").await.unwrap(), "text");
+            for event in inbox.lock().unwrap().iter() {
+                let was_off = [off, machines[4]].map(label).contains(&event.alert.label);
+                assert!(event.alert.kind == "left" || event.alert.kind == "away" && was_off, "week {week}: {event:?}");
+            }
+            let services = watcher.library.services();
+            let roster = services.catalogue.roster().lock().clone();
+            let containers = roster.notes().filter(|signed| signed.note().departure.is_ephemeral()).count();
+            let records = services.store.meta("peers").unwrap().len();
+            let chunks = home.stored(machines[1]).await.len();
+            sizes.push([
+                roster.entries().count(),
+                records,
+                containers,
+                services.catalogue.count_and_fingerprint().0,
+                chunks,
+            ]);
+        }
+        // 109 machines have gone. A container's tombstone and note stay for some weeks after its build.
+        println!("{sizes:?}");
+        assert!(sizes.iter().all(|week| week.iter().zip([7, 7, 32, 34, 12]).all(|(size, most)| *size <= most)));
+    });
+}
+
+/// More writers than a lineage names, and more versions than an answer holds.
+#[tokio::test(start_paused = true)]
+async fn name_with_a_hundred_writers_is_read_fresh_and_thinned() {
+    let mut home = Household::found(2).await;
+    home.restart_with(NAS, |settings| settings.trash_period = 5 * TRASH_PERIOD).await;
+    home.save(NAS, "build", "by a lasting machine").await;
+    for number in 0..110 {
+        let (job, _) = build(&mut home, NAS, &number.to_string()).await;
+        assert!(number < 109 || reads_fresh(&home.on(job), "build").await);
+        home.machines.end(job).await;
+    }
+    for client in home.all() {
+        until("the last two and the lasting machine's stay", async || {
+            client.history("build").await.unwrap().len() == 3
+        })
+        .await;
+        assert_eq!(client.library.fs().named("build").active().flat_map(|line| line.heads()).count(), 1);
+    }
+}
