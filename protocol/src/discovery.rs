@@ -400,7 +400,8 @@ impl<A: Clone + Eq> Discovery<A> {
             self.insert(peer, Vec::new(), source, now, now);
         }
         self.last_connected = Some(now);
-        // A newcomer on the LAN runs its own lookups. If it restarted those of all others, a join would cost n² lookups.
+        // A newcomer on the LAN runs its own lookups. If it restarted those of all others, a join would cost n²
+        // lookups.
         let is_settled = self.discovered && self.known.iter().filter(|known| known.connected).count() > SETTLED_PEERS;
         let mut is_new = false;
         if let Some(known) = self.known.get_mut(&peer) {

@@ -72,7 +72,7 @@
 //!
 //! `history_tests.rs` tests the rules under random message delays, and `tests/tests/services/fresh_history.rs` tests
 //! the services on the simulated network. The table shows how many of 12,000 seeds of the former miss a committed write
-//! when a rule is broken. With all rules, none does.
+//! when a rule is broken, in runs without drains. With all rules, none does.
 //!
 //! | broken rule | seeds |
 //! | --- | --- |

@@ -31,8 +31,8 @@ pub fn candidates(ranking: &Ranking, key: &Key, copies: usize, flags: impl Fn(&P
     peers
 }
 
-/// Returns the first `limit` peers that a reader asks for a chunk. Where most of the nearest are full, the chunk came
-/// either before that, and is on the very nearest, or afterwards, and is on the nearest with room.
+/// Returns the first `limit` peers that a reader asks for a chunk. Where most of the nearest are full, an old chunk is
+/// on the very nearest, and a recent one on the nearest with room.
 pub fn sources(ranking: &Ranking, key: &Key, limit: usize, is_full: impl Fn(&PeerId) -> bool) -> Vec<PeerId> {
     /// The usual number of copies, which is a reader's first round.
     const FIRST_ROUND: usize = 3;

@@ -20,8 +20,8 @@
 //! many while it reports fetching; it gets up to eight delays before other peers step in. When a full peer has space
 //! again, its missing chunks are forgotten.
 //!
-//! In a private network of up to 64 storing machines, each indexes all keys, and then stands in at any rank. A few large
-//! disks thus take what many small ones cannot.
+//! In a private network of up to 64 storing machines, each indexes all keys, and then stands in at any rank. A few
+//! large disks thus take what many small ones cannot.
 //!
 //! A laptop that is away for longer than the repair delay is *asleep*, and stays in view for three days. Meanwhile
 //! its chunks pass to other peers only as far as they need two copies on running machines, and fill a disk to 85 %.

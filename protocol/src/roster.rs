@@ -1,7 +1,7 @@
 //! Law 23: the roster says which machines are dialled, shown and missed (`docs/dev/roster.md`).
 //!
-//! A machine is *watched* if it stores copies or an alert can rest on it. It then stays until it leaves by a [`note`] or
-//! is locked out, however long it is silent. All others give way with time, or when the roster is full. In an open
+//! A machine is *watched* if it stores copies or an alert can rest on it. It then stays until it leaves by a [`note`]
+//! or is locked out, however long it is silent. All others give way with time, or when the roster is full. In an open
 //! network identities cost nothing, so no machine is watched there. Times are Unix seconds.
 
 mod note;

@@ -4,8 +4,8 @@
 //! [`ManifestIndexer`](p2p_protocol::replication::indexer::ManifestIndexer) over an in-memory disk, on a network with
 //! delays, cuts and losses. [`trace`] generates events from a seed: joins, restarts, nightly sleep, departures, wiped
 //! and full disks, cut links, partitions, adds, edits, removals, pins and liars. [`model`] sees every node and checks
-//! invariants at each step. [`homes`] and [`offices`] run private networks of unequal machines, and [`year`] one in which
-//! they come and go. Runs are deterministic and use no real time, files or sockets.
+//! invariants at each step. [`homes`] and [`offices`] run private networks of unequal machines, and [`year`] one in
+//! which they come and go. Runs are deterministic and use no real time, files or sockets.
 
 pub mod catalogue;
 pub mod churn;

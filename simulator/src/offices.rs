@@ -1,9 +1,8 @@
 //! Private networks of a few large disks and many small ones, in which stand-ins lie beyond rank k + 12.
 
-use p2p_protocol::replication::RepairConfig;
 use std::time::Duration;
 
-use p2p_protocol::{placement, rng::SeededRng};
+use p2p_protocol::{placement, replication::RepairConfig, rng::SeededRng};
 
 use crate::{
     homes::home_settings,
@@ -27,8 +26,10 @@ const CHUNK: u64 = CHUNK_BYTES as u64;
 /// Fails if a needed copy was deleted, or if copies are missing at the end although there is room.
 pub fn run(seed: u64) -> Result<RunStats, String> {
     let mut rng = SeededRng::new(seed);
-    let mut world = World::new(rng.next_u64(), RepairConfig { grace: HOUR / 2, ..home_settings() });
-    let machines = 17 + rng.below(8);
+    // All are short, so that copies are freed and evicted within the run.
+    let settings = RepairConfig { grace: HOUR / 2, audit_interval: HOUR / 2, probation: HOUR / 4, ..home_settings() };
+    let mut world = World::new(rng.next_u64(), settings);
+    let machines = 17 + rng.below(5);
     let large = 3 + rng.below(3);
     for number in 0..machines {
         let traits = NodeTraits { is_old: rng.below(10) == 0, ..NodeTraits::default() };

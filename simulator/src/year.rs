@@ -1,7 +1,7 @@
 //! A year of an office: 40 machines, a tenth of them off, ten containers a day, and each machine replaced once.
 //!
-//! Each machine has a real repair loop and a real [`Roster`]. Cards and notes spread once a day among those that run, and
-//! a build is withdrawn after a month. `tests/tests/services/office.rs` has whole nodes, on a smaller scale.
+//! Each machine has a real repair loop and a real [`Roster`]. Cards and notes spread once a day among those that run,
+//! and a build is withdrawn after a month. `tests/tests/services/office.rs` has whole nodes, on a smaller scale.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -38,8 +38,8 @@ impl Fs {
         Setback::new(kind, error)
     }
 
-    /// Returns the running time up to which this machine knows what the others have done to a name, once that has passed
-    /// `due`. A quorum tells it at once. Where some machines are always off, the barrier does in time.
+    /// Returns the running time up to which this machine knows what the others have done to a name, once that has
+    /// passed `due`. A quorum tells it at once. Where some machines are always off, the barrier does in time.
     pub(crate) async fn informed_until(&self, name: &str, due: u64) -> Result<u64, Setback> {
         let now = self.now();
         if self.deps.catch_up.refresh(name).await {

@@ -2,8 +2,8 @@
 //!
 //! An edit is published at once, on the newest version that this machine knows. It stays *unsettled* until a quorum has
 //! confirmed that the current version contains it, or the barrier has passed it. If a head turns up that lacks it, its
-//! changes are made again on that head. The changes of a provisional edit are on disk, because the version that it edited
-//! may be freed by then.
+//! changes are made again on that head. The changes of a provisional edit are on disk, because the version that it
+//! edited may be freed by then.
 
 use std::{sync::atomic::Ordering, time::Duration};
 

@@ -401,6 +401,9 @@ impl From<RepairError> for Error {
             RepairError::NoTable => Self::failed(message).hint("try again in a moment"),
             RepairError::NoPeers => Self::failed(message)
                 .hint("connect another machine with `p2p-node connect`; this machine keeps draining"),
+            RepairError::NoRoom => {
+                Self::failed(message).hint("add a machine or raise one's --capacity, and run `p2p-node drain` again")
+            }
             RepairError::DrainCancelled | RepairError::Unpinnable => Self::failed(message),
             RepairError::TooManyPins => {
                 Self::refused(message).hint("remove some pins with `p2p-node unpin`; a whole folder counts as one pin")

@@ -582,13 +582,19 @@ pub struct GcReport {
 }
 
 /// Output of `drain --json`.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 pub struct DrainReport {
     /// Whether the machine is draining; false after `--cancel`.
     pub draining: bool,
     /// The machines that did not answer, if this one still counts as a member for that reason. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub awaited: Vec<LabelledPeer>,
+    /// The names of the folders that it still syncs. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub folders: Vec<String>,
+    /// A line for each of them that could not be saved, with the cause. The exit code is then 1. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsaved: Vec<String>,
     /// Number of local chunks that now have copies on other machines.
     pub chunks: u64,
     /// Total size of these chunks in bytes.

@@ -12,6 +12,7 @@ mod isolation;
 mod machines;
 mod members;
 mod peers;
+mod retire;
 mod space;
 mod tasks;
 mod what_if;
@@ -21,7 +22,9 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 pub(crate) use self::tasks::task_title;
-pub use self::{chunks::GcResponse, counters::NodeCounters, folders::sync_line, peers::peer_label};
+pub use self::{
+    chunks::GcResponse, counters::NodeCounters, folders::sync_line, peers::peer_label, retire::check_saved,
+};
 use crate::{
     monitor,
     node::{LocalNode, Services},

@@ -458,7 +458,10 @@ async fn serve_node(
                 stop.stopping.cancel();
                 serving.await;
             }
-            Ok(stopped.unwrap_or(StopReason::Shutdown))
+            match stopped {
+                Some(reason) => Ok(reason),
+                None => save_after_signal(&node).await.map(|()| StopReason::Shutdown),
+            }
         }
         Err(error) => Err(with_ownership_hint(error, data_dir).into()),
     };
@@ -468,6 +471,13 @@ async fn serve_node(
         Err(_) => output::warn("the daemon did not stop in time; all confirmed data is on disk"),
     }
     outcome
+}
+
+/// Gives the folders of an ephemeral machine half of the 10 s that a container has between its two signals.
+async fn save_after_signal(node: &LocalNode) -> Result<(), CliFailure> {
+    let saving = tokio::time::timeout(Duration::from_secs(5), node.status().prepare_to_stop());
+    let saved = saving.await.unwrap_or_else(|_| Err(Error::failed("The synced folders were not saved in time")));
+    Ok(saved.map_err(|why| why.hint("`p2p-node stop` waits until they are saved"))?)
 }
 
 /// Starts the node while extending the service manager's timeout. Rebuilding a large index after a crash is slow, and

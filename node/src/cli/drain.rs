@@ -5,7 +5,10 @@ use p2p_node_api::{
     client::ApiClient,
     commands::{drain::DrainRequest, network::ShowRequest},
 };
-use p2p_node_local::report::{ConfirmedCopies, DrainReport};
+use p2p_node_local::{
+    report::{ConfirmedCopies, DrainReport},
+    status::check_saved,
+};
 
 use super::{
     global::GlobalOptions,
@@ -38,13 +41,23 @@ pub(super) async fn run(
     if !drained.awaited.is_empty() {
         let names = Vec::from_iter(drained.awaited.iter().map(|of| text::machine(&of.peer_id, of.label.as_deref())));
         warn(&format!(
-            "This machine still counts for --fresh, because too few others answered. Run `p2p-node drain` again with {} \
-             on, or `p2p-node network forget` for this machine once it is off.",
+            "This machine still counts for --fresh, because too few others answered. Run `p2p-node drain` again with \
+             {} on, or `p2p-node network forget` for this machine once it is off.",
             names.join(", ")
         ));
     }
     if output.is_json() {
-        return output.json(&drained);
+        output.json(&drained)?;
+    }
+    check_saved(&drained.unsaved)?;
+    if !drained.folders.is_empty() {
+        warn(&format!(
+            "This machine still syncs {}, so the others will miss it. `p2p-node sync --stop DIR` ends that.",
+            drained.folders.join(", ")
+        ));
+    }
+    if output.is_json() {
+        return Ok(());
     }
     // The number of machines only explains missing copies, so failing to get it does not fail the drain.
     let network = async { single_result(client.call(&ShowRequest {}).await?, |_| {}).await };
@@ -73,7 +86,9 @@ fn summary(drained: &DrainReport, others: Option<usize>) -> String {
             format!("Everything is on {min} other {noun}{shortfall}")
         }
     };
-    format!("{state}.\nThis machine can be switched off for good.")
+    let outlook =
+        if drained.awaited.is_empty() { "can be switched off for good" } else { "has not left the network yet" };
+    format!("{state}.\nThis machine {outlook}.")
 }
 
 #[cfg(test)]
@@ -90,7 +105,7 @@ mod tests {
             (9, None, 3, "Everything is on other machines."),
             (0, None, 3, "There was nothing to hand over."),
         ] {
-            let drained = DrainReport { draining: true, awaited: Vec::new(), chunks, bytes: 9, replicas, seconds: 1.0 };
+            let drained = DrainReport { draining: true, chunks, replicas, ..DrainReport::default() };
             assert_eq!(summary(&drained, Some(others)).lines().next(), Some(expected));
         }
     }

@@ -15,10 +15,11 @@ pub(super) async fn run(client: &ApiClient) -> Result<()> {
             .hint("stop the system's service with `sudo systemctl stop p2p-node`"));
     }
     // The daemon may be gone before its answer is whole.
-    match client.call(&StopRequest {}).await {
-        Ok(mut answer) => drop(answer.next(|_| {}).await),
-        Err(why) if client.check().await.is_ok() => return Err(why),
-        Err(_) => {}
+    let asking = async { client.call(&StopRequest {}).await?.next(|_| {}).await };
+    if let Err(why) = asking.await
+        && client.check().await.is_ok()
+    {
+        return Err(why);
     }
     let lock = client.data_dir().join("lock");
     let unlocked = tokio::task::spawn_blocking(move || std::fs::File::open(lock)?.lock_shared());

@@ -81,8 +81,8 @@ impl SharedName {
         self.timelines.iter().filter(|timeline| timeline.is_active())
     }
 
-    /// Returns whether the heads stay the same without the versions of `publisher` up to the number `last`. One of them may
-    /// be all that continues an older version.
+    /// Returns whether the heads stay the same without the versions of `publisher` up to the number `last`. One of them
+    /// may be all that continues an older version.
     pub fn can_spare(&self, publisher: &PeerId, last: u64) -> bool {
         let staying = self.versions().filter(|old| !(old.publisher == *publisher && old.version <= last));
         let after = Self::new(staying.cloned().collect(), |peer| self.trust.excluded.contains(peer));

@@ -282,16 +282,18 @@ impl RepairLoop {
         let was_crowded = std::mem::replace(&mut self.is_crowded, self.view.ranking().len() > most);
         // A change far from a key matters only where the nearer peers do not hold their share.
         let has_unreliable = self.view.has_unreliable() || self.holdings.lacked_count() > 0;
+        let shared_keys = |ranks: usize| {
+            let view = &self.view;
+            let own = view.rank().within(ranks);
+            changed.iter().map(move |key| own.intersection(&view.rank_of(*key).within(ranks)))
+        };
+        let near = shared_keys(count).any(|keys| !keys.is_empty());
         if has_unreliable && (self.stands_in_anywhere() || self.settings.is_private && self.is_crowded != was_crowded) {
             self.scanner.mark(KeyRange::ALL);
-        }
-        let reach = usize::from(self.max_copies) + STAND_INS + 1;
-        let mut near = false;
-        for key in changed {
-            let theirs = self.view.rank_of(*key);
-            let common = |ranks| self.view.rank().within(ranks).intersection(&theirs.within(ranks));
-            near |= !common(count).is_empty();
-            self.scanner.mark_all(&common(reach));
+        } else {
+            for keys in shared_keys(usize::from(self.max_copies) + STAND_INS + 1) {
+                self.scanner.mark_all(&keys);
+            }
         }
         self.evictions.reset(now);
         let neighbours = self.view.neighbours(NEIGHBOUR_FACTOR * count);

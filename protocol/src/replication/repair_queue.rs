@@ -100,8 +100,8 @@ pub(super) struct RepairQueue {
     next_pull_at: Instant,
 }
 
-/// Returns how many of the nearest peers a node asks for a missing chunk: also all the `nearer` ones that it could stand
-/// in for, with so many `stand_ins`.
+/// Returns how many of the nearest peers a node asks for a missing chunk: also all the `nearer` ones that it could
+/// stand in for, with so many `stand_ins`.
 pub(super) fn queried_ranks(copies: u8, nearer: usize, stand_ins: usize) -> usize {
     nearer.clamp(usize::from(copies) + super::EXTRA, usize::from(copies) + stand_ins)
 }

@@ -61,7 +61,10 @@ fn only_the_machine_or_the_recovery_code_signs() {
 #[test]
 fn note_is_void_after_any_change_and_in_another_network() {
     let bytes = signed(1, Drained, NOW).bytes().to_vec();
-    assert_eq!(blake3::hash(&bytes).to_hex().as_str(), "a05fbb7522f564e6950695e7536908e19ff3d64b162fa385b5bd82988ac50085");
+    assert_eq!(
+        blake3::hash(&bytes).to_hex().as_str(),
+        "a05fbb7522f564e6950695e7536908e19ff3d64b162fa385b5bd82988ac50085"
+    );
     assert_eq!(SignedRosterNote::decode("another", &bytes), None);
     for at in 0..bytes.len() {
         let mut changed = bytes.clone();

@@ -84,7 +84,7 @@ impl SessionFrame for CatchUpFrame {
     fn limit(kind: u8) -> Option<u32> {
         Some(match kind {
             GREETING | UNSUPPORTED => EXTENSIBLE_LIMIT,
-MEMBERS_DIFFER => 0,
+            MEMBERS_DIFFER => 0,
             RECONCILE | RECONCILE_NOTES | DIFFERENCE | ENTRIES | PUSH | ASK | ASK_BRIEFLY | TOLD => {
                 MAX_PAYLOAD_BYTES as u32
             }
@@ -179,7 +179,7 @@ MEMBERS_DIFFER => 0,
                 Self::AskBriefly(digest, FreshRequest::decode(rest)?)
             }
             MEMBERS_DIFFER if payload.is_empty() => Self::MembersDiffer,
-MEMBERS_DIFFER => return Err(SessionFrameError::Malformed("unexpected payload")),
+            MEMBERS_DIFFER => return Err(SessionFrameError::Malformed("unexpected payload")),
             TOLD => Self::Told(FreshResponse::decode(&payload)?),
             UNSUPPORTED => Self::Unsupported,
             kind => return Err(SessionFrameError::Unsupported(kind)),

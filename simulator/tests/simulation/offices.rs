@@ -47,7 +47,8 @@ fn far_copies_stay_when_the_network_outgrows_64_machines() {
 #[test]
 fn year_loses_nothing_and_grows_with_no_machine_that_has_gone() {
     let days = year::run(1).unwrap();
-    let (spring, winter) = (days[89], days[359]);
+    let spring = days[89];
+    let winter = days[359];
     println!("{spring:?}\n{winter:?}");
     assert!(days.iter().all(|day| day.entries <= 45 && day.tracked < 40));
     // Each of the 30 machines that were replaced meanwhile leaves its note.

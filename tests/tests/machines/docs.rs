@@ -105,8 +105,10 @@ fn story(page: &str) -> (&'static str, &'static str) {
             ("versions photos 1 holiday/2024; versions docs 4 scans", "grep -x 3 out/count; test -s old/a.jpg")
         }
         "ignoring" => ("p2p-node sync --two-way Documents", "p2p-node cat Documents/.p2pignore | grep node_modules"),
-        "many-machines" => (LAB, "lab get --fresh build out; diff -r dist out; ! lab status | grep '^lab-0[23]  '"),
-"names" => ("versions documents 1 Documents", ""),
+        "many-machines" => {
+            (LAB, "on lab-01; lab get --fresh build out; diff -r dist out; ! lab status | grep '^lab-0[23]  '")
+        }
+        "names" => ("versions documents 1 Documents", ""),
         "retention" => (
             "versions thesis 2 scans",
             "p2p-node ls --removed | grep thesis@1; ! p2p-node ls --removed | grep ^thesis/",

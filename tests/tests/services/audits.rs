@@ -21,10 +21,11 @@ use p2p_node::{
     util::progress::JobProgress,
 };
 use p2p_protocol::{
-    Chunk, Cid, Codec, Key, Multihash,
+    Chunk, Cid, Codec, HashCode, Key, Multihash,
     audit::{AuditChallenge, NONCE_BYTES, PROOF_BYTES},
     catalogue::{CatalogueLimits, ContentKind},
     chunker::ChunkerKind,
+    placement,
     replication::{self, AuditOutcome},
     wire::{
         audit::AuditFrame,
@@ -384,6 +385,27 @@ async fn audit_detects_liar_and_honest_peer_replaces_its_copy() {
         }
     }
     panic!("some of the liar's copies were not replaced");
+}
+
+#[tokio::test(start_paused = true)]
+async fn liar_that_only_stands_in_for_a_full_peer_is_audited() {
+    let mut net = AuditCluster::new(4, replication::RepairConfig::default());
+    let content = vec![1; 1000];
+    let hash = Multihash::of(HashCode::Blake3, &content);
+    let peers = [0, 1, 2, 3, 4].map(|number| keypair(number).public().to_peer_id());
+    let ranked = placement::closest(&(&hash).into(), &peers.map(Into::into), peers.len());
+    let [full, writer, _, liar, last] = ranked[..] else { panic!("five peers") };
+    for peer in peers {
+        if peer == liar {
+            join_liar(&mut net).await;
+        } else {
+            net.join_with(if peer == full { 1 } else { LARGE_CAPACITY }, |network| network).await;
+        }
+    }
+    net.wait_for_greetings().await;
+    add(&net.nodes[&writer], content).await;
+    assert!(net.holds(&liar, &hash) && !net.holds(&last, &hash));
+    eventually("the next in line has a copy", 72 * HOUR, || net.holds(&last, &hash)).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,6 +11,7 @@ use p2p_node::{
     api::commands::{
         add::AddRequest,
         drain::DrainRequest,
+        machine::StopRequest,
         network::{ForgetMachinesRequest, RotateRequest},
         sync::SyncStartRequest,
     },
@@ -70,6 +71,10 @@ async fn numbers(home: &Household, on: Machine, name: &str) -> Vec<u64> {
     home.on(on).history(name).await.unwrap().iter().map(|line| line.version).collect()
 }
 
+async fn says(home: &Household, on: Machine, words: &str) -> bool {
+    json!(home.on(on).status().await).to_string().contains(words)
+}
+
 async fn shows(home: &Household, on: Machine, machine: Machine) -> bool {
     home.on(on).status().await.machines.iter().any(|shown| shown.label == Some(label(machine)))
 }
@@ -124,9 +129,55 @@ async fn drain_without_a_quorum_stays_a_member_and_says_so() {
     let report = home.on(DESK).command::<DrainRequest>(json!({})).await.unwrap().remove(0);
     assert_eq!(Vec::from_iter(report.awaited.into_iter().filter_map(|of| of.label)), ["pi"]);
     assert!(reads_fresh(&home.on(NAS), "docs").await);
+    home.machines.kill(DESK).await;
+    until("it is named", async || says(&home, NAS, "still counts for --fresh").await).await;
+    home.machines.start(DESK).await;
     home.machines.start(PI).await;
     home.settled().await;
     drain(&home, DESK).await;
+    assert!(says(&home, DESK, "has handed its copies").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_ends_when_no_machine_has_room_for_a_last_copy() {
+    let mut home = Household::found(2).await;
+    home.restart_with(DESK, |settings| settings.capacity_bytes = 1).await;
+    let request = json!({ "path": home.write(NAS, "only", "only"), "shown": "only", "options": { "local": true } });
+    home.on(NAS).command::<AddRequest>(request).await.unwrap();
+    let failure = home.on(NAS).command::<DrainRequest>(json!({})).await.unwrap_err();
+    assert!(format!("{failure:?}").contains("has room"), "{failure:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn folders_are_saved_by_a_drain_and_by_the_stop_of_a_container() {
+    for two_way in [false, true] {
+        let mut home = Household::found(3).await;
+        let job = home.machines.add_ephemeral(NAS).await;
+        for (machine, name) in [(PI, "mail"), (job, "out")] {
+            home.write(machine, &format!("{name}/first"), "first");
+            let path = home.machines.home(machine, name);
+            let request =
+                json!({ "path": path, "options": {}, "confirm": false, "replace": false, "two_way": two_way });
+            home.on(machine).command::<SyncStartRequest>(request).await.unwrap();
+        }
+        let unsaved = async || home.on(PI).command::<DrainRequest>(json!({})).await.unwrap().remove(0).unsaved;
+        home.write(PI, "mail/last", "letter");
+        assert_eq!(unsaved().await, [""; 0]);
+        fs::rename(home.machines.home(PI, "mail"), home.machines.home(PI, "moved")).unwrap();
+        assert_eq!(unsaved().await.len(), 1);
+        home.machines.kill(PI).await;
+        home.wait_for_file("mail/last", "letter").await;
+
+        home.machines.move_to(job, 1);
+        home.write(job, "out/cut-off", "cut off");
+        assert!(home.on(job).command::<StopRequest>(json!({})).await.is_err());
+        home.machines.move_to(job, 0);
+        home.wait_for_file("out/cut-off", "cut off").await;
+        home.write(job, "out/last", "result");
+        home.on(job).command::<StopRequest>(json!({})).await.unwrap();
+        home.machines.kill(job).await;
+        home.wait_for_file("out/last", "result").await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -145,6 +196,7 @@ async fn forgotten_machine_is_reported_once_and_can_return_or_be_locked_out() {
     assert_eq!(home.machines.dialled_by(DESK), [NAS]);
     let kinds = Vec::from_iter(inbox.lock().unwrap().iter().map(|event| event.alert.kind.clone()));
     assert_eq!(kinds, ["left", "lost"], "the finding about its files stays");
+    assert!(says(&home, DESK, "on the disk of pi").await);
 
     home.machines.start(PI).await;
     home.settled().await;

@@ -361,7 +361,8 @@ impl LocateService {
         self.shared.table().ranking().nearest(key, limit)
     }
 
-    /// Returns the peers that may be given a chunk with `wanted` copies, nearest first: its replica set and the stand-ins.
+    /// Returns the peers that may be given a chunk with `wanted` copies, nearest first: its replica set and the
+    /// stand-ins.
     pub async fn candidates(&self, hash: &Multihash, wanted: u8) -> Vec<PeerId> {
         let complete = self.shared.network.peers().borrow().complete;
         if !complete {
@@ -398,7 +399,8 @@ impl LocateService {
         }
     }
 
-    /// Like [`ranked`](Self::ranked), but for reading: it includes peers that are draining, and puts likely holders first.
+    /// Like [`ranked`](Self::ranked), but for reading: it includes peers that are draining, and puts likely holders
+    /// first.
     pub async fn sources(&self, hash: &Multihash, limit: usize) -> Vec<PeerId> {
         let complete = self.shared.network.peers().borrow().complete;
         if !complete {

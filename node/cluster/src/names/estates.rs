@@ -131,8 +131,8 @@ impl EstateKeeper {
         self.catalogue.ledger().deferred.spent_before.store(limit - limit % WEEK, Ordering::Relaxed);
     }
 
-    /// Reads the catalogue, if a machine with a note has published, and purges the spent tombstones on the way. Machines
-    /// that are back count too: removals from before their return must still be accepted.
+    /// Reads the catalogue, if a machine with a note has published, and purges the spent tombstones on the way.
+    /// Machines that are back count too: removals from before their return must still be accepted.
     async fn find_surplus(&self) -> Result<Vec<SurplusEntry>, StoreError> {
         let ledger = self.catalogue.ledger();
         let mut noted = BTreeSet::from_iter(ledger.roster.lock().notes().map(|signed| signed.note().machine));

@@ -140,6 +140,8 @@ fn gc_and_drain() {
     );
     golden(
         &DrainReport {
+            folders: Vec::new(),
+            unsaved: Vec::new(),
             awaited: Vec::new(),
             draining: true,
             chunks: 1,

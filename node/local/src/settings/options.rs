@@ -7,8 +7,8 @@ use crate::error::{Error, Result};
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct NodeOptions {
-    /// Makes it a light machine that leaves the network when it stops, or after an hour's silence. A write then succeeds
-    /// only when a machine that stores copies has it.
+    /// Makes it a light machine that leaves the network when it stops, or after an hour's silence. A write then
+    /// succeeds only when a machine that stores copies has it.
     pub ephemeral: bool,
 }
 

@@ -1,11 +1,9 @@
-//! Upkeep of the stored chunks on request: listing, verifying, freeing and handing over.
-
-use std::collections::BTreeSet;
+//! Upkeep of the stored chunks on request: listing, verifying and freeing.
 
 use futures::{StreamExt as _, future::OptionFuture, stream, stream::BoxStream};
 use p2p_node_cluster::copies::{
     fetch::ReadCache,
-    repair::{CopyKind, drain::DrainOutcome, gc::GcOutcome},
+    repair::{CopyKind, gc::GcOutcome},
 };
 use p2p_node_content::inspect::{DagCheck, ListingDiff};
 use p2p_node_util::progress::JobProgress;
@@ -13,12 +11,10 @@ use p2p_protocol::{ChunkRef, PeerId};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch::Sender, time::Instant};
 
-use super::{NodeStatus, members::with_labels, peer_label};
+use super::{NodeStatus, peer_label};
 use crate::{
     error::{Error, Result},
-    report::{
-        ConfirmedCopies, DrainReport, GcReport, LocalChunk, ManifestCheck, VerifyDagReport, VerifyReport, rfc3339_in,
-    },
+    report::{GcReport, LocalChunk, ManifestCheck, VerifyDagReport, VerifyReport, rfc3339_in},
     settings::units::human_size,
 };
 
@@ -160,35 +156,6 @@ impl NodeStatus<'_> {
             .filter(|(bytes, _)| *bytes > 0)
             .map(|(bytes, why)| format!("{} {why}", human_size(*bytes)))
             .collect()
-    }
-
-    /// Hands this node's replicas to its peers, or with `cancel` takes replicas again.
-    pub async fn drain(self, cancel: bool, progress: &Sender<JobProgress>) -> Result<DrainReport> {
-        let (began, repair) = (Instant::now(), &self.services.repair);
-        let mut awaited = BTreeSet::new();
-        let handed = if cancel {
-            repair.set_draining(false).await?;
-            self.services.leaving.correct_own_note().await?;
-            DrainOutcome::default()
-        } else if self.services.archive.is_some() {
-            return Err(Error::refused("This machine is an archive, and has versions that no other machine takes")
-                .hint("`p2p-node ls --removed` lists them; to give them up, start the daemon with --archive=false"));
-        } else {
-            // No peers are known right after a start.
-            self.services.locate.discovered().await;
-            repair.set_draining(true).await?;
-            let handed = repair.hand_over(progress).await?;
-            awaited = self.services.leaving.finish_drain().await?;
-            handed
-        };
-        Ok(DrainReport {
-            draining: !cancel,
-            awaited: with_labels(self.node, &awaited),
-            chunks: handed.chunks,
-            bytes: handed.bytes,
-            replicas: (handed.chunks > 0).then_some(ConfirmedCopies { wanted: handed.wanted, min: handed.copies }),
-            seconds: began.elapsed().as_secs_f64(),
-        })
     }
 }
 

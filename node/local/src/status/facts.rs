@@ -1,7 +1,7 @@
 //! Gathers the facts for a verdict. It decides nothing.
 
 use p2p_node_cluster::copies::copy_check::CopyFindings;
-use p2p_protocol::catalogue::WriterKind;
+use p2p_protocol::{catalogue::WriterKind, roster::Departure};
 use tokio::time::Instant;
 
 use super::{NodeStatus, machines};
@@ -63,7 +63,10 @@ impl NodeStatus<'_> {
             outdated.clear();
         }
         let recent = departed.iter().filter(|note| !note.departure.is_ephemeral() && now.abs_diff(note.time) < DAY);
+        let forgotten = departed.iter().filter(|note| note.departure == Departure::Forgotten);
         RosterFacts {
+            forgotten: forgotten.map(|note| self.services.locate.display_name(&note.machine)).collect(),
+            is_drained: catalogue.roster().departure(&self.services.locate.local()) == Some(Departure::Drained),
             key_version: self.node.key_version(),
             watched,
             former_labels: departed.iter().map(|note| note.label.to_string()).collect(),

@@ -69,7 +69,7 @@ impl NodeStatus<'_> {
             let entry = roster.current().get(machine).copied();
             if entry.is_some_and(|entry| entry.is_connected) {
                 return Err(Error::refused(format!("{name} is connected, and so cannot be forgotten")).hint(
-                    "to retire it, run `p2p-node drain` there; if it is stolen, use `p2p-node network rotate --without`",
+                    "to retire it, run `p2p-node drain` there; if stolen, use `p2p-node network rotate --without`",
                 ));
             }
             let has_published = self.services.catalogue.has_publisher(machine);

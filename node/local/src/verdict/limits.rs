@@ -19,6 +19,10 @@ pub(crate) struct RosterFacts {
     pub(crate) watched: usize,
     /// The labels of all machines that have left.
     pub(crate) former_labels: Vec<String>,
+    /// Those that were forgotten, and so have handed nothing over.
+    pub(crate) forgotten: Vec<String>,
+    /// Whether this machine's own drain is finished.
+    pub(crate) is_drained: bool,
     /// Those that were drained or forgotten within a day.
     pub(crate) just_left: Vec<String>,
     /// The machines whose release keeps the versions of those that have left from being thinned.
@@ -32,7 +36,10 @@ pub(crate) fn rotations_left(key_version: usize) -> usize {
 pub(crate) fn rotation_warning(key_version: usize) -> Option<String> {
     let used = key_version.saturating_sub(1);
     (used >= FIRST_WARNED_ROTATION).then(|| {
-        format!("The network's key has been changed {used} of {MAX_ROTATIONS} possible times: keep the rest for stolen machines")
+        format!(
+            "The network's key has been changed {used} of {MAX_ROTATIONS} possible times: keep the rest for stolen \
+             machines"
+        )
     })
 }
 

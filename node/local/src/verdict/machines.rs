@@ -15,7 +15,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     for machine in facts.status.machines.iter().filter(|machine| machine.state != MachineState::Excluded) {
         if !machine.connected && !machine.this {
             found.extend(silence(facts, machine));
-            found.extend(absent_reporter(facts, machine));
+            found.extend(absent_reporter(facts, machine).or_else(|| unfinished_drain(facts, machine)));
             found.extend(super::archives::behind(facts, machine));
         }
         if !machine.this {
@@ -54,6 +54,15 @@ fn absent_reporter(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
     let summary = format!("{} has reported a problem, and has not been connected for a week", machine.name());
     let absent = Finding::new(FindingKind::MachineAway, Safe, summary);
     Some(absent.remedy(Act::SwitchOn(vec![machine.into()])).remedy(facts.if_gone(machine)))
+}
+
+/// Names a machine that is off and no longer stores copies, but is still in the quorums. Nothing else misses it.
+fn unfinished_drain(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
+    let is_member = facts.status.members.contains(&machine.peer_id);
+    (facts.status.private && is_member && machine.state == MachineState::NotStoring).then(|| {
+        let summary = format!("{} is off and stores no copies, but still counts for --fresh", machine.name());
+        Finding::new(FindingKind::MachineAway, Safe, summary).remedy(facts.if_gone(machine))
+    })
 }
 
 /// Speaks for a machine that cannot say that its folders and pins have fallen behind.

@@ -2,7 +2,7 @@
 
 use p2p_node_fs::{AilingName, NameHealth};
 
-use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, copies::UNTIL_COPIED};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, copies::UNTIL_COPIED, listed};
 use crate::report::{
     MachineReport, MachineState,
     SafetyLevel::{Critical, Warning},
@@ -41,7 +41,7 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
     let asleep = away.iter().filter(|machine| facts.is_asleep(machine)).count();
     let patience = if asleep >= name.wanted.into() { Patience::Day } else { Patience::RepairDelay };
     let reference = &name.reference;
-    let lost = if name.health == NameHealth::Unreadable {
+    let mut lost = if name.health == NameHealth::Unreadable {
         let summary = format!("Some files of {subject} cannot be read: no connected machine has all their data");
         Finding::new(FindingKind::FilesLost, Critical, summary).alarm(None, reference, patience)
     } else {
@@ -51,6 +51,10 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
     // Nothing is to be given up while it may come back.
     if let Some(switch_on) = facts.switch_on_absent() {
         return lost.remedy(switch_on);
+    }
+    if !facts.roster.forgotten.is_empty() {
+        let forgotten = listed(facts.roster.forgotten.clone());
+        lost = lost.note(format!("They may be on the disk of {forgotten}: a forgotten machine can be started again."));
     }
     if name.health != NameHealth::Unreadable {
         let lost = lost.remedy(drop_history(facts, name));

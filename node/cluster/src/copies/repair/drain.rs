@@ -17,7 +17,10 @@ use p2p_protocol::{
     Key, Multihash, PeerId,
     replication::{KeyRange, ReferenceRow, ScannedRow},
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use super::{RepairError, RepairService};
 use crate::copies::references::RowPage;
@@ -30,6 +33,8 @@ pub(crate) const FORMATS: StoredFormats = &[&DRAINING];
 /// Initial interval between polls of the peers. It doubles up to `MAX_POLL_INTERVAL`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(8);
+/// How long a drain waits while no peer could take a copy. It outlasts a peer's restart.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of peers queried concurrently.
 const MAX_CONCURRENT_QUERIES: usize = 8;
 
@@ -93,7 +98,7 @@ impl RepairService {
     /// has heard of the drain or has timed out. Cancel-safe.
     ///
     /// # Errors
-    /// Fails if there is no other storing peer, the drain is cancelled, or the store fails.
+    /// Fails if there is no other storing peer, a last copy fits on none, the drain is cancelled, or the store fails.
     #[boxed]
     pub async fn hand_over(&self, progress: &watch::Sender<JobProgress>) -> Result<DrainOutcome, RepairError> {
         let deps = &self.deps;
@@ -139,6 +144,7 @@ impl RepairService {
         mut copied: impl FnMut(&ScannedRow, u8),
     ) -> Result<(), RepairError> {
         let mut wait = POLL_INTERVAL;
+        let mut last_hope = Instant::now();
         loop {
             if !self.is_draining() {
                 return Err(RepairError::DrainCancelled);
@@ -162,6 +168,12 @@ impl RepairService {
             rows = pending;
             if rows.is_empty() {
                 return Ok(());
+            }
+            let others = self.successors();
+            if others.values().any(|is_full| !is_full) {
+                last_hope = Instant::now();
+            } else if last_hope.elapsed() >= STUCK_TIMEOUT {
+                return Err(if others.is_empty() { RepairError::NoPeers } else { RepairError::NoRoom });
             }
             sleep(wait).await;
             wait = (wait * 2).min(MAX_POLL_INTERVAL);

@@ -199,7 +199,7 @@ impl ReplicationJobState {
     /// Stores a chunk that no peer took. On a light machine it then waits in the outbox.
     async fn put_as_last_copy(&self, chunk: Chunk, missing: bool) -> Result<PutOutcome, StoreError> {
         if self.shared.store.is_ephemeral() {
-            let why = "no machine that stores copies took the data, and this one is ephemeral";
+            let why = "no machine that stores copies took the data, and this one is ephemeral; switch one on";
             return Err(StoreError::Io {
                 doing: "sending a file".into(),
                 source: Arc::new(std::io::Error::other(why)),
@@ -372,7 +372,8 @@ impl ReplicationJob {
         self
     }
 
-    /// Says that the write may be a removal, whose [nodes](Self::submit_nodes) are stored even if all machines are full.
+    /// Says that the write may be a removal, whose [nodes](Self::submit_nodes) are stored even if all machines are
+    /// full.
     pub fn allow_reserve(&self) {
         self.has_reserve.store(true, Ordering::Relaxed);
     }

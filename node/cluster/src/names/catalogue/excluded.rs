@@ -44,8 +44,8 @@ impl Catalogue {
         Ok(surplus)
     }
 
-    /// Returns the surplus of `writers` that have left, by entry. What is in the trash is part of it, and comes with the
-    /// time of its mark, so that each removal has a period of its own.
+    /// Returns the surplus of `writers` that have left, by entry. What is in the trash is part of it, and comes with
+    /// the time of its mark, so that each removal has a period of its own.
     pub(crate) fn surplus_of_departed(
         &self,
         subject: &EntrySubject,

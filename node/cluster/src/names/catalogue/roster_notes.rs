@@ -32,7 +32,8 @@ impl Ledger {
         self.roster.lock().notes().find(|note| note.id() == *id).map(|note| note.bytes().clone())
     }
 
-    /// Returns whether a note was news, or `None` if it is void or cannot be saved. A void one may be a later release's.
+    /// Returns whether a note was news, or `None` if it is void or cannot be saved. A void one may be a later
+    /// release's.
     pub(crate) async fn receive_note(&self, bytes: &[u8]) -> Option<bool> {
         self.roster.merge(SignedRosterNote::decode(self.network_name(), bytes)?).await.ok()
     }

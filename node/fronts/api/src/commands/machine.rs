@@ -17,8 +17,12 @@ impl ApiCommand for StopRequest {
     type Answer = Self;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Self> {
-        node.exit_request().cancel();
-        ready(Ok(single_item(self))).boxed()
+        async move {
+            node.status().prepare_to_stop().await?;
+            node.exit_request().cancel();
+            Ok(single_item(self))
+        }
+        .boxed()
     }
 }
 

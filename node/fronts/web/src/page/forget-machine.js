@@ -9,7 +9,7 @@ function forget({ peer_id: id, label }) {
   const name = machineName(id, label);
   const input = h('input', { required: true, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
   const content = [
-    h('p', {}, `The other machines stop waiting for ${name}, and replace its copies. If it comes back, it counts again.`),
+    h('p', {}, `The others stop waiting for ${name}, and replace its copies. If it comes back, it counts again.`),
     h('p', {}, 'It keeps its key. If it was stolen, choose Exclude instead.'),
     h('label', { class: 'labelled' }, 'Recovery code', input),
   ];
@@ -19,4 +19,6 @@ function forget({ peer_id: id, label }) {
 }
 
 /** @param {Machine} machine */
-export const forgetButton = (machine) => (machine.connected ? null : actionButton('Forget', () => forget(machine), { class: 'quiet' }));
+export function forgetButton(machine) {
+  return machine.connected ? null : actionButton('Forget', () => forget(machine), { class: 'quiet' });
+}

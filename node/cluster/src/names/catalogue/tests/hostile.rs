@@ -68,7 +68,7 @@ pub(super) async fn accept_reconciliation(inbound: &mut mpsc::Receiver<InboundSt
 
 /// Reads the greeting and then the response to request 1.
 async fn read_first_response(stream: &mut Stream) -> (u8, Vec<u8>) {
-    assert_eq!(read_frame(stream).await, (1, 0, vec![1, 0, 0, 0, 0, 0, 0, 0, 7]));
+    assert_eq!(read_frame(stream).await, (1, 0, vec![1, 0, 0, 0, 0, 0, 0, 0, 15]));
     let (kind, request, payload) = read_frame(stream).await;
     assert_eq!(request, 1);
     (kind, payload)
