@@ -399,13 +399,15 @@ async fn liar_that_only_stands_in_for_a_full_peer_is_audited() {
         if peer == liar {
             join_liar(&mut net).await;
         } else {
-            net.join_with(if peer == full { 1 } else { LARGE_CAPACITY }, |network| network).await;
+            net.join_with(if peer == full { 100_000 } else { LARGE_CAPACITY }, |network| network).await;
         }
     }
+    let filling = Chunk::new(Codec::Raw, p2p_tests::process::tree::seeded_bytes(1, 99_000)).expect("it is short");
+    net.nodes[&full].store.put(filling).await.expect("it just fits");
     net.wait_for_greetings().await;
     add(&net.nodes[&writer], content).await;
     assert!(net.holds(&liar, &hash) && !net.holds(&last, &hash));
-    eventually("the next in line has a copy", 72 * HOUR, || net.holds(&last, &hash)).await;
+    eventually("the next in line has a copy", 12 * HOUR, || net.holds(&last, &hash)).await;
 }
 
 #[tokio::test(start_paused = true)]

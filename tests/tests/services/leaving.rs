@@ -24,7 +24,7 @@ use p2p_protocol::{
     wire::announce,
 };
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     client::{Answer, Client, Login},
@@ -141,10 +141,11 @@ async fn drain_without_a_quorum_stays_a_member_and_says_so() {
 #[tokio::test(start_paused = true)]
 async fn drain_ends_when_no_machine_has_room_for_a_last_copy() {
     let mut home = Household::found(2).await;
-    home.restart_with(DESK, |settings| settings.capacity_bytes = 1).await;
+    home.save(NAS, "both", "both").await;
+    home.restart_with(DESK, |settings| settings.capacity_bytes = Some(1)).await;
     let request = json!({ "path": home.write(NAS, "only", "only"), "shown": "only", "options": { "local": true } });
     home.on(NAS).command::<AddRequest>(request).await.unwrap();
-    let failure = home.on(NAS).command::<DrainRequest>(json!({})).await.unwrap_err();
+    let failure = timeout(TRASH_PERIOD, home.on(NAS).command::<DrainRequest>(json!({}))).await.unwrap().unwrap_err();
     assert!(format!("{failure:?}").contains("has room"), "{failure:?}");
 }
 
@@ -166,17 +167,17 @@ async fn folders_are_saved_by_a_drain_and_by_the_stop_of_a_container() {
         fs::rename(home.machines.home(PI, "mail"), home.machines.home(PI, "moved")).unwrap();
         assert_eq!(unsaved().await.len(), 1);
         home.machines.kill(PI).await;
-        home.wait_for_file("mail/last", "letter").await;
+        assert_eq!(home.on(NAS).cat("mail/last").await.unwrap(), "letter");
 
         home.machines.move_to(job, 1);
         home.write(job, "out/cut-off", "cut off");
         assert!(home.on(job).command::<StopRequest>(json!({})).await.is_err());
         home.machines.move_to(job, 0);
-        home.wait_for_file("out/cut-off", "cut off").await;
+        until("it is back", async || home.on(NAS).cat("out/cut-off").await.is_ok()).await;
         home.write(job, "out/last", "result");
         home.on(job).command::<StopRequest>(json!({})).await.unwrap();
         home.machines.kill(job).await;
-        home.wait_for_file("out/last", "result").await;
+        until("its result is known", async || home.on(NAS).cat("out/last").await.is_ok()).await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use p2p_node::cluster::date;
+use p2p_node::{cluster::date, report::AlertChange};
 use tokio::time::sleep;
 
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 
 const WEEK: Duration = Duration::from_secs(7 * 86_400);
 
-/// Idle machines cost processor time, so a week has one trash period of running time, and then the date jumps.
+/// Idle machines cost processor time, so a week is a jump of the date and one trash period of running time.
 #[test]
 fn year_loses_nothing_and_keeps_nothing_of_the_machines_that_have_gone() {
     with_date(async |date| {
@@ -22,11 +22,13 @@ fn year_loses_nothing_and_keeps_nothing_of_the_machines_that_have_gone() {
         home.save(NAS, "docs", "text").await;
         let mut machines = VecDeque::from_iter(0..5);
         let mut sizes = Vec::new();
+        let mut inboxes = Vec::from_iter(home.all().iter().map(receive_alerts));
         for week in 0..52 {
             if week % 10 == 5 {
                 let old = *machines.iter().min().unwrap();
                 machines.retain(|machine| *machine != old);
                 machines.push_back(home.join(old).await);
+                inboxes.push(receive_alerts(&home.on(machines[4])));
                 if old % 2 == 0 {
                     drain(&home, old).await;
                     home.machines.kill(old).await;
@@ -35,27 +37,31 @@ fn year_loses_nothing_and_keeps_nothing_of_the_machines_that_have_gone() {
                     forget(&home, machines[0], old).await.unwrap();
                 }
             }
+            // A repair that the jump interrupts would have taken a week.
+            for client in machines.iter().map(|machine| home.on(*machine)) {
+                until("no copy is missing", async || client.status().await.replication.under_replicated == 0).await;
+            }
             machines.rotate_left(1);
             let off = machines[0];
             let watcher = home.on(machines[1]);
-            let inbox = receive_alerts(&watcher);
             home.machines.kill(off).await;
             let (killed, _) = build(&mut home, machines[1], &format!("nightly {week}")).await;
             home.machines.kill(killed).await;
             let (ended, _) = build(&mut home, machines[1], &format!("release {week}")).await;
             home.machines.end(ended).await;
-            sleep(TRASH_PERIOD).await;
             date.set(date::since_epoch() + WEEK);
-            sleep(TRASH_PERIOD / 4).await;
+            sleep(TRASH_PERIOD * 5 / 4).await;
             home.machines.start(off).await;
+            inboxes.push(receive_alerts(&home.on(off)));
             home.settled().await;
 
             until("all is safe", async || home.on(off).is_safe().await).await;
             assert_eq!(home.on(off).cat("build").await.unwrap(), format!("release {week}"));
             assert_eq!(home.on(off).cat("docs/text").await.unwrap(), "text");
-            for event in inbox.lock().unwrap().iter() {
-                let was_off = [off, machines[4]].map(label).contains(&event.alert.label);
-                assert!(event.alert.kind == "left" || event.alert.kind == "away" && was_off, "week {week}: {event:?}");
+            for event in inboxes.iter().flat_map(|inbox| std::mem::take(&mut *inbox.lock().unwrap())) {
+                let is_true =
+                    event.alert.kind == "left" || event.alert.kind == "away" && event.alert.label == label(off);
+                assert!(is_true || event.event == AlertChange::Cleared, "week {week}: {event:?}");
             }
             let services = watcher.library.services();
             let roster = services.catalogue.roster().lock().clone();

@@ -295,24 +295,25 @@ impl SharedName {
         lineage.continues = base.versions;
         lineage.continues.remove(&(&local).into());
         lineage.continues.values_mut().for_each(|number| *number = (*number).min(version - 1));
-        // The attributes belong to the content. The terms are the first to give way.
+        // The attributes belong to the content. The terms give way to them, and to the heads.
         lineage.attributes = content.lineage.attributes;
         lineage.has_state = content.lineage.has_state;
         let terms = lineage.terms.take();
-        if lineage.encode_items().len() > MAX_LINEAGE_BYTES {
-            self.shorten(&mut lineage);
+        let terms_bytes = terms.as_ref().map_or(0, |terms| terms.encode().len());
+        if lineage.encode_items().len() + terms_bytes > MAX_LINEAGE_BYTES {
+            self.shorten(&mut lineage, terms_bytes);
         }
         lineage.attributes = lineage.attributes.filter(|_| lineage.encode_items().len() <= MAX_LINEAGE_BYTES);
         lineage.has_state &= lineage.attributes.is_some();
-        lineage.terms = terms.filter(|terms| lineage.encode_items().len() + terms.encode().len() <= MAX_LINEAGE_BYTES);
+        lineage.terms = terms.filter(|_| lineage.encode_items().len() + terms_bytes <= MAX_LINEAGE_BYTES);
         let floor = self.by(local).map(|own| own.floor).fold(1, u64::max);
         Some(Publication { version, floor, lineage, removed: false, ..content })
     }
 
     /// Leaves out publishers without content first, then the lowest numbers, and heads last. Other retained versions
     /// continue those that are no heads. The very oldest stay, so that the links to a lasting machine's version can be
-    /// dropped.
-    fn shorten(&self, lineage: &mut Lineage) {
+    /// dropped. Without room for its terms, a head would keep the versions from which it inherits them.
+    fn shorten(&self, lineage: &mut Lineage, terms_bytes: usize) {
         let with_heads = BTreeSet::from_iter(self.active().flat_map(Timeline::heads).map(|head| head.place().0));
         let with_content = BTreeSet::from_iter(self.versions().filter(|old| old.is_content()).map(|old| old.place().0));
         let mut ranked: Vec<_> = lineage.continues.clone().into_iter().collect();
@@ -321,9 +322,11 @@ impl SharedName {
         ranked.sort_by_cached_key(|(publisher, number)| {
             Reverse(([&with_heads, &with_content, &oldest].map(|set| set.contains(publisher)), *number))
         });
-        while lineage.encode_items().len() > MAX_LINEAGE_BYTES
-            && let Some((publisher, _)) = ranked.pop()
-        {
+        while let Some((publisher, _)) = ranked.pop() {
+            let reserved = if with_heads.contains(&publisher) { 0 } else { terms_bytes };
+            if lineage.encode_items().len() + reserved <= MAX_LINEAGE_BYTES {
+                break;
+            }
             lineage.continues.remove(&publisher);
         }
     }

@@ -133,10 +133,18 @@ async fn audit_stand_in(
     session: &mut AuditSession,
 ) -> Result<Vec<Key>, SessionError> {
     let references = shared.references.clone();
-    let range = KeyRange { from: Key(rand::random()), ..KeyRange::ALL };
-    let page = shared.blocking.run(move || references.rows(&range)).await.map_err(|_| StoreError::Closed)??;
+    let from = Key(rand::random());
+    let read = move || {
+        let mut page = references.rows(&KeyRange { from, ..KeyRange::ALL })?;
+        // The sample wraps around, or the lowest keys would hardly ever be in it.
+        if page.rest.is_none() {
+            page.rows.extend(references.rows(&KeyRange::ALL)?.rows.into_iter().filter(|of| of.key < from));
+        }
+        Ok::<_, StoreError>(page.rows)
+    };
+    let rows = shared.blocking.run(read).await.map_err(|_| StoreError::Closed)??;
     let rank = view.rank_of(&peer);
-    let beyond = page.rows.iter().filter(|of| (1..=rank.nearer(&of.key)).contains(&of.row.copies().into()));
+    let beyond = rows.iter().filter(|of| (1..=rank.nearer(&of.key)).contains(&of.row.copies().into()));
     let mut claimed = claimed_by(shared, peer, beyond.take(STAND_IN_SAMPLE).map(|of| of.row.entry).collect()).await;
     claimed.truncate(PROOFS_PER_AUDIT);
     let (mut lied, absent) = verify_sample(shared, peer, view, session, &claimed).await?;
