@@ -49,6 +49,7 @@ pub(crate) use self::{
     census::take_census,
     dates::CardDates,
     exchange::{ask_any, ask_for_verdict, tell_all},
+    review::tell_folders,
 };
 pub use self::{delivery::AlertSender, heartbeat::HeartbeatSender};
 use crate::{

@@ -730,13 +730,13 @@ fn open(settings: &Settings, store: Store) -> Result<OpenedDataDir> {
     network_state.is_first_start |= created || upgrade::is_unstarted(&store)?;
     upgrade::restore_peers(&store, &network_state.saved.admission)?;
     let known = peer_cache::load(&store, network_state.saved.admission.membership().id())?;
-    // Its folders, copies and alerts would no longer be missed.
     let is_used = !known.is_empty() || store.usage().bytes > 0;
-    if store.is_ephemeral()
-        && is_used
-        && network_state.membership.is_private()
-        && !roster::was_ephemeral(&store, &keypair.public().to_peer_id())?
-    {
+    if roster::was_ephemeral(&store, &keypair.public().to_peer_id())? {
+        // A restart without the option must not give a container copies to keep.
+        tracing::info!("This data directory is that of an ephemeral machine, which holds no copies.");
+        store.make_ephemeral();
+    } else if store.is_ephemeral() && is_used && network_state.membership.is_private() {
+        // Its folders, copies and alerts would no longer be missed.
         return Err(IdentityError::NotEphemeral("it is a lasting member of its network").into());
     }
     let port = PORT.get_readable(&store, PORT.prefix())?;

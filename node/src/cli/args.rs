@@ -160,7 +160,7 @@ pub enum CliCommand {
     /// Free the space of removed files whose time for restoring is over
     #[command(after_help = exit_codes(), after_long_help = GC)]
     Gc(GcArgs),
-    /// Hand this machine's copies to the others before retiring it
+    /// Save this machine's folders and hand its copies to the others, before retiring it
     #[command(after_help = exit_codes(), after_long_help = DRAIN)]
     Drain(DrainArgs),
     /// Print additions, updates and removals as they happen
@@ -188,6 +188,8 @@ pub enum CliCommand {
     #[command(after_help = exit_codes(), after_long_help = SERVICE)]
     Service(ServiceArgs),
     /// Stop the daemon; a service starts it again at the next login
+    ///
+    /// An ephemeral or drained machine saves its synced folders first, and keeps running if it cannot.
     #[command(after_help = exit_codes())]
     Stop,
     /// Check and repair the data on this machine, or check a REF across the network

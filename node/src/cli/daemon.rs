@@ -473,11 +473,11 @@ async fn serve_node(
     outcome
 }
 
-/// Gives the folders of an ephemeral machine half of the 10 s that a container has between its two signals.
+/// Gives the folders of a machine that leaves half of the 10 s that a container has between its two signals.
 async fn save_after_signal(node: &LocalNode) -> Result<(), CliFailure> {
     let saving = tokio::time::timeout(Duration::from_secs(5), node.status().prepare_to_stop());
     let saved = saving.await.unwrap_or_else(|_| Err(Error::failed("The synced folders were not saved in time")));
-    Ok(saved.map_err(|why| why.hint("`p2p-node stop` waits until they are saved"))?)
+    Ok(saved.map_err(|why| why.hint("start the daemon again, and end it with `p2p-node stop`"))?)
 }
 
 /// Starts the node while extending the service manager's timeout. Rebuilding a large index after a crash is slow, and

@@ -1,17 +1,20 @@
 //! `drain`.
 
+use std::{convert::Infallible, time::Duration};
+
 use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
-    commands::{drain::DrainRequest, network::ShowRequest},
+    commands::{drain::DrainRequest, network::ShowRequest, status::StatusRequest},
 };
 use p2p_node_local::{
-    report::{ConfirmedCopies, DrainReport},
+    report::{ConfirmedCopies, DrainReport, MachineState},
     status::check_saved,
 };
 
 use super::{
     global::GlobalOptions,
+    local_time,
     output::{CliFailure, Printer, single_result, warn, warn_version_mismatch},
     progress::ProgressMeter,
     text,
@@ -35,7 +38,10 @@ pub(super) async fn run(
     let answer = client.call(&DrainRequest { cancel: args.cancel }).await?;
     warn_version_mismatch(answer.version_difference());
     let meter = ProgressMeter::new("drain", "this machine", global);
-    let drained: Result<DrainReport, _> = single_result(answer, |now| meter.show(now)).await;
+    let drained: Result<DrainReport, _> = tokio::select! {
+        drained = single_result(answer, |now| meter.show(now)) => drained,
+        never = explain_wait(client) => match never {},
+    };
     meter.finish();
     let drained = drained?;
     if !drained.awaited.is_empty() {
@@ -63,6 +69,20 @@ pub(super) async fn run(
     let network = async { single_result(client.call(&ShowRequest {}).await?, |_| {}).await };
     let others = network.await.ok().map(|network| network.members.iter().filter(|member| !member.this).count());
     output.line(&summary(&drained, others))
+}
+
+/// Once a drain has taken a while, names the absent machines that still have their share.
+async fn explain_wait(client: &ApiClient) -> Infallible {
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let status = async { single_result(client.call(&StatusRequest { check: true }).await?, |_| {}).await };
+    let machines = status.await.map(|status| status.machines).unwrap_or_default();
+    for machine in machines.iter().filter(|machine| machine.state == MachineState::Away) {
+        if let Some(time) = machine.repair_at.as_deref().map(local_time::format) {
+            let name = text::machine(&machine.peer_id, machine.label.as_deref());
+            warn(&format!("{name} is away. Unless it is switched on or forgotten, the drain may wait until {time}."));
+        }
+    }
+    std::future::pending().await
 }
 
 /// Describes the result. `others` is the number of other machines in the network, if known.

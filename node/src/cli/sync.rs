@@ -110,11 +110,9 @@ pub(super) async fn run(
     }
     let (path, typed) = (WirePath(absolute(shown)?), shown.to_str().map(str::to_owned));
     if args.stop {
-        return print(
-            &single_result(client.call(&SyncStopRequest { path, typed }).await?, |_| {}).await?,
-            global,
-            output,
-        );
+        let line = single_result(client.call(&SyncStopRequest { path, typed }).await?, |_| {}).await?;
+        line.warnings.iter().for_each(|warning| output::warn(warning));
+        return print(&line, global, output);
     }
     let SyncArgs { name, confirm, replace, allow_empty, preserve, encrypt, replicas, two_way, yes, undo, .. } =
         args.clone();

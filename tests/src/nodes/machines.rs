@@ -253,7 +253,7 @@ impl Machines {
         }
         fs::create_dir_all(host.settings.data_dir.join("tmp")).expect("a data directory");
         let store = Store::from_image(host.stopped.clone(), host.settings.capacity_bytes.unwrap_or_default());
-        if host.is_ephemeral {
+        if std::mem::take(&mut host.is_ephemeral) {
             store.make_ephemeral();
         }
         self.seed = self.seed.wrapping_mul(31).wrapping_add(1);

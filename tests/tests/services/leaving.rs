@@ -164,10 +164,13 @@ async fn folders_are_saved_by_a_drain_and_by_the_stop_of_a_container() {
         let unsaved = async || home.on(PI).command::<DrainRequest>(json!({})).await.unwrap().remove(0).unsaved;
         home.write(PI, "mail/last", "letter");
         assert_eq!(unsaved().await, [""; 0]);
+        home.write(PI, "mail/later", "postscript");
+        home.on(PI).command::<StopRequest>(json!({})).await.unwrap();
         fs::rename(home.machines.home(PI, "mail"), home.machines.home(PI, "moved")).unwrap();
         assert_eq!(unsaved().await.len(), 1);
         home.machines.kill(PI).await;
         assert_eq!(home.on(NAS).cat("mail/last").await.unwrap(), "letter");
+        until("its last save is known", async || home.on(NAS).cat("mail/later").await.is_ok()).await;
 
         home.machines.move_to(job, 1);
         home.write(job, "out/cut-off", "cut off");
@@ -217,13 +220,12 @@ async fn machine_with_a_folder_cannot_stop_being_missed() {
         json!({ "path": home.machines.home(LAPTOP, "mail"), "options": {}, "confirm": false, "replace": false });
     home.on(LAPTOP).command::<SyncStartRequest>(request).await.unwrap();
     drain(&home, LAPTOP).await;
-    let has_folder = async || home.on(NAS).status().await.machines.iter().any(|of| !of.folders.is_empty());
-    until("its card has come", has_folder).await;
+
     home.machines.kill(LAPTOP).await;
     home.machines.make_ephemeral(LAPTOP);
     assert!(home.machines.try_start(LAPTOP).await.unwrap_err().contains("lasting member"));
     assert!(shows(&home, NAS, LAPTOP).await);
-    forget(&home, NAS, LAPTOP).await.unwrap();
+    assert!(forget(&home, NAS, LAPTOP).await.unwrap().warnings[0].contains("not saved of mail"));
     assert!(!shows(&home, NAS, LAPTOP).await);
     // Its claim has ended too.
     home.put(NAS, "mail/new", "new").await;
@@ -286,6 +288,9 @@ async fn container_acknowledges_only_what_another_machine_has() {
     let mut home = Household::found(2).await;
     home.save(NAS, "out", "first").await;
     let job = home.machines.add_ephemeral(NAS).await;
+    // Only its first start has the option.
+    home.machines.kill(job).await;
+    home.machines.start(job).await;
     home.settled().await;
     home.write(job, "log", "log");
     home.add(job, "log", json!({ "name": "log", "local": true })).await;

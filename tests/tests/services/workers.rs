@@ -217,9 +217,11 @@ async fn work_that_has_long_waited_for_machines_names_them() {
     home.save(NAS, "docs", "1").await;
     home.rm(NAS, "docs/text").await;
     home.settled().await;
-    for machine in [DESK, PI] {
+    for machine in [NAS, DESK, PI] {
         home.machines.kill(machine).await;
     }
+    // The first catch-up after a start is the one wait that time does not end.
+    home.machines.start(NAS).await;
     sleep(HOUR).await;
     assert_eq!(stalls(&home.on(NAS)).await, BTreeSet::new());
     let finding = Follower::new(&mut home.machines, NAS).cure(FindingKind::WorkWaits).await;

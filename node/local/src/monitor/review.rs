@@ -184,6 +184,25 @@ fn report_departures(node: &LocalNode) {
     }
 }
 
+fn card_folders(facts: &Facts) -> Vec<MachineFolder> {
+    // The date of a complete folder moves all the time, and would make each card a new one.
+    let undated = |folder: &MachineFolder| MachineFolder { complete_as_of: None, ..folder.clone() };
+    facts.status.machines[0].folders.iter().take(MAX_CARD_ROWS).map(undated).collect()
+}
+
+/// Gives the peers a card with the present folders, ahead of the next review. They decide whether a machine that has
+/// left is missed, and it may be off a moment later.
+pub(crate) async fn tell_folders(node: &LocalNode) {
+    let folders = card_folders(&node.status().facts(None));
+    {
+        let own = &mut node.monitor().record().own;
+        own.folders = folders;
+        own.sequence = own.sequence.saturating_add(1);
+        own.shorten();
+    }
+    super::exchange::tell_all(node).await;
+}
+
 /// Identifies this computer within the network. Machines that were set up from one image differ only in their names.
 fn computer(network: &str) -> Option<String> {
     let parts = [network.as_bytes(), &machine::id().ok()?, machine::host_name().as_bytes()].join(&0);
@@ -304,8 +323,7 @@ impl Reviewer {
         let monitor = node.monitor();
         let now = monitor.now();
         let status = &facts.status;
-        // The date of a complete folder moves all the time, and would make each card a new one.
-        let undated = |folder: &MachineFolder| MachineFolder { complete_as_of: None, ..folder.clone() };
+
         let backups = own_cards(node);
         let is_pressing = node.services().archive.is_some() || !backups.is_empty();
         let mut record = monitor.record();
@@ -320,7 +338,7 @@ impl Reviewer {
             capacity: status.capacity,
             free_bytes: node.services().store.usage().free_bytes,
             disk: status.disk.clone().unwrap_or_default(),
-            folders: status.machines[0].folders.iter().take(MAX_CARD_ROWS).map(undated).collect(),
+            folders: card_folders(facts),
             problems: card_problems(facts, verdict, &record.own.problems),
             dates: Some(CardDates { backups, ..record.dates() }),
             computer: self.computer.clone(),

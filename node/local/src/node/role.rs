@@ -40,7 +40,7 @@ impl LocalNode {
         }
         if self.services().store.is_ephemeral() {
             return Err(
-                Error::refused("An ephemeral machine is always light").hint("start the daemon without --ephemeral")
+                Error::refused("An ephemeral machine is always light").hint("join anew from another data directory")
             );
         }
         if self.services().archive.is_some() {

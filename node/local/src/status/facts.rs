@@ -66,7 +66,7 @@ impl NodeStatus<'_> {
         let forgotten = departed.iter().filter(|note| note.departure == Departure::Forgotten);
         RosterFacts {
             forgotten: forgotten.map(|note| self.services.locate.display_name(&note.machine)).collect(),
-            is_drained: catalogue.roster().departure(&self.services.locate.local()) == Some(Departure::Drained),
+            is_drained: self.is_drained(),
             key_version: self.node.key_version(),
             watched,
             former_labels: departed.iter().map(|note| note.label.to_string()).collect(),

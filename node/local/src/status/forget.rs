@@ -54,6 +54,12 @@ impl NodeStatus<'_> {
                 ));
             }
         }
+        for card in machines.iter().filter_map(|machine| node.monitor().card(&machine.to_string())) {
+            if !card.folders.is_empty() {
+                let names = listed(card.folders.iter().map(|folder| folder.name.clone()).collect());
+                report.warnings.push(format!("What {} had not saved of {names} is only on its disk.", card.label));
+            }
+        }
         report.lost = forecast.lost;
         report.lost_history = forecast.lost_history;
         // The search may have taken minutes.

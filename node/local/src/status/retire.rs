@@ -1,13 +1,14 @@
-//! What a machine does before its disk is given up: `drain`, and the last save of an ephemeral one.
+//! What a machine does before its disk is given up: `drain`, and the last save at its stop.
 
 use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncCommand, SyncedFolder};
 use p2p_node_util::progress::JobProgress;
-use p2p_protocol::placement::EXTRA_CANDIDATES;
+use p2p_protocol::{placement::EXTRA_CANDIDATES, roster::Departure};
 use tokio::{sync::watch::Sender, time::Instant};
 
 use super::{NodeStatus, members::with_labels, sync_line};
 use crate::{
     error::{Error, Result},
+    monitor::tell_folders,
     report::{ConfirmedCopies, DrainReport, SyncState},
 };
 
@@ -39,18 +40,32 @@ impl NodeStatus<'_> {
             report.replicas =
                 (handed.chunks > 0).then_some(ConfirmedCopies { wanted: handed.wanted, min: handed.copies });
 
-            report.awaited = with_labels(self.node, &self.services.leaving.finish_drain().await?);
+            tell_folders(self.node).await;
+            if report.unsaved.is_empty() {
+                report.awaited = with_labels(self.node, &self.services.leaving.finish_drain().await?);
+            }
         }
         report.seconds = began.elapsed().as_secs_f64();
         Ok(report)
     }
 
-    /// Saves the synced folders of an ephemeral machine. Any other saves them after its next start.
+    /// Saves the synced folders of an ephemeral or drained machine. Any other saves them after its next start.
     ///
     /// # Errors
     /// Fails if a change is on no other machine.
     pub async fn prepare_to_stop(self) -> Result<()> {
-        if self.services.store.is_ephemeral() { check_saved(&self.save_folders().await) } else { Ok(()) }
+        if !self.services.store.is_ephemeral() && !self.is_drained() {
+            return Ok(());
+        }
+        let unsaved = self.save_folders().await;
+        if self.is_drained() {
+            tell_folders(self.node).await;
+        }
+        check_saved(&unsaved)
+    }
+
+    pub(super) fn is_drained(self) -> bool {
+        self.services.catalogue.roster().departure(&self.services.locate.local()) == Some(Departure::Drained)
     }
 
     /// Scans each synced folder, and returns a line for each that the other machines may not have whole.
@@ -103,6 +118,6 @@ pub fn check_saved(unsaved: &[String]) -> Result<()> {
     if unsaved.is_empty() {
         return Ok(());
     }
-    Err(Error::failed(format!("Some changes may be only on this machine. {}", unsaved.join(". ")))
-        .hint("mend that and try again, or give them up with `p2p-node sync --stop DIR`"))
+    Err(Error::failed(format!("Some changes may be only on this machine ({})", unsaved.join("; ")))
+        .hint("`p2p-node sync --resume DIR` tries again and says what is needed, and `--stop` gives them up"))
 }

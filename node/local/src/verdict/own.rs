@@ -80,8 +80,7 @@ impl FaultList<'_> {
             let is_drained = self.facts.roster.is_drained;
             let verb = if is_drained { "has handed" } else { "is handing" };
             let summary = format!("{} {verb} its copies to the others", self.subject);
-            // The command also saves what has changed in the folders since.
-            let finish = (!is_drained || !status.folders.is_empty()).then(|| Act::run(this, "drain", &[]));
+            let finish = (!is_drained).then(|| Act::run(this, "drain", &[]));
             let draining = Finding::new(FindingKind::Draining, Warning, summary)
                 .remedy(Remedy::new(finish.into_iter().chain([Act::SwitchOff(this.into())])))
                 .remedy(Remedy::when("To go on using it", [Act::run(this, "drain --cancel", &[])]));

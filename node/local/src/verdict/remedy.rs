@@ -75,7 +75,7 @@ impl fmt::Display for Act {
             Self::Inspect(command, shows) => write!(f, "run {command} to see {shows}"),
             Self::Wait(how_long) => write!(f, "leave the machines running {how_long}"),
             Self::SwitchOn(machines) => write!(f, "bring {} back online", labels(machines)),
-            Self::SwitchOff(machine) => write!(f, "switch {} off once that has finished", machine.label),
+            Self::SwitchOff(machine) => write!(f, "switch {} off", machine.label),
             Self::Restart(machine) => write!(f, "restart p2p-node on {}", machine.label),
             Self::Connect(machine) => {
                 write!(f, "see that the other machines are on and {} can reach them", machine.label)

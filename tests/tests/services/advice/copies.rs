@@ -46,7 +46,7 @@ async fn a_machine_that_has_left() {
 #[tokio::test(start_paused = true)]
 async fn a_draining_machine() {
     let mut home = with_docs(4).await;
-    for choice in ["--cancel", "switch pi off"] {
+    for choice in ["--cancel", "Switch pi off"] {
         run(&mut home, PI, "drain").await;
         user(&mut home, PI).choosing(choice).cure(FindingKind::Draining).await;
         ends_safe(&home, NAS).await;

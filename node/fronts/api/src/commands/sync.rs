@@ -238,7 +238,10 @@ impl ApiCommand for SyncStopRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<SyncLine> {
         async move {
             let path = by_path_or_name(&node, self.path.0, self.typed).await;
-            let last = sync_line(node.fs(), node.folders().stop(&path).await?, 0);
+            let mut last = sync_line(node.fs(), node.folders().stop(&path).await?, 0);
+            if matches!(last.state, SyncState::Saving | SyncState::Paused) || last.unsaved_since.is_some() {
+                last.warnings.push(format!("The last changes in {} may not have been saved", last.path));
+            }
             let (state, summary) = (SyncState::Stopped, "no longer synced; its versions stay".to_owned());
             Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, ..last }))
         }
