@@ -107,6 +107,7 @@ impl RepairService {
             if others.is_empty() {
                 return Err(RepairError::NoPeers);
             }
+            self.wait_until_indexed().await?;
             let total = deps.store.usage().bytes;
             let (mut done, mut next) = (DrainOutcome::default(), Some(KeyRange::ALL));
             while let Some(range) = next {
@@ -126,6 +127,22 @@ impl RepairService {
                 // A peer that missed the announcement would wait for this machine to return.
                 deps.transfer.announce_and_wait(deps.locate.connected_peers()).await;
                 return Ok(done);
+            }
+        }
+    }
+
+    /// A chunk has no row until its version is indexed, and a hand-over would pass it by.
+    async fn wait_until_indexed(&self) -> Result<(), RepairError> {
+        loop {
+            // The indexer hears of a version a moment after its writer has returned.
+            sleep(POLL_INTERVAL).await;
+            // The answer shows that the table is there, and that its loops have had their turn.
+            self.overview().await?;
+            if !self.is_draining() {
+                return Err(RepairError::DrainCancelled);
+            }
+            if !self.is_indexing() {
+                return Ok(());
             }
         }
     }
