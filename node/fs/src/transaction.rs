@@ -34,8 +34,8 @@ use crate::{
 /// Entries below a directory that are examined when it gets a longer path. Longer paths that this misses do no harm to
 /// the name, but only `get` of a folder above them reaches them.
 const MAX_EXAMINED: usize = 2048;
-/// Copies without which a write of restic fails, if there are as many machines. A backup thus goes on while one of
-/// three is away, and what it stored outlasts the loss of any machine.
+/// Copies without which a write of restic fails, if there are as many machines. A backup thus goes on while one of three
+/// is away, and what it stored outlasts the loss of any machine.
 const MIN_REPOSITORY_COPIES: u8 = 2;
 
 /// When a commit returns.
@@ -231,8 +231,8 @@ impl Transaction {
         self.change_whole(|whole| whole.root = NewRoot::Folder { root, old: old.map(Box::new), sent: None });
     }
 
-    /// As [`set_root`](Self::set_root), for a folder all of whose chunks were just `sent`. They are not confirmed
-    /// again, and the commit fails with [`FsError::Changed`] if it takes too long for that.
+    /// As [`set_root`](Self::set_root), for a folder all of whose chunks were just `sent`. They are not confirmed again,
+    /// and the commit fails with [`FsError::Changed`] if it takes too long for that.
     pub fn set_sent_root(&mut self, content: Cid, attributes: Option<Cid>, sent: SentCopies) {
         let root = TreeRoots { content, attributes };
         self.change_whole(|whole| whole.root = NewRoot::Folder { root, old: None, sent: Some(sent) });

@@ -163,8 +163,7 @@ impl Fs {
         Ok(LossForecast { silent, ..census.forecast })
     }
 
-    /// Rebuilds the `suspects`, and random files of the names that want `min_replicas` or more, from the other
-    /// machines.
+    /// Rebuilds the `suspects`, and random files of the names that want `min_replicas` or more, from the other machines.
     ///
     /// # Errors
     /// Fails if the store does.

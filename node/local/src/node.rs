@@ -582,8 +582,7 @@ impl LocalNode {
         self.limited_fs.as_ref().unwrap_or(&self.inner.services.fs)
     }
 
-    /// Returns the handle with which a front serves a login. One for some names gets a [limited](Fs::limited) file
-    /// system.
+    /// Returns the handle with which a front serves a login. One for some names gets a [limited](Fs::limited) file system.
     #[must_use]
     pub fn for_login(&self, scope: &identity::scope::LoginScope) -> Self {
         if scope.sees_all() {

@@ -156,8 +156,8 @@ pub(super) fn warn_unpublished(status: &StatusReport) {
     }
 }
 
-/// Adds a warning or hint if the result may be outdated: this machine is isolated, has a wrong clock, or has writes
-/// that it cannot publish.
+/// Adds a warning or hint if the result may be outdated: this machine is isolated, has a wrong clock, or has writes that
+/// it cannot publish.
 pub(super) async fn with_isolation(mut outcome: Result<(), CliFailure>, client: &ApiClient) -> Result<(), CliFailure> {
     let Some(status) = query(client).await else { return outcome };
     warn_unpublished(&status);

@@ -120,8 +120,8 @@ impl WriteRequest {
         }
     }
 
-    /// Returns whether it is a part of a drive's write, for which the log's sync is enough. A power cut may then leave
-    /// a chunk without its new entry in the key table, but never with an outdated one.
+    /// Returns whether it is a part of a drive's write, for which the log's sync is enough. A power cut may then leave a
+    /// chunk without its new entry in the key table, but never with an outdated one.
     fn is_of_journal(&self) -> bool {
         matches!(self, Self::LoggedValues(_) | Self::PutWith(_, _, PutTarget::Outbox))
     }

@@ -123,8 +123,8 @@ pub struct ManifestIndexer {
     /// Live publications that are not fully indexed, by time first seen.
     unindexed: BTreeSet<(Instant, u64)>,
     is_private: bool,
-    /// In a private network, the live publications whose last read failed. They are not `unindexed` as well, unless
-    /// they have changed since.
+    /// In a private network, the live publications whose last read failed. They are not `unindexed` as well, unless they
+    /// have changed since.
     unreadable: BTreeSet<u64>,
     /// `None` unless the ranges are the whole keyspace. Then whether all was indexed at some time since.
     has_all_keys: Option<bool>,

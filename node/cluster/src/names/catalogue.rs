@@ -105,8 +105,8 @@ pub struct Catalogue {
     unnamed_skips_trash: Arc<AtomicBool>,
 }
 
-/// The catalogue, with the right to make and drop versions. Law 1: only [`Catalogue::start`] hands one out, and the
-/// node gives it to the file system alone. Cheap to clone.
+/// The catalogue, with the right to make and drop versions. Law 1: only [`Catalogue::start`] hands one out, and the node
+/// gives it to the file system alone. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct CataloguePublisher(Catalogue);
 

@@ -456,8 +456,8 @@ pub(super) fn troubles<'a>(
     troubles
 }
 
-/// Says of each folder that is known to sync that it does so again, by the key of its alert. That alert also ends if
-/// the folder is paused or stopped, or its machine is locked out.
+/// Says of each folder that is known to sync that it does so again, by the key of its alert. That alert also ends if the
+/// folder is paused or stopped, or its machine is locked out.
 fn syncing_folders(facts: &Facts) -> BTreeMap<String, String> {
     let mut news = BTreeMap::new();
     for machine in facts.status.machines.iter().filter(|machine| machine.connected) {

@@ -133,8 +133,7 @@ pub struct StatusReport {
     /// The backups outside the network, this machine's first.
     #[serde(default)]
     pub backups: Vec<BackupLine>,
-    /// True if no single machine has everything, which `daemon --archive` changes. Only with `--check`; omitted if
-    /// false.
+    /// True if no single machine has everything, which `daemon --archive` changes. Only with `--check`; omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offers_archive: bool,
     /// The alerts that were raised and not cleared yet, about any machine. Omitted if there are none.

@@ -372,8 +372,7 @@ impl ReplicationJob {
         self
     }
 
-    /// Says that the write may be a removal, whose [nodes](Self::submit_nodes) are stored even if all machines are
-    /// full.
+    /// Says that the write may be a removal, whose [nodes](Self::submit_nodes) are stored even if all machines are full.
     pub fn allow_reserve(&self) {
         self.has_reserve.store(true, Ordering::Relaxed);
     }

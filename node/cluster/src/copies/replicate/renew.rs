@@ -4,9 +4,9 @@
 //! acknowledgement. Chunks acknowledged over a quarter of the grace period ago are therefore renewed locally and on
 //! their current replica set, periodically and after a suspend. A short add renews nothing.
 //!
-//! Only the last round decides. An add that began over a quarter of the grace period ago, by the running clock or by
-//! the wall clock, renews every chunk before it ends, counts the copies anew, and fails if a chunk is nowhere. Earlier
-//! rounds prove nothing, because the machine may have slept or been offline since, or during them.
+//! Only the last round decides. An add that began over a quarter of the grace period ago, by the running clock or by the
+//! wall clock, renews every chunk before it ends, counts the copies anew, and fails if a chunk is nowhere. Earlier rounds
+//! prove nothing, because the machine may have slept or been offline since, or during them.
 //!
 //! A peer that does not reply within another quarter is ignored until it does, and its chunks are resent to the next
 //! nearest peer in the background. Half of the grace period remains as a margin.

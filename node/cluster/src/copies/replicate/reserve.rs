@@ -1,7 +1,6 @@
 //! Law 17: removing has a reserve. A version without a file needs new directories and a new manifest.
 //!
-//! The reserve is the last resort. Otherwise everyday removals would use up that of a small machine that is always
-//! full.
+//! The reserve is the last resort. Otherwise everyday removals would use up that of a small machine that is always full.
 
 use p2p_node_store::PutTarget;
 use p2p_node_util::boxed;
