@@ -1,7 +1,7 @@
 //! `backup restore` after the loss of a whole network.
 
 use libtest_mimic::Trial;
-use p2p_tests::process::{UserHome, utf8};
+use p2p_tests::process::{TIMEOUT, UserHome, utf8, wait::check, wait_until};
 
 use super::{assert_same, back_up, founder, judge, snapshots, trial, with_sample};
 use crate::NODE;
@@ -43,6 +43,8 @@ fn new_network() -> Result<(), String> {
     let code = nas.fields("network code", &["code"]).concat();
     let laptop = UserHome::new(NODE.daemon().environment("P2P_NODE_JOIN", &code).bootstrap(&nas.node).start(), &copy);
     laptop.node.wait_for_peers(1);
+    // Until then it cannot tell that no other machine has the folder's old versions.
+    wait_until("it is introduced", TIMEOUT, || check(laptop.node.status()["complete"] == true, "not yet"));
     laptop.run("sync --two-way docs").ok();
     nas.node.wait_for_file("docs/c", Some("3\n"));
     assert_eq!(laptop.shell("echo docs/*"), "docs/a docs/b docs/c docs/long");
