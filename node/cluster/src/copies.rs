@@ -13,6 +13,7 @@ pub mod replicate;
 pub mod scrub;
 pub mod throttle;
 pub mod transfer;
+mod window;
 
 /// Returns a chunk that does not compress, so that it takes its length on disk.
 #[cfg(test)]

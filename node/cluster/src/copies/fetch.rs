@@ -31,6 +31,7 @@ use p2p_protocol::{
     seal::{ContentKey, OVERHEAD_BYTES},
 };
 use tokio::{sync::Mutex, time::Instant};
+use tokio_util::task::AbortOnDropHandle;
 
 use self::{
     absent::AbsentPeers,
@@ -103,6 +104,11 @@ pub trait ChunkSource: Clone + Send + Sync + 'static {
     /// Returns the verified `range` of a chunk of `length` bytes, if that is cheaper than reading the whole chunk.
     fn read_range(&self, _cid: Cid, _length: u64, _range: Range<usize>) -> impl Future<Output = Option<Bytes>> + Send {
         ready(None)
+    }
+
+    /// Returns whether a read of the chunk would need no other machine.
+    fn is_here(&self, _cid: Cid) -> bool {
+        false
     }
 
     /// Returns whether `bytes` are the content of `cid`. Blocks.
@@ -197,8 +203,16 @@ pub struct FetchJob {
     inner: Arc<FetchJobInner>,
     /// The decryption key and the pool on which decryption runs.
     key: Option<(ContentKey, BlockingPool)>,
-    is_impatient: bool,
+    urgency: FetchUrgency,
     caches_leaves: bool,
+}
+
+/// How a reader waits for the peers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum FetchUrgency {
+    Impatient,
+    Usual,
+    Bulk,
 }
 
 /// State shared by the clones of a `FetchJob`.
@@ -292,7 +306,7 @@ impl FetchService {
             queue: OnceLock::new(),
             asked: AskedPeers::default(),
         };
-        FetchJob { inner: Arc::new(inner), key: None, is_impatient: false, caches_leaves: true }
+        FetchJob { inner: Arc::new(inner), key: None, urgency: FetchUrgency::Usual, caches_leaves: true }
     }
 }
 
@@ -306,7 +320,13 @@ impl FetchJob {
     /// Makes a chunk count as not found after eight seconds, unless a peer that is being asked is still sending.
     #[must_use]
     pub fn impatient(self) -> Self {
-        Self { is_impatient: true, ..self }
+        Self { urgency: FetchUrgency::Impatient, ..self }
+    }
+
+    /// Says that it is a long download, which yields to saves as repair does.
+    #[must_use]
+    pub fn in_bulk(self) -> Self {
+        Self { urgency: FetchUrgency::Bulk, ..self }
     }
 
     /// Says that a file of this size is read in one pass. Its leaves stay out of a cache that they would flood.
@@ -327,6 +347,31 @@ impl FetchJob {
             answer = self.inner.queue().request(cid, bytes) => answer,
             asked = silence => Err(FetchError::NotFound { cid, asked }),
         }
+    }
+
+    /// Asks the peers for a chunk of a long download. That runs as a task, since a reader whose disk hangs would keep
+    /// its turn from repair.
+    #[boxed]
+    async fn request_in_bulk(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
+        let job = self.inner.clone();
+        let task = self.inner.fetch.workers.task(async move {
+            let FetchService { store, locate, transfer, .. } = &job.fetch;
+            let request = async {
+                // Repair may have brought it during the wait for the line.
+                match store.get(&cid.hash).await.ok().flatten().and_then(|chunk| with_cid(cid, chunk)) {
+                    Some(chunk) => Ok((chunk, locate.local())),
+                    None => job.queue().request(cid, bytes).await,
+                }
+            };
+            let (chunk, from) = transfer.in_bulk(bytes, request).await?;
+            if from != locate.local() {
+                let key = chunk.to_ref().key();
+                let is_assigned = |copies: u8| locate.ranked_cached(&key, copies.into()).contains(&locate.local());
+                transfer.keep_for_repair(&chunk, is_assigned).await;
+            }
+            Ok((chunk, from))
+        });
+        AbortOnDropHandle::new(task).await.ok().flatten().unwrap_or(Err(FetchError::Stopped))
     }
 
     /// Returns a verified chunk and the peer that supplied it (this node for a local read). Callers must bound their
@@ -365,9 +410,13 @@ impl FetchJob {
         {
             return Ok((chunk, network.local()));
         }
-        let answer = match self.is_impatient {
-            true => self.request_impatiently(cid, bytes).await,
-            false => self.inner.queue().request(cid, bytes).await,
+        if self.urgency != FetchUrgency::Bulk && *purpose != FetchPurpose::Background {
+            transfer.note_awaited_chunk(bytes);
+        }
+        let answer = match self.urgency {
+            FetchUrgency::Impatient => self.request_impatiently(cid, bytes).await,
+            FetchUrgency::Usual => self.inner.queue().request(cid, bytes).await,
+            FetchUrgency::Bulk => self.request_in_bulk(cid, bytes).await,
         };
         let fetched = match answer {
             Err(why @ FetchError::NotFound { .. }) => return Err(failure.unwrap_or(why)),
@@ -412,6 +461,10 @@ impl ChunkSource for FetchJob {
         } else {
             None
         }
+    }
+
+    fn is_here(&self, cid: Cid) -> bool {
+        self.inner.fetch.store.lookup(&cid.hash).is_ok_and(|found| found.is_some())
     }
 
     fn matches(&self, cid: Cid, bytes: Vec<u8>) -> bool {

@@ -13,10 +13,10 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _, future::{BoxFuture, join_all}, stream::FuturesUnordered};
 use p2p_node_net::{Network, PeerInfo, PeerTable};
 use p2p_node_util::{
-    lock,
+    boxed, lock,
     runner::{self, StateMachineIo, now},
     worker::{TaskGroup, WorkerHandle},
 };
@@ -507,6 +507,17 @@ impl LocateService {
     /// Adds labels that were not learnt from greetings. The caller bounds their number.
     pub fn restore_labels(&self, labels: BTreeMap<PeerId, Label>) {
         lock(&self.shared.remembered_labels).extend(labels);
+    }
+
+    /// Asks the reachable machines that store copies for their free bytes, and returns the sum with this one's.
+    #[boxed]
+    pub async fn free_bytes(&self) -> u64 {
+        let transfer = &self.shared.transfer;
+        let connected = self.storing().into_iter().filter(|(_, connected, _)| *connected);
+        let asked = connected.map(|(peer, ..)| timeout(LOOKUP_TIMEOUT, transfer.refresh(peer)));
+        let greetings = join_all(asked).await.into_iter().flatten().flatten();
+        let storing = greetings.chain([transfer.own_greeting()]).filter(|greeting| greeting.storing);
+        storing.map(|greeting| greeting.free_bytes).fold(0, u64::saturating_add)
     }
 
     /// Storing peers connected now, this node not counted.

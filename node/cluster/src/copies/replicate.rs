@@ -34,7 +34,7 @@ use p2p_node_util::{boxed, worker::TaskGroup};
 use p2p_protocol::{Chunk, PeerId};
 use tokio::{
     sync::{Semaphore, watch},
-    time::Instant,
+    time::{Instant, timeout},
 };
 
 use self::{chain::ChainPosition, job::LocalCopies, outbox::OutboxWriters, slow::SlowPeers};
@@ -57,6 +57,9 @@ const MIN_BACKOFF: Duration = Duration::from_secs(10);
 const UNPROVEN_BACKOFF: Duration = Duration::from_secs(60);
 /// Upper limit of the doubling backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(5 * 60);
+
+/// Twice what a failed job waits for its chunks in flight.
+const MAX_SETTLING: Duration = Duration::from_secs(60);
 
 /// Time without traffic to or from a peer after which the next nearest is asked as well. Most disks sync in a tenth of
 /// this.
@@ -117,6 +120,8 @@ struct ReplicateInner {
     backoffs: Mutex<HashMap<PeerId, ReplicaBackoff>>,
     /// Peers that have stored a chunk for this node since startup.
     proven: Mutex<HashSet<PeerId>>,
+    /// The number of failed jobs that are still handing their acknowledgements back.
+    giving_up: watch::Sender<usize>,
     slow: SlowPeers,
     outbox: OutboxWriters,
     workers: TaskGroup,
@@ -297,6 +302,7 @@ impl ReplicateService {
             in_flight: AtomicU64::new(0),
             backoffs: Mutex::default(),
             proven: Mutex::default(),
+            giving_up: watch::Sender::new(0),
             slow: SlowPeers::default(),
             outbox: OutboxWriters::default(),
             workers: workers.clone(),
@@ -352,6 +358,14 @@ impl ReplicateService {
         );
         // Its chunks belong to a version, even if their holders do not know that yet.
         job.never_giving_up()
+    }
+
+    /// Waits until the chunks of the jobs that have failed give way, so that a refusal of the next is its own.
+    #[boxed]
+    pub async fn settle_failed_jobs(&self) {
+        let mut giving_up = self.shared.giving_up.subscribe();
+        let _others_keep_failing = timeout(MAX_SETTLING, giving_up.wait_for(|count| *count == 0)).await;
+        self.shared.lock_backoffs().retain(|_, backoff| !matches!(backoff.error, TransferError::NoSpace { .. }));
     }
 
     /// Returns whether a peer has lately kept a background save waiting.

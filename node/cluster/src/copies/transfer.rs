@@ -4,6 +4,7 @@
 //! A node sends requests on streams that it opens ([`session`]) and answers on streams that it accepts ([`serve`]).
 //! Sessions are opened on demand, kept, and reopened after the peer reconnects.
 
+mod bulk;
 mod pending;
 mod presence;
 mod reservations;
@@ -48,7 +49,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub use self::session::OfferReply;
-use self::{presence::LocalPresence, serve::TransferBudget, session::TransferSession, stream::TransferTraffic};
+use self::{bulk::BulkPace, presence::LocalPresence, serve::TransferBudget, session::TransferSession, stream::TransferTraffic};
 use super::{fetch::ReadCache, references::ReferenceTable, throttle::BackgroundThrottle};
 
 /// Bytes per permit of the semaphores that limit chunks in flight.
@@ -162,6 +163,7 @@ struct TransferInner {
     /// Request rate limit shared by all peers that this node has not known for long.
     strangers_requests: Mutex<TokenBucket>,
     throttle: BackgroundThrottle,
+    bulk: BulkPace,
     workers: TaskGroup,
 }
 
@@ -364,6 +366,7 @@ impl TransferService {
             receive_budget: TransferBudget::default(),
             strangers_requests: Mutex::new(serve::request_limiter()),
             throttle: BackgroundThrottle::default(),
+            bulk: BulkPace::default(),
             workers: workers.clone(),
         });
         let serving = shared.clone();

@@ -20,7 +20,7 @@ use p2p_node_util::{
     worker::WorkerHandle,
 };
 use p2p_protocol::{
-    ChunkRef, Key, PeerId,
+    Chunk, ChunkRef, Key, PeerId,
     placement::STAND_INS,
     replication::{
         CopyCounts, KeyRange, PeerFlags, PullOutcome, ReferenceRow, RepairConfig, RepairInput, RepairLoop,
@@ -450,7 +450,21 @@ fn sources(deps: &RepairDeps, key: &Key, mut holders: Vec<PeerId>) -> Vec<PeerId
     [near, holders].concat()
 }
 
-/// Fetches and stores a chunk, trying the holders in `from` before any other peer.
+/// Fetches a chunk that has so many `copies`, trying the holders in `from` before any other peer.
+async fn fetch_missing(deps: &RepairDeps, entry: ChunkRef, from: Vec<PeerId>, copies: u8) -> Option<Chunk> {
+    // A download may have stored it during the wait for the line.
+    if let Ok(Some(chunk)) = deps.store.get(&entry.cid.hash).await {
+        return Some(chunk);
+    }
+    for peer in sources(deps, &entry.key(), from) {
+        if let Ok(Some(chunk)) = deps.transfer.fetch(peer, entry.cid).await {
+            return Some(chunk);
+        }
+    }
+    deps.fetch.begin(entry.cid, Vec::new(), copies.max(1)).entry_chunk(entry).await.ok()
+}
+
+/// Fetches and stores a chunk.
 async fn pull(
     deps: RepairDeps,
     entry: ChunkRef,
@@ -459,23 +473,13 @@ async fn pull(
     repaired: Arc<AtomicU64>,
 ) -> Option<RepairInput> {
     let (key, began) = (entry.key(), now());
-    // An add may have brought it since it was queued.
+    // An add or a download may have brought it since it was queued.
     if deps.references.holds(&entry).unwrap_or(false) {
         return Some(RepairInput::Pulled(key, PullOutcome::Stored));
     }
-    let mut found = None;
-    for peer in sources(&deps, &key, from) {
-        if let Ok(Some(chunk)) = deps.transfer.fetch(peer, entry.cid).await {
-            found = Some(chunk);
-            break;
-        }
-    }
     let row = deps.references.row(&key).ok().flatten();
-    if found.is_none() {
-        let copies = row.as_ref().map_or(0, ReferenceRow::copies);
-        let job = deps.fetch.begin(entry.cid, Vec::new(), copies.max(1));
-        found = job.entry_chunk(entry).await.ok();
-    }
+    let copies = row.as_ref().map_or(0, ReferenceRow::copies);
+    let found = deps.transfer.in_bulk(entry.length.into(), fetch_missing(&deps, entry, from, copies)).await;
     let Some(chunk) = found else { return Some(RepairInput::Pulled(key, PullOutcome::Failed)) };
     let outcome = match deps.references.put(chunk).await {
         Ok(_) => PullOutcome::Stored,

@@ -409,8 +409,10 @@ impl ReplicationJob {
         let state = self.state.clone();
         state.shared.transfer.throttle().record_activity();
         let units = chunks.iter().map(|chunk| chunk.to_ref().length.div_ceil(UNIT_BYTES as u32).max(MIN_UNITS)).sum();
+        let bytes: usize = chunks.iter().map(Chunk::len).sum();
+        state.shared.transfer.note_awaited_chunk(bytes as u64);
         let paced = match &self.pace {
-            Some(pace) => Some(pace.admit(chunks.iter().map(Chunk::len).sum()).await),
+            Some(pace) => Some(pace.admit(bytes).await),
             None => None,
         };
         // Neither semaphore is ever closed.
@@ -529,10 +531,12 @@ impl Drop for ReplicationJob {
         if self.gives_up {
             let state = self.state.clone();
             let began = self.began;
+            shared.giving_up.send_modify(|count| *count += 1);
             drop(shared.workers.task(async move {
                 let _too_slow = timeout(SETTLE_TIMEOUT, state.units.acquire_many(JOB_UNITS as u32)).await;
                 state.aborted.cancel();
                 state.give_up(began).await;
+                state.shared.giving_up.send_modify(|count| *count -= 1);
             }));
         }
     }

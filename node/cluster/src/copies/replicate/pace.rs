@@ -1,29 +1,23 @@
 //! Keeps a long upload from filling the queues of a slow link, where every other request would wait behind it.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use p2p_node_util::lock;
 use tokio::{
-    sync::{OwnedSemaphorePermit, RwLock, RwLockWriteGuard, Semaphore},
+    sync::{OwnedSemaphorePermit, RwLock, RwLockWriteGuard},
     time::Instant,
 };
 
-/// The window grows while chunks get their copies within this time, and shrinks otherwise. It exceeds the round trips
-/// and syncs of a chain of far peers, which a smaller window would not shorten.
+use crate::copies::window::DelayWindow;
+
+/// It exceeds the round trips and syncs of a chain of far peers, which a smaller window would not shorten.
 const TARGET_DELAY: Duration = Duration::from_secs(2);
-/// Three usual chunks with their seals, so that the link is busy while others are synced or passed on.
-const MIN_WINDOW_BYTES: usize = (3 << 20) + (64 << 10);
-/// No job has more in flight.
-const MAX_WINDOW_BYTES: usize = 32 << 20;
+/// Two usual chunks with their seals, so that the link is busy while the other is synced or passed on.
+const MIN_WINDOW_BYTES: usize = (2 << 20) + (64 << 10);
 
 /// Limits the bytes that a job has in flight to what its links carry in a few seconds.
 #[derive(Debug)]
 pub struct UploadPace {
-    free_bytes: Arc<Semaphore>,
-    window_bytes: Mutex<usize>,
+    window: DelayWindow,
     gate: RwLock<()>,
 }
 
@@ -37,11 +31,7 @@ pub(super) struct PacedChunk {
 
 impl Default for UploadPace {
     fn default() -> Self {
-        Self {
-            free_bytes: Semaphore::new(MIN_WINDOW_BYTES).into(),
-            window_bytes: Mutex::new(MIN_WINDOW_BYTES),
-            gate: RwLock::default(),
-        }
+        Self { window: DelayWindow::new(MIN_WINDOW_BYTES, TARGET_DELAY), gate: RwLock::default() }
     }
 }
 
@@ -53,24 +43,15 @@ impl UploadPace {
 
     /// Waits for room in the window. Cancel-safe.
     pub(super) async fn admit(self: &Arc<Self>, bytes: usize) -> PacedChunk {
-        let permit = self.free_bytes.clone().acquire_many_owned(bytes.min(MIN_WINDOW_BYTES) as u32).await;
+        let permit = self.window.admit(bytes).await;
         drop(self.gate.read().await);
-        PacedChunk { pace: self.clone(), permit: permit.expect("it is never closed"), began: Instant::now() }
+        PacedChunk { pace: self.clone(), permit, began: Instant::now() }
     }
 }
 
 impl Drop for PacedChunk {
     fn drop(&mut self) {
-        let mut window = lock(&self.pace.window_bytes);
-        let bytes = self.permit.num_permits();
-        if self.began.elapsed() < TARGET_DELAY {
-            let more = bytes.min(MAX_WINDOW_BYTES - *window);
-            *window += more;
-            self.pace.free_bytes.add_permits(more);
-        } else if let Some(less) = self.permit.split((bytes / 2).min(*window - MIN_WINDOW_BYTES)) {
-            *window -= less.num_permits();
-            less.forget();
-        }
+        self.pace.window.adapt(&mut self.permit, self.began.elapsed());
     }
 }
 
@@ -91,15 +72,14 @@ mod tests {
             tokio::time::sleep(time_per_chunk).await;
         };
         join_all((0..100).map(send)).await;
-        assert_eq!(pace.free_bytes.available_permits(), *lock(&pace.window_bytes));
-        pace.free_bytes.available_permits() / MIB
+        pace.window.idle_bytes() / MIB
     }
 
     #[tokio::test(start_paused = true)]
     async fn window_follows_the_link_and_a_hold_admits_nothing() {
         let pace = Arc::default();
         assert_eq!(window_after(&pace, Duration::from_millis(10)).await, 32);
-        assert_eq!(window_after(&pace, Duration::from_secs(1)).await, 3);
+        assert_eq!(window_after(&pace, Duration::from_secs(1)).await, 2);
         let held = pace.hold().await;
         assert!(pace.admit(1).now_or_never().is_none());
         drop(held);

@@ -180,6 +180,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
             return Err(InboundSessionError::Violation(format!("frame kind 0x{:02x} is not a request", header.kind)));
         }
         let permits = if carries_chunk(header.kind) {
+            shared.bulk.note_chunk(header.length.into());
             Some(permits(shared, &peer, (&receive_budget, &shared.receive_budget), u64::from(header.length)).await)
         } else {
             None
