@@ -10,6 +10,7 @@
 
 mod car;
 mod cat;
+mod disk_sources;
 mod error;
 mod file;
 mod modes;
@@ -57,6 +58,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::{
     car::CarOptions,
+    disk_sources::DiskSources,
     error::ExportError,
     names::NameRules,
     read_ahead::{ReadAheadWindow, ReadLease},
@@ -225,7 +227,21 @@ impl ExportService {
         offset: u64,
         length: Option<u64>,
     ) -> Result<BoxStream<'static, Result<Bytes>>> {
-        cat::stream(resolved, reference, offset, length, &self.budget)
+        cat::stream(resolved, reference, offset, length, &self.budget, None)
+    }
+
+    /// Streams all of a resolved file, with the chunks that `sources` have.
+    ///
+    /// # Errors
+    ///
+    /// As [`cat`](Self::cat).
+    pub fn download(
+        &self,
+        resolved: ResolvedNode,
+        reference: &str,
+        sources: DiskSources,
+    ) -> Result<BoxStream<'static, Result<Bytes>>> {
+        cat::stream(resolved, reference, 0, None, &self.budget, Some((sources.into(), self.blocking.clone())))
     }
 
     /// Streams the selected part of a resolved DAG as a CAR. `reference` names it in errors. Dropping the stream

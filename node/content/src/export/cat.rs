@@ -9,14 +9,18 @@ use futures::{
     stream::{self, BoxStream, FuturesOrdered},
 };
 use p2p_node_cluster::copies::fetch::{ChunkSource, FetchError};
+use p2p_node_util::blocking::BlockingPool;
 use p2p_protocol::{
     Chunk, PeerId,
+    chunker::ChunkerKind,
     dag::{DagNode, FileStep, FileWalker, check_leaf},
 };
 
 use super::{
-    ExportError, Result,
+    DiskSources, ExportError, Result,
+    disk_sources::WantedLeaf,
     read_ahead::{ReadAheadWindow, ReadBudget, ReadLease},
+    reuse::chunker_of_leaf,
 };
 use crate::inspect::{ResolvedNode, dag_error, fetch_error};
 
@@ -42,6 +46,9 @@ struct CatStream<S> {
     inner: Option<BoxFuture<'static, NodeFetchResult>>,
     /// Part of the current leaf that has not been yielded yet.
     piece: Bytes,
+    disk: Option<(Arc<DiskSources>, BlockingPool)>,
+    /// What has cut the file by content, as far as its leaves have shown.
+    chunker: Option<ChunkerKind>,
 }
 
 /// Streams a resolved file from `offset`.
@@ -51,6 +58,7 @@ pub(super) fn stream<S: ChunkSource>(
     offset: u64,
     length: Option<u64>,
     budget: &ReadBudget,
+    disk: Option<(Arc<DiskSources>, BlockingPool)>,
 ) -> Result<BoxStream<'static, Result<Bytes>>> {
     match resolved.node() {
         DagNode::Leaf(_) | DagNode::File { .. } => {}
@@ -70,6 +78,8 @@ pub(super) fn stream<S: ChunkSource>(
         window: budget.window(AHEAD_BYTES),
         inner: None,
         piece: Bytes::new(),
+        disk,
+        chunker: None,
     };
     let next = |mut reading: CatStream<S>| async move { Ok(reading.next().await?.map(|bytes| (bytes, reading))) };
     Ok(stream::try_unfold(reading, next).boxed())
@@ -116,11 +126,21 @@ impl<S: ChunkSource> CatStream<S> {
                     let lease = self.window.lease(bytes.len() as u64);
                     self.ahead.push_back(std::future::ready((lease, Ok(bytes))).boxed());
                 }
-                Some(FileStep::Leaf { cid, length, skip, take, .. }) => {
+                Some(FileStep::Leaf { cid, offset, length, skip, take, .. }) => {
                     let lease = self.window.lease(length);
+                    if self.chunker.is_none() && offset + length < self.walker.size() {
+                        self.chunker = chunker_of_leaf(length);
+                    }
+                    let wanted = WantedLeaf { cid, offset, length, chunker: self.chunker };
+                    let disk = self.disk.clone();
                     let leaf = async move {
                         // Both bounds lie within the leaf, whose length is checked.
                         let range = skip as usize..(skip + take) as usize;
+                        if let Some((sources, pool)) = disk
+                            && let Some(bytes) = sources.find(&source, wanted, &pool).await
+                        {
+                            return Ok(bytes.slice(range));
+                        }
                         if take <= length / PARTIAL_READ_DIVISOR
                             && let Some(bytes) = source.read_range(cid, length, range.clone()).await
                         {

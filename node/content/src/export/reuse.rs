@@ -3,8 +3,7 @@
 use std::{
     collections::HashMap,
     fs::File,
-    io::Read as _,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
 use p2p_node_cluster::copies::fetch::ChunkSource;
@@ -54,7 +53,7 @@ pub(super) struct ExistingFile {
     /// The recorded pieces, with their offsets.
     recorded: HashMap<Cid, (u64, RecordedPiece)>,
     /// Without a record: the offsets of the file's content-defined chunks, by length.
-    cuts: HashMap<u64, Vec<u64>>,
+    cuts: OnceLock<HashMap<u64, Vec<u64>>>,
 }
 
 /// The result of comparing a file in the destination with its new version.
@@ -72,7 +71,7 @@ impl ExistingFile {
         directory.status_of(name).ok().filter(is_file)?;
         let file = directory.open_file(name).ok()?;
         let status = file.status().ok().filter(is_file)?;
-        let (mut existing, mut offset) = (Self { file, status, recorded: HashMap::new(), cuts: HashMap::new() }, 0);
+        let (mut existing, mut offset) = (Self { file, status, recorded: HashMap::new(), cuts: OnceLock::new() }, 0);
         for piece in recorded.into_iter().flat_map(|entry| entry.pieces) {
             existing.recorded.insert(piece.cid, (offset, piece));
             offset += u64::from(piece.length);
@@ -91,25 +90,33 @@ impl ExistingFile {
         if let Some((offset, piece)) = self.recorded.get(&cid) {
             return read(&self.file, *offset, length).filter(|bytes| piece.matches(bytes));
         }
-        let offsets = self.cuts.get(&length).into_iter().flatten().copied().take(MAX_EQUAL_LENGTHS).chain([offset]);
+        let cuts = self.cuts.get().and_then(|cuts| cuts.get(&length));
+        let offsets = cuts.into_iter().flatten().copied().take(MAX_EQUAL_LENGTHS).chain([offset]);
         offsets.filter_map(|offset| read(&self.file, offset, length)).find(|bytes| source.matches(cid, bytes.clone()))
     }
 
     /// Fills `cuts`. Blocks.
-    fn cut(&mut self, kind: ChunkerKind) {
+    pub(super) fn cut(&self, kind: ChunkerKind) {
         let Ok(mut chunker) = Chunker::new(kind) else { return };
         let mut lengths = Vec::new();
-        while lengths.len() < MAX_PIECES
-            && let Ok(read @ 1..) = self.file.read(chunker.spare())
-        {
-            chunker.advance(read);
+        let mut position = 0;
+        while lengths.len() < MAX_PIECES && position < self.status.size {
+            let spare = chunker.spare();
+            let count = spare.len().min(usize::try_from(self.status.size - position).unwrap_or(usize::MAX));
+            if self.file.read_exact_at(&mut spare[..count], position).is_err() {
+                break;
+            }
+            position += count as u64;
+            chunker.advance(count);
             lengths.extend(std::iter::from_fn(|| chunker.next_chunk()).map(|leaf| leaf.len() as u64));
         }
+        let mut cuts = HashMap::<_, Vec<_>>::new();
         let mut offset = 0;
         for length in lengths.into_iter().chain(chunker.finish().iter().map(|leaf| leaf.len() as u64)) {
-            self.cuts.entry(length).or_default().push(offset);
+            cuts.entry(length).or_default().push(offset);
             offset += length;
         }
+        self.cuts.get_or_init(|| cuts);
     }
 }
 
@@ -148,7 +155,7 @@ pub(super) async fn compare<S: ChunkSource>(
         let state = state.over(&existing.file, unrestored.as_deref());
         (state.is_met(&existing.file, &existing.status), state, Arc::new(existing))
     };
-    let (is_met, state, mut existing) = job.run(examine).await?;
+    let (is_met, state, existing) = job.run(examine).await?;
     *wanted = state;
     if is_met
         && node.file_size() == Some(existing.status.size)
@@ -159,28 +166,34 @@ pub(super) async fn compare<S: ChunkSource>(
     if existing.recorded.is_empty()
         && let Some(kind) = content_chunker(job, root).await?
     {
-        let cut = move || {
-            Arc::get_mut(&mut existing).into_iter().for_each(|existing| existing.cut(kind));
-            existing
-        };
-        existing = job.run(cut).await?;
+        let existing = existing.clone();
+        job.run(move || existing.cut(kind)).await?;
     }
     Ok(FileComparison::Different(Some(existing)))
 }
 
-/// Returns the chunker that finds the leaves of the file at `root` again after an insertion. A leaf of an odd size,
-/// other than the last, was cut by content.
+/// Returns the chunker that has cut a leaf of this `length`, which is not a file's last, if it went by content. Only
+/// that makes odd sizes.
+pub(super) fn chunker_of_leaf(length: u64) -> Option<ChunkerKind> {
+    match CutStyle::of_first_leaf(length) {
+        _ if length.is_multiple_of(1024) => None,
+        CutStyle::Content => Some(ChunkerKind::Adaptive),
+        CutStyle::Standard | CutStyle::Database => Some(ChunkerKind::FastCdc),
+    }
+}
+
+/// Returns the chunker that finds the leaves of the file at `root` again after an insertion.
 async fn content_chunker<S: ChunkSource>(job: &ExportJob<S>, root: &Chunk) -> Result<Option<ChunkerKind>> {
     const EXAMINED_BYTES: u64 = 64 << 20;
     let mut walker = FileWalker::new(root, 0..EXAMINED_BYTES).map_err(|why| job.dag_error(why))?;
     while let Some(step) = walker.next_step() {
         match step {
             FileStep::Inner(cid) => walker.expand(&fetch_node(job, cid).await?).map_err(|why| job.dag_error(why))?,
-            FileStep::Leaf { offset, length, .. } if length % 1024 != 0 && offset + length < walker.size() => {
-                let is_small = CutStyle::of_first_leaf(length) == CutStyle::Content;
-                return Ok(Some(if is_small { ChunkerKind::Adaptive } else { ChunkerKind::FastCdc }));
+            FileStep::Leaf { offset, length, .. } => {
+                if let Some(kind) = chunker_of_leaf(length).filter(|_| offset + length < walker.size()) {
+                    return Ok(Some(kind));
+                }
             }
-            FileStep::Leaf { .. } => {}
             FileStep::Bytes { .. } => break,
         }
     }

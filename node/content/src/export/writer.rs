@@ -35,7 +35,7 @@ impl ContentWriter {
     }
 
     /// Begins a file that may hold an earlier attempt.
-    pub(super) fn resume(file: Arc<File>) -> io::Result<Self> {
+    pub fn resume(file: Arc<File>) -> io::Result<Self> {
         let existing_len = file.metadata()?.len();
         Ok(Self { file, existing_len, len: Mutex::new(existing_len) })
     }
@@ -67,6 +67,15 @@ impl ContentWriter {
             at = end;
         }
         write(unwritten, bytes.len())
+    }
+
+    /// Returns whether an earlier attempt has left `bytes` at `offset`.
+    pub fn has_at(&self, bytes: &[u8], offset: u64) -> bool {
+        if offset + bytes.len() as u64 > self.existing_len {
+            return false;
+        }
+        let mut found = vec![0; bytes.len()];
+        self.file.read_exact_at(&mut found, offset).is_ok() && found == bytes
     }
 
     fn reads_as_zeros(&self, position: u64, length: usize) -> bool {

@@ -84,7 +84,9 @@ impl FeedReader {
                 match file.status() {
                     Ok(status) => {
                         let file = OpenFile::new(name, file, status, FileMetadata::default(), self.profile.clone());
-                        self.file.insert(file).digest = Some(Box::default());
+                        let file = self.file.insert(file);
+                        file.digest = Some(Box::default());
+                        file.waits_for_writer = true;
                     }
                     Err(why) => feed.take(Err(reason(&why)), &mut made),
                 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_platform::{FileHandle as _, FileStatus};
+use p2p_node_platform::{FileHandle as _, FileStatus, has_writer};
 use p2p_node_util::{buffers::Buffer, io_reason::reason};
 use p2p_protocol::{
     Cid, Codec,
@@ -36,6 +36,8 @@ pub(super) struct OpenFile {
     before: FileStatus,
     /// Whether it is read again if it changes. A file that belongs together with others is not.
     pub(super) rereads: bool,
+    /// Whether it fails if a program begins to write it anew. A synced folder then waits for the rest.
+    pub(super) waits_for_writer: bool,
     /// Hashes the bytes of this attempt, if the caller wants that.
     pub(super) digest: Option<Box<blake3::Hasher>>,
     /// Goes along with `digest` if the file has small cuts.
@@ -82,6 +84,7 @@ impl OpenFile {
             file,
             before,
             rereads: true,
+            waits_for_writer: false,
             digest: None,
             standard_root: None,
             stored_leaves: Vec::new(),
@@ -214,6 +217,9 @@ impl OpenFile {
             self.discard_emitted(batch);
             return FileReadStep::Changed;
         }
+        if self.waits_for_writer && after.size < self.before.size && has_writer(&self.file) == Some(true) {
+            return self.fail(BEING_REWRITTEN.to_owned(), batch);
+        }
         let mut rest = IngestBatch::default();
         let link = leaves.finish(&mut rest);
         if complete && self.previous_root == Some(link.cid) {
@@ -267,6 +273,7 @@ impl OpenFile {
 }
 
 pub(super) const KEEPS_CHANGING: &str = "it changes all the time";
+const BEING_REWRITTEN: &str = "a program has begun to write it anew";
 const NO_LENGTH: &str = "the system does not report its length; add its content through standard input";
 
 /// Reads until the buffer is full or the file ends. Returns the buffer and the number of bytes read.

@@ -139,6 +139,12 @@ impl TreeScan {
         (status.kind == FileKind::File && (before == stamp || is_renumbered)).then_some((id, entry, status))
     }
 
+    /// Returns the size that a file was last read with, and whether its stamp is still that of then.
+    pub(super) fn last_reading(&self, name: &str, status: &FileStatus) -> Option<(u64, bool)> {
+        let entry = self.recorded(self.id_of(name))?;
+        Some((entry.link.size, entry.stamp == Some(FileStamp::of(status))))
+    }
+
     /// Returns the standard leaves of a file that had this `size`, if adaptive cuts would store it again.
     pub(super) fn standard_leaves(&self, name: &str, size: u64) -> Option<Vec<Cid>> {
         let directory = self.directories.last().filter(|_| self.chunker == ChunkerKind::Adaptive)?;

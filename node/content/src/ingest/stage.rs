@@ -2,12 +2,13 @@
 
 use std::{
     fmt::Debug,
+    fs::File,
     path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use p2p_node_cluster::copies::replicate::{ReplicationOptions, ReplicationReport};
+use p2p_node_cluster::copies::replicate::{ReplicationOptions, ReplicationReport, UploadPace};
 use p2p_node_platform::FileStatus;
 use p2p_node_util::{boxed, io_reason::SkippedEntry, progress::JobProgress};
 use p2p_protocol::{Cid, dag::DagLink};
@@ -33,14 +34,44 @@ pub trait WalkGuide: Debug + Send + Sync {
     /// Is called before a directory is listed, and may give a reason not to. If the previous version lacks the
     /// directory, the call is repeated with `is_new` and must succeed.
     fn enter(&self, directory: &[&str], is_mount_point: bool, is_new: bool) -> Result<(), String>;
-    /// Returns whether a changed file is left for a later walk. One that the previous version lacks is read anyway.
-    fn postpones(&self, file: &[&str], status: &FileStatus) -> bool;
+    /// Says what becomes of a changed file, or of a database with its logs.
+    fn advise(&self, path: &[&str], file: &FoundFile<'_>) -> FileAdvice;
+    /// Returns whether git repositories, which are read whole, stay as the previous version has them.
+    fn keeps_repositories(&self) -> bool;
+    /// Returns the pace of the walk's upload.
+    fn pace(&self) -> Arc<UploadPace>;
 
     /// Returns whether a file may have changed although its stamp has not.
     fn distrusts(&self, file: &[&str], status: &FileStatus) -> bool;
 
     /// Is told what the walk has found at a path.
     fn notice(&self, path: &[&str], finding: WalkFinding);
+}
+
+/// A file that a walk would read.
+#[derive(Debug)]
+pub struct FoundFile<'a> {
+    /// That of a database has the newest time and the sum of the sizes of its files.
+    pub status: FileStatus,
+    /// The open file, unless it is a database.
+    pub file: Option<&'a File>,
+    /// Its size at the last walk that read it.
+    pub saved_size: Option<u64>,
+    /// Whether it was [postponed](FileAdvice::Postpone) in vain.
+    pub is_new: bool,
+}
+
+/// What becomes of a changed file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FileAdvice {
+    /// It is read.
+    Read,
+    /// It stays as the previous version has it. If that lacks it, the guide is asked again.
+    Postpone,
+    /// It stays as the previous version has it, or absent.
+    Keep,
+    /// It counts as unreadable, for this reason.
+    Refuse(&'static str),
 }
 
 /// What a guide is told.
@@ -116,10 +147,11 @@ impl IngestService {
             (scan.is_partial, scan.resends_directories) = (guide.is_partial(), guide.resends_directories());
         }
         tree.filter = guide.filter();
+        let pace = guide.pace();
         tree.guide = Some(guide);
         let reader = FallbackReader::new(tree, previous);
         // Other folders share the links.
-        let job = self.replicate.begin(replication).await.with_pace(Arc::default());
+        let job = self.replicate.begin(replication).await.with_pace(pace);
         // Whether the folder has shrunk is known only after the walk. New files fail it all the same.
         job.allow_reserve();
         let context = (shown, &NoPreviousVersion as &dyn PreviousVersion);
@@ -131,6 +163,11 @@ impl IngestService {
             self.blocking.run(move || scan.commit()).await?;
         }
         Ok(StagedFolder { link, attributes, files, skipped, notes, unmatched, sent })
+    }
+
+    /// Waits until the chunks of the writes that have failed give way to others.
+    pub async fn settle_failed_writes(&self) {
+        self.replicate.settle_failed_jobs().await;
     }
 
     /// Stores all bytes of `reader` as one file, which gets the `annotation` if there is one. A machine without

@@ -9,7 +9,7 @@ use p2p_protocol::{
     dag::{ChildLink, DiffDepth, PathChange, decode},
 };
 
-use super::{DraftNodes, EditableTree, TreeComparer, TreePath, diff};
+use super::{DraftNodes, EditableTree, TreeComparer, TreePath, diff, roots};
 use crate::{Fs, Result};
 
 /// An empty file with a mode and a time, even encrypted, is smaller. Any other with these is larger.
@@ -72,6 +72,15 @@ impl Fs {
         };
         comparer.visit(starts, DiffDepth::Files, count).await?;
         Ok(lost)
+    }
+
+    /// Returns the files and links in which two versions with one key differ, removals first. Cancel-safe.
+    #[boxed]
+    pub async fn changed_files(&self, old: &EditableTree, new: &EditableTree) -> Result<Vec<PathChange>> {
+        let nodes = self.nodes(new);
+        let mut changes = TreeComparer::new(&nodes, &nodes).list(roots(old.root(), new.root()), DiffDepth::Files).await?;
+        changes.sort_by_key(|change| change.new.is_some());
+        Ok(changes)
     }
 
     /// Returns how `old` is lost, unless `new` is only another content of the same file.

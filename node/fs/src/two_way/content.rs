@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::{
+    export::DiskSources,
     inspect::{MAX_PATH_BYTES, ResolvedNode},
     scanner::is_temporary_in_repository,
 };
@@ -213,17 +214,24 @@ impl EntryReader {
     ///
     /// # Errors
     /// Returns the reason if its root is unavailable, or is that of a directory.
-    #[boxed]
     pub async fn open(&self, link: ChildLink) -> Result<StoredMember, String> {
+        self.download(link, DiskSources::default(), false).await
+    }
+
+    /// As [`open`](Self::open), without fetching the chunks that `sources` have. A download that `is_bulk` yields
+    /// to saves.
+    #[boxed]
+    pub async fn download(&self, link: ChildLink, sources: DiskSources, is_bulk: bool) -> Result<StoredMember, String> {
         let DraftNodes { name, source, .. } = &*self.nodes;
+        let source = if is_bulk { source.clone().in_bulk() } else { source.clone() };
         let root = self.nodes.read(link.cid).await.map_err(|why| why.to_string())?;
-        let file = ResolvedNode::new(root, self.fs.local(), name.clone(), None, source.clone());
+        let file = ResolvedNode::new(root, self.fs.local(), name.clone(), None, source);
         let file = file.map_err(|why| why.to_string())?;
         if let DagNode::Symlink { target, .. } = file.node() {
             return Ok(StoredMember::Link(target.clone()));
         }
         let metadata = file.node().metadata();
-        let bytes = self.fs.read(file, name, 0, None).map_err(|why| why.to_string())?;
+        let bytes = self.fs.deps.export.download(file, name, sources).map_err(|why| why.to_string())?;
         Ok(StoredMember::File(metadata, bytes.map_err(|why| why.to_string()).boxed()))
     }
 }

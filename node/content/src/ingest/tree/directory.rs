@@ -104,6 +104,13 @@ impl TreeReader {
         let mut listing = if mounted { DirectoryListing::default() } else { DirectoryListing::read(&directory)? };
         let mut packing = None;
         if !self.options.dry_run && listing.is_repository() {
+            if self.adviser().is_some_and(|guide| guide.keeps_repositories()) {
+                if is_top {
+                    return Err(failure("it is a git repository, which is saved as a whole"));
+                }
+                self.unreadable.push(UnreadableEntry::new(name));
+                return Ok(());
+            }
             packing = Some(repository::packing(&directory));
             // The first listing may be from before a packing that has ended since.
             listing = DirectoryListing::read(&directory)?;

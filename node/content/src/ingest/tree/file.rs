@@ -17,6 +17,7 @@ use p2p_protocol::{
 use super::{CHANGED, IngestBatch, ONLINE_ONLY, TreeReader, UnreadableEntry, WalkEntry, WalkFinding, failure};
 use crate::{
     ingest::{
+        FileAdvice, FoundFile,
         database::{self, DatabaseCapture, DatabaseFile},
         open_file::{FileReadStep, KEEPS_CHANGING, OpenFile},
     },
@@ -45,9 +46,7 @@ impl TreeReader {
             self.names.push(self.display_path(name));
         } else if !self.frames.is_empty() && database::is_database(&file, &status) {
             self.begin_database(entry, name, true);
-        } else if self.is_postponed(entry, name, &status) {
-            self.unreadable.push(UnreadableEntry::new(name).or_read(entry));
-        } else {
+        } else if self.is_admitted(entry, UnreadableEntry::new(name), &[(name, status)], Some(&file)) {
             let attributes = self.attributes_of(&status, Some(&file))?;
             self.start_reading(name, &status, attributes, (file, status));
         }
@@ -77,10 +76,35 @@ impl TreeReader {
         Ok(())
     }
 
-    fn is_postponed(&mut self, entry: &WalkEntry, name: &str, status: &FileStatus) -> bool {
-        let waits = !entry.is_new && self.adviser().is_some_and(|guide| guide.postpones(&self.path(name), status));
-        self.stats.files += u64::from(waits);
-        waits
+    /// Asks the guide about a file, or about the `members` of a database, the first of which is that itself. Unless they
+    /// are to be read, it arranges for the `previous` ones.
+    fn is_admitted(
+        &mut self,
+        entry: &WalkEntry,
+        previous: UnreadableEntry,
+        members: &[(&str, FileStatus)],
+        file: Option<&File>,
+    ) -> bool {
+        let (Some(guide), Some((name, own))) = (self.adviser(), members.first()) else { return true };
+        let last_reading = |(name, status): &(&str, FileStatus)| self.scan.as_ref()?.last_reading(name, status);
+        let readings: Vec<_> = members.iter().map(last_reading).collect();
+        // It is read only because it is its turn, or its stamp is distrusted. No later walk would come back for it.
+        if readings.iter().all(|reading| reading.is_some_and(|(_, has_same_stamp)| has_same_stamp)) {
+            return true;
+        }
+        let statuses = || members.iter().map(|(_, status)| status);
+        let size = statuses().map(|status| status.size).sum();
+        let modified = statuses().map(|status| status.modified).fold(own.modified, Ord::max);
+        let saved_size = readings[0].map(|_| readings.iter().flatten().map(|(size, _)| size).sum());
+        let found = FoundFile { status: FileStatus { size, modified, ..*own }, file, saved_size, is_new: entry.is_new };
+        match guide.advise(&self.path(name), &found) {
+            FileAdvice::Read => return true,
+            FileAdvice::Postpone => self.unreadable.push(previous.or_read(entry)),
+            FileAdvice::Keep => self.unreadable.push(previous),
+            FileAdvice::Refuse(why) => self.record_failure_of(previous, why),
+        }
+        self.stats.files += 1;
+        false
     }
 
     /// Returns what the folder's record has of a file that need not be read.
@@ -134,6 +158,7 @@ impl TreeReader {
         self.scan.iter_mut().for_each(|scan| scan.begin_file(name, status, has_extended));
         let mut file =
             OpenFile::new(name.to_owned(), content.0, content.1, self.metadata(status), self.profile.clone());
+        file.waits_for_writer = self.adviser().is_some();
         file.stored_leaves =
             self.scan.as_ref().and_then(|scan| scan.standard_leaves(name, status.size)).unwrap_or_default();
         self.file = Some((file, attributes));
@@ -189,17 +214,16 @@ impl TreeReader {
     fn begin_database(&mut self, entry: &WalkEntry, name: &str, in_place: bool) {
         self.database.clear();
         let own = self.status_of(&entry.listed.raw).ok();
-        let others = self.take_companions(name);
-        let previous = UnreadableEntry { is_database: true, ..UnreadableEntry::new(name) };
+        self.take_companions(name);
+        let previous = || UnreadableEntry { is_database: true, ..UnreadableEntry::new(name) };
         if DatabaseLog::ALL.iter().any(|log| self.is_placeholder([name, log.ending()].concat().as_ref())) {
-            return self.record_failure_of(previous, "its log or journal is online-only; download that");
+            return self.record_failure_of(previous(), "its log or journal is online-only; download that");
         }
-        let modified = others.iter().chain(&own).map(|file| file.modified).max();
-        if own
-            .zip(modified)
-            .is_some_and(|(own, modified)| self.is_postponed(entry, name, &FileStatus { modified, ..own }))
-        {
-            return self.unreadable.push(previous.or_read(entry));
+        let logs = DatabaseLog::ALL.map(|log| [name, log.ending()].concat());
+        let logs = logs.iter().filter_map(|log| Some((log.as_str(), self.status_of(log.as_ref()).ok()?)));
+        let members: Vec<_> = own.map(|own| (name, own)).into_iter().chain(logs.filter(|(_, log)| log.size > 0)).collect();
+        if own.is_some() && !self.is_admitted(entry, previous(), &members, None) {
+            return;
         }
         let is_recorded = |name: &str, status: &FileStatus| self.unchanged(name, || Some(*status)).is_some();
         let captured = self.directory().and_then(|directory| {
@@ -218,8 +242,8 @@ impl TreeReader {
                 self.stats.excluded += (count - files.len()) as u64;
                 self.database = files.into();
             }
-            Ok(None) => self.record_failure_of(previous, KEEPS_CHANGING),
-            Err(why) => self.record_error(previous, &why),
+            Ok(None) => self.record_failure_of(previous(), KEEPS_CHANGING),
+            Err(why) => self.record_error(previous(), &why),
         }
     }
 

@@ -10,9 +10,10 @@ use futures::{
     FutureExt as _,
     future::{BoxFuture, ready},
 };
+use p2p_node_cluster::copies::replicate::UploadPace;
 use p2p_node_content::{
     distinct_chunks::DistinctChunks,
-    ingest::{PreviousEntry, PreviousVersion, WalkFinding, WalkGuide},
+    ingest::{FileAdvice, FoundFile, PreviousEntry, PreviousVersion, WalkFinding, WalkGuide},
     scanner::FolderFilter,
 };
 use p2p_node_fs::{
@@ -107,13 +108,22 @@ impl WalkGuide for RoundGuide {
         Ok(())
     }
 
-    fn postpones(&self, file: &[&str], status: &FileStatus) -> bool {
-        let Some(before) = &self.postponed_before else { return false };
-        let modified = Duration::new(status.modified.0.max(0) as u64, status.modified.1);
-        if UNIX_EPOCH.elapsed().unwrap_or_default().abs_diff(modified) >= BUSY {
-            return false;
+    fn advise(&self, path: &[&str], found: &FoundFile<'_>) -> FileAdvice {
+        let Some(before) = self.postponed_before.as_ref().filter(|_| !found.is_new) else { return FileAdvice::Read };
+        let modified = Duration::new(found.status.modified.0.max(0) as u64, found.status.modified.1);
+        let is_busy = UNIX_EPOCH.elapsed().unwrap_or_default().abs_diff(modified) < BUSY;
+        if is_busy && lock(&self.found).postponed.postpone(owned(path), found.status.size, before) {
+            return FileAdvice::Postpone;
         }
-        lock(&self.found).postponed.postpone(owned(file), status.size, before)
+        FileAdvice::Read
+    }
+
+    fn keeps_repositories(&self) -> bool {
+        false
+    }
+
+    fn pace(&self) -> Arc<UploadPace> {
+        Arc::default()
     }
 
     fn distrusts(&self, file: &[&str], status: &FileStatus) -> bool {
