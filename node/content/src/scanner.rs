@@ -1,12 +1,16 @@
 //! Lists one directory of a user's folder, and says what each entry is: for `add`, and for sync in either direction.
 //!
 //! A [`DirectoryListing`] gives its [`patterns`] to the folder's [`filter`]. The [`EntryScanner`] then asks that about
-//! each entry, and keeps [`groups`] together. Every function blocks.
+//! each entry, and keeps [`groups`] together. A synced folder also has a [`memory`] of its patterns. Every function blocks.
 
+mod checkout;
+mod editors;
 mod filter;
 mod groups;
 mod litter;
+mod memory;
 mod patterns;
+mod search;
 
 use std::{
     ffi::{OsStr, OsString},
@@ -18,15 +22,19 @@ use p2p_node_platform::{Dir, FileId, FileKind};
 use p2p_protocol::dag::MAX_ENTRIES;
 
 pub(crate) use self::groups::{OBJECTS, is_database_log, is_unfinished};
-use self::{filter::DirectoryRules, litter::file_of_cloud_stub};
+use self::{editors::UnnamedCompanion, filter::DirectoryRules, litter::file_of_cloud_stub};
 pub use self::{
-    filter::{FolderFilter, OtherPatterns},
+    filter::{FolderFilter, OtherPatterns, PatternEdit},
     groups::{
         DATABASE_INDEX, REPOSITORY_ENTRIES, companion_endings, companions, database_of, is_database_size,
         is_temporary_in_repository, may_be_database,
     },
     litter::{is_litter, is_unlisted, is_view_cache},
-    patterns::{MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_two_way_directory},
+    memory::{HoldCause, PatternMemory, WithheldPaths},
+    patterns::{
+        MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_two_way_directory,
+        syncthing::SYNCTHING_FILE,
+    },
 };
 use crate::record::{GUEST_SCANS, MARKER};
 
@@ -142,14 +150,7 @@ impl<'a> EntryScanner<'a> {
     /// Gives the filter the directory's pattern file, and its `others` versions. `top` is the folder's place. Fails if
     /// the file cannot be read, because the directory could then expose files that must not leave this machine.
     pub fn read_patterns(&self, listing: &DirectoryListing, top: &Path, others: Vec<OtherPatterns>) -> io::Result<()> {
-        let mut rules = DirectoryRules { own: PatternList::default(), others, is_repository: listing.is_repository() };
-        if listing.has(PATTERN_FILE) {
-            let text = PatternList::read_text(self.directory);
-            let text = text.map_err(|why| io::Error::other(format!("{PATTERN_FILE} in it cannot be used: {why}")))?;
-            rules.own = PatternList::of_file(&text, &top.join(self.path.join("/")));
-        }
-        self.filter.set_directory(self.path, rules);
-        Ok(())
+        self.filter.read_directory(self.directory, self.path, listing, top, others)
     }
 
     /// Fails with `NotFound` if the entry has gone, and with `InvalidFilename` if its name cannot be stored.
@@ -164,9 +165,15 @@ impl<'a> EntryScanner<'a> {
         let is_placeholder = |name: &str| (self.has_placeholder)(self.directory, name.as_ref());
         let is_database_in_cloud =
             |name: &str| is_placeholder(name) && status_of(name).is_some_and(|found| may_be_database(&found));
-        if is_directory && is_two_way_directory(name)
-            || self.filter.leaves_out(self.path, name, is_directory, &status_of)
-            || kind == FileKind::File && database_of(name).is_some_and(is_database_in_cloud)
+        if is_directory && is_two_way_directory(name) {
+            return Ok(EntryVerdict::Excluded(kind));
+        }
+        if self.filter.leaves_out(self.path, name, is_directory, &status_of) {
+            self.filter.note_left_out(self.path, name, is_directory);
+            return Ok(EntryVerdict::Excluded(kind));
+        }
+        if kind == FileKind::File
+            && (database_of(name).is_some_and(is_database_in_cloud) || self.may_belong_to_excluded(name)?)
         {
             return Ok(EntryVerdict::Excluded(kind));
         }
@@ -178,6 +185,17 @@ impl<'a> EntryScanner<'a> {
             FileKind::Directory => self.look_at_directory(name)?,
             FileKind::File | FileKind::Symlink => EntryVerdict::Read(kind),
         })
+    }
+
+    /// Returns whether `name` is an editor's file, and the one that is being edited may be excluded.
+    fn may_belong_to_excluded(&self, name: &str) -> io::Result<bool> {
+        let Some(companion) = UnnamedCompanion::of(name).filter(|_| self.filter.has_patterns()) else {
+            return Ok(false);
+        };
+        let entries = self.directory.entries(MAX_ENTRIES)?;
+        let files = entries.iter().filter(|(_, kind)| *kind != Some(FileKind::Directory));
+        let mut names = files.filter_map(|(raw, _)| raw.to_str());
+        Ok(names.any(|file| companion.may_belong_to(file) && self.filter.has_pattern_for(self.path, file)))
     }
 
     fn look_at_directory(&self, name: &str) -> io::Result<EntryVerdict> {
@@ -206,7 +224,7 @@ pub fn is_left_out(top: &Path, exclude: &[String], path: &[String]) -> bool {
         let Ok(directory) = Dir::open(&place) else { return false };
         let own = PatternList::of_file(&PatternList::read_text(&directory).unwrap_or_default(), &place);
         let is_repository = REPOSITORY_ENTRIES.iter().all(|entry| directory.status_of(entry).is_ok());
-        filter.set_directory(above, DirectoryRules { own, others: Vec::new(), is_repository });
+        filter.set_directory(above, DirectoryRules { own, is_repository, ..DirectoryRules::default() });
         if let Some(database) = database_of(name)
             && is_database_log(&directory, name)
         {

@@ -6,8 +6,10 @@
 
 mod busy;
 mod changes;
+mod interrupt;
 mod loss_watch;
-mod one_way;
+mod network_mark;
+pub(crate) mod one_way;
 mod plan;
 pub(crate) mod record;
 mod save_watch;
@@ -47,6 +49,7 @@ use tokio::{
 };
 
 use self::{
+    interrupt::RequestQueue,
     one_way::OneWayRounds,
     record::SyncRecord,
     save_watch::STALL_MINUTES,
@@ -59,6 +62,7 @@ pub use self::{
     two_way::{FirstContact, WithheldEntries},
     worker::RoundReport,
 };
+pub use p2p_node_content::scanner::HoldCause;
 
 /// Synced folders per machine. Each has a watcher, and Linux allows a user 128 by default.
 const MAX_FOLDERS: usize = 64;
@@ -101,6 +105,8 @@ pub enum FolderSyncError {
     NoRecord(PathBuf),
     #[error("the record of {} in .p2p-sync is damaged", .0.display())]
     DamagedRecord(PathBuf),
+    #[error("{} is synced with another network", .0.display())]
+    OtherNetwork(PathBuf),
     #[error("cannot use the folder: {0}")]
     Disk(String),
     #[error("no machine that stores copies is reachable; the changes are sent when one is back")]
@@ -144,7 +150,7 @@ pub enum FolderCondition {
     InStep,
     /// So many files vanished that they stay in the store until the user confirms.
     DeletionsWait(u64),
-    /// Another machine's change of a pattern file would send these entries, which stay here until the user confirms.
+    /// Only patterns that it no longer has leave these entries out. They stay here until the user confirms.
     Withholds(WithheldEntries),
     /// It is saved, but its name gives this version, which did not come from it.
     Apart(Box<Publication>),
@@ -183,6 +189,10 @@ pub struct SyncedFolder {
     pub skipped: Arc<[SkippedEntry]>,
     /// Why changes are found only by scanning, if they are.
     pub unwatched: Option<String>,
+    /// The lines of its pattern files that are probably slips.
+    pub warnings: Vec<String>,
+    /// Whether it obeys a `.stignore`.
+    pub obeys_syncthing: bool,
     /// Whether changes of other machines are written into it.
     pub is_two_way: bool,
     /// The only paths that such a folder has here, unless there are none.
@@ -306,6 +316,7 @@ impl SyncService {
 
     fn spawn(&self, record: SyncRecord) -> RunningFolder {
         let (requests, receiver) = mpsc::channel(MAX_REQUESTS);
+        let receiver = RequestQueue::new(receiver);
         let (shown, view) = watch::channel(WorkerView::new(record.clone()));
         let deps = self.deps.clone();
         let work = if record.is_two_way {
@@ -366,6 +377,14 @@ impl SyncService {
         tokio::task::spawn_blocking(move || two_way::recorded_name(&path)).await.ok()?
     }
 
+    /// Returns whether the folder at `path` was last synced both ways in another network.
+    #[boxed]
+    pub async fn is_of_other_network(&self, path: &Path) -> bool {
+        let path = path.to_owned();
+        let mark = tokio::task::spawn_blocking(move || two_way::settings::network_of(&path)).await;
+        mark.ok().flatten().is_some_and(|mark| mark != network_mark::mark_of(&self.deps))
+    }
+
     /// Keeps a folder under `name` from now on, and returns after a whole scan.
     /// The work goes on if the caller is cancelled.
     ///
@@ -385,7 +404,8 @@ impl SyncService {
             service.check_command(&path, &name, &command).await?;
             let (requests, view, one_way) = service.enlist(&path, name, command.two_way).await?;
             let (reply, outcome) = oneshot::channel();
-            requests.send(RoundRequest { command, progress, reply }).await.map_err(|_| FolderSyncError::Stopped)?;
+            let request = RoundRequest { command, progress, reply, notes: Vec::new() };
+            requests.send(request).await.map_err(|_| FolderSyncError::Stopped)?;
             let outcome = outcome.await.map_err(|_| FolderSyncError::Stopped)?;
             if outcome.is_err() && !view.borrow().record.has_begun() {
                 let _unknown = service.forget(&path).await;

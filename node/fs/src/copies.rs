@@ -9,7 +9,7 @@ use p2p_node_cluster::copies::{
 };
 use p2p_node_content::inspect::{PublicationChunks, ReadError, fetch_error};
 use p2p_node_util::boxed;
-use p2p_protocol::{ChunkRef, catalogue::Publication};
+use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication};
 
 use crate::{CopyWait, Fs, FsError, Result};
 
@@ -94,8 +94,14 @@ impl Fs {
 
     /// Returns whether every machine that may hold a copy is connected.
     pub fn is_all_connected(&self) -> bool {
+        self.deps.catch_up.is_complete() && self.absent_members().is_empty()
+    }
+
+    /// Returns the machines that may hold a copy, and are not connected.
+    pub fn absent_members(&self) -> Vec<PeerId> {
         let connected = self.deps.locate.connected();
-        let is_here = |member| self.deps.catalogue.is_excluded(member) || connected.contains(member);
-        self.deps.catch_up.is_complete() && self.deps.catch_up.members().iter().all(is_here)
+        let mut members = self.deps.catch_up.members();
+        members.retain(|member| !self.deps.catalogue.is_excluded(member) && !connected.contains(member));
+        members
     }
 }

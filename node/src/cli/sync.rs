@@ -97,6 +97,7 @@ pub(super) async fn run(
         while let Some(line) = lines.next(|_| {}).await? {
             is_empty = false;
             print(&line, global, output)?;
+            line.warnings.iter().for_each(|warning| output::warn(warning));
         }
         if is_empty && !output.is_json() && global.quiet == 0 {
             output::note("No folder is synced on this machine. `p2p-node sync DIR` begins with one.");

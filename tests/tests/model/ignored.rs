@@ -1,8 +1,14 @@
-//! Patterns that change and arrive in a two-way folder. No user ever agrees to send what they have hidden.
+//! Patterns that change, arrive, vanish and lose their path in a two-way folder. No user ever agrees to send what they have hidden.
 
 use std::{fs, path::Path};
 
-use p2p_node::api::commands::rm::RmRequest;
+use p2p_node::{
+    api::commands::{
+        rm::RmRequest,
+        sync::{SyncListRequest, SyncStartRequest},
+    },
+    report::SyncState,
+};
 use serde_json::json;
 
 use super::{
@@ -16,10 +22,12 @@ use crate::machines::LABELS;
 const IGNORED_FILES_STAY: &str = "two-way, an ignored file stays on its machine";
 const PATTERNS: &str = ".p2pignore";
 const PRIVATE: &str = "private-";
+/// A directory with a private file, whose pattern names it.
+const SHELF: &str = "shelf-";
 
 pub fn is_pattern_or_private(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.starts_with(PATTERNS) || name.starts_with(PRIVATE)
+    name.starts_with(PATTERNS) || name.starts_with(SHELF) || name.contains(PRIVATE)
 }
 
 /// Runs `change` on the text of the pattern file. The folder is paused, so that no other text arrives meanwhile.
@@ -31,15 +39,47 @@ async fn edit_patterns(world: &mut World, step: &Step, change: impl FnOnce(Strin
     while_paused(world, step, edit).await
 }
 
+/// Scans the folder, and returns whether that has succeeded. No folder can hold a pattern that it has never seen.
+async fn has_read_patterns(world: &World, step: &Step) -> bool {
+    if !world.machines.is_running(user(step)) {
+        return false;
+    }
+    let client = world.machines.client(user(step));
+    let folders = client.command::<SyncListRequest>(json!({})).await.unwrap_or_default();
+    if folders.iter().all(|line| line.name != NAME) {
+        return false;
+    }
+    let path = world.machines.home(user(step), NAME);
+    let request = json!({ "path": path, "options": {}, "confirm": false, "replace": false });
+    client.command::<SyncStartRequest>(request).await.is_ok_and(|lines| {
+        let has_scanned = lines[0].state == SyncState::InStep || lines[0].summary.contains("no longer leaves out");
+        has_scanned && lines[0].only.is_empty() && lines[0].skipped.is_empty()
+    })
+}
+
+/// Adds a file with its pattern, and an editor's swap file. Every other one is on a shelf, which is then renamed.
 pub async fn add_private_file(world: &mut World, step: &Step) -> Verdict {
-    let name = format!("{PRIVATE}{}-{}", LABELS[user(step)], world.record.next_number());
-    let path = world.machines.home(user(step), NAME).join(&name);
-    world.two_way.private.push(path.clone());
+    let number = world.record.next_number();
+    let own = format!("{}-{number}", LABELS[user(step)]);
+    let folder = world.machines.home(user(step), NAME);
+    let shelf = if number.is_multiple_of(2) { format!("{SHELF}{own}/") } else { String::new() };
+    let names = [format!("{PRIVATE}{own}"), format!(".{PRIVATE}{own}.swp")];
+    let mut place = folder.join(&shelf);
     let add = |text| {
-        fs::write(path, "secret").expect("a writable directory");
-        format!("{text}{name}\n")
+        fs::create_dir_all(&place).expect("a writable directory");
+        for name in &names {
+            fs::write(place.join(name), "secret").expect("a writable directory");
+        }
+        format!("{text}{shelf}{}\n", names[0])
     };
-    edit_patterns(world, step, add).await
+    edit_patterns(world, step, add).await?;
+    if !shelf.is_empty() && has_read_patterns(world, step).await {
+        let renamed = folder.join(format!("{SHELF}{own}-renamed"));
+        while_paused(world, step, |_, _| fs::rename(&place, &renamed).expect("a writable directory")).await?;
+        place = renamed;
+    }
+    world.two_way.private.extend(names.map(|name| place.join(name)));
+    Ok(())
 }
 
 pub async fn drop_patterns_of_others(world: &mut World, step: &Step) -> Verdict {
@@ -47,7 +87,11 @@ pub async fn drop_patterns_of_others(world: &mut World, step: &Step) -> Verdict 
     edit_patterns(world, step, |text| text.split_inclusive('\n').filter(is_own).collect()).await
 }
 
+/// The NAS removes it from the name. On a machine with the folder it vanishes from the disk, as with `git stash -u`.
 pub async fn remove_pattern_file(world: &mut World, step: &Step) -> Verdict {
+    if step.machine == user(step) && has_read_patterns(world, step).await {
+        return while_paused(world, step, |_, folder| drop(fs::remove_file(folder.join(PATTERNS)))).await;
+    }
     let client = world.machines.client(step.machine);
     let removing = client.command::<RmRequest>(json!({ "references": [format!("{NAME}/{PATTERNS}")] }));
     let _may_be_absent = world.at_pace(step, removing).await;
@@ -57,7 +101,7 @@ pub async fn remove_pattern_file(world: &mut World, step: &Step) -> Verdict {
 /// Checks that the private files are on their disks alone. Without them, the folders must end their questions.
 pub async fn check_and_delete(world: &World) -> Verdict {
     let stored = world.machines.client(0).tree(NAME).await;
-    let is_clean = stored.as_ref().is_ok_and(|tree| tree.keys().all(|path| !path.starts_with(PRIVATE)));
+    let is_clean = stored.as_ref().is_ok_and(|tree| tree.keys().all(|path| !path.contains(PRIVATE)));
     require!(IGNORED_FILES_STAY, is_clean, "the name has {stored:?}");
     for path in &world.two_way.private {
         require!(IGNORED_FILES_STAY, fs::remove_file(path).is_ok(), "{} is gone", path.display());

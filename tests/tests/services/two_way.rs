@@ -5,8 +5,11 @@
 mod cuts;
 mod folders;
 mod fronts;
+mod held_patterns;
+mod interruptions;
 mod left_out;
 mod machines;
+mod networks;
 mod overtaking;
 mod repositories;
 mod stalls;

@@ -13,7 +13,11 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt as _, StreamExt as _, future::{BoxFuture, join_all}, stream::FuturesUnordered};
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, join_all},
+    stream::FuturesUnordered,
+};
 use p2p_node_net::{Network, PeerInfo, PeerTable};
 use p2p_node_util::{
     boxed, lock,

@@ -49,7 +49,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub use self::session::OfferReply;
-use self::{bulk::BulkPace, presence::LocalPresence, serve::TransferBudget, session::TransferSession, stream::TransferTraffic};
+use self::{
+    bulk::BulkPace, presence::LocalPresence, serve::TransferBudget, session::TransferSession, stream::TransferTraffic,
+};
 use super::{fetch::ReadCache, references::ReferenceTable, throttle::BackgroundThrottle};
 
 /// Bytes per permit of the semaphores that limit chunks in flight.

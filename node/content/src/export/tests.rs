@@ -555,7 +555,8 @@ fn five_percent_of_inodes_stay_free() {
 
 async fn cat(fixture: &ExportFixture, root: Cid, offset: u64, length: Option<u64>) -> Result<Vec<u8>> {
     let found = resolve_root(root, &[], "x", fixture.memory.clone()).await?;
-    let pieces: Vec<Bytes> = cat::stream(found, "it", offset, length, &ReadBudget::default(), None)?.try_collect().await?;
+    let pieces: Vec<Bytes> =
+        cat::stream(found, "it", offset, length, &ReadBudget::default(), None)?.try_collect().await?;
     Ok(pieces.concat())
 }
 

@@ -191,13 +191,18 @@ impl TreeReader {
     /// Returns the result once the walk is [`done`](Self::done).
     pub(super) fn outcome(self) -> Result<ReaderOutcome> {
         let whole = self.failures.is_empty();
+        let mut notes = self.stats.notes();
+        // A synced folder shows them itself, for as long as they last.
+        if self.guide.is_none() {
+            notes.extend(self.filter.warnings());
+        }
         match self.root {
             Some((link, kind, attributes)) if whole || self.options.keep_going => Ok(ReaderOutcome {
                 link,
                 kind,
                 attributes,
                 skipped: self.failures.into_skipped(),
-                notes: self.stats.notes(),
+                notes,
                 unmatched: self.filter.unmatched(),
                 files: self.stats.files,
                 scan: self.scan,

@@ -1,5 +1,7 @@
 //! Decides what is left out of a folder: by given patterns, by those of its directories, by `--only`, or as litter.
 
+mod reading;
+
 use std::{
     collections::{BTreeMap, HashMap},
     path::Path,
@@ -9,9 +11,11 @@ use std::{
 use p2p_node_platform::FileStatus;
 use p2p_node_util::{lock, plain_text::composed};
 
+pub use self::reading::PatternEdit;
+use self::reading::ReadPatternFiles;
 use super::{
-    PATTERN_FILE, PatternList, database_of, groups::VITAL_ENTRIES, is_two_way_directory, litter::is_litter,
-    may_be_database,
+    HoldCause, PATTERN_FILE, PatternList, database_of, editors::edited_files, groups::VITAL_ENTRIES,
+    is_two_way_directory, litter::is_litter, may_be_database, memory::ActiveMemory,
 };
 
 /// A version of a directory's pattern file that is not on the disk.
@@ -19,8 +23,8 @@ use super::{
 pub struct OtherPatterns {
     /// Its lines.
     pub list: PatternList,
-    /// Whether another machine has replaced it, so that it holds only until this machine's user agrees.
-    pub is_replaced: bool,
+    /// Set if it holds only until this machine's user agrees.
+    pub hold: Option<HoldCause>,
 }
 
 /// What one directory means for all below it. An entry is left out if it is with any version of the pattern file.
@@ -28,6 +32,8 @@ pub struct OtherPatterns {
 pub(super) struct DirectoryRules {
     pub(super) own: PatternList,
     pub(super) others: Vec<OtherPatterns>,
+    /// The version that was saved since the directory was listed.
+    pub(super) edited: Option<OtherPatterns>,
     pub(super) is_repository: bool,
 }
 
@@ -42,6 +48,9 @@ struct FilterRules {
     only: Vec<Vec<String>>,
     /// Such a folder leaves litter out unless a pattern takes it in, and syncs its pattern files unless one names them.
     is_two_way: bool,
+    /// Only a synced folder has one.
+    memory: Option<ActiveMemory>,
+    read: ReadPatternFiles,
 }
 
 /// An entry of a directory that is not left out.
@@ -50,15 +59,17 @@ struct FilterQuery<'a> {
     directory: &'a [String],
     name: &'a str,
     is_directory: bool,
-    /// Whether pattern files count that another machine has replaced.
-    obeys_replaced: bool,
+    /// The held patterns count up to this cause.
+    last_hold: Option<HoldCause>,
+    /// Whether [`DirectoryRules::edited`] counts.
+    obeys_edits: bool,
     /// The depth of the repository that it is in, if that is read as one entry.
     repository: Option<usize>,
 }
 
 impl<'a> FilterQuery<'a> {
     fn new(directory: &'a [String], name: &'a str, is_directory: bool) -> Self {
-        Self { directory, name, is_directory, obeys_replaced: true, repository: None }
+        Self { directory, name, is_directory, last_hold: Some(HoldCause::Moved), obeys_edits: true, repository: None }
     }
 
     fn at(path: &'a [String], is_directory: bool) -> Self {
@@ -83,8 +94,26 @@ impl FilterRules {
     }
 
     fn excludes(&self, query: FilterQuery<'_>) -> bool {
-        let verdict = if self.has_patterns() { self.verdict(query, None) } else { None };
+        let mut verdict = None;
+        if self.has_patterns() {
+            let is_excluded = |name: &str| self.verdict(FilterQuery { name, ..query }, None) == Some(true);
+            // An editor's swap file has the text of its file, which need not have been saved yet.
+            if !query.is_directory && edited_files(query.name).any(is_excluded) {
+                return true;
+            }
+            verdict = self.verdict(query, None);
+        }
         verdict.unwrap_or_else(|| self.is_two_way && is_litter(query.name))
+    }
+
+    /// Returns why an entry is left out, if that is only until the user agrees.
+    fn hold_on(&self, query: FilterQuery<'_>) -> Option<HoldCause> {
+        use HoldCause::{Arrived, CheckedOut, Moved, Syncthing, Vanished};
+        let excludes = |last_hold| self.excludes(FilterQuery { last_hold, ..query });
+        if !self.has_chosen(query) || excludes(None) {
+            return None;
+        }
+        [Syncthing, Arrived, Vanished, CheckedOut, Moved].into_iter().find(|cause| excludes(Some(*cause)))
     }
 
     /// Asks the given patterns, and then the files from the nearest on. With `min_depth`, only the files up to there.
@@ -114,9 +143,12 @@ impl FilterRules {
             let ask =
                 |list: &PatternList| if must_be_named && !list.names_pattern_file() { None } else { ask(list, depth) };
             let mut verdict = ask(&rules.own);
-            for other in rules.others.iter().filter(|other| query.obeys_replaced || !other.is_replaced) {
+            let others = rules.others.iter().chain(rules.edited.iter().filter(|_| query.obeys_edits));
+            for other in others.filter(|other| other.hold <= query.last_hold) {
                 verdict = match (verdict, ask(&other.list)) {
                     (Some(true), _) | (_, Some(true)) => Some(true),
+                    // These were never the directory's own file, so they lack its `!` for no reason.
+                    (own, _) if matches!(other.hold, Some(HoldCause::Moved | HoldCause::Syncthing)) => own,
                     // A `!` overrides the files above only if every version has it.
                     (Some(false), Some(false)) => Some(false),
                     _ => None,
@@ -224,6 +256,11 @@ impl FolderFilter {
             || !is_directory && database_of(name).is_some_and(is_excluded_database)
     }
 
+    /// Returns whether a pattern leaves out the file `name` of an included directory.
+    pub(super) fn has_pattern_for(&self, directory: &[String], name: &str) -> bool {
+        lock(&self.0).verdict(FilterQuery::new(directory, name, false), None) == Some(true)
+    }
+
     /// Returns whether patterns leave out a repository's `HEAD`, and so all of it.
     pub fn excludes_repository(&self, path: &[String]) -> bool {
         lock(&self.0).excludes(FilterQuery::new(path, "HEAD", false))
@@ -238,15 +275,6 @@ impl FolderFilter {
     /// Returns whether `--only` includes an entry.
     pub fn has_chosen(&self, path: &[String], is_directory: bool) -> bool {
         path.is_empty() || lock(&self.0).has_chosen(FilterQuery::at(path, is_directory))
-    }
-
-    /// Returns whether an entry is left out only until the user agrees to another machine's patterns.
-    pub fn withholds(&self, path: &[String], is_directory: bool) -> bool {
-        let rules = lock(&self.0);
-        let query = FilterQuery::at(path, is_directory);
-        rules.has_chosen(query)
-            && rules.excludes(query)
-            && !rules.excludes(FilterQuery { obeys_replaced: false, ..query })
     }
 
     /// Returns whether a pattern from outside the directory `from` excludes something in it that would not be excluded
@@ -359,10 +387,11 @@ mod tests {
             let filter = FolderFilter::default();
             filter.set_two_way(&[]);
             filter.set_directory(&[], file(top));
-            let others = vec![OtherPatterns { list: file(before).own, is_replaced: true }];
+            let others = vec![OtherPatterns { list: file(before).own, hold: Some(HoldCause::Arrived) }];
             filter.set_directory(&split("d"), DirectoryRules { others, ..file(now) });
             let path = format!("d/{name}");
-            let found = (excludes(&filter, &path, false), filter.withholds(&split(&path), false));
+            let is_withheld = lock(&filter.0).hold_on(FilterQuery::at(&split(&path), false)).is_some();
+            let found = (excludes(&filter, &path, false), is_withheld);
             assert_eq!(found, expected, "{name} with {top:?}, {now:?} and {before:?}");
         }
     }

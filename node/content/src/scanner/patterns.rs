@@ -4,9 +4,16 @@
 //! Given patterns override files, and deeper files override shallower ones. Names and patterns are compared in composed
 //! Unicode form. Where people mean more than git reads, a line has further [readings](PatternLine).
 
-use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path};
+pub(super) mod slips;
+pub(super) mod syncthing;
 
-use gix_glob::{Pattern, pattern::Case, wildmatch};
+use std::{borrow::Cow, collections::BTreeSet, fs::File, io::Read as _, path::Path};
+
+use gix_glob::{
+    Pattern,
+    pattern::{Case, Mode},
+    wildmatch,
+};
 use p2p_node_platform::{self as platform, Dir};
 use p2p_node_util::{
     io_reason::reason,
@@ -36,6 +43,8 @@ struct PatternLine {
     /// The pattern as git reads it, and one for each alternative of `{a,b}`. On Windows, each also as a path.
     readings: Vec<Pattern>,
     case: Case,
+    /// Whether paths are compared in lower case, which unlike `case` goes beyond A to Z.
+    is_lower_case: bool,
 }
 
 impl PatternLine {
@@ -44,7 +53,13 @@ impl PatternLine {
         let readings = std::iter::once(pattern.to_string()).chain(alternatives(&pattern));
         let readings = readings.flat_map(|reading| BTreeSet::from([with_slashes(&reading), reading]));
         let readings = readings.filter_map(|reading| Pattern::from_bytes(reading.as_bytes())).collect();
-        Self { text: text.to_owned(), is_negated: pattern.starts_with('!'), readings, case: Case::Sensitive }
+        Self {
+            text: text.to_owned(),
+            is_negated: pattern.starts_with('!'),
+            readings,
+            case: Case::Sensitive,
+            is_lower_case: false,
+        }
     }
 
     /// Reads a line of the pattern file in the directory `place`. Beyond git's rules, it may have Syncthing's prefixes,
@@ -74,21 +89,75 @@ impl PatternLine {
     }
 
     fn matches(&self, path: &str, is_directory: bool) -> bool {
-        let (name_at, mode) = (path.rfind('/').map(|at| at + 1), wildmatch::Mode::NO_MATCH_SLASH_LITERAL);
-        let matches =
-            |of: &Pattern| of.matches_repo_relative_path(path.into(), name_at, Some(is_directory), self.case, mode);
-        self.readings.iter().any(matches)
+        let path = if self.is_lower_case { Cow::Owned(path.to_lowercase()) } else { Cow::Borrowed(path) };
+        self.readings.iter().any(|reading| is_match(reading, &path, is_directory, self.case))
     }
+
+    /// Returns a split for each slash between the names of its paths.
+    fn splits(&self) -> Vec<PatternSplit> {
+        let start = match self.case {
+            _ if self.is_negated => "!",
+            Case::Fold => "(?i)",
+            Case::Sensitive => "",
+        };
+        let mut splits = Vec::new();
+        for reading in &self.readings {
+            let text = reading.text.to_string();
+            let end = if reading.mode.contains(Mode::MUST_BE_DIR) { "/" } else { "" };
+            for (above, rest) in text.match_indices('/').map(|(at, _)| text.split_at(at)) {
+                // What follows `**` matches at any depth, whatever the directories are called.
+                if !above.ends_with("**")
+                    && let Some(directory) = Pattern::from_bytes(format!("/{above}").as_bytes())
+                {
+                    splits.push(PatternSplit { directory, case: self.case, rest: format!("{start}{rest}{end}") });
+                }
+            }
+        }
+        splits
+    }
+}
+
+fn is_match(pattern: &Pattern, path: &str, is_directory: bool, case: Case) -> bool {
+    let name_at = path.rfind('/').map(|at| at + 1);
+    let mode = wildmatch::Mode::NO_MATCH_SLASH_LITERAL;
+    pattern.matches_repo_relative_path(path.into(), name_at, Some(is_directory), case, mode)
+}
+
+/// A pattern such as `private/tax`, cut at a slash.
+#[derive(Clone, Debug)]
+struct PatternSplit {
+    directory: Pattern,
+    case: Case,
+    /// The line that does the same in the pattern file of such a directory: `/tax`.
+    rest: String,
 }
 
 /// The patterns of one file, or those given for a whole tree.
 #[derive(Clone, Default, Debug)]
-pub struct PatternList(Vec<PatternLine>);
+pub struct PatternList {
+    lines: Vec<PatternLine>,
+    splits: Vec<PatternSplit>,
+}
 
 impl PatternList {
+    fn new(lines: Vec<PatternLine>) -> Self {
+        Self { splits: lines.iter().flat_map(PatternLine::splits).collect(), lines }
+    }
+
+    /// Returns a pattern file for the directory at `path` that excludes what this list does by naming that path.
+    pub(super) fn inside(&self, path: &[String]) -> Option<String> {
+        if self.splits.is_empty() {
+            return None;
+        }
+        let path = joined(path);
+        let through = self.splits.iter().filter(|split| is_match(&split.directory, &path, true, split.case));
+        let lines: Vec<_> = through.map(|split| &*split.rest).collect();
+        lines.iter().any(|line| !line.starts_with('!')).then(|| lines.join("\n"))
+    }
+
     /// Reads the text of the pattern file in the directory `place`.
     pub fn of_file(text: &str, place: &Path) -> Self {
-        Self(Self::lines(text).map(|line| PatternLine::of_file(line, place)).collect())
+        Self::new(Self::lines(text).map(|line| PatternLine::of_file(line, place)).collect())
     }
 
     /// Returns the lines of a pattern file that are patterns. Any line end counts.
@@ -101,7 +170,7 @@ impl PatternList {
     /// Reads the patterns that are given for the folder at `top`. None is a comment, and each may start with the
     /// folder's own path. Blocks.
     pub fn given(patterns: &[String], top: &Path) -> Self {
-        Self(patterns.iter().map(|text| PatternLine::new(text, &Self::without_top(text, top))).collect())
+        Self::new(patterns.iter().map(|text| PatternLine::new(text, &Self::without_top(text, top))).collect())
     }
 
     /// Returns a given pattern in a form that holds wherever the folder at `top` is moved. Blocks.
@@ -120,35 +189,35 @@ impl PatternList {
 
     /// Returns whether it has no pattern.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.lines.is_empty()
     }
 
     /// Returns whether a line spells out the name of the pattern file.
     pub(super) fn names_pattern_file(&self) -> bool {
-        self.0.iter().any(|line| line.text.contains(PATTERN_FILE))
+        self.lines.iter().any(|line| line.text.contains(PATTERN_FILE))
     }
 
     /// Returns whether those lines for which `counts` holds exclude an entry or take it back in. `path` is relative to
     /// the list's directory.
     pub(super) fn verdict(&self, path: &[&str], is_directory: bool, counts: &dyn Fn(&str) -> bool) -> Option<bool> {
-        if self.0.is_empty() {
+        if self.lines.is_empty() {
             return None;
         }
         let path = joined(path);
-        let last = self.0.iter().rev().find(|line| counts(&line.text) && line.matches(&path, is_directory))?;
+        let last = self.lines.iter().rev().find(|line| counts(&line.text) && line.matches(&path, is_directory))?;
         Some(!last.is_negated)
     }
 
     /// Drops the lines that match an entry.
     pub(super) fn drop_matching(&mut self, path: &[&str], is_directory: bool) {
-        if !self.0.is_empty() {
+        if !self.lines.is_empty() {
             let path = joined(path);
-            self.0.retain(|line| !line.matches(&path, is_directory));
+            self.lines.retain(|line| !line.matches(&path, is_directory));
         }
     }
 
     pub(super) fn texts(&self) -> Vec<String> {
-        self.0.iter().map(|line| line.text.clone()).collect()
+        self.lines.iter().map(|line| line.text.clone()).collect()
     }
 
     /// Returns the text of a directory's pattern file. Blocks.

@@ -12,7 +12,7 @@ use notify::{
     Config, ErrorKind, Event, EventKind, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher as _,
     event::{AccessKind, AccessMode},
 };
-use p2p_node_content::scanner::{DATABASE_INDEX, FolderFilter, PATTERN_FILE, database_of};
+use p2p_node_content::scanner::{DATABASE_INDEX, FolderFilter, PATTERN_FILE, SYNCTHING_FILE, database_of};
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{PolledFiles, WATCH_MISSES_OPEN_FILES, WATCHES_TREES, watch_defect};
 use tokio::{sync::Notify, time::Instant};
@@ -94,6 +94,9 @@ pub(super) struct ChangeInbox {
     pub(super) filter: FolderFilter,
     /// Notified by the first change after the pending ones were taken.
     pub(super) arrived: Notify,
+    /// The directories whose pattern files have had an event since a round last looked.
+    pub(super) pattern_events: Mutex<HashSet<TreePath>>,
+    pub(super) pattern_event: Notify,
 }
 
 impl ChangeInbox {
@@ -104,6 +107,13 @@ impl ChangeInbox {
         if event.kind == EventKind::Access(AccessKind::Close(AccessMode::Write)) {
             let closed = &mut lock(&self.pending).closed;
             closed.extend(paths.iter().take(MAX_PATHS.saturating_sub(closed.len())).cloned());
+        }
+        for file in event.paths.iter().filter(|path| path.ends_with(PATTERN_FILE)) {
+            let directory = changed_path(top, file);
+            if paths.contains(&directory) {
+                lock(&self.pattern_events).insert(directory);
+                self.pattern_event.notify_one();
+            }
         }
         if !paths.is_empty() {
             self.report(paths);
@@ -234,7 +244,8 @@ impl FolderWatcher {
 pub(super) fn changed_path(root: &Path, path: &Path) -> TreePath {
     let inside = path.strip_prefix(root).into_iter().flatten();
     let mut path: TreePath = inside.map(|name| name.to_string_lossy().into_owned()).collect();
-    path.pop_if(|name| name == PATTERN_FILE);
+    let is_at_top = path.len() == 1;
+    path.pop_if(|name| name == PATTERN_FILE || is_at_top && name == SYNCTHING_FILE);
     path
 }
 

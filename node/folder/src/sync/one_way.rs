@@ -6,20 +6,28 @@
 
 mod guide;
 mod losses;
+pub(crate) mod patterns;
 mod round;
 pub(super) mod standing;
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{
+    mem,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use futures::{FutureExt as _, future::BoxFuture};
-use p2p_node_content::inspect::ReadError;
+use p2p_node_content::{
+    inspect::ReadError,
+    scanner::{HoldCause, PatternMemory},
+};
 use p2p_node_fs::{FsError, Receipt};
 use p2p_node_util::{io_reason::SkippedEntry, lock, progress::JobProgress};
 use tokio::{sync::watch, time::Instant};
 
 use self::round::RoundOrder;
 use super::{
-    FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand,
+    FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand, SyncDecision, WithheldEntries,
     changes::ChangedPaths,
     schedule::{RoundPace, VERSION_INTERVAL, WorkLeft},
     worker::{FolderWorker, RoundCause, RoundEnd, SyncDirection},
@@ -35,6 +43,11 @@ pub(super) struct OneWayRounds {
     has_changed_link: bool,
     /// Whether all files were read since the last success. Another reading would not help.
     has_reread: bool,
+    /// Whether the filter has its memory of [`patterns`], and a change of that which could not be saved yet.
+    has_patterns: bool,
+    unsaved_patterns: Arc<Mutex<Option<PatternMemory>>>,
+    /// What the last whole walk found that only held patterns leave out.
+    withheld: Option<WithheldEntries>,
 }
 
 impl SyncDirection for OneWayRounds {
@@ -65,23 +78,45 @@ impl SyncDirection for OneWayRounds {
 
 impl FolderWorker<OneWayRounds> {
     async fn answer(&mut self, command: SyncCommand, progress: watch::Sender<JobProgress>) -> Result<RoundReport> {
+        let decision = self.answer_patterns(command.decision);
         self.record.options.update(command.options);
         self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
+        // A new folder must know of its `.stignore` before a restart can resume it.
+        if !self.record.is_saved() {
+            self.recall_patterns().await?;
+        }
         // The first round may take days.
         self.save().await?;
+        self.save_patterns().await?;
         let mut receipt = None;
         if !self.record.is_paused {
             let order = RoundOrder {
                 changed: ChangedPaths::everything(),
                 closed: self.take_changes().closed,
-                decision: Some(command.decision),
+                decision: Some(decision),
                 allow_empty: command.allow_empty,
                 reread: false,
                 progress,
             };
             receipt = self.run_round(order).await?;
         }
-        Ok(RoundReport { receipt, notes: self.direction.notes.clone(), unmatched: self.direction.unmatched.clone() })
+        let OneWayRounds { notes, unmatched, .. } = &self.direction;
+        Ok(RoundReport { receipt, notes: notes.clone(), unmatched: unmatched.clone(), warnings: Vec::new() })
+    }
+
+    /// Ends the held patterns if a confirmation is for them, and returns what is left of the decision.
+    fn answer_patterns(&self, decision: SyncDecision) -> SyncDecision {
+        if decision != SyncDecision::Confirm {
+            return decision;
+        }
+        let view = self.view.borrow().clone();
+        let cause = match view.describe(&self.deps.fs).condition {
+            FolderCondition::Withholds(withheld) => withheld.cause,
+            FolderCondition::InStep if view.obeys_syncthing && view.skipped.is_empty() => HoldCause::Syncthing,
+            _ => return decision,
+        };
+        self.inbox.filter.release(cause);
+        SyncDecision::Scan
     }
 
     /// Runs a round, again with every file read if chunks turn out to be gone, and shows the result.
@@ -103,8 +138,11 @@ impl FolderWorker<OneWayRounds> {
             Err(why) if self.deps.store.takes_copies() => FolderCondition::Failed(why.clone()),
             Err(why) => FolderCondition::Failed(self.deps.explain(why.clone())),
             Ok(_) if self.record.deletions_wait => FolderCondition::DeletionsWait(self.guard.vanished),
-            Ok(_) if self.busy.is_empty() && !self.direction.has_changed_link => FolderCondition::InStep,
-            Ok(_) => FolderCondition::Saving,
+            Ok(_) => match &self.direction.withheld {
+                Some(withheld) => FolderCondition::Withholds(withheld.clone()),
+                None if self.busy.is_empty() && !self.direction.has_changed_link => FolderCondition::InStep,
+                None => FolderCondition::Saving,
+            },
         };
         if self.direction.has_changed_link {
             self.schedule.hasten_scan();

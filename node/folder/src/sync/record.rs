@@ -89,6 +89,12 @@ pub(super) struct SyncRecord {
     /// The identity of a two-way folder's private directory. A copied or restored folder has another.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) private_identity: Option<u64>,
+    /// The [mark](super::network_mark) that this daemon last gave a two-way folder.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) network: Option<String>,
+    /// Whether the folder came with a record that may be of another network. Its user alone gives that up.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_stranger: bool,
 }
 
 impl SyncRecord {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
+use p2p_node_content::scanner::FolderFilter;
 use p2p_node_fs::Fs;
 use p2p_node_util::{io_reason::SkippedEntry, lock};
 use p2p_protocol::catalogue::Publication;
@@ -25,6 +26,8 @@ pub(super) struct WorkerView {
     since_milliseconds: u64,
     pub(super) skipped: Arc<[SkippedEntry]>,
     unwatched: Option<String>,
+    pub(super) pattern_warnings: Vec<String>,
+    pub(super) obeys_syncthing: bool,
     /// Whether its disk is known to need no stand-ins.
     pub(super) takes_all_names: bool,
     pub(super) record_access: Arc<RecordAccess>,
@@ -43,6 +46,8 @@ impl WorkerView {
             since_milliseconds: now_milliseconds(),
             skipped: Arc::default(),
             unwatched: None,
+            pattern_warnings: Vec::new(),
+            obeys_syncthing: false,
             takes_all_names: false,
             record_access: Arc::default(),
             save_watch: Arc::default(),
@@ -71,6 +76,16 @@ impl WorkerView {
         }
         self.condition = condition;
         self.unwatched = unwatched;
+    }
+
+    /// Shows what the scans have found of the folder's patterns, and logs each warning once.
+    pub(super) fn show_patterns(&mut self, filter: &FolderFilter) {
+        let warnings = filter.warnings();
+        for warning in warnings.iter().filter(|warning| !self.pattern_warnings.contains(warning)) {
+            tracing::warn!("{}", warning.escape_debug());
+        }
+        self.pattern_warnings = warnings;
+        self.obeys_syncthing = filter.obeys_syncthing();
     }
 
     /// Shows that so many files are being sent or received. An open question stays.
@@ -129,6 +144,8 @@ impl WorkerView {
             unsaved_milliseconds,
             skipped: self.skipped.clone(),
             unwatched: self.unwatched.clone(),
+            warnings: self.pattern_warnings.clone(),
+            obeys_syncthing: self.obeys_syncthing,
             is_two_way: self.record.is_two_way,
             only: self.record.options.only.iter().map(|path| path.join("/")).collect(),
             conflicts: self.conflicts,

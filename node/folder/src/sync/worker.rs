@@ -13,14 +13,15 @@ use p2p_node_cluster::names::catalogue::LiveChange;
 use p2p_node_fs::{Receipt, tree::TreePath};
 use p2p_node_util::{lock, plain_text::composed, progress::JobProgress};
 use tokio::{
-    sync::{broadcast, mpsc, oneshot, watch},
-    time::{Instant, sleep, sleep_until, timeout},
+    sync::{broadcast, oneshot, watch},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{
-    FolderCondition, FolderSyncError, Result, SyncCommand, SyncDeps,
+    FolderCondition, FolderSyncError, Result, SyncCommand, SyncDecision, SyncDeps,
     busy::BusyFiles,
     changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges},
+    interrupt::{RequestQueue, RoundInterrupter},
     loss_watch::LossSigns,
     plan::DeletionGuard,
     record::SyncRecord,
@@ -31,8 +32,6 @@ use super::{
 
 /// How often a folder whose path is a symbolic link is checked for another target, which raises no event.
 const LINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a pause waits for a round to end by itself, which spares the folder a recovery.
-const INTERRUPT_AFTER: Duration = Duration::from_secs(5);
 
 /// A command's wish for a whole scan.
 #[derive(Debug)]
@@ -40,6 +39,8 @@ pub(super) struct RoundRequest {
     pub(super) command: SyncCommand,
     pub(super) progress: watch::Sender<JobProgress>,
     pub(super) reply: oneshot::Sender<Result<RoundReport>>,
+    /// The notes of an earlier command that has applied this one's patterns.
+    pub(super) notes: Vec<String>,
 }
 
 /// What a command is told of its round.
@@ -51,9 +52,11 @@ pub struct RoundReport {
     pub notes: Vec<String>,
     /// The given patterns that match nothing.
     pub unmatched: Vec<String>,
+    /// What the user may not expect of the command.
+    pub warnings: Vec<String>,
 }
 
-/// The rounds of a one-way or a two-way folder, and what they remember.
+/// The rounds of a one-way or a two-way folder, and what they remember. A round may be dropped at any point.
 pub(super) trait SyncDirection: Sized + Send + Sync {
     const PACE: RoundPace;
 
@@ -116,6 +119,10 @@ pub(super) struct FolderWorker<D> {
     pub(super) schedule: RoundSchedule,
     /// What the next round looks at again.
     pub(super) revisit: ChangedPaths,
+    /// The [`DueChanges::closed`] of the running round, which no scan would find again if that is dropped.
+    taken_closed: HashSet<TreePath>,
+    /// The number of rounds that have ended by themselves.
+    finished_rounds: u64,
     pub(super) busy: BusyFiles,
     pub(super) save_watch: Arc<Mutex<SaveWatch>>,
     pub(super) guard: DeletionGuard,
@@ -129,7 +136,7 @@ impl<D: SyncDirection> FolderWorker<D> {
     pub(super) async fn keep_running(
         deps: SyncDeps,
         view: watch::Sender<WorkerView>,
-        mut requests: mpsc::Receiver<RoundRequest>,
+        mut requests: RequestQueue,
         new_direction: impl Fn() -> D,
     ) {
         let mut first_scan = Instant::now();
@@ -151,6 +158,8 @@ impl<D: SyncDirection> FolderWorker<D> {
             versions: deps.catalogue.subscribe_live(),
             schedule: RoundSchedule::new(D::PACE, first_scan),
             revisit: ChangedPaths::default(),
+            taken_closed: HashSet::new(),
+            finished_rounds: 0,
             busy: BusyFiles::default(),
             guard: DeletionGuard::default(),
             losses_checked: None,
@@ -163,7 +172,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         }
     }
 
-    async fn run(mut self, requests: &mut mpsc::Receiver<RoundRequest>) {
+    async fn run(mut self, requests: &mut RequestQueue) {
         lock(&self.save_watch).begin_work();
         self.deps.locate.discovered().await;
         self.deps.catalogue.caught_up().await;
@@ -175,12 +184,13 @@ impl<D: SyncDirection> FolderWorker<D> {
             let is_linked = self.watcher.root != self.record.path();
             tokio::select! {
                 biased;
-                Some(request) = requests.recv() => self.serve(request).await,
+                request = requests.next() => self.serve(request, requests).await,
                 cause = self.wait_for(AwaitedWork::Any), if is_active => {
                     lock(&self.save_watch).begin_work();
                     self.follow_link().await;
-                    if let Some(request) = self.follow(cause, requests).await {
-                        self.serve(request).await;
+                    let interrupter = self.interrupter(&[]);
+                    if interrupter.run(requests, D::follow(&mut self, cause)).await.is_none() {
+                        self.note_dropped_round();
                     }
                 }
                 Ok(()) = peers.changed(), if self.schedule.has_retry() => self.schedule.hasten_retry(Instant::now()),
@@ -192,30 +202,44 @@ impl<D: SyncDirection> FolderWorker<D> {
         }
     }
 
-    /// Runs a round, and returns the request that has come meanwhile. A pause or a pattern does not wait for a film: it
-    /// ends the round as a restart would.
-    async fn follow(&mut self, cause: RoundCause, requests: &mut mpsc::Receiver<RoundRequest>) -> Option<RoundRequest> {
-        let mut round = D::follow(self, cause);
-        let request = tokio::select! {
-            biased;
-            () = &mut round => return None,
-            Some(request) = requests.recv() => request,
-        };
-        if request.command.paused != Some(true) && request.command.options.exclude.is_empty() {
-            round.await;
-        } else if timeout(INTERRUPT_AFTER, round).await.is_err() {
-            self.inbox.report([Vec::new()]);
-        }
-        Some(request)
+    /// Returns what watches over a round, whose command may have `given` patterns.
+    fn interrupter(&self, given: &[String]) -> RoundInterrupter {
+        let exclude = if given.is_empty() { &self.record.options.exclude } else { given };
+        RoundInterrupter::new(self.inbox.clone(), self.watcher.root.clone(), exclude.to_vec())
     }
 
-    async fn serve(&mut self, request: RoundRequest) {
+    /// Has the next round look at all that the dropped one had taken on.
+    fn note_dropped_round(&mut self) {
+        tracing::debug!(name = self.record.name, "a pause or a pattern has ended the round");
+        lock(&self.inbox.pending).closed.extend(self.taken_closed.drain());
+        self.inbox.report([Vec::new()]);
+    }
+
+    async fn serve(&mut self, mut request: RoundRequest, requests: &mut RequestQueue) {
         lock(&self.save_watch).begin_work();
         self.follow_link().await;
         if self.watcher.failure().is_some() {
             self.end_watches();
         }
-        let outcome = D::answer(self, request.command, request.progress).await;
+        let exclude = request.command.options.exclude.clone();
+        let interrupter = self.interrupter(&exclude);
+        let rounds_before = self.finished_rounds;
+        let deletions_waited = self.record.deletions_wait;
+        let answering = D::answer(self, request.command.clone(), request.progress.clone());
+        let Some(mut outcome) = interrupter.run(requests, answering).await else {
+            self.note_dropped_round();
+            // A confirmation is for the question that the user has seen, which may have given way to another.
+            let has_gone_on = self.finished_rounds != rounds_before || self.record.deletions_wait != deletions_waited;
+            if has_gone_on && request.command.decision == SyncDecision::Confirm {
+                request.command.decision = SyncDecision::Scan;
+            }
+            return requests.put_back(request);
+        };
+        if let Ok(report) = &mut outcome {
+            requests.pass_on(&exclude, &report.notes);
+            request.notes.retain(|note| !report.notes.contains(note));
+            report.notes.splice(..0, request.notes);
+        }
         // On Windows, a watch keeps its disk from being ejected.
         if self.record.is_paused {
             self.end_watches();
@@ -268,6 +292,7 @@ impl<D: SyncDirection> FolderWorker<D> {
     pub(super) fn take_new_changes(&mut self) -> DueChanges {
         let PendingChanges { mut paths, closed, times } = mem::take(&mut *lock(&self.inbox.pending));
         paths.extend(self.busy.paths());
+        self.taken_closed.extend(closed.iter().cloned());
         if let Some((first, _)) = times {
             lock(&self.save_watch).note_report(first);
         }
@@ -297,6 +322,8 @@ impl<D: SyncDirection> FolderWorker<D> {
     pub(super) fn end_round(&mut self, end: RoundEnd) {
         let now = Instant::now();
         tracing::debug!(took = ?now - end.began, left = ?end.left, condition = ?end.condition, "the round is over");
+        self.finished_rounds += 1;
+        self.taken_closed.clear();
         if end.has_scanned_all {
             self.schedule.count_scan(end.began, now);
         }
@@ -316,6 +343,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         self.view.send_modify(|view| {
             view.show(end.condition, unwatched);
             view.show_overdue();
+            view.show_patterns(&self.inbox.filter);
         });
     }
 

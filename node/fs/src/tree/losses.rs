@@ -78,7 +78,8 @@ impl Fs {
     #[boxed]
     pub async fn changed_files(&self, old: &EditableTree, new: &EditableTree) -> Result<Vec<PathChange>> {
         let nodes = self.nodes(new);
-        let mut changes = TreeComparer::new(&nodes, &nodes).list(roots(old.root(), new.root()), DiffDepth::Files).await?;
+        let mut changes =
+            TreeComparer::new(&nodes, &nodes).list(roots(old.root(), new.root()), DiffDepth::Files).await?;
         changes.sort_by_key(|change| change.new.is_some());
         Ok(changes)
     }

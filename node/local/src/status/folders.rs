@@ -1,6 +1,6 @@
 //! The state of a synced folder, in words.
 
-use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncedFolder, WithheldEntries};
+use p2p_node_folder::sync::{FolderCondition, FolderSyncError, HoldCause, SyncedFolder, WithheldEntries};
 use p2p_node_fs::Fs;
 
 use crate::{
@@ -29,12 +29,23 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
             let question = format!("{files} vanished from the folder or became empty: remove {them} {place}?");
             (SyncState::DeletionsWait, question, Some(format!("Remove {them}")))
         }
-        FolderCondition::Withholds(WithheldEntries { first, count }) => {
+        FolderCondition::Withholds(WithheldEntries { first, count, cause }) => {
             let more = if count == 1 { String::new() } else { format!(" and {} more", count - 1) };
             let them = if count == 1 { "it" } else { "them" };
-            let question = format!(
-                "a change of .p2pignore has arrived that no longer leaves out {first}{more}: send {them} to all machines (if not, add the pattern again)?"
-            );
+            let (what, otherwise) = match cause {
+                HoldCause::Arrived => {
+                    ("a change of .p2pignore has arrived that no longer leaves out", "add the pattern again")
+                }
+                HoldCause::Vanished => ("a .p2pignore has vanished, and no longer leaves out", "put it back"),
+                HoldCause::CheckedOut => {
+                    ("git has changed a .p2pignore, which no longer leaves out", "add the pattern again")
+                }
+                HoldCause::Moved => {
+                    ("a folder was renamed, so that its pattern no longer leaves out", "exclude the new path")
+                }
+                HoldCause::Syncthing => ("only .stignore leaves out", "copy its lines into .p2pignore"),
+            };
+            let question = format!("{what} {first}{more}: send {them} to all machines (if not, {otherwise})?");
             // Older programs reject a status card with a new state.
             (SyncState::Apart, question, Some(format!("Send {them}")))
         }
@@ -67,6 +78,10 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
             let question = format!("{why}. Start over with this folder, which deletes nothing?");
             (SyncState::Failed, question, Some("Start over".to_owned()))
         }
+        FolderCondition::Failed(why @ FolderSyncError::OtherNetwork(_)) => {
+            let question = format!("{why} now. Take it back, which ends its syncing there?");
+            (SyncState::Failed, question, Some("Take it back".to_owned()))
+        }
         FolderCondition::Failed(why @ FolderSyncError::Lost(_)) => {
             let question = format!("{why}: store this folder's files as its next version?");
             (SyncState::Failed, question, Some("Store them".to_owned()))
@@ -77,6 +92,13 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         }
         FolderCondition::Failed(why) => (SyncState::Failed, format!("not being saved: {}", Error::from(why)), None),
     };
+    let mut notes = Vec::new();
+    if folder.obeys_syncthing {
+        let quoted = p2p_node_platform::shell::quote(&folder.path);
+        notes.push(format!(
+            "{quoted} obeys its .stignore on this machine; copy the lines that you need into .p2pignore, and end that with `p2p-node sync --confirm {quoted}`"
+        ));
+    }
     SyncLine {
         path: folder.path.to_string_lossy().into_owned(),
         name: folder.name,
@@ -97,8 +119,8 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         summary,
         confirm,
         unwatched: folder.unwatched,
-        warnings: Vec::new(),
-        notes: Vec::new(),
+        warnings: folder.warnings,
+        notes,
         unmatched: Vec::new(),
         short: None,
     }

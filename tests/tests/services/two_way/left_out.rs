@@ -28,6 +28,7 @@ async fn a_file_that_left_the_store_while_it_was_ignored_is_new() {
     home.on(NAS).command::<RmRequest>(request).await.expect("they are removed");
     home.sync(PI).await;
     home.change(DESK, "rm .p2pignore").await;
+    home.sync_with(DESK, json!({ "confirm": true })).await.expect("it agrees");
     assert_eq!(home.stored_docs().await, "b.mp4=2 k=0 video/2020/a=1");
     home.sync(PI).await;
     home.sync_with(PI, json!({ "confirm": true })).await.expect("it agrees");

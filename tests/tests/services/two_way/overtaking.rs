@@ -66,7 +66,7 @@ async fn a_download_lets_changes_pass_and_follows_them() {
         let mut home = Household::on_slow_lines().await;
         // It comes from two holders at once, and each read of a small change waits behind one of its chunks.
         home.change(DESK, &film(75)).await;
-        until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record").await;
+        until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record\nsettings").await;
         home.change(DESK, &format!("put a 1; {change}")).await;
         home.until_changed(PI, "a").await;
         assert_eq!(home.sh(PI, "find . -size +70M"), "", "the film came first");
@@ -79,7 +79,7 @@ async fn a_download_lets_changes_pass_and_follows_them() {
 async fn a_pause_does_not_wait_for_a_download() {
     let mut home = Household::on_slow_lines().await;
     home.change(DESK, &film(22)).await;
-    until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record").await;
+    until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record\nsettings").await;
     home.pause_docs(PI).await;
     tokio::time::sleep(super::MERGE_TIME).await;
     assert_eq!(home.sh(PI, "ls d"), "k");
@@ -112,7 +112,7 @@ async fn a_file_that_is_never_quiet_is_saved() {
 async fn a_finished_download_is_placed_although_the_file_was_edited_again() {
     let mut home = Household::on_slow_lines().await;
     home.change(DESK, &film(75)).await;
-    until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record").await;
+    until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record\nsettings").await;
     home.change(DESK, "truncate -s 10M d/film").await;
     assert_eq!(home.sh(PI, "ls d"), "k", "the film came first");
     until("a film has arrived", async || home.docs(PI).join("d/film").exists()).await;

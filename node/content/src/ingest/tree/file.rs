@@ -221,7 +221,8 @@ impl TreeReader {
         }
         let logs = DatabaseLog::ALL.map(|log| [name, log.ending()].concat());
         let logs = logs.iter().filter_map(|log| Some((log.as_str(), self.status_of(log.as_ref()).ok()?)));
-        let members: Vec<_> = own.map(|own| (name, own)).into_iter().chain(logs.filter(|(_, log)| log.size > 0)).collect();
+        let members: Vec<_> =
+            own.map(|own| (name, own)).into_iter().chain(logs.filter(|(_, log)| log.size > 0)).collect();
         if own.is_some() && !self.is_admitted(entry, previous(), &members, None) {
             return;
         }

@@ -63,6 +63,7 @@ impl FolderWorker<OneWayRounds> {
         let (path, name) = (self.record.path(), self.record.name.clone());
         let is_first = self.record.base.is_none();
         check_folder(&path).await?;
+        self.recall_patterns().await?;
         if order.decision.is_some() {
             fs.refresh(std::slice::from_ref(&name)).await;
         }
@@ -259,8 +260,16 @@ impl FolderWorker<OneWayRounds> {
         };
         let path = self.record.path();
         let options = (read, order.copy_wait().replication(wanted));
-        let staged = match self.deps.ingest.stage_folder(&path, options, (guide.clone(), links), &order.progress).await
-        {
+        if order.changed.is_everything() {
+            self.inbox.filter.begin_whole_scan();
+        }
+        let staged = self.deps.ingest.stage_folder(&path, options, (guide.clone(), links), &order.progress).await;
+        if let Ok(StagedFolder { skipped, .. }) = &staged {
+            let unlisted: Vec<_> = skipped.iter().map(|entry| changed_path(&path, Path::new(&entry.path))).collect();
+            self.settle_patterns(&order.changed, &unlisted);
+        }
+        self.save_patterns().await?;
+        let staged = match staged {
             Err(AddError::Unreadable(failures)) => {
                 Err(FolderSyncError::Unreadable { path, why: failures.first_reason() })?
             }

@@ -3,10 +3,12 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     mem,
+    sync::Arc,
     time::Duration,
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
+use p2p_node_content::scanner::HoldCause;
 use p2p_node_fs::{
     FsError, PublishError,
     tree::TreePath,
@@ -26,6 +28,7 @@ use super::{
 use crate::sync::{
     FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand, SyncDecision,
     changes::ChangedPaths,
+    network_mark::mark_of,
     schedule::{RoundPace, WorkLeft},
     worker::{RoundCause, RoundEnd, SyncDirection},
 };
@@ -49,13 +52,17 @@ pub(in crate::sync) struct TwoWayRounds {
     pub(super) must_store: HashSet<TreePath>,
     /// The entries that were fetched in vain, and why. They are not fetched again until the next retry.
     pub(super) failed: HashMap<Dot, String>,
-    /// What the last whole scan found that only replaced patterns leave out.
+    /// What the last whole scan found that only held patterns leave out.
     pub(super) withheld: Option<WithheldEntries>,
     /// The entries that it found to be only in a cloud.
     pub(super) placeholders: u64,
     pub(super) read_time: Duration,
     /// The chunks that the name had at the last warm-up.
     warm_chunks: u64,
+    /// See [`FolderDisk::turn`](super::disk::FolderDisk::turn).
+    pub(super) turn: Arc<tokio::sync::Mutex<()>>,
+    /// Whether the user has confirmed that the folder leaves another network, until it is marked as this one's.
+    pub(super) takes_over: bool,
 }
 
 impl TwoWayRounds {
@@ -72,6 +79,8 @@ impl TwoWayRounds {
             placeholders: 0,
             read_time: MIN_READ_TIME,
             warm_chunks: 0,
+            turn: Arc::default(),
+            takes_over: false,
         }
     }
 }
@@ -120,9 +129,10 @@ impl TwoWayWorker {
     async fn answer(&mut self, command: SyncCommand, progress: watch::Sender<JobProgress>) -> Result<RoundReport> {
         // A confirmation is for the question that the user has seen, and new options may bring up another.
         let mut order = TwoWayOrder { progress, ..self.order_of(&command) };
+        self.direction.takes_over = self.is_takeover(&command);
         let notes = self.set_options(command.options.clone()).await?;
         let has_stranded = self.record.is_saved() && !notes.is_empty();
-        let mut report = RoundReport { receipt: None, notes, unmatched: Vec::new() };
+        let mut report = RoundReport { receipt: None, notes, unmatched: Vec::new(), warnings: Vec::new() };
         self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
         if self.record.is_saved() {
             self.save().await?;
@@ -131,8 +141,15 @@ impl TwoWayWorker {
             return Ok(report);
         }
         self.deps.fs.refresh(std::slice::from_ref(&self.record.name)).await;
-        if !self.record.is_saved() && self.deps.fs.named(&self.record.name).active().next().is_none() {
+        let is_unknown = self.deps.fs.named(&self.record.name).active().next().is_none();
+        if self.record.version.is_none() && is_unknown {
             report.notes.push(format!("{} is a new name: no other machine that was reached has it", self.record.name));
+            report.warnings.extend(self.namesake_warning());
+        }
+        // With other files under the name, the folder goes on to ask whether the two are merged.
+        if self.direction.takes_over && is_unknown {
+            order.wishes.founds = true;
+            order.answer = Some(UserAnswer::GoOn);
         }
         self.losses_checked = None;
         let mut repeats = 0;
@@ -141,7 +158,7 @@ impl TwoWayWorker {
             order.closed = self.take_changes().closed;
             let outcome = self.run_round(&mut order).await;
             // The consent does not cover patterns that arrive later.
-            order.answer.take_if(|answer| *answer == UserAnswer::Send);
+            order.answer.take_if(|answer| matches!(answer, UserAnswer::Send(_)));
             let is_overtaken = match &outcome {
                 Ok(outcome) => !self.revisit.is_empty() && !outcome.is_ahead && !self.record.deletions_wait,
                 Err(why) => matches!(
@@ -167,6 +184,33 @@ impl TwoWayWorker {
         }
     }
 
+    /// Returns whether a command confirms that the folder leaves another network. A new folder has no other question.
+    fn is_takeover(&self, command: &SyncCommand) -> bool {
+        let is_foreign =
+            matches!(self.view.borrow().condition, FolderCondition::Failed(FolderSyncError::OtherNetwork(_)));
+        command.decision == SyncDecision::Confirm && (is_foreign || !self.record.is_saved())
+    }
+
+    /// Returns the warning for a name that is begun while machines are away, which may have begun it too.
+    fn namesake_warning(&self) -> Option<String> {
+        /// Machines that it names.
+        const MAX_NAMED: usize = 3;
+        let fs = &self.deps.fs;
+        let absent = fs.absent_members();
+        let mut away = absent.iter().take(MAX_NAMED).map(|peer| fs.machine_name(peer)).collect::<Vec<_>>().join(", ");
+        match absent.len() {
+            0 if fs.is_all_connected() => return None,
+            0 => away += "Some machines",
+            1..=MAX_NAMED => {}
+            count => away += &format!(" and {} more", count - MAX_NAMED),
+        }
+        Some(format!(
+            "{away} could not be asked. If another folder is synced as {} there, the two are merged when the machines \
+             meet. To keep them apart, stop this one now, and give it another --name.",
+            self.record.name
+        ))
+    }
+
     /// A confirmation answers the one question that the folder's state shows.
     fn order_of(&self, command: &SyncCommand) -> TwoWayOrder {
         let mut order = TwoWayOrder {
@@ -182,6 +226,9 @@ impl TwoWayWorker {
             matches!(self.view.borrow().condition, FolderCondition::Failed(FolderSyncError::Differs { .. }))
                 && command.yes;
         let condition = self.view.borrow().two_way_condition(&self.deps.fs);
+        if self.is_takeover(command) {
+            return order;
+        }
         if command.decision == SyncDecision::Confirm || command.yes && matches!(condition, FolderCondition::BegunAnew) {
             match condition {
                 FolderCondition::Removed | FolderCondition::BegunAnew => {
@@ -199,7 +246,10 @@ impl TwoWayWorker {
                     order.answer = Some(UserAnswer::GoOn);
                 }
                 FolderCondition::Ahead => order.answer = Some(UserAnswer::GoOn),
-                FolderCondition::Withholds(_) => order.answer = Some(UserAnswer::Send),
+                FolderCondition::Withholds(withheld) => order.answer = Some(UserAnswer::Send(withheld.cause)),
+                FolderCondition::InStep if self.view.borrow().obeys_syncthing => {
+                    order.answer = Some(UserAnswer::Send(HoldCause::Syncthing));
+                }
                 FolderCondition::Unmerged(..) => order.wishes.replaces_heads = true,
                 _ => order.answer = Some(UserAnswer::Delete),
             }
@@ -290,6 +340,10 @@ impl TwoWayWorker {
             lock(&folder.0).findings.skipped = self.direction.unread.clone();
         }
         let outcome = TwoWayRound::new(self, &folder, order, snapshot).run().await;
+        if self.record.is_stranger && outcome.as_ref().is_ok_and(|outcome| !outcome.is_ahead) {
+            self.record.is_stranger = false;
+            lock(&folder.0).settings.now.network = Some(mark_of(&self.deps));
+        }
         // After an error of the disk, only the file and the disk can tell how far a step has come.
         let is_sound = !matches!(outcome, Err(FolderSyncError::Disk(_)));
         let closed = folder.with(move |folder| {

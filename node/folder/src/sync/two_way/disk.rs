@@ -39,6 +39,8 @@ pub(super) struct FolderDisk {
     pub(super) reserved: Vec<FileId>,
     /// The folder's owner, if the daemon can give files away.
     owner: Option<(u32, u32)>,
+    /// Makes the next round wait for the threads of one that was dropped, which still have the folder claimed.
+    pub(super) turn: Option<tokio::sync::OwnedMutexGuard<()>>,
 }
 
 impl FolderDisk {
@@ -64,7 +66,7 @@ impl FolderDisk {
         let reserved = data_dir.iter().chain([&private.status()?]).map(|status| status.id).collect();
         let abilities = known.map_or_else(|| probe(&private), Ok)?;
         let owner = Some(root.status()?.owner).filter(|owner| platform::is_superuser() && *owner != (0, 0));
-        Ok(Self { root, private, abilities, reserved, owner })
+        Ok(Self { root, private, abilities, reserved, owner, turn: None })
     }
 
     /// Finds the abilities anew, because another disk may be in its place.

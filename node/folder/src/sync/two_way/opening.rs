@@ -8,9 +8,16 @@ use std::{
 use p2p_node_util::plain_text::composed;
 
 use super::{
-    FolderDisk, FolderSettingsFile, OpenFolder, RoundFindings, SharedFolder, TwoWayRecord, TwoWayWorker, unblock,
+    FolderDisk, FolderSettingsFile, OpenFolder, RoundFindings, SharedFolder, TwoWayRecord, TwoWayWorker,
+    settings::network_of, unblock,
 };
-use crate::sync::{FolderSyncError, Result, changes::FolderWatcher, record::SyncRecord};
+use crate::sync::{
+    FolderSyncError, Result,
+    changes::FolderWatcher,
+    network_mark::{NetworkClaim, mark_of},
+    one_way::patterns::PatternMemoryFile,
+    record::SyncRecord,
+};
 
 impl TwoWayWorker {
     /// Opens the folder with its record, and finishes what a crash has interrupted.
@@ -22,14 +29,31 @@ impl TwoWayWorker {
         let save_watch = self.save_watch.clone();
         let known_identity = self.record.private_identity;
         let is_resumed = self.record.is_saved();
+        let turn = self.direction.turn.clone().lock_owned().await;
+        let claim = NetworkClaim {
+            own: mark_of(&self.deps),
+            given: self.record.network.clone(),
+            takes_over: self.direction.takes_over,
+        };
+        let was_stranger = self.record.is_stranger;
+        let one_way = self.record.base.is_some().then(|| PatternMemoryFile::of(&self.deps, &self.record));
         let loaded = self.direction.loaded.take();
         let access = self.view.borrow().record_access.clone();
         let mut watcher = self.watcher.clone();
         let opened = unblock(move || {
+            // This comes first, because the other network's daemon may have the folder claimed for hours.
+            if loaded.is_none() && !claim.admits(network_of(&path).as_ref()) {
+                return Ok(None);
+            }
             if may_begin {
                 FolderDisk::create(&path)?;
             }
             let mut disk = FolderDisk::open(&path, data_dir.as_deref(), loaded.as_ref().map(|(_, known)| *known))?;
+            disk.turn = Some(turn);
+            let mut settings = FolderSettingsFile::load(&disk.private)?;
+            if !claim.admits(settings.now.network.as_ref()) {
+                return Ok(None);
+            }
             let filter = inbox.filter.clone();
             filter.set_two_way(&options.only);
             filter.set_given(&options.exclude, &path);
@@ -52,8 +76,24 @@ impl TwoWayWorker {
             if must_scan {
                 watcher = FolderWatcher::new(&p2p_node_platform::canonicalize(&path)?, inbox).into();
             }
-            let mut settings = FolderSettingsFile::load(&disk.private)?;
             settings.set_options(&options, &path);
+            if record.is_new() && !is_resumed {
+                match one_way {
+                    Some(file) => settings.now.remembered = file.load()?,
+                    None => settings.now.remembered.begin_folder(),
+                }
+            }
+            filter.set_memory(settings.now.remembered.clone());
+            let is_own = settings.now.network.as_ref() == Some(&claim.own);
+            let is_stranger = !record.is_new() && (was_stranger || !is_own && (!is_resumed || claim.takes_over));
+            // An unmarked record may be another network's, until a round shows that this one knows it.
+            if !is_stranger || claim.takes_over {
+                settings.now.network = Some(claim.own);
+            }
+            // A first sync that is refused leaves nothing behind.
+            if !record.is_new() && !is_own {
+                settings.save(&disk.private)?;
+            }
             let identity = disk.identity(&disk.private);
             let is_replaced = is_other || known_identity.is_some_and(|known| Some(known) != identity);
             let is_copy = !record.is_new() && (!is_resumed || is_replaced);
@@ -71,7 +111,7 @@ impl TwoWayWorker {
             if must_scan {
                 folder.recover()?;
             }
-            Ok((folder, identity, is_copy))
+            Ok(Some((folder, identity, is_copy, is_stranger)))
         });
         let opened = opened.await;
         if !may_begin && opened.is_err() {
@@ -80,7 +120,7 @@ impl TwoWayWorker {
                 return Err(FolderSyncError::Missing(self.record.path()));
             }
         }
-        let (mut folder, identity, is_copy) = opened.map_err(|why| match why.kind() {
+        let opened = opened.map_err(|why| match why.kind() {
             ErrorKind::AlreadyExists | ErrorKind::NotADirectory if may_begin => {
                 FolderSyncError::NotFolder(self.record.path())
             }
@@ -88,6 +128,11 @@ impl TwoWayWorker {
             ErrorKind::NotFound if !may_begin => FolderSyncError::NoRecord(self.record.path()),
             _ => why.into(),
         })?;
+        let (mut folder, identity, is_copy, is_stranger) =
+            opened.ok_or_else(|| FolderSyncError::OtherNetwork(self.record.path()))?;
+        self.direction.takes_over = false;
+        self.record.is_stranger = is_stranger;
+        self.record.network.clone_from(&folder.settings.now.network);
         // A copy may be partial, so the guard asks about any file that it lacks.
         self.record.deletions_wait |= is_copy;
         self.record.private_identity = identity;

@@ -1,7 +1,8 @@
 //! Only this machine's user widens what it sends.
 //!
 //! Beside the pattern file on the disk, a directory obeys its stored versions, and those that another machine has
-//! replaced. A replaced one ends once a whole scan shows that it hides nothing more, or the user agrees.
+//! replaced. A replaced one ends once a whole scan shows that it hides nothing more, or the user agrees. What is
+//! lost on this disk is held in the same way, by the filter's memory.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -10,7 +11,9 @@ use std::{
 };
 
 use futures::TryStreamExt as _;
-use p2p_node_content::scanner::{MAX_PATTERN_BYTES, OtherPatterns, PATTERN_FILE, PatternList};
+use p2p_node_content::scanner::{
+    HoldCause, MAX_PATTERN_BYTES, OtherPatterns, PATTERN_FILE, PatternList, WithheldPaths,
+};
 use p2p_node_fs::{
     tree::{TreePath, composed_path},
     two_way::{EntryReader, StoredMember},
@@ -36,6 +39,18 @@ pub struct WithheldEntries {
     pub first: String,
     /// Their number, in which a directory counts once.
     pub count: usize,
+    /// Why the first is held back.
+    pub cause: HoldCause,
+}
+
+impl WithheldEntries {
+    /// Returns those that one answer is for. The question about `.stignore` comes last, because it can stay for long.
+    pub(in crate::sync) fn of(withheld: &WithheldPaths) -> Option<Self> {
+        let lost = withheld.iter().find(|(_, cause)| **cause != HoldCause::Syncthing);
+        let (first, cause) = lost.or(withheld.first_key_value())?;
+        let count = withheld.values().filter(|other| other.is_asked_with(*cause)).count();
+        Some(Self { first: first.join("/"), count, cause: *cause })
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -110,6 +125,8 @@ impl TwoWayRound<'_> {
         let layout = &self.snapshot.layout;
         let on_disk = self.folder.with(|folder| Ok(dots_on_disk(&folder.record))).await?;
         let before = lock(&self.folder.0).settings.now.patterns.clone();
+        let agrees =
+            matches!(self.order.answer, Some(UserAnswer::Send(cause)) if cause.is_asked_with(HoldCause::Arrived));
         let mut fetched = HashMap::new();
         let mut patterns = Vec::new();
         for old in &before {
@@ -117,7 +134,7 @@ impl TwoWayRound<'_> {
                 PatternStanding::Stored(dot) if on_disk.contains(&dot) => {}
                 PatternStanding::Stored(dot) => _ = fetched.insert(dot, old),
                 PatternStanding::Unreadable(_) => {}
-                PatternStanding::Asked if self.order.answer == Some(UserAnswer::Send) => {}
+                PatternStanding::Asked if agrees => {}
                 PatternStanding::Asked | PatternStanding::Replaced => patterns.push(old.clone()),
             }
         }
@@ -142,6 +159,9 @@ impl TwoWayRound<'_> {
         let folder = &mut *lock(&self.folder.0);
         folder.must_scan |= patterns != before;
         folder.settings.now.patterns = patterns;
+        if let Some(UserAnswer::Send(cause)) = self.order.answer {
+            folder.filter.release(cause);
+        }
         Ok(())
     }
 }
@@ -162,7 +182,7 @@ impl OpenFolder {
                 return Err(io::Error::other(format!("its stored {PATTERN_FILE} cannot be used: {why}")));
             }
             let list = PatternList::of_file(&absent.text, &place);
-            others.push(OtherPatterns { list, is_replaced: absent.is_replaced() });
+            others.push(OtherPatterns { list, hold: absent.is_replaced().then_some(HoldCause::Arrived) });
         }
         Ok(others)
     }
@@ -217,17 +237,41 @@ impl OpenFolder {
         Ok(())
     }
 
-    /// Ends the replaced patterns that hide nothing in a whole `scan`, and returns whether there were any.
+    /// Takes over what a scan has taught the filter. The next flush saves it.
+    pub(super) fn note_patterns(&mut self, scan: &mut FolderScan) {
+        if scan.is_whole {
+            scan.withheld = self.filter.withheld();
+        } else if self.filter.needs_whole_scan() {
+            self.findings.revisit = ChangedPaths::everything();
+        }
+        self.note_memory();
+    }
+
+    fn note_memory(&mut self) {
+        if let Some(memory) = self.filter.take_changed_memory() {
+            self.settings.now.remembered = memory;
+        }
+    }
+
+    /// Ends the held patterns that hide nothing in a whole `scan`, and returns whether there were any.
     pub(super) fn end_idle_patterns(&mut self, scan: &FolderScan) -> bool {
+        let unchosen = scan.directories.iter().flat_map(|scanned| &scanned.unchosen);
+        let unlisted: Vec<_> = scan.unreadable.iter().chain(unchosen).cloned().collect();
+        let has_ended = self.filter.end_whole_scan(&unlisted);
+        self.note_memory();
+        self.end_idle_replaced(scan, &unlisted) || has_ended
+    }
+
+    fn end_idle_replaced(&mut self, scan: &FolderScan, unlisted: &[TreePath]) -> bool {
         let patterns = &mut self.settings.now.patterns;
         if !patterns.iter().any(AbsentPatterns::is_replaced) {
             return false;
         }
         let keys = self.record.by_id();
         let scanned: HashMap<_, _> = scan.directories.iter().filter_map(|of| Some((of.key?, &of.path))).collect();
-        let withheld: Vec<_> = scan.withheld().map(|path| composed_path(path)).collect();
-        let unchosen = scan.directories.iter().flat_map(|scanned| &scanned.unchosen);
-        let unlisted: Vec<_> = scan.unreadable.iter().chain(unchosen).map(|path| composed_path(path)).collect();
+        let withheld = scan.withheld.iter().filter(|(_, cause)| cause.is_asked_with(HoldCause::Arrived));
+        let withheld: Vec<_> = withheld.map(|(path, _)| composed_path(path)).collect();
+        let unlisted: Vec<_> = unlisted.iter().map(|path| composed_path(path)).collect();
         let count = patterns.len();
         patterns.retain_mut(|old| {
             if !old.is_replaced() {
@@ -247,11 +291,7 @@ impl OpenFolder {
 }
 
 impl FolderScan {
-    fn withheld(&self) -> impl Iterator<Item = &TreePath> {
-        self.directories.iter().flat_map(|scanned| &scanned.withheld)
-    }
-
     pub(super) fn withheld_entries(&self) -> Option<WithheldEntries> {
-        Some(WithheldEntries { first: self.withheld().min()?.join("/"), count: self.withheld().count() })
+        WithheldEntries::of(&self.withheld)
     }
 }

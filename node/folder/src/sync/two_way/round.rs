@@ -3,6 +3,7 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use p2p_node_cluster::copies::replicate::UploadPace;
+use p2p_node_content::scanner::HoldCause;
 use p2p_node_fs::{
     CopyWait, Receipt,
     tree::TreePath,
@@ -27,8 +28,8 @@ pub(super) enum UserAnswer {
     Undo,
     /// The folder goes on without the machines that are away.
     GoOn,
-    /// What only replaced patterns leave out is sent.
-    Send,
+    /// What only held patterns leave out is sent: those that are asked about with this cause.
+    Send(HoldCause),
 }
 
 /// What a round is to do.
@@ -135,7 +136,9 @@ impl<'a> TwoWayRound<'a> {
         let mut gives_up = self.order.answer == Some(UserAnswer::GoOn);
         // A machine that has lost its data does not know that there are others until it meets one.
         let may_be_lost = !self.snapshot.is_published && self.worker.deps.locate.connected().is_empty();
-        if is_ahead && self.snapshot.is_complete && !may_be_lost {
+        // That no machine here has a stranger's name does not show that its versions are lost.
+        let may_be_foreign = !self.snapshot.is_published && self.worker.record.is_stranger;
+        if is_ahead && self.snapshot.is_complete && !may_be_lost && !may_be_foreign {
             let has_heard_all = self.worker.direction.name.hear_all().await;
             self.snapshot = self.worker.direction.name.snapshot(&self.order.wishes).await?;
             gives_up |= has_heard_all && self.snapshot.is_complete && !self.is_unrelated();

@@ -10,8 +10,8 @@ use std::{
 use p2p_node_content::{
     inspect::MAX_PATH_BYTES,
     scanner::{
-        DATABASE_INDEX, DirectoryListing, EntryScanner, EntryVerdict, REPOSITORY_ENTRIES, companion_endings,
-        companions, database_of, is_two_way_directory, may_be_database,
+        DATABASE_INDEX, DirectoryListing, EntryScanner, EntryVerdict, REPOSITORY_ENTRIES, WithheldPaths,
+        companion_endings, companions, database_of, is_two_way_directory, may_be_database,
     },
 };
 use p2p_node_fs::tree::{TreePath, composed_path};
@@ -64,8 +64,6 @@ pub(super) struct DirectoryOnDisk {
     pub(super) children: BTreeSet<String>,
     /// The entries that are excluded or unreadable.
     hidden: BTreeSet<String>,
-    /// The paths of those that only replaced patterns exclude.
-    pub(super) withheld: Vec<TreePath>,
     /// The paths of those outside of `--only`.
     pub(super) unchosen: Vec<TreePath>,
     /// The number of those whose content is only in a cloud.
@@ -124,6 +122,8 @@ pub(super) struct FolderScan {
     /// Those that could not be listed.
     pub(super) unreadable: Vec<TreePath>,
     pub(super) is_whole: bool,
+    /// What only held patterns exclude, if it is whole.
+    pub(super) withheld: WithheldPaths,
 }
 
 impl FolderScan {
@@ -209,6 +209,9 @@ impl OpenFolder {
         let mut identities: HashMap<_, _> =
             self.record.directories.iter().filter_map(|(key, noted)| Some((noted.note.identity?, *key))).collect();
         let mut scan = FolderScan { is_whole: changed.is_everything(), ..FolderScan::default() };
+        if scan.is_whole {
+            self.filter.begin_whole_scan();
+        }
         // Each has its parent's index, its path, and the directory that the record has there.
         let mut open = vec![(0, TreePath::new(), Some(TOP))];
         while let Some((parent, path, expected)) = open.pop() {
@@ -270,6 +273,7 @@ impl OpenFolder {
                 self.record.unload(key);
             }
         }
+        self.note_patterns(&mut scan);
         Ok(scan)
     }
 
@@ -365,9 +369,7 @@ impl OpenFolder {
             EntryVerdict::Placeholder => scanned.placeholders += 1,
             EntryVerdict::Excluded(kind) => {
                 let path = child_path(&scanned.path, name);
-                if self.filter.has_chosen(&path, kind == FileKind::Directory) {
-                    self.note_withheld(scanned, path, kind == FileKind::Directory);
-                } else {
+                if !self.filter.has_chosen(&path, kind == FileKind::Directory) {
                     scanned.unchosen.push(path);
                 }
             }
@@ -377,14 +379,8 @@ impl OpenFolder {
         Ok(())
     }
 
-    fn note_withheld(&self, scanned: &mut DirectoryOnDisk, path: TreePath, is_directory: bool) {
-        if self.filter.withholds(&path, is_directory) {
-            scanned.withheld.push(path);
-        }
-    }
-
     /// Fails if an entry, which is sent whole or not at all, has a member that must stay here.
-    fn check_members(&self, scanned: &mut DirectoryOnDisk, name: &str, entry: &DiskEntry) -> io::Result<()> {
+    fn check_members(&self, scanned: &DirectoryOnDisk, name: &str, entry: &DiskEntry) -> io::Result<()> {
         // The log of a real database is a part of its content.
         if entry.size() > 0 && may_be_database(entry.status()) || !self.filter.has_patterns() {
             return Ok(());
@@ -399,7 +395,7 @@ impl OpenFolder {
                 false => self.filter.excludes(&scanned.path, &shown, false),
             };
             if is_excluded {
-                self.note_withheld(scanned, path, is_directory);
+                self.filter.note_left_out(&path[..path.len() - 1], &path[path.len() - 1], is_directory);
                 let why =
                     format!("it can be synced only together with {shown}, which is excluded; exclude both or neither");
                 return Err(io::Error::other(why));
@@ -451,7 +447,7 @@ impl OpenFolder {
             return Ok(None);
         }
         if kind == FileKind::Directory && self.filter.excludes_repository(&child_path(&scanned.path, name)) {
-            self.note_withheld(scanned, child_path(&child_path(&scanned.path, name), "HEAD"), false);
+            self.filter.note_left_out(&child_path(&scanned.path, name), "HEAD", false);
             scanned.hidden.insert(name.to_owned());
             return Ok(None);
         }

@@ -1,9 +1,9 @@
-//! What a folder leaves out, noted in the folder itself, so that it outlasts a stop, a move and a new data directory
-//! (`SPEC.md`, "The record of a two-way folder").
+//! What a folder leaves out, and its network. They are noted in the folder itself, so that they outlast a stop, a move
+//! and a new data directory (`SPEC.md`, "The record of a two-way folder").
 
 use std::{io, path::Path};
 
-use p2p_node_content::scanner::{PatternList, TWO_WAY_DIRECTORY};
+use p2p_node_content::scanner::{PatternList, PatternMemory, TWO_WAY_DIRECTORY};
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::Dir;
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats};
@@ -24,6 +24,16 @@ pub(super) struct FolderSettings {
     pub(super) exclude: Vec<String>,
     pub(super) only: Vec<TreePath>,
     pub(super) patterns: Vec<AbsentPatterns>,
+    #[serde(skip_serializing_if = "PatternMemory::is_empty")]
+    pub(super) remembered: PatternMemory,
+    /// The [mark](crate::sync::network_mark) of its network. Version 0.3 writes none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) network: Option<String>,
+}
+
+/// Returns the mark of a folder's network, if it has one that can be read. Blocks.
+pub(in crate::sync) fn network_of(folder: &Path) -> Option<String> {
+    FolderSettingsFile::recall(folder).ok()?.network
 }
 
 /// Every method blocks.

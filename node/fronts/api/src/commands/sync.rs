@@ -84,9 +84,11 @@ impl ApiCommand for SyncStartRequest {
                 by_path_or_name(&node, path, typed).await
             };
             let known = node.folders().name_of(&path).await;
-            if confirm && known.is_none() {
+            let takes_over = confirm && known.is_none();
+            if takes_over && !node.folders().is_of_other_network(&path).await {
                 return Err(FolderSyncError::Unknown(path).into());
             }
+            let two_way = two_way || takes_over;
             let mut name = name.or(known);
             if name.is_none() && two_way {
                 name = node.folders().recorded_name(&path).await;
@@ -139,7 +141,7 @@ async fn keep(
 ) -> Result<SyncLine> {
     let fs = node.fs();
     let is_one_way = !command.two_way;
-    let (folder, RoundReport { receipt, mut notes, unmatched }) =
+    let (folder, RoundReport { receipt, mut notes, unmatched, warnings }) =
         match node.folders().keep(folder, command, call.progress).await {
             Err(FolderSyncError::Tree(
                 why @ (FsError::OtherWriter { kind: WriterKind::Sync, .. } | FsError::Emptied { .. }),
@@ -151,12 +153,14 @@ async fn keep(
             kept => kept?,
         };
     notes.extend(preserve_note(node, &folder.path).await);
-    let mut line = SyncLine { notes, unmatched, ..sync_line(fs, folder, usize::MAX) };
+    let mut line = SyncLine { unmatched, ..sync_line(fs, folder, usize::MAX) };
+    line.notes.extend(notes);
+    line.warnings.extend(warnings);
     let Some(mut receipt) = receipt else { return Ok(line) };
     // The folder's state says that in its own words.
     receipt.remarks.retain(|remark| !matches!(remark, VersionRemark::Yields(_)));
     let changed = receipt::plain(fs, &receipt);
-    line.warnings = changed.warnings;
+    line.warnings.extend(changed.warnings);
     // Machines of a two-way folder are often off, and repair makes their copies.
     line.short =
         changed.short.filter(|_| !line.two_way || receipt.report.as_ref().is_some_and(|report| report.min < 2));
@@ -181,8 +185,10 @@ impl ApiCommand for SyncListRequest {
         async move {
             let mut lines = Vec::new();
             for folder in node.folders().list() {
-                let notes = Vec::from_iter(preserve_note(&node, &folder.path).await);
-                lines.push(SyncLine { notes, ..sync_line(node.fs(), folder, usize::MAX) });
+                let note = preserve_note(&node, &folder.path).await;
+                let mut line = sync_line(node.fs(), folder, usize::MAX);
+                line.notes.extend(note);
+                lines.push(line);
             }
             Ok(item_stream(lines))
         }
@@ -239,6 +245,9 @@ impl ApiCommand for SyncStopRequest {
         async move {
             let path = by_path_or_name(&node, self.path.0, self.typed).await;
             let mut last = sync_line(node.fs(), node.folders().stop(&path).await?, 0);
+            // They are about a folder that goes on.
+            last.notes.clear();
+            last.warnings.clear();
             if matches!(last.state, SyncState::Saving | SyncState::Paused) || last.unsaved_since.is_some() {
                 last.warnings.push(format!("The last changes in {} may not have been saved", last.path));
             }

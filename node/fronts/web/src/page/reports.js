@@ -50,6 +50,7 @@
  * @property {{ path: string, reason: string }[]} skipped
  * @property {string} [confirm]
  * @property {string} [unwatched]
+ * @property {string[]} [warnings]
  */
 
 /** @typedef {FolderState & FolderDetails} LocalFolder */

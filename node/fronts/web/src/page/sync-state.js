@@ -75,12 +75,13 @@ function controls({ name, path, state, confirm }) {
 }
 
 /** @param {LocalFolder} folder */
-function localNotes({ path, two_way: twoWay, pending, conflicts, unwatched, skipped }) {
+function localNotes({ path, two_way: twoWay, pending, conflicts, unwatched, skipped, warnings = [] }) {
   return [
     note(`${twoWay ? 'Both ways with' : 'Backup of'} ${path}`,
       pending ? ` · ${plural(pending, 'change')} waiting` : null,
       conflicts ? [' · ', h('a', { href: '#conflicts' }, plural(conflicts, 'conflict'))] : null),
     unwatched ? note(`Changes are found by scanning, because ${unwatched}`) : null,
+    ...warnings.map((warning) => note(warning)),
     ...skipped.slice(0, MAX_SKIPPED).map((file) => note(`Left out ${file.path}: ${file.reason}`)),
     skipped.length > MAX_SKIPPED ? note('More files are left out.') : null,
   ];

@@ -1,0 +1,268 @@
+//! Gives a filter the patterns that a scan finds, those that its [memory](crate::scanner::memory) holds, and those that
+//! are edited while the scan's files are being sent.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    io,
+    path::Path,
+};
+
+use p2p_node_platform::{Dir, FileHandle as _};
+use p2p_node_util::lock;
+
+use super::{DirectoryRules, FilterQuery, FilterRules, FolderFilter, OtherPatterns};
+use crate::scanner::{
+    DirectoryListing, HoldCause, PATTERN_FILE, PatternList, PatternMemory, SYNCTHING_FILE, WithheldPaths,
+    checkout::is_checked_out,
+    memory::{ActiveMemory, HeldPatterns, ListedDirectory},
+    patterns::{slips::find_slips, syncthing},
+    search::{SearchStep, search},
+};
+
+/// Warnings for one folder.
+const MAX_WARNINGS: usize = 20;
+
+/// A directory's pattern file: its text, why it cannot be used, or `None` if there is none.
+type PatternText = Option<Result<String, String>>;
+
+/// What was read of the pattern files since the last whole scan began.
+#[derive(Default, Debug)]
+pub(super) struct ReadPatternFiles {
+    /// The top is always among them, because that is where people make their first.
+    texts: HashMap<Vec<String>, PatternText>,
+    warnings: BTreeMap<Vec<String>, Vec<String>>,
+    /// The lists of `.stignore` by their texts. Making one may take a look at the whole folder.
+    syncthing: HashMap<String, PatternList>,
+}
+
+/// Returns a number that a directory keeps when it is moved. Without a time of birth, a new directory may get that of
+/// a deleted one, which at worst raises a needless question.
+fn identity_of(directory: &Dir) -> io::Result<u64> {
+    if let Some(id) = directory.unique_id() {
+        return Ok(id);
+    }
+    let born = directory.birth_time().unwrap_or_default().as_nanos();
+    let hash = blake3::hash(&[&directory.status()?.id.inode.to_le_bytes()[..], &born.to_le_bytes()].concat());
+    Ok(hash.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes))
+}
+
+impl FilterRules {
+    /// Returns what the lists above the directory at `path` say of paths through it.
+    fn inherited(&self, path: &[String]) -> Vec<String> {
+        let Some((_, parent)) = path.split_last() else { return Vec::new() };
+        let mut texts = Vec::from_iter(self.given.inside(path));
+        for (depth, rules) in self.above(parent) {
+            let lists = [&rules.own].into_iter().chain(rules.others.iter().map(|other| &other.list));
+            texts.extend(lists.filter_map(|list| list.inside(&path[depth..])));
+        }
+        texts.sort_unstable();
+        texts.dedup();
+        texts
+    }
+}
+
+impl FolderFilter {
+    /// See [`EntryScanner::read_patterns`](crate::scanner::EntryScanner::read_patterns).
+    pub(in crate::scanner) fn read_directory(
+        &self,
+        directory: &Dir,
+        path: &[String],
+        listing: &DirectoryListing,
+        top: &Path,
+        mut others: Vec<OtherPatterns>,
+    ) -> io::Result<()> {
+        let place = top.join(path.join("/"));
+        let read = listing.has(PATTERN_FILE).then(|| PatternList::read_text(directory));
+        self.note_text(path, &read);
+        let text = read.transpose();
+        let text = text.map_err(|why| io::Error::other(format!("{PATTERN_FILE} in it cannot be used: {why}")))?;
+        let mut own = PatternList::default();
+        let mut warnings = Vec::new();
+        if let Some(text) = &text {
+            own = PatternList::of_file(text, &place);
+            let file = place.join(PATTERN_FILE);
+            warnings.extend(find_slips(text, &place).iter().map(|slip| format!("{}, {slip}", file.display())));
+        }
+        let mut syncthing = None;
+        let obeys_syncthing = lock(&self.0).memory.as_ref().is_some_and(|memory| memory.syncthing().is_some());
+        if path.is_empty() && obeys_syncthing && listing.has(SYNCTHING_FILE) {
+            // What a file that cannot be used was meant to hide is unknown.
+            syncthing = Some(syncthing::read_text(top).unwrap_or_else(|why| {
+                warnings.push(format!("{SYNCTHING_FILE} leaves everything out until it can be read: {why}"));
+                "*\n".to_owned()
+            }));
+        }
+        let listed = ListedDirectory { path, own: text, syncthing, ..ListedDirectory::default() };
+        for HeldPatterns { text, cause, .. } in self.remember(directory, listed, &place)? {
+            let list = match cause {
+                HoldCause::Syncthing => self.syncthing_list(text, top),
+                _ => PatternList::of_file(&text, &place),
+            };
+            others.push(OtherPatterns { list, hold: Some(cause) });
+        }
+        self.set_directory(path, DirectoryRules { own, others, edited: None, is_repository: listing.is_repository() });
+        let known = &mut lock(&self.0).read.warnings;
+        if warnings.is_empty() {
+            known.remove(path);
+        } else {
+            known.insert(path.to_vec(), warnings);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the text is another than the last that was noted.
+    fn note_text(&self, path: &[String], text: &PatternText) -> bool {
+        let texts = &mut lock(&self.0).read.texts;
+        let before = match text {
+            None if !path.is_empty() => texts.remove(path),
+            _ => texts.insert(path.to_vec(), text.clone()),
+        };
+        before.flatten() != *text
+    }
+
+    fn remember(
+        &self,
+        directory: &Dir,
+        mut listed: ListedDirectory<'_>,
+        place: &Path,
+    ) -> io::Result<Vec<HeldPatterns>> {
+        {
+            let rules = lock(&self.0);
+            let Some(memory) = &rules.memory else { return Ok(Vec::new()) };
+            listed.inherited = rules.inherited(listed.path);
+            // A folder without patterns pays nothing for each of its directories.
+            let is_plain = listed.own.is_none() && listed.inherited.is_empty() && !listed.path.is_empty();
+            if is_plain && !memory.has_directories() {
+                return Ok(Vec::new());
+            }
+        }
+        listed.identity = identity_of(directory)?;
+        Ok(self.with_memory(|memory| memory.note(listed, || is_checked_out(place))))
+    }
+
+    fn syncthing_list(&self, text: String, top: &Path) -> PatternList {
+        if let Some(list) = lock(&self.0).read.syncthing.get(&text) {
+            return list.clone();
+        }
+        let list = PatternList::of_syncthing(&text, top);
+        lock(&self.0).read.syncthing.insert(text, list.clone());
+        list
+    }
+
+    fn with_memory<T: Default>(&self, work: impl FnOnce(&mut ActiveMemory) -> T) -> T {
+        lock(&self.0).memory.as_mut().map(work).unwrap_or_default()
+    }
+
+    /// Makes it the filter of a synced folder, whose patterns end only on purpose.
+    pub fn set_memory(&self, memory: PatternMemory) {
+        lock(&self.0).memory = Some(ActiveMemory::new(memory));
+    }
+
+    /// Returns the memory if it has changed since the last call. The caller saves it.
+    pub fn take_changed_memory(&self) -> Option<PatternMemory> {
+        self.with_memory(ActiveMemory::take_changed)
+    }
+
+    /// Forgets what only the directories had that no longer exist.
+    pub fn begin_whole_scan(&self) {
+        lock(&self.0).read = ReadPatternFiles::default();
+        self.with_memory(ActiveMemory::begin_whole_scan);
+    }
+
+    /// Ends the held patterns that hide nothing, and returns whether there were any. They leave the filter with the
+    /// next scan. `unlisted` are the paths that this one could not enter.
+    pub fn end_whole_scan(&self, unlisted: &[Vec<String>]) -> bool {
+        self.with_memory(|memory| memory.end_whole_scan(unlisted))
+    }
+
+    /// Returns whether patterns have changed while some are held. Only a whole scan can tell what those hide now.
+    pub fn needs_whole_scan(&self) -> bool {
+        self.with_memory(|memory| memory.is_unsettled)
+    }
+
+    /// Notes an entry that a scan leaves out, in case only held patterns do so.
+    pub fn note_left_out(&self, directory: &[String], name: &str, is_directory: bool) {
+        let rules = &mut *lock(&self.0);
+        if rules.memory.is_some()
+            && let Some(cause) = rules.hold_on(FilterQuery::new(directory, name, is_directory))
+            && let Some(memory) = &mut rules.memory
+        {
+            memory.withheld.insert([directory, &[name.to_owned()]].concat(), cause);
+        }
+    }
+
+    /// Returns what only held patterns have left out since the last whole scan began.
+    pub fn withheld(&self) -> WithheldPaths {
+        self.with_memory(|memory| memory.withheld.clone())
+    }
+
+    /// Ends the held patterns that the user was asked about. They leave the filter with the next whole scan.
+    pub fn release(&self, cause: HoldCause) {
+        self.with_memory(|memory| memory.release(cause));
+    }
+
+    /// Returns whether the folder obeys the patterns of a `.stignore`.
+    pub fn obeys_syncthing(&self) -> bool {
+        self.with_memory(|memory| memory.syncthing().is_some_and(|text| !text.is_empty()))
+    }
+
+    /// Returns a sentence for each line of a pattern file that is probably a slip.
+    pub fn warnings(&self) -> Vec<String> {
+        let rules = lock(&self.0);
+        let mut all = rules.read.warnings.values().flatten();
+        let mut warnings: Vec<_> = all.by_ref().take(MAX_WARNINGS).cloned().collect();
+        if all.next().is_some() {
+            warnings.push(format!("further lines of {PATTERN_FILE} files are doubtful too"));
+        }
+        warnings
+    }
+
+    /// Returns the directories whose pattern files have been read.
+    pub fn pattern_directories(&self) -> Vec<Vec<String>> {
+        lock(&self.0).read.texts.keys().cloned().collect()
+    }
+
+    /// Reads the pattern file of the directory at `path` again, and obeys a new text at once, beside the old. Blocks.
+    pub fn take_edit(&self, top: &Path, path: &[String]) -> PatternEdit {
+        let place = top.join(path.join("/"));
+        let Ok(directory) = Dir::open(&place) else { return PatternEdit::None };
+        let read = directory.status_of(PATTERN_FILE).is_ok().then(|| PatternList::read_text(&directory));
+        // An editor's save takes the file away for a moment.
+        let has_vanished = matches!(read, Some(Err(_))) && directory.status_of(PATTERN_FILE).is_err();
+        if has_vanished || !self.note_text(path, &read) {
+            return PatternEdit::None;
+        }
+        let Some(read) = read else { return PatternEdit::Harmless };
+        let list = PatternList::of_file(read.as_deref().unwrap_or("*"), &place);
+        {
+            let levels = &mut lock(&self.0).directories;
+            let rules = levels.entry(path.len()).or_default().entry(path.to_vec()).or_default();
+            // The edit before this one has had its turn.
+            let earlier = rules.edited.replace(OtherPatterns { list, hold: None });
+            rules.others.extend(earlier);
+        }
+        let hides_more = search(top, path, |entry, is_directory| {
+            let rules = lock(&self.0);
+            let query = FilterQuery::at(entry, is_directory);
+            if !rules.has_chosen(query) || rules.excludes(FilterQuery { obeys_edits: false, ..query }) {
+                SearchStep::Pass
+            } else if rules.excludes(query) {
+                SearchStep::Found
+            } else {
+                SearchStep::Enter
+            }
+        });
+        if hides_more { PatternEdit::HidesMore } else { PatternEdit::Harmless }
+    }
+}
+
+/// What has happened to a pattern file since it was read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PatternEdit {
+    /// It has the same text.
+    None,
+    /// It leaves out nothing that is on the disk and was taken in before.
+    Harmless,
+    /// It leaves out an entry that may be on its way to other machines.
+    HidesMore,
+}

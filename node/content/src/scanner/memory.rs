@@ -1,0 +1,292 @@
+//! Remembers what a synced folder has left out, so that patterns end only on purpose. Pure.
+//!
+//! A directory is remembered if it has a pattern file, or if patterns from above name a path through it. When the file
+//! vanishes, or the directory turns up under another path, the old patterns are held as a further version of its
+//! pattern file. A hold ends when the user confirms, or when a whole scan shows that it hides nothing.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use serde::{Deserialize, Serialize};
+
+/// Directories that are remembered although no scan finds them. One may come back with its disk, or out of the trash.
+const MAX_MISSING: usize = 1024;
+
+/// Why patterns hold that the folder no longer has. An entry that several holds hide counts for the first cause.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HoldCause {
+    /// They are those of `.stignore`, which the folder had when it began.
+    Syncthing,
+    /// Another machine has replaced their file.
+    Arrived,
+    /// Their file has vanished from the disk.
+    Vanished,
+    /// git has replaced their file.
+    CheckedOut,
+    /// A directory on their path has another name.
+    Moved,
+}
+
+impl HoldCause {
+    /// Returns whether one answer is for both. `.stignore` has a question of its own.
+    pub fn is_asked_with(self, other: Self) -> bool {
+        (self == Self::Syncthing) == (other == Self::Syncthing)
+    }
+}
+
+/// The entries that only held patterns leave out.
+pub type WithheldPaths = BTreeMap<Vec<String>, HoldCause>;
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct HeldPatterns {
+    pub(super) text: String,
+    pub(super) cause: HoldCause,
+    /// Whether the last whole scan found something that it may hide. An answer ends no other.
+    is_asked: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+struct RememberedDirectory {
+    path: Vec<String>,
+    /// The text of its pattern file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    own: Option<String>,
+    /// See [`ListedDirectory::inherited`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    inherited: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    held: Vec<HeldPatterns>,
+    /// Set if the last whole scan has not found it. It grows with each scan that misses another directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missed: Option<u64>,
+}
+
+impl RememberedDirectory {
+    fn hold(&mut self, text: String, cause: HoldCause) {
+        if !text.is_empty() && self.held.iter().all(|old| old.text != text || old.cause != cause) {
+            self.held.push(HeldPatterns { text, cause, is_asked: false });
+        }
+    }
+}
+
+/// What a folder must know of its patterns after a restart (`SPEC.md`, "Remembered patterns").
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PatternMemory {
+    /// By a number that a directory keeps when it is moved.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    directories: BTreeMap<u64, RememberedDirectory>,
+    /// Set while the folder obeys `.stignore`: its last text, with those of the files that it includes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    syncthing: Option<String>,
+}
+
+impl PatternMemory {
+    /// Makes it that of a new folder, which obeys a `.stignore` if its first scan finds one.
+    pub fn begin_folder(&mut self) {
+        self.syncthing.get_or_insert_default();
+    }
+
+    /// Returns whether there is nothing to remember.
+    pub fn is_empty(&self) -> bool {
+        self.directories.is_empty() && self.syncthing.is_none()
+    }
+}
+
+/// What a scan has found of a directory's patterns.
+#[derive(Default)]
+pub(super) struct ListedDirectory<'a> {
+    pub(super) identity: u64,
+    pub(super) path: &'a [String],
+    pub(super) own: Option<String>,
+    /// For each list above that names paths through it, a pattern file that would do the same inside it.
+    pub(super) inherited: Vec<String>,
+    /// The text of `.stignore`, if this is the top of a folder that obeys one.
+    pub(super) syncthing: Option<String>,
+}
+
+/// A [`PatternMemory`] while its folder is being synced.
+#[derive(Default, Debug)]
+pub(super) struct ActiveMemory {
+    memory: PatternMemory,
+    /// The directories that are not missing. A copy or a new mount gives them other identities.
+    by_path: HashMap<Vec<String>, u64>,
+    /// Those that were listed since the last whole scan began.
+    listed: HashSet<u64>,
+    pub(super) withheld: WithheldPaths,
+    has_changed: bool,
+    /// Whether only a whole scan can tell what the holds hide.
+    pub(super) is_unsettled: bool,
+}
+
+impl ActiveMemory {
+    pub(super) fn new(memory: PatternMemory) -> Self {
+        let present = memory.directories.iter().filter(|(_, directory)| directory.missed.is_none());
+        let by_path = present.map(|(identity, directory)| (directory.path.clone(), *identity)).collect();
+        Self { memory, by_path, ..Self::default() }
+    }
+
+    pub(super) fn take_changed(&mut self) -> Option<PatternMemory> {
+        std::mem::take(&mut self.has_changed).then(|| self.memory.clone())
+    }
+
+    pub(super) fn has_directories(&self) -> bool {
+        !self.memory.directories.is_empty()
+    }
+
+    pub(super) fn syncthing(&self) -> Option<&str> {
+        self.memory.syncthing.as_deref()
+    }
+
+    /// Notes a directory, and returns the patterns that are held in it. `is_checkout` says whether git has written its
+    /// pattern file.
+    pub(super) fn note(&mut self, listed: ListedDirectory<'_>, is_checkout: impl Fn() -> bool) -> Vec<HeldPatterns> {
+        let ListedDirectory { identity, path, own, inherited, syncthing } = listed;
+        let directories = &self.memory.directories;
+        let known = directories.get(&identity);
+        // One that had this path stays as it is, because the scan may still come to its new place.
+        let old = known.or_else(|| directories.get(self.by_path.get(path)?)).cloned().unwrap_or_default();
+        let mut new = RememberedDirectory { path: path.to_vec(), own, inherited, held: old.held, missed: None };
+        match old.own {
+            Some(text) if new.own.is_none() => new.hold(text, HoldCause::Vanished),
+            Some(text) if new.own.as_ref() != Some(&text) && is_checkout() => new.hold(text, HoldCause::CheckedOut),
+            _ => {}
+        }
+        if old.path != path {
+            for text in old.inherited {
+                if !new.inherited.contains(&text) {
+                    new.hold(text, HoldCause::Moved);
+                }
+            }
+        }
+        let is_same = |new: &RememberedDirectory| known.is_some_and(|known| known == new);
+        let mut has_changed = false;
+        if path.is_empty()
+            && let Some(before) = self.memory.syncthing.clone()
+        {
+            // Only the user's answer ends it. A new text may be that of another machine, and so only adds to the old.
+            let now = syncthing.or_else(|| Some(before.clone()).filter(|text| !text.is_empty()));
+            if now.as_ref() != Some(&before) {
+                new.hold(before, HoldCause::Syncthing);
+                self.memory.syncthing = now;
+                has_changed = true;
+            }
+        }
+        let is_blank = new.own.is_none() && new.inherited.is_empty() && new.held.is_empty();
+        has_changed |= if is_blank { known.is_some() } else { !is_same(&new) };
+        let mut held = new.held.clone();
+        if self.by_path.get(&old.path) == Some(&identity) {
+            self.by_path.remove(&old.path);
+        }
+        if is_blank {
+            self.memory.directories.remove(&identity);
+        } else {
+            self.by_path.insert(path.to_vec(), identity);
+            self.listed.insert(identity);
+            self.memory.directories.insert(identity, new);
+        }
+        if has_changed {
+            self.has_changed = true;
+            self.is_unsettled = self.is_unsettled || self.has_holds();
+        }
+        if let Some(text) = self.memory.syncthing.clone().filter(|_| path.is_empty()) {
+            held.push(HeldPatterns { text, cause: HoldCause::Syncthing, is_asked: true });
+        }
+        held
+    }
+
+    fn has_holds(&self) -> bool {
+        let holds = |directory: &RememberedDirectory| directory.missed.is_none() && !directory.held.is_empty();
+        self.memory.syncthing.is_some() || self.memory.directories.values().any(holds)
+    }
+
+    pub(super) fn begin_whole_scan(&mut self) {
+        self.listed.clear();
+        self.withheld.clear();
+    }
+
+    /// Ends the holds that hide nothing, and returns whether there were any. The scan has not entered the `unlisted`
+    /// paths, which may have more to hide.
+    pub(super) fn end_whole_scan(&mut self, unlisted: &[Vec<String>]) -> bool {
+        let before = self.memory.clone();
+        let turn = before.directories.values().filter_map(|of| of.missed).max().map_or(0, |last| last + 1);
+        let mut has_ended = false;
+        for (identity, RememberedDirectory { path, held, missed, .. }) in &mut self.memory.directories {
+            if !self.listed.contains(identity) {
+                missed.get_or_insert(turn);
+            }
+            let count = held.len();
+            held.retain_mut(|hold| {
+                let below = self.withheld.range(path.clone()..).take_while(|(entry, _)| entry.starts_with(path));
+                let mut causes = below.map(|(_, cause)| *cause);
+                hold.is_asked = missed.is_none() && causes.any(|cause| cause.is_asked_with(hold.cause));
+                hold.is_asked || missed.is_some() || unlisted.iter().any(|entry| entry.starts_with(path))
+            });
+            has_ended |= held.len() < count;
+        }
+        let directories = &mut self.memory.directories;
+        let mut missing: Vec<_> = directories.iter().filter_map(|(id, of)| Some((of.missed?, *id))).collect();
+        missing.sort_unstable();
+        for (_, identity) in missing.iter().rev().skip(MAX_MISSING) {
+            directories.remove(identity);
+        }
+        self.by_path.retain(|_, identity| self.listed.contains(identity));
+        self.has_changed |= self.memory != before;
+        self.is_unsettled = false;
+        has_ended
+    }
+
+    /// Ends the holds that the user was asked about for this `cause`.
+    pub(super) fn release(&mut self, cause: HoldCause) {
+        for directory in self.memory.directories.values_mut() {
+            directory.held.retain(|hold| !hold.is_asked || !hold.cause.is_asked_with(cause));
+        }
+        if cause == HoldCause::Syncthing {
+            self.memory.syncthing = None;
+        }
+        self.has_changed = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lists a directory with these patterns from above, and returns those that are held in it.
+    fn list(memory: &mut ActiveMemory, identity: u64, name: &str, inherited: &[&str]) -> Vec<String> {
+        let path = [name.to_owned()];
+        let inherited = inherited.iter().map(|&text| text.to_owned()).collect();
+        let listed = ListedDirectory { identity, path: &path, inherited, ..ListedDirectory::default() };
+        memory.note(listed, || false).into_iter().map(|hold| hold.text).collect()
+    }
+
+    #[test]
+    fn a_move_is_held_although_a_scan_misses_it_and_another_directory_takes_its_name() {
+        let mut memory = ActiveMemory::default();
+        list(&mut memory, 1, "private", &["/tax"]);
+        memory.begin_whole_scan();
+        assert!(list(&mut memory, 2, "private", &["/tax"]).is_empty());
+        memory.end_whole_scan(&[]);
+        let mut memory = ActiveMemory::new(memory.take_changed().expect("it has changed"));
+        assert_eq!(list(&mut memory, 1, "mine", &[]), ["/tax"]);
+        assert!(list(&mut memory, 2, "private", &[]).is_empty(), "the pattern was removed on purpose");
+    }
+
+    #[test]
+    fn an_answer_ends_only_the_holds_that_were_asked_about() {
+        let mut memory = ActiveMemory::default();
+        for (identity, name) in [(1, "a"), (2, "b")] {
+            list(&mut memory, identity, name, &["/tax"]);
+        }
+        list(&mut memory, 1, "c", &[]);
+        memory.withheld.insert(vec!["c".into(), "tax".into()], HoldCause::Moved);
+        memory.end_whole_scan(&[]);
+        list(&mut memory, 2, "d", &[]);
+        memory.release(HoldCause::Syncthing);
+        assert_eq!(list(&mut memory, 1, "c", &[]), ["/tax"]);
+        memory.release(HoldCause::Moved);
+        assert!(list(&mut memory, 1, "c", &[]).is_empty());
+        assert_eq!(list(&mut memory, 2, "d", &[]), ["/tax"]);
+    }
+}

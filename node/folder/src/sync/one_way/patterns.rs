@@ -1,0 +1,98 @@
+//! Saves a one-way folder's memory of its patterns, in the data directory: nothing is written into such a folder.
+
+use std::{fs, io, path::PathBuf};
+
+use p2p_node_content::scanner::{PatternMemory, SYNCTHING_FILE};
+use p2p_node_store::{LocalStateFile, RecordPurpose, Store, StoredFormats};
+
+use super::OneWayRounds;
+use crate::sync::{Result, SyncDeps, WithheldEntries, changes::ChangedPaths, record::SyncRecord, worker::FolderWorker};
+
+const PURPOSE: RecordPurpose =
+    RecordPurpose { what: "what a folder leaves out", loss: "may send files that it left out" };
+/// By the hash of the path. It outlasts a stop, as the folder's given patterns do.
+const FILES: LocalStateFile<PatternMemory> = LocalStateFile::json("left-out", PURPOSE);
+pub(crate) const FORMATS: StoredFormats = &[&FILES];
+
+/// The file of one folder. Every method blocks.
+pub(in crate::sync) struct PatternMemoryFile {
+    /// A node that lives in memory has none.
+    path: Option<PathBuf>,
+    store: Store,
+}
+
+impl PatternMemoryFile {
+    pub(in crate::sync) fn of(deps: &SyncDeps, record: &SyncRecord) -> Self {
+        let name = &blake3::hash(record.path().as_os_str().as_encoded_bytes()).to_hex()[..32];
+        Self { path: deps.ingest.data_dir().map(|data| data.join(FILES.name).join(name)), store: deps.store.clone() }
+    }
+
+    /// Fails if the file is damaged, because the folder could then expose files that must not leave it.
+    pub(in crate::sync) fn load(&self) -> io::Result<PatternMemory> {
+        let Some(path) = &self.path else { return Ok(PatternMemory::default()) };
+        let failed = |_| io::Error::other("the record of what it leaves out is unreadable; see `p2p-node status`");
+        Ok(FILES.load(path, self.store.unreadable()).map_err(failed)?.unwrap_or_default())
+    }
+
+    fn save(&self, memory: &PatternMemory) -> io::Result<()> {
+        let Some(path) = &self.path else { return Ok(()) };
+        if memory.is_empty() && !path.try_exists()? {
+            return Ok(());
+        }
+        path.parent().map(fs::create_dir_all).transpose()?;
+        FILES.save(path, memory, self.store.unreadable())
+    }
+}
+
+impl FolderWorker<OneWayRounds> {
+    /// Gives the filter its memory, once for each worker.
+    pub(super) async fn recall_patterns(&mut self) -> Result<()> {
+        if self.direction.has_patterns {
+            return Ok(());
+        }
+        let file = PatternMemoryFile::of(&self.deps, &self.record);
+        let is_new = !self.record.is_saved();
+        let syncthing_file = self.record.path().join(SYNCTHING_FILE);
+        let loading = tokio::task::spawn_blocking(move || {
+            let mut memory = file.load()?;
+            if is_new && p2p_node_platform::link_status(&syncthing_file).is_ok() {
+                memory.begin_folder();
+                file.save(&memory)?;
+            }
+            Ok::<_, io::Error>(memory)
+        });
+        self.inbox.filter.set_memory(loading.await.map_err(io::Error::from)??);
+        self.direction.has_patterns = true;
+        Ok(())
+    }
+
+    /// Makes the changes of the memory durable.
+    pub(super) async fn save_patterns(&mut self) -> Result<()> {
+        let filter = self.inbox.filter.clone();
+        let file = PatternMemoryFile::of(&self.deps, &self.record);
+        let unsaved = self.direction.unsaved_patterns.clone();
+        let saving = tokio::task::spawn_blocking(move || {
+            // The lock keeps the save of a round that was ended from coming after the next.
+            let unsaved = &mut *p2p_node_util::lock(&unsaved);
+            *unsaved = filter.take_changed_memory().or(unsaved.take());
+            unsaved.as_ref().map(|memory| file.save(memory)).transpose()?;
+            *unsaved = None;
+            Ok::<_, io::Error>(())
+        });
+        Ok(saving.await.map_err(io::Error::from)??)
+    }
+
+    /// Finds what held patterns hide, after a walk of the `changed` parts that could not enter the `unlisted` ones.
+    pub(super) fn settle_patterns(&mut self, changed: &ChangedPaths, unlisted: &[Vec<String>]) {
+        let filter = &self.inbox.filter;
+        let must_scan = if changed.is_everything() {
+            self.direction.withheld = WithheldEntries::of(&filter.withheld());
+            filter.end_whole_scan(unlisted)
+        } else {
+            filter.needs_whole_scan()
+        };
+        if must_scan {
+            self.inbox.report([Vec::new()]);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Patterns end only on purpose, in both kinds of folder.
+
+use p2p_node::report::{SyncLine, SyncState};
+use serde_json::{Value, json};
+
+use crate::household::{DESK, Household, PI};
+
+/// The desk's folder `docs`, synced one way or both ways.
+pub(super) struct DeskFolder {
+    pub(super) home: Household,
+    pub(super) is_two_way: bool,
+}
+
+impl DeskFolder {
+    async fn begin(is_two_way: bool, setup: &str, exclude: &[&str]) -> (Self, SyncLine) {
+        let folder = Self { home: Household::found(2).await, is_two_way };
+        folder.home.sh(DESK, setup);
+        let line = folder.sync(json!({ "options": { "exclude": exclude } })).await;
+        (folder, line)
+    }
+
+    pub(super) async fn sync(&self, mut fields: Value) -> SyncLine {
+        fields["two_way"] = self.is_two_way.into();
+        self.home.sync_with(DESK, fields).await.expect("it is synced")
+    }
+
+    async fn change(&self, script: &str) -> SyncLine {
+        self.sync(json!({ "paused": true })).await;
+        self.home.sh(DESK, script);
+        self.sync(json!({ "paused": false })).await
+    }
+
+    async fn confirm(&self) -> SyncLine {
+        self.sync(json!({ "confirm": true })).await
+    }
+
+    async fn restart(&mut self) {
+        self.home.machines.kill(DESK).await;
+        self.home.machines.start(DESK).await;
+    }
+
+    async fn has_leaked(&self) -> bool {
+        self.home.stored_docs().await.contains("secret")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_vanished_pattern_file_holds_until_the_user_confirms() {
+    for is_two_way in [false, true] {
+        let (mut folder, _) = DeskFolder::begin(is_two_way, "put k 0; put app/.p2pignore '*.pem'", &[]).await;
+        let line = folder.change("put app/key.pem secret; mv app/.p2pignore ../stash").await;
+        assert!(line.summary.contains("has vanished, and no longer leaves out app/key.pem:"), "{line:?}");
+        assert_eq!(folder.change("mv ../stash app/.p2pignore").await.state, SyncState::InStep);
+
+        folder.home.machines.kill(DESK).await;
+        folder.home.sh(DESK, "rm app/.p2pignore; mv app moved");
+        folder.restart().await;
+        assert!(folder.sync(json!({})).await.confirm.is_some());
+        folder.restart().await;
+        assert!(folder.change("put moved/new.pem secret; put k 1").await.summary.contains("and 1 more"));
+        assert_eq!(folder.home.stored_docs().await, "k=1");
+        assert_eq!(folder.confirm().await.state, SyncState::InStep);
+        assert_eq!(folder.home.stored_docs().await, "k=1 moved/key.pem=secret moved/new.pem=secret");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_patterns_that_hide_nothing_end_without_a_question() {
+    for is_two_way in [false, true] {
+        let setup = "put a/.p2pignore key; put a/k 0; put private/k 0";
+        let (folder, _) = DeskFolder::begin(is_two_way, setup, &["private/tax"]).await;
+        assert_eq!(folder.change("rm a/.p2pignore; mv private mine").await.state, SyncState::InStep);
+        assert_eq!(folder.change("put a/key 1; put mine/tax 1").await.state, SyncState::InStep);
+        assert_eq!(folder.home.stored_docs().await, "a/k=0 a/key=1 mine/k=0 mine/tax=1");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_checkout_ends_no_pattern_and_an_edit_does() {
+    let git = "git -c user.name=a -c user.email=a@example.org";
+    let setup = format!(
+        "git init -q -b old; put .p2pignore other; git add .p2pignore; {git} commit -qm one; {git} checkout -qb new; \
+         put .p2pignore key; {git} commit -qam two; put key secret"
+    );
+    for is_two_way in [false, true] {
+        let (folder, _) = DeskFolder::begin(is_two_way, &setup, &[".git"]).await;
+        let line = folder.change(&format!("{git} checkout -q old")).await;
+        assert!(line.summary.starts_with("git has changed") && !folder.has_leaked().await, "{line:?}");
+        assert_eq!(folder.change(&format!("{git} checkout -q new")).await.state, SyncState::InStep);
+        let line = folder.change(&format!("put .p2pignore none; {git} commit -qam three")).await;
+        assert!(line.state == SyncState::InStep && folder.has_leaked().await, "{line:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pattern_holds_when_a_folder_on_its_path_is_renamed() {
+    for is_two_way in [false, true] {
+        let setup =
+            "printf 'private/tax\\n/work/*/*.key\\n!/work/*/public.key' >.p2pignore; mkdir -p private work/a own";
+        let (mut folder, _) = DeskFolder::begin(is_two_way, setup, &["own/diary"]).await;
+        let new_files =
+            "put private/tax/2026 secret; put work/a/b.key secret; put work/a/public.key 1; put own/diary secret";
+        let line =
+            folder.change(&format!("{new_files}; mv private mine; mkdir private; mv work job; mv own job/")).await;
+        assert!(
+            line.summary.contains("renamed, so that its pattern no longer leaves out job/a/b.key and 2"),
+            "{line:?}"
+        );
+        folder.restart().await;
+        let line = folder.change("mv job again; put again/.p2pignore b.key").await;
+        assert!(line.summary.contains("again/own/diary and 1 more"), "{line:?}");
+        let stored = folder.home.stored_docs().await;
+        assert!(stored.contains("again/a/public.key=1") && !stored.contains("secret"), "{stored}");
+        folder.sync(json!({ "options": { "exclude": ["diary"] } })).await;
+        assert_eq!(folder.confirm().await.state, SyncState::InStep);
+        assert!(folder.home.stored_docs().await.ends_with("b.key again/a/public.key=1 mine/tax/2026=secret"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_folder_that_becomes_two_way_remembers_its_patterns() {
+    let (mut folder, _) = DeskFolder::begin(false, "put k 0; put .p2pignore key; put key secret", &[]).await;
+    folder.change("rm .p2pignore").await;
+    folder.is_two_way = true;
+    assert!(folder.sync(json!({})).await.confirm.is_some() && !folder.has_leaked().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_files_of_editors_follow_their_file() {
+    let setup = "put .p2pignore 'pass.txt'; put sub/k 0; put sub/.k.swp 1; put sub/~WRL0001.tmp 1; put salaries.docx secret; \
+                 for f in .pass.txt.swp pass.txt~ '#pass.txt#' .#pass.txt '~$laries.docx' '~WRL0002.tmp'; do put $f secret; done";
+    for is_two_way in [false, true] {
+        let (folder, line) = DeskFolder::begin(is_two_way, setup, &["salaries.docx"]).await;
+        assert_eq!(line.state, SyncState::InStep);
+        assert_eq!(folder.home.stored_docs().await, ".p2pignore=pass.txt sub/.k.swp=1 sub/k=0 sub/~WRL0001.tmp=1");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slip_is_named_until_it_is_mended_and_matches_what_it_did() {
+    for is_two_way in [false, true] {
+        let setup = "put d/tax 1; printf '# mine\\n  tax\\n' >d/.p2pignore; put e/.p2pignore '#include more'";
+        let (folder, line) = DeskFolder::begin(is_two_way, setup, &[]).await;
+        assert!(line.warnings[0].contains("d/.p2pignore, line 2, `  tax`: ") && line.warnings[0].ends_with("`tax`"));
+        assert!(line.warnings[1].contains("e/.p2pignore, line 1"), "{line:?}");
+        assert!(folder.home.stored_docs().await.contains("d/tax=1"));
+        let line = folder.change("put d/.p2pignore tax; rm -r e").await;
+        assert!(line.warnings.iter().all(|warning| !warning.contains(".p2pignore")), "{line:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_folder_obeys_its_stignore_until_the_user_confirms() {
+    for is_two_way in [false, true] {
+        let setup =
+            "printf '!keep\\n#include .more' >.stignore; put .more '(?i)private'; put .p2pignore '.*e'; put k 0";
+        let (mut folder, line) = DeskFolder::begin(is_two_way, setup, &[".p2pignore"]).await;
+        assert!(line.state == SyncState::InStep && line.notes.concat().contains("obeys its .stignore"), "{line:?}");
+        folder.restart().await;
+        let line = folder.change("put Private/diary secret; put Private/keep 1").await;
+        assert!(line.summary.starts_with("only .stignore leaves out Private/diary:"), "{line:?}");
+        folder.change("put .stignore other").await;
+        assert_eq!(folder.home.stored_docs().await, "Private/keep=1 k=0");
+        let line = folder.confirm().await;
+        assert!(line.state == SyncState::InStep && !line.notes.concat().contains(".stignore"), "{line:?}");
+        folder.restart().await;
+        folder.change("put other 2").await;
+        assert_eq!(folder.home.stored_docs().await, "Private/diary=secret Private/keep=1 k=0 other=2");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stignore_that_comes_later_or_from_another_machine_is_an_ordinary_file() {
+    let mut home = Household::two_way("put k 0").await;
+    home.change(DESK, "put .stignore a; put a 1").await;
+    home.sync(PI).await;
+    home.change(PI, "put a 2").await;
+    assert_eq!(home.meet().await, ".stignore=a a=2 k=0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_answer_about_a_vanished_file_leaves_stignore_alone() {
+    for is_two_way in [false, true] {
+        let setup = "put .stignore diary; put diary secret; put .p2pignore key; put key 1";
+        let (folder, _) = DeskFolder::begin(is_two_way, setup, &[]).await;
+        assert!(folder.change("rm .p2pignore").await.summary.contains("leaves out key:"));
+        assert!(folder.confirm().await.summary.contains("leaves out diary:"));
+        assert_eq!(folder.home.stored_docs().await, ".stignore=diary key=1");
+    }
+}
