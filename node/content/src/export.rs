@@ -13,6 +13,7 @@ mod cat;
 mod disk_sources;
 mod error;
 mod file;
+mod logs;
 mod modes;
 mod names;
 mod ownership;
@@ -60,6 +61,7 @@ pub use self::{
     car::CarOptions,
     disk_sources::DiskSources,
     error::ExportError,
+    logs::{ReferencedLog, ReferencedLogs},
     names::NameRules,
     read_ahead::{ReadAheadWindow, ReadLease},
     target::OverwritePolicy,

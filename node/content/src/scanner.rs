@@ -27,7 +27,7 @@ pub use self::{
     filter::{FolderFilter, OtherPatterns, PatternEdit},
     groups::{
         DATABASE_INDEX, REPOSITORY_ENTRIES, companion_endings, companions, database_of, is_database_size,
-        is_temporary_in_repository, may_be_database,
+        is_log_header, is_temporary_in_repository, logs_beside, may_be_database,
     },
     litter::{is_litter, is_unlisted, is_view_cache},
     memory::{HoldCause, PatternMemory, WithheldPaths},

@@ -85,6 +85,8 @@ pub enum VersionRemark {
     Ambiguous(String),
     /// The tree replaces this version of the same machine, which its folder never had.
     Replaces(Box<Publication>),
+    /// The tree did not come from this version of a two-way name, so its files were added to those.
+    MixedIn(Box<Publication>),
     /// A part of the unchanged content is on no reachable machine, for this reason.
     Incomplete(String),
     /// The version is from before the name was encrypted.

@@ -46,6 +46,14 @@ pub enum FsError {
     ConvergentStream,
     #[error("{0} has a conflict between several machines, and cannot be moved")]
     MovesConflict(String),
+    #[error("{log} belongs to an earlier database, and would damage the one that is there now")]
+    LogOfOther { log: String, database: String },
+    #[error("there is no conflict copy of {0}")]
+    NoConflict(String),
+    #[error("no side of {path} is from {machine}: it was changed on {}", machines.join(" and on "))]
+    NoConflictSide { path: String, machine: String, machines: Vec<String> },
+    #[error("several sides of {path} are from {machine}: {}", names.join("; "))]
+    SeveralConflictSides { path: String, machine: String, names: Vec<String> },
     #[error("{0} cannot be moved: without a trash, its earlier versions would be lost")]
     MovesHistory(String),
     #[error("{0} cannot be moved into another folder here: its earlier versions would go to the trash")]

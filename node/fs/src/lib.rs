@@ -4,7 +4,8 @@
 //! [`commit`], which checks the name's [`claim`], applies its [`retention`] and has the peers confirm the result.
 //! Writes that are acknowledged earlier wait in the [`journal`]. Edits of an outdated head get a [`rebase`]. The
 //! [`past`] of a name is read from its versions. A [`two_way`] name has no claim and needs no rebase, because its
-//! versions are merged. The [`drive`] offers all names with the operations of POSIX.
+//! versions are merged. The [`drive`] offers all names with the operations of POSIX. A [`database`] stays with its
+//! logs.
 
 mod anchor;
 mod census;
@@ -12,6 +13,7 @@ mod claim;
 mod commit;
 mod copies;
 mod copy_count;
+mod database;
 pub mod drive;
 mod error;
 #[doc(hidden)]
@@ -83,6 +85,7 @@ pub use self::{
     claim::{Author, StandInNames, SyncedSource},
     commit::{CopyWait, Receipt, VersionRemark},
     copy_count::CopyCount,
+    database::{DatabaseLogs, database_of},
     error::FsError,
     journal::{UnpublishedWrites, protect_unpublished},
     notices::FsNotice,
@@ -157,6 +160,7 @@ struct FsShared {
     /// The notices as they were last listed.
     last_notices: Mutex<Vec<FsNotice>>,
     uses: UseCache,
+    arrivals: database::DatabaseArrivals,
     landmarks: limited::LandmarkCache,
     search: SearchService,
     synced: OnceLock<Box<claim::SourceLookup>>,
@@ -185,6 +189,7 @@ impl Fs {
             journals: Mutex::default(),
             last_notices: Mutex::default(),
             uses: UseCache::default(),
+            arrivals: database::DatabaseArrivals::default(),
             landmarks: limited::LandmarkCache::default(),
             search,
             synced: OnceLock::new(),

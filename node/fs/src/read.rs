@@ -10,7 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{future::join_all, stream::BoxStream};
+use futures::{
+    future::{join, join_all},
+    stream::BoxStream,
+};
 use p2p_node_content::{
     export::{CarOptions, ExportError, ExportOutcome, GetOptions, ReadAheadWindow},
     inspect::{DagCheck, DagStat, DirectoryItem, NameFilter, ReadError, ResolvedNode},
@@ -133,7 +136,8 @@ impl Fs {
         self.deps.inspect.check(reference, progress).await
     }
 
-    /// Writes content to this machine's disk. The next add of a whole name from there continues its version.
+    /// Writes content to this machine's disk, and a database with its logs. The next add of a whole name from there
+    /// continues its version.
     ///
     /// # Errors
     /// Fails if the content cannot be read, or the destination written.
@@ -148,7 +152,13 @@ impl Fs {
         options.reference = self.readable_reference(&options.reference).await;
         let synced = self.shared.synced.get().into_iter().flat_map(|folders| folders());
         options.synced = synced.map(|folder| (folder.path, folder.exclude)).collect();
-        let written = self.deps.export.get(options, progress).await?;
+        // Both look the name up at once, so that they find the same version.
+        let (logs, written) =
+            join(self.database_logs(&options.reference), self.deps.export.get(options.clone(), progress)).await;
+        let mut written = written?;
+        for log in logs?.map(|logs| logs.plan(&mut written, &options)).unwrap_or_default() {
+            self.deps.export.get(log, progress).await?;
+        }
         if let Some((name, base)) = &written.base
             && let Some(folder) = folder_base::identify_async(&written.path).await
         {

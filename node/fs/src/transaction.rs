@@ -24,11 +24,12 @@ pub use self::{
     stage::{AddSource, StagedFile},
 };
 use crate::{
-    Author, CopyWait, Fs, FsError, Receipt, Result, View,
+    Author, CopyWait, DatabaseLogs, Fs, FsError, Receipt, Result, View,
     commit::{NewRoot, WholeCommit, WholeTree},
+    database::keep_databases_whole,
     journal::{JournalWrite, WriteStep},
     rewrites::RewriteWatch,
-    tree::{EditableTree, TreeEdit, TreePath, TreeRoots, WhenTaken, join_path},
+    tree::{EditableTree, Placed, TreeEdit, TreePath, TreeRoots, WhenTaken, join_path},
 };
 
 /// Entries below a directory that are examined when it gets a longer path. Longer paths that this misses do no harm to
@@ -193,6 +194,22 @@ impl Transaction {
         self.push(TreeEdit::Put { path: path.to_vec(), link, taken });
     }
 
+    /// Gives the database that is about to be put at `path` the `logs` that it has where it comes from.
+    pub fn put_logs(&mut self, path: &[String], logs: &DatabaseLogs) {
+        for edit in self.fs.puts_of_logs(self.name(), path, logs) {
+            self.push(edit);
+        }
+    }
+
+    /// Removes an entry that has arrived elsewhere with these `logs`, unless it has changed since.
+    pub fn remove_copied(&mut self, path: &[String], root: Cid, logs: &DatabaseLogs) {
+        self.expect(path, If::Is(root));
+        for (log, link) in logs.beside(path) {
+            self.expect(&log, If::Is(link.cid));
+        }
+        self.remove(path);
+    }
+
     /// Gives the entry that was just put at `path` a stored part of an attribute tree, which has the name's key.
     pub fn put_attributes(&mut self, path: &[String], link: ChildLink) {
         self.push(TreeEdit::Attributes { path: path.to_vec(), link });
@@ -272,10 +289,38 @@ impl Transaction {
     /// # Errors
     /// Fails if the name has got another writer or key, was removed, or if the version cannot be stored or published.
     #[boxed]
-    pub async fn commit(self, durability: Durability) -> Result<Receipt> {
+    pub async fn commit(mut self, durability: Durability) -> Result<Receipt> {
         if self.fs.is_limited {
             self.check_limits().await?;
         }
+        if self.whole().is_some() || !matches!(self.author, Author::Command | Author::Drive) {
+            return self.commit_groups(durability).await;
+        }
+        let fs = self.fs.clone();
+        let name = self.name().to_owned();
+        // The content that follows a placeholder is what arrives.
+        let brought = if self.has_only_empty_files() { Vec::new() } else { self.groups.concat() };
+        for group in &mut self.groups {
+            *group = fs.with_early_logs(&name, group).await?;
+        }
+        if self.author == Author::Drive {
+            let view = fs.view(&name).await?;
+            let mut admitted = vec![Ok(Placed::default()); self.groups.len()];
+            self.groups = keep_databases_whole(&view, &fs.nodes(view.tree()), &self.groups, &mut admitted).await;
+            admitted.into_iter().try_for_each(|admitted| admitted.map(drop))?;
+        }
+        let receipt = self.commit_groups(durability).await?;
+        fs.shared.arrivals.note_edits(&name, &brought);
+        Ok(receipt)
+    }
+
+    fn has_only_empty_files(&self) -> bool {
+        !self.files.is_empty() && self.files.iter().all(|file| file.link.size == 0)
+    }
+
+    #[boxed]
+    async fn commit_groups(self, durability: Durability) -> Result<Receipt> {
+        let is_empty = self.has_only_empty_files();
         // A first sync replaces what its user has just chosen to replace.
         let is_watched = self.whole().is_some_and(|whole| whole.request.is_resumed);
         let Self { fs, author, base, wait, mut groups, files, read, .. } = self;
@@ -284,7 +329,6 @@ impl Transaction {
                 WholeCommit { fs: &fs, whole: &whole, author, wait }.run(groups.concat()).await?
             }
             (TransactionBase::Head(tree), Some(kind)) => {
-                let is_empty = !files.is_empty() && files.iter().all(|file| file.link.size == 0);
                 let step = match author {
                     Author::Mount => WriteStep::Last,
                     Author::Drive if is_empty => WriteStep::Placeholder,

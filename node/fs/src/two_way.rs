@@ -3,7 +3,7 @@
 //! Each version has a [state](p2p_protocol::two_way) beside its tree, [`stored`] as blocks. A machine's state is the
 //! [`merge`] of the retained versions. A [`commit`] changes it and [`draw`]s the tree. A synced folder writes the state
 //! itself. The other [`fronts`] make a tree, and [`absorb`] finds their changes. The [`merger`] joins heads that no
-//! writer does.
+//! writer does. A user can [`resolve`] a conflict.
 
 mod absorb;
 pub(crate) mod added;
@@ -16,6 +16,7 @@ mod mend;
 mod merge;
 mod merger;
 mod reseal;
+mod resolve;
 mod stored;
 mod warm;
 
@@ -26,13 +27,14 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     catalogue::{Publication, Timeline},
     seal::ContentKey,
-    two_way::{StateLayout, TwoWayState},
+    two_way::{Dot, StateLayout, TwoWayState},
 };
 
 pub use self::{
     commit::{PreparedCommit, TwoWayCommit, TwoWayWishes},
     content::{EntryReader, RepositoryMember, StoredMember},
     groups::database_scraps,
+    resolve::{ConflictChoice, ResolvedConflict},
 };
 pub(crate) use self::{
     content::{DescribedLink, describe_root, is_same_content},
@@ -105,6 +107,8 @@ pub struct FileConflict {
     pub name: String,
     /// Its path there.
     pub path: TreePath,
+    /// The machine whose content has that path, if any has.
+    pub label: Option<String>,
     /// The contents that did not keep that path.
     pub copies: Vec<ConflictCopy>,
 }
@@ -173,23 +177,37 @@ impl Fs {
         let mut conflicts = Vec::new();
         for name in two_way.filter_map(|version| version.name).collect::<std::collections::BTreeSet<_>>() {
             let layout = self.two_way(&name).snapshot(&TwoWayWishes::default()).await?.layout;
-            let found = self.deps.blocking.run(move || conflicts_in(&layout)).await?;
-            let found = found.into_iter().filter(|(path, _)| path.starts_with(&below));
-            conflicts.extend(found.map(|(path, copies)| FileConflict { name: name.clone(), path, copies }));
+            let found = self.deps.blocking.run(move || conflicts_in(&name, &layout)).await?;
+            let is_asked = |conflict: &FileConflict| {
+                conflict.path.starts_with(&below) || conflict.copies.iter().any(|copy| copy.path == below)
+            };
+            conflicts.extend(found.into_values().filter(is_asked));
         }
         Ok(conflicts)
     }
 }
 
-fn conflicts_in(layout: &StateLayout) -> BTreeMap<TreePath, Vec<ConflictCopy>> {
-    let mut conflicts = BTreeMap::<_, Vec<_>>::new();
-    for number in 0..layout.directories.len() {
+fn conflicts_in(name: &str, layout: &StateLayout) -> BTreeMap<TreePath, FileConflict> {
+    let label = |dot: Dot| layout.state.seen.label(dot.writer).to_owned();
+    let mut conflicts = BTreeMap::new();
+    for (number, directory) in layout.directories.iter().enumerate() {
         let path = |name: &str| [layout.path(number), vec![name.to_owned()]].concat();
-        for (shown, file) in layout.files(number).iter().filter(|(shown, file)| **shown != file.entry().name) {
+        let files = layout.files(number);
+        for (shown, file) in files.iter().filter(|(shown, file)| **shown != file.entry().name) {
             let entry = file.entry();
-            let label = layout.state.seen.label(entry.dot.writer).to_owned();
-            let copy = ConflictCopy { path: path(shown), label, seconds: entry.time.seconds };
-            conflicts.entry(path(&entry.name)).or_default().push(copy);
+            let holder = match directory.children.get(&entry.name) {
+                Some(child) => layout.directories[*child].heads().next().map(|head| head.place.dot),
+                None => files.get(&entry.name).map(|file| file.entry().dot),
+            };
+            let path_of_file = path(&entry.name);
+            let conflict = conflicts.entry(path_of_file.clone()).or_insert_with(|| FileConflict {
+                name: name.to_owned(),
+                path: path_of_file,
+                label: holder.map(label),
+                copies: Vec::new(),
+            });
+            let copy = ConflictCopy { path: path(shown), label: label(entry.dot), seconds: entry.time.seconds };
+            conflict.copies.push(copy);
         }
     }
     conflicts

@@ -25,7 +25,7 @@ pub use self::{entry::FsEntry, located::ViewedEntry, walk::WalkedEntry};
 use crate::{
     Fs, FsError, Result,
     read::PUBLISH_TIMEOUT,
-    tree::{EditableTree, Placed, TreeDraft, TreeEdit, fetch_node, join_path},
+    tree::{DraftNodes, EditableTree, Placed, TreeDraft, TreeEdit, fetch_node, join_path},
 };
 
 /// One state of a name, which never changes. It holds no lock while it waits for a peer. Cheap to clone, and all its
@@ -104,7 +104,11 @@ impl View {
     }
 
     fn at(fs: &Fs, root: Cid, tree: EditableTree) -> Self {
-        let nodes = fs.nodes_for(FetchPurpose::Read, &tree);
+        Self::of_nodes(fs, fs.nodes_for(FetchPurpose::Read, &tree), root, tree)
+    }
+
+    /// Returns the view of a tree that continues `tree`, and whose directories may not be stored yet.
+    pub(crate) fn of_nodes(fs: &Fs, nodes: DraftNodes<FetchJob>, root: Cid, tree: EditableTree) -> Self {
         let source = nodes.source.clone();
         let draft = Arc::new(Mutex::new(TreeDraft::new(nodes, root)));
         Self { fs: fs.clone(), tree: Arc::new(tree), source, draft }
@@ -113,6 +117,10 @@ impl View {
     /// Makes this handle's reads give up when no peer is sending.
     pub(crate) fn impatient(self) -> Self {
         Self { source: self.source.impatient(), ..self }
+    }
+
+    pub(crate) fn fs(&self) -> &Fs {
+        &self.fs
     }
 
     /// Returns the version, without the unpublished writes.

@@ -185,6 +185,13 @@ impl From<FsError> for Error {
             FsError::MovesConflict(_) => {
                 Self::refused(message).hint("first choose a version with `p2p-node restore NAME@VERSION`")
             }
+            FsError::LogOfOther { database, .. } => {
+                let database = p2p_node_platform::shell::quote(database.as_ref());
+                Self::refused(message).hint(format!("`p2p-node restore {database}` brings both back"))
+            }
+            FsError::NoConflict(_) => Self::not_found(message).hint("`p2p-node conflicts` lists those there are"),
+            FsError::NoConflictSide { .. } => Self::not_found(message).hint("give one of these to --keep"),
+            FsError::SeveralConflictSides { .. } => Self::usage(message).hint("give the path of the one to keep"),
             FsError::MovesHistory(_) => Self::refused(message).hint("`p2p-node get` it, and add it under the new name"),
             FsError::EndsHistory(_) => Self::refused(message).hint("copy it instead, or move it with `p2p-node mv`"),
             FsError::CopiesOfOneVersion(_) => Self::usage(message).hint("give the name alone"),

@@ -1,5 +1,6 @@
 //! `add PATH…`.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, builder::RangedI64ValueParser};
@@ -294,11 +295,26 @@ pub(super) async fn run(
             first_error.get_or_insert(error.kind);
         }
     }
+    warn_of_left_logs(&args.paths);
     warn_unmatched(&args.exclude, |pattern| is_in_all(&unmatched, pattern));
     if let Some(client) = client.filter(|_| !staged.is_empty()) {
         first_error = first_error.or(put_staged(&client, &staged, options, global, output).await?);
     }
     first_error.map_or(Ok(()), |kind| Err(CliFailure::Reported(kind)))
+}
+
+/// Names the logs that hold a part of a database among `paths`, and are not among them.
+fn warn_of_left_logs(paths: &[PathBuf]) {
+    let given: HashSet<_> = paths.iter().collect();
+    for path in paths {
+        for log in p2p_node_content::scanner::logs_beside(path).iter().filter(|log| !given.contains(log)) {
+            output::warn(&super::text::escape(&format!(
+                "The database {} is not whole without {}. Add their folder, or both with --into.",
+                path.display(),
+                log.display()
+            )));
+        }
+    }
 }
 
 /// Puts the staged adds into their folder and prints a line for each. Returns the kind of the first failure.

@@ -421,13 +421,18 @@ Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 no such file or link; 6 no
 
 const CONFLICTS: &str = "\
 If two machines change the same file of a two-way folder, one content keeps the name, and the other becomes a conflict \
-copy beside it. Deleting the copy, or moving it over the file, ends the conflict on all machines.
+copy beside it. --keep and --keep-both end the conflict on all machines, in one version. A database is \
+kept with its log, and a git repository as a whole. PATH is the file or a copy; if a machine has several sides, PATH \
+chooses among them.
 
 Examples:
   p2p-node conflicts
   p2p-node conflicts Documents --json
+  p2p-node conflicts Documents/notes.txt --keep desk
+  p2p-node conflicts ~/Documents/notes.txt --keep-both
 
-Exit codes: 0 done, with or without conflicts; 1 failed; 2 usage; 3 no daemon; 4 unknown name.";
+Exit codes: 0 done, with or without conflicts; 1 failed; 2 usage; 3 no daemon; 4 no such name, conflict or side; \
+5 kept, but short of copies.";
 
 const COPIES: &str = "\
 Sets the copies of all versions of a name, and of those to come. It works on any machine and downloads nothing: the \

@@ -3,12 +3,17 @@
 use std::io::Write as _;
 
 use clap::Args;
-use p2p_node_api::{client::ApiClient, commands::cat::CatRequest};
-use p2p_node_local::settings::units::parse_size;
+use p2p_node_api::{
+    client::ApiClient,
+    commands::cat::{CatRequest, DatabaseLogsRequest},
+};
+use p2p_node_content::export::ReferencedLogs;
+use p2p_node_local::{error::Result, settings::units::parse_size};
 
 use super::{
     help, others,
-    output::{CliFailure, raw_stdout, warn_version_mismatch},
+    output::{self, CliFailure, raw_stdout, warn_version_mismatch},
+    text,
 };
 
 /// Arguments of `cat`.
@@ -36,6 +41,25 @@ pub(super) async fn run(args: CatArgs, client: &ApiClient) -> Result<(), CliFail
     while let Some(bytes) = content.next().await? {
         stdout.write_all(&bytes).map_err(CliFailure::stdout)?;
     }
+    warn_of_logs(client, &request.reference).await;
     others::warn(&others::query(client, &request.reference).await);
     Ok(())
+}
+
+/// Asks for the logs of a database. An older daemon knows none.
+pub(super) async fn database_logs(client: &ApiClient, reference: &str) -> Result<Option<ReferencedLogs>> {
+    match client.call(&DatabaseLogsRequest { reference: reference.to_owned() }).await {
+        Ok(mut lines) => lines.next(|_| {}).await,
+        Err(_) => Ok(None),
+    }
+}
+
+/// Says so if the bytes at `reference` are only a part of a database.
+pub(super) async fn warn_of_logs(client: &ApiClient, reference: &str) {
+    let Ok(Some(found)) = database_logs(client, reference).await else { return };
+    let names = Vec::from_iter(found.logs.iter().filter_map(|log| log.reference.rsplit('/').next()));
+    output::warn(&text::escape(&format!(
+        "This database is not whole without {}. `p2p-node get` into a folder writes them together.",
+        names.join(" and ")
+    )));
 }

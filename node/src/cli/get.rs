@@ -145,6 +145,7 @@ async fn stream_to_special(
             .into(),
         failure => failure,
     })?;
+    super::cat::warn_of_logs(client, &reference).await;
     others::warn(&others::query(client, &reference).await);
     let Some(path) = special.path else { return Ok(()) };
     if !output.is_json() {

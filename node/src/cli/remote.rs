@@ -25,7 +25,7 @@ use p2p_node_api::{
 };
 use p2p_node_content::{
     distinct_chunks::DistinctChunks,
-    export::{GetOptions, write_out},
+    export::{ExportOutcome, GetOptions, ReferencedLogs, write_out},
     ingest::{AddError, ForwardedTree, PreviousEntry, PreviousVersion, ScanOptions, forward_path},
     inspect::ResolvedNode,
     record::GUEST_SCANS,
@@ -183,6 +183,23 @@ fn receiver_stream<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl futur
 /// Requests chunks from the daemon and writes the files in this process.
 pub(super) async fn get(client: &ApiClient, options: GetOptions, fresh: bool, meter: &ProgressMeter) -> Result<Got> {
     let began = Instant::now();
+    let (mut written, logs) = write(client, options.clone(), fresh, meter).await?;
+    for log in logs.map(|logs| logs.plan(&mut written, &options)).unwrap_or_default() {
+        write(client, log, false, meter).await?;
+    }
+    Ok(Got {
+        others: others::query(client, &options.reference).await,
+        ..Got::of(written, began.elapsed(), BTreeMap::new())
+    })
+}
+
+/// Writes one file or folder. Also returns the logs that it has if it is a database.
+async fn write(
+    client: &ApiClient,
+    options: GetOptions,
+    fresh: bool,
+    meter: &ProgressMeter,
+) -> Result<(ExportOutcome, Option<ReferencedLogs>)> {
     let (requests, asked) = mpsc::channel::<Bytes>(QUEUE_CAPACITY);
     let request = OpenRequest { reference: options.reference.clone(), fresh, takes_missing: true };
     let content = client.content_with(&request, receiver_stream(asked).map(Ok)).await?;
@@ -195,6 +212,8 @@ pub(super) async fn get(client: &ApiClient, options: GetOptions, fresh: bool, me
         return Err(malformed());
     }
     let root = records.next().await?.and_then(|record| ServedChunk::decode(&record)).ok_or_else(malformed)?;
+    // The name may have another version by the end of the download.
+    let logs = super::cat::database_logs(client, &options.reference).await?;
 
     let shared = Arc::new(DaemonSession { requests, state: Mutex::default() });
     let stored_cid: Cid = opened.root.parse().map_err(|_| malformed())?;
@@ -230,10 +249,7 @@ pub(super) async fn get(client: &ApiClient, options: GetOptions, fresh: bool, me
         // The files are written, and without the record the next add only continues less.
         let _ = answer.next(|_| {}).await;
     }
-    Ok(Got {
-        others: others::query(client, &request.reference).await,
-        ..Got::of(written, began.elapsed(), BTreeMap::new())
-    })
+    Ok((written, logs))
 }
 
 /// Splits the daemon's response into records of `[length u32 LE][bytes]`.

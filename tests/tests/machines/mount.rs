@@ -5,6 +5,7 @@
 //! every program that another test starts.
 
 mod command;
+mod databases;
 mod faults;
 mod names;
 mod programs;
@@ -35,6 +36,7 @@ pub fn trials() -> Vec<Trial> {
         trial("only_what_is_touched_is_fetched_and_sent", BASIC, reading::traffic),
         trial("a_power_cut_or_a_full_disk_loses_nothing_that_was_saved", BASIC, faults::disk),
         trial("git_sqlite_vim_and_rsync_work", PROGRAMS, programs::everyday),
+        trial("a_database_with_one_writer_loses_no_row_and_gets_no_copy", BASIC, databases::one_writer),
         trial("random_large_and_sparse_writes_read_back", BASIC, writing::contents),
         trial("calls_behave_as_on_a_local_disk_within_the_limits", BASIC, writing::calls),
         trial("names_and_their_versions_are_folders", BASIC, names::names_and_versions),

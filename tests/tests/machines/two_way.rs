@@ -115,6 +115,16 @@ print(*[row[0] for query in ['pragma integrity_check', 'select x from t'] for ro
     assert_eq!(desk.fields("conflicts docs", &["path"]), [".git", "a.db"]);
     lap.shell(r"cd docs; git fetch -q ./.git\ \(conflict* 'refs/heads/*:refs/remotes/copy/*'");
     assert_eq!(lap.shell("git -C docs log --all --format=%s | sort"), "desk\nfirst\nlap");
+
+    assert!(lap.run("conflicts docs/a.db --keep nobody").expect_code(4).to_string().contains("desk and on lap"));
+    assert!(lap.run("cat docs/a.db").ok().to_string().contains("not whole without a.db-wal"));
+    assert_eq!(lap.fields("conflicts ./docs/a.db --keep desk", &["path", "label"]), ["a.db desk"]);
+    lap.run("conflicts docs/.git --keep-both").ok();
+    lap.run("conflicts docs/.git --keep-both").expect_code(4);
+    lap.run("sync docs").ok();
+    let rows = "import sqlite3; print(sqlite3.connect('docs/a.db').execute('select x from t').fetchall())";
+    assert_eq!(lap.shell(&format!("python3 -c \"{rows}\"")), "[('first',), ('desk',)]");
+    lap.shell(r"git --git-dir docs/.git\ \(desk\) fsck --strict");
     Ok(())
 }
 

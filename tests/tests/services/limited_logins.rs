@@ -59,6 +59,7 @@ async fn no_spelling_of_a_reference_leads_outside() {
         for (route, body) in [
             ("history?reference=Photos", json!({ "reference": reference })),
             ("share", json!({ "reference": reference })),
+            ("resolve-conflict", json!({ "reference": reference, "keep_both": true })),
             ("restore", json!({ "reference": reference })),
             ("restore-paths", json!({ "references": ["Photos/old", format!("{reference}/old")] })),
             ("rm", json!({ "references": ["Photos/text", reference] })),

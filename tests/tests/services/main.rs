@@ -10,6 +10,7 @@ mod audits;
 mod backups;
 mod contract;
 mod copy_counts;
+mod databases;
 mod dialling;
 mod drift;
 mod excluded_writers;

@@ -12,6 +12,7 @@ mod machines;
 mod networks;
 mod overtaking;
 mod repositories;
+mod resolving;
 mod stalls;
 
 use std::{path::PathBuf, time::Duration};

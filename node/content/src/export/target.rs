@@ -334,7 +334,10 @@ impl ExportTarget {
         let error = |why: io::Error| write_error(&self.path().display().to_string(), &why, &self.partial_path());
         self.complete(&finished).map_err(error)?;
         let verified_at = finished.verified_at;
-        let aside = if let Some((directory, name)) = self.base().filter(|_| self.updates) {
+        let has_logs = self.file.is_some() && companions(&self.name).any(|log| is_database_log(&self.parent, &log));
+        let aside = if has_logs {
+            self.replace_existing().map_err(error)?
+        } else if let Some((directory, name)) = self.base().filter(|_| self.updates) {
             self.update(&directory, &name, &finished).map_err(error)?;
             None
         } else if self.existing == OverwritePolicy::Refuse {
@@ -408,21 +411,23 @@ impl ExportTarget {
     /// Renames the partial to the target, moving an existing target aside unless it has the same content. Returns the
     /// name under which that is kept.
     fn replace_existing(&self) -> io::Result<Option<String>> {
-        match self.parent.rename_new(&self.partial, &self.name) {
-            Err(why) if is_taken(&why) => {}
-            done => return done.map(|()| None),
-        }
         let aside = self.aside_name();
         // A database's logs go with it. They would damage the one that takes its name.
         let mut logs: Vec<_> = companions(&self.name).zip(companions(&aside)).collect();
         logs.retain(|(log, _)| is_database_log(&self.parent, log));
         let moved = logs.iter().try_for_each(|(log, kept)| self.parent.rename_new(log, kept));
-        if let Err(why) = moved.and_then(|()| self.swap(&aside)) {
+        let has_replaced = moved.and_then(|()| match self.parent.rename_new(&self.partial, &self.name) {
+            Err(why) if is_taken(&why) => self.swap(&aside).map(|()| true),
+            done => done.map(|()| false),
+        });
+        if has_replaced.is_err() {
             // The old database stays, and needs them.
             for (log, kept) in &logs {
                 let _was_not_moved = self.parent.rename_new(kept, log);
             }
-            return Err(why);
+        }
+        if !has_replaced? {
+            return Ok(logs.pop().map(|(_, kept)| kept));
         }
         // The old file is kept if the comparison fails.
         let is_same = replace::is_same(&self.parent, aside.as_ref(), &self.parent, self.name.as_ref()).unwrap_or(false);
@@ -437,8 +442,11 @@ impl ExportTarget {
         }
         let lacks = |directory: &Dir, name: &str| directory.status_of(name).is_err();
         // A merge can move the entries of the tree into the same directory.
-        let is_free =
-            |name: &String| lacks(&self.parent, name) && self.tree.as_ref().is_none_or(|tree| lacks(tree, name));
+        let is_free = |name: &String| {
+            lacks(&self.parent, name)
+                && companions(name).all(|log| lacks(&self.parent, &log))
+                && self.tree.as_ref().is_none_or(|tree| lacks(tree, name))
+        };
         let name = &self.name[..end];
         let numbered = (2..).map(|number: u64| format!("{name}.replaced-{number}"));
         std::iter::once(format!("{name}.replaced")).chain(numbered).find(is_free).unwrap_or_default()

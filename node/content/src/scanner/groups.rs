@@ -1,5 +1,7 @@
 //! The files that are of use only together: an SQLite database with its logs, and a git repository.
 
+use std::path::{Path, PathBuf};
+
 use p2p_node_platform::{Dir, FileKind, FileStatus, PositionedIo as _};
 use p2p_protocol::two_way::DatabaseLog;
 
@@ -38,15 +40,28 @@ pub fn is_database_size(bytes: u64) -> bool {
     bytes.is_multiple_of(MIN_PAGE_BYTES)
 }
 
-/// Returns whether SQLite would apply the file `name` to whatever database it finds beside it.
-pub(crate) fn is_database_log(directory: &Dir, name: &str) -> bool {
+/// Returns whether a file that begins with `start` is a log that SQLite would apply.
+pub fn is_log_header(start: &[u8]) -> bool {
     /// The first word of a rollback journal, and of a write-ahead log of either byte order.
     const MAGICS: [u32; 3] = [0xd9d5_05f9, 0x377f_0682, 0x377f_0683];
+    start.first_chunk().is_some_and(|word| MAGICS.contains(&u32::from_be_bytes(*word)))
+}
+
+/// Returns whether SQLite would apply the file `name` to whatever database it finds beside it.
+pub(crate) fn is_database_log(directory: &Dir, name: &str) -> bool {
     let mut start = [0; 4];
     database_of(name).is_some()
         && directory.status_of(name).is_ok_and(|found| found.kind == FileKind::File)
         && directory.open_file(name).and_then(|file| file.read_exact_at(&mut start, 0)).is_ok()
-        && MAGICS.contains(&u32::from_be_bytes(start))
+        && is_log_header(&start)
+}
+
+/// Returns the logs that SQLite would apply to the file at `path`. Blocks.
+pub fn logs_beside(path: &Path) -> Vec<PathBuf> {
+    let name = path.file_name().and_then(|name| name.to_str()).filter(|_| path.is_file());
+    let above = path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let (Some(name), Ok(directory)) = (name, Dir::open(above)) else { return Vec::new() };
+    companions(name).filter(|log| is_database_log(&directory, log)).map(|log| path.with_file_name(log)).collect()
 }
 
 /// Returns whether git removes a file at this path inside a repository when its command ends. A lock that came back

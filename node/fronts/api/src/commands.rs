@@ -185,6 +185,8 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<release::ReleaseRequest>();
     registry.register::<copies::CopiesRequest>();
     registry.register::<conflicts::ConflictsRequest>();
+    registry.register::<conflicts::ResolveConflictRequest>();
+    registry.register::<cat::DatabaseLogsRequest>();
     registry.register::<sync::SyncStartRequest>();
     registry.register::<sync::SyncListRequest>();
     registry.register::<sync::SyncConfirmRequest>();

@@ -11,7 +11,7 @@ use axum::{
     response::IntoResponse as _,
 };
 use p2p_node_api::http::files::BodyClaims;
-use p2p_node_fs::{Author, Durability, FsEntry, FsError, If, Transaction, View, tree::WhenTaken};
+use p2p_node_fs::{Author, Durability, FsEntry, FsError, If, Transaction, View, database_of, tree::WhenTaken};
 use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::{
     catalogue::ContentKind,
@@ -201,7 +201,7 @@ impl DavCall {
         let (name, inside) = split_name(&self.path)?;
         let tokens = self.check_if().await?;
         let mut transaction = self.fs().begin_write(name, Author::Drive).await?;
-        let entry = self.entry(&self.path).await?.ok_or_else(|| not_found(&self.path))?;
+        let Some(entry) = self.entry(&self.path).await? else { return self.answer_absent(None).await };
         self.check_validators(Some(&entry))?;
         self.locks.check(&self.path, true, &tokens)?;
         self.check_visible(&self.path, &entry).await?;
@@ -219,6 +219,20 @@ impl DavCall {
         created_or_replaced(true)
     }
 
+    /// Answers a request to delete what is not there, or to move it `to` another path. A log has gone with its
+    /// database, and a client that handles one file after the other must not stop at it.
+    async fn answer_absent(&self, to: Option<&[String]>) -> HttpResult {
+        let Some(database) = database_of(&self.path).filter(|path| path.len() > 1 && !self.is_conditional()) else {
+            return Err(not_found(&self.path));
+        };
+        if let Some(to) = to
+            && (self.entry(to).await?.is_none() || self.entry(&database).await?.is_some())
+        {
+            return Err(not_found(&self.path));
+        }
+        created_or_replaced(true)
+    }
+
     /// Copies or moves. No content is read.
     pub(super) async fn transfer(&self, moves: bool) -> HttpResult {
         let destination =
@@ -229,7 +243,10 @@ impl DavCall {
         }
         self.check_scope(&to).await?;
         self.check_may_change(&to).await?;
-        let entry = self.entry(&self.path).await?.ok_or_else(|| not_found(&self.path))?;
+        let entry = match self.entry(&self.path).await? {
+            None if moves => return self.answer_absent(Some(&to)).await,
+            entry => entry.ok_or_else(|| not_found(&self.path))?,
+        };
         self.check_validators(Some(&entry))?;
         if moves {
             self.locks.check(&self.path, true, &tokens)?;
@@ -289,6 +306,7 @@ impl DavCall {
             }
             fs.check_silent_move(&tree, target)?;
         }
+        let logs = fs.view(source).await?.logs_of(from).await?;
         let is_shallow = is_folder && !moves && self.header("depth") == Some("0");
         let existed = if inside.is_empty() {
             self.check_overwrite(self.entry(to).await?.is_some())?;
@@ -304,13 +322,16 @@ impl DavCall {
         } else if is_shallow {
             self.place(to, |transaction| transaction.mkdir(inside, false)).await?
         } else {
-            self.place(to, |transaction| transaction.put(inside, entry.link, WhenTaken::Replace)).await?
+            let put = |transaction: &mut Transaction| {
+                transaction.put_logs(inside, &logs);
+                transaction.put(inside, entry.link, WhenTaken::Replace);
+            };
+            self.place(to, put).await?
         };
         let Some(mut departure) = departure else { return Ok(existed) };
         // Content leaves a name only after a version of the other has it.
         fs.published(target).await?;
-        departure.expect(from, If::Is(entry.link.cid));
-        departure.remove(from);
+        departure.remove_copied(from, entry.link.cid, &logs);
         match if from.is_empty() { fs.remove_moved(&tree).await } else { departure.commit(Durability::Journal).await } {
             Err(FsError::Changed(_)) => {
                 Err(failure(StatusCode::CONFLICT, "the source changed meanwhile, so it was only copied"))

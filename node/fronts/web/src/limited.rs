@@ -14,7 +14,7 @@ use p2p_node_api::{
     commands::{
         ApiCommand, CommandContext, ResponseStream,
         cat::CatRequest,
-        conflicts::ConflictsRequest,
+        conflicts::{ConflictsRequest, ResolveConflictRequest},
         diff::DiffRequest,
         edit::{MkdirRequest, MvRequest},
         find::FindRequest,
@@ -117,6 +117,12 @@ impl LimitedLogin {
             "history" => self.run(request, |HistoryRequest { reference, brief: _ }| vec![reference]).await,
             "ls-inside" => self.run(request, |LsInsideRequest { reference, fresh: _ }| vec![reference]).await,
             "ls-removed-inside" => self.run(request, |LsRemovedInsideRequest { reference }| vec![reference]).await,
+            "resolve-conflict" => {
+                self.run(request, |ResolveConflictRequest { reference, keep: _, keep_both: _, seen: _ }| {
+                    vec![reference]
+                })
+                .await
+            }
             "restore" => self.run(request, |RestoreRequest { reference }| vec![reference]).await,
             "restore-paths" => {
                 self.run(request, |RestorePathsRequest { references }| references.iter().collect()).await

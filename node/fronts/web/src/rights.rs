@@ -95,6 +95,7 @@ const GRANTS: &[Grant] = &[
             "/api/v1/copy-version",
             "/api/v1/mkdir",
             "/api/v1/mv",
+            "/api/v1/resolve-conflict",
             "/api/v1/restore",
             "/api/v1/restore-paths",
             "/api/v1/rm",

@@ -4,7 +4,10 @@
 
 use std::collections::HashSet;
 
-use p2p_node_cluster::names::catalogue::{PublicationDraft, PublishError};
+use p2p_node_cluster::{
+    copies::fetch::FetchJob,
+    names::catalogue::{PublicationDraft, PublishError},
+};
 use p2p_node_content::inspect::ReadError;
 use p2p_node_util::lock;
 use p2p_protocol::catalogue::{Publication, SoleWriter, VersionParent, VersionTerms, WriterKind};
@@ -12,10 +15,11 @@ use tokio::sync::oneshot;
 
 use super::{CommitTarget, CopyWait, NewVersion, Receipt, VersionCommit, VersionRemark};
 use crate::{
-    FsError, Result,
+    FsError, Result, View,
     claim::{LOCK_CLAIM, LateWrites},
+    database::keep_databases_whole,
     side_effects::has_only_side_effects,
-    tree::{EditableTree, PathChange, Placed, TreeEdit, TreeRoots, apply_groups, confirm_root, diff},
+    tree::{DraftNodes, EditableTree, PathChange, Placed, TreeEdit, TreeRoots, apply_groups, confirm_root, diff},
     volume::{Publisher, Volume},
 };
 
@@ -44,6 +48,20 @@ impl EditSource<'_> {
             Self::Rebase(own) => {
                 own.lineage.writer.or(late.filter(|late| late.root == Some(own.root)).map(|late| late.last))
             }
+        }
+    }
+
+    /// Returns the `groups` as they are applied to `view`. A command's are extended here, where the head is known.
+    pub(crate) async fn extend(
+        self,
+        view: &View,
+        nodes: &DraftNodes<FetchJob>,
+        groups: &[Vec<TreeEdit>],
+        admitted: &mut [Result<Placed>],
+    ) -> Vec<Vec<TreeEdit>> {
+        match self {
+            Self::Command => keep_databases_whole(view, nodes, groups, admitted).await,
+            Self::Journal(_) | Self::Rebase(_) => groups.to_vec(),
         }
     }
 
@@ -197,6 +215,7 @@ impl Volume {
         if fs.is_in_two_way(&tree.head) {
             return self.edit_two_way(publisher, &tree, (groups, admitted), wait, source).await;
         }
+        let groups = &source.extend(&View::of(fs, tree.clone()), &fs.nodes(&tree), groups, &mut admitted).await;
         let (nodes, root, placed) = apply_groups(&fs.nodes(&tree), tree.root(), groups, admitted).await?;
         let (nodes, attributes) = fs.edit_attributes(nodes, tree.head.lineage.attributes, groups, &placed).await?;
         let roots = TreeRoots { content: root, attributes };

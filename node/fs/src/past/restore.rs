@@ -2,17 +2,14 @@
 
 use std::collections::HashSet;
 
-use futures::StreamExt as _;
-use p2p_node_content::{attributes::AttributePlace, ingest::DATABASE_MAGIC, inspect::ContentPathForm};
+use p2p_node_content::{attributes::AttributePlace, inspect::ContentPathForm};
 use p2p_node_util::boxed;
-use p2p_protocol::{
-    catalogue::{ContentKind, Publication, WriterKind},
-    two_way::DatabaseLog,
-};
+use p2p_protocol::catalogue::{Publication, WriterKind};
 
 use super::removed::FormerTree;
 use crate::{
-    Durability, Fs, FsEntry, FsError, Receipt, Result, Transaction,
+    Durability, Fs, FsError, Receipt, Result, Transaction,
+    database::database_of_log,
     tree::{TreePath, WhenTaken, join_path},
 };
 
@@ -115,23 +112,36 @@ impl Fs {
             });
         }
         let Restoration { transaction, paths, .. } = &mut planned[at];
+        if !paths.insert(path.clone()) {
+            return Ok(restored);
+        }
+        if let Some(database) = database_of_log(&path)
+            && let (Some(own), Some(other)) =
+                (then.view.link(&then.locate(&database)).await?, now.link(&database).await?)
+            && own != other
+            && !(1..=database.len()).any(|end| paths.contains(&database[..end]))
+            && !then.view.logs_of(&then.locate(&database)).await?.is_empty()
+        {
+            return Err(FsError::LogOfOther { log: restored, database: join_path(&then.reference, &database) });
+        }
         transaction.mkdir(&path[..path.len() - 1], true);
-        for path in self.with_logs(&path, &entry).await {
-            if !paths.insert(path.clone()) {
-                continue;
+        if now.link(&path).await?.is_some() {
+            transaction.remove(&path);
+        }
+        let logs = then.view.logs_of(&then.locate(&path)).await?;
+        transaction.put_logs(&path, &logs);
+        for member in logs.beside(&path).map(|(log, _)| log).chain([path.clone()]) {
+            if member == path {
+                transaction.put(&path, entry.link, WhenTaken::Refuse);
             }
-            if now.link(&path).await?.is_some() {
-                transaction.remove(&path);
-            }
-            let kept_at = then.locate(&path);
-            let Some(link) = then.view.link(&kept_at).await? else { continue };
-            transaction.put(&path, link, WhenTaken::Refuse);
             if let Some(root) = source.head.lineage.attributes {
+                let kept_at = then.locate(&member);
                 let place = AttributePlace::find(&self.nodes(source).source, root, &kept_at, &restored).await?;
                 if let Some(link) = place.link {
-                    transaction.put_attributes(&path, link);
+                    transaction.put_attributes(&member, link);
                 }
             }
+            paths.insert(member);
         }
         Ok(restored)
     }
@@ -192,13 +202,5 @@ impl Fs {
             Some((_, version)) => self.former_version(version),
             None => Err(FsError::NeverHad(join_path(head.name.as_deref().unwrap_or_default(), path))),
         }
-    }
-
-    /// Returns `path`, after those of its logs if it is a database. SQLite would apply a later log to the earlier file.
-    async fn with_logs(&self, path: &[String], entry: &FsEntry) -> Vec<TreePath> {
-        let start = async { self.open(entry, 0, DATABASE_MAGIC.len() as u64).await.ok()?.next().await?.ok() };
-        let is_database = entry.kind == ContentKind::File && start.await.is_some_and(|start| start == DATABASE_MAGIC);
-        let logs = DatabaseLog::ALL.into_iter().filter(|_| is_database);
-        logs.map(|log| [&path[..path.len() - 1], &[log.beside(&entry.name)]].concat()).chain([path.to_vec()]).collect()
     }
 }

@@ -180,6 +180,8 @@ pub(crate) struct TreeDraft<S> {
     is_touched: bool,
     /// The files that it has replaced.
     replaced: u64,
+    /// The names that files have got because theirs were taken.
+    numbered: HashMap<TreePath, String>,
 }
 
 /// Applies each group wholly or not at all, unless its entry in `results` is an error already. Returns the nodes, the
@@ -209,7 +211,15 @@ pub async fn apply_groups<S: ChunkSource>(
 
 impl<S: ChunkSource> TreeDraft<S> {
     pub(crate) fn new(nodes: DraftNodes<S>, root: Cid) -> Self {
-        Self { nodes, root, open: BTreeMap::new(), open_entries: 0, is_touched: false, replaced: 0 }
+        Self {
+            nodes,
+            root,
+            open: BTreeMap::new(),
+            open_entries: 0,
+            is_touched: false,
+            replaced: 0,
+            numbered: HashMap::new(),
+        }
     }
 
     /// Returns the nodes, among them the new directories, and the root.
@@ -437,6 +447,30 @@ impl<S: ChunkSource> TreeDraft<S> {
 
     /// Puts `link` where `old` is. Two directories are left to the caller in `merges`.
     async fn place(
+        &mut self,
+        wanted: TreePath,
+        mut old: Option<ChildLink>,
+        link: ChildLink,
+        taken: WhenTaken,
+        merges: &mut Vec<(TreePath, Cid)>,
+    ) -> Result<TreePath> {
+        let mut path = wanted.clone();
+        // Under its own name, the log of a database that has got a number would lie beside another one.
+        if let Some(database) = crate::database_of(&wanted).filter(|_| taken == WhenTaken::KeepBoth)
+            && let Some(numbered) = self.numbered.get(&database)
+        {
+            let last = wanted.len() - 1;
+            let name = [numbered.as_str(), &wanted[last][database[last].len()..]].concat();
+            (path, old) = self.child(&wanted[..last], unicode_forms(&name)).await?;
+        }
+        let placed = self.place_or_number(path, old, link, taken, merges).await?;
+        if let Some(name) = placed.last().filter(|_| placed != wanted) {
+            self.numbered.insert(wanted, name.clone());
+        }
+        Ok(placed)
+    }
+
+    async fn place_or_number(
         &mut self,
         mut path: TreePath,
         mut old: Option<ChildLink>,

@@ -50,6 +50,18 @@ impl DraftNodes<FetchJob> {
         })
     }
 
+    /// Returns the first `length` bytes of a file, or all of a shorter one.
+    pub(crate) async fn start_of(&self, root: Cid, length: usize) -> Result<Vec<u8>> {
+        let mut walker = self.walk_file(root).await?;
+        let mut start = Vec::new();
+        while start.len() < length
+            && let Some(bytes) = self.next_bytes(&mut walker).await?
+        {
+            start.extend(bytes.iter().take(length - start.len()));
+        }
+        Ok(start)
+    }
+
     /// Returns whether the file at `root` is known to consist of `bytes`. They are cut as that is, so none of its leaves
     /// is fetched, and the first difference ends the comparison.
     pub(crate) async fn has_bytes(&self, root: Cid, mut bytes: BoxStream<'_, Result<Bytes, ()>>) -> bool {

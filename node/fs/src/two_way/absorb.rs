@@ -20,7 +20,6 @@ use p2p_protocol::{
 use super::{
     content::{DescribedLink, describe, is_same_content, with_logs},
     draw::DrawnTree,
-    groups::may_be_database,
 };
 use crate::{
     FsError, Result,
@@ -158,9 +157,9 @@ impl TreeAbsorber<'_> {
         let entries = self.nodes.entries(directory.cid).await?;
         let mut entries = entries.ok_or_else(|| FsError::NotFolder(self.nodes.name.clone()))?;
         let mut old = directory.origin.map(|origin| self.seen.layout.files(origin)).unwrap_or_default();
-        let with_new_log = self.databases_with_new_log(&old, |name| entries.get(name).copied()).await?;
+        let joining = self.joining_names(&old, &entries).await?;
         old.retain(|name, file| {
-            let is_same = !with_new_log.contains(name)
+            let is_same = !joining.contains(name)
                 && file.content().links(name).all(|(name, link)| entries.get(&name) == Some(&link));
             if is_same {
                 file.content().links(name).for_each(|(name, _)| _ = entries.remove(&name));
@@ -204,33 +203,33 @@ impl TreeAbsorber<'_> {
         Ok(inside)
     }
 
-    /// Returns the `old` databases whose log has been written. That changes the entry, although the database's own file
-    /// stays. As an entry of its own, the log would be joined by each folder, in conflict with the next write.
-    async fn databases_with_new_log(
+    /// Returns the names of the files and logs that become one entry, because one of the two is new or has changed. As
+    /// an entry of its own, the log would be joined by each folder, in conflict with the next write.
+    async fn joining_names(
         &self,
         old: &BTreeMap<String, ShownFile>,
-        new_link: impl Fn(&String) -> Option<ChildLink>,
+        entries: &BTreeMap<String, ChildLink>,
     ) -> Result<HashSet<String>> {
-        let mut databases = HashSet::new();
-        for (name, file) in old {
-            if !may_be_database(file.content()) {
+        let is_old = |name: &str, link: ChildLink| old.get(name).is_some_and(|old| old.content().node == link);
+        let mut names = HashSet::new();
+        for (log_name, log_link) in entries {
+            let split = |log: DatabaseLog| Some((log, log_name.strip_suffix(log.ending())?));
+            let Some((log, name)) = DatabaseLog::ALL.into_iter().find_map(split) else { continue };
+            let Some(link) = entries.get(name) else { continue };
+            let is_joined = old.get(name).is_some_and(|old| old.content().logs.contains(&(log, *log_link)));
+            if is_joined || is_old(name, *link) && is_old(log_name, *log_link) {
                 continue;
             }
-            for log in DatabaseLog::ALL {
-                let log_name = log.beside(name);
-                let Some(link) = new_link(&log_name) else { continue };
-                let is_known = file.content().logs.contains(&(log, link))
-                    || old.get(&log_name).is_some_and(|old| old.content().node == link);
-                // A mere reader leaves an empty log.
-                if !is_known
-                    && let DescribedLink::Entry(content) = describe(self.nodes, link, false).await?
-                    && content.size > 0
-                {
-                    databases.insert(name.clone());
-                }
+            // A mere reader leaves an empty log.
+            if let DescribedLink::Entry(content) = describe(self.nodes, *log_link, false).await?
+                && content.size > 0
+                && let DescribedLink::Entry(database) = describe(self.nodes, *link, false).await?
+                && database.kind == StateKind::File
+            {
+                names.extend([name.to_owned(), log_name.clone()]);
             }
         }
-        Ok(databases)
+        Ok(names)
     }
 
     async fn describe(

@@ -14,12 +14,13 @@ use super::{
     TwoWayCommit, TwoWayName, TwoWayWishes,
     absorb::{PathMoves, TreeAbsorber, TreeAuthor},
     draw::DrawnTree,
-    groups::{database_of, repositories_in, reset_for},
+    groups::{repositories_in, reset_for},
     reseal::Resealer,
 };
 use crate::{
-    CopyWait, FsError, Receipt, Result, TreeParent, TreeRequest,
+    CopyWait, FsError, Receipt, Result, TreeParent, TreeRequest, VersionRemark, View,
     commit::{EditSource, deleted},
+    database::database_of_log,
     tree::{EditableTree, Placed, TreeDraft, TreeEdit, apply_groups, composed_path, confirm_root, diff},
     volume::{Publisher, Volume},
 };
@@ -31,7 +32,7 @@ impl Volume {
         &self,
         publisher: &mut Publisher,
         tree: &'a EditableTree,
-        (groups, admitted): (&'a [Vec<TreeEdit>], Vec<Result<Placed>>),
+        (groups, mut admitted): (&'a [Vec<TreeEdit>], Vec<Result<Placed>>),
         wait: CopyWait,
         source: EditSource<'a>,
     ) -> Result<Receipt> {
@@ -42,10 +43,12 @@ impl Volume {
             commit.prepare(write).publish().await?;
             return Err(FsError::Changed(tree.name.clone()));
         }
+        let seen = commit.draw().await?;
+        let merged = View::of_nodes(&self.fs, commit.nodes.clone(), seen.root(), tree.clone());
+        let groups = &source.extend(&merged, &commit.nodes, groups, &mut admitted).await;
         let is_journal = matches!(source, EditSource::Journal(_));
         let applied: Vec<_> =
             groups.iter().map(|group| if is_journal { acknowledged(group) } else { group.clone() }).collect();
-        let seen = commit.draw().await?;
         let (nodes, root, placed) = apply_groups(&commit.nodes, seen.root(), &applied, admitted).await?;
         commit.nodes = nodes;
         let done = groups.iter().zip(&placed).filter(|(_, placed)| placed.is_ok()).flat_map(|(group, _)| group);
@@ -104,8 +107,12 @@ impl Volume {
         if base.is_none() {
             write.yield_to_base(rand::random());
         }
+        let is_stranger = base.is_none();
         let seen = DrawnTree::undrawn(base.unwrap_or_default());
-        let (receipt, entries) = commit.absorb(&seen, root, &TreeAuthor::Whole, write).await?;
+        let (mut receipt, entries) = commit.absorb(&seen, root, &TreeAuthor::Whole, write).await?;
+        if let Some(before) = receipt.before.clone().filter(|old| is_stranger && old.root != receipt.publication.root) {
+            receipt.remarks.push(VersionRemark::MixedIn(Box::new(before)));
+        }
         if let Some(folder) = folder {
             fs.remember_added(&folder, &fs.open_version(receipt.publication.clone())?, root, entries).await;
         }
@@ -164,7 +171,7 @@ impl TwoWayCommit<'_> {
         let mut spared = HashSet::new();
         for (path, cid) in expected {
             if cid.is_some() && cid != Some(draft.link(&path).await?.map(|link| link.cid)) {
-                spared.extend(database_of(&path));
+                spared.extend(database_of_log(&path));
                 spared.insert(path);
             }
         }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use p2p_node_content::scanner::{self, DATABASE_INDEX, is_database_size};
 use p2p_protocol::{
     Cid,
-    two_way::{DatabaseLog, EntryContent, ShownFile, StateKind, is_repository_name},
+    two_way::{EntryContent, ShownFile, StateKind, is_repository_name},
 };
 
 use crate::{
@@ -46,14 +46,7 @@ pub(crate) fn continue_repositories(left: &mut [JournalEntry], roots: Vec<(TreeP
     }
 }
 
-/// Returns the database that `path` would be a log of.
-pub(super) fn database_of(path: &[String]) -> Option<TreePath> {
-    let (name, above) = path.split_last()?;
-    let database = DatabaseLog::ALL.iter().find_map(|log| name.strip_suffix(log.ending()))?;
-    Some([above, &[database.to_owned()]].concat())
-}
-
-pub(super) fn may_be_database(content: &EntryContent) -> bool {
+fn may_be_database(content: &EntryContent) -> bool {
     content.kind == StateKind::File && is_database_size(content.size)
 }
 

@@ -12,6 +12,7 @@ use p2p_protocol::{
 use super::{StagedUpload, UploadTarget};
 use crate::{
     Author, Durability, Fs, FsError, Receipt, Result, TreeParent, TreeRequest, View,
+    database::database_of_log,
     tree::{EditableTree, TreePath, WhenTaken, composed_path, join_path, numbered_name},
     two_way::{DescribedLink, describe_root, is_same_content},
 };
@@ -172,6 +173,11 @@ impl Fs {
             let scope = NameScope::Folder(&view, &above, &batch);
             let (name, occupant) = self.first_free(&scope, &wanted, upload, clash).await?;
             let path = [&above[..], &[name]].concat();
+            // A log that follows is for this upload, and not for other content of its name.
+            self.shared.arrivals.forget(&view.tree().name, &[&above[..], &[wanted]].concat());
+            if occupant == NameOccupant::Same {
+                self.shared.arrivals.note(&view.tree().name, &path, None);
+            }
             let outcome = match occupant {
                 NameOccupant::Same => Some(UploadOutcome::Unchanged),
                 NameOccupant::Earlier if clash == UploadClash::Ask => Some(UploadOutcome::Taken),
@@ -236,8 +242,24 @@ impl Fs {
                 occupant => occupant,
             });
         }
-        let Some(link) = view.link(&path).await? else { return Ok(NameOccupant::Nothing) };
-        self.compare_upload(view.tree(), link, upload).await
+        if let Some(link) = view.link(&path).await? {
+            return self.compare_upload(view.tree(), link, upload).await;
+        }
+        // A log would change the database that is there, unless that has come with it.
+        let is_other = |database: &TreePath| {
+            !batch.contains_key(&composed_path(database))
+                && !self.shared.arrivals.awaits_log(&view.tree().name, database)
+        };
+        if let Some(database) = database_of_log(&path).filter(is_other)
+            && upload.kind == ContentKind::File
+            && view.link(&database).await?.is_some()
+        {
+            let nodes = self.new_nodes(&view.tree().name, upload.replicas, upload.key.clone());
+            if self.are_database(&nodes, &[upload.link.cid]).await? {
+                return Ok(NameOccupant::Earlier);
+            }
+        }
+        Ok(NameOccupant::Nothing)
     }
 
     async fn occupant_of_name(&self, name: &str, upload: &StagedUpload) -> Result<NameOccupant> {

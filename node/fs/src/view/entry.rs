@@ -121,7 +121,7 @@ impl View {
         Ok(None)
     }
 
-    pub(super) async fn describe(&self, name: String, link: ChildLink) -> Result<FsEntry> {
+    pub(crate) async fn describe(&self, name: String, link: ChildLink) -> Result<FsEntry> {
         let is_unstored = lock(&self.draft).has_made(link.cid);
         FsEntry::read(self.source.clone(), name, link, is_unstored, self.published()).await
     }

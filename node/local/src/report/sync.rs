@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::SkippedFile;
+use super::{Changed, SkippedFile};
 
 /// Output of `sync --json`: one line per folder.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -110,6 +110,9 @@ pub struct ConflictLine {
     pub name: String,
     /// The file's path in it.
     pub path: String,
+    /// The machine whose content has that path. Omitted if it is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
     /// The contents that did not keep that path.
     pub copies: Vec<ConflictCopyLine>,
 }
@@ -123,4 +126,20 @@ pub struct ConflictCopyLine {
     pub label: String,
     /// When that machine stored it.
     pub time: String,
+}
+
+/// Output of `conflicts --keep --json`: the conflict that has ended. `--keep-both` gives the same.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ConflictResolution {
+    /// The version that has ended the conflict.
+    #[serde(flatten)]
+    pub changed: Changed,
+    /// The file's path in the name.
+    pub path: String,
+    /// The machine whose content has that path now; `null` if it is not known.
+    pub label: Option<String>,
+    /// The paths that the other sides have got. Empty if they were removed.
+    pub beside: Vec<String>,
+    /// A reference to the version before, which has every side.
+    pub before: Option<String>,
 }

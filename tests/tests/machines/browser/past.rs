@@ -192,7 +192,8 @@ fn keeping_both() {
     shops.retain(|path| path.contains("shop") && path.ends_with(".txt") && !path.contains("conflict"));
     let both: String = shops.iter().map(|path| home.read(path)).collect();
     assert!(both.contains("apples") && both.contains("pears"), "{shops:?}");
-    let moved = paths(&paths("lists/app")[1]);
+    let moved = paths("lists/app").split_off(1);
+    assert_eq!(moved.len(), 3, "{moved:?}");
     assert_eq!(moved[1], format!("{}-wal", moved[0]));
     assert!(home.read(&moved[0]).ends_with(&home.read(&moved[1])), "a database keeps its own log");
     browser.click("nav a", "Files");
@@ -241,8 +242,11 @@ fn conflicting_files(home: &NasDashboard) {
     let [file_text, copy_text] = [marked(&file), marked(&copy)];
     home.assert_usable("conflicting files");
 
+    let versions = || home.cluster[NAS].json_lines(["history", "lists"]).len();
+    let before = versions();
     browser.click(&format!("{} button", side("app / db", 2)), "Keep this one");
     browser.wait_for_text("#notice", "Kept app/db");
+    assert_eq!(versions(), before + 1);
     assert!(home.read("lists/app/db").ends_with(&home.read("lists/app/db-wal")), "a database keeps its own log");
     assert_eq!(home.cluster[NAS].json_lines(["ls", "lists/app"]).len(), 2);
 

@@ -1,7 +1,7 @@
 //! The other ways in, on a machine that does not have the folder.
 
 use p2p_node::{
-    api::commands::{edit::MvRequest, sync::SyncStopRequest},
+    api::commands::{add::AddRequest, edit::MvRequest, sync::SyncStopRequest},
     report::SyncState,
 };
 use serde_json::json;
@@ -208,5 +208,30 @@ async fn an_untouched_folder_changes_nothing_of_a_database_that_is_open_on_a_dri
         assert_eq!(home.version().await, 1 + writes.len() as u64, "only the drive has made versions");
         assert_eq!(home.on(NAS).cat("docs/a.db-shm").await.expect("it stays"), "index");
         assert_eq!(home.sh(PI, "echo *; cat a.db-wal"), "a.db a.db-wal notes notes-shm\nrows");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_journal_that_is_saved_before_its_database_joins_it_in_the_store() {
+    let home = Household::two_way("put notes 1").await;
+    let database = format!("{:512}", "SQLite format 3\0");
+    for (file, content) in [("a.db-journal", "undo"), ("a.db", &*database)] {
+        home.on(NAS).http(Login::Drive, &format!("PUT /dav/docs/{file}"), content.to_owned()).await.expect(file);
+        home.wait_for_file(&format!("docs/{file}"), content).await;
+        home.sync(PI).await;
+        home.sync(PI).await;
+    }
+    assert_eq!(home.version().await, 3, "a folder's version would conflict with the program's next write");
+    assert_eq!(home.sh(PI, "echo *"), "a.db a.db-journal notes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_add_says_that_it_has_mixed_an_unrelated_folder_in() {
+    let home = Household::two_way("put a 1").await;
+    for (content, is_named) in [("1", true), ("2", false)] {
+        let path = home.write(NAS, "unrelated/b", content).with_file_name("");
+        let request = json!({ "path": path, "shown": "unrelated", "options": { "name": "docs" } });
+        let notes = home.on(NAS).command::<AddRequest>(request).await.expect("it is added").remove(0).notes;
+        assert_eq!(notes.concat().contains("did not come from it"), is_named, "{notes:?}");
     }
 }

@@ -1,10 +1,11 @@
-//! `cat`: streams a file's bytes.
+//! `cat`: streams a file's bytes, and names the logs that a database lacks without them.
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use p2p_node_content::export::ReferencedLogs;
 use p2p_node_local::node::LocalNode;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture};
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
 use crate::encoding::ContentPiece;
 
 /// `cat`.
@@ -33,5 +34,23 @@ impl ApiCommand for CatRequest {
             Ok(node.fs().read(file, &reference, offset, length)?.map_ok(ContentPiece).err_into().boxed())
         }
         .boxed()
+    }
+}
+
+/// Asks for the logs of a database, for a client that writes the file itself. Any other content has no answer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DatabaseLogsRequest {
+    /// Reference to the file.
+    pub reference: String,
+}
+
+impl ApiCommand for DatabaseLogsRequest {
+    const PATH: &'static str = "database-logs";
+    const READ_ONLY: bool = true;
+    const LOCAL_ONLY: bool = true;
+    type Answer = ReferencedLogs;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ReferencedLogs> {
+        async move { Ok(item_stream(node.fs().database_logs(&self.reference).await?)) }.boxed()
     }
 }

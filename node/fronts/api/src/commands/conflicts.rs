@@ -1,14 +1,16 @@
-//! `conflicts`: the files of two-way names that were changed on several machines.
+//! `conflicts`: the files of two-way names that were changed on several machines, and the choice of a side.
 
 use futures::FutureExt as _;
-use p2p_node_fs::two_way::{ConflictCopy, FileConflict};
+use p2p_node_fs::two_way::{ConflictChoice, ConflictCopy, FileConflict};
 use p2p_node_local::{
+    error::Error,
     node::LocalNode,
-    report::{ConflictCopyLine, ConflictLine, rfc3339},
+    report::{ConflictCopyLine, ConflictLine, ConflictResolution, rfc3339},
 };
+use p2p_protocol::Cid;
 use serde::{Deserialize, Serialize};
 
-use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, receipt, single_item};
 
 /// `conflicts [NAME]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -32,11 +34,55 @@ impl ApiCommand for ConflictsRequest {
     }
 }
 
-fn line(FileConflict { name, path, copies }: FileConflict) -> ConflictLine {
+fn line(FileConflict { name, path, label, copies }: FileConflict) -> ConflictLine {
     let copy = |ConflictCopy { path, label, seconds }| ConflictCopyLine {
         path: path.join("/"),
         label,
         time: rfc3339(seconds.saturating_mul(1000)),
     };
-    ConflictLine { name, path: path.join("/"), copies: copies.into_iter().map(copy).collect() }
+    ConflictLine { name, path: path.join("/"), label, copies: copies.into_iter().map(copy).collect() }
+}
+
+/// `conflicts PATH --keep MACHINE`, or `--keep-both`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ResolveConflictRequest {
+    /// Reference to the file, or to one of its copies.
+    pub reference: String,
+    /// The label or id of the machine whose side stays.
+    #[serde(default)]
+    pub keep: Option<String>,
+    /// Whether all sides stay instead.
+    #[serde(default)]
+    pub keep_both: bool,
+    /// The CIDs of the sides that the user has compared. The request fails if the conflict has another by now.
+    #[serde(default)]
+    pub seen: Option<Vec<String>>,
+}
+
+impl ApiCommand for ResolveConflictRequest {
+    const PATH: &'static str = "resolve-conflict";
+    type Answer = ConflictResolution;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ConflictResolution> {
+        async move {
+            let choice = match (self.keep, self.keep_both) {
+                (Some(machine), false) => ConflictChoice::Machine(machine),
+                (None, true) => ConflictChoice::All,
+                _ => return Err(Error::usage("Give either keep or keep_both")),
+            };
+            let parse = |cids: Vec<String>| cids.iter().map(|cid| cid.parse::<Cid>()).collect::<Result<Vec<_>, _>>();
+            let seen = self.seen.map(parse).transpose().map_err(|_| Error::usage("seen must be a list of CIDs"))?;
+            let fs = node.fs();
+            let resolved = fs.resolve_conflict(&self.reference, &choice, seen.as_deref()).await?;
+            let above = &resolved.path[..resolved.path.len() - 1];
+            Ok(single_item(ConflictResolution {
+                changed: receipt::plain(fs, &resolved.receipt),
+                path: resolved.path.join("/"),
+                label: resolved.label,
+                beside: resolved.beside.into_iter().map(|name| [above, &[name]].concat().join("/")).collect(),
+                before: resolved.receipt.before.map(|before| fs.exact_reference(&before)),
+            }))
+        }
+        .boxed()
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use futures::{FutureExt as _, StreamExt as _, stream};
 use p2p_node_fs::{
-    Durability, Fs, FsError, If, Transaction, View,
+    Durability, Fs, FsError, Transaction, View,
     tree::{EditableTree, WhenTaken, join_path},
 };
 use p2p_node_local::{
@@ -162,9 +162,19 @@ impl MvRequest {
         let mut arrival = fs.begin(target.clone())?;
         let (mut plan, mut names) = (EditPlan::default(), Vec::new());
         let (mut file_names, mut remarks) = (HashSet::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut carried = HashSet::new();
         for source in &self.sources {
             let (tree, from) = fs.resolve_tree(source).await?;
             let entry = fs.locate_entry(&tree, &from).await?;
+            let logs = View::of(fs, tree.clone()).logs_of(&entry.path).await?;
+            carried.extend(logs.beside(&entry.path).map(|(log, _)| join_path(&tree.name, &log)));
+            found.push((source, tree, from, entry, logs));
+        }
+        for (source, tree, from, entry, logs) in found {
+            if carried.contains(&join_path(&tree.name, &entry.path)) {
+                continue;
+            }
             let file_name = entry.path.last().unwrap_or(&tree.name).clone();
             if !file_names.insert(plain_text::composed(&file_name).into_owned()) {
                 return Err(Error::usage(format!("Several of the items to move are called {file_name}")));
@@ -187,14 +197,14 @@ impl MvRequest {
             }
             let taken = if self.force { WhenTaken::Replace } else { WhenTaken::Refuse };
             View::of(fs, tree.clone()).check_path_lengths(&from, &target.name, &to).await?;
+            arrival.put_logs(&to, &logs);
             arrival.put(&to, entry.link, taken);
             if from.is_empty() {
                 remarks.extend(fs.check_whole_move(&tree)?);
                 names.push(tree);
             } else {
                 let departure = plan.of(&tree, fs.begin_removal(tree.clone(), &[from]).await?);
-                departure.expect(&entry.path, If::Is(entry.link.cid));
-                departure.remove(&entry.path);
+                departure.remove_copied(&entry.path, entry.link.cid, &logs);
             }
         }
         let mut receipt = arrival.commit(Durability::Copies).await?;

@@ -58,7 +58,7 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
                     quote(fs.numbered_reference(version).as_ref())
                 )
             }
-            VersionRemark::Namesake(_) | VersionRemark::Replaces(_) => return None,
+            VersionRemark::Namesake(_) | VersionRemark::Replaces(_) | VersionRemark::MixedIn(_) => return None,
         })
     }));
     Changed { cid: version.root.to_string(), name, version: version.version, restored: None, warnings, short }
@@ -69,7 +69,7 @@ pub fn plain(fs: &Fs, receipt: &Receipt) -> Changed {
     changed(fs, receipt, &AddOptions::default())
 }
 
-/// Says so if a whole tree began a namesake, or replaced a version of this machine that its folder never had.
+/// Says so if a whole tree began a namesake, or replaced or joined a version that its folder never had.
 pub fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
     let name = display_name(&receipt.publication);
     let note = |remark: &VersionRemark| match remark {
@@ -82,6 +82,14 @@ pub fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
             let quoted = p2p_node_platform::shell::quote(replaced.as_ref());
             Some(format!(
                 "{name} had changes from elsewhere, such as uploads, which this undoes; `p2p-node restore {quoted}` goes back"
+            ))
+        }
+        VersionRemark::MixedIn(before) => {
+            let quoted = p2p_node_platform::shell::quote(fs.exact_reference(before).as_ref());
+            Some(format!(
+                "{name} is synced in both directions, and this folder did not come from it. Its files were added to \
+                 those of {name} on every machine, as conflict copies where they differ; `p2p-node restore {quoted}` \
+                 goes back"
             ))
         }
         _ => None,

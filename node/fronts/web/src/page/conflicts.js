@@ -2,7 +2,7 @@
 import { changesOf } from './changes.js';
 import { actionButton, notify } from './dialog.js';
 import { glimpses } from './glimpse.js';
-import { byId, contentUrl, errorText, formatSize, formatTime, get, h, post, publisherName } from './node.js';
+import { byId, errorText, formatSize, formatTime, get, h, post, publisherName } from './node.js';
 import { blankState, longList, note, reloader } from './parts.js';
 import { seesAll } from './permissions.js';
 import { exactReference, exists, itemAt, timelineOf } from './references.js';
@@ -11,7 +11,7 @@ import { entryAddress, versionAddress } from './versions.js';
 
 /** @import { CatalogueLine, Change, Item, Version, VersionId } from './reports.js' */
 /** @typedef {{ path: string, label?: string, time?: string }} Copy */
-/** @typedef {{ name: string, path: string, copies: Copy[] }} FileConflict */
+/** @typedef {{ name: string, path: string, label?: string, copies: Copy[] }} FileConflict */
 /** @typedef {Copy & { reference: string, item: Item }} FileSide */
 
 /**
@@ -26,38 +26,20 @@ import { entryAddress, versionAddress } from './versions.js';
 
 /** @typedef {{ sides: Side[], keepAll?: () => Promise<void> }} Choice */
 
-/** Conflicts that are loaded at a time. Each takes about six requests. */
+/** Conflicts that are loaded at a time. Each takes about five requests. */
 const STEP = 10;
-/** SQLite's files beside a database. With those of the other side, it would be damaged. */
-const JOURNAL_SUFFIXES = ['-wal', '-journal'];
-const SQLITE_MAGIC = 'SQLite format 3\0';
 
 let limit = STEP;
 const view = h('div', { class: 'stack' });
 byId('conflicts')?.append(view);
 
-/** @param {FileSide} side */
-async function journalsOf({ reference, item }) {
-  if (item.kind !== 'file' || !item.size) return [];
-  const journals = JOURNAL_SUFFIXES.map((suffix) => reference + suffix);
-  const found = await Promise.all(journals.map(exists));
-  if (!found.includes(true)) return [];
-  const start = await fetch(contentUrl(reference), { headers: { range: `bytes=0-${SQLITE_MAGIC.length - 1}` } });
-  if (!start.ok) throw new Error(`${reference} cannot be read.`);
-  return await start.text() === SQLITE_MAGIC ? journals.filter((_, index) => found[index]) : [];
-}
-
 /**
- * Restores the whole version `before`, because a database and its journal must come back at the same moment.
- * @param {VersionId} before
- * @param {string} cid That of the version which ended the conflict.
+ * Ends a conflict, unless it has another side by now than those on display.
+ * @param {FileSide[]} sides
+ * @param {{ reference: string, keep?: string, keep_both?: boolean }} choice
  */
-async function restoreDatabases(before, cid) {
-  const { heads } = await timelineOf(before);
-  if (heads.some((head) => head.cid !== cid)) {
-    throw new Error(`${before.name} has changed since. Its version ${before.version} has each side of the database.`);
-  }
-  return post('restore', { reference: exactReference(before) });
+function resolve(sides, choice) {
+  return post('resolve-conflict', { ...choice, seen: sides.map(({ item }) => item.cid) });
 }
 
 /**
@@ -66,25 +48,13 @@ async function restoreDatabases(before, cid) {
  * @param {FileSide} kept
  */
 async function keepFile(name, sides, kept) {
-  const { heads: [before] } = await timelineOf({ name });
-  for (const { reference, item, path } of sides) {
-    if ((await itemAt(reference)).cid !== item.cid) throw new Error(`${path} has changed. Compare again.`);
-  }
+  const lines = await resolve(sides, { reference: kept.reference, keep: kept.label });
   const [file] = sides;
-  const journals = await Promise.all(sides.map(journalsOf));
-  const isDatabase = journals.flat().length > 0;
-  // `mv` replaces only one file by another. The last copy of anything else takes the free name by itself.
-  const moves = kept !== file && !isDatabase && [file, kept].every(({ item }) => item.kind !== 'directory');
-  const references = sides.flatMap((side, index) => (
-    side === kept || (side === file && moves) ? [] : [side.reference, ...journals[index]]));
-  const lines = references.length ? await post('rm', { references }) : [];
-  if (moves) lines.push(...await post('mv', { sources: [kept.reference], destination: file.reference, force: true }));
   const undo = async () => {
     const paths = sides.slice(kept === file ? 1 : 0).map(({ path }) => path);
-    const restored = isDatabase ? restoreDatabases(before, lines[0].cid) : restorePaths(exactReference(before), paths);
-    notify(`Each side of ${file.path} is back in ${name}.`, await restored);
+    notify(`Each side of ${file.path} is back in ${name}.`, await restorePaths(lines[0].before, paths));
   };
-  notify(`Kept ${file.path}${kept.label ? ` from ${kept.label}` : ''}.`, lines, undo);
+  notify(`Kept ${file.path} from ${kept.label}.`, lines, undo);
 }
 
 /**
@@ -107,19 +77,10 @@ async function besideName(reference, { label = 'other', hasExtension }) {
  * Makes each copy an ordinary file.
  * @param {FileSide[]} sides The first has the file's own path.
  */
-async function keepAllFiles([file, ...copies]) {
-  const lines = [];
-  const places = [];
-  for (const copy of copies) {
-    const journals = await journalsOf(copy);
-    const hasExtension = copy.item.kind === 'file' && !journals.length;
-    const destination = await besideName(file.reference, { label: copy.label, hasExtension });
-    // A database and its journal must move at the same moment, which only a move into a folder does.
-    if (journals.length) await post('mkdir', { references: [destination] });
-    lines.push(...await post('mv', { sources: [copy.reference, ...journals], destination }));
-    places.push(destination.split('/').at(-1));
-  }
-  notify(`Kept ${file.path}, and beside it ${places.join(' and ')}.`, lines);
+async function keepAllFiles(sides) {
+  const lines = await resolve(sides, { reference: sides[1].reference, keep_both: true });
+  const places = lines[0].beside.map((/** @type {string} */ path) => path.split('/').at(-1));
+  notify(`Kept ${sides[0].path}, and beside it ${places.join(' and ')}.`, lines);
 }
 
 /**
@@ -138,37 +99,25 @@ async function keepAllVersions([current, ...others]) {
 }
 
 /**
- * Returns the machine whose version first had this content, if the history tells.
- * @param {FileSide} file
- */
-async function writerOf({ reference, item }) {
-  const lines = await get('history', { reference }).catch(() => []);
-  const first = lines.filter(({ cid }) => cid === item.cid).at(-1);
-  return first && publisherName(first);
-}
-
-/**
  * @param {FileConflict} conflict
  * @returns {Promise<Choice>}
  */
-async function fileSides({ name, path, copies }) {
+async function fileSides({ name, path, label, copies }) {
   const { reference: timeline, target, heads: [current] } = await timelineOf({ name });
   // Any other target stands for one version.
   const root = target === name ? name : timeline;
   /** @type {FileSide[]} */
-  const sides = await Promise.all([{ path }, ...copies].map(async (copy) => {
+  const sides = await Promise.all([{ path, label }, ...copies].map(async (copy) => {
     const reference = `${root}/${copy.path}`;
     return { ...copy, reference, item: await itemAt(reference) };
   }));
-  const [writer, previews] = await Promise.all([writerOf(sides[0]), glimpses(sides)]);
-  // A machine that wrote a copy has only merged the file.
-  if (copies.every(({ label }) => label !== writer)) sides[0].label = writer;
+  const previews = await glimpses(sides);
   const shown = sides.map((side, index) => ({
     ...side,
     time: side.item.modified ?? side.time,
     href: entryAddress(current, side.path.split('/')),
     preview: previews[index],
-    keep: side.item.refusal ? null : () => keepFile(name, sides, side),
+    keep: side.item.refusal || !side.label ? null : () => keepFile(name, sides, side),
   }));
   return { sides: shown, keepAll: () => keepAllFiles(sides) };
 }

@@ -1,0 +1,106 @@
+//! An SQLite database is whole through every front: its logs go with it, and never stay beside another one.
+//!
+//! `NAME-wal` has the last transactions of `NAME`, and `NAME-journal` undoes half of one. SQLite applies them to
+//! whatever file it finds under that name. So [`edits`] of a database are extended to its logs, [`arrivals`] pairs
+//! those that a front brings one by one, and a reader learns the [`references`] of them.
+//!
+//! The mount is exempt. SQLite itself makes and removes these files there, and must find what a disk would show.
+
+mod arrivals;
+mod edits;
+mod references;
+
+use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_node_content::{
+    ingest::DATABASE_MAGIC,
+    scanner::{self, is_log_header},
+};
+use p2p_node_util::boxed;
+use p2p_protocol::{Cid, catalogue::ContentKind, dag::ChildLink, two_way::DatabaseLog};
+
+pub(crate) use self::{arrivals::DatabaseArrivals, edits::keep_databases_whole};
+use crate::{
+    Fs, Result, View,
+    tree::{DraftNodes, TreePath},
+};
+
+/// The logs that lie beside one database.
+#[derive(Clone, Default, Debug)]
+pub struct DatabaseLogs(Vec<(DatabaseLog, ChildLink)>);
+
+impl DatabaseLogs {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the path that each has beside `database`, with its root.
+    pub fn beside<'a>(&'a self, database: &'a [String]) -> impl Iterator<Item = (TreePath, ChildLink)> + 'a {
+        self.0.iter().map(|(log, link)| (with_ending(database, log.ending()), *link))
+    }
+}
+
+/// Returns the database that a log or an index at `path` would belong to.
+pub fn database_of(path: &[String]) -> Option<TreePath> {
+    let (name, above) = path.split_last()?;
+    let database = scanner::database_of(name).filter(|database| !database.is_empty())?;
+    Some([above, &[database.to_owned()]].concat())
+}
+
+/// As [`database_of`], but not for an index, which holds no data.
+pub(crate) fn database_of_log(path: &[String]) -> Option<TreePath> {
+    database_of(path).filter(|_| path.last().is_some_and(|name| !name.ends_with(scanner::DATABASE_INDEX)))
+}
+
+fn with_ending(path: &[String], ending: &str) -> TreePath {
+    let mut path = path.to_vec();
+    if let Some(name) = path.last_mut() {
+        name.push_str(ending);
+    }
+    path
+}
+
+impl Fs {
+    /// Returns whether `files`, which are named like a database and its logs, are such. Names alone do not tell:
+    /// `travel-journal` is no part of `travel`. One header suffices, because an encrypted database has none of its own.
+    ///
+    /// # Errors
+    /// Fails if that depends on a file whose machines are away. A lost file blocks no change.
+    pub(crate) async fn are_database(&self, nodes: &DraftNodes<FetchJob>, files: &[Cid]) -> Result<bool> {
+        let mut answer = Ok(false);
+        for file in files {
+            match nodes.start_of(*file, DATABASE_MAGIC.len()).await {
+                Ok(start) if start.starts_with(DATABASE_MAGIC) || is_log_header(&start) => return Ok(true),
+                Err(why) if !self.is_lost(&why) => answer = Err(why),
+                _ => {}
+            }
+        }
+        answer
+    }
+}
+
+impl View {
+    /// Returns the logs of the entry at `path`, if that is a database.
+    ///
+    /// # Errors
+    /// Fails if it has such neighbours, and none can be read.
+    #[boxed]
+    pub async fn logs_of(&self, path: &[String]) -> Result<DatabaseLogs> {
+        let mut logs = Vec::new();
+        for log in DatabaseLog::ALL.into_iter().filter(|_| !path.is_empty()) {
+            logs.extend(self.file_at(&with_ending(path, log.ending())).await?.map(|link| (log, link)));
+        }
+        let database = if logs.is_empty() { None } else { self.file_at(path).await? };
+        let Some(database) = database else { return Ok(DatabaseLogs::default()) };
+        let files = Vec::from_iter([database.cid].into_iter().chain(logs.iter().map(|(_, link)| link.cid)));
+        let is_database = self.fs().are_database(&self.fs().nodes(self.tree()), &files).await?;
+        Ok(if is_database { DatabaseLogs(logs) } else { DatabaseLogs::default() })
+    }
+
+    /// Returns the link at `path`, unless that is known to be no file.
+    async fn file_at(&self, path: &[String]) -> Result<Option<ChildLink>> {
+        match self.lookup(path).await {
+            Err(why) if self.fs().is_lost(&why) => self.link(path).await,
+            found => Ok(found?.filter(|entry| entry.kind == ContentKind::File).map(|entry| entry.link)),
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! Ends a conflict in one version: one side stays, or all do under names of their own.
+//!
+//! It is an ordinary edit that expects each side as it was found. So a side that changes meanwhile is not dropped, and
+//! those that go are in the trash. A copy that is kept is written anew, or two machines that choose differently at
+//! once would remove both sides.
+
+use std::collections::HashSet;
+
+use p2p_node_content::scanner::companions;
+use p2p_node_util::{boxed, plain_text::composed};
+use p2p_protocol::{
+    Cid, PeerId,
+    catalogue::MAX_NAME_BYTES,
+    two_way::{DatabaseLog, ShownFile, StateKind, StateLayout},
+};
+
+use super::TwoWayWishes;
+use crate::{
+    Durability, Fs, FsError, If, Receipt, Result, Transaction,
+    tree::{EditableTree, TreePath, composed_path, join_path},
+};
+
+/// A longer ending is a part of the title rather than a file type.
+const MAX_EXTENSION_BYTES: usize = 16;
+const MAX_LABEL_BYTES: usize = 64;
+
+/// How a conflict ends.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ConflictChoice {
+    /// The side of the machine with this label or id has the path, and the others are removed.
+    Machine(String),
+    /// Each copy becomes an ordinary file, named after its machine.
+    All,
+}
+
+/// A conflict that has ended.
+#[derive(Clone, Debug)]
+pub struct ResolvedConflict {
+    /// The version that ends it.
+    pub receipt: Receipt,
+    /// The file's path in its name.
+    pub path: TreePath,
+    /// The machine whose side has that path, if it is known.
+    pub label: Option<String>,
+    /// The names that the other sides have got, if they stay.
+    pub beside: Vec<String>,
+}
+
+/// One content of a conflict.
+struct ConflictSide {
+    /// The name that it is shown under.
+    name: String,
+    /// The machines that wrote it. There are several if they wrote the same bytes.
+    labels: Vec<String>,
+    is_file: bool,
+    /// Its root under the empty ending, and those of its logs.
+    members: Vec<(&'static str, Cid)>,
+}
+
+/// The sides of one conflict.
+struct OpenConflict {
+    above: TreePath,
+    name: String,
+    /// The one with the file's own name comes first, if there is one.
+    sides: Vec<ConflictSide>,
+    /// All names in the directory.
+    taken: HashSet<String>,
+}
+
+impl Fs {
+    /// Ends the conflict of the file at `reference`, which may also be a copy, or a part of one. Where a machine has
+    /// several sides, the reference chooses among them. `seen` are the roots of the sides that the user has compared.
+    ///
+    /// # Errors
+    /// Fails if there is no such conflict or side, or a side has changed meanwhile. Nothing is changed then.
+    #[boxed]
+    pub async fn resolve_conflict(
+        &self,
+        reference: &str,
+        choice: &ConflictChoice,
+        seen: Option<&[Cid]>,
+    ) -> Result<ResolvedConflict> {
+        self.refresh(&[reference.to_owned()]).await;
+        let (tree, path) = self.resolve_tree(reference).await?;
+        let none = || FsError::NoConflict(join_path(&tree.name, &path));
+        if !self.is_in_two_way(&tree.head) {
+            return Err(none());
+        }
+        let layout = self.two_way(&tree.name).snapshot(&TwoWayWishes::default()).await?.layout;
+        let (conflict, named) = self.find_conflict(&tree, &layout, &composed_path(&path)).await?.ok_or_else(none)?;
+        let path = conflict.path(&conflict.name);
+        let shown = join_path(&tree.name, &path);
+        let is_seen = |side: &ConflictSide| seen.is_none_or(|seen| seen.iter().any(|cid| side.has_root(cid)));
+        if !conflict.sides.iter().all(is_seen) {
+            return Err(FsError::Changed(shown));
+        }
+
+        let mut transaction = self.begin(tree)?;
+        for side in &conflict.sides {
+            for (ending, root) in &side.members {
+                transaction.expect(&conflict.path(&[&side.name, *ending].concat()), If::Is(*root));
+            }
+        }
+        let (label, beside) = match choice {
+            ConflictChoice::Machine(machine) => {
+                let (kept, label) = self.choose_side(&conflict, machine, &named, shown)?;
+                conflict.keep(kept, &mut transaction);
+                (Some(label), Vec::new())
+            }
+            ConflictChoice::All => {
+                let own = conflict.sides.iter().find(|side| side.name == conflict.name);
+                (own.and_then(|own| own.labels.first().cloned()), conflict.keep_all(&mut transaction))
+            }
+        };
+        Ok(ResolvedConflict { receipt: transaction.commit(Durability::Copies).await?, path, label, beside })
+    }
+
+    /// Returns the conflict that `path` is in, and the name of the side that it leads to.
+    async fn find_conflict(
+        &self,
+        tree: &EditableTree,
+        layout: &StateLayout,
+        path: &[String],
+    ) -> Result<Option<(OpenConflict, String)>> {
+        // A repository is no directory of the layout, so a path inside one ends at it.
+        let deepest = (0..path.len()).rev().find_map(|depth| Some((depth, layout.find(&path[..depth])?)));
+        let Some((depth, number)) = deepest else { return Ok(None) };
+        let directory = &layout.directories[number];
+        let files = layout.files(number);
+        let has_member = |(name, file): &(&String, &ShownFile)| {
+            let is_inside = depth + 1 < path.len();
+            file.content().links(name).any(|(member, _)| member == path[depth])
+                && (!is_inside || file.content().kind == StateKind::Repository)
+        };
+        let (named, name) = match files.iter().find(has_member) {
+            Some((shown, file)) => (shown.clone(), file.entry().name.clone()),
+            None if directory.children.contains_key(&path[depth]) => (path[depth].clone(), path[depth].clone()),
+            None => return Ok(None),
+        };
+        let label = |writer| layout.state.seen.label(writer).to_owned();
+        let mut sides = Vec::new();
+        if let Some(own) = directory.children.get(&name) {
+            let root = self.locate_entry(tree, &[&path[..depth], std::slice::from_ref(&name)].concat()).await?.link.cid;
+            let labels = layout.directories[*own].heads().map(|head| label(head.place.dot.writer)).collect();
+            sides.push(ConflictSide { name: name.clone(), labels, is_file: false, members: vec![("", root)] });
+        }
+        for (shown, file) in files.iter().filter(|(_, file)| file.entry().name == name) {
+            let content = file.content();
+            let logs = content.logs.iter().map(|(log, link)| (log.ending(), link.cid));
+            sides.push(ConflictSide {
+                name: shown.clone(),
+                labels: file.entries().iter().map(|entry| label(entry.dot.writer)).collect(),
+                is_file: content.kind != StateKind::Repository,
+                members: [("", content.node.cid)].into_iter().chain(logs).collect(),
+            });
+        }
+        if sides.iter().all(|side| side.name == name) {
+            return Ok(None);
+        }
+        sides.sort_by_key(|side| side.name != name);
+        let members = files.iter().flat_map(|(shown, file)| file.content().links(shown)).map(|(member, _)| member);
+        let taken = members.chain(directory.children.keys().cloned()).collect();
+        Ok(Some((OpenConflict { above: path[..depth].to_vec(), name, sides, taken }, named)))
+    }
+
+    /// Returns the side of `machine`, and its label there. Of several it takes the one that the user has `named`.
+    fn choose_side<'a>(
+        &self,
+        conflict: &'a OpenConflict,
+        machine: &str,
+        named: &str,
+        path: String,
+    ) -> Result<(&'a ConflictSide, String)> {
+        // A state has only labels, and the id of a machine without one.
+        let of_id = machine.parse::<PeerId>().ok().and_then(|peer| self.label(&peer));
+        let is_meant = |label: &&String| composed(label) == composed(machine) || Some(*label) == of_id.as_ref();
+        let own = conflict.sides.iter().filter_map(|side| Some((side, side.labels.iter().find(is_meant)?.clone())));
+        let mut own = Vec::from_iter(own);
+        let machine = machine.to_owned();
+        match own.iter().position(|(side, _)| side.name == named) {
+            Some(at) => Ok(own.swap_remove(at)),
+            None if own.len() == 1 => Ok(own.swap_remove(0)),
+            None if own.is_empty() => {
+                let mut machines = Vec::from_iter(conflict.sides.iter().flat_map(|side| side.labels.clone()));
+                machines.sort_unstable();
+                machines.dedup();
+                Err(FsError::NoConflictSide { path, machine, machines })
+            }
+            None => {
+                let names = own.iter().map(|(side, _)| side.name.clone()).collect();
+                Err(FsError::SeveralConflictSides { path, machine, names })
+            }
+        }
+    }
+}
+
+impl ConflictSide {
+    /// An encrypted root is shown with either codec.
+    fn has_root(&self, root: &Cid) -> bool {
+        self.members[0].1.hash == root.hash
+    }
+}
+
+impl OpenConflict {
+    fn path(&self, name: &str) -> TreePath {
+        [&self.above[..], &[name.to_owned()]].concat()
+    }
+
+    fn keep(&self, kept: &ConflictSide, transaction: &mut Transaction) {
+        for side in self.sides.iter().filter(|side| side.name != kept.name) {
+            for (ending, _) in &side.members {
+                transaction.remove(&self.path(&[&side.name, *ending].concat()));
+            }
+        }
+        if kept.name != self.name {
+            self.rename(kept, &self.name, transaction);
+        }
+    }
+
+    /// Returns the new names of the copies.
+    fn keep_all(&self, transaction: &mut Transaction) -> Vec<String> {
+        let mut names = Vec::new();
+        for side in self.sides.iter().filter(|side| side.name != self.name) {
+            let is_free = |name: &String| {
+                !names.contains(name) && companions(name).chain([name.clone()]).all(|name| !self.taken.contains(&name))
+            };
+            let name = (1..).map(|number| name_beside(&self.name, side, number)).find(is_free).unwrap_or_default();
+            self.rename(side, &name, transaction);
+            names.push(name);
+        }
+        names
+    }
+
+    fn rename(&self, side: &ConflictSide, name: &str, transaction: &mut Transaction) {
+        for (ending, _) in &side.members {
+            let from = self.path(&[&side.name, *ending].concat());
+            transaction.rename(&from, &self.path(&[name, *ending].concat()), false);
+        }
+    }
+}
+
+/// Returns `notes (desk).txt` for `notes.txt`, with `number` from 2 on. Every system can have this name, and its logs'.
+fn name_beside(name: &str, side: &ConflictSide, number: u64) -> String {
+    let dot = name.rfind('.').filter(|at| side.is_file && *at > 0 && name.len() - at <= MAX_EXTENSION_BYTES);
+    let (stem, extension) = name.split_at(dot.unwrap_or(name.len()));
+    let label = side.labels.first().map_or("", String::as_str);
+    let label = &label[..label.floor_char_boundary(MAX_LABEL_BYTES)];
+    let label = label.replace(|letter: char| letter.is_control() || "/\\<>:\"|?*".contains(letter), "_");
+    let number = if number > 1 { format!(" {number}") } else { String::new() };
+    let ending = format!(" ({label}{number}){extension}");
+    let room = MAX_NAME_BYTES - DatabaseLog::Journal.ending().len() - ending.len();
+    format!("{}{ending}", &stem[..stem.floor_char_boundary(room)])
+}
