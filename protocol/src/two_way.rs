@@ -11,6 +11,7 @@ mod directory;
 mod dot;
 mod layout;
 mod merge;
+mod packed;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ pub use self::{
     directory::StateDirectory,
     dot::{Dot, VersionVector, WriterId},
     layout::{ShownDirectory, ShownFile, StateLayout},
+    packed::EntryShelf,
     state::{
         ContentId, DatabaseLog, DirectoryHead, DirectoryPlace, EntryContent, StateFile, StateKind, TwoWayState,
         WriteTime, group_id, is_git_object, is_repository_name,

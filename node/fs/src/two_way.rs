@@ -3,7 +3,7 @@
 //! Each version has a [state](p2p_protocol::two_way) beside its tree, [`stored`] as blocks. A machine's state is the
 //! [`merge`] of the retained versions. A [`commit`] changes it and [`draw`]s the tree. A synced folder writes the state
 //! itself. The other [`fronts`] make a tree, and [`absorb`] finds their changes. The [`merger`] joins heads that no
-//! writer does. A user can [`resolve`] a conflict.
+//! writer does. A user can [`resolve`] a conflict. At rest, the entries of a large state lie on a [`shelf`].
 
 mod absorb;
 pub(crate) mod added;
@@ -17,6 +17,7 @@ mod merge;
 mod merger;
 mod reseal;
 mod resolve;
+mod shelf;
 mod stored;
 mod warm;
 
@@ -41,6 +42,7 @@ pub(crate) use self::{
     fronts::acknowledged,
     groups::{continue_repositories, repositories_in},
     merge::MergedState,
+    shelf::StateShelving,
 };
 use crate::{
     Fs, FsError, Result,

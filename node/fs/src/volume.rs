@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Deref,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, Mutex, Weak, atomic::AtomicBool},
 };
 
 use p2p_node_content::inspect::ReadError;
@@ -23,7 +23,7 @@ use crate::{
     journal::{self, JournalEntry},
     rebase::{self, UnsettledVersion},
     tree::{EditableTree, TreePath},
-    two_way::{MergedState, acknowledged},
+    two_way::{MergedState, StateShelving, acknowledged},
 };
 
 /// Volumes that stay open although nothing uses them. Each holds the directories that were read last.
@@ -61,6 +61,7 @@ pub(crate) struct Publisher {
     /// This machine's edits that the real head may lack, oldest first.
     pub(crate) unsettled: Vec<UnsettledVersion>,
     pub(crate) two_way: MergedState,
+    pub(crate) shelving: StateShelving,
     pub(crate) late: Option<LateWrites>,
     /// The roots that the last version of the journal has given to git repositories.
     pub(crate) repositories: Vec<(TreePath, Option<Cid>)>,
@@ -129,6 +130,11 @@ impl Fs {
 }
 
 impl Volume {
+    /// Returns a handle that does not keep it open.
+    pub(crate) fn downgrade(&self) -> Weak<VolumeShared> {
+        Arc::downgrade(&self.shared)
+    }
+
     /// Returns the name in the Unicode form in which it is published.
     pub(crate) fn published_name(&self) -> String {
         self.fs.published_form(&self.name)

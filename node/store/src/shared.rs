@@ -99,7 +99,7 @@ impl StoreVolume {
     }
 
     /// Like `free_bytes`, but reuses a recent result that is too large to have been used up.
-    fn cached_free_bytes(&self) -> u64 {
+    pub(super) fn cached_free_bytes(&self) -> u64 {
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((at, free)) = *cached
             && free >= PLENTY_BYTES

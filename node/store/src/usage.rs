@@ -94,6 +94,12 @@ impl Store {
         shared.capacity_bytes.load(Ordering::Relaxed) > 0 && !shared.is_light.load(Ordering::Relaxed)
     }
 
+    /// Returns whether a file that the node could do without may take so many `bytes` of the store's disk. It must
+    /// leave as many above the reserve.
+    pub fn can_spare(&self, bytes: u64) -> bool {
+        self.inner.shared.volume.as_ref().is_none_or(|volume| volume.cached_free_bytes() / 2 >= bytes)
+    }
+
     /// Returns whether the store is light, and has no more chunks than fit the smallest outbox.
     pub fn is_outbox(&self) -> bool {
         !self.takes_copies() && self.usage().disk_bytes <= OUTBOX_BYTES

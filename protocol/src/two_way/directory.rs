@@ -1,22 +1,29 @@
 //! A directory of a state. Its entries stay encoded, at about 85 bytes and a name each, until they are looked at.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, io, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ContentId, DatabaseLog, DirectoryHead, Dot, EntryContent, StateFile, StateKind, WriteTime, WriterId};
+use super::{
+    ContentId, DatabaseLog, DirectoryHead, Dot, EntryContent, EntryShelf, StateFile, StateKind, WriteTime, WriterId,
+    packed::PackedBytes,
+};
 use crate::dag::ChildLink;
 
 /// A directory of a state.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(PartialEq, Eq, Debug)]
 pub struct StateDirectory {
     /// Its id and place.
     pub head: DirectoryHead,
-    /// The entries and their common fields in postcard's format, in which equal ones have equal bytes.
-    encoded: Box<[u8]>,
-    /// Where each entry begins.
-    starts: Box<[usize]>,
+    file_count: usize,
+    /// The union of the [bits of its names](hidden_name_bit).
+    hidden_names: u64,
+    /// Where each entry begins, and then the entries and their common fields in postcard's format, in which equal ones
+    /// have equal bytes.
+    packed: PackedBytes,
 }
+
+type EntryStart = [u8; 8];
 
 /// What the files of one commit usually have in common. A directory has each value once.
 #[derive(Serialize, Deserialize)]
@@ -45,13 +52,25 @@ fn append(encoded: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, encoded).expect("only a sequence of unknown length fails")
 }
 
+/// Returns one of 64 bits for a name with a leading dot, and else none. Each round asks all directories for their
+/// pattern files, which must not fetch them from their shelf.
+fn hidden_name_bit(name: &str) -> u64 {
+    let sum = |name: &str| name.bytes().fold(0_u32, |sum, byte| (sum * 31 + u32::from(byte)) % 61);
+    name.strip_prefix('.').map_or(0, |rest| 1 << sum(rest))
+}
+
+impl Default for StateDirectory {
+    fn default() -> Self {
+        Self::new(DirectoryHead::default(), &[])
+    }
+}
+
 impl StateDirectory {
     /// Makes a directory. Lookups need its `files` sorted by name, and then by falling dot.
     pub fn new(head: DirectoryHead, files: &[Arc<StateFile>]) -> Self {
-        let mut encoded = Vec::new();
-        let mut starts = Vec::with_capacity(files.len());
+        let mut encoded = vec![0; files.len() * size_of::<EntryStart>()];
         let mut common_starts = HashMap::new();
-        for file in files {
+        for (number, file) in files.iter().enumerate() {
             let Dot { count, writer, index } = file.dot;
             let EntryContent { kind, id, size, mode, node, logs } = file.content.clone();
             let common = CommonFileFields { count, writer, time: file.time, serial: file.serial, kind, mode };
@@ -59,53 +78,90 @@ impl StateDirectory {
                 encoded.extend_from_slice(bytes);
                 encoded.len() - bytes.len()
             });
-            starts.push(encoded.len());
+            let start: EntryStart = (encoded.len() as u64).to_le_bytes();
+            encoded.as_chunks_mut().0[number] = start;
             encoded = append(encoded, &PackedFile { name: &file.name, common_start, index, id, size, node, logs });
         }
-        // A copy, because an allocator may keep the spare half of a buffer that it is asked to shrink.
-        Self { head, encoded: encoded.as_slice().into(), starts: starts.into() }
+        let hidden_names = files.iter().fold(0, |bits, file| bits | hidden_name_bit(&file.name));
+        Self { head, file_count: files.len(), hidden_names, packed: PackedBytes::new(&encoded) }
     }
 
     /// Returns the number of its entries.
     pub fn file_count(&self) -> usize {
-        self.starts.len()
+        self.file_count
     }
 
     /// Decodes all entries.
     pub fn files(&self) -> Vec<Arc<StateFile>> {
-        self.starts.iter().map(|start| self.file_at(*start)).collect()
+        let open = self.open();
+        open.starts().iter().map(|start| open.file_at(start)).collect()
     }
 
     /// Returns the name of each entry.
-    pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.starts.iter().map(|start| self.decode::<&str>(*start))
+    pub fn names(&self) -> Vec<String> {
+        let open = self.open();
+        open.starts().iter().map(|start| open.name_at(start).to_owned()).collect()
     }
 
     /// Decodes the entries that were written under `name`.
     pub fn named(&self, name: &str) -> Vec<Arc<StateFile>> {
-        self.starts_of(name).map(|start| self.file_at(start)).collect()
+        if hidden_name_bit(name) & !self.hidden_names != 0 {
+            return Vec::new();
+        }
+        let open = self.open();
+        let first = open.starts().partition_point(|start| open.name_at(start) < name);
+        let starts = open.starts()[first..].iter().take_while(|start| open.name_at(start) == name);
+        starts.map(|start| open.file_at(start)).collect()
     }
 
     /// Returns whether it has the entry with the dot of `file`.
     pub fn has(&self, file: &StateFile) -> bool {
-        self.starts_of(&file.name).any(|start| self.file_at(start).dot == file.dot)
+        self.named(&file.name).iter().any(|own| own.dot == file.dot)
     }
 
-    fn starts_of(&self, name: &str) -> impl Iterator<Item = usize> {
-        let name_at = |start: &usize| self.decode::<&str>(*start);
-        let first = self.starts.partition_point(|start| name_at(start) < name);
-        self.starts[first..].iter().copied().take_while(move |start| name_at(start) == name)
+    /// Returns what its entries take, in memory or on a shelf.
+    pub fn packed_bytes(&self) -> usize {
+        self.packed.length()
     }
 
-    fn file_at(&self, start: usize) -> Arc<StateFile> {
-        let PackedFile { name, common_start, index, id, size, node, logs } = self.decode(start);
+    /// Leaves the entries to `shelf` alone, unless they were looked at since the last `pass`, whose numbers rise.
+    ///
+    /// # Errors
+    /// Fails if the shelf does. The entries are then where they were.
+    pub fn shelve(&self, shelf: &Arc<dyn EntryShelf>, pass: u64) -> io::Result<()> {
+        self.packed.shelve(shelf, pass)
+    }
+
+    fn open(&self) -> DirectoryReader<'_> {
+        DirectoryReader { directory: self, bytes: self.packed.bytes() }
+    }
+}
+
+/// Keeps the entries of a directory in memory while they are decoded.
+struct DirectoryReader<'a> {
+    directory: &'a StateDirectory,
+    bytes: Arc<[u8]>,
+}
+
+impl DirectoryReader<'_> {
+    fn starts(&self) -> &[EntryStart] {
+        &self.bytes.as_chunks().0[..self.directory.file_count]
+    }
+
+    fn name_at(&self, start: &EntryStart) -> &str {
+        self.decode(u64::from_le_bytes(*start) as usize)
+    }
+
+    fn file_at(&self, start: &EntryStart) -> Arc<StateFile> {
+        let PackedFile { name, common_start, index, id, size, node, logs } =
+            self.decode(u64::from_le_bytes(*start) as usize);
         let CommonFileFields { count, writer, time, serial, kind, mode } = self.decode(common_start);
         let content = EntryContent { kind, id, size, mode, node, logs };
         let dot = Dot { count, writer, index };
-        Arc::new(StateFile { dot, directory: self.head.id, name: name.to_owned(), time, serial, content })
+        Arc::new(StateFile { dot, directory: self.directory.head.id, name: name.to_owned(), time, serial, content })
     }
 
     fn decode<'a, T: Deserialize<'a>>(&'a self, start: usize) -> T {
-        postcard::from_bytes(&self.encoded[start..]).expect("`new` has encoded an entry there")
+        postcard::from_bytes(&self.bytes[start..]).expect("`new` has encoded an entry there")
     }
 }

@@ -42,6 +42,7 @@ const WORKERS: &[(&str, Machine, &str)] = &[
     ("roster", NAS, "noting which machines have left"),
     ("finding merges", NAS, "looking for changes to merge"),
     ("merger", DESK, "merging the changes to shared"),
+    ("shelving", NAS, "freeing the memory of large folders"),
     ("drops", NAS, "listing the versions that other machines drop"),
     ("publisher", NAS, "passing on the changes to drive"),
     ("settler", NAS, "checking its edits of edited against those of the others"),
@@ -122,6 +123,9 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     let nas = home.on(NAS);
     nas.http(Login::Drive, "PUT /dav/drive/new", "new").await.expect("it is acknowledged");
     home.put(NAS, "edited/new", "new").await;
+    for number in 0..900 {
+        home.write(NAS, &format!("shared/{number:0240}"), "only a large state is shelved");
+    }
     share(&home, NAS, "new").await;
     home.rm(NAS, "trashed").await;
     home.rm_now(DESK, "dropped").await;

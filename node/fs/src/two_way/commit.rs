@@ -91,6 +91,7 @@ impl<'a> TwoWayCommit<'a> {
         let name = volume.published_name();
         fs.deps.catalogue.wait_for_first_catch_up().await;
         let versions = fs.two_way_versions(&name);
+        publisher.check_shelf();
         let state = &mut publisher.two_way;
         match &versions {
             Some(versions) => match volume.merge(state, versions).await {
@@ -136,6 +137,7 @@ impl<'a> TwoWayCommit<'a> {
         parents.extend(synced.filter(|_| wishes.founds).cloned());
         let sequence = shared.versions().filter_map(|own| fs.own_claim(own)).map(|own| own.sequence).max().unwrap_or(0);
         let nodes = fs.new_nodes(&name, replicas, state.key.clone());
+        publisher.shelve_if_large(volume);
         Ok(Self { volume, publisher, nodes, versions, parents, sequence, wishes, replicas, writer: None, sent: None })
     }
 
@@ -287,6 +289,7 @@ impl<'a> TwoWayCommit<'a> {
         state.founded_on = None;
         state.sample = Some(publication.clone());
         state.merged.insert(second);
+        self.publisher.shelve_if_large(self.volume);
         Ok(Receipt { report: Some(report), ..Receipt::of(publication) })
     }
 }

@@ -55,6 +55,10 @@ pub(super) async fn read_vector(nodes: &DraftNodes<FetchJob>, root: Cid) -> Resu
 }
 
 impl StateBlocks {
+    pub(super) fn directories(&self) -> impl Iterator<Item = &Arc<StateDirectory>> {
+        self.directories.values().map(|(directory, _)| directory)
+    }
+
     /// Reads the state with the vector `seen`.
     pub(super) async fn read(
         &self,

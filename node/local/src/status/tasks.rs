@@ -76,6 +76,7 @@ pub(crate) fn task_title(name: &str) -> Option<&'static str> {
         "scrub" => "checking stored data",
         "seeing to damage" => "repairing damaged data",
         "settler" => "checking edits against those of the others",
+        "shelving" => "freeing the memory of large folders",
         "telling of itself" => "announcing this machine's state",
         "the network's keys" => "exchanging network keys",
         "thumbnails" => "preparing thumbnails",

@@ -128,7 +128,7 @@ impl OpenFolder {
             let path = child_path(&above, &shown.name);
             let mut names = shown.parts.iter().flat_map(|part| part.names());
             if shown.heads().any(|head| !head.dots.is_empty())
-                || names.any(|name| !self.filter.excludes(&path, name, false))
+                || names.any(|name| !self.filter.excludes(&path, &name, false))
             {
                 return true;
             }

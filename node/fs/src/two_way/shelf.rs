@@ -1,0 +1,180 @@
+//! Moves the entries of a large state from memory to a scratch file, while nothing looks at them.
+//!
+//! The file has no name, and ends with the process. It has the names of encrypted files, and so is encrypted with a key
+//! that only memory has. If it cannot be written, the entries stay in memory.
+
+use std::{
+    collections::HashSet,
+    fs::File,
+    io,
+    path::Path,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use p2p_node_platform::PositionedIo as _;
+use p2p_node_util::worker::{NextRound, RoundOutcome, Worker, WorkerPlan};
+use p2p_protocol::two_way::{EntryShelf, StateDirectory};
+
+use super::MergedState;
+use crate::{
+    Fs,
+    volume::{Publisher, Volume, VolumeShared},
+};
+
+/// Size from which a state is shelved: that of some 2,500 files.
+const MIN_BYTES: u64 = 256 << 10;
+/// A directory leaves memory at the second pass after its last use.
+const PASS_INTERVAL: Duration = Duration::from_secs(15);
+/// A file that is more than this many times as large as the state is replaced.
+const MAX_GROWTH: u64 = 2;
+
+/// A file to which directories are appended.
+struct ShelfFile {
+    file: File,
+    key: [u8; 32],
+    end: AtomicU64,
+    /// Set when a read fails.
+    is_damaged: Arc<AtomicBool>,
+}
+
+impl std::fmt::Debug for ShelfFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ShelfFile").field("end", &self.end).finish_non_exhaustive()
+    }
+}
+
+impl ShelfFile {
+    fn create(scratch: &Path, is_damaged: Arc<AtomicBool>) -> io::Result<Self> {
+        std::fs::create_dir_all(scratch)?;
+        Ok(Self { file: tempfile::tempfile_in(scratch)?, key: rand::random(), end: AtomicU64::new(0), is_damaged })
+    }
+
+    /// Encrypts or decrypts. Other bytes have another `hash`, and so another key stream.
+    fn crypt(&self, bytes: &[u8], hash: &blake3::Hash) -> Vec<u8> {
+        let mut stream = vec![0; bytes.len()];
+        blake3::Hasher::new_keyed(&self.key).update(hash.as_bytes()).finalize_xof().fill(&mut stream);
+        stream.iter_mut().zip(bytes).for_each(|(stream, byte)| *stream ^= byte);
+        stream
+    }
+}
+
+impl EntryShelf for ShelfFile {
+    fn put(&self, bytes: &[u8], hash: &blake3::Hash) -> io::Result<u64> {
+        let place = self.end.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.file.write_all_at(&self.crypt(bytes, hash), place).map(|()| place)
+    }
+
+    fn get(&self, place: u64, length: usize, hash: &blake3::Hash) -> Vec<u8> {
+        let mut sealed = vec![0; length];
+        let why = match self.file.read_exact_at(&mut sealed, place).map(|()| self.crypt(&sealed, hash)) {
+            Ok(bytes) if blake3::hash(&bytes) == *hash => return bytes,
+            Ok(_) => "its bytes have changed".to_owned(),
+            Err(why) => why.to_string(),
+        };
+        // As with memory that was swapped out, the reader cannot go on: without the entries, files would look deleted.
+        self.is_damaged.store(true, Ordering::Relaxed);
+        tracing::error!("a temporary file in the data directory cannot be read ({why}); check that disk");
+        // It is no bug, so the panic's hook is left out.
+        std::panic::resume_unwind(Box::new(why))
+    }
+}
+
+/// Where a state's entries lie, and who puts them there.
+#[derive(Default, Debug)]
+pub(crate) struct StateShelving {
+    file: Option<Arc<ShelfFile>>,
+    /// Shared with all its files.
+    is_damaged: Arc<AtomicBool>,
+    has_worker: bool,
+}
+
+impl MergedState {
+    /// Returns the directories that it keeps alive.
+    fn directories(&self) -> Vec<Arc<StateDirectory>> {
+        let states = [&self.layout.state, &self.drawn.layout.state];
+        let all = states.into_iter().flat_map(|state| state.directories.values()).chain(self.blocks.directories());
+        let mut seen = HashSet::new();
+        all.filter(|directory| seen.insert(Arc::as_ptr(directory))).cloned().collect()
+    }
+}
+
+fn packed_bytes<'a>(directories: impl IntoIterator<Item = &'a Arc<StateDirectory>>) -> u64 {
+    directories.into_iter().map(|directory| directory.packed_bytes() as u64).sum()
+}
+
+impl Publisher {
+    /// Forgets a state whose file is damaged, so that it is merged from the versions as after a start.
+    pub(super) fn check_shelf(&mut self) {
+        if self.shelving.is_damaged.load(Ordering::Relaxed) {
+            self.shelving = StateShelving { has_worker: self.shelving.has_worker, ..StateShelving::default() };
+            self.two_way = MergedState::default();
+        }
+    }
+
+    /// Gives a state that has become large its worker.
+    pub(super) fn shelve_if_large(&mut self, volume: &Volume) {
+        if !self.shelving.has_worker && packed_bytes(self.two_way.layout.state.directories.values()) >= MIN_BYTES {
+            self.shelving.has_worker = true;
+            let plan = WorkerPlan { subject: Some(volume.name.clone()), ..WorkerPlan::new("shelving") };
+            let shelver = StateShelver { fs: volume.fs.clone(), volume: volume.downgrade(), pass: 0 };
+            volume.fs.deps.tasks.drive(plan, shelver);
+        }
+    }
+}
+
+/// Ends with its volume, which it does not keep open.
+struct StateShelver {
+    fs: Fs,
+    volume: Weak<VolumeShared>,
+    pass: u64,
+}
+
+impl Worker for StateShelver {
+    async fn round(&mut self) -> RoundOutcome {
+        let Some(volume) = self.volume.upgrade() else { return Ok(NextRound::Never) };
+        self.pass += 1;
+        if let Err(error) = self.shelve(&volume).await {
+            tracing::debug!(%error, "the state of a two-way name stays in memory");
+        }
+        Ok(NextRound::After(PASS_INTERVAL))
+    }
+}
+
+impl StateShelver {
+    async fn shelve(&self, volume: &VolumeShared) -> io::Result<()> {
+        // A state that is being committed is in use.
+        let Ok(mut publisher) = volume.publisher.try_lock() else { return Ok(()) };
+        publisher.check_shelf();
+        let directories = publisher.two_way.directories();
+        let bytes = packed_bytes(&directories);
+        let shelving = &mut publisher.shelving;
+        if !self.fs.deps.store.can_spare(bytes) {
+            return Ok(());
+        }
+        // Each directory keeps its old file open until it has moved to the new one.
+        shelving.file.take_if(|file| file.end.load(Ordering::Relaxed) > MAX_GROWTH * bytes);
+        if bytes == 0 {
+            return Ok(());
+        }
+        let blocking = &self.fs.deps.blocking;
+        let file = match &shelving.file {
+            Some(file) => file.clone(),
+            None => {
+                let scratch = self.fs.deps.scratch.clone();
+                let is_damaged = shelving.is_damaged.clone();
+                let file =
+                    blocking.run(move || ShelfFile::create(&scratch, is_damaged)).await.map_err(io::Error::other)??;
+                shelving.file.insert(file.into()).clone()
+            }
+        };
+        drop(publisher);
+        let shelf: Arc<dyn EntryShelf> = file;
+        let pass = self.pass;
+        let shelve_all = move || directories.iter().try_for_each(|directory| directory.shelve(&shelf, pass));
+        blocking.run(shelve_all).await.map_err(io::Error::other)?
+    }
+}

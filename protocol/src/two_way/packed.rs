@@ -1,0 +1,94 @@
+//! The encoded entries of a directory, which are in memory or on a shelf that the node provides.
+
+use std::{
+    fmt, io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+/// A place outside of memory for bytes with a BLAKE3 `hash`.
+pub trait EntryShelf: fmt::Debug + Send + Sync {
+    /// Keeps `bytes` for as long as the shelf lives, and returns their place.
+    ///
+    /// # Errors
+    /// Fails if they cannot be kept.
+    fn put(&self, bytes: &[u8], hash: &blake3::Hash) -> io::Result<u64>;
+
+    /// Returns the bytes that were put at `place`.
+    ///
+    /// # Panics
+    /// Panics if they are lost. It never returns others.
+    fn get(&self, place: u64, length: usize, hash: &blake3::Hash) -> Vec<u8>;
+}
+
+/// Bytes that never change. They are compared without being fetched.
+pub(super) struct PackedBytes {
+    hash: blake3::Hash,
+    length: usize,
+    copies: Mutex<PackedCopies>,
+}
+
+/// At least one of the two is there.
+struct PackedCopies {
+    in_memory: Option<Arc<[u8]>>,
+    shelved: Option<(Arc<dyn EntryShelf>, u64)>,
+    /// The first pass after the last use.
+    idle_since: Option<u64>,
+}
+
+impl PartialEq for PackedBytes {
+    fn eq(&self, other: &Self) -> bool {
+        self.hash.as_bytes() == other.hash.as_bytes()
+    }
+}
+
+impl Eq for PackedBytes {}
+
+impl fmt::Debug for PackedBytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("PackedBytes").field(&self.hash).finish()
+    }
+}
+
+impl PackedBytes {
+    pub(super) fn new(bytes: &[u8]) -> Self {
+        let copies = PackedCopies { in_memory: Some(bytes.into()), shelved: None, idle_since: None };
+        Self { hash: blake3::hash(bytes), length: bytes.len(), copies: copies.into() }
+    }
+
+    pub(super) fn length(&self) -> usize {
+        self.length
+    }
+
+    /// Returns the bytes, which then stay in memory for a while.
+    pub(super) fn bytes(&self) -> Arc<[u8]> {
+        let mut copies = self.copies();
+        copies.idle_since = None;
+        self.load(&mut copies)
+    }
+
+    pub(super) fn shelve(&self, shelf: &Arc<dyn EntryShelf>, pass: u64) -> io::Result<()> {
+        let mut copies = self.copies();
+        if self.length == 0 || *copies.idle_since.get_or_insert(pass) == pass {
+            return Ok(());
+        }
+        if !copies.shelved.as_ref().is_some_and(|(own, _)| Arc::ptr_eq(own, shelf)) {
+            let place = shelf.put(&self.load(&mut copies), &self.hash)?;
+            copies.shelved = Some((shelf.clone(), place));
+        }
+        copies.in_memory = None;
+        Ok(())
+    }
+
+    fn load(&self, copies: &mut PackedCopies) -> Arc<[u8]> {
+        let fetch = || {
+            let (shelf, place) = copies.shelved.as_ref().expect("what is not in memory is on a shelf");
+            shelf.get(*place, self.length, &self.hash).into()
+        };
+        copies.in_memory.get_or_insert_with(fetch).clone()
+    }
+
+    fn copies(&self) -> MutexGuard<'_, PackedCopies> {
+        // A shelf that panics leaves them as they were.
+        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
