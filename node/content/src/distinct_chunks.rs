@@ -4,6 +4,8 @@
 //! At the end the runs are merged and duplicates dropped (Knuth, The Art of Computer Programming, volume 3, section
 //! 5.4). Each record has a number of uses, which may be negative. A chunk is in the set if their sum is positive.
 
+mod saved;
+
 use std::{
     cmp::Reverse,
     collections::BinaryHeap,
@@ -19,6 +21,8 @@ use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, HashCode, Key, Multihash,
     manifest::{ChunkListing, LEAF_ENTRIES, ManifestForm, ManifestWriteError, ManifestWriter},
 };
+
+pub use self::saved::{SavedChunks, SetLabel};
 
 /// Record layout: key, codec, hash function, digest, length, uses. Byte order equals manifest order: by key, then by
 /// codec. The key is stored because deriving it would cost a hash for each comparison.
@@ -271,6 +275,15 @@ enum SortSource {
     Disk(RunMerger),
 }
 
+impl SortSource {
+    fn next(&mut self) -> io::Result<Option<SortRecord>> {
+        match self {
+            Self::Memory(records) => Ok(records.next()),
+            Self::Disk(merge) => merge.next(),
+        }
+    }
+}
+
 impl SortedChunks {
     /// Returns up to `limit` more entries, or none at the end. Lengths are not validated: those taken from links may
     /// exceed the maximum chunk size.
@@ -329,11 +342,7 @@ impl SortedChunks {
 
     fn next_record(&mut self) -> io::Result<Option<SortRecord>> {
         loop {
-            let next = match &mut self.source {
-                SortSource::Memory(records) => records.next(),
-                SortSource::Disk(merge) => merge.next()?,
-            };
-            let Some(record) = next else { return Ok(None) };
+            let Some(record) = self.source.next()? else { return Ok(None) };
             if uses_of(&record) > 0 && !self.last.is_some_and(|last| is_same_chunk(&last, &record)) {
                 self.last = Some(record);
                 return Ok(Some(record));

@@ -85,6 +85,7 @@ impl Worker for RetentionWorker {
         worst.note(fs.move_renamed_pins().await);
         worst.note(fs.expire_deleted().await);
         worst.note(fs.expire_dropped().await);
+        fs.prune_uses().await;
         worst.into_result()?;
         Ok(NextRound::After(Duration::from_secs(fs.check_interval())))
     }

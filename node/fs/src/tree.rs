@@ -1,8 +1,8 @@
 //! Trees and their edits, without any rule about versions.
 //!
-//! A [`draft`] rewrites the directories above the edits. [`uses`] finds the chunks that come and go, and [`store`]
-//! stores them and changes the manifest. [`diff`](mod@diff) compares two trees. The version's [`attributes`]
-//! follow the edits. No file content is read.
+//! A [`draft`] rewrites the directories above the edits. [`uses`] finds the chunks that come and go, [`kept_uses`]
+//! remembers the others, and [`store`] stores them and changes the manifest. [`diff`](mod@diff) compares two trees. The
+//! version's [`attributes`] follow the edits. No file content is read.
 
 mod attributes;
 #[doc(hidden)]
@@ -10,6 +10,7 @@ pub mod diff;
 #[doc(hidden)]
 pub mod draft;
 mod file_bytes;
+mod kept_uses;
 mod losses;
 mod store;
 #[doc(hidden)]
@@ -32,8 +33,8 @@ pub use self::losses::{LossKind, LostEntry};
 pub(crate) use self::{
     diff::{TreeComparer, diff, roots, take_moves},
     draft::{DraftNodes, TreeDraft, apply_groups, fetch_node},
+    kept_uses::UseCache,
     store::{StoredTree, TreeRoots, confirm_root, submit_all},
-    uses::UseCache,
 };
 use crate::{Fs, FsDeps, FsError, Result, names::leads_to};
 

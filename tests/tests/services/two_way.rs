@@ -7,6 +7,7 @@ mod folders;
 mod fronts;
 mod held_patterns;
 mod interruptions;
+mod large;
 mod left_out;
 mod machines;
 mod networks;

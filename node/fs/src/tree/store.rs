@@ -14,7 +14,7 @@ use p2p_protocol::{
     manifest::{ChunkListing, MAX_INLINE_ENTRIES, ManifestEditStep, ManifestEditor, ManifestRef},
 };
 
-use super::{DraftNodes, EditableTree, uses::add_difference};
+use super::{DraftNodes, EditableTree, kept_uses::TreeUses, uses::add_difference};
 use crate::{CopyWait, Fs, FsDeps, FsError, Result};
 
 /// Changed chunks up to which a manifest is edited in memory, in about 30 MiB. Beyond that it is written anew.
@@ -70,20 +70,21 @@ impl Fs {
             return Ok(StoredTree { listing: head.listing.clone(), chunks: head.chunks, size: head.size });
         }
         let roots = (old.map(EditableTree::roots), root);
-        let TreeGain { mut difference, mut growth, has_gaps } =
+        let TreeGain { mut difference, mut growth, mut has_gaps } =
             self.confirm_gained(nodes, roots, (job, is_sent)).await?;
         // Counted from nothing, a tree that is whole lists no chunk of the lost files that it has replaced.
         if has_gaps && let Ok(whole) = Box::pin(self.confirm_gained(nodes, (None, root), (job, true))).await {
             difference = whole.difference;
             growth = whole.growth;
+            has_gaps = false;
             old = None;
         }
         let size = growth.saturating_add(old.map_or(0, |old| old.head.size).into()).clamp(0, u64::MAX.into()) as u64;
         let uses = self.uses_of(nodes, old.map(EditableTree::roots)).await?;
-        let update = move |uses: &mut DistinctChunks| {
+        let update = move |uses: &mut TreeUses| {
             let keys = difference.few_keys(MAX_MANIFEST_CHANGES);
-            uses.append(difference)?;
-            keys.map(|keys| uses.look_up(keys)).transpose()
+            uses.advance(root, difference, has_gaps)?;
+            keys.map(|keys| uses.chunks.look_up(keys)).transpose()
         };
         let (mut uses, changes) = self.on_disk(uses, update).await?;
         let (listing, chunks) = if let Some(changes) = changes
@@ -94,12 +95,12 @@ impl Fs {
             (ChunkListing::PrefixTree(manifest.root), manifest.entries)
         } else {
             let sorted;
-            (uses, sorted) = self.on_disk(uses, DistinctChunks::snapshot).await?;
+            (uses, sorted) = self.on_disk(uses, |uses| uses.chunks.snapshot()).await?;
             let scratch_error = |why| ReadError::scratch(scratch, &why).into();
             let (submit, too_large) = (|_, made| submit_all(made, job), |_| FsError::TooLarge(nodes.name.clone()));
             sorted.list_in_steps(rollout.form().await, blocking, submit, scratch_error, too_large).await?
         };
-        self.keep_uses(&nodes.name, root, uses, chunks).await?;
+        self.keep_uses(&nodes.name, uses, chunks).await?;
         Ok(StoredTree { listing, chunks, size })
     }
 
@@ -161,37 +162,8 @@ impl Fs {
         self.confirm_gained(nodes, (None, link.cid.into()), (job, false)).await.map(drop)
     }
 
-    /// Has the use counts of `tree` ready for its next version.
-    pub(crate) async fn count_uses(&self, tree: &EditableTree) -> Result<()> {
-        let uses = self.uses_of(&self.nodes(tree), Some(tree.roots())).await?;
-        self.keep_uses(&tree.name, tree.roots(), uses, tree.head.chunks).await
-    }
-
-    async fn keep_uses(&self, name: &str, root: TreeRoots, mut uses: DistinctChunks, chunks: u64) -> Result<()> {
-        let park = move || {
-            uses.park();
-            uses
-        };
-        self.shared.uses.insert(name, root, self.deps.blocking.run(park).await?, chunks);
-        Ok(())
-    }
-
-    /// Returns the use counts of `root`: from those of another version if that can still be read, or else by a walk.
-    async fn uses_of(&self, nodes: &DraftNodes<FetchJob>, root: Option<TreeRoots>) -> Result<DistinctChunks> {
-        let (disk, empty) = ((&*self.deps.scratch, &self.deps.blocking), DistinctChunks::new(&self.deps.scratch));
-        let Some(root) = root else { return Ok(empty) };
-        // A file that is lost already blocks no other change.
-        let is_lost = |why: &FsError, _| self.is_lost(why);
-        if let Some((cached, uses)) = self.shared.uses.take(&nodes.name)
-            && let Ok((uses, _)) = add_difference(nodes, (Some(cached), root), uses, disk, is_lost).await
-        {
-            return Ok(uses);
-        }
-        Ok(add_difference(nodes, (None, root), empty, disk, is_lost).await?.0)
-    }
-
     /// Runs `work` on a blocking thread, and hands `state` back.
-    async fn on_disk<S: Send + 'static, T: Send + 'static>(
+    pub(super) async fn on_disk<S: Send + 'static, T: Send + 'static>(
         &self,
         mut state: S,
         work: impl FnOnce(&mut S) -> io::Result<T> + Send + 'static,

@@ -3,11 +3,7 @@
 //! A chunk has one use for each path that leads to it. Such counts add up: those of a new version are those of any
 //! other plus their difference, in which equal subtrees cancel out unread.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    path::Path,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, path::Path};
 
 use futures::future::join_all;
 use p2p_node_cluster::copies::fetch::ChunkSource;
@@ -28,36 +24,6 @@ const CROWDED: usize = 1 << 16;
 /// Unread nodes, and nodes read, at which a walk gives up. Trees of 30 million files stay below both.
 const MAX_UNREAD: usize = 1 << 20;
 const MAX_READ: usize = 1 << 25;
-/// Trees whose counts are kept. Each takes at most 1.2 MiB of memory, and 78 bytes of scratch space per chunk.
-/// A machine syncs at most as many folders. Without its counts, a save reads the root of every file in the tree.
-const CACHED_TREES: usize = 64;
-/// Chunks below which a tree is walked in a few round trips, and so does not displace a large one.
-const MIN_CACHED_CHUNKS: u64 = 64;
-
-/// The use counts of the trees edited last, each with its name and root.
-#[derive(Default, Debug)]
-pub(crate) struct UseCache(Mutex<VecDeque<(String, TreeRoots, DistinctChunks)>>);
-
-impl UseCache {
-    pub(crate) fn has(&self, name: &str) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|(cached, ..)| cached == name)
-    }
-
-    pub(super) fn take(&self, name: &str) -> Option<(TreeRoots, DistinctChunks)> {
-        let mut trees = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let at = trees.iter().position(|(cached, ..)| cached == name)?;
-        trees.remove(at).map(|(_, root, uses)| (root, uses))
-    }
-
-    pub(super) fn insert(&self, name: &str, root: TreeRoots, uses: DistinctChunks, chunks: u64) {
-        if chunks >= MIN_CACHED_CHUNKS && !uses.is_fragmented(chunks) {
-            let mut trees = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            trees.retain(|(cached, ..)| cached != name);
-            trees.push_front((name.to_owned(), root, uses));
-            trees.truncate(CACHED_TREES);
-        }
-    }
-}
 
 /// Adds the uses of the tree `new` to `uses`, and subtracts those of `old`. Also returns the growth in content bytes.
 /// A node that cannot be read counts as a leaf if `is_lost` says so of its error and its change in uses.

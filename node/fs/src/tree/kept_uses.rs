@@ -1,0 +1,230 @@
+//! Keeps the [use counts](super::uses) of the trees edited last, those of large ones also across a restart. Without
+//! its counts, a save reads the root of every file in the tree.
+//!
+//! Counts depend on nothing but a tree's roots, so old ones are never wrong, not even those from a backup. They are of
+//! use while their version can be compared with the next.
+
+use std::{
+    collections::VecDeque,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_node_content::distinct_chunks::{DistinctChunks, SavedChunks, SetLabel};
+use p2p_node_store::Store;
+use p2p_node_util::lock;
+use p2p_protocol::{Cid, Codec};
+
+use super::{DraftNodes, EditableTree, TreeRoots, uses::add_difference};
+use crate::{Fs, FsError, Result};
+
+/// Beside the scratch directory. It has a file for each name.
+const DIRECTORY: &str = "uses";
+/// Trees whose counts stay open. Each takes at most 1.2 MiB of memory, and 78 bytes of scratch space per chunk.
+/// A machine syncs at most as many folders.
+const CACHED_TREES: usize = 64;
+/// Chunks below which a tree is walked in a few round trips, and so does not displace a large one.
+const MIN_CACHED_CHUNKS: u64 = 64;
+/// Chunks below which a walk after each start costs less than a write at each save.
+const MIN_SAVED_CHUNKS: u64 = 1024;
+/// Records for each chunk, above which a file is written anew.
+const MAX_RECORDS_PER_CHUNK: u64 = 2;
+
+/// How often a tree uses each chunk.
+#[derive(Debug)]
+pub(super) struct TreeUses {
+    /// `None` before the first tree.
+    roots: Option<TreeRoots>,
+    pub(super) chunks: DistinctChunks,
+    /// Whether a lost node has counted as a leaf. It may come back, so such counts must not outlast this run.
+    has_gaps: bool,
+    /// The file that has the same counts.
+    saved: Option<SavedChunks>,
+}
+
+impl TreeUses {
+    /// Makes them the counts of `roots`, which differ by `difference`. Blocks.
+    pub(super) fn advance(
+        &mut self,
+        roots: TreeRoots,
+        mut difference: DistinctChunks,
+        has_gaps: bool,
+    ) -> io::Result<()> {
+        self.roots = Some(roots);
+        self.has_gaps |= has_gaps;
+        let saved = self.saved.take().filter(|_| !self.has_gaps);
+        self.saved = saved.and_then(|saved| or_log(saved.append(&mut difference, label_of(roots))));
+        self.chunks.append(difference)
+    }
+
+    /// Writes the file of a tree with so many `chunks` if that is due, and frees most of the memory. Blocks.
+    fn park(&mut self, path: &Path, chunks: u64, store: &Store) {
+        self.saved.take_if(|saved| saved.records() > MAX_RECORDS_PER_CHUNK * chunks);
+        let is_due = self.saved.is_none() && !self.has_gaps && chunks >= MIN_SAVED_CHUNKS;
+        if let Some(roots) = self.roots
+            && is_due
+            && store.can_spare(chunks.saturating_mul(SavedChunks::RECORD_BYTES))
+        {
+            self.saved = or_log(SavedChunks::create(path, &mut self.chunks, label_of(roots)));
+        }
+        self.chunks.park();
+    }
+}
+
+/// Without its file, a tree is only walked again.
+fn or_log<T>(result: io::Result<T>) -> Option<T> {
+    result.inspect_err(|error| tracing::debug!(%error, "cannot use the file with the use counts of a tree")).ok()
+}
+
+/// Each half has the length of a root, and its bytes.
+fn label_of(roots: TreeRoots) -> SetLabel {
+    let mut label = [0; _];
+    for (half, root) in label.chunks_mut(size_of::<SetLabel>() / 2).zip([Some(roots.content), roots.attributes]) {
+        let bytes = root.map(|root| root.to_bytes().to_vec()).unwrap_or_default();
+        half[0] = bytes.len() as u8;
+        half[1..=bytes.len()].copy_from_slice(&bytes);
+    }
+    label
+}
+
+fn roots_in(label: &SetLabel) -> Option<TreeRoots> {
+    let root = |half: &[u8]| Cid::from_bytes(half.get(1..=half[0].into())?).ok();
+    let (content, attributes) = label.split_at(label.len() / 2);
+    Some(TreeRoots { content: root(content)?, attributes: root(attributes) })
+}
+
+/// The open counts by name, newest first.
+#[derive(Default, Debug)]
+pub(crate) struct UseCache(Mutex<VecDeque<(String, TreeUses)>>);
+
+impl UseCache {
+    pub(crate) fn has(&self, name: &str) -> bool {
+        lock(&self.0).iter().any(|(cached, _)| cached == name)
+    }
+
+    fn take(&self, name: &str) -> Option<TreeUses> {
+        let mut trees = lock(&self.0);
+        let at = trees.iter().position(|(cached, _)| cached == name)?;
+        trees.remove(at).map(|(_, uses)| uses)
+    }
+
+    fn insert(&self, name: &str, uses: TreeUses) {
+        let mut trees = lock(&self.0);
+        trees.retain(|(cached, _)| cached != name);
+        trees.push_front((name.to_owned(), uses));
+        trees.truncate(CACHED_TREES);
+    }
+}
+
+impl Fs {
+    /// Has the use counts of `tree` ready for its next version.
+    pub(crate) async fn count_uses(&self, tree: &EditableTree) -> Result<()> {
+        let uses = self.uses_of(&self.nodes(tree), Some(tree.roots())).await?;
+        self.keep_uses(&tree.name, uses, tree.head.chunks).await
+    }
+
+    /// Keeps the counts of a tree that has so many `chunks`.
+    pub(super) async fn keep_uses(&self, name: &str, mut uses: TreeUses, chunks: u64) -> Result<()> {
+        if chunks < MIN_CACHED_CHUNKS {
+            return Ok(());
+        }
+        let path = self.uses_path(name);
+        let store = self.deps.store.clone();
+        let park = move || {
+            uses.park(&path, chunks, &store);
+            uses
+        };
+        let uses = self.deps.blocking.run(park).await?;
+        // Loaded from their file, they have few runs again.
+        if !uses.chunks.is_fragmented(chunks) {
+            self.shared.uses.insert(name, uses);
+        }
+        Ok(())
+    }
+
+    /// Returns the use counts of `roots`: from those of another version if that can still be read, or else by a walk.
+    pub(super) async fn uses_of(&self, nodes: &DraftNodes<FetchJob>, roots: Option<TreeRoots>) -> Result<TreeUses> {
+        let chunks = DistinctChunks::new(&self.deps.scratch);
+        let empty = TreeUses { roots: None, chunks, has_gaps: false, saved: None };
+        let Some(roots) = roots else { return Ok(empty) };
+        if let Some(cached) = self.shared.uses.take(&nodes.name)
+            && let Ok(uses) = self.recount(nodes, cached, roots).await
+        {
+            return Ok(uses);
+        }
+        if let Some(saved) = self.load_uses(&nodes.name).await
+            && let Ok(uses) = self.recount(nodes, saved, roots).await
+            && !uses.has_gaps
+        {
+            return Ok(uses);
+        }
+        tracing::debug!(name = nodes.name, "counting the uses of all chunks of a tree");
+        self.recount(nodes, empty, roots).await
+    }
+
+    /// Turns the counts of any tree into those of `roots`.
+    async fn recount(&self, nodes: &DraftNodes<FetchJob>, uses: TreeUses, roots: TreeRoots) -> Result<TreeUses> {
+        if uses.roots == Some(roots) {
+            return Ok(uses);
+        }
+        let has_gaps = AtomicBool::new(false);
+        // A file that is lost already blocks no other change.
+        let is_lost = |why: &FsError, _| {
+            let is_gap = self.is_lost(why);
+            has_gaps.fetch_or(is_gap, Ordering::Relaxed);
+            is_gap
+        };
+        let disk = (&*self.deps.scratch, &self.deps.blocking);
+        let (difference, _) =
+            add_difference(nodes, (uses.roots, roots), uses.chunks.empty_clone(), disk, is_lost).await?;
+        let has_gaps = has_gaps.into_inner();
+        Ok(self.on_disk(uses, move |uses| uses.advance(roots, difference, has_gaps)).await?.0)
+    }
+
+    fn uses_directory(&self) -> PathBuf {
+        self.deps.scratch.with_file_name(DIRECTORY)
+    }
+
+    fn uses_path(&self, name: &str) -> PathBuf {
+        self.uses_directory().join(&blake3::hash(name.as_bytes()).to_hex()[..32])
+    }
+
+    async fn load_uses(&self, name: &str) -> Option<TreeUses> {
+        let path = self.uses_path(name);
+        let fs = self.clone();
+        let load = move || {
+            if !fs.is_of_retained_version(&path) {
+                return None;
+            }
+            let (saved, chunks) = or_log(SavedChunks::load(&path, DistinctChunks::new(&fs.deps.scratch)))?;
+            Some(TreeUses { roots: Some(roots_in(saved.label())?), chunks, has_gaps: false, saved: Some(saved) })
+        };
+        self.deps.blocking.run(load).await.ok()?
+    }
+
+    /// Returns whether a file claims to have the counts of a version whose chunks are still kept. Blocks.
+    fn is_of_retained_version(&self, path: &Path) -> bool {
+        let Some(roots) = SavedChunks::peek_label(path).ok().as_ref().and_then(roots_in) else { return false };
+        let sealed = Cid { codec: Codec::Raw, ..roots.content };
+        let mut versions =
+            [roots.content, sealed].into_iter().flat_map(|root| self.deps.catalogue.all_with_root(&root));
+        versions.any(|version| !version.removed && version.lineage.attributes == roots.attributes)
+    }
+
+    /// Deletes the files whose versions are gone. One that is still in use is written anew at the next save.
+    pub(crate) async fn prune_uses(&self) {
+        let fs = self.clone();
+        let prune = move || {
+            let paths = fs::read_dir(fs.uses_directory()).into_iter().flatten().flatten().map(|entry| entry.path());
+            for path in paths.filter(|path| !fs.is_of_retained_version(path)) {
+                or_log(fs::remove_file(path));
+            }
+        };
+        let _next_time = self.deps.blocking.run(prune).await;
+    }
+}
