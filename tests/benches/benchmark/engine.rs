@@ -24,20 +24,12 @@ use crate::{
 
 #[derive(clap::Args)]
 pub struct EngineOptions {
-    /// The tree whose copy `memory` syncs, by its whole path [default: generated files]
-    #[arg(long)]
-    tree: Option<PathBuf>,
-    /// The number of generated files
-    #[arg(short, long, default_value_t = 20_000)]
-    files: u64,
-    #[arg(value_enum, default_values = ["memory", "calls", "folders", "film"])]
+    #[arg(value_enum, default_values = ["calls", "folders", "film"])]
     parts: Vec<EnginePart>,
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum EnginePart {
-    /// Resident memory at rest, after a first sync and a save on each side
-    Memory,
     /// All system calls of a daemon during a first sync, counted by strace
     Calls,
     /// Saves in 20 folders in turn
@@ -47,10 +39,6 @@ enum EnginePart {
 }
 
 const FILES_PER_FOLDER: u64 = 100;
-/// A store indexes and compacts for minutes after a first sync, and keeps its caches for one more.
-const REST: Duration = Duration::from_secs(70);
-/// One percent of a core for each machine.
-const REST_CPU_SECONDS: f64 = 2.1;
 const QUIET: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -58,7 +46,6 @@ pub fn run(setup: Setup, options: &EngineOptions) {
     for part in &options.parts {
         let work = ScratchDir::new("engine");
         match part {
-            EnginePart::Memory => memory(setup, &work, options),
             EnginePart::Calls => calls(setup, &work),
             EnginePart::Folders => many_folders(setup, &work),
             EnginePart::Film => film(setup, &work),
@@ -69,45 +56,34 @@ pub fn run(setup: Setup, options: &EngineOptions) {
 /// Returns the folders of both machines. The first has so many small `files`.
 fn make_pair(work: &ScratchDir, name: &str, files: u64) -> [PathBuf; 2] {
     let folders = ["desk", "laptop"].map(|machine| work.join(machine).join(name));
-    fs::create_dir_all(&folders[0]).expect("a writable directory");
-    for number in 0..files / FILES_PER_FOLDER {
-        make_files(&nested_folder(&folders[0], number), "small", FILES_PER_FOLDER, 100);
-    }
+    make_small_files(&folders[0], files);
     folders
 }
 
-fn sync(node: &Daemon, folder: &Path) {
+/// Fills a folder with so many `files` of 100 bytes.
+pub fn make_small_files(folder: &Path, files: u64) {
+    fs::create_dir_all(folder).expect("a writable directory");
+    for number in 0..files / FILES_PER_FOLDER {
+        make_files(&nested_folder(folder, number), "small", FILES_PER_FOLDER, 100);
+    }
+}
+
+pub fn sync(node: &Daemon, folder: &Path) {
     output(node.command(["sync", "--two-way", utf8(folder)]));
 }
 
 /// Returns the seconds until a save on one `side` is on the other.
-fn save(folders: &[PathBuf; 2], side: usize) -> f64 {
-    let [here, there] = [side, 1 - side].map(|side| folders[side].join("note"));
+pub fn save(folders: &[PathBuf; 2], side: usize) -> f64 {
     seconds(|| {
-        make_file(&here, 1000);
-        let has_arrived = || check(fs::read(&here).ok() == fs::read(&there).ok(), "not yet");
-        poll_until("the save has arrived", PATIENCE, Duration::from_millis(10), has_arrived);
+        make_file(&folders[side].join("note"), 1000);
+        wait_for_save(folders);
     })
 }
 
-fn memory(setup: Setup, work: &ScratchDir, options: &EngineOptions) {
-    let folders = make_pair(work, "docs", if options.tree.is_some() { 0 } else { options.files });
-    if let Some(tree) = &options.tree {
-        output(command("cp", ["-a", utf8(tree), utf8(&folders[0])]));
-    }
-    let network = Network::found(setup.program, 3);
-    let first = seconds(|| (0..2).for_each(|side| sync(&network[side], &folders[side])));
-    row("first sync, s; processor time, s", format!("{first:.0}; {:.0}", network.cpu_seconds()));
-    for side in 0..2 {
-        save(&folders, side);
-    }
-    network.settle_below(REST, REST_CPU_SECONDS);
-    for (node, role) in network.nodes.iter().zip(["sender", "receiver", "machine without the folder"]) {
-        let resident = output(command("ps", ["-o", "rss=", "-p", &node.pid().to_string()]));
-        let kibibytes: u64 = resident.trim().parse().expect("a number");
-        row(&format!("MiB of the {role}: at rest; peak"), format!("{}; {}", kibibytes >> 10, node.peak_memory() / MIB));
-    }
-    row("then a save is on the other disk, s", format!("{:.2}", save(&folders, 1)));
+/// Waits until both folders have the same file `note`.
+pub fn wait_for_save(folders: &[PathBuf; 2]) {
+    let note = |side: usize| fs::read(folders[side].join("note")).ok();
+    poll_until("the save has arrived", PATIENCE, Duration::from_millis(10), || check(note(0) == note(1), "not yet"));
 }
 
 fn calls(setup: Setup, work: &ScratchDir) {

@@ -15,6 +15,7 @@ mod growth;
 mod heal;
 mod idle;
 mod input;
+mod large;
 mod mount;
 mod network;
 mod rclone_mount;
@@ -64,8 +65,10 @@ enum Benchmark {
     Folders(folders::FoldersOptions),
     /// A two-way folder on three machines, beside Syncthing
     TwoWay(two_way::TwoWayOptions),
-    /// What two-way folders cost: memory, system calls, and a save's wait beside other work
+    /// What two-way folders cost: system calls, and a save's wait beside other work
     Engine(engine::EngineOptions),
+    /// Memory, a restart and the first sync of large two-way folders, beside rsync and another build
+    Large(large::LargeOptions),
     /// Space, traffic and time for a real tree and for versions, beside restic, rsync, Syncthing and another build
     Real(real::RealOptions),
     /// An archive behind a slow link, and what a large tree costs it; needs root and iproute2
@@ -104,6 +107,7 @@ fn main() -> ExitCode {
         Benchmark::Writers(options) => writers::run(setup, &options),
         Benchmark::Folders(options) => folders::run(setup, &options),
         Benchmark::Engine(options) => engine::run(setup, &options),
+        Benchmark::Large(options) => large::run(setup, &options),
         Benchmark::TwoWay(options) => two_way::run(setup, &options),
         Benchmark::Real(options) => real::run(setup, &options),
         Benchmark::Archive(options) => archive::run(setup, &options),

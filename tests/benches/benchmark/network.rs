@@ -1,6 +1,6 @@
 //! A private network of daemons, and what they use: processor time, memory and traffic.
 
-use std::{collections::HashMap, fs, thread::sleep, time::Duration};
+use std::{collections::HashMap, fs, path::Path, thread::sleep, time::Duration};
 
 use p2p_tests::process::{Daemon, DaemonOptions, Program, text, timing::cpu_seconds};
 
@@ -24,14 +24,24 @@ impl Network {
         Self::found_with(program.daemon(), count)
     }
 
-    /// The first daemon founds the network, as in normal use. Without a founder, all would search for one for minutes.
+    /// Like [`found`](Self::found), with the data directories in `directory`. The caller removes that.
+    pub fn found_in(program: Program, count: usize, directory: &Path) -> Self {
+        fs::create_dir_all(directory).expect("a writable directory");
+        Self::start(program.daemon(), count, |options, number| options.data_dir(directory.join(number.to_string())))
+    }
+
     pub fn found_with(options: DaemonOptions, count: usize) -> Self {
+        Self::start(options, count, |options, _| options)
+    }
+
+    /// The first daemon founds the network, as in normal use. Without a founder, all would search for one for minutes.
+    fn start(options: DaemonOptions, count: usize, place: impl Fn(DaemonOptions, usize) -> DaemonOptions) -> Self {
         let options = options.capacity("1TiB");
-        let founder = options.clone().environment("P2P_NODE_JOIN", "").start();
+        let founder = place(options.clone(), 0).environment("P2P_NODE_JOIN", "").start();
         let code = text(&founder.json(["network", "code"])["code"]);
         let member = options.environment("P2P_NODE_JOIN", &code).bootstrap(&founder);
         let mut nodes = vec![founder];
-        nodes.extend((1..count).map(|_| member.clone().start()));
+        nodes.extend((1..count).map(|number| place(member.clone(), number).start()));
         nodes.iter().for_each(|node| node.wait_for_peers(count - 1));
         Self { nodes, member }
     }

@@ -52,7 +52,7 @@ enum RealPart {
     Stream,
 }
 
-const MACHINES: usize = 3;
+pub const MACHINES: usize = 3;
 const FILES_PER_FOLDER: u64 = 100;
 const STREAM_BYTES: u64 = 512 * MIB;
 /// The time after a first sync at which memory is measured.
@@ -79,7 +79,7 @@ pub fn run(setup: Setup, options: &RealOptions) {
 }
 
 /// Returns the folders of all machines, the first of which is a copy of `tree`.
-fn copy_to_first(tree: &Path, work: &Path) -> [PathBuf; MACHINES] {
+pub fn copy_to_first(tree: &Path, work: &Path) -> [PathBuf; MACHINES] {
     let folders = ["desk", "laptop", "nas"].map(|machine| work.join(machine));
     output(command("cp", ["-a", utf8(tree), utf8(&folders[0])]));
     sync_disk();
@@ -87,7 +87,7 @@ fn copy_to_first(tree: &Path, work: &Path) -> [PathBuf; MACHINES] {
 }
 
 /// Returns the seconds until all `folders` have what the first has.
-fn first_sync(network: &Network, folders: &[PathBuf]) -> f64 {
+pub fn first_sync(network: &Network, folders: &[PathBuf]) -> f64 {
     let sync =
         |machine: usize| network[machine].command(["sync", "--two-way", "--name", "docs", utf8(&folders[machine])]);
     sync_disk();
@@ -101,7 +101,7 @@ fn first_sync(network: &Network, folders: &[PathBuf]) -> f64 {
     })
 }
 
-fn assert_equal(folders: &[PathBuf; MACHINES]) {
+pub fn assert_equal(folders: &[PathBuf; MACHINES]) {
     output(command("diff", ["-rq", "--no-dereference", "-x", ".p2p-sync", utf8(&folders[0]), utf8(&folders[2])]));
 }
 
