@@ -94,6 +94,9 @@ stories! {
     ignored_file_outlasts_other_patterns_and_a_new_data_directory:
         "desk save shared/a; pi join shared; pi ignore shared; desk unignore shared; pi wipe; pi join shared;
          desk ignore shared; nas rm-patterns shared",
+    ignored_file_outlasts_a_vanished_pattern_file_and_a_renamed_parent:
+        "desk save shared/a; pi join shared; pi ignore shared; pi ignore shared; desk ignore shared; desk ignore shared;
+         pi rm-patterns shared; pi restart; pi ignore shared; desk rm-patterns shared",
     machine_that_cannot_save_a_version_does_not_call_it_safe:
         "laptop no-capacity; nas add docs/a; nas add-replace docs/b; nas fill-disk; pi drive-put docs/c; laptop fill-disk",
     machines_without_their_network_or_room_lose_nothing:

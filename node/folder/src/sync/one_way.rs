@@ -48,6 +48,7 @@ pub(super) struct OneWayRounds {
     unsaved_patterns: Arc<Mutex<Option<PatternMemory>>>,
     /// What the last whole walk found that only held patterns leave out.
     withheld: Option<WithheldEntries>,
+    must_walk_again: bool,
 }
 
 impl SyncDirection for OneWayRounds {
@@ -124,6 +125,7 @@ impl FolderWorker<OneWayRounds> {
         let began = Instant::now();
         lock(&self.save_watch).follow(&order.progress);
         let has_scanned_all = order.changed.is_everything();
+        let is_command = order.decision.is_some();
         let mut outcome = self.round(order.clone()).await;
         if let Err(FolderSyncError::Tree(FsError::Changed(_))) = outcome {
             outcome = self.round(order.clone()).await;
@@ -132,6 +134,9 @@ impl FolderWorker<OneWayRounds> {
             && (!mem::replace(&mut self.direction.has_reread, true) || order.decision.is_some())
         {
             outcome = self.round(RoundOrder { reread: true, ..order }).await;
+        }
+        if let Ok(receipt) = outcome {
+            outcome = self.walk_for_patterns(receipt, is_command).await;
         }
         self.direction.has_reread &= outcome.is_err();
         let condition = match &outcome {

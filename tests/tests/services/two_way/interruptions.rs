@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use p2p_node::{net::simulated::LinkProfile, report::SyncState};
+use p2p_node::{api::commands::ls::LsInsideRequest, net::simulated::LinkProfile, report::SyncState};
 use p2p_tests::process::tree::write_random;
 use serde_json::json;
 use tokio::time::sleep;
@@ -32,10 +32,10 @@ async fn before_first_sync(is_two_way: bool) -> DeskFolder {
 /// Checks that the film is stored, and that no version has the private file.
 async fn assert_only_film(home: &Household) {
     let nas = home.on(NAS);
-    assert!(nas.tree("docs").await.expect("it is whole").contains_key("film"));
+    let has = async |reference: String| nas.command::<LsInsideRequest>(json!({ "reference": reference })).await.is_ok();
+    assert!(has("docs/film".to_owned()).await);
     for version in nas.history("docs").await.expect("it exists") {
-        let tree = nas.tree(&format!("docs@{}", version.version)).await.expect("it is whole");
-        assert!(!tree.contains_key("private/scan"));
+        assert!(!has(format!("docs@{}/private/scan", version.version)).await);
     }
 }
 

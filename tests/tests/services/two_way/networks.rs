@@ -67,7 +67,7 @@ async fn an_unmarked_folder_takes_the_network_that_resumes_it_and_goes_on_in_no_
 
 #[tokio::test(start_paused = true)]
 async fn a_folder_keeps_its_network_through_a_new_key() {
-    let home = Household::two_way("put a 0").await;
+    let mut home = Household::two_way("put a 0").await;
     home.stop_docs(DESK).await;
     let recovery = fs::read_to_string(home.machines.settings(NAS).data_dir.join("recovery.txt")).expect("it exists");
     let rotation = json!({ "recovery": recovery, "without": [] });

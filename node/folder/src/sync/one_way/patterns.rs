@@ -1,12 +1,15 @@
 //! Saves a one-way folder's memory of its patterns, in the data directory: nothing is written into such a folder.
 
-use std::{fs, io, path::PathBuf};
+use std::{fs, io, mem, path::PathBuf};
 
 use p2p_node_content::scanner::{PatternMemory, SYNCTHING_FILE};
+use p2p_node_fs::Receipt;
 use p2p_node_store::{LocalStateFile, RecordPurpose, Store, StoredFormats};
 
-use super::OneWayRounds;
-use crate::sync::{Result, SyncDeps, WithheldEntries, changes::ChangedPaths, record::SyncRecord, worker::FolderWorker};
+use super::{OneWayRounds, round::RoundOrder};
+use crate::sync::{
+    Result, SyncDecision, SyncDeps, WithheldEntries, changes::ChangedPaths, record::SyncRecord, worker::FolderWorker,
+};
 
 const PURPOSE: RecordPurpose =
     RecordPurpose { what: "what a folder leaves out", loss: "may send files that it left out" };
@@ -85,14 +88,33 @@ impl FolderWorker<OneWayRounds> {
     /// Finds what held patterns hide, after a walk of the `changed` parts that could not enter the `unlisted` ones.
     pub(super) fn settle_patterns(&mut self, changed: &ChangedPaths, unlisted: &[Vec<String>]) {
         let filter = &self.inbox.filter;
-        let must_scan = if changed.is_everything() {
+        self.direction.must_walk_again = if changed.is_everything() {
             self.direction.withheld = WithheldEntries::of(&filter.withheld());
             filter.end_whole_scan(unlisted)
         } else {
             filter.needs_whole_scan()
         };
-        if must_scan {
+    }
+
+    /// Walks the whole folder after a round that has begun or ended a hold, so that its state has the right question.
+    /// Returns the last version, which may be the round's own `receipt`.
+    pub(super) async fn walk_for_patterns(
+        &mut self,
+        mut receipt: Option<Receipt>,
+        is_command: bool,
+    ) -> Result<Option<Receipt>> {
+        // The first walk may end a hold, which leaves the filter with the second.
+        for _ in 0..2 {
+            if mem::take(&mut self.direction.must_walk_again) {
+                // A command postpones no busy file, and its answer was for the round before.
+                let decision = is_command.then_some(SyncDecision::Scan);
+                let order = RoundOrder { changed: ChangedPaths::everything(), decision, ..RoundOrder::default() };
+                receipt = self.round(order).await?.or(receipt);
+            }
+        }
+        if self.direction.must_walk_again {
             self.inbox.report([Vec::new()]);
         }
+        Ok(receipt)
     }
 }
