@@ -1,7 +1,8 @@
 //! Lists one directory of a user's folder, and says what each entry is: for `add`, and for sync in either direction.
 //!
 //! A [`DirectoryListing`] gives its [`patterns`] to the folder's [`filter`]. The [`EntryScanner`] then asks that about
-//! each entry, and keeps [`groups`] together. A synced folder also has a [`memory`] of its patterns. Every function blocks.
+//! each entry, and keeps [`groups`] together. A synced folder also has a [`memory`] of its patterns.
+//! Every function blocks.
 
 mod checkout;
 mod editors;

@@ -255,7 +255,8 @@ impl From<FolderSyncError> for Error {
                 Self::failed(message).hint("mount it, or start over with --confirm, which deletes nothing")
             }
             FolderSyncError::OtherNetwork(_) => Self::refused(message).hint(
-                "sync a copy without its .p2p-sync; or add --confirm, which moves it into this network, and ends its syncing in the other",
+                "sync a copy without its .p2p-sync; or add --confirm, which moves it into this network, and ends \
+                 its syncing in the other",
             ),
             FolderSyncError::Tree(why) => why.into(),
         }

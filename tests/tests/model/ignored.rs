@@ -1,4 +1,5 @@
-//! Patterns that change, arrive, vanish and lose their path in a two-way folder. No user ever agrees to send what they have hidden.
+//! Patterns that change, arrive, vanish and lose their path in a two-way folder. No user ever agrees to send what they
+//! have hidden.
 
 use std::{fs, path::Path};
 

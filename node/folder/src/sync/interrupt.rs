@@ -1,4 +1,4 @@
-//! Says when a round must end at once: its user has paused the folder, or has left out something that it may be sending.
+//! Says when a round must end at once: its user has paused the folder, or has left out what it may be sending.
 //!
 //! The worker then drops the round, which leaves the folder as a restart would.
 

@@ -96,7 +96,8 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
     if folder.obeys_syncthing {
         let quoted = p2p_node_platform::shell::quote(&folder.path);
         notes.push(format!(
-            "{quoted} obeys its .stignore on this machine; copy the lines that you need into .p2pignore, and end that with `p2p-node sync --confirm {quoted}`"
+            "{quoted} obeys its .stignore on this machine; copy the lines that you need into .p2pignore, and end that \
+             with `p2p-node sync --confirm {quoted}`"
         ));
     }
     SyncLine {

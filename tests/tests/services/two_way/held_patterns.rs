@@ -127,8 +127,9 @@ async fn a_folder_that_becomes_two_way_remembers_its_patterns() {
 
 #[tokio::test(start_paused = true)]
 async fn the_files_of_editors_follow_their_file() {
-    let setup = "put .p2pignore 'pass.txt'; put sub/k 0; put sub/.k.swp 1; put sub/~WRL0001.tmp 1; put salaries.docx secret; \
-                 for f in .pass.txt.swp pass.txt~ '#pass.txt#' .#pass.txt '~$laries.docx' '~WRL0002.tmp'; do put $f secret; done";
+    let setup = "put .p2pignore 'pass.txt'; put sub/k 0; put sub/.k.swp 1; put sub/~WRL0001.tmp 1; \
+                 for f in salaries.docx .pass.txt.swp pass.txt~ '#pass.txt#' .#pass.txt '~$laries.docx' '~WRL0002.tmp'; \
+                 do put $f secret; done";
     for is_two_way in [false, true] {
         let (folder, line) = DeskFolder::begin(is_two_way, setup, &["salaries.docx"]).await;
         assert_eq!(line.state, SyncState::InStep);

@@ -205,7 +205,8 @@ mod tests {
 
     #[test]
     fn usual_lines_get_no_warning() {
-        let text = "# include all\n  # note\n// note\n\t\n*.o  \na\\ \n\\#a\n\\!a\n\\*\ntrack #1\nb # it's mine, \"b\\c\"\n\
+        let text = "# include all\n  # note\n// note\n\t\n*.o  \na\\ \n\\#a\n\\!a\n\\*\ntrack #1\n\
+                    b # it's mine, \"b\\c\"\n\
                     tax papers/\n*.{jpg,png}\n(?d)(?i)x\n./y\n#recycle\nd/*\n!d/keep\n~$*\n$RECYCLE.BIN\n.*\ntax \\[1]";
         assert_eq!(find_slips(text, &std::env::temp_dir().join("no such folder")), Vec::<String>::new());
     }
