@@ -33,7 +33,7 @@ impl PatternMemoryFile {
     /// Fails if the file is damaged, because the folder could then expose files that must not leave it.
     pub(in crate::sync) fn load(&self) -> io::Result<PatternMemory> {
         let Some(path) = &self.path else { return Ok(PatternMemory::default()) };
-        let failed = |_| io::Error::other("the record of what it leaves out is unreadable; see `p2p-node status`");
+        let failed = |_| io::Error::other("the record of what it leaves out is unreadable");
         Ok(FILES.load(path, self.store.unreadable()).map_err(failed)?.unwrap_or_default())
     }
 

@@ -206,7 +206,7 @@ impl TwoWayWorker {
         }
         Some(format!(
             "{away} could not be asked. If another folder is synced as {} there, the two are merged when the machines \
-             meet. To keep them apart, stop this one now, and give it another --name.",
+             meet. To keep them apart, stop this one now, and sync it under another name.",
             self.record.name
         ))
     }
