@@ -6,12 +6,14 @@
 
 mod busy;
 mod changes;
+mod intake;
 mod interrupt;
 mod loss_watch;
 mod network_mark;
 pub(crate) mod one_way;
 mod plan;
 pub(crate) mod record;
+mod room;
 mod save_watch;
 mod schedule;
 pub(crate) mod two_way;
@@ -59,6 +61,8 @@ use self::{
 };
 pub use self::{
     record::SyncOptions,
+    room::NO_ROOM,
+    save_watch::{WaitCause, WaitingFile},
     two_way::{FirstContact, WithheldEntries},
     worker::RoundReport,
 };
@@ -185,6 +189,10 @@ pub struct SyncedFolder {
     pub saved_milliseconds: u64,
     /// When its oldest unsaved change was noticed in this run, in Unix milliseconds.
     pub unsaved_milliseconds: Option<u64>,
+    /// The files that have waited longest to be saved or written.
+    pub waiting: Vec<WaitingFile>,
+    /// Whether some are skipped because the store has no room for them.
+    pub lacks_room: bool,
     /// What could not be read.
     pub skipped: Arc<[SkippedEntry]>,
     /// Why changes are found only by scanning, if they are.

@@ -210,6 +210,11 @@ impl Transaction {
         self.remove(path);
     }
 
+    /// Gives `path` the stored entry with this root, or none, whatever is there. Directories above it are made.
+    pub fn reset(&mut self, path: &[String], root: Option<Cid>) {
+        self.push(TreeEdit::Reset { path: path.to_vec(), cid: root });
+    }
+
     /// Gives the entry that was just put at `path` a stored part of an attribute tree, which has the name's key.
     pub fn put_attributes(&mut self, path: &[String], link: ChildLink) {
         self.push(TreeEdit::Attributes { path: path.to_vec(), link });

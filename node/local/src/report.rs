@@ -44,7 +44,7 @@ pub use self::{
         MachineReport, MachineState, ReplicationStatus, SafetyLevel, SafetyReport, StatusReport, TaskReport,
         TransferTotals, UnreadableLine,
     },
-    sync::{ConflictCopyLine, ConflictLine, ConflictResolution, SyncLine, SyncState},
+    sync::{ConflictCopyLine, ConflictLine, ConflictResolution, SyncLine, SyncState, WaitingLine, WaitingReason},
     time::{rfc3339, rfc3339_in},
     writes::{NoticeLine, UnpublishedReport},
 };

@@ -204,6 +204,18 @@ impl SimulatedNetwork {
         }
     }
 
+    /// Gives all links another profile. If it differs, they break and come back, because a stream keeps its own.
+    pub fn set_link(&self, link: LinkProfile) {
+        if std::mem::replace(&mut self.lock().link, link) == link {
+            return;
+        }
+        let pairs: Vec<_> = self.lock().links.keys().copied().collect();
+        for (a, b) in pairs {
+            self.sever(a, b);
+            self.connect(a, b);
+        }
+    }
+
     /// Cuts the link between two nodes, which stays down until they are [connected](Self::connect) again.
     pub fn sever(&self, a: PeerId, b: PeerId) {
         let mut state = self.lock();

@@ -12,7 +12,7 @@ use p2p_node_folder::sync::SyncOptions;
 use p2p_node_local::{
     error::{Error, Kind},
     messages::FIRST_CONTACT_HINT,
-    report::{SyncLine, SyncState},
+    report::{SyncLine, SyncState, WaitingLine, WaitingReason},
 };
 
 use super::{
@@ -211,6 +211,22 @@ fn print(line: &SyncLine, global: &GlobalOptions, output: &mut Printer) -> Resul
     Ok(())
 }
 
+/// Names the files that have waited longest, as parts of their folder's line.
+fn describe_waiting(files: &[WaitingLine]) -> impl Iterator<Item = String> {
+    const SHOWN: usize = 3;
+    let describe = |WaitingLine { path, reason, since }: &WaitingLine| {
+        let waits = match reason {
+            WaitingReason::Sending => "to be sent",
+            WaitingReason::Receiving => "to be fetched",
+            WaitingReason::Busy => "for a pause in its writing",
+            WaitingReason::Unfinished => "for its program to finish it",
+            WaitingReason::NoRoom => "for room in the store",
+        };
+        format!("; {path} waits {waits} since {}", local_time::format(since))
+    };
+    files.iter().take(SHOWN).map(describe).chain((files.len() > SHOWN).then(|| "; --json names more".to_owned()))
+}
+
 /// Returns a folder's state as one escaped line.
 pub(super) fn describe(line: &SyncLine) -> String {
     let direction = if line.two_way { ", two-way" } else { "" };
@@ -222,14 +238,19 @@ pub(super) fn describe(line: &SyncLine) -> String {
         if line.state == SyncState::Saving {
             text += &format!(" since {}", local_time::format(&line.since));
         }
-        text += if line.skipped.is_empty() { "" } else { ", except for what cannot be read" };
-        text += if line.skipped.is_empty() || !line.two_way { "" } else { " or written" };
+        text += match (line.skipped.is_empty(), line.lacks_room, line.two_way) {
+            (true, ..) => "",
+            (false, true, _) => ", except for what does not fit or cannot be read",
+            (false, false, true) => ", except for what cannot be read or written",
+            (false, false, false) => ", except for what cannot be read",
+        };
         if line.state == SyncState::InStep
             && let Some(time) = &line.last_save
         {
             text += &format!("; last change {}", local_time::format(time));
         }
         text.extend((line.pending > 0).then(|| format!("; {} pending", line.pending)));
+        text.extend(describe_waiting(&line.waiting));
         let conflicts = if line.conflicts == 1 { "conflict" } else { "conflicts" };
         text.extend(
             (line.conflicts > 0).then(|| format!("; {} {conflicts}, see `p2p-node conflicts`", line.conflicts)),

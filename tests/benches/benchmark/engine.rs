@@ -3,28 +3,25 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    thread::sleep,
     time::Duration,
 };
 
 use p2p_tests::process::{
-    Daemon, ScratchDir,
-    link::WanLink,
-    utf8,
+    Daemon, ScratchDir, utf8,
     wait::{check, poll_until},
 };
 
 use crate::{
     Setup,
     commands::{command, output, seconds},
-    figures::{Figures, MIB, row},
+    figures::{Figures, row},
     input::{make_file, make_files, nested_folder},
     network::Network,
 };
 
 #[derive(clap::Args)]
 pub struct EngineOptions {
-    #[arg(value_enum, default_values = ["calls", "folders", "film"])]
+    #[arg(value_enum, default_values = ["calls", "folders"])]
     parts: Vec<EnginePart>,
 }
 
@@ -34,8 +31,6 @@ enum EnginePart {
     Calls,
     /// Saves in 20 folders in turn
     Folders,
-    /// Small saves while 60 MiB go up a line of 8 Mbit/s
-    Film,
 }
 
 const FILES_PER_FOLDER: u64 = 100;
@@ -48,7 +43,6 @@ pub fn run(setup: Setup, options: &EngineOptions) {
         match part {
             EnginePart::Calls => calls(setup, &work),
             EnginePart::Folders => many_folders(setup, &work),
-            EnginePart::Film => film(setup, &work),
         }
     }
 }
@@ -124,31 +118,4 @@ fn many_folders(setup: Setup, work: &ScratchDir) {
         pairs.iter().for_each(|folders| figures.record(NAME, save(folders, round % 2)));
     }
     row(NAME, figures.spread(NAME));
-}
-
-fn film(setup: Setup, work: &ScratchDir) {
-    let others = setup.program.cluster(2);
-    let line = WanLink::new(Duration::from_millis(10), 1_000_000);
-    let mut desk = setup.program.daemon();
-    for node in &others.nodes {
-        desk = desk.bootstrap_address(format!("/ip4/127.0.0.1/tcp/{}", line.proxy_tcp(node.tcp_port())));
-    }
-    let desk = desk.start();
-    desk.wait_for_peers(2);
-    let folders = make_pair(work, "docs", FILES_PER_FOLDER);
-    sync(&desk, &folders[0]);
-    sync(&others[0], &folders[1]);
-    make_file(&work.join("film"), 60 * MIB);
-    let whole = seconds(|| {
-        fs::rename(work.join("film"), folders[0].join("film")).expect("a writable directory");
-        for round in 0..setup.rounds {
-            sleep(2 * QUIET);
-            if !folders[1].join("film").exists() {
-                let way = ["with", "against"][round % 2];
-                row(&format!("a save {way} the film, s"), format!("{:.1}", save(&folders, round % 2)));
-            }
-        }
-        poll_until("the film has arrived", PATIENCE, QUIET / 10, || check(folders[1].join("film").exists(), "not yet"));
-    });
-    row("the film, s", format!("{whole:.0}"));
 }

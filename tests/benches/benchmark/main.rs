@@ -16,6 +16,7 @@ mod heal;
 mod idle;
 mod input;
 mod large;
+mod line;
 mod mount;
 mod network;
 mod rclone_mount;
@@ -69,6 +70,8 @@ enum Benchmark {
     Engine(engine::EngineOptions),
     /// Memory, a restart and the first sync of large two-way folders, beside rsync and another build
     Large(large::LargeOptions),
+    /// Edits, interrupted downloads and small saves on a laptop's slow line; needs root and iproute2
+    Line(line::LineOptions),
     /// Space, traffic and time for a real tree and for versions, beside restic, rsync, Syncthing and another build
     Real(real::RealOptions),
     /// An archive behind a slow link, and what a large tree costs it; needs root and iproute2
@@ -108,6 +111,7 @@ fn main() -> ExitCode {
         Benchmark::Folders(options) => folders::run(setup, &options),
         Benchmark::Engine(options) => engine::run(setup, &options),
         Benchmark::Large(options) => large::run(setup, &options),
+        Benchmark::Line(options) => line::run(setup, &options),
         Benchmark::TwoWay(options) => two_way::run(setup, &options),
         Benchmark::Real(options) => real::run(setup, &options),
         Benchmark::Archive(options) => archive::run(setup, &options),

@@ -73,6 +73,10 @@ impl Network {
         self.nodes.iter().for_each(|node| node.wait_for_peers(self.nodes.len() - 1));
     }
 
+    pub fn member_options(&self) -> DaemonOptions {
+        self.member.clone()
+    }
+
     pub fn cpu_seconds(&self) -> f64 {
         self.nodes.iter().map(cpu_seconds).sum()
     }

@@ -296,6 +296,10 @@ impl Machines {
         }
     }
 
+    pub fn set_link(&mut self, link: LinkProfile) {
+        self.network.set_link(link);
+    }
+
     pub fn set_full(&mut self, machine: Machine, is_full: bool) {
         let host = &mut self.hosts[machine];
         if let Some((_, store)) = &host.running {

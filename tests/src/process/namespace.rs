@@ -168,6 +168,13 @@ impl Lan {
         run_ip(&[&device[..], &["root", "tbf", "rate", rate, "burst", "32k", "latency", "100ms"]].concat());
     }
 
+    /// As [`limit`](Self::limit), for what the machine sends.
+    #[track_caller]
+    pub fn limit_upload(&self, index: usize, rate: &str) {
+        let device = ["netns", "exec", &self.machines[index], "tc", "qdisc", "replace", "dev", "eth0"];
+        run_ip(&[&device[..], &["root", "tbf", "rate", rate, "burst", "32k", "latency", "100ms"]].concat());
+    }
+
     /// Joins two machines by a cable of their own, called `device` on both, with these addresses.
     #[track_caller]
     pub fn add_cable(&self, device: &str, ends: [(usize, &str); 2]) {

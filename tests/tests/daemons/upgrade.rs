@@ -503,13 +503,17 @@ fn both_releases_share_a_repository_and_a_database_and_stay_quiet() {
         (&old, work("three")),
         (&new, "git -C docs rm -q --cached one".into()),
         (&new, "git clone -q --bare --no-local docs docs/bare".into()),
+        (&new, "seq 900000 >docs/large; echo 1 >docs/small".into()),
+        (&old, "echo 2 >>docs/large".into()),
+        (&new, "mv docs/large docs/larger; echo 2 >docs/small".into()),
     ] {
         home.shell(&script);
         settle();
         // The last release takes a bare repository apart, once.
         settle();
         let versions = new.fields("history docs", &["version"]);
-        let look = "cd docs; git fsck; git log --format=%s; git status -s; cksum a.db; find bare -type f | sort";
+        let look = "cd docs; git fsck; git log --format=%s; git status -s; find bare -type f | sort
+            cksum a.db $(ls | grep -e large -e small)";
         assert_eq!(old.shell(look), new.shell(look));
         assert_eq!(settle(), ["in_step 0"; 3]);
         assert_eq!(new.fields("history docs", &["version"]), versions);

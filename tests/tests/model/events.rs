@@ -11,7 +11,7 @@ use super::{
     record::{DAY, MachineImage},
     steps::Step,
 };
-use crate::machines::{GRACE, LABELS, LAPTOP, Machine, REPAIR_DELAY, TRASH_PERIOD};
+use crate::machines::{GRACE, LABELS, LAPTOP, Machine, NEAR, REPAIR_DELAY, TRASH_PERIOD};
 
 /// The machine stays off until an operation or `heal` needs it.
 pub async fn kill(world: &mut World, step: &Step) -> Verdict {
@@ -157,6 +157,7 @@ pub async fn heal(world: &mut World, step: &Step) -> Verdict {
 
 /// Ends all faults, and waits for the longest pause between two tries of a failed write.
 pub async fn reunite(world: &mut World) {
+    world.machines.set_link(NEAR);
     for machine in 0..LABELS.len() {
         world.machines.set_full(machine, false);
         world.machines.move_to(machine, 0);

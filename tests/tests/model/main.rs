@@ -8,6 +8,7 @@
 //! two_way.rs   the operations and checks of a two-way name
 //! ignored.rs   its patterns, and the private files behind them
 //! groups.rs    its repositories           departures.rs  what leaves its disks
+//! hindrances.rs  its slow lines, films and files that do not fit
 //! mishaps.rs   slips and disasters        truth.rs     the verdict against the disks
 //! neglect.rs   faults that never heal     progress.rs  the work goes on meanwhile
 //! advice.rs    the findings lead back to "Safe"
@@ -21,6 +22,7 @@ mod departures;
 mod events;
 mod fronts;
 mod groups;
+mod hindrances;
 mod ignored;
 mod laws;
 mod mishaps;

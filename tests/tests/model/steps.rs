@@ -12,7 +12,8 @@ use rand::{
 };
 
 use super::{
-    World, advice, events, fronts, groups, ignored, laws::Verdict, mishaps, neglect, progress, truth, two_way,
+    World, advice, events, fronts, groups, hindrances, ignored, laws::Verdict, mishaps, neglect, progress, truth,
+    two_way,
 };
 use crate::machines::{LABELS, Machine};
 
@@ -24,6 +25,8 @@ pub const PATHS: [&str; 4] = ["a", "b", "c", "sub/d"];
 const START: &str = "nas add docs/a; desk add photos/b";
 const TWO_WAY_START: &str = "desk save shared/sub/d; pi join shared; laptop join shared";
 const STEPS_PER_SEED: usize = 40;
+/// Each costs as much as ten other steps.
+const HINDRANCES_PER_SEED: u64 = 2;
 /// Steps of an unhealed trace before its lasting faults, and during them. Its waits cost more than its steps.
 const STEPS_BEFORE_FAULTS: usize = 10;
 const STEPS_DURING_FAULTS: usize = 5;
@@ -179,6 +182,15 @@ static UNHEALED: &[Row] = table![
     "follow-advice"   Machine     0  advice::follow,
 ];
 
+/// The rows of which every odd two-way seed gets a few, between its other steps.
+static HINDRANCES: &[Row] = table![
+    "slow-line"       Machine     2  hindrances::slow_line,
+    "film"            TwoWay      2  hindrances::film,
+    "overtake"        TwoWay      3  hindrances::overtake,
+    "never-quiet"     TwoWay      1  hindrances::never_quiet,
+    "does-not-fit"    TwoWay      1  hindrances::does_not_fit,
+];
+
 /// What follows a step.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
@@ -233,7 +245,7 @@ fn parse_step(text: &str) -> Option<Step> {
     let mut words = text.split_whitespace();
     let (label, word) = (words.next()?, words.next()?);
     let machine = LABELS.iter().position(|known| *known == label)?;
-    let row = TABLE.iter().chain(UNHEALED).find(|row| row.word == word)?;
+    let row = TABLE.iter().chain(UNHEALED).chain(HINDRANCES).find(|row| row.word == word)?;
     let mut step = Step { machine, row, name: REPOSITORY, path: PATHS[0], times: 1, pace: Pace::Settled };
     for word in words {
         if word == "hurried" {
@@ -281,7 +293,21 @@ pub fn draw_two_way(seed: u64) -> Vec<Step> {
         "only" | "all" => seed % 4 == 3,
         _ => true,
     };
-    draw_from(seed, TWO_WAY_START, |row| matches!(row.target, Target::TwoWay | Target::Machine) && is_drawn(row))
+    let mut trace =
+        draw_from(seed, TWO_WAY_START, |row| matches!(row.target, Target::TwoWay | Target::Machine) && is_drawn(row));
+    let mut rng = StdRng::seed_from_u64(!seed);
+    for _ in 0..HINDRANCES_PER_SEED * (seed % 2) {
+        let step = Step {
+            machine: rng.random_range(0..LABELS.len()),
+            row: HINDRANCES.choose_weighted(&mut rng, |row| row.weight).expect("rows with weights"),
+            name: two_way::NAME,
+            path: PATHS[rng.random_range(0..PATHS.len())],
+            times: 1,
+            pace: if rng.random_bool(0.5) { Pace::Hurried } else { Pace::Settled },
+        };
+        trace.insert(trace.len() - rng.random_range(0..STEPS_PER_SEED), step);
+    }
+    trace
 }
 
 /// Returns a trace in which one to three machines fail and stay so, while the last is used. Every fourth is two-way.

@@ -123,6 +123,8 @@ stories! {
         "nas add docs/a; desk image; desk put-back; desk discard-file; desk neglect; desk follow-advice",
     advice_ends_the_problem_that_a_lost_laptop_had_reported:
         "laptop no-capacity; nas add docs/a x3; nas unforget docs; laptop gone; nas neglect; nas follow-advice",
+    no_film_and_no_full_store_holds_a_two_way_folder_up:
+        "desk save shared/sub/d; pi join shared; desk overtake shared/a; pi never-quiet shared; pi does-not-fit shared",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }

@@ -59,6 +59,10 @@ impl TwoWayLedger {
         self.saved.contains(content) && !self.ended.contains(content)
     }
 
+    pub fn note_saved(&mut self, content: String) {
+        self.saved.insert(content);
+    }
+
     pub fn live(&self) -> impl Iterator<Item = &String> {
         self.saved.difference(&self.ended)
     }
@@ -100,7 +104,7 @@ fn path_in_folder(world: &World, step: &Step, path: &std::path::Path) -> PathBuf
 }
 
 /// Syncs a folder, and confirms its deletions.
-async fn sync(world: &World, machine: Machine) -> Answer<SyncLine> {
+pub async fn sync(world: &World, machine: Machine) -> Answer<SyncLine> {
     let client = world.machines.client(machine);
     let mut request = json!({
         "path": world.machines.home(machine, NAME), "options": { "encrypt": world.two_way.is_encrypted },
@@ -185,7 +189,7 @@ pub async fn copy_other_folder(world: &mut World, step: &Step) -> Verdict {
     join(world, step).await
 }
 
-async fn has_sent_all(world: &World, machine: Machine) -> bool {
+pub async fn has_sent_all(world: &World, machine: Machine) -> bool {
     world.machines.is_running(machine)
         && !world.two_way.narrowed.contains(&machine)
         && is_calm(&sync(world, machine).await)

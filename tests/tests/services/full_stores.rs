@@ -196,12 +196,13 @@ async fn the_advice_for_a_synced_folder_without_room_works() {
         };
         home.write(machine, "films/list", "list");
         save("films/old", 1).await.expect("it fits");
-        save("films/new", 2).await.expect_err("there is no room");
+        assert!(save("films/new", 2).await.expect("the other files are saved")[0].lacks_room);
         fs::remove_file(home.machines.home(machine, "films/old")).expect("it exists");
         let advice = client.status().await.safety.expect("a verdict").advice.concat();
-        assert!(advice.contains("`p2p-node rm films/PATH`"), "{advice}");
+        assert!(advice.contains("`p2p-node forget films --before now`"), "{advice}");
 
-        home.rm(machine, "films/old").await;
+        let has_old = async |machine| home.on(machine).library.fs().resolve("films/old", false).await.is_ok();
+        until("the deletion is saved", async || !has_old(machine).await && !has_old(NAS).await).await;
         client.command::<ForgetRequest>(json!({ "reference": "films", "before": i64::MAX })).await.expect("it runs");
         until("the new film is saved", async || home.on(NAS).cat("films/new").await.is_ok()).await;
     }

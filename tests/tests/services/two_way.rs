@@ -3,6 +3,7 @@
 //! The file watchers run in real time, so each scan that a test depends on is asked for.
 
 mod cuts;
+mod downloads;
 mod folders;
 mod fronts;
 mod held_patterns;
@@ -12,6 +13,7 @@ mod left_out;
 mod machines;
 mod networks;
 mod overtaking;
+mod progress;
 mod repositories;
 mod resolving;
 mod stalls;

@@ -50,6 +50,10 @@ impl ChangedPaths {
         below.map(|path| path.get(directory.len()).cloned()).collect()
     }
 
+    pub(super) fn paths(&self) -> impl Iterator<Item = &TreePath> {
+        self.0.iter()
+    }
+
     pub(super) fn merge(&mut self, other: Self) {
         self.extend(other.0);
     }

@@ -6,6 +6,7 @@
 
 mod guide;
 mod losses;
+mod overtake;
 pub(crate) mod patterns;
 mod round;
 pub(super) mod standing;
@@ -43,6 +44,8 @@ pub(super) struct OneWayRounds {
     has_changed_link: bool,
     /// Whether all files were read since the last success. Another reading would not help.
     has_reread: bool,
+    /// Whether the last round has left files to the next, which follows at once.
+    has_more: bool,
     /// Whether the filter has its memory of [`patterns`], and a change of that which could not be saved yet.
     has_patterns: bool,
     unsaved_patterns: Arc<Mutex<Option<PatternMemory>>>,
@@ -91,15 +94,25 @@ impl FolderWorker<OneWayRounds> {
         self.save_patterns().await?;
         let mut receipt = None;
         if !self.record.is_paused {
-            let order = RoundOrder {
+            let mut order = RoundOrder {
                 changed: ChangedPaths::everything(),
                 closed: self.take_changes().closed,
                 decision: Some(decision),
                 allow_empty: command.allow_empty,
-                reread: false,
                 progress,
+                ..RoundOrder::default()
             };
-            receipt = self.run_round(order).await?;
+            loop {
+                let saved = self.run_round(order.clone()).await?;
+                // The answer was for the question that the user has seen.
+                if saved.is_some() {
+                    order.decision = Some(SyncDecision::Scan);
+                }
+                receipt = saved.or(receipt);
+                if !self.direction.has_more {
+                    break;
+                }
+            }
         }
         let OneWayRounds { notes, unmatched, .. } = &self.direction;
         Ok(RoundReport { receipt, notes: notes.clone(), unmatched: unmatched.clone(), warnings: Vec::new() })
@@ -133,7 +146,15 @@ impl FolderWorker<OneWayRounds> {
         if let Err(FolderSyncError::Tree(FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }))) = outcome
             && (!mem::replace(&mut self.direction.has_reread, true) || order.decision.is_some())
         {
-            outcome = self.round(RoundOrder { reread: true, ..order }).await;
+            outcome = self.round(RoundOrder { reread: true, ..order.clone() }).await;
+        }
+        if let Err(why) = &outcome
+            && self.retries_with_fewer(why).await
+        {
+            self.revisit.merge(order.changed);
+            lock(&self.inbox.pending).closed.extend(order.closed);
+            self.direction.has_more = true;
+            outcome = Ok(None);
         }
         if let Ok(receipt) = outcome {
             outcome = self.walk_for_patterns(receipt, is_command).await;
@@ -145,7 +166,9 @@ impl FolderWorker<OneWayRounds> {
             Ok(_) if self.record.deletions_wait => FolderCondition::DeletionsWait(self.guard.vanished),
             Ok(_) => match &self.direction.withheld {
                 Some(withheld) => FolderCondition::Withholds(withheld.clone()),
-                None if self.busy.is_empty() && !self.direction.has_changed_link => FolderCondition::InStep,
+                None if self.busy.is_empty() && !self.direction.has_changed_link && !self.direction.has_more => {
+                    FolderCondition::InStep
+                }
                 None => FolderCondition::Saving,
             },
         };
@@ -156,8 +179,10 @@ impl FolderWorker<OneWayRounds> {
         if outcome.is_err() {
             left = WorkLeft::All;
             self.revisit = ChangedPaths::everything();
-        } else {
-            lock(&self.save_watch).set_unsaved(self.busy.paths());
+        } else if self.direction.has_more {
+            left = WorkLeft::More;
+        } else if lock(&self.intake).room.is_short() {
+            left = WorkLeft::Retry;
         }
         self.view.send_modify(|view| view.skipped = self.direction.skipped.clone());
         self.end_round(RoundEnd {

@@ -9,7 +9,10 @@ use p2p_node_fs::tree::TreePath;
 use p2p_node_util::progress::JobProgress;
 use tokio::{sync::watch, time::Instant};
 
-use super::{busy::BusyFiles, schedule::MAX_RETRY_PAUSE};
+use super::{
+    busy::{BusyFiles, BusySign},
+    schedule::MAX_RETRY_PAUSE,
+};
 
 /// Three of the longest pauses between retries.
 pub(super) const STALL_MINUTES: u64 = 15;
@@ -17,8 +20,38 @@ const STALL_TIME: Duration = Duration::from_secs(60 * STALL_MINUTES);
 /// Changes that are followed. Further ones get their turn when these are saved.
 const MAX_CHANGES: usize = 4096;
 
+/// The files that a folder names as waiting. As many as `status` lists of skipped ones.
+const MAX_NAMED: usize = 20;
+
+/// Why a file is not the same on the disk and in the store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WaitCause {
+    /// It is being sent, or waits for its turn.
+    Sending,
+    /// Another machine's change is being fetched, or waits for its turn.
+    Receiving,
+    /// A program keeps writing it.
+    Busy,
+    /// It is open for writing, and shorter than its saved version.
+    Unfinished,
+    /// The store has no room for it.
+    NoRoom,
+}
+
+/// A file that waits to be saved or written.
+#[derive(Clone, Debug)]
+pub struct WaitingFile {
+    /// Its path in the folder.
+    pub path: String,
+    /// What it waits for.
+    pub cause: WaitCause,
+    /// Since when, in Unix milliseconds. A restart forgets that.
+    pub since_milliseconds: u64,
+}
+
 #[derive(Debug)]
 struct UnsavedChange {
+    cause: WaitCause,
     /// In Unix milliseconds.
     since: u64,
     /// How much longer rounds may pass it over. `None` until the first has.
@@ -39,6 +72,8 @@ struct WatchedRound {
 pub(super) struct SaveWatch {
     round: Option<WatchedRound>,
     changes: BTreeMap<TreePath, UnsavedChange>,
+    /// The next files to be received, and since when each is known.
+    arriving: BTreeMap<TreePath, u64>,
     /// When the first change of this round was reported, in Unix milliseconds.
     reported: Option<u64>,
     /// Stands for the unknown changes of a folder whose rounds do not get through.
@@ -104,7 +139,11 @@ impl SaveWatch {
     }
 
     fn new_change(&self) -> UnsavedChange {
-        UnsavedChange { since: self.reported.unwrap_or_else(now_milliseconds), patience: None }
+        UnsavedChange {
+            cause: WaitCause::Sending,
+            since: self.reported.unwrap_or_else(now_milliseconds),
+            patience: None,
+        }
     }
 
     /// Says which paths are unsaved. Those that were so before keep their age.
@@ -113,12 +152,58 @@ impl SaveWatch {
         let mut room = MAX_CHANGES - before.len();
         for path in paths {
             if let Some(change) = before.remove(&path) {
-                self.changes.insert(path, change);
+                self.changes.insert(path, UnsavedChange { cause: WaitCause::Sending, ..change });
             } else if room > 0 {
                 room -= 1;
                 self.changes.insert(path, self.new_change());
             }
         }
+    }
+
+    /// Says that one more path is unsaved, or why one is. Returns whether it is followed.
+    pub(super) fn note_unsaved(&mut self, path: TreePath, cause: WaitCause) -> bool {
+        let is_followed = self.changes.len() < MAX_CHANGES || self.changes.contains_key(&path);
+        if is_followed {
+            let new = self.new_change();
+            self.changes.entry(path).or_insert(new).cause = cause;
+        }
+        is_followed
+    }
+
+    /// Forgets the unsaved paths other than these.
+    pub(super) fn keep_unsaved(&mut self, is_unsaved: impl Fn(&TreePath) -> bool) {
+        self.changes.retain(|path, _| is_unsaved(path));
+    }
+
+    pub(super) fn note_busy(&mut self, busy: &BusyFiles) {
+        for path in busy.paths() {
+            match busy.sign(&path) {
+                Some(BusySign::Written) => self.note_unsaved(path, WaitCause::Busy),
+                Some(BusySign::Unfinished) => self.note_unsaved(path, WaitCause::Unfinished),
+                None => false,
+            };
+        }
+    }
+
+    /// Says which files are to be received, the next one first.
+    pub(super) fn set_arriving(&mut self, paths: impl Iterator<Item = TreePath>) {
+        let before = mem::take(&mut self.arriving);
+        for path in paths.take(MAX_NAMED) {
+            let since = before.get(&path).copied().unwrap_or_else(now_milliseconds);
+            self.arriving.insert(path, since);
+        }
+    }
+
+    /// Returns the files that have waited longest.
+    pub(super) fn waiting(&self) -> Vec<WaitingFile> {
+        let unsaved = self.changes.iter().map(|(path, change)| (change.since, path, change.cause));
+        let arriving = self.arriving.iter().map(|(path, since)| (*since, path, WaitCause::Receiving));
+        let mut files: Vec<_> = unsaved.chain(arriving).collect();
+        files.sort_by_key(|(since, ..)| *since);
+        let named = files.into_iter().take(MAX_NAMED);
+        named
+            .map(|(since, path, cause)| WaitingFile { path: path.join("/"), cause, since_milliseconds: since })
+            .collect()
     }
 
     pub(super) fn note_saved(&mut self, paths: &[TreePath]) {

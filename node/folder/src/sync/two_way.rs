@@ -4,6 +4,7 @@
 //! pure [`plan`] makes a commit of them. Then it [`receive`]s: the [`directories`] are arranged, the [`wanted`] files
 //! [`fetch`]ed, and each put in place by a [`swap`]. Small rounds [`overtake`] a long transfer.
 
+mod admission;
 mod checkpoint;
 mod choice;
 mod direction;
@@ -15,6 +16,7 @@ mod fetch;
 mod first_contact;
 mod opening;
 mod overtake;
+mod partial;
 mod pattern_files;
 mod plan;
 mod read;

@@ -32,6 +32,7 @@ pub(super) struct WorkerView {
     pub(super) takes_all_names: bool,
     pub(super) record_access: Arc<RecordAccess>,
     pub(super) save_watch: Arc<Mutex<SaveWatch>>,
+    pub(super) lacks_room: bool,
     pub(super) conflicts: u64,
     pub(super) pending: u64,
     /// The heads of a two-way name whose state is malformed or unavailable, each with the cause.
@@ -51,6 +52,7 @@ impl WorkerView {
             takes_all_names: false,
             record_access: Arc::default(),
             save_watch: Arc::default(),
+            lacks_room: false,
             conflicts: 0,
             pending: 0,
             unmerged: Vec::new(),
@@ -134,6 +136,7 @@ impl WorkerView {
         // A two-way folder also hears its own writes, which turn out to be no change.
         let is_saved = matches!(condition, FolderCondition::InStep) && self.skipped.is_empty();
         let unsaved_milliseconds = lock(&self.save_watch).unsaved_since().filter(|_| !is_saved);
+        let waiting = if is_saved { Vec::new() } else { lock(&self.save_watch).waiting() };
         SyncedFolder {
             path: self.record.path(),
             name: self.record.name.clone(),
@@ -142,6 +145,8 @@ impl WorkerView {
             version: self.record.version,
             saved_milliseconds: self.record.time_milliseconds,
             unsaved_milliseconds,
+            waiting,
+            lacks_room: self.lacks_room,
             skipped: self.skipped.clone(),
             unwatched: self.unwatched.clone(),
             warnings: self.pattern_warnings.clone(),

@@ -21,6 +21,7 @@ use super::{
     FolderCondition, FolderSyncError, Result, SyncCommand, SyncDecision, SyncDeps,
     busy::BusyFiles,
     changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges},
+    intake::FileIntake,
     interrupt::{RequestQueue, RoundInterrupter},
     loss_watch::LossSigns,
     plan::DeletionGuard,
@@ -124,6 +125,7 @@ pub(super) struct FolderWorker<D> {
     /// The number of rounds that have ended by themselves.
     finished_rounds: u64,
     pub(super) busy: BusyFiles,
+    pub(super) intake: Arc<Mutex<FileIntake>>,
     pub(super) save_watch: Arc<Mutex<SaveWatch>>,
     pub(super) guard: DeletionGuard,
     /// The signs of loss when the folder last looked for lost files.
@@ -161,6 +163,7 @@ impl<D: SyncDirection> FolderWorker<D> {
             taken_closed: HashSet::new(),
             finished_rounds: 0,
             busy: BusyFiles::default(),
+            intake: Arc::default(),
             guard: DeletionGuard::default(),
             losses_checked: None,
             deps,
@@ -188,6 +191,7 @@ impl<D: SyncDirection> FolderWorker<D> {
                 cause = self.wait_for(AwaitedWork::Any), if is_active => {
                     lock(&self.save_watch).begin_work();
                     self.follow_link().await;
+                    self.look_for_room().await;
                     let interrupter = self.interrupter(&[]);
                     if interrupter.run(requests, D::follow(&mut self, cause)).await.is_none() {
                         self.note_dropped_round();
@@ -221,6 +225,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         if self.watcher.failure().is_some() {
             self.end_watches();
         }
+        self.forget_refusals();
         let exclude = request.command.options.exclude.clone();
         let interrupter = self.interrupter(&exclude);
         let rounds_before = self.finished_rounds;
@@ -336,12 +341,14 @@ impl<D: SyncDirection> FolderWorker<D> {
         }
         self.schedule.end_round(end.left, now);
         self.report_busy();
+        let lacks_room = lock(&self.intake).room.is_short();
         let seems_well = matches!(end.condition, FolderCondition::Saving | FolderCondition::InStep);
         let is_working_through = end.left == WorkLeft::More && end.has_version;
         let is_excused = !seems_well || is_working_through || self.deps.is_offline();
         lock(&self.save_watch).end_round(RoundAccount { is_finished: !end.has_failed, is_excused }, &self.busy);
         self.view.send_modify(|view| {
             view.show(end.condition, unwatched);
+            view.lacks_room = lacks_room;
             view.show_overdue();
             view.show_patterns(&self.inbox.filter);
         });

@@ -13,7 +13,7 @@ use p2p_protocol::{
 use super::{
     EntryReader, TwoWaySnapshot, TwoWayVersions,
     draw::DrawnTree,
-    merge::{MergedState, WriterRun, state_root},
+    merge::{MergedState, WriterRun, outweighs, state_root},
     stored::StateBlocks,
 };
 use crate::{
@@ -182,15 +182,23 @@ impl<'a> TwoWayCommit<'a> {
         &self.publisher.two_way
     }
 
-    /// Returns the live version whose chunks need no renewal.
-    pub(super) fn base(&self) -> Option<EditableTree> {
+    /// Returns the live versions whose chunks need no renewal, the best first: the heads, or else one other version.
+    /// What the tree has beyond its base is copied before it is published, so a far larger head leads.
+    pub(super) fn bases(&self) -> Vec<EditableTree> {
         let fs = &self.volume.fs;
         let is_usable = |old: &&Publication| {
             (self.versions.is_none() || self.state().has_merged(old))
                 && BaseTrust::of(fs, old, self.replicas) == BaseTrust::Trusted
         };
-        let mut trees = self.parents.iter().filter(is_usable).filter_map(|old| fs.open_version(old.clone()).ok());
-        trees.find(|tree| tree.content_key() == self.state().key)
+        let is_head = |old: &Publication| self.versions.iter().flat_map(TwoWayVersions::heads).any(|head| head == old);
+        let trees = self.parents.iter().filter(is_usable).filter_map(|old| fs.open_version(old.clone()).ok());
+        let mut trees = trees.filter(|tree| tree.content_key() == self.state().key);
+        let mut bases = Vec::from_iter(trees.next());
+        for tree in trees.take_while(|tree| is_head(&tree.head)) {
+            let place = if outweighs(&tree.head, &bases[0].head) { 0 } else { bases.len() };
+            bases.insert(place, tree);
+        }
+        bases
     }
 
     /// Returns the copies of all content that the version has beyond `base`, if this commit's writer has sent that.
@@ -219,9 +227,17 @@ impl<'a> TwoWayCommit<'a> {
     }
 
     async fn publish(&mut self, layout: Arc<StateLayout>) -> Result<Receipt> {
-        let base = self.base();
+        let mut bases = self.bases().into_iter();
+        let base = bases.next();
         let can_do_without = base.is_some() && self.volume.fs.deps.locate.reachable() > 0;
-        match Box::pin(self.publish_on(base, layout.clone())).await {
+        let mut receipt = Box::pin(self.publish_on(base, layout.clone())).await;
+        for base in bases {
+            // Another head may have files whose only holder has left.
+            if matches!(receipt, Err(FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }))) {
+                receipt = Box::pin(self.publish_on(Some(base), layout.clone())).await;
+            }
+        }
+        match receipt {
             // The difference needs the roots of the replaced files, which may be on no machine that will ever return.
             // Without a base every chunk of the new tree is confirmed, so it does not matter whether they are lost.
             Err(FsError::Read(ReadError::Missing { .. })) if can_do_without => {

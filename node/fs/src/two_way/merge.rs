@@ -27,7 +27,7 @@ use super::{
     reseal::Resealer,
     stored::{StateBlocks, read_vector},
 };
-use crate::{CopyWait, Fs, FsError, Result, tree::EditableTree, volume::Volume};
+use crate::{CopyWait, Fs, FsError, Result, commit::BaseTrust, tree::EditableTree, volume::Volume};
 
 /// A state whose counts are further ahead is malformed, so that no machine can use the counts up.
 const MAX_COUNT_GAP: u64 = 1 << 32;
@@ -39,6 +39,8 @@ const PAUSE_PER_ATTEMPT: u32 = 10;
 const CONCURRENT_VECTORS: usize = 32;
 /// The date's lead over the running time that shows a sleep, or a virtual machine that was set back.
 const SLEEP: Duration = Duration::from_secs(5);
+/// The content that a save may have to wait for: two seconds of a line of 8 Mbit/s.
+const QUICK_COPY_BYTES: u64 = 2 << 20;
 
 /// A writer id with its time of birth by both clocks.
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +78,11 @@ pub(crate) struct MergedState {
 /// Returns the second root of a version, if it has a state.
 pub(super) fn state_root(version: &Publication) -> Option<Cid> {
     version.lineage.attributes.filter(|_| version.lineage.has_state)
+}
+
+/// Returns whether a version has more beyond another than is quickly copied.
+pub(super) fn outweighs(version: &Publication, other: &Publication) -> bool {
+    version.size.saturating_sub(other.size) > QUICK_COPY_BYTES
 }
 
 impl MergedState {
@@ -277,7 +284,8 @@ impl Volume {
     }
 
     /// Copies what a machine published out of contact. It may leave again before repair has done so, and a state with
-    /// its files could then not be published.
+    /// its files could then not be published. A film is left to repair: no save may wait for it, and the next commit
+    /// builds on the version that has it.
     async fn check_available(&self, state: &MergedState, all: &TwoWayVersions, tree: &EditableTree) -> Result<()> {
         let fs = &self.fs;
         let is_copied = |version: &Publication| !version.terms().is_provisional || version.publisher == fs.local();
@@ -285,6 +293,9 @@ impl Volume {
             other.wrapped_key == tree.head.wrapped_key && (is_copied(other) || state.has_merged(other))
         };
         let Some(base) = all.all().find(is_base).filter(|_| !is_copied(&tree.head)) else { return Ok(()) };
+        if outweighs(&tree.head, base) && BaseTrust::of(fs, &tree.head, tree.head.replicas) == BaseTrust::Trusted {
+            return Ok(());
+        }
         let job = fs.deps.replicate.begin_renewal(tree.head.replicas).await;
         let roots = (Some(fs.open_version(base.clone())?.roots()), tree.roots());
         match fs.confirm_gained(&fs.nodes(tree), roots, (&job, false)).await {

@@ -19,13 +19,13 @@ impl Volume {
     async fn warm_up(&self) -> Result<()> {
         let wishes = TwoWayWishes::default();
         let mut commit = TwoWayCommit::lock(self, &wishes).await?;
-        if let Some(base) = commit.base().filter(|base| !self.fs.shared.uses.has(&base.name)) {
+        if let Some(base) = commit.bases().into_iter().next().filter(|base| !self.fs.shared.uses.has(&base.name)) {
             // A whole walk reads the root of every file. The folder goes on receiving meanwhile.
             drop(commit);
             self.fs.count_uses(&base).await?;
             commit = TwoWayCommit::lock(self, &wishes).await?;
         }
-        let Some(base) = commit.base() else { return Ok(()) };
+        let Some(base) = commit.bases().into_iter().next() else { return Ok(()) };
         self.fs.count_uses(&base).await?;
         let drawn = commit.draw().await?;
         // Only then are its directories stored.

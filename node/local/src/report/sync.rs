@@ -23,10 +23,13 @@ pub struct SyncLine {
     /// When the running daemon noticed the oldest change that is not saved yet. Omitted if it knows of none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unsaved_since: Option<String>,
+    /// The 20 files that have waited longest to be saved or written. Omitted if it knows of none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting: Vec<WaitingLine>,
     /// True if it is not saved only because no other machine is reachable. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offline: bool,
-    /// True if it is not saved because its new files do not fit. Omitted if false.
+    /// True if it, or a file in `skipped`, is not saved because the store has no room. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_room: bool,
     /// True if it makes no progress, or an internal error has interrupted it. Omitted if false.
@@ -69,6 +72,33 @@ pub struct SyncLine {
     /// Why the version that `sync DIR` made has too few copies (exit code 5). Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short: Option<String>,
+}
+
+/// A file of a synced folder that waits to be saved or written.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WaitingLine {
+    /// Its path in the folder.
+    pub path: String,
+    /// What it waits for.
+    pub reason: WaitingReason,
+    /// When the running daemon noticed the change.
+    pub since: String,
+}
+
+/// What a file of a synced folder waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WaitingReason {
+    /// It is being sent, or waits for its turn.
+    Sending,
+    /// Another machine's change is being fetched, or waits for its turn.
+    Receiving,
+    /// A program keeps writing it.
+    Busy,
+    /// It is open for writing, and shorter than its saved version.
+    Unfinished,
+    /// The store has no room for it.
+    NoRoom,
 }
 
 /// How a synced folder relates to the store.

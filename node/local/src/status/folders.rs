@@ -1,18 +1,20 @@
 //! The state of a synced folder, in words.
 
-use p2p_node_folder::sync::{FolderCondition, FolderSyncError, HoldCause, SyncedFolder, WithheldEntries};
+use p2p_node_folder::sync::{
+    FolderCondition, FolderSyncError, HoldCause, SyncedFolder, WaitCause, WaitingFile, WithheldEntries,
+};
 use p2p_node_fs::Fs;
 
 use crate::{
     error::Error,
-    report::{SkippedFile, SyncLine, SyncState, rfc3339},
+    report::{SkippedFile, SyncLine, SyncState, WaitingLine, WaitingReason, rfc3339},
 };
 
 /// Puts a folder's state into words, and lists up to `max_skipped` unreadable files.
 pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine {
     let offline = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Offline));
-    let lacks_room =
-        matches!(&folder.condition, FolderCondition::Failed(FolderSyncError::Tree(why)) if why.is_out_of_space());
+    let lacks_room = folder.lacks_room
+        || matches!(&folder.condition, FolderCondition::Failed(FolderSyncError::Tree(why)) if why.is_out_of_space());
     let stalled =
         matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Stalled | FolderSyncError::Panicked));
     let missing = matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Missing(_)));
@@ -108,6 +110,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         version: folder.version,
         last_save: folder.version.map(|_| rfc3339(folder.saved_milliseconds)),
         unsaved_since: folder.unsaved_milliseconds.map(rfc3339),
+        waiting: folder.waiting.into_iter().map(waiting_line).collect(),
         offline,
         lacks_room,
         stalled,
@@ -125,4 +128,15 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         unmatched: Vec::new(),
         short: None,
     }
+}
+
+fn waiting_line(file: WaitingFile) -> WaitingLine {
+    let reason = match file.cause {
+        WaitCause::Sending => WaitingReason::Sending,
+        WaitCause::Receiving => WaitingReason::Receiving,
+        WaitCause::Busy => WaitingReason::Busy,
+        WaitCause::Unfinished => WaitingReason::Unfinished,
+        WaitCause::NoRoom => WaitingReason::NoRoom,
+    };
+    WaitingLine { path: file.path, reason, since: rfc3339(file.since_milliseconds) }
 }

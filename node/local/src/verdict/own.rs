@@ -1,5 +1,6 @@
 //! This machine's own problems, in words for its own screen or for others.
 
+use p2p_node_folder::sync::NO_ROOM;
 use p2p_node_store::DiskState;
 
 use super::{
@@ -13,7 +14,7 @@ use crate::{
     report::{
         IdentityFault, MachineReport, MachineState,
         SafetyLevel::{Critical, Warning},
-        StatusReport, SyncLine, SyncState,
+        SkippedFile, StatusReport, SyncLine, SyncState,
     },
     settings::{MachineRole, units::human_size},
 };
@@ -204,15 +205,12 @@ impl FaultList<'_> {
         } else if folder.state == SyncState::Paused {
             finding(FindingKind::FolderPaused).remedy(run("sync {} --resume"))
         } else if folder.lacks_room {
-            // A machine that refuses a large file need not be full, so any of them may be the cause.
-            let full = facts.in_state(&[MachineState::Full]);
-            let cramped = [full, facts.keepers()].into_iter().find(|machines| !machines.is_empty());
-            // A deleted file may live on in one that is not stored yet, so deletions wait for the new files.
+            // A folder that fails as a whole saves no deletion either.
             let free = [run("rm {}/PATH"), run("forget {} --before now")];
             let free =
                 Remedy::when("Deletions in the folder wait too. To free the room of what you have deleted", free);
             finding(FindingKind::FolderLacksRoom)
-                .remedy(Remedy::new(make_room(&cramped.unwrap_or(vec![this]))))
+                .remedy(self.more_room())
                 .remedy(free.losing("drops all earlier versions"))
         } else if folder.stalled {
             finding(FindingKind::FolderStalled).remedy(Act::Restart(this.into()))
@@ -224,8 +222,31 @@ impl FaultList<'_> {
         }
     }
 
+    fn more_room(&self) -> Remedy {
+        // A machine that refuses a large file need not be full, so any of them may be the cause.
+        let full = self.facts.in_state(&[MachineState::Full]);
+        let cramped = [full, self.facts.keepers()].into_iter().find(|machines| !machines.is_empty());
+        Remedy::new(make_room(&cramped.unwrap_or(vec![self.this])))
+    }
+
+    fn files_without_room(&mut self, folder: &SyncLine, file: &SkippedFile) {
+        let SyncLine { name, .. } = folder;
+        let summary = format!("Some files of {name}{} do not fit into the store; the others are saved", self.place);
+        let forget = Act::run(self.this, "forget {} --before now", &[name]);
+        let free = Remedy::when("If files that you have deleted took that much room", [forget]);
+        let lacking = Finding::new(FindingKind::FolderLacksRoom, Warning, summary)
+            .note(format!("{}: {}.", file.path, file.reason))
+            .remedy(self.more_room())
+            .remedy(free.losing("drops all earlier versions"));
+        self.raise(lacking, &format!("{name}/room"), Brief);
+    }
+
     fn skipped_files(&mut self, folder: &SyncLine) {
-        let Some(file) = folder.skipped.first() else { return };
+        let lacks_room = |file: &&SkippedFile| file.reason.starts_with(NO_ROOM);
+        if let Some(file) = folder.skipped.iter().find(lacks_room) {
+            self.files_without_room(folder, file);
+        }
+        let Some(file) = folder.skipped.iter().find(|file| !lacks_room(file)) else { return };
         let SyncLine { name, .. } = folder;
         let place = &self.place;
         let verb = if folder.two_way { "synced" } else { "saved" };

@@ -114,12 +114,7 @@ async fn a_folder_without_room() {
             scan(&mut home).await;
         }
         fs::remove_file(home.machines.home(DESK, "mail/old")).expect("it is there");
-        user(&mut home, DESK)
-            .choosing(choice)
-            .filling("PATH", "old")
-            .losing("mail/old")
-            .cure(FindingKind::FolderLacksRoom)
-            .await;
+        user(&mut home, DESK).choosing(choice).losing("mail/old").cure(FindingKind::FolderLacksRoom).await;
         until("the new file is saved", async || home.on(NAS).cat("mail/new").await.is_ok()).await;
     }
 }

@@ -16,13 +16,18 @@ fn film(megabytes: usize) -> String {
 }
 
 impl Household {
-    /// The Pi is light, so it fetches a file only once that is in a version.
-    async fn on_slow_lines() -> Self {
+    pub(super) async fn with_slow_lines() -> Self {
         let mut home = Self::found_over(LinkProfile { bytes_per_second: 500_000, ..NEAR }, 3).await;
         // On such a line, renewals take longer than a household's few seconds of grace.
-        for machine in [NAS, DESK] {
+        for machine in [NAS, DESK, PI] {
             home.restart_with(machine, |settings| settings.duty.grace = Duration::from_secs(86_400)).await;
         }
+        home
+    }
+
+    /// The Pi is light, so it fetches a file only once that is in a version.
+    pub(super) async fn on_slow_lines() -> Self {
+        let mut home = Self::with_slow_lines().await;
         home.restart_with(PI, |settings| settings.role = MachineRole::Light).await;
         home.write(DESK, "scene", &incompressible_text("scene", 1_050_000));
         home.sh(DESK, "put a 0; put b 0; put d/k 0");
@@ -113,7 +118,8 @@ async fn a_finished_download_is_placed_although_the_file_was_edited_again() {
     let mut home = Household::on_slow_lines().await;
     home.change(DESK, &film(75)).await;
     until("the download has begun", async || home.sh(PI, "ls .p2p-sync") != "record\nsettings").await;
-    home.change(DESK, "truncate -s 10M d/film").await;
+    // None of its chunks is on the Pi's disk, so the first film stays there for a while.
+    home.change(DESK, "(printf other; tr a b <d/film | head -c 10M) >../film; mv ../film d/film").await;
     assert_eq!(home.sh(PI, "ls d"), "k", "the film came first");
     until("a film has arrived", async || home.docs(PI).join("d/film").exists()).await;
     assert_eq!(home.sh(PI, "find d -size +70M"), "d/film");

@@ -102,3 +102,14 @@ async fn pushes_to_a_bare_repository_on_two_machines_leave_two_whole_ones() {
     let tips = r#"for r in bare*; do git -C "$r" fsck && git -C "$r" log -1 --format=%s; done | sort"#;
     assert_eq!(home.sh(PI, tips), "desk\npi");
 }
+
+#[tokio::test(start_paused = true)]
+async fn damaged_objects_are_not_linked_into_the_repository_that_arrives() {
+    for more in ["", "git gc -q"] {
+        let mut home = with_repository("", more).await;
+        home.sh(PI, "find p/.git/objects -type f -not -name '*.idx' -not -path '*/info/*' -exec shred -fxn1 {} +");
+        home.change(DESK, "cd p; put 1 again; git commit -qam two").await;
+        home.meet().await;
+        home.sh(PI, "git -C p fsck");
+    }
+}

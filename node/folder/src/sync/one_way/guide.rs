@@ -1,7 +1,7 @@
 //! Tells the walk of a synced folder where to look, and gives it the previous version for everything else.
 
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::{Arc, Mutex},
     time::{Duration, UNIX_EPOCH},
 };
@@ -14,13 +14,13 @@ use p2p_node_cluster::copies::replicate::UploadPace;
 use p2p_node_content::{
     distinct_chunks::DistinctChunks,
     ingest::{FileAdvice, FoundFile, PreviousEntry, PreviousVersion, WalkFinding, WalkGuide},
-    scanner::FolderFilter,
+    scanner::{FolderFilter, companions},
 };
 use p2p_node_fs::{
     Fs, FsError, View,
     tree::{EditableTree, TreePath},
 };
-use p2p_node_platform::FileStatus;
+use p2p_node_platform::{FileStatus, OpenFiles};
 use p2p_protocol::{
     Cid,
     catalogue::ContentKind,
@@ -28,10 +28,12 @@ use p2p_protocol::{
 };
 
 use crate::sync::{
-    busy::{BusyFiles, MAX_DISTRUSTED_BYTES},
+    busy::{BusyFiles, BusySign, MAX_DISTRUSTED_BYTES, is_unfinished},
     changes::{ChangedPaths, FolderWatcher},
+    intake::{ChangedFile, FileIntake, IntakeVerdict, SMALL_BYTES, SmallAllowance},
     lock,
-    save_watch::SaveWatch,
+    room::NO_ROOM,
+    save_watch::{SaveWatch, WaitCause},
 };
 
 /// A file whose time is this near counts as being written.
@@ -59,7 +61,23 @@ pub(super) struct RoundGuide {
     pub(super) closed: HashSet<TreePath>,
     /// Until when files may be postponed, or `None` if a user waits for this walk.
     pub(super) postponed_before: Option<BusyFiles>,
+    pub(super) intake: Arc<Mutex<FileIntake>>,
+    pub(super) scope: WalkScope,
+    pub(super) pace: Arc<UploadPace>,
+    /// Listing all processes' descriptors takes long, so it is done once.
+    pub(super) open_files: Mutex<OpenFiles>,
     pub(super) found: Mutex<GuideFindings>,
+}
+
+/// Which of the changed files a walk reads.
+#[derive(Debug)]
+pub(super) enum WalkScope {
+    All,
+    /// The large ones are left to the next round.
+    Small,
+    /// It passes another walk, which has locked the folder's record. So only the reported paths count as changed, and
+    /// these are their sizes in the previous version.
+    Overtaking(HashMap<TreePath, u64>),
 }
 
 /// What a walk has told its guide.
@@ -70,10 +88,49 @@ pub(super) struct GuideFindings {
     pub(super) repositories: BTreeSet<TreePath>,
     /// Whether a file with several names has changed.
     pub(super) has_changed_link: bool,
+    /// Whether it has read a changed file.
+    pub(super) has_read: bool,
+    /// The changed files that it has left to the next round.
+    pub(super) later: ChangedPaths,
+    /// The files of which [`SaveWatch`] was told, and that stay unsaved.
+    pub(super) unsaved: HashSet<TreePath>,
+    /// What a small round has taken on.
+    pub(super) allowance: SmallAllowance,
+    pub(super) read_in_passing: Vec<TreePath>,
 }
 
 fn owned(path: &[&str]) -> TreePath {
     path.iter().map(|&name| name.to_owned()).collect()
+}
+
+impl RoundGuide {
+    fn is_reported(&self, path: &[&str]) -> bool {
+        let Some((name, above)) = path.split_last() else { return true };
+        self.changed.touch(path) || companions(name).any(|log| self.changed.touch(&[above, &[&log]].concat()))
+    }
+
+    fn busy_sign(&self, path: &[&str], found: &FoundFile<'_>, saved_size: Option<u64>) -> Option<BusySign> {
+        if saved_size.is_some_and(|saved| found.status.size < saved)
+            && let Some((file, name)) = found.file.zip(path.last())
+            && is_unfinished(file, name, &lock(&self.open_files))
+        {
+            return Some(BusySign::Unfinished);
+        }
+        let modified = Duration::new(found.status.modified.0.max(0) as u64, found.status.modified.1);
+        (UNIX_EPOCH.elapsed().unwrap_or_default().abs_diff(modified) < BUSY).then_some(BusySign::Written)
+    }
+
+    fn verdict(&self, file: ChangedFile) -> IntakeVerdict {
+        let intake = &mut *lock(&self.intake);
+        match self.scope {
+            WalkScope::All => intake.admit(file, false),
+            WalkScope::Small => intake.admit(file, file.size >= SMALL_BYTES),
+            WalkScope::Overtaking(_) => match intake.room.verdict(&file) {
+                IntakeVerdict::Read if !lock(&self.found).allowance.take(file.size) => IntakeVerdict::Later,
+                verdict => verdict,
+            },
+        }
+    }
 }
 
 impl WalkGuide for RoundGuide {
@@ -109,21 +166,51 @@ impl WalkGuide for RoundGuide {
     }
 
     fn advise(&self, path: &[&str], found: &FoundFile<'_>) -> FileAdvice {
-        let Some(before) = self.postponed_before.as_ref().filter(|_| !found.is_new) else { return FileAdvice::Read };
-        let modified = Duration::new(found.status.modified.0.max(0) as u64, found.status.modified.1);
-        let is_busy = UNIX_EPOCH.elapsed().unwrap_or_default().abs_diff(modified) < BUSY;
-        if is_busy && lock(&self.found).postponed.postpone(owned(path), found.status.size, before) {
+        let FileStatus { size, modified, .. } = found.status;
+        let own_path = owned(path);
+        let saved_size = match &self.scope {
+            WalkScope::Overtaking(_) if !self.is_reported(path) => return FileAdvice::Keep,
+            WalkScope::Overtaking(sizes) => sizes.get(&own_path).copied(),
+            WalkScope::All | WalkScope::Small => found.saved_size,
+        };
+        if let Some(before) = self.postponed_before.as_ref().filter(|_| !found.is_new)
+            && let Some(sign) = self.busy_sign(path, found, saved_size)
+            && lock(&self.found).postponed.postpone(own_path.clone(), size, sign, before)
+        {
             return FileAdvice::Postpone;
         }
-        FileAdvice::Read
+        let stamp = (modified.0 as u64) << 32 | u64::from(modified.1);
+        let verdict = self.verdict(ChangedFile::new(path, size, saved_size, stamp));
+        let findings = &mut *lock(&self.found);
+        let (advice, cause) = match verdict {
+            IntakeVerdict::Read => {
+                findings.has_read = true;
+                if matches!(self.scope, WalkScope::Overtaking(_)) {
+                    findings.read_in_passing.push(own_path.clone());
+                }
+                (FileAdvice::Read, WaitCause::Sending)
+            }
+            IntakeVerdict::Later => {
+                findings.later.extend([own_path.clone()]);
+                if let Some(before) = &self.postponed_before {
+                    findings.postponed.keep_due(&own_path, before);
+                }
+                (FileAdvice::Keep, WaitCause::Sending)
+            }
+            IntakeVerdict::NoRoom => (FileAdvice::Refuse(NO_ROOM), WaitCause::NoRoom),
+        };
+        if lock(&self.save_watch).note_unsaved(own_path.clone(), cause) && advice != FileAdvice::Read {
+            findings.unsaved.insert(own_path);
+        }
+        advice
     }
 
     fn keeps_repositories(&self) -> bool {
-        false
+        matches!(self.scope, WalkScope::Overtaking(_))
     }
 
     fn pace(&self) -> Arc<UploadPace> {
-        Arc::default()
+        self.pace.clone()
     }
 
     fn distrusts(&self, file: &[&str], status: &FileStatus) -> bool {
@@ -153,6 +240,12 @@ impl PreviousLinks {
     pub(super) fn new(fs: &Fs, tree: &EditableTree) -> Self {
         let attributes = View::of_attributes(fs, tree.clone()).map(Mutex::new);
         Self { fs: fs.clone(), content: View::of(fs, tree.clone()).into(), attributes }
+    }
+
+    /// Returns the bytes of the file at `path`, if there is one.
+    pub(super) async fn size(&self, path: &[String]) -> Result<Option<u64>, FsError> {
+        let view = uncrowded(&self.content, |tree| Some(View::of(&self.fs, tree)));
+        Ok(view.lookup(path).await?.filter(|entry| entry.kind == ContentKind::File).map(|entry| entry.content.size))
     }
 
     /// Returns the part of the attribute tree for the entry at `path`.

@@ -45,6 +45,8 @@ pub(super) struct LocalChanges {
     pub(super) repositories: BTreeSet<TreePath>,
     /// The files that rounds of the last hour have deleted.
     pub(super) deleted_lately: u64,
+    /// Whether it has left changed files unread. A lost one may have moved there, so all wait, without a question.
+    pub(super) has_unread: bool,
 }
 
 /// What the next version keeps of the previous one.
@@ -62,7 +64,7 @@ pub(super) struct RetainedEntries {
 
 /// Returns `None` if only a walk of the whole folder can tell whether anything is left in it.
 pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<RetainedEntries> {
-    let LocalChanges { lost, files: counted, repositories, deleted_lately } = changes;
+    let LocalChanges { lost, files: counted, repositories, deleted_lately, has_unread } = changes;
     let paths: BTreeSet<_> = lost.iter().map(|entry| entry.path.clone()).collect();
     let has_database = |path: &[String]| {
         let Some((name, above)) = path.split_last() else { return false };
@@ -86,11 +88,12 @@ pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<Retai
     let emptied = losses.guarded.iter().filter(|entry| entry.kind == LossKind::Emptied).map(|entry| entry.files).sum();
     let files = match counted {
         Some(counted) => counted.saturating_sub(emptied) + gone,
-        None if vanished > 0 && gone >= record.files => return None,
+        None if !has_unread && vanished > 0 && gone >= record.files => return None,
         None => record.files,
     };
     let left = files.saturating_sub(gone);
-    let handling = losses.handling(GuardFacts { left, deleted_lately, is_asking: record.deletions_wait, answer: None });
+    let is_asking = record.deletions_wait || has_unread;
+    let handling = losses.handling(GuardFacts { left, deleted_lately, is_asking, answer: None });
     let DeletionPlan { waiting, kept: unmounted, .. } = losses.plan(handling);
     Some(RetainedEntries { waiting, unmounted, vanished, files })
 }
@@ -118,7 +121,7 @@ mod tests {
     }
 
     fn changes(lost: Vec<LostEntry>, files: Option<u64>) -> LocalChanges {
-        LocalChanges { lost, files, repositories: [split("code/.git")].into(), deleted_lately: 0 }
+        LocalChanges { lost, files, repositories: [split("code/.git")].into(), ..LocalChanges::default() }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use futures::FutureExt as _;
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::{
     ingest::{AddError, NoPreviousVersion, PreviousVersion, ReadOptions, StagedFolder},
@@ -22,7 +23,7 @@ use tokio::sync::watch;
 
 use super::{
     OneWayRounds,
-    guide::{GuideFindings, PreviousLinks, RoundGuide, UNMOUNTED},
+    guide::{GuideFindings, PreviousLinks, RoundGuide, UNMOUNTED, WalkScope},
     losses::{self, LocalChanges, RetainedEntries, RoundRights},
     standing::{FolderStanding, NameDispute},
 };
@@ -47,6 +48,8 @@ pub(super) struct RoundOrder {
     pub(super) allow_empty: bool,
     /// Whether every file is read, because chunks that the folder record names are gone.
     pub(super) reread: bool,
+    /// Whether it passes the upload of another round, with small changes only.
+    pub(super) overtakes: bool,
     pub(super) progress: watch::Sender<JobProgress>,
 }
 
@@ -56,9 +59,43 @@ impl RoundOrder {
     }
 }
 
+/// The version that a round is to make, and what that continues.
+struct BegunVersion {
+    transaction: Transaction,
+    standing: FolderStanding,
+    /// The previous version, if the walk can take entries from it.
+    previous: Option<EditableTree>,
+    heads_before: Vec<Publication>,
+    rights: RoundRights,
+    sequence: u64,
+    is_first: bool,
+}
+
+/// What a walk has found.
+struct FinishedWalk {
+    staged: StagedFolder,
+    found: GuideFindings,
+    /// Whether small rounds have made versions meanwhile.
+    is_overtaken: bool,
+}
+
+impl BegunVersion {
+    /// Returns whether the previous version is the folder's last state, which a walk can build on.
+    fn is_continuation(&self) -> bool {
+        let has_attributes = |old: &EditableTree| old.head.lineage.attributes.is_some() == self.transaction.preserves();
+        self.standing.is_exact && self.previous.as_ref().is_some_and(has_attributes)
+    }
+
+    /// Returns whether a version may have only some of the changes. What a user has decided holds for one whole tree.
+    fn may_be_partial(&self, order: &RoundOrder) -> bool {
+        let is_plain = matches!(order.decision, None | Some(SyncDecision::Scan)) && !order.reread;
+        is_plain && (self.standing.previous.is_none() || self.is_continuation() && !self.is_first)
+    }
+}
+
 impl FolderWorker<OneWayRounds> {
-    /// Runs a round, and returns the version if it made one.
-    pub(super) async fn round(&mut self, order: RoundOrder) -> Result<Option<Receipt>> {
+    /// Begins the next version, unless the name is removed.
+    async fn begin_version(&mut self, order: &RoundOrder) -> Result<Option<BegunVersion>> {
         let fs = self.deps.fs.clone();
         let (path, name) = (self.record.path(), self.record.name.clone());
         let is_first = self.record.base.is_none();
@@ -75,8 +112,8 @@ impl FolderWorker<OneWayRounds> {
         }
         let heads_before = FolderStanding::of(&fs, &self.record, None).heads;
 
-        let RoundRights { takes_over, deletes, accepts_mounts } =
-            losses::rights(order.decision, &self.record, standing.dispute.is_some());
+        let rights = losses::rights(order.decision, &self.record, standing.dispute.is_some());
+        let takes_over = rights.takes_over;
         let replaces = order.decision == Some(SyncDecision::Replace);
         let confirms = order.decision == Some(SyncDecision::Confirm);
         match (&standing.dispute, &mut standing.parent) {
@@ -95,7 +132,7 @@ impl FolderWorker<OneWayRounds> {
         let options = &self.record.options;
         let request = TreeRequest {
             name: Some(name.clone()),
-            parent: TreeParent::Given(standing.parent),
+            parent: TreeParent::Given(standing.parent.clone()),
             folder,
             replicas: options.replicas,
             key: if options.encrypt { KeyChoice::Random } else { KeyChoice::Inherited },
@@ -106,13 +143,55 @@ impl FolderWorker<OneWayRounds> {
             wait: order.copy_wait(),
             ..TreeRequest::default()
         };
-        let mut transaction = fs.begin_tree(request, Author::Sync(sequence)).await?;
-        let previous = self.usable(standing.previous.clone(), &transaction, &order).await?;
-        let has_attributes = |old: &EditableTree| old.head.lineage.attributes.is_some() == transaction.preserves();
-        let is_whole = order.reread || !previous.as_ref().is_some_and(has_attributes) || !standing.is_exact;
+        let transaction = fs.begin_tree(request, Author::Sync(sequence)).await?;
+        let previous = self.usable(standing.previous.clone(), &transaction, order).await?;
+        Ok(Some(BegunVersion { transaction, standing, previous, heads_before, rights, sequence, is_first }))
+    }
+
+    /// Begins the version again above those of the small rounds, with what they have saved.
+    async fn begin_above_small_rounds(&mut self, begun: &BegunVersion) -> Result<BegunVersion> {
+        let changed = FsError::Changed(self.record.name.clone());
+        let again = self.begin_version(&RoundOrder::default()).await?;
+        let mut again = again.filter(BegunVersion::is_continuation).ok_or(changed.clone())?;
+        let (Some(before), Some(now)) = (&begun.previous, &again.previous) else { return Err(changed.into()) };
+        if before.content_key() != now.content_key() {
+            return Err(changed.into());
+        }
+        self.take_over(before, now, &mut again.transaction).await?;
+        Ok(again)
+    }
+
+    /// Runs a round, and returns the version if it made one.
+    pub(super) async fn round(&mut self, order: RoundOrder) -> Result<Option<Receipt>> {
+        let fs = self.deps.fs.clone();
+        let (path, name) = (self.record.path(), self.record.name.clone());
+        self.direction.has_more = false;
+        let Some(mut begun) = self.begin_version(&order).await? else { return Ok(None) };
+        let is_whole = order.reread || !begun.is_continuation();
+        if order.overtakes && is_whole {
+            return Err(FsError::Changed(name).into());
+        }
         let changed = if is_whole { ChangedPaths::everything() } else { order.changed.clone() };
         let order = RoundOrder { changed, ..order };
-        let (staged, found) = self.walk(&order, previous.as_ref(), &transaction, accepts_mounts).await?;
+        let FinishedWalk { staged, found, is_overtaken } = self.walk(&order, &begun).await?;
+        // Only what the walk has seen vanish is lost, and not what small rounds have added since.
+        let previous = begun.previous.clone();
+        let has_unread = order.overtakes || !found.later.is_empty();
+        self.direction.has_more = has_unread && !order.overtakes;
+        if has_unread && !found.has_read && !is_overtaken {
+            // Nothing is worth a version yet, and the directories of this walk are in none.
+            self.record.has_put_back = true;
+            self.revisit.merge(order.changed.clone());
+            self.end_intake(&order, &found);
+            self.save().await?;
+            return Ok(None);
+        }
+        if is_overtaken {
+            begun = BegunVersion { is_first: begun.is_first, ..self.begin_above_small_rounds(&begun).await? };
+        }
+        let BegunVersion { mut transaction, standing, previous: base, heads_before, rights, sequence, is_first } =
+            begun;
+        let RoundRights { takes_over, deletes, .. } = rights;
         // A long walk, or a start before the peers were reached, must not publish over a version that it did not see.
         transaction.refresh().await;
         if FolderStanding::of(&fs, &self.record, None).heads != heads_before {
@@ -134,7 +213,7 @@ impl FolderWorker<OneWayRounds> {
         // Without the previous version, only the count of files shows that some have vanished.
         let had_folder = standing.previous.as_ref().is_some_and(|old| old.kind != ContentKind::File);
         let has_shrunk = is_unusual(self.record.files.saturating_sub(files), self.record.files);
-        if lost.is_none() && had_folder && (!skipped.is_empty() || has_shrunk) {
+        if lost.is_none() && had_folder && (!skipped.is_empty() || has_unread || has_shrunk) {
             return Err(FolderSyncError::NewKey(name));
         }
         if deletes {
@@ -143,7 +222,8 @@ impl FolderWorker<OneWayRounds> {
         let changes = LocalChanges {
             lost: lost.unwrap_or_default(),
             files: order.changed.is_everything().then_some(files),
-            repositories: found.repositories,
+            repositories: found.repositories.clone(),
+            has_unread,
             deleted_lately: self.guard.deleted_lately(),
         };
         let Some(deletions) = losses::decide(&self.record, changes) else {
@@ -151,9 +231,16 @@ impl FolderWorker<OneWayRounds> {
             self.record.has_put_back = true;
             return Box::pin(self.round(RoundOrder { changed: ChangedPaths::everything(), ..order })).await;
         };
+        if !has_unread {
+            self.count_deletions(&deletions);
+        }
         self.put_back(deletions, previous.as_ref(), &mut transaction, &mut skipped).await?;
+        self.record.has_put_back |= is_overtaken || order.overtakes;
+        self.revisit.merge(found.later.clone());
         self.revisit.extend(skipped.iter().map(|entry| changed_path(&path, Path::new(&entry.path))));
-        self.direction.skipped = skipped.into();
+        if !order.overtakes {
+            self.direction.skipped = skipped.into();
+        }
 
         let replicas = transaction.replicas();
         let is_marked = |old: &Publication| old.writer_kind() == Some(WriterKind::Sync) && old.replicas == replicas;
@@ -162,6 +249,7 @@ impl FolderWorker<OneWayRounds> {
             |old: &EditableTree| old.root().hash == link.cid.hash && old.head.lineage.attributes == attributes;
         let is_saved = standing.is_exact && !order.reread && previous.as_ref().is_some_and(is_same);
         if !is_first && !takes_over && is_settled && is_saved {
+            self.end_intake(&order, &found);
             self.save().await?;
             return Ok(None);
         }
@@ -170,9 +258,10 @@ impl FolderWorker<OneWayRounds> {
         // After a loss, every chunk is confirmed.
         match sent.filter(|_| previous.is_none()) {
             Some(sent) => transaction.set_sent_root(link.cid, attributes, sent),
-            None => transaction.set_root(link.cid, attributes, previous.filter(|_| !order.reread)),
+            None => transaction.set_root(link.cid, attributes, base.filter(|_| !order.reread)),
         }
         let version = transaction.commit(Durability::Copies).await?;
+        self.end_intake(&order, &found);
         let publication = &version.publication;
         self.record.base = Some(BaseVersion::of(publication).to_bytes());
         // A tree that is sent again unchanged makes no version.
@@ -181,6 +270,21 @@ impl FolderWorker<OneWayRounds> {
             (Some(publication.version), publication.time_milliseconds);
         self.save().await?;
         Ok(Some(version))
+    }
+
+    /// Notes that all is saved which the walk has read.
+    fn end_intake(&mut self, order: &RoundOrder, found: &GuideFindings) {
+        let watch = &mut *lock(&self.save_watch);
+        if order.overtakes {
+            watch.note_saved(&found.read_in_passing);
+            if found.allowance.is_used_up() && found.has_read {
+                self.inbox.report(found.later.paths().cloned());
+            }
+        } else {
+            lock(&self.intake).succeed(!found.later.is_empty());
+            watch.keep_unsaved(|path| found.unsaved.contains(path) || self.busy.has(path));
+        }
+        watch.note_busy(&self.busy);
     }
 
     /// Returns the `previous` version if it is a folder with the key of the next, and can be read. Fails if a part of it
@@ -218,13 +322,21 @@ impl FolderWorker<OneWayRounds> {
     }
 
     /// Stores what is new in the changed directories.
-    async fn walk(
-        &mut self,
-        order: &RoundOrder,
-        previous: Option<&EditableTree>,
-        transaction: &Transaction,
-        accepts_mounts: bool,
-    ) -> Result<(StagedFolder, GuideFindings)> {
+    async fn walk(&mut self, order: &RoundOrder, begun: &BegunVersion) -> Result<FinishedWalk> {
+        let BegunVersion { transaction, rights: RoundRights { accepts_mounts, .. }, .. } = begun;
+        let accepts_mounts = *accepts_mounts;
+        let previous = begun.previous.as_ref();
+        let may_be_partial = begun.may_be_partial(order);
+        let scope = match previous {
+            Some(previous) if order.overtakes => {
+                WalkScope::Overtaking(self.saved_sizes(&order.changed, previous).await)
+            }
+            _ if may_be_partial && lock(&self.intake).prefers_small() => WalkScope::Small,
+            _ => WalkScope::All,
+        };
+        if !order.overtakes {
+            lock(&self.intake).room.begin_round();
+        }
         let guide = Arc::new(RoundGuide {
             changed: order.changed.clone(),
             watcher: self.watcher.clone(),
@@ -236,6 +348,10 @@ impl FolderWorker<OneWayRounds> {
             closed: order.closed.clone(),
             mounts: if accepts_mounts { BTreeSet::new() } else { self.record.mounts.clone() }.into(),
             postponed_before: (order.decision.is_none() && previous.is_some()).then(|| self.busy.clone()),
+            intake: self.intake.clone(),
+            scope,
+            pace: Arc::default(),
+            open_files: Default::default(),
             found: Default::default(),
         });
         let links: Arc<dyn PreviousVersion> = match previous {
@@ -247,7 +363,9 @@ impl FolderWorker<OneWayRounds> {
         let filter = self.inbox.filter.clone();
         let given = exclude.clone();
         let top = self.record.path();
-        tokio::task::spawn_blocking(move || filter.set_given(&given, &top)).await.map_err(std::io::Error::from)?;
+        if !order.overtakes {
+            tokio::task::spawn_blocking(move || filter.set_given(&given, &top)).await.map_err(std::io::Error::from)?;
+        }
         let read = ReadOptions {
             chunker: ChunkerKind::for_versions(key.is_some()),
             key,
@@ -263,7 +381,16 @@ impl FolderWorker<OneWayRounds> {
         if order.changed.is_everything() {
             self.inbox.filter.begin_whole_scan();
         }
-        let staged = self.deps.ingest.stage_folder(&path, options, (guide.clone(), links), &order.progress).await;
+        let staging = {
+            let ingest = self.deps.ingest.clone();
+            let path = path.clone();
+            let guide = guide.clone();
+            let progress = order.progress.clone();
+            async move { ingest.stage_folder(&path, options, (guide, links), &progress).await }.boxed()
+        };
+        let may_be_passed = may_be_partial && previous.is_some() && !order.overtakes;
+        let (staged, is_overtaken) =
+            if may_be_passed { self.let_others_pass(staging, &guide.pace).await } else { (staging.await, false) };
         if let Ok(StagedFolder { skipped, .. }) = &staged {
             let unlisted: Vec<_> = skipped.iter().map(|entry| changed_path(&path, Path::new(&entry.path))).collect();
             self.settle_patterns(&order.changed, &unlisted);
@@ -279,13 +406,22 @@ impl FolderWorker<OneWayRounds> {
         self.record.has_all_mounts |= order.changed.is_everything();
         let mut found = std::mem::take(&mut *lock(&guide.found));
         self.busy = std::mem::take(&mut found.postponed);
-        Ok((staged, found))
+        Ok(FinishedWalk { staged, found, is_overtaken })
+    }
+
+    /// Tells the guard what goes, or else has the folder ask about it.
+    fn count_deletions(&mut self, deletions: &RetainedEntries) {
+        if deletions.waiting.is_empty() {
+            self.guard.count_deleted(deletions.vanished);
+        }
+        self.record.deletions_wait = !deletions.waiting.is_empty();
+        self.guard.vanished = deletions.vanished;
     }
 
     /// Puts the entries of the `previous` version back that must not count as deleted yet.
     async fn put_back(
         &mut self,
-        RetainedEntries { waiting, unmounted, vanished, files }: RetainedEntries,
+        RetainedEntries { waiting, unmounted, files, .. }: RetainedEntries,
         previous: Option<&EditableTree>,
         transaction: &mut Transaction,
         skipped: &mut Vec<SkippedEntry>,
@@ -294,12 +430,7 @@ impl FolderWorker<OneWayRounds> {
             let path = self.record.path().join(entry.path.join("/")).to_string_lossy().into_owned();
             skipped.push(SkippedEntry { path, reason: format!("{UNMOUNTED}; its previous version is kept") });
         }
-        if waiting.is_empty() {
-            self.guard.count_deleted(vanished);
-        }
         self.record.files = files;
-        self.record.deletions_wait = !waiting.is_empty();
-        self.guard.vanished = vanished;
         self.record.has_put_back = !waiting.is_empty() || !unmounted.is_empty();
         let links = previous.filter(|_| transaction.preserves()).map(|tree| PreviousLinks::new(&self.deps.fs, tree));
         for entry in waiting.into_iter().chain(unmounted) {

@@ -3,8 +3,14 @@
 use std::{fs::File, io, sync::Arc};
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use p2p_node_content::{export::ContentWriter, scanner::is_two_way_directory};
+use futures::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use p2p_node_content::{
+    export::{ContentWriter, DiskSources},
+    scanner::is_two_way_directory,
+};
 use p2p_node_fs::{
     tree::TreePath,
     two_way::{EntryReader, RepositoryMember, StoredMember},
@@ -21,9 +27,13 @@ use super::{
     FolderDisk,
     disk::RESERVED,
     entry::{DiskEntry, EntryDigest, MemberDirectory, locate_member},
+    partial::{PartialStem, open_partial},
+    record::MIN_REUSED_BYTES,
     repository::{StoredObjects, stored_objects},
+    twins::bytes_of,
     unblock,
 };
+use crate::sync::intake::SMALL_BYTES;
 
 /// Bytes per visit of a blocking thread.
 const WRITE_BYTES: usize = 1 << 20;
@@ -47,57 +57,74 @@ pub(super) struct SlotWriter {
     pub(super) progress: watch::Sender<JobProgress>,
     pub(super) slot: u64,
     pub(super) kind: StateKind,
-    /// An equal file, or the repository that is replaced.
-    pub(super) source: Option<Arc<LocalSource>>,
+    /// A file that the record has with the same content.
+    pub(super) equal: Option<Arc<LocalSource>>,
+    /// The entry whose place it takes, or whose conflict copy it is.
+    pub(super) replaced: Option<Arc<LocalSource>>,
+    /// `None` in a small round, which may be overtaking a download to the same place.
+    pub(super) partial: Option<PartialStem>,
+    /// Whether it belongs to a long transfer.
+    pub(super) is_bulk: bool,
     /// Whether each file is synced, or else the caller syncs the disk.
     pub(super) syncs: bool,
 }
 
+/// A file of an entry that is whole on the disk.
+#[derive(Debug)]
+pub(super) struct WrittenMember {
+    path: String,
+    digest: EntryDigest,
+    /// The partial that has it, if it is not in the slot yet.
+    partial: Option<String>,
+}
+
 impl SlotWriter {
-    /// Writes all files of `content`, and returns its digest.
-    pub(super) async fn write(&self, content: &EntryContent) -> io::Result<EntryDigest> {
+    /// Writes all files of `content`. Its slot is whole only after [`fill_slot`](Self::fill_slot).
+    pub(super) async fn write(&self, content: &EntryContent) -> io::Result<Vec<WrittenMember>> {
         if content.kind != StateKind::Repository {
-            let digests = self.write_members(content.links("").collect(), content.mode).await?;
-            if !content.logs.is_empty() {
-                let writer = self.clone();
-                return unblock(move || writer.digest()).await;
-            }
-            return Ok(group_id(digests.iter().map(|(path, digest)| (&**path, *digest))));
+            return self.write_members(content.links("").collect(), content.mode).await;
         }
         let listed = self.reader.list(content.node).await.map_err(io::Error::other)?;
         let objects = stored_objects(&self.reader, &listed).await;
         let writer = self.clone();
         let mode = content.mode;
-        let missing = unblock(move || writer.lay_out_repository(listed, &objects, mode)).await?;
-        self.write_members(missing, None).await?;
-        let writer = self.clone();
-        unblock(move || {
-            let (private, slot) = writer.locate("")?;
+        let (mut missing, linked) = unblock(move || writer.lay_out_repository(listed, objects, mode)).await?;
+        let checks = stream::iter(linked).map(|(path, stored)| self.unlink_if_different(path, stored));
+        let different: Vec<_> = checks.buffer_unordered(CONCURRENT_MEMBERS).try_collect().await?;
+        missing.extend(different.into_iter().flatten());
+        self.write_members(missing, None).await
+    }
+
+    /// Moves the `members` from their partials into the slot, and returns the entry's digest. Blocks.
+    pub(super) fn fill_slot(&self, members: &[WrittenMember]) -> io::Result<EntryDigest> {
+        for member in members {
+            if let Some(partial) = &member.partial {
+                let (above, name) = self.locate(&member.path)?;
+                self.disk.private.rename(partial, &above, name)?;
+            }
+        }
+        let (private, slot) = self.locate("")?;
+        if self.kind == StateKind::Repository {
             // The digest is taken afterwards, so these settings are no change to send back.
-            let abilities = writer.disk.abilities;
+            let abilities = self.disk.abilities;
             let disk = platform::GitDisk {
                 keeps_modes: abilities.keeps_modes,
                 lacks_links: abilities.names.lacks_links,
                 folds_case: abilities.names.folds_case,
             };
-            let replaced = writer.locate_source("").and_then(|(above, name)| above.open_directory(name)).ok();
+            let replaced = self.locate_in(&self.replaced, "").and_then(|(above, name)| above.open_directory(name)).ok();
             disk.adapt_repository(&private.open_directory(&slot)?, replaced.as_ref())?;
-            writer.digest()
-        })
-        .await
-    }
-
-    /// Reads the group that it has written.
-    fn digest(&self) -> io::Result<EntryDigest> {
-        let (private, slot) = self.locate("")?;
+        } else if let [only] = members {
+            return Ok(group_id([(&*only.path, only.digest)]));
+        }
         DiskEntry::at(&private, &slot)?.ok_or(io::ErrorKind::NotFound)?.digest(&private, &slot)
     }
 
-    /// Returns the digest of each. `mode` is that of the entry's own file.
-    async fn write_members(&self, members: MemberLinks, mode: Option<u32>) -> io::Result<Vec<(String, EntryDigest)>> {
-        let written = stream::iter(members).map(|(path, link)| async move {
-            let digest = self.write_member(&path, link, if path.is_empty() { mode } else { None }).await?;
-            Ok((path, digest))
+    /// `mode` is that of the entry's own file.
+    async fn write_members(&self, members: MemberLinks, mode: Option<u32>) -> io::Result<Vec<WrittenMember>> {
+        let written = stream::iter(members).map(|(path, link)| {
+            let mode = mode.filter(|_| path.is_empty());
+            self.write_member(path, link, mode)
         });
         written.buffer_unordered(CONCURRENT_MEMBERS).try_collect().await
     }
@@ -106,65 +133,136 @@ impl SlotWriter {
         locate_member(self.kind, &self.disk.private, &self.slot.to_string(), path)
     }
 
-    fn locate_source(&self, path: &str) -> io::Result<(Dir, String)> {
-        let source = self.source.as_ref().ok_or(io::ErrorKind::NotFound)?;
+    /// Fails for a cloud's placeholder, which a read would download.
+    fn locate_in(&self, source: &Option<Arc<LocalSource>>, path: &str) -> io::Result<(Dir, String)> {
+        let source = source.as_ref().ok_or(io::ErrorKind::NotFound)?;
         let directory = source.directory.as_ref().map(|path| self.disk.open_path(path, None)).transpose()?;
         let (above, name) =
             locate_member(self.kind, directory.as_ref().unwrap_or(&self.disk.private), &source.name, path)?;
+        if above.has_placeholder(name.as_ref()) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
         Ok((above.open_directory(".")?, name))
     }
 
-    /// Makes a repository's directories, and links the objects that the old one has. Returns the other files.
+    /// Makes a repository's directories, and links the objects that the old one seems to have. Returns the other
+    /// files, and those objects.
     fn lay_out_repository(
         &self,
         members: Vec<RepositoryMember>,
-        objects: &StoredObjects,
+        mut objects: StoredObjects,
         mode: Option<u32>,
-    ) -> io::Result<MemberLinks> {
+    ) -> io::Result<(MemberLinks, StoredObjects)> {
         let make_directory = |(above, name): (MemberDirectory<'_>, String), mode| {
             above.create_directory(&name, 0o777)?;
             self.disk.adopt(&above.open_directory(name)?, mode)
         };
         make_directory(self.locate("")?, mode)?;
         let mut missing = Vec::new();
+        let mut linked = StoredObjects::new();
         for RepositoryMember { path, link, is_directory } in members {
             let (above, name) = self.locate(&path)?;
             let link_old = |stored: &EntryContent| {
-                let Ok((old, name)) = self.locate_source(&path) else { return false };
-                old.status_of(&name).is_ok_and(|found| found.kind == FileKind::File && found.size >= stored.size)
+                let Ok((old, name)) = self.locate_in(&self.replaced, &path) else { return false };
+                old.status_of(&name).is_ok_and(|found| found.kind == FileKind::File && found.size == stored.size)
                     && old.hard_link(&name, &above, &name).is_ok()
             };
             if is_two_way_directory(&name) {
                 return Err(io::Error::other(RESERVED));
             } else if is_directory {
                 make_directory((above, name), None)?;
-            } else if !objects.get(&path).is_some_and(link_old) {
+            } else if let Some(stored) = objects.remove(&path).filter(link_old) {
+                linked.insert(path, stored);
+            } else {
                 missing.push((path, link));
             }
         }
-        Ok(missing)
+        Ok((missing, linked))
     }
 
-    async fn write_member(&self, path: &str, link: ChildLink, mode: Option<u32>) -> io::Result<EntryDigest> {
-        let context = || (self.clone(), path.to_owned());
-        let (mut metadata, mut pieces) = match self.reader.open(link).await.map_err(io::Error::other)? {
+    /// Checks a linked object, whose name says nothing about a bad sector or ransomware. Returns it if it must be
+    /// fetched after all.
+    async fn unlink_if_different(&self, path: String, stored: EntryContent) -> io::Result<Option<(String, ChildLink)>> {
+        let opened = self.in_slot(&path, |above, name| above.open_file(name)).await;
+        if let Ok(file) = opened
+            && self.reader.is_cut_of(&stored, &stored, bytes_of(file)).await
+        {
+            return Ok(None);
+        }
+        self.in_slot(&path, |above, name| above.remove_file(name)).await?;
+        Ok(Some((path, stored.node)))
+    }
+
+    /// Does blocking `work` on the slot's member at `path`.
+    async fn in_slot<T: Send + 'static>(
+        &self,
+        path: &str,
+        work: impl FnOnce(&Dir, String) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let writer = self.clone();
+        let path = path.to_owned();
+        unblock(move || writer.locate(&path).and_then(|(above, name)| work(&above, name))).await
+    }
+
+    /// Opens what this disk may have of the member at `path`. Blocks.
+    fn disk_sources(&self, path: &str, partial: Option<&str>) -> DiskSources {
+        let mut sources = DiskSources::default();
+        if let Some(partial) = partial {
+            sources.add_partial(&self.disk.private, partial);
+        }
+        if let Ok((above, name)) = self.locate_in(&self.replaced, path) {
+            sources.add_replaced(&above, &name);
+        }
+        sources
+    }
+
+    async fn write_member(&self, path: String, link: ChildLink, mode: Option<u32>) -> io::Result<WrittenMember> {
+        let context = || (self.clone(), path.clone());
+        let is_worth_reuse = link.tsize >= MIN_REUSED_BYTES;
+        let partial = self.partial.as_ref().filter(|_| is_worth_reuse).map(|stem| stem.name(&path));
+        let mut sources = DiskSources::default();
+        if is_worth_reuse {
+            let (writer, path) = context();
+            let partial = partial.clone();
+            sources = unblock(move || Ok(writer.disk_sources(&path, partial.as_deref()))).await?;
+        }
+        let opened = self.reader.download(link, sources, self.is_bulk || link.tsize >= SMALL_BYTES).await;
+        let (mut metadata, pieces) = match opened.map_err(io::Error::other)? {
             StoredMember::File(metadata, pieces) if self.kind != StateKind::Link => (metadata, pieces),
             StoredMember::Link(target) if self.kind != StateKind::File => {
-                let (writer, path) = context();
                 let digest = blake3::hash(&target).into();
-                unblock(move || writer.locate(&path).and_then(|(above, name)| above.create_symlink(name, &target)))
-                    .await?;
-                return Ok(digest);
+                self.in_slot(&path, move |above, name| above.create_symlink(name, &target)).await?;
+                return Ok(WrittenMember { path, digest, partial: None });
             }
             _ => return Err(io::Error::other("its content is of another kind than its sender says")),
         };
         metadata.mode = mode.or(metadata.mode);
-        if self.kind == StateKind::File && self.source.is_some() {
-            let (writer, path) = context();
-            if let Some(digest) = unblock(move || writer.copy_source(&path, metadata)).await? {
-                return Ok(digest);
+        if self.equal.is_some() {
+            let (writer, member) = context();
+            if let Some(digest) = unblock(move || writer.copy_source(&member, metadata)).await? {
+                return Ok(WrittenMember { path, digest, partial: None });
             }
         }
+        let written = self.write_pieces(&path, partial.as_deref(), pieces, metadata).await;
+        // A file that has filled the disk must go before the record is written.
+        if let Err(why) = &written
+            && matches!(why.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+            && let Some(partial) = partial.clone()
+        {
+            let disk = self.disk.clone();
+            let _was_never_made = unblock(move || disk.private.remove_file(partial)).await;
+        }
+        Ok(WrittenMember { path, digest: written?, partial })
+    }
+
+    /// Writes the member at `path` into its `partial`, or without one into the slot.
+    async fn write_pieces(
+        &self,
+        path: &str,
+        partial: Option<&str>,
+        mut pieces: BoxStream<'static, Result<Bytes, String>>,
+        metadata: FileMetadata,
+    ) -> io::Result<EntryDigest> {
         let mut output = None;
         let mut hasher = Box::new(blake3::Hasher::new());
         loop {
@@ -176,12 +274,17 @@ impl SlotWriter {
                 bytes += piece.len();
                 batch.push(piece);
             }
-            let (writer, path) = context();
+            let writer = self.clone();
+            let path = path.to_owned();
+            let partial = partial.map(str::to_owned);
             let is_last = bytes < WRITE_BYTES;
             let grown = unblock(move || {
-                let output = match output {
-                    Some(begun) => begun,
-                    None => ContentWriter::of_empty(writer.create(&path)?.into()),
+                let output = match (output, partial) {
+                    (Some(begun), _) => begun,
+                    (None, Some(partial)) => {
+                        ContentWriter::resume(open_partial(&writer.disk.private, &partial)?.into())?
+                    }
+                    (None, None) => ContentWriter::of_empty(writer.create(&path)?.into()),
                 };
                 append(&output, &mut hasher, &batch)?;
                 // The disk then works while the rest of the batch is fetched.
@@ -221,15 +324,14 @@ impl SlotWriter {
 
     /// Copies the equal file, which shares its blocks where the disk can. Returns `None` if it has changed.
     fn copy_source(&self, path: &str, metadata: FileMetadata) -> io::Result<Option<EntryDigest>> {
-        let place = self.locate_source(path).ok().filter(|(above, name)| !above.has_placeholder(name.as_ref()));
-        let Some(mut source) = place.and_then(|(above, name)| above.open_file(name).ok()) else {
+        let Ok(mut source) = self.locate_in(&self.equal, path).and_then(|(above, name)| above.open_file(name)) else {
             return Ok(None);
         };
         let mut copy = self.create(path)?;
         let bytes = io::copy(&mut source, &mut copy).unwrap_or_default();
         let (above, name) = self.locate(path)?;
         let digest = Some(blake3::Hasher::new().update_reader(above.open_file(&name)?)?.finalize().into());
-        if self.source.as_ref().is_none_or(|source| source.digest != digest) {
+        if self.equal.as_ref().is_none_or(|source| source.digest != digest) {
             return above.remove_file(name).map(|()| None);
         }
         self.progress.send_modify(|progress| progress.bytes += bytes);
@@ -240,7 +342,9 @@ impl SlotWriter {
 /// Writes `pieces` after the bytes that `hasher` has seen.
 fn append(output: &ContentWriter, hasher: &mut blake3::Hasher, pieces: &[Bytes]) -> io::Result<()> {
     for piece in pieces {
-        output.write_at(piece, hasher.count())?;
+        if !output.has_at(piece, hasher.count()) {
+            output.write_at(piece, hasher.count())?;
+        }
         hasher.update(piece);
     }
     Ok(())

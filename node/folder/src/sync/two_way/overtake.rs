@@ -23,45 +23,21 @@ use p2p_protocol::two_way::{Dot, StateKind};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    OpenFolder, child_path,
+    OpenFolder,
+    admission::SmallEntries,
+    child_path,
     read::{EntryToRead, ReadEntry, ReadPlace},
     record::TwoWayRecord,
     round::{TwoWayOrder, TwoWayRound},
-    scan::{DirectoryOnDisk, FolderScan},
+    scan::{DirectoryOnDisk, FolderScan, ScannedFile},
     send::FoundChanges,
     wanted::WantedFile,
 };
 use crate::sync::{
     FolderSyncError, Result,
+    intake::{SMALL_FILES, SmallAllowance, head_start, pause_after},
     worker::{AwaitedWork, RoundCause},
 };
-
-/// What one overtaking round carries in each direction: a few seconds of a slow line.
-pub(super) const SMALL_BYTES: u64 = 4 << 20;
-const SMALL_FILES: usize = 256;
-/// A transfer that ends within this time is not worth a second look at the folder.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// A transfer runs alone for this many times as long as a look takes, so that a first sync stays linear in its files.
-const PAUSE_PER_SEARCH: u32 = 10;
-
-/// What an overtaking round has taken on so far.
-#[derive(Default)]
-pub(super) struct SmallAllowance {
-    files: usize,
-    bytes: u64,
-}
-
-impl SmallAllowance {
-    /// Returns whether one more entry fits. A repository never does, because its size is unknown.
-    fn take(&mut self, kind: StateKind, size: u64) -> bool {
-        let fits = kind != StateKind::Repository && self.files < SMALL_FILES && size < SMALL_BYTES - self.bytes;
-        if fits {
-            self.files += 1;
-            self.bytes += size;
-        }
-        fits
-    }
-}
 
 /// What a change on the disk replaces, and in which directory.
 #[derive(PartialEq, Eq, Debug)]
@@ -77,11 +53,17 @@ impl ChangeBase {
     }
 }
 
+#[derive(Debug)]
+struct SentFile {
+    base: ChangeBase,
+    stamp: Option<u64>,
+}
+
 /// The files that a round is sending or receiving.
 #[derive(Default, Debug)]
 pub(super) struct LongTransfer {
-    sending: HashMap<TreePath, ChangeBase>,
-    /// A few small files that were found together with large ones, and need not wait for them.
+    sending: HashMap<TreePath, SentFile>,
+    /// The smallest of those, which need not wait for the others: a note among photos.
     hurried: HashSet<TreePath>,
     receiving: HashSet<Dot>,
     slots: Range<u64>,
@@ -90,19 +72,18 @@ pub(super) struct LongTransfer {
 impl LongTransfer {
     pub(super) fn upload(record: &TwoWayRecord, scan: &FolderScan, changed: &[(usize, String)]) -> Self {
         let mut transfer = Self::default();
-        let mut allowance = SmallAllowance::default();
-        let mut are_few = true;
         for (index, name) in changed {
             let scanned = &scan.directories[*index];
-            let file = &scanned.files[name];
-            if file.size < SMALL_BYTES && are_few {
-                are_few = allowance.take(file.kind, file.size);
-                transfer.hurried.insert(child_path(&scanned.path, name));
-            }
-            transfer.sending.insert(child_path(&scanned.path, name), ChangeBase::of(record, scanned, name));
+            let sent = SentFile { base: ChangeBase::of(record, scanned, name), stamp: scanned.files[name].stamp };
+            transfer.sending.insert(child_path(&scanned.path, name), sent);
         }
-        if !are_few || transfer.hurried.len() == changed.len() {
-            transfer.hurried.clear();
+        let mut smallest = changed.to_vec();
+        keep_smallest(scan, &mut smallest, |_, _| true);
+        // Of many equally small files, none deserves a round of its own.
+        if smallest.len() < changed.len().min(SMALL_FILES) {
+            transfer
+                .hurried
+                .extend(smallest.iter().map(|(index, name)| child_path(&scan.directories[*index].path, name)));
         }
         transfer
     }
@@ -112,34 +93,43 @@ impl LongTransfer {
         Self { receiving, slots, ..Self::default() }
     }
 
-    /// Leaves the changes in `found` that may pass. Returns whether others are unread, which may be moved files.
+    /// Leaves the changes in `found` that may pass, and returns whether another small round would find more.
     pub(super) fn leave_small_changes(&self, found: &mut FoundChanges) -> bool {
-        let FoundChanges { scan, changed, changed_slots, .. } = found;
-        let count = changed.len() + mem::take(changed_slots).len();
-        let checkouts: HashSet<_> = changed
-            .iter()
-            .filter(|(_, name)| name == ".git")
-            .map(|(index, _)| &scan.directories[*index].path[..])
-            .collect();
-        changed.sort_by_cached_key(|(index, name)| scan.directories[*index].files[name].size);
-        let mut allowance = SmallAllowance::default();
-        changed.retain(|(index, name)| {
-            let scanned = &scan.directories[*index];
-            let path = child_path(&scanned.path, name);
-            let is_taken = self.sending.contains_key(&path) && !self.hurried.contains(&path);
-            // A work tree goes with its repository.
-            let is_checked_out = (0..path.len()).any(|end| checkouts.contains(&path[..end]));
-            !is_taken && !is_checked_out && allowance.take(scanned.files[name].kind, scanned.files[name].size)
-        });
-        changed.sort();
-        changed.len() < count || !self.sending.is_empty()
+        let count = found.changed.len() + mem::take(&mut found.changed_slots).len();
+        let is_free = |path: &TreePath, file: &ScannedFile| {
+            let is_as_sent = |sent: &SentFile| sent.stamp == file.stamp && sent.stamp.is_some();
+            self.hurried.contains(path) || !self.sending.get(path).is_some_and(is_as_sent)
+        };
+        let allowance = keep_smallest(&found.scan, &mut found.changed, is_free);
+        // The files that are not read may be ones that have moved.
+        found.has_more |= found.changed.len() < count || !self.sending.is_empty();
+        allowance.is_used_up()
     }
 
     pub(super) fn lets_pass(&self, step: &WantedFile, allowance: &mut SmallAllowance) -> bool {
         step.entry().is_none_or(|entry| {
-            !self.receiving.contains(&entry.dot) && allowance.take(entry.content.kind, entry.content.size)
+            let has_known_size = entry.content.kind != StateKind::Repository;
+            has_known_size && !self.receiving.contains(&entry.dot) && allowance.take(entry.content.size)
         })
     }
+}
+
+/// Leaves the smallest of the `changed` files that are free, as far as they fit into the allowance that it returns.
+fn keep_smallest(
+    scan: &FolderScan,
+    changed: &mut Vec<(usize, String)>,
+    is_free: impl Fn(&TreePath, &ScannedFile) -> bool,
+) -> SmallAllowance {
+    let small = SmallEntries::among(scan, changed);
+    changed.sort_by_cached_key(|(index, name)| scan.directories[*index].files[name].size);
+    let mut allowance = SmallAllowance::default();
+    changed.retain(|(index, name)| {
+        let scanned = &scan.directories[*index];
+        let file = &scanned.files[name];
+        small.has(scanned, name) && is_free(&child_path(&scanned.path, name), file) && allowance.take(file.size)
+    });
+    changed.sort();
+    allowance
 }
 
 /// The stored files of an upload that was overtaken.
@@ -168,7 +158,9 @@ impl FinishedReads {
         found.changed.retain(|(index, name)| {
             let scanned = &mut found.scan.directories[*index];
             let path = child_path(&scanned.path, name);
-            if self.transfer.sending.get(&path) != Some(&ChangeBase::of(&folder.record, scanned, name)) {
+            if self.transfer.sending.get(&path).map(|sent| &sent.base)
+                != Some(&ChangeBase::of(&folder.record, scanned, name))
+            {
                 return true;
             }
             let (Some(file), Some(read)) = (scanned.files.get_mut(name), self.reads.remove(&path)) else { return true };
@@ -195,7 +187,7 @@ impl TwoWayRound<'_> {
         tokio::select! {
             biased;
             result = &mut transfer => return Ok((result, None)),
-            () = sleep(PATIENCE.max(PAUSE_PER_SEARCH * self.search_time)), if may_be_passed => {}
+            () = sleep(head_start(self.search_time)), if may_be_passed => {}
         }
         let described = Arc::new(describe(&lock(&self.folder.0)));
         if !described.hurried.is_empty() {
@@ -216,7 +208,7 @@ impl TwoWayRound<'_> {
             // The small round is never cancelled, and may need permits that the transfer holds.
             tokio::select! {
                 biased;
-                search_time = self.overtake(described.clone(), cause) => pause = Some(PAUSE_PER_SEARCH * search_time?),
+                search_time = self.overtake(described.clone(), cause) => pause = Some(pause_after(search_time?)),
                 () = transfer.as_mut().then(|()| pending()) => {}
             }
         }
@@ -252,6 +244,10 @@ impl TwoWayRound<'_> {
             lock(&self.folder.0).findings.skipped = skipped;
             lock(&self.folder.0).busy_slots = 0..0;
             self.worker.report_busy();
+            if outcome.as_ref().is_ok_and(|outcome| outcome.has_left_small) {
+                lock(&self.worker.inbox.pending).paths.merge(order.changed);
+                self.worker.inbox.report([]);
+            }
             match outcome {
                 Ok(outcome) if outcome.receipt.is_some() => self.worker.schedule.count_version(Instant::now()),
                 Ok(_) => {}

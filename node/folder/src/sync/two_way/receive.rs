@@ -18,17 +18,22 @@ use super::{
     directories::MAX_SINGLE_SYNCS,
     disk::DirectoryCursor,
     entry::EntryDigest,
-    fetch::{LocalSource, SlotWriter},
-    overtake::{LongTransfer, SMALL_BYTES, SmallAllowance},
+    fetch::{LocalSource, SlotWriter, WrittenMember},
+    overtake::LongTransfer,
+    partial::PartialStem,
     record::{FileNote, MIN_REUSED_BYTES, RecordChange},
     round::TwoWayRound,
     small_files,
     swap::{FileSwap, displaced_name},
+    unblock,
     wanted::WantedFile,
 };
-use crate::sync::Result;
+use crate::sync::{
+    Result,
+    intake::{SMALL_BYTES, SmallAllowance},
+};
 
-/// A batch costs four syncs, and is fetched again after a crash.
+/// A batch costs four syncs. After a crash, its files without a partial are fetched again.
 const BATCH_FILES: usize = 4096;
 const BATCH_BYTES: u64 = 128 << 20;
 /// Files that are fetched at once, each with a descriptor and up to 1 MiB beside the readers' shared read-ahead.
@@ -52,6 +57,7 @@ struct StagedStep {
 }
 
 type UnfetchedStep = (StagedStep, (SlotWriter, EntryContent));
+type WrittenStep = (StagedStep, (SlotWriter, io::Result<Vec<WrittenMember>>));
 type FetchedStep = Result<StagedStep, (WantedFile, String)>;
 
 impl StagedStep {
@@ -90,6 +96,7 @@ impl TwoWayRound<'_> {
         let began = Instant::now();
         let mut turn = None;
         let mut allowance = SmallAllowance::default();
+        let mut has_placed = false;
         let mut defers = self.order.overtakes.is_none();
         let mut deferred_sizes = HashMap::new();
         loop {
@@ -97,6 +104,8 @@ impl TwoWayRound<'_> {
             let (deferred_files, deferred_bytes) = self.measure(&deferred, &mut deferred_sizes).await;
             if let Some(transfer) = &self.order.overtakes {
                 wanted.retain(|step| transfer.lets_pass(step, &mut allowance));
+            } else if deferred.is_empty() && !self.snapshot.is_partial {
+                wanted = self.folder.with(move |folder| folder.remove_partials(&wanted).map(|()| wanted)).await?;
             }
             tracing::debug!(files = wanted.len(), "planned what to receive");
             let turn = *turn.get_or_insert_with(|| TURN.max(TURN_PER_PLAN * began.elapsed().max(self.search_time)));
@@ -108,6 +117,7 @@ impl TwoWayRound<'_> {
             let mut has_advanced = false;
             while !left.is_empty() {
                 self.worker.view.send_modify(|view| view.show_work(left.len() as u64 + deferred_files));
+                self.show_arriving(left);
                 let length = batch_length(left);
                 let end = self.take_batch(&left[..length], &wanted).await?;
                 left = &left[length..];
@@ -118,11 +128,24 @@ impl TwoWayRound<'_> {
                 }
             }
             if !has_advanced && deferred.is_empty() {
-                return Ok(false);
+                self.show_arriving(&[]);
+                return Ok(has_placed && allowance.is_used_up());
             }
+            has_placed |= has_advanced;
             // Files that cannot be written must not keep the others waiting.
             defers &= has_advanced;
         }
+    }
+
+    fn show_arriving(&self, steps: &[WantedFile]) {
+        if self.order.overtakes.is_some() {
+            return;
+        }
+        let folder = lock(&self.folder.0);
+        let files = steps.iter().filter(|step| step.file.is_some());
+        let recorded = files.filter(|step| folder.record.directories.contains_key(&step.directory));
+        let paths = recorded.map(|step| super::child_path(&folder.record.path(step.directory), &step.disk_name));
+        lock(&self.worker.save_watch).set_arriving(paths);
     }
 
     /// Returns the files and bytes of the state's `directories`. Each is decoded once, and then `known`.
@@ -285,38 +308,58 @@ impl TwoWayRound<'_> {
         let mut done = Vec::new();
         let mut small = Vec::new();
         let mut large = Vec::new();
+        let is_overtaking = self.order.overtakes.is_some();
+        let bytes = steps.iter().filter_map(|staged| staged.step.size()).fold(0, u64::saturating_add);
         for staged in steps {
             let Some(content) = staged.step.entry().map(|entry| entry.content.clone()) else {
                 done.push(Ok(staged));
                 continue;
             };
+            let is_small = small_files::is_small(&content);
             let writer = SlotWriter {
                 disk: disk.clone(),
                 reader: self.snapshot.reader.clone(),
                 progress: self.order.progress.clone(),
-                source: sources.get(&content.id).cloned(),
+                equal: sources.get(&content.id).filter(|_| content.kind == StateKind::File).cloned(),
+                replaced: (!is_small).then(|| lock(&self.folder.0).replaced_by(&staged.step)).flatten(),
+                partial: (!is_small && !is_overtaking).then(|| PartialStem::of(&staged.step)),
+                is_bulk: bytes >= SMALL_BYTES,
                 kind: content.kind,
                 slot: staged.slot,
                 syncs,
             };
-            let queue = if small_files::is_small(&content) { &mut small } else { &mut large };
+            let queue = if is_small { &mut small } else { &mut large };
             queue.push((staged, (writer, content)));
         }
         async move {
             let groups = stream::iter(small).chunks(small_files::GROUP_FILES).map(fetch_group);
             done.extend(groups.buffer_unordered(small_files::CONCURRENT_GROUPS).concat().await);
-            done.extend(
-                stream::iter(large).map(fetch_one).buffer_unordered(CONCURRENT_FILES).collect::<Vec<_>>().await,
-            );
+            let written = stream::iter(large).map(fetch_one).buffer_unordered(CONCURRENT_FILES).collect().await;
+            done.extend(fill_slots(written).await);
             done
         }
         .boxed()
     }
 }
 
-async fn fetch_one((staged, (writer, content)): UnfetchedStep) -> FetchedStep {
+async fn fetch_one((staged, (writer, content)): UnfetchedStep) -> WrittenStep {
     writer.progress.send_modify(|progress| progress.current = Some(staged.step.disk_name.clone()));
-    staged.with_outcome(writer.write(&content).await)
+    let members = writer.write(&content).await;
+    (staged, (writer, members))
+}
+
+/// Files leave their partials only when the whole batch is written, because no slot outlasts a restart.
+async fn fill_slots(written: Vec<WrittenStep>) -> Vec<FetchedStep> {
+    if written.is_empty() {
+        return Vec::new();
+    }
+    let (steps, entries): (Vec<_>, Vec<_>) = written.into_iter().unzip();
+    let filled =
+        unblock(move || Ok(Vec::from_iter(entries.into_iter().map(|(writer, members)| writer.fill_slot(&members?)))));
+    match filled.await {
+        Ok(digests) => steps.into_iter().zip(digests).map(|(staged, digest)| staged.with_outcome(digest)).collect(),
+        Err(why) => steps.into_iter().map(|staged| Err((staged.step, reason(&why)))).collect(),
+    }
 }
 
 async fn fetch_group(group: Vec<UnfetchedStep>) -> Vec<FetchedStep> {
@@ -330,9 +373,10 @@ async fn fetch_group(group: Vec<UnfetchedStep>) -> Vec<FetchedStep> {
     steps.into_iter().zip(outcomes).map(|(staged, outcome)| staged.with_outcome(outcome)).collect()
 }
 
-/// Removals have batches of their own, because a new file may need the name. Small files wait for no large one.
+/// Removals have batches of their own, because a new file may need the name. A note waits for no photo, and a photo
+/// for no film.
 fn batch_length(steps: &[WantedFile]) -> usize {
-    let class = |step: &WantedFile| step.size().map(|size| size < SMALL_BYTES);
+    let class = |step: &WantedFile| step.size().map(|size| (size < MIN_REUSED_BYTES, size < SMALL_BYTES));
     let mut bytes = 0_u64;
     let fits = |step: &&WantedFile| {
         bytes = bytes.saturating_add(step.size().unwrap_or(0));
@@ -344,6 +388,13 @@ fn batch_length(steps: &[WantedFile]) -> usize {
 impl OpenFolder {
     fn dots_at(&self, step: &WantedFile) -> Option<Vec<(Dot, Dot)>> {
         self.record.file(step.directory, &step.disk_name).map(|note| note.dots.clone())
+    }
+
+    /// Returns the entry on this disk that is likely to share bytes with a step's.
+    fn replaced_by(&self, step: &WantedFile) -> Option<Arc<LocalSource>> {
+        let names = [&step.disk_name, &step.entry()?.name];
+        let name = names.into_iter().find(|name| self.record.file(step.directory, name).is_some())?;
+        Some(LocalSource { directory: Some(self.record.path(step.directory)), name: name.clone(), digest: None }.into())
     }
 
     fn note_failed(&mut self, step: &WantedFile, why: &io::Error) {
@@ -370,8 +421,13 @@ impl OpenFolder {
     /// Returns the steps that nothing is in the way of, so that no file is fetched in vain.
     fn possible(&mut self, mut steps: Vec<WantedFile>) -> io::Result<Vec<WantedFile>> {
         let block_bytes = self.disk.private.disk_space()?.block_bytes;
-        let bytes_of = |step: &WantedFile| step.size().map_or(0, |size| size.saturating_add(block_bytes));
-        let lacking = steps.iter().map(bytes_of).fold(0, u64::saturating_add).saturating_sub(self.room()?);
+        let bytes_of = |folder: &Self, step: &WantedFile| match step.size() {
+            Some(size) if size < MIN_REUSED_BYTES => size + block_bytes,
+            Some(size) => size.saturating_add(block_bytes).saturating_sub(folder.partial_bytes(step)),
+            None => 0,
+        };
+        let lacking =
+            steps.iter().map(|step| bytes_of(self, step)).fold(0, u64::saturating_add).saturating_sub(self.room()?);
         if lacking > 0 {
             // The next round finds the changed ones again.
             self.examine_displaced(lacking);
@@ -380,7 +436,7 @@ impl OpenFolder {
         let mut cursor = DirectoryCursor::default();
         steps.retain(|step| {
             let checked = self.check_replaceable(step.directory, &step.disk_name, &mut cursor).and_then(|_| {
-                let rest = room.checked_sub(bytes_of(step));
+                let rest = room.checked_sub(bytes_of(self, step));
                 room = rest.ok_or_else(|| io::Error::other("the disk has no space for it"))?;
                 Ok(())
             });
@@ -389,19 +445,12 @@ impl OpenFolder {
         Ok(steps)
     }
 
-    /// Finds the entries on this disk that have bytes which the `steps` need.
+    /// Finds the files on this disk that equal those of the `steps`.
     fn sources(&self, steps: &[WantedFile]) -> LocalSources {
         let mut sources = LocalSources::new();
-        let mut needed = HashSet::new();
-        for (step, entry) in steps.iter().filter_map(|step| Some((step, step.entry()?))) {
-            let content = &entry.content;
-            if content.kind == StateKind::Repository {
-                let directory = Some(self.record.path(step.directory));
-                sources.insert(content.id, LocalSource { directory, name: entry.name.clone(), digest: None }.into());
-            } else if content.size >= MIN_REUSED_BYTES && content.logs.is_empty() {
-                needed.insert(content.id);
-            }
-        }
+        let contents = steps.iter().filter_map(WantedFile::entry).map(|entry| &entry.content);
+        let files = contents.filter(|content| content.size >= MIN_REUSED_BYTES && content.logs.is_empty());
+        let mut needed: HashSet<_> = files.map(|content| content.id).collect();
         if needed.is_empty() {
             return sources;
         }

@@ -40,6 +40,8 @@ pub(super) struct TwoWayOrder {
     pub(super) closed: HashSet<TreePath>,
     /// Whether programs were still writing when the round was due.
     pub(super) is_hurried: bool,
+    /// Whether no command waits for it. A command takes each file as it is.
+    pub(super) is_background: bool,
     /// Whether it ends after its first half.
     pub(super) only_sends: bool,
     pub(super) wishes: TwoWayWishes,
@@ -55,7 +57,8 @@ pub(super) struct TwoWayOrder {
 impl TwoWayOrder {
     /// Returns the order of a round that no command waits for.
     pub(super) fn background() -> Self {
-        Self { wishes: TwoWayWishes { wait: CopyWait::BACKGROUND, ..TwoWayWishes::default() }, ..Self::default() }
+        let wishes = TwoWayWishes { wait: CopyWait::BACKGROUND, ..TwoWayWishes::default() };
+        Self { wishes, is_background: true, ..Self::default() }
     }
 }
 
@@ -72,8 +75,10 @@ pub(super) struct TwoWayOutcome {
     pub(super) is_ahead: bool,
     /// Whether that is because the name was begun anew.
     pub(super) is_unrelated: bool,
-    /// Whether the time ran out, so that the next round follows at once.
+    /// Whether it has left files to the next round, which follows at once.
     pub(super) has_more: bool,
+    /// Whether it is a small round that has left files to another.
+    pub(super) has_left_small: bool,
     /// Whether a version could not be merged yet.
     pub(super) is_partial: bool,
 }
@@ -107,13 +112,22 @@ impl<'a> TwoWayRound<'a> {
                 ..outcome
             });
         }
-        let sent = self.send(&mut outcome).await;
+        let mut sent = self.send(&mut outcome).await;
+        if let Err(why) = &sent
+            && self.order.overtakes.is_none()
+            && self.worker.retries_with_fewer(why).await
+        {
+            outcome.has_more = true;
+            sent = Ok(());
+        }
         self.worker.direction.unread = lock(&self.folder.0).findings.skipped.clone();
         // A machine that cannot send, for lack of space say, still receives.
         let receives = !self.order.only_sends && self.snapshot.is_published && lock(&self.folder.0).record.is_joined;
         if receives && self.meet_state().await? {
             let old_places = self.choose_new_places().await?;
-            outcome.has_more |= self.receive().await?;
+            let has_more = self.receive().await?;
+            outcome.has_more |= has_more;
+            outcome.has_left_small |= has_more;
             self.leave_old_places(&old_places).await?;
         }
         sent.map(|()| outcome)

@@ -34,6 +34,7 @@ use super::{
 };
 use crate::sync::{
     FolderSyncError, Result,
+    intake::SMALL_BYTES,
     plan::{GuardFacts, LossHandling},
 };
 
@@ -56,9 +57,13 @@ pub(super) struct FoundChanges {
     pub(super) waiting: u64,
     /// Whether the changes must lose their conflicts.
     pub(super) yields: bool,
+    /// Those of the changed files that seem to be half written.
+    pub(super) unfinished: HashSet<(usize, String)>,
     displaced: Vec<(u64, ReadEntry)>,
     /// Whether some files are not read yet. A vanished one may be among them.
-    has_more: bool,
+    pub(super) has_more: bool,
+    /// Whether one of those may meet a stored file, so that a first contact is not over.
+    pub(super) must_yield_later: bool,
     /// Set if all chunks of the files that were read have just been sent.
     sent: Option<SentCopies>,
 }
@@ -70,10 +75,12 @@ impl TwoWayRound<'_> {
     pub(super) async fn send(&mut self, outcome: &mut TwoWayOutcome) -> Result<()> {
         let has_base = self.recall_base().await;
         let mut found = self.find_changes().await?;
-        self.postpone_busy(&found.scan, &mut found.changed);
+        let were_busy = self.postpone_busy(&mut found);
         if let Some(transfer) = &self.order.overtakes {
+            self.admit(&mut found, &were_busy);
+            outcome.has_left_small = transfer.leave_small_changes(&mut found);
             // A partial scan must not end the guard's question.
-            found.has_more = transfer.leave_small_changes(&mut found) || self.worker.record.deletions_wait;
+            found.has_more |= self.worker.record.deletions_wait;
         }
         self.recognise_stored(&mut found.scan, &mut found.changed).await?;
         if lock(&self.folder.0).record.is_new() && !has_base && !self.order.has_consent {
@@ -85,6 +92,9 @@ impl TwoWayRound<'_> {
                     counts,
                 });
             }
+        }
+        if self.order.overtakes.is_none() {
+            self.admit(&mut found, &were_busy);
         }
         self.folder.with(|folder| folder.flush(HashSet::new())).await?;
         self.worker.save().await?;
@@ -99,10 +109,10 @@ impl TwoWayRound<'_> {
             found = self.find_changes().await?;
             finished.carry_into(&mut found, &mut lock(&self.folder.0));
             // Only now: a file that is never quiet would lose each of its finished reads.
-            self.postpone_busy(&found.scan, &mut found.changed);
-            found.has_more = !found.changed.is_empty() || !found.changed_slots.is_empty();
-            found.waiting += found.changed.len() as u64;
+            let were_busy = self.postpone_busy(&mut found);
+            self.leave_unread(&mut found, &were_busy);
         }
+        let has_looked = !found.scan.directories.is_empty();
         let waiting = found.waiting;
         tracing::debug!(waiting, "stored the files");
         outcome.has_more = found.has_more;
@@ -111,6 +121,12 @@ impl TwoWayRound<'_> {
         let folder = &mut *lock(&self.folder.0);
         folder.findings.unsent = waiting + self.worker.busy.paths().len() as u64;
         folder.must_scan &= outcome.has_more;
+        if has_looked && self.order.overtakes.is_none() {
+            lock(&self.worker.intake).succeed(outcome.has_more);
+        }
+        if outcome.has_more {
+            lock(&self.worker.inbox.pending).closed.extend(self.order.closed.iter().cloned());
+        }
         Ok(())
     }
 
@@ -126,8 +142,12 @@ impl TwoWayRound<'_> {
         }
         let closed = self.order.closed.clone();
         let layout = self.snapshot.layout.clone();
+        let is_background = self.order.is_background;
         let compared = self.folder.with(move |folder| {
             found.changed = folder.changed_files(&found.scan, &closed, &layout);
+            if is_background {
+                found.unfinished = folder.unfinished_files(&found);
+            }
             found.changed_slots = folder.examine_displaced(0);
             let gone = found.scan.gone_files(&folder.record).count();
             folder.findings.unsent = (found.changed.len() + found.changed_slots.len() + gone) as u64;
@@ -188,25 +208,11 @@ impl TwoWayRound<'_> {
         Ok(scanned.await?)
     }
 
-    /// Leaves the files that are being written for a later round, for a while.
-    fn postpone_busy(&mut self, scan: &FolderScan, changed: &mut Vec<(usize, String)>) {
-        if scan.directories.is_empty() {
-            return;
-        }
-        let before = mem::take(&mut self.worker.busy);
-        changed.retain(|(index, name)| {
-            let scanned = &scan.directories[*index];
-            let file = &scanned.files[name];
-            let is_busy = file.is_busy && self.order.is_hurried;
-            !is_busy || !self.worker.busy.postpone(child_path(&scanned.path, name), file.size, &before)
-        });
-    }
-
     /// Stores the changed files, small ones first. Returns them instead if other rounds have overtaken that.
     async fn store(&mut self, found: &mut FoundChanges) -> Result<Option<FinishedReads>> {
         let mut changed = mem::take(&mut found.changed);
         let size = |(index, name): &(usize, String)| found.scan.directories[*index].files[name].size;
-        changed.sort_by_cached_key(|file| size(file) >> 24);
+        changed.sort_by_cached_key(|file| size(file) / SMALL_BYTES);
         let bytes: u64 = changed.iter().map(size).sum();
         self.order.progress.send_modify(|progress| progress.total_bytes = Some(progress.bytes + bytes));
         let mut jobs: Vec<_> = found.changed_slots.iter().copied().map(EntryToRead::displaced).collect();
@@ -239,6 +245,7 @@ impl TwoWayRound<'_> {
         }
         found.sent = sent.filter(|_| !reuses_objects);
         found.has_more |= is_cut_short;
+        found.must_yield_later |= is_cut_short;
         let findings = &mut lock(&self.folder.0).findings;
         for (EntryToRead { place, name, .. }, read) in done {
             unsent -= u64::from(read.is_ok());
@@ -369,7 +376,7 @@ impl TwoWayRound<'_> {
             plan.add_found(scan);
             found.displaced.iter().for_each(|(slot, read)| plan.add_displaced(*slot, read));
             plan.add_losses(losses);
-            plan.changes.extend((!record.is_joined && !found.has_more).then_some(RecordChange::Joined));
+            plan.changes.extend((!record.is_joined && !found.must_yield_later).then_some(RecordChange::Joined));
             folder.findings.revisit.extend(plan.revisit.clone());
             Ok((plan.write, plan.changes, plan.revisit))
         });

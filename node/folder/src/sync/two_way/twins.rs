@@ -7,7 +7,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{
+    StreamExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
 use p2p_node_fs::tree::composed_path;
 use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::two_way::{ContentId, StateKind, StateLayout};
@@ -66,9 +69,14 @@ impl TwoWayRound<'_> {
         let path = scanned.path.clone();
         let name = name.to_owned();
         let file = unblock(move || disk.open_path(&path, None)?.open_file(name)).await.ok()?;
-        let bytes = stream::try_unfold(file, |file| unblock(move || read_on(file))).map_err(drop).boxed();
+        let bytes = bytes_of(file);
         self.snapshot.reader.is_cut_of(&stored.content, &read.content, bytes).await.then_some(stored.content.id)
     }
+}
+
+/// Streams a file, for a comparison with a stored one.
+pub(super) fn bytes_of(file: File) -> BoxStream<'static, Result<Bytes, ()>> {
+    stream::try_unfold(file, |file| unblock(move || read_on(file))).map_err(drop).boxed()
 }
 
 fn read_on(file: File) -> io::Result<Option<(Bytes, File)>> {

@@ -1,0 +1,120 @@
+//! Small saves overtake a long upload.
+//!
+//! A walk only stores chunks, so small rounds can publish meanwhile. The long round then takes over what they have
+//! saved, and publishes its own reads with that.
+
+use std::{collections::HashMap, future::pending, pin::pin, time::Duration};
+
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, maybe_done},
+};
+use p2p_node_cluster::copies::replicate::UploadPace;
+use p2p_node_fs::{
+    Transaction,
+    tree::{EditableTree, PathChange, TreePath},
+};
+use p2p_node_util::lock;
+use tokio::time::{Instant, sleep};
+
+use super::{OneWayRounds, guide::PreviousLinks, round::RoundOrder};
+use crate::sync::{
+    Result,
+    changes::ChangedPaths,
+    intake::{head_start, pause_after},
+    worker::{AwaitedWork, FolderWorker},
+};
+
+/// A round without a version may have waited for the line, which says nothing about what a look costs.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+impl FolderWorker<OneWayRounds> {
+    /// Waits for a `walk` with this `pace`, and runs small rounds meanwhile. Also returns whether one made a version.
+    pub(super) async fn let_others_pass<T>(&mut self, walk: BoxFuture<'static, T>, pace: &UploadPace) -> (T, bool) {
+        let mut walk = pin!(maybe_done(walk));
+        let mut pause = head_start(Duration::ZERO);
+        let mut has_version = false;
+        loop {
+            let news = async {
+                sleep(pause).await;
+                self.wait_for(AwaitedWork::NewChanges).await
+            };
+            tokio::select! {
+                biased;
+                () = &mut walk => break,
+                _ = news => {}
+            }
+            // The small round may need permits that the walk holds.
+            let began = Instant::now();
+            let has_saved = tokio::select! {
+                biased;
+                has_saved = self.overtake(pace) => has_saved,
+                has_saved = walk.as_mut().then(|()| pending()) => has_saved,
+            };
+            has_version |= has_saved;
+            // After a version, the schedule has a pause of its own.
+            pause = if has_saved { Duration::ZERO } else { pause_after(began.elapsed()).min(MAX_PAUSE) };
+        }
+        (walk.take_output().expect("the loop ends with it"), has_version)
+    }
+
+    /// Runs a small round, and returns whether it has made a version.
+    fn overtake<'a>(&'a mut self, pace: &'a UploadPace) -> BoxFuture<'a, bool> {
+        async move {
+            let due = self.take_new_changes();
+            // A whole round sees to all that this one leaves out, and reports its failures.
+            self.revisit.merge(due.paths.clone());
+            lock(&self.inbox.pending).closed.extend(due.closed);
+            // Without the folder's record, it would read every file.
+            if due.paths.is_everything() {
+                return false;
+            }
+            let _upload_rests = pace.hold().await;
+            let last_step = lock(&self.save_watch).last_step();
+            let outcome = self.round(RoundOrder { changed: due.paths, overtakes: true, ..RoundOrder::default() }).await;
+            // Small saves must not hide that the walk hangs.
+            lock(&self.save_watch).set_last_step(last_step);
+            self.report_busy();
+            match outcome {
+                Ok(Some(_)) => self.schedule.count_version(Instant::now()),
+                Ok(None) => {}
+                Err(ref error) => tracing::debug!(%error, "small changes cannot pass an upload"),
+            }
+            matches!(outcome, Ok(Some(_)))
+        }
+        .boxed()
+    }
+
+    /// Returns the sizes that the `changed` files have in the `previous` version.
+    pub(super) async fn saved_sizes(&self, changed: &ChangedPaths, previous: &EditableTree) -> HashMap<TreePath, u64> {
+        let links = PreviousLinks::new(&self.deps.fs, previous);
+        let mut sizes = HashMap::new();
+        for path in changed.paths() {
+            if let Ok(Some(size)) = links.size(path).await {
+                sizes.insert(path.clone(), size);
+            }
+        }
+        sizes
+    }
+
+    /// Gives the tree of a walk that began at `before` what small rounds have saved up to `now`. Otherwise those files
+    /// would go back in time for one version.
+    pub(super) async fn take_over(
+        &self,
+        before: &EditableTree,
+        now: &EditableTree,
+        transaction: &mut Transaction,
+    ) -> Result<()> {
+        let links = PreviousLinks::new(&self.deps.fs, now);
+        for PathChange { path, new, .. } in self.deps.fs.changed_files(before, now).await? {
+            transaction.reset(&path, new.map(|link| link.cid));
+            if new.is_some()
+                && transaction.preserves()
+                && let Some(link) = links.attributes(&path).await?
+            {
+                transaction.put_attributes(&path, link);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,154 @@
+//! Takes the changed files out of a round that are [busy](crate::sync::busy), or that the [intake](crate::sync::intake)
+//! leaves for later.
+
+use std::{collections::HashSet, mem};
+
+use p2p_node_fs::tree::{TreePath, composed_path};
+use p2p_node_platform::OpenFiles;
+use p2p_node_util::{lock, plain_text::composed};
+use p2p_protocol::two_way::{StateKind, StateLayout};
+
+use super::{
+    OpenFolder, child_path,
+    round::TwoWayRound,
+    scan::{DirectoryOnDisk, FolderScan},
+    send::FoundChanges,
+};
+use crate::sync::{
+    busy::{BusyFiles, BusySign, is_unfinished},
+    intake::{ChangedFile, FileIntake, IntakeVerdict, SMALL_BYTES},
+    room::NO_ROOM,
+    save_watch::WaitCause,
+};
+
+/// Tells the changed entries that may be saved before the others.
+pub(super) struct SmallEntries {
+    /// The work trees of changed repositories, which go with those.
+    checkouts: HashSet<TreePath>,
+}
+
+impl SmallEntries {
+    pub(super) fn among(scan: &FolderScan, changed: &[(usize, String)]) -> Self {
+        let repositories = changed.iter().filter(|(_, name)| name == ".git");
+        Self { checkouts: repositories.map(|(index, _)| scan.directories[*index].path.clone()).collect() }
+    }
+
+    /// A repository is never small, because its size is unknown.
+    pub(super) fn has(&self, scanned: &DirectoryOnDisk, name: &str) -> bool {
+        let file = &scanned.files[name];
+        let is_checked_out = (0..=scanned.path.len()).any(|end| self.checkouts.contains(&scanned.path[..end]));
+        file.kind != StateKind::Repository && file.size < SMALL_BYTES && !is_checked_out
+    }
+}
+
+impl OpenFolder {
+    fn saved_size(&self, scanned: &DirectoryOnDisk, name: &str) -> Option<u64> {
+        Some(self.record.file(scanned.key?, name)?.size)
+    }
+
+    /// Returns those of the changed files that are open for writing, and shorter than their saved versions.
+    pub(super) fn unfinished_files(&self, found: &FoundChanges) -> HashSet<(usize, String)> {
+        let open_files = OpenFiles::default();
+        let is_half_written = |(index, name): &&(usize, String)| {
+            let scanned = &found.scan.directories[*index];
+            let file = &scanned.files[name];
+            let open = || self.disk.open_path(&scanned.path, scanned.identity)?.open_file(name);
+            file.kind == StateKind::File
+                && self.saved_size(scanned, name).is_some_and(|saved| file.size < saved)
+                && open().is_ok_and(|file| is_unfinished(&file, name, &open_files))
+        };
+        found.changed.iter().filter(is_half_written).cloned().collect()
+    }
+}
+
+fn is_stored_too(scanned: &DirectoryOnDisk, name: &str, layout: &StateLayout) -> bool {
+    let Some(number) = layout.find(&composed_path(&scanned.path)) else { return false };
+    layout.directories[number].parts.iter().any(|part| !part.named(&composed(name)).is_empty())
+}
+
+impl TwoWayRound<'_> {
+    /// Leaves the files that are being written for a later round, for a while. Returns those of the last round.
+    pub(super) fn postpone_busy(&mut self, found: &mut FoundChanges) -> BusyFiles {
+        if found.scan.directories.is_empty() {
+            return BusyFiles::default();
+        }
+        let before = mem::take(&mut self.worker.busy);
+        found.changed.retain(|changed| {
+            let scanned = &found.scan.directories[changed.0];
+            let file = &scanned.files[&changed.1];
+            let sign = if found.unfinished.contains(changed) {
+                BusySign::Unfinished
+            } else if file.is_busy && self.order.is_hurried {
+                BusySign::Written
+            } else {
+                return true;
+            };
+            !self.worker.busy.postpone(child_path(&scanned.path, &changed.1), file.size, sign, &before)
+        });
+        lock(&self.worker.save_watch).note_busy(&self.worker.busy);
+        before
+    }
+
+    /// Leaves the files that have changed while the round was overtaken to the next one.
+    pub(super) fn leave_unread(&mut self, found: &mut FoundChanges, were_busy: &BusyFiles) {
+        self.judge(found, were_busy, |intake, file, _| match intake.room.verdict(&file) {
+            IntakeVerdict::Read => IntakeVerdict::Later,
+            verdict => verdict,
+        });
+        found.has_more |= !found.changed_slots.is_empty();
+    }
+
+    /// Leaves the files in `found` that the round is to read. `were_busy` are those that the last round has postponed.
+    pub(super) fn admit(&mut self, found: &mut FoundChanges, were_busy: &BusyFiles) {
+        if self.order.overtakes.is_some() {
+            return self.judge(found, were_busy, |intake, file, _| intake.room.verdict(&file));
+        }
+        if found.scan.directories.is_empty() {
+            return;
+        }
+        let directories = &found.scan.directories;
+        let small = SmallEntries::among(&found.scan, &found.changed);
+        // A user's answer is about the whole folder as this round has found it.
+        let splits = lock(&self.worker.intake).prefers_small()
+            && self.order.answer.is_none()
+            && found.changed.iter().any(|(index, name)| directories[*index].files[name].size >= SMALL_BYTES)
+            && found.changed.iter().any(|(index, name)| small.has(&directories[*index], name));
+        lock(&self.worker.intake).room.begin_round();
+        self.judge(found, were_busy, |intake, file, (scanned, name)| {
+            intake.admit(file, splits && !small.has(scanned, name))
+        });
+    }
+
+    /// Takes the files out of `found` whose verdict is not to read them.
+    fn judge(
+        &mut self,
+        found: &mut FoundChanges,
+        were_busy: &BusyFiles,
+        verdict_of: impl Fn(&mut FileIntake, ChangedFile, (&DirectoryOnDisk, &str)) -> IntakeVerdict,
+    ) {
+        let folder = &mut *lock(&self.folder.0);
+        let intake = &mut *lock(&self.worker.intake);
+        found.changed.retain(|(index, name)| {
+            let scanned = &found.scan.directories[*index];
+            let path = child_path(&scanned.path, name);
+            let on_disk = &scanned.files[name];
+            let saved_size = folder.saved_size(scanned, name);
+            let file = ChangedFile::new(&path, on_disk.size, saved_size, on_disk.stamp.unwrap_or(0));
+            match verdict_of(intake, file, (scanned, name)) {
+                IntakeVerdict::Read => return true,
+                IntakeVerdict::Later => {
+                    self.worker.busy.keep_due(&path, were_busy);
+                    found.has_more = true;
+                    found.must_yield_later |=
+                        !folder.record.is_joined && is_stored_too(scanned, name, &self.snapshot.layout);
+                }
+                IntakeVerdict::NoRoom => {
+                    folder.findings.skip(&scanned.path, name, NO_ROOM);
+                    lock(&self.worker.save_watch).note_unsaved(path, WaitCause::NoRoom);
+                }
+            }
+            found.waiting += 1;
+            false
+        });
+    }
+}

@@ -1,0 +1,75 @@
+//! Lets a download outlast a restart, a pause or a lost connection.
+//!
+//! A file is written to a *partial* in the private directory, which is named after the file's place and not after its
+//! content. So the next attempt finds it, also for a newer version. Nothing in it is used without its hash.
+
+use std::{collections::HashSet, fs::File, io};
+
+use p2p_node_platform::{Dir, FileHandle as _};
+
+use super::{OpenFolder, disk::status_in, record::DirectoryKey, wanted::WantedFile};
+
+const ENDING: &str = ".part";
+
+/// Stands for the place of an entry in the names of its partials.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(super) struct PartialStem(String);
+
+impl PartialStem {
+    fn at(directory: DirectoryKey, disk_name: &str) -> Self {
+        Self(short_hex(&[&directory.to_le_bytes(), disk_name.as_bytes()].concat()))
+    }
+
+    pub(super) fn of(step: &WantedFile) -> Self {
+        Self::at(step.directory, &step.disk_name)
+    }
+
+    /// Returns the name of the partial for the entry's member at `path`.
+    pub(super) fn name(&self, path: &str) -> String {
+        format!("{}.{}{ENDING}", self.0, short_hex(path.as_bytes()))
+    }
+}
+
+/// Two downloads must never share a partial, so it has 128 bits.
+fn short_hex(bytes: &[u8]) -> String {
+    blake3::hash(bytes).to_hex()[..32].to_owned()
+}
+
+/// Opens a partial for reading and writing, or makes it. Blocks.
+pub(super) fn open_partial(private: &Dir, name: &str) -> io::Result<File> {
+    match private.open_file(name) {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => private.create_file(name, 0o666),
+        opened => {
+            // One that was finished has its file's mode already, which may forbid writing.
+            let file = opened?;
+            let _disk_has_no_modes = file.set_mode(file.status()?.mode | 0o200);
+            private.open_writable(name)
+        }
+    }
+}
+
+impl OpenFolder {
+    /// Returns the bytes that an earlier attempt has written of a step's file.
+    pub(super) fn partial_bytes(&self, step: &WantedFile) -> u64 {
+        let found = status_in(&self.disk.private, &PartialStem::of(step).name(""));
+        found.ok().flatten().map_or(0, |status| status.size)
+    }
+
+    /// Removes the partials that none of the `wanted` steps will use.
+    pub(super) fn remove_partials(&self, wanted: &[WantedFile]) -> io::Result<()> {
+        let names = self.disk.private.names()?;
+        let partials: Vec<_> =
+            names.iter().filter_map(|name| name.to_str()).filter(|name| name.ends_with(ENDING)).collect();
+        if partials.is_empty() {
+            return Ok(());
+        }
+        let stems: HashSet<_> = wanted.iter().filter(|step| step.file.is_some()).map(PartialStem::of).collect();
+        for name in partials {
+            let stem = name.split('.').next().unwrap_or_default();
+            if !stems.contains(&PartialStem(stem.to_owned())) {
+                self.disk.private.remove_file(name)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,236 @@
+//! One file stops no other, in either kind of folder: not a film, a half-written file, or one that does not fit.
+
+use std::{fs::File, io::Write as _, time::Duration};
+
+use p2p_node::{
+    api::commands::ls::LsInsideRequest,
+    report::{SyncLine, SyncState, WaitingReason},
+    settings::MachineRole,
+};
+use p2p_tests::process::tree::write_random;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::{
+    household::{DESK, Household, NAS, PI, until},
+    machines::Machine,
+};
+
+const MIB: u64 = 1 << 20;
+
+/// Lets the watcher's thread, which reports in real time, keep up with the paused clock.
+async fn until_watched(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    std::thread::sleep(Duration::from_millis(300));
+    until(what, async || {
+        std::thread::sleep(Duration::from_millis(5));
+        condition().await
+    })
+    .await;
+}
+
+/// The desk's folder, of either kind.
+struct DeskFolder {
+    home: Household,
+    two_way: bool,
+}
+
+impl DeskFolder {
+    async fn begin(home: Household, two_way: bool, setup: &str) -> Self {
+        home.sh(DESK, setup);
+        let folder = Self { home, two_way };
+        folder.command(json!({})).await;
+        folder
+    }
+
+    async fn command(&self, mut fields: serde_json::Value) -> SyncLine {
+        fields["two_way"] = self.two_way.into();
+        self.home.sync_with(DESK, fields).await.expect("it is synced")
+    }
+
+    async fn pause(&self) {
+        self.command(json!({ "paused": true })).await;
+    }
+
+    async fn resume(&self) -> SyncLine {
+        self.command(json!({ "paused": false })).await
+    }
+
+    fn write_film(&self, name: &str, mebibytes: u64) {
+        let outside = self.home.machines.home(DESK, "film");
+        write_random(&outside, mebibytes, mebibytes * MIB);
+        std::fs::rename(outside, self.home.docs(DESK).join(name)).expect("a writable directory");
+    }
+
+    async fn line(&self) -> SyncLine {
+        self.home.on(DESK).status().await.folders.remove(0)
+    }
+
+    async fn waits(&self, path: &str, reason: WaitingReason) -> bool {
+        self.line().await.waiting.iter().any(|file| file.path == path && file.reason == reason)
+    }
+
+    async fn stored(&self, path: &str) -> Option<String> {
+        self.home.on(NAS).cat(&format!("docs/{path}")).await.ok().map(|text| text.trim_end().to_owned())
+    }
+
+    /// Returns the stored size of a file at the top.
+    async fn stored_size(&self, name: &str) -> Option<u64> {
+        let lines = self.home.on(NAS).command::<LsInsideRequest>(json!({ "reference": "docs" })).await.ok()?;
+        Some(lines.into_iter().find(|line| line.name == name)?.size)
+    }
+
+    async fn until_stored(&self, path: &str, text: &str) {
+        until_watched(&format!("{path} is {text}"), async || self.stored(path).await.as_deref() == Some(text)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_saves_go_before_a_film_and_pass_it_also_at_the_first_sync() {
+    for two_way in [true, false] {
+        let home = Household::with_slow_lines().await;
+        home.sh(DESK, "put note 0; put d/log 0");
+        let folder = DeskFolder { home, two_way };
+        folder.write_film("film", 60);
+        tokio::join!(folder.command(json!({})), async {
+            folder.until_stored("note", "0").await;
+            until("the film is named", async || folder.waits("film", WaitingReason::Sending).await).await;
+            // A one-way folder rests for ten seconds between versions.
+            sleep(Duration::from_secs(15)).await;
+            folder.home.sh(DESK, "put note 1; put e/new 1; touch -d 2020-01-01 note e/new");
+            folder.until_stored("note", "1").await;
+            folder.until_stored("e/new", "1").await;
+            assert_eq!(folder.stored_size("film").await, None, "the film came first");
+        });
+        assert_eq!(folder.stored_size("film").await, Some(60 * MIB));
+        let history = folder.home.on(NAS).history("docs").await.expect("it exists");
+        let mut notes = Vec::new();
+        for version in history.iter().rev() {
+            notes.push(folder.home.on(NAS).cat(&format!("docs@{}/note", version.version)).await.expect("it is there"));
+        }
+        assert!(notes.is_sorted(), "the note went back in time: {notes:?}");
+        assert!(folder.line().await.waiting.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_small_files_than_one_small_round_takes_pass_a_film() {
+    for two_way in [true, false] {
+        let folder = DeskFolder::begin(Household::with_slow_lines().await, two_way, "put a 0").await;
+        folder.pause().await;
+        folder.write_film("film", 90);
+        tokio::join!(folder.resume(), async {
+            until("the film is named", async || folder.waits("film", WaitingReason::Sending).await).await;
+            sleep(Duration::from_secs(15)).await;
+            let make = "mkdir ../many; for n in $(seq 100 399); do echo $n >../many/$n; done";
+            folder.home.sh(DESK, &format!("{make}; touch -d 2020-01-01 ../many/*; mv ../many/* ."));
+            folder.until_stored("100", "100").await;
+            folder.until_stored("399", "399").await;
+            assert_eq!(folder.stored_size("film").await, None, "the film came first");
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn files_that_move_together_with_a_film_are_never_missing_and_raise_no_question() {
+    for two_way in [true, false] {
+        let setup = "for n in $(seq 30); do put $n.jpg $n; done";
+        let folder = DeskFolder::begin(Household::found(3).await, two_way, setup).await;
+        folder.write_film("film", 5);
+        folder.command(json!({})).await;
+        let first = folder.home.version().await;
+        folder.pause().await;
+        folder.home.sh(DESK, "for file in *; do mv $file moved-$file; done");
+        assert_eq!(folder.resume().await.state, SyncState::InStep);
+        assert_eq!(folder.stored_size("film").await, None);
+        for version in first..=folder.home.version().await {
+            let has = async |name| {
+                folder.home.on(NAS).library.fs().resolve(&format!("docs@{version}/{name}"), false).await.is_ok()
+            };
+            assert!(has("film").await || has("moved-film").await, "version {version} lacks the film");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_half_written_file_waits_until_it_is_closed_or_asked_for_or_overdue() {
+    for two_way in [true, false] {
+        let folder = DeskFolder::begin(Household::found(3).await, two_way, "put f 1234567890").await;
+        let begin_anew = async |text: &str| {
+            let mut file = File::create(folder.home.docs(DESK).join("f")).expect("a writable file");
+            file.write_all(text.as_bytes()).expect("a writable file");
+            until_watched("it is named", async || folder.waits("f", WaitingReason::Unfinished).await).await;
+            file
+        };
+
+        let file = begin_anew("1234").await;
+        folder.home.sh(DESK, "put other 1; touch -d 2020-01-01 other");
+        folder.until_stored("other", "1").await;
+        assert_eq!(folder.stored("f").await.as_deref(), Some("1234567890"));
+        drop(file);
+        folder.until_stored("f", "1234").await;
+
+        let _open = begin_anew("123").await;
+        folder.command(json!({})).await;
+        folder.until_stored("f", "123").await;
+
+        let _open = begin_anew("12").await;
+        folder.until_stored("f", "12").await;
+    }
+}
+
+async fn set_capacity(home: &mut Household, machine: Machine, bytes: u64) {
+    home.restart_with(machine, |settings| settings.capacity_bytes = Some(bytes)).await;
+}
+
+/// Only the NAS stores copies, and has 16 MiB for them.
+async fn cramped() -> Household {
+    let mut home = Household::found(3).await;
+    for machine in [DESK, PI] {
+        home.machines.settings(machine).role = MachineRole::Light;
+        set_capacity(&mut home, machine, 0).await;
+    }
+    set_capacity(&mut home, NAS, 16 * MIB).await;
+    home
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_does_not_fit_is_named_and_tried_again_when_the_room_changes() {
+    for two_way in [true, false] {
+        let mut folder = DeskFolder::begin(cramped().await, two_way, "put a 0; put gone 0; put film old").await;
+        folder.pause().await;
+        folder.write_film("film", 24);
+        folder.write_film("clip", 5);
+        folder.home.sh(DESK, "put a 1; rm gone");
+        let line = folder.resume().await;
+        assert!(line.lacks_room && line.skipped.len() == 1 && line.skipped[0].path.ends_with("film"), "{line:?}");
+        assert!(folder.waits("film", WaitingReason::NoRoom).await && !folder.home.on(DESK).is_safe().await);
+        folder.until_stored("a", "1").await;
+        until("the deletion is saved", async || folder.stored("gone").await.is_none()).await;
+        assert_eq!(folder.stored_size("clip").await, Some(5 * MIB));
+        assert_eq!(folder.stored("film").await.as_deref(), Some("old"));
+
+        // It is tried once more when the failed write's chunks are freed, and then no longer.
+        sleep(Duration::from_secs(1200)).await;
+        let sent = async || folder.home.on(DESK).status().await.transfers.sent_bytes;
+        let before = sent().await;
+        folder.home.sh(DESK, "put a 2; touch -d 2020-01-01 a");
+        folder.until_stored("a", "2").await;
+        sleep(Duration::from_secs(900)).await;
+        assert!(sent().await - before < MIB, "the film was sent in vain");
+
+        set_capacity(&mut folder.home, NAS, 64 * MIB).await;
+        until("the film is saved", async || folder.stored_size("film").await == Some(24 * MIB)).await;
+        until("nothing is left out", async || !folder.line().await.lacks_room).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_does_not_fit_is_tried_again_when_it_changes() {
+    for two_way in [true, false] {
+        let folder = DeskFolder::begin(cramped().await, two_way, "put a 0").await;
+        folder.write_film("film", 24);
+        until_watched("it is named", async || folder.waits("film", WaitingReason::NoRoom).await).await;
+        folder.home.sh(DESK, "truncate -s 5M film; touch -d 2020-01-01 film");
+        until_watched("it is saved", async || folder.stored_size("film").await == Some(5 * MIB)).await;
+    }
+}
