@@ -199,4 +199,11 @@ async fn a_get_brings_the_log_and_leaves_no_other() {
     get("y").await;
     assert_eq!(marks_in(out.path()), "y=1 y.replaced-2=a y.replaced-2-wal=a y.replaced-wal=stray");
     assert_eq!(logs().await.expect("an answer"), []);
+
+    // Only the log has changed since that version.
+    fs::write(out.path().join("y-wal"), log("newer")).expect("a writable directory");
+    let output = out.path().join("y");
+    let request = json!({ "reference": "docs/a/x.db", "output": output, "directory": out.path(), "force": true });
+    home.on(NAS).command::<GetRequest>(request).await.expect("it is written");
+    assert!(marks_in(out.path()).contains("y.replaced-3-wal=newer") && !out.path().join("y-wal").exists());
 }

@@ -85,6 +85,8 @@ pub(super) struct ExportTarget {
     pub(super) record: Arc<ExportRecord>,
     /// Whether the target is from an earlier `get`, and is updated if a survey finds it unchanged.
     pub(super) updates: bool,
+    /// Whether a file had a database's logs beside it. Equal bytes do not make it the wanted database then.
+    had_logs: bool,
     partial: String,
     existing: OverwritePolicy,
     modes: ModePolicy,
@@ -220,6 +222,7 @@ impl ExportTarget {
             merge_into: None,
             record: Arc::default(),
             updates: false,
+            had_logs: false,
             partial,
             existing,
             modes,
@@ -261,6 +264,7 @@ impl ExportTarget {
             let file = made.map_err(|why| target.partial_error(&why))?;
             target.lock(&file)?;
             target.file = Some(Arc::new(file));
+            target.had_logs = target.has_logs();
         }
         Ok(target)
     }
@@ -284,7 +288,7 @@ impl ExportTarget {
 
     /// Returns a directory, and the name in it of the existing target, if the `get` builds on that.
     pub(super) fn base(&self) -> Option<(Arc<Dir>, String)> {
-        (self.updates || self.existing != OverwritePolicy::Refuse).then(|| match &self.merge_into {
+        (self.updates || self.existing != OverwritePolicy::Refuse && !self.had_logs).then(|| match &self.merge_into {
             Some(into) => (into.clone(), ".".to_owned()),
             None => (self.parent.clone(), self.name.clone()),
         })
@@ -296,6 +300,11 @@ impl ExportTarget {
 
     pub(super) fn partial_path(&self) -> PathBuf {
         self.parent_path.join(&self.partial)
+    }
+
+    /// Returns whether SQLite would apply a log to the file that is written. Blocks.
+    fn has_logs(&self) -> bool {
+        self.file.is_some() && companions(&self.name).any(|log| is_database_log(&self.parent, &log))
     }
 
     /// Returns the file type of the existing target, if any.
@@ -334,8 +343,7 @@ impl ExportTarget {
         let error = |why: io::Error| write_error(&self.path().display().to_string(), &why, &self.partial_path());
         self.complete(&finished).map_err(error)?;
         let verified_at = finished.verified_at;
-        let has_logs = self.file.is_some() && companions(&self.name).any(|log| is_database_log(&self.parent, &log));
-        let aside = if has_logs {
+        let aside = if self.has_logs() {
             self.replace_existing().map_err(error)?
         } else if let Some((directory, name)) = self.base().filter(|_| self.updates) {
             self.update(&directory, &name, &finished).map_err(error)?;

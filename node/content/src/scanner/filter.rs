@@ -248,9 +248,11 @@ impl FolderFilter {
         is_directory: bool,
         status_of: &dyn Fn(&str) -> Option<FileStatus>,
     ) -> bool {
+        // A log that is left behind still has rows. But the pattern `work` says nothing about a lone `work-journal`.
+        let was_database = |database: &str| database.contains('.') && self.has_pattern_for(directory, database);
         let is_excluded_database = |database: &str| {
             self.excludes(directory, database, false)
-                && status_of(database).is_some_and(|found| may_be_database(&found))
+                && status_of(database).map_or_else(|| was_database(database), |found| may_be_database(&found))
         };
         self.excludes(directory, name, is_directory)
             || !is_directory && database_of(name).is_some_and(is_excluded_database)

@@ -19,7 +19,7 @@ pub enum HoldCause {
     Syncthing,
     /// Another machine has replaced their file.
     Arrived,
-    /// Their file has vanished from the disk.
+    /// Their file has vanished from the disk, or is being written anew.
     Vanished,
     /// git has replaced their file.
     CheckedOut,
@@ -139,9 +139,13 @@ impl ActiveMemory {
         self.memory.syncthing.as_deref()
     }
 
-    /// Notes a directory, and returns the patterns that are held in it. `is_checkout` says whether git has written its
-    /// pattern file.
-    pub(super) fn note(&mut self, listed: ListedDirectory<'_>, is_checkout: impl Fn() -> bool) -> Vec<HeldPatterns> {
+    /// Notes a directory, and returns the patterns that are held in it. `change_cause` says why a new text of its pattern
+    /// file is no edit, if it is none.
+    pub(super) fn note(
+        &mut self,
+        listed: ListedDirectory<'_>,
+        change_cause: impl Fn() -> Option<HoldCause>,
+    ) -> Vec<HeldPatterns> {
         let ListedDirectory { identity, path, own, inherited, syncthing } = listed;
         let directories = &self.memory.directories;
         let known = directories.get(&identity);
@@ -150,7 +154,11 @@ impl ActiveMemory {
         let mut new = RememberedDirectory { path: path.to_vec(), own, inherited, held: old.held, missed: None };
         match old.own {
             Some(text) if new.own.is_none() => new.hold(text, HoldCause::Vanished),
-            Some(text) if new.own.as_ref() != Some(&text) && is_checkout() => new.hold(text, HoldCause::CheckedOut),
+            Some(text) if new.own.as_ref() != Some(&text) => {
+                if let Some(cause) = change_cause() {
+                    new.hold(text, cause);
+                }
+            }
             _ => {}
         }
         if old.path != path {
@@ -258,7 +266,7 @@ mod tests {
         let path = [name.to_owned()];
         let inherited = inherited.iter().map(|&text| text.to_owned()).collect();
         let listed = ListedDirectory { identity, path: &path, inherited, ..ListedDirectory::default() };
-        memory.note(listed, || false).into_iter().map(|hold| hold.text).collect()
+        memory.note(listed, || None).into_iter().map(|hold| hold.text).collect()
     }
 
     #[test]

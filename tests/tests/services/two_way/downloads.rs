@@ -74,6 +74,20 @@ async fn a_download_resumes_after_a_kill_and_mends_a_damaged_partial() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_download_resumes_under_a_new_name() {
+    let mut home = Household::on_slow_lines().await;
+    write_random(&home.machines.home(DESK, "film"), 1, 16 * MIB);
+    home.change(DESK, "mv ../film film").await;
+    let written = |home: &Household| home.sh(PI, "cat .p2p-sync/*.part 2>/dev/null | wc -c").parse().unwrap_or(0);
+    until("half has arrived", async || written(&home) >= 8 * MIB).await;
+    home.machines.kill(PI).await;
+    home.change(DESK, "mv film holiday").await;
+    home.machines.start(PI).await;
+    home.until_pi_has_the_desks("holiday").await;
+    assert!(home.received(PI).await < 12 * MIB);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_partial_of_a_deleted_file_goes() {
     let mut home = Household::on_slow_lines().await;
     write_random(&home.machines.home(DESK, "film"), 1, 30 * MIB);

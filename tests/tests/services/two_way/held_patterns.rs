@@ -1,5 +1,7 @@
 //! Patterns end only on purpose, in both kinds of folder.
 
+use std::{fs::File, io::Write as _};
+
 use p2p_node::report::{SyncLine, SyncState};
 use serde_json::{Value, json};
 
@@ -115,6 +117,31 @@ async fn a_pattern_holds_when_a_folder_on_its_path_is_renamed() {
         assert_eq!(folder.confirm().await.state, SyncState::InStep);
         assert!(folder.home.stored_docs().await.ends_with("b.key again/a/public.key=1 mine/tax/2026=secret"));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_half_written_pattern_file_and_a_lone_log_expose_nothing() {
+    for is_two_way in [false, true] {
+        let setup = "printf '*.db\\nwork\\n' >.p2pignore; put work secret; put a.db-wal secret; put work-journal 1";
+        let (folder, _) = DeskFolder::begin(is_two_way, setup, &[]).await;
+        let mut file = File::create(folder.home.docs(DESK).join(".p2pignore")).expect("a writable file");
+        assert!(folder.sync(json!({})).await.confirm.is_some());
+        file.write_all(b"work\n*.db\n").expect("a writable file");
+        drop(file);
+        assert_eq!(folder.sync(json!({})).await.state, SyncState::InStep);
+        let stored = folder.home.stored_docs().await;
+        assert!(stored.contains("work-journal=1") && !stored.contains("secret"), "{stored}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_moved_one_way_folder_remembers_its_patterns() {
+    let (folder, _) = DeskFolder::begin(false, "put k 0; put .p2pignore key; put key secret", &[]).await;
+    folder.change("rm .p2pignore").await;
+    folder.home.stop_docs(DESK).await;
+    folder.home.sh(DESK, "mv ../docs ../moved");
+    let moved = json!({ "path": folder.home.machines.home(DESK, "moved"), "name": "docs" });
+    assert!(folder.sync(moved).await.confirm.is_some() && !folder.has_leaked().await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,11 +3,12 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    fs::File,
     io,
     path::Path,
 };
 
-use p2p_node_platform::{Dir, FileHandle as _};
+use p2p_node_platform::{self as platform, Dir, FileHandle as _, OpenFiles};
 use p2p_node_util::lock;
 
 use super::{DirectoryRules, FilterQuery, FilterRules, FolderFilter, OtherPatterns};
@@ -44,6 +45,17 @@ fn identity_of(directory: &Dir) -> io::Result<u64> {
     let born = directory.birth_time().unwrap_or_default().as_nanos();
     let hash = blake3::hash(&[&directory.status()?.id.inode.to_le_bytes()[..], &born.to_le_bytes()].concat());
     Ok(hash.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes))
+}
+
+/// Returns whether the `text` that was read of a directory's pattern file may be only its beginning. A writer that has
+/// finished since shows in a second reading.
+fn is_half_written(directory: &Dir, place: &Path, text: Option<&str>) -> bool {
+    let has_writer = |file: File| {
+        let is_listed = || file.status().is_ok_and(|found| OpenFiles::default().has_writer(PATTERN_FILE, found.id));
+        platform::has_writer(&file).unwrap_or_else(is_listed)
+    };
+    File::open(place.join(PATTERN_FILE)).is_ok_and(has_writer)
+        || PatternList::read_text(directory).ok().as_deref() != text
 }
 
 impl FilterRules {
@@ -137,7 +149,12 @@ impl FolderFilter {
             }
         }
         listed.identity = identity_of(directory)?;
-        Ok(self.with_memory(|memory| memory.note(listed, || is_checked_out(place))))
+        let text = listed.own.clone();
+        let change_cause = || {
+            let checked_out = is_checked_out(place).then_some(HoldCause::CheckedOut);
+            checked_out.or_else(|| is_half_written(directory, place, text.as_deref()).then_some(HoldCause::Vanished))
+        };
+        Ok(self.with_memory(|memory| memory.note(listed, change_cause)))
     }
 
     fn syncthing_list(&self, text: String, top: &Path) -> PatternList {

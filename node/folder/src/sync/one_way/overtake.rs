@@ -37,6 +37,7 @@ impl FolderWorker<OneWayRounds> {
         loop {
             let news = async {
                 sleep(pause).await;
+                self.report_busy();
                 self.wait_for(AwaitedWork::NewChanges).await
             };
             tokio::select! {
@@ -74,7 +75,6 @@ impl FolderWorker<OneWayRounds> {
             let outcome = self.round(RoundOrder { changed: due.paths, overtakes: true, ..RoundOrder::default() }).await;
             // Small saves must not hide that the walk hangs.
             lock(&self.save_watch).set_last_step(last_step);
-            self.report_busy();
             match outcome {
                 Ok(Some(_)) => self.schedule.count_version(Instant::now()),
                 Ok(None) => {}

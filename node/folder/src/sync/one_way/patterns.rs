@@ -13,37 +13,44 @@ use crate::sync::{
 
 const PURPOSE: RecordPurpose =
     RecordPurpose { what: "what a folder leaves out", loss: "may send files that it left out" };
-/// By the hash of the path. It outlasts a stop, as the folder's given patterns do.
+/// By the hash of the path, and again by that of the name, for a folder that is moved. It outlasts a stop, as the
+/// folder's given patterns do.
 const FILES: LocalStateFile<PatternMemory> = LocalStateFile::json("left-out", PURPOSE);
 pub(crate) const FORMATS: StoredFormats = &[&FILES];
 
-/// The file of one folder. Every method blocks.
+/// The files of one folder. Every method blocks.
 pub(in crate::sync) struct PatternMemoryFile {
-    /// A node that lives in memory has none.
-    path: Option<PathBuf>,
+    /// The first that exists counts. A node that lives in memory has none.
+    paths: Vec<PathBuf>,
     store: Store,
 }
 
 impl PatternMemoryFile {
     pub(in crate::sync) fn of(deps: &SyncDeps, record: &SyncRecord) -> Self {
-        let name = &blake3::hash(record.path().as_os_str().as_encoded_bytes()).to_hex()[..32];
-        Self { path: deps.ingest.data_dir().map(|data| data.join(FILES.name).join(name)), store: deps.store.clone() }
+        let keys = [blake3::hash(record.path().as_os_str().as_encoded_bytes()), blake3::hash(record.name.as_bytes())];
+        let path_of = |key: &blake3::Hash| Some(deps.ingest.data_dir()?.join(FILES.name).join(&key.to_hex()[..32]));
+        Self { paths: keys.iter().filter_map(path_of).collect(), store: deps.store.clone() }
     }
 
     /// Fails if the file is damaged, because the folder could then expose files that must not leave it.
     pub(in crate::sync) fn load(&self) -> io::Result<PatternMemory> {
-        let Some(path) = &self.path else { return Ok(PatternMemory::default()) };
         let failed = |_| io::Error::other("the record of what it leaves out is unreadable");
-        Ok(FILES.load(path, self.store.unreadable()).map_err(failed)?.unwrap_or_default())
+        for path in &self.paths {
+            if let Some(memory) = FILES.load(path, self.store.unreadable()).map_err(failed)? {
+                return Ok(memory);
+            }
+        }
+        Ok(PatternMemory::default())
     }
 
     fn save(&self, memory: &PatternMemory) -> io::Result<()> {
-        let Some(path) = &self.path else { return Ok(()) };
-        if memory.is_empty() && !path.try_exists()? {
-            return Ok(());
+        for path in &self.paths {
+            if !memory.is_empty() || path.try_exists()? {
+                path.parent().map(fs::create_dir_all).transpose()?;
+                FILES.save(path, memory, self.store.unreadable())?;
+            }
         }
-        path.parent().map(fs::create_dir_all).transpose()?;
-        FILES.save(path, memory, self.store.unreadable())
+        Ok(())
     }
 }
 

@@ -249,7 +249,14 @@ impl TwoWayRound<'_> {
                 self.worker.inbox.report([]);
             }
             match outcome {
-                Ok(outcome) if outcome.receipt.is_some() => self.worker.schedule.count_version(Instant::now()),
+                Ok(outcome) if outcome.receipt.is_some() => {
+                    self.worker.schedule.count_version(Instant::now());
+                    // A directory that has moved is listed only by the round after the move.
+                    let unlisted = mem::take(&mut lock(&self.folder.0).findings.revisit);
+                    if !unlisted.is_empty() {
+                        self.worker.inbox.report(unlisted.paths().cloned());
+                    }
+                }
                 Ok(_) => {}
                 // The record must be read again.
                 Err(why @ FolderSyncError::Disk(_)) => return Err(why),

@@ -8,6 +8,7 @@ use std::{collections::HashSet, fs::File, io};
 use p2p_node_platform::{Dir, FileHandle as _};
 
 use super::{OpenFolder, disk::status_in, record::DirectoryKey, wanted::WantedFile};
+use crate::sync::intake::SMALL_BYTES;
 
 const ENDING: &str = ".part";
 
@@ -55,7 +56,8 @@ impl OpenFolder {
         found.ok().flatten().map_or(0, |status| status.size)
     }
 
-    /// Removes the partials that none of the `wanted` steps will use.
+    /// Removes the partials that none of the `wanted` steps will use. A large one goes to a large file that has none, and
+    /// may be the same under a new name.
     pub(super) fn remove_partials(&self, wanted: &[WantedFile]) -> io::Result<()> {
         let names = self.disk.private.names()?;
         let partials: Vec<_> =
@@ -64,10 +66,19 @@ impl OpenFolder {
             return Ok(());
         }
         let stems: HashSet<_> = wanted.iter().filter(|step| step.file.is_some()).map(PartialStem::of).collect();
+        let large: Vec<_> = wanted.iter().filter(|step| step.size() >= Some(SMALL_BYTES)).collect();
+        let private = &self.disk.private;
         for name in partials {
-            let stem = name.split('.').next().unwrap_or_default();
-            if !stems.contains(&PartialStem(stem.to_owned())) {
-                self.disk.private.remove_file(name)?;
+            let stem = PartialStem(name.split('.').next().unwrap_or_default().to_owned());
+            if stems.contains(&stem) {
+                continue;
+            }
+            let size = private.status_of(name)?.size;
+            let may_have_moved = size >= SMALL_BYTES && name == stem.name("");
+            let is_heir = |step: &&&WantedFile| step.size() >= Some(size) && self.partial_bytes(step) == 0;
+            match may_have_moved.then(|| large.iter().find(is_heir)).flatten() {
+                Some(heir) => private.rename(name, private, PartialStem::of(heir).name(""))?,
+                None => private.remove_file(name)?,
             }
         }
         Ok(())
