@@ -68,7 +68,7 @@ fn watched() -> Result<(), String> {
     assert!(lap.text("sync --resume docs").contains("1 conflict"));
     assert!(desk.text("conflicts").starts_with("docs/moved/e/f: f (conflict, desk, 20"));
     desk.wait_for_docs("moved/e/f=lap moved/e/f(desk)=desk");
-    desk.wait_for("[ \"$(ls docs/.p2p-sync)\" = record ]");
+    desk.wait_for("[ \"$(ls docs/.p2p-sync | xargs)\" = 'record settings' ]");
 
     assert!(lap.run("--json sync docs/moved").failure(6, "refused").contains("one inside the other"));
     lap.run("get --force docs@1").ok();

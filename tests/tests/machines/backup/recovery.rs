@@ -45,7 +45,9 @@ fn new_network() -> Result<(), String> {
     laptop.node.wait_for_peers(1);
     // Until then it cannot tell that no other machine has the folder's old versions.
     wait_until("it is introduced", TIMEOUT, || check(laptop.node.status()["complete"] == true, "not yet"));
-    laptop.run("sync --two-way docs").ok();
+    assert!(laptop.run("sync --two-way docs").expect_code(6).stderr.contains("is synced with another network"));
+    assert!(laptop.run("sync --two-way docs --confirm").expect_code(1).text().contains("go on without them"));
+    laptop.run("sync --confirm docs").ok();
     nas.node.wait_for_file("docs/c", Some("3\n"));
     assert_eq!(laptop.shell("echo docs/*"), "docs/a docs/b docs/c docs/long");
     assert_eq!(laptop.fields("conflicts", &["path"]), [""; 0]);

@@ -42,7 +42,7 @@ pub fn kills() -> Result<(), String> {
     let steps = (1..=7).map(|nth| ("renameat2", nth)).chain((1..=5).map(|nth| ("fsync", nth)));
     for (new, (call, nth)) in (1..).zip(steps) {
         let old = new - 1;
-        lap.wait_for("[ \"$(ls docs/.p2p-sync)\" = record ]");
+        lap.wait_for("[ \"$(ls docs/.p2p-sync | xargs)\" = 'record settings' ]");
         desk.run("sync --pause docs").ok();
         desk.shell(&format!("cd docs; mv d{old} d{new}; rm n{old}; echo {new} | tee f g g-wal >n{new}"));
         let tracer = Tracer::attach(&lap, call, &format!("signal=KILL:when={nth}"))?;
@@ -68,7 +68,7 @@ pub fn saves() -> Result<(), String> {
         ("rm c", "echo lap >c", "a=lap a(desk)=desk b=lap b(desk)=desk c=lap d=0"),
     ];
     for (on_desk, in_the_gap, expected) in races {
-        lap.wait_for("[ \"$(ls docs/.p2p-sync)\" = record ]");
+        lap.wait_for("[ \"$(ls docs/.p2p-sync | xargs)\" = 'record settings' ]");
         let tracer = Tracer::attach(&lap, "renameat2", "delay_enter=600s")?;
         desk.shell(&format!("cd docs; {on_desk}"));
         lap.wait_for("grep -q renameat2 trace");
@@ -80,7 +80,7 @@ pub fn saves() -> Result<(), String> {
     let mut open = fs::OpenOptions::new().append(true).open(lap.path("docs/d")).expect("it exists");
     desk.shell("cd docs; echo desk >d; rm a* b* c");
     lap.wait_for_docs("d=desk");
-    lap.wait_for("[ $(ls docs/.p2p-sync | wc -l) = 2 ]");
+    lap.wait_for("[ $(ls docs/.p2p-sync | wc -l) = 3 ]");
     open.write_all(b"late").expect("it is open");
     drop(open);
     [&desk, &lap].iter().for_each(|home| home.wait_for_docs("d=0\nlate d(desk)=desk"));

@@ -29,12 +29,12 @@ async fn until_watched(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 }
 
 /// The desk's folder, of either kind.
-struct DeskFolder {
+struct EitherFolder {
     home: Household,
     two_way: bool,
 }
 
-impl DeskFolder {
+impl EitherFolder {
     async fn begin(home: Household, two_way: bool, setup: &str) -> Self {
         home.sh(DESK, setup);
         let folder = Self { home, two_way };
@@ -89,7 +89,7 @@ async fn small_saves_go_before_a_film_and_pass_it_also_at_the_first_sync() {
     for two_way in [true, false] {
         let home = Household::with_slow_lines().await;
         home.sh(DESK, "put note 0; put d/log 0");
-        let folder = DeskFolder { home, two_way };
+        let folder = EitherFolder { home, two_way };
         folder.write_film("film", 60);
         tokio::join!(folder.command(json!({})), async {
             folder.until_stored("note", "0").await;
@@ -115,7 +115,7 @@ async fn small_saves_go_before_a_film_and_pass_it_also_at_the_first_sync() {
 #[tokio::test(start_paused = true)]
 async fn more_small_files_than_one_small_round_takes_pass_a_film() {
     for two_way in [true, false] {
-        let folder = DeskFolder::begin(Household::with_slow_lines().await, two_way, "put a 0").await;
+        let folder = EitherFolder::begin(Household::with_slow_lines().await, two_way, "put a 0").await;
         folder.pause().await;
         folder.write_film("film", 90);
         tokio::join!(folder.resume(), async {
@@ -134,7 +134,7 @@ async fn more_small_files_than_one_small_round_takes_pass_a_film() {
 async fn files_that_move_together_with_a_film_are_never_missing_and_raise_no_question() {
     for two_way in [true, false] {
         let setup = "for n in $(seq 30); do put $n.jpg $n; done";
-        let folder = DeskFolder::begin(Household::found(3).await, two_way, setup).await;
+        let folder = EitherFolder::begin(Household::found(3).await, two_way, setup).await;
         folder.write_film("film", 5);
         folder.command(json!({})).await;
         let first = folder.home.version().await;
@@ -154,7 +154,7 @@ async fn files_that_move_together_with_a_film_are_never_missing_and_raise_no_que
 #[tokio::test(start_paused = true)]
 async fn a_half_written_file_waits_until_it_is_closed_or_asked_for_or_overdue() {
     for two_way in [true, false] {
-        let folder = DeskFolder::begin(Household::found(3).await, two_way, "put f 1234567890").await;
+        let folder = EitherFolder::begin(Household::found(3).await, two_way, "put f 1234567890").await;
         let begin_anew = async |text: &str| {
             let mut file = File::create(folder.home.docs(DESK).join("f")).expect("a writable file");
             file.write_all(text.as_bytes()).expect("a writable file");
@@ -196,7 +196,7 @@ async fn cramped() -> Household {
 #[tokio::test(start_paused = true)]
 async fn a_file_that_does_not_fit_is_named_and_tried_again_when_the_room_changes() {
     for two_way in [true, false] {
-        let mut folder = DeskFolder::begin(cramped().await, two_way, "put a 0; put gone 0; put film old").await;
+        let mut folder = EitherFolder::begin(cramped().await, two_way, "put a 0; put gone 0; put film old").await;
         folder.pause().await;
         folder.write_film("film", 24);
         folder.write_film("clip", 5);
@@ -227,7 +227,7 @@ async fn a_file_that_does_not_fit_is_named_and_tried_again_when_the_room_changes
 #[tokio::test(start_paused = true)]
 async fn a_file_that_does_not_fit_is_tried_again_when_it_changes() {
     for two_way in [true, false] {
-        let folder = DeskFolder::begin(cramped().await, two_way, "put a 0").await;
+        let folder = EitherFolder::begin(cramped().await, two_way, "put a 0").await;
         folder.write_film("film", 24);
         until_watched("it is named", async || folder.waits("film", WaitingReason::NoRoom).await).await;
         folder.home.sh(DESK, "truncate -s 5M film; touch -d 2020-01-01 film");
