@@ -119,7 +119,8 @@ async fn saves_pass_the_repair_of_a_returning_machine_which_fetches_the_film_onc
     tokio::time::sleep(Duration::from_secs(200)).await;
     assert_eq!(home.stat(NAS, "docs/film").await.1, 3);
     let received = home.received(PI).await;
-    assert!(received < FILM_BYTES * 5 / 4, "{received} bytes");
+    // Repair and the download may have the same chunk in flight.
+    assert!(received < FILM_BYTES * 3 / 2, "{received} bytes");
 }
 
 #[tokio::test(start_paused = true)]
