@@ -106,6 +106,15 @@ async fn sync_shared(home: &Household, machine: Machine) {
     home.on(machine).command::<SyncStartRequest>(request).await.expect("it is synced");
 }
 
+/// A backup runs on threads that the paused clock does not wait for, so only real time can bound it.
+async fn wait_for_backup(client: &Client) {
+    let began = std::time::Instant::now();
+    while client.status().await.backups[0].complete_as_of.is_none() {
+        assert!(began.elapsed() < 10 * MINUTE, "the backup is not written: {:?}", stalls(client).await);
+        sleep(Duration::from_secs(10)).await;
+    }
+}
+
 async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duration, because: &str) {
     let mut home = Household::found(2).await;
     home.restart_with(NAS, |settings| settings.archive = Some(true)).await;
@@ -130,7 +139,7 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     home.rm(NAS, "trashed").await;
     home.rm_now(DESK, "dropped").await;
     let location = json!({ "target": home.machines.home(NAS, "usb"), "directory": "/" });
-    let request = json!({ "name": "usb", "location": location, "choices": { "only": [] } });
+    let request = json!({ "name": "usb", "location": location, "choices": { "only": ["edited"] } });
     nas.command::<BackupAddRequest>(request).await.expect("it is added");
     let recovery = nas.library.data_dir().join("recovery.txt");
     let rotate = ["network", "rotate", "--recovery-file", utf8(&recovery)];
@@ -152,11 +161,11 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     for (worker, machine, _) in WORKERS {
         set_fault(&home.on(*machine), worker, None);
     }
+    wait_for_backup(&nas).await;
     for client in home.all() {
         until("the findings end", async || stalls(&client).await.is_empty()).await;
     }
     home.wait_for_file("drive/new", "new").await;
-    until("the backup is written", async || nas.status().await.backups[0].complete_as_of.is_some()).await;
     assert!(nas.status().await.notices.iter().any(|notice| notice.name == "dropped"));
     home.wait_for_empty_trash().await;
 }
