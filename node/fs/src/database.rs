@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The logs that lie beside one database.
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct DatabaseLogs(Vec<(DatabaseLog, ChildLink)>);
 
 impl DatabaseLogs {
@@ -85,8 +85,11 @@ impl View {
     /// Fails if it has such neighbours, and none can be read.
     #[boxed]
     pub async fn logs_of(&self, path: &[String]) -> Result<DatabaseLogs> {
+        if path.is_empty() {
+            return Ok(DatabaseLogs::default());
+        }
         let mut logs = Vec::new();
-        for log in DatabaseLog::ALL.into_iter().filter(|_| !path.is_empty()) {
+        for log in DatabaseLog::ALL {
             logs.extend(self.file_at(&with_ending(path, log.ending())).await?.map(|link| (log, link)));
         }
         let database = if logs.is_empty() { None } else { self.file_at(path).await? };

@@ -207,3 +207,14 @@ async fn a_get_brings_the_log_and_leaves_no_other() {
     home.on(NAS).command::<GetRequest>(request).await.expect("it is written");
     assert!(marks_in(out.path()).contains("y.replaced-3-wal=newer") && !out.path().join("y-wal").exists());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_history_of_a_database_has_the_versions_in_which_only_its_log_changed() {
+    let home = Household::with_databases(false).await;
+    for folder in ["a", "b"] {
+        fs::write(home.machines.home(NAS, &format!("docs/{folder}/x.db-wal")), log("more")).expect("a writable file");
+        home.add(NAS, "docs", json!({ "name": "docs" })).await;
+    }
+    let (_, changes) = home.on(NAS).library.fs().path_history("docs/a/x.db").await.expect("it has a history");
+    assert_eq!(Vec::from_iter(changes.iter().map(|change| change.version.version)), [2, 1]);
+}

@@ -10,6 +10,7 @@ use p2p_protocol::{
 use super::{CONCURRENT_VERSIONS, FileChangeKind, trash_tree::TrashBatch};
 use crate::{
     Fs, FsEntry, FsError, Result,
+    database::DatabaseLogs,
     tree::{TreePath, join_path},
 };
 
@@ -28,6 +29,8 @@ pub struct PathVersion {
 struct PathState {
     version: Publication,
     link: Option<ChildLink>,
+    /// The newest rows of a database are only in these.
+    logs: DatabaseLogs,
     /// Set if the version has gone, and only the trash has that content.
     batch: Option<TrashBatch>,
 }
@@ -50,7 +53,9 @@ impl Fs {
             let (change, described) = match (states.get(at + 1).and_then(|old| old.link), new.link) {
                 (None, Some(_)) => (FileChangeKind::Added, new),
                 (Some(_), None) => (FileChangeKind::Removed, &states[at + 1]),
-                (Some(old), Some(link)) if old.cid != link.cid => (FileChangeKind::Changed, new),
+                (Some(old), Some(link)) if old.cid != link.cid || states[at + 1].logs != new.logs => {
+                    (FileChangeKind::Changed, new)
+                }
                 _ => continue,
             };
             let path = &path;
@@ -71,7 +76,11 @@ impl Fs {
     }
 
     async fn path_state(&self, version: Publication, path: &[String]) -> Result<PathState> {
-        Ok(PathState { link: self.link_in(&version, path).await?, version, batch: None })
+        let view = self.view_of(&version)?;
+        let link = view.link(path).await?;
+        // A log that is out of reach must not hide the versions.
+        let logs = view.logs_of(path).await.unwrap_or_default();
+        Ok(PathState { version, link, logs, batch: None })
     }
 
     /// Inserts the deleted contents of `path`, dated by their deletion. Once a new file has that path, nothing else
@@ -95,9 +104,10 @@ impl Fs {
                 ..found.clone()
             };
             let link = batch.view.link(&batch.name.locate(path)).await?;
+            let logs = batch.view.logs_of(&batch.name.locate(path)).await.unwrap_or_default();
             // The current version stays first, whatever its number.
             let at = (1..states.len()).find(|at| states[*at].version.version < number).unwrap_or(states.len());
-            states.insert(at, PathState { version, link, batch: Some(batch) });
+            states.insert(at, PathState { version, link, logs, batch: Some(batch) });
         }
         Ok(())
     }
