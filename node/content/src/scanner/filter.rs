@@ -14,8 +14,13 @@ use p2p_node_util::{lock, plain_text::composed};
 pub use self::reading::PatternEdit;
 use self::reading::ReadPatternFiles;
 use super::{
-    HoldCause, PATTERN_FILE, PatternList, database_of, editors::edited_files, groups::VITAL_ENTRIES,
-    is_two_way_directory, litter::is_litter, may_be_database, memory::ActiveMemory,
+    HoldCause, PATTERN_FILE, PatternList, database_of,
+    editors::edited_files,
+    groups::{VITAL_ENTRIES, is_stray_in_repository},
+    is_two_way_directory,
+    litter::is_litter,
+    may_be_database,
+    memory::ActiveMemory,
 };
 
 /// A version of a directory's pattern file that is not on the disk.
@@ -268,9 +273,13 @@ impl FolderFilter {
         lock(&self.0).excludes(FilterQuery::new(path, "HEAD", false))
     }
 
-    /// Returns whether a pattern that names the repository at `path[..depth]` excludes the entry at `path`.
+    /// Returns whether a pattern excludes the entry at `path` from the repository at `path[..depth]`. For one of git's
+    /// own entries, the pattern must name the repository.
     pub fn excludes_member(&self, path: &[String], depth: usize, is_directory: bool) -> bool {
-        let query = FilterQuery { repository: Some(depth), ..FilterQuery::at(path, is_directory) };
+        let mut query = FilterQuery::at(path, is_directory);
+        if !is_stray_in_repository(&query.path()[depth..]) {
+            query.repository = Some(depth);
+        }
         lock(&self.0).verdict(query, None) == Some(true)
     }
 
@@ -365,6 +374,27 @@ mod tests {
             filter.set_directory(&[], file(patterns));
             filter.set_directory(&split("bare"), DirectoryRules { is_repository: true, ..file("") });
             assert_eq!(excludes(&filter, &format!("bare/{inside}"), false), expected, "{patterns}");
+        }
+    }
+
+    #[test]
+    fn any_pattern_holds_back_what_a_user_has_put_into_a_repository() {
+        for (pattern, inside, expected) in [
+            ("*.key", "deploy.key", true),
+            ("*.key", "ssh/deploy.key", true),
+            (".env", "hooks/.env", true),
+            ("*.key\n!deploy.key", "deploy.key", false),
+            ("*.key", "refs/heads/new.key", false),
+            ("*.sample", "hooks/update.sample", false),
+            ("*.log", "gc.log", false),
+            ("tmp", "lfs/tmp", false),
+            ("*.swp", ".COMMIT_EDITMSG.swp", false),
+            ("*~", "info/exclude~", false),
+            (".DS_Store", ".DS_Store", false),
+        ] {
+            let filter = FolderFilter::default();
+            filter.set_directory(&[], file(pattern));
+            assert_eq!(filter.excludes_member(&split(&format!("app/.git/{inside}")), 2, false), expected, "{inside}");
         }
     }
 

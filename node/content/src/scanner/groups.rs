@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use p2p_node_platform::{Dir, FileKind, FileStatus, PositionedIo as _};
 use p2p_protocol::two_way::DatabaseLog;
 
+use super::{editors::edited_files, litter::is_litter};
+
 /// The ending of the index of a database's log, which SQLite rebuilds.
 pub const DATABASE_INDEX: &str = "-shm";
 pub(crate) const OBJECTS: &str = "objects";
@@ -13,6 +15,49 @@ pub const REPOSITORY_ENTRIES: [&str; 3] = ["HEAD", "refs", OBJECTS];
 /// Beside `HEAD`, the entries in which any gap damages it.
 pub(super) const VITAL_ENTRIES: [&str; 10] =
     ["config", "index", "logs", "modules", OBJECTS, "packed-refs", "refs", "reftable", "shallow", "worktrees"];
+
+/// What git and its usual extensions also put there, by the start of the name.
+const OTHER_OWN_ENTRIES: [&str; 21] = [
+    "annex",
+    "branches",
+    "common",
+    "config.worktree",
+    "description",
+    "filter-repo",
+    "fsmonitor",
+    "gc.",
+    "git-",
+    "gitdir",
+    "gitk.",
+    "lfs",
+    "lost-found",
+    "rebase-",
+    "remotes",
+    "rr-cache",
+    "sequencer",
+    "sharedindex.",
+    "subtree-cache",
+    "svn",
+    "tortoisegit.",
+];
+
+/// Returns whether the entry at this path inside a repository is none of git's, so that a user has put it there.
+pub(super) fn is_stray_in_repository(path: &[&str]) -> bool {
+    let is_own = |name: &str| {
+        // `HEAD`, `COMMIT_EDITMSG` and their like.
+        name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_')
+            || VITAL_ENTRIES.contains(&name)
+            || OTHER_OWN_ENTRIES.iter().any(|start| name.starts_with(start))
+    };
+    match path {
+        [] | ["hooks" | "info"] => false,
+        [.., name] if is_litter(name) => false,
+        ["hooks" | "info", .., name] => {
+            name.contains('.') && !name.ends_with(".sample") && edited_files(name).all(|file| file.contains('.'))
+        }
+        [top, ..] => !is_own(top) && !edited_files(top).any(is_own),
+    }
+}
 
 /// Returns the endings of the names that can belong to a database.
 pub fn companion_endings() -> impl Iterator<Item = &'static str> {
