@@ -1,9 +1,9 @@
 //! Cached key sums, bucketed by the first 16 key bits, so that audits compare sets without reading every row.
 //!
-//! For each number of copies, a bucket holds the sum of the published keys and of the stored keys among them. A changed
-//! bucket is rescanned when it is next needed. A key range costs its whole buckets plus a scan at each end. Memory:
-//! 65,536 buckets of 24 bytes, plus 88 per number of copies in a non-empty bucket; at most 8 MiB if all publications
-//! want the same number.
+//! For each number of copies, a bucket holds the sum of the published keys that are stored here, and that of the others
+//! if there are any. A changed bucket is rescanned when it is next needed. A key range costs its whole buckets plus a
+//! scan at each end. Memory: 65,536 buckets of 16 bytes, plus 48 per sum; 4 MiB if all publications want the same
+//! number.
 
 use std::{
     cell::{Cell, RefCell},
@@ -40,12 +40,12 @@ pub enum RowFilter {
     Held,
 }
 
-/// One bucket's sums for one number of wanted copies.
-#[derive(Clone, Copy, Default, Debug)]
+/// The sum of a bucket's rows that are alike in these two fields.
+#[derive(Clone, Copy, Debug)]
 struct BucketSum {
     copies: u8,
-    published: IdSum,
-    held: IdSum,
+    held: bool,
+    keys: IdSum,
 }
 
 /// Summary of a row that a publication references.
@@ -59,7 +59,7 @@ struct PublishedRow {
 /// The sums of all buckets.
 #[derive(Debug)]
 pub(super) struct SumCache {
-    buckets: Vec<Vec<BucketSum>>,
+    buckets: Vec<Box<[BucketSum]>>,
     stale: Vec<bool>,
     /// A bit for each bucket that is stale or has sums, so that a small table is quick to walk.
     in_use: Vec<u64>,
@@ -68,7 +68,7 @@ pub(super) struct SumCache {
 impl Default for SumCache {
     fn default() -> Self {
         let count = 1 << 16;
-        Self { buckets: vec![Vec::new(); count], stale: vec![true; count], in_use: vec![u64::MAX; count / 64] }
+        Self { buckets: vec![Box::default(); count], stale: vec![true; count], in_use: vec![u64::MAX; count / 64] }
     }
 }
 
@@ -81,7 +81,7 @@ impl SumCache {
     fn set(&mut self, bucket: u16, parts: Vec<BucketSum>) {
         let word = &mut self.in_use[usize::from(bucket / 64)];
         *word = *word & !(1 << (bucket % 64)) | u64::from(!parts.is_empty()) << (bucket % 64);
-        self.buckets[usize::from(bucket)] = parts;
+        self.buckets[usize::from(bucket)] = parts.into();
         self.stale[usize::from(bucket)] = false;
     }
 
@@ -155,7 +155,7 @@ impl ReferenceTable {
             if sums.stale[usize::from(next)] {
                 (upto, between) = (next, 0);
             } else {
-                between += sums.buckets[usize::from(next)].iter().map(|part| part.published.count()).sum::<u64>();
+                between += sums.buckets[usize::from(next)].iter().map(|part| part.keys.count()).sum::<u64>();
                 if between >= SEEK_COST_ROWS {
                     break;
                 }
@@ -267,7 +267,9 @@ impl RowSet<'_> {
 
     fn join<'p>(&self, parts: impl Iterator<Item = &'p BucketSum>) -> IdSum {
         let mut sum = IdSum::default();
-        parts.for_each(|part| sum.join(if self.filter == RowFilter::Published { &part.published } else { &part.held }));
+        for part in parts.filter(|part| part.held || self.filter == RowFilter::Published) {
+            sum.join(&part.keys);
+        }
         sum
     }
 
@@ -339,14 +341,12 @@ fn sum_rows(rows: &[PublishedRow]) -> Vec<BucketSum> {
     // Most buckets have one part, and a first push would reserve four.
     let mut parts: Vec<BucketSum> = Vec::with_capacity(rows.len().min(1));
     for found in rows {
-        let at = parts.iter().position(|part| part.copies == found.copies).unwrap_or_else(|| {
-            parts.push(BucketSum { copies: found.copies, ..BucketSum::default() });
+        let is_alike = |part: &BucketSum| part.copies == found.copies && part.held == found.held;
+        let at = parts.iter().position(is_alike).unwrap_or_else(|| {
+            parts.push(BucketSum { copies: found.copies, held: found.held, keys: IdSum::default() });
             parts.len() - 1
         });
-        parts[at].published.add(&found.key.0);
-        if found.held {
-            parts[at].held.add(&found.key.0);
-        }
+        parts[at].keys.add(&found.key.0);
     }
     parts
 }
