@@ -3,7 +3,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use p2p_tests::process::{Daemon, Program, ScratchDir, timing::cpu_seconds, utf8};
@@ -25,7 +25,7 @@ pub struct LargeOptions {
     /// The tree for `tree`, by its whole path, such as Debian's unpacked linux-source. It is only read
     #[arg(long)]
     tree: Option<PathBuf>,
-    /// Another build of p2p-node, which is measured in the same way
+    /// Another build of p2p-node to compare with
     #[arg(long, value_name = "PROGRAM")]
     beside: Option<PathBuf>,
     /// A file system in memory for the generated files and their data directories. The full sizes need 13 GB
@@ -44,7 +44,7 @@ enum LargePart {
     Linear,
     /// One first sync of the tree to two more folders, beside rsync; then the memory at rest
     Tree,
-    /// A million small files in two folders: the memory at rest, and the processor time of a restart
+    /// A million small files in two folders: the memory at rest, and the processor time of each build's restart
     Million,
 }
 
@@ -52,6 +52,9 @@ enum LargePart {
 const REST: Duration = Duration::from_secs(70);
 /// Longer than the pauses of that work.
 const LULL: Duration = Duration::from_secs(15);
+
+/// Several times what that work takes for a million files.
+const MAX_UNREST: Duration = Duration::from_secs(3600);
 
 /// A program with the words for it.
 type NamedBuild = (Program, &'static str);
@@ -76,7 +79,9 @@ pub fn run(setup: Setup, options: &LargeOptions) {
 fn rest(networks: &[&Network], period: Duration) {
     let used = || networks.iter().map(|network| network.cpu_seconds()).sum::<f64>();
     let allowed = period.as_secs_f64() * (networks.len() * MACHINES) as f64 / 100.0;
+    let began = Instant::now();
     loop {
+        assert!(began.elapsed() < MAX_UNREST, "the daemons do not come to rest");
         let before = used();
         std::thread::sleep(period);
         if used() - before <= allowed {
@@ -150,37 +155,35 @@ fn tree(builds: &[NamedBuild], tree: &Path) {
     builds.iter().zip(&networks).for_each(|((_, build), network)| report_memory(network, build, "100"));
 }
 
+/// This build makes the first sync, which takes longest. Then each build starts on what that has left.
 fn million(builds: &[NamedBuild], files: u64, work: &Path) {
     println!("{files} files on the first two machines");
     let folders = ["desk", "laptop"].map(|machine| work.join(machine).join("docs"));
     make_small_files(&folders[0], files);
-    let mut restarts = Vec::new();
-    for (program, build) in builds {
-        let mut network = Network::found_in(*program, MACHINES, &work.join("data"));
-        let first = seconds(|| (0..2).for_each(|side| sync(&network[side], &folders[side])));
-        row(&format!("  {build}: first sync; processor time, s"), format!("{first:.0}; {:.0}", network.cpu_seconds()));
-        for side in 0..2 {
-            save(&folders, side);
-        }
-        rest(&[&network], REST);
-        report_memory(&network, build, "200");
-        row("    then a save is on the other disk, s", format!("{:.2}", save(&folders, 1)));
+    let (program, build) = builds.last().expect("this build is always measured");
+    let mut network = Network::found_in(*program, MACHINES, &work.join("data"));
+    let first = seconds(|| (0..2).for_each(|side| sync(&network[side], &folders[side])));
+    row("  first sync; processor time, s", format!("{first:.0}; {:.0}", network.cpu_seconds()));
+    for side in 0..2 {
+        save(&folders, side);
+    }
+    rest(&[&network], REST);
+    report_memory(&network, build, "200");
+    row("    then a save is on the other disk, s", format!("{:.2}", save(&folders, 1)));
 
+    let mut restarts = Vec::new();
+    // The other build is last, because it may not keep all of this one's files up to date.
+    for (program, build) in builds.iter().rev() {
+        rest(&[&network], LULL);
         let desk = &mut network.nodes[0];
         desk.keep_addresses();
         desk.terminate();
         make_file(&folders[0].join("note"), 1000);
-        desk.restart();
+        desk.restart_with_program(*program);
         wait_for_save(&folders);
         let until_saved = cpu_seconds(desk);
-        rest(&[&network], LULL);
-        let in_all = cpu_seconds(&network[0]);
-        row("    processor s from a restart: to the first save; to rest", format!("{until_saved:.1}; {in_all:.1}"));
-        restarts.push(until_saved);
-        drop(network);
-        for path in [&work.join("data"), &folders[1], &folders[0].join(".p2p-sync"), &folders[0].join("note")] {
-            remove(path);
-        }
+        row(&format!("  {build}: processor s from a restart to the first save"), format!("{until_saved:.1}"));
+        restarts.insert(0, until_saved);
     }
     compare("to the first save", &restarts, "0.5");
 }
