@@ -1,6 +1,6 @@
 //! Publishes a change of the merged state, with its tree, as a version that continues all that were merged.
 
-use std::{ops::DerefMut, sync::Arc};
+use std::{collections::HashSet, ops::DerefMut, sync::Arc};
 
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_cluster::{copies::fetch::FetchJob, names::catalogue::PublishError};
@@ -334,10 +334,10 @@ impl<'a> PreparedCommit<'a> {
         .boxed()
     }
 
-    /// Returns the heads whose files the writer has changed. A mere merge has none, nor has a name's first state.
+    /// Returns the heads whose files the writer has changed. A commit that only merges or adds has none.
     fn changed_heads(&self) -> Vec<Publication> {
         let state = self.commit.state();
-        if Arc::ptr_eq(&self.layout, &state.layout) {
+        if has_all_files(&self.layout.state, &state.layout.state) {
             return Vec::new();
         }
         let heads = self.commit.versions.iter().flat_map(TwoWayVersions::heads);
@@ -363,4 +363,17 @@ impl<'a> PreparedCommit<'a> {
         }
         .boxed()
     }
+}
+
+/// Returns whether `new` has replaced and removed no file of `old`.
+fn has_all_files(new: &TwoWayState, old: &TwoWayState) -> bool {
+    old.directories.iter().all(|(id, before)| match new.directories.get(id) {
+        _ if before.file_count() == 0 => true,
+        Some(now) if Arc::ptr_eq(now, before) => true,
+        Some(now) => {
+            let dots: HashSet<_> = now.files().iter().map(|file| file.dot).collect();
+            before.files().iter().all(|file| dots.contains(&file.dot))
+        }
+        None => false,
+    })
 }

@@ -42,7 +42,7 @@ const ROW: u8 = 11;
 const MEMTABLE_BYTES: usize = 12 * 1024 * 1024;
 /// Key count above which the memtable may grow, up to double, to limit write amplification. Measured: adding a million
 /// 1 KiB chunks takes 23 s instead of 29 s.
-const LARGE_INDEX_KEYS: usize = 1 << 20;
+const LARGE_INDEX_KEYS: usize = 1 << 17;
 /// A trim starts at this many bytes of changes per key. It then writes about four times as many bytes of blocks.
 const TRIM_BYTES_PER_KEY: usize = 16;
 /// Bytes of changes that a step of a trim merges. Each may be in a block of its own.

@@ -167,6 +167,10 @@ impl<'a> HistoryJob<'a> {
             if changes.len() >= WRITE_CHANGES {
                 started = true;
                 self.write(epoch, step.span, std::mem::take(&mut changes)).await?;
+                // Each large update ends in a scan of all rows, so the versions of a first sync should share one.
+                if self.source.copies != PIN {
+                    self.deps.transfer.throttle().pause_in_burst().await;
+                }
             }
         }
         let follows_latest = step.span.first > 0 && step.span.last == u64::MAX;

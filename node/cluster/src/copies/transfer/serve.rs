@@ -192,14 +192,11 @@ async fn read_requests<R: AsyncRead + Unpin>(
             Err(error) => return Err(FrameStreamError::Wire(error).into()),
         };
         rate_limit(shared, &peer, &mut limiter, cost(&message)).await;
-        if matches!(
-            message,
-            TransferMessage::Want(_)
-                | TransferMessage::Put(..)
-                | TransferMessage::PutAll(_)
-                | TransferMessage::Take(..)
-        ) {
-            shared.throttle.record_activity();
+        match &message {
+            TransferMessage::PutAll(puts) => shared.throttle.record_writes(puts.len()),
+            TransferMessage::Put(..) | TransferMessage::Take(..) => shared.throttle.record_writes(1),
+            TransferMessage::Want(_) => shared.throttle.record_activity(),
+            _ => {}
         }
         let target = match message {
             TransferMessage::PutInReserve(..) => PutTarget::Reserve,
