@@ -13,6 +13,7 @@ mod network_mark;
 pub(crate) mod one_way;
 mod plan;
 pub(crate) mod record;
+mod renames;
 mod room;
 mod save_watch;
 mod schedule;
@@ -63,7 +64,7 @@ pub use self::{
     record::SyncOptions,
     room::NO_ROOM,
     save_watch::{WaitCause, WaitingFile},
-    two_way::{FirstContact, WithheldEntries},
+    two_way::{BatchLimit, FirstContact, WithheldEntries},
     worker::RoundReport,
 };
 pub use p2p_node_content::scanner::HoldCause;
@@ -251,6 +252,7 @@ pub struct SyncDeps {
     pub catalogue: Catalogue,
     pub locate: LocateService,
     pub store: Store,
+    pub batch_limit: BatchLimit,
 }
 
 impl SyncDeps {
@@ -320,6 +322,11 @@ impl SyncService {
         });
         lock(&service.folders).extend(records.into_iter().map(|(path, record)| (path, service.spawn(record))));
         Ok(service)
+    }
+
+    /// Returns the limit of its two-way folders.
+    pub fn batch_limit(&self) -> &BatchLimit {
+        &self.deps.batch_limit
     }
 
     fn spawn(&self, record: SyncRecord) -> RunningFolder {

@@ -2,6 +2,7 @@
 //!
 //! The file watchers run in real time, so each scan that a test depends on is asked for.
 
+mod backlog;
 mod cuts;
 mod downloads;
 mod folders;

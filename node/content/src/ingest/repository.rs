@@ -5,7 +5,7 @@
 
 use std::ffi::OsStr;
 
-use p2p_node_platform::Dir;
+use p2p_node_platform::{Dir, FileKind};
 
 use crate::{
     record::FileStamp,
@@ -15,6 +15,25 @@ use crate::{
 /// The directories whose files describe or hold many objects or references. git gives each new content a new file.
 const PACK_DIRECTORIES: [&[&str]; 4] =
     [&[OBJECTS, "pack"], &[OBJECTS, "info"], &[OBJECTS, "info", "commit-graphs"], &["reftable"]];
+
+/// Levels that are measured. Each holds a descriptor, and those of nested submodules have fewer.
+const MAX_MEASURED_DEPTH: usize = 16;
+
+/// Returns the bytes of a repository's files, as far as they can be listed. Blocks.
+pub(super) fn size(repository: &Dir) -> u64 {
+    size_below(repository, MAX_MEASURED_DEPTH)
+}
+
+fn size_below(directory: &Dir, levels: usize) -> u64 {
+    let size_of = |name: &OsStr| match directory.status_of(name) {
+        Ok(status) if status.kind == FileKind::File => status.size,
+        Ok(status) if status.kind == FileKind::Directory && levels > 0 => {
+            directory.open_directory(name).map_or(0, |below| size_below(&below, levels - 1))
+        }
+        _ => 0,
+    };
+    directory.names().unwrap_or_default().iter().map(|name| size_of(name)).fold(0, u64::saturating_add)
+}
 
 /// Returns a hash that changes when git packs objects or references. Blocks.
 pub(super) fn packing(repository: &Dir) -> blake3::Hash {

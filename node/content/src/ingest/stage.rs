@@ -36,8 +36,8 @@ pub trait WalkGuide: Debug + Send + Sync {
     fn enter(&self, directory: &[&str], is_mount_point: bool, is_new: bool) -> Result<(), String>;
     /// Says what becomes of a changed file, or of a database with its logs.
     fn advise(&self, path: &[&str], file: &FoundFile<'_>) -> FileAdvice;
-    /// Returns whether git repositories, which are read whole, stay as the previous version has them.
-    fn keeps_repositories(&self) -> bool;
+    /// Says what becomes of a git repository, which is read whole or not at all. `measure` adds up its files.
+    fn advise_repository(&self, path: &[&str], measure: &dyn Fn() -> u64, saved_size: Option<u64>) -> FileAdvice;
     /// Returns the pace of the walk's upload.
     fn pace(&self) -> Arc<UploadPace>;
 

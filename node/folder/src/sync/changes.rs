@@ -36,6 +36,11 @@ impl ChangedPaths {
         Self([Vec::new()].into())
     }
 
+    /// Returns just these paths, however many they are.
+    pub(super) fn exactly(paths: impl Iterator<Item = TreePath>) -> Self {
+        Self(paths.collect())
+    }
+
     pub(super) fn is_everything(&self) -> bool {
         self.0.first().is_some_and(Vec::is_empty)
     }

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use super::room::RoomSearch;
+use super::{renames::RenameTracker, room::RoomSearch};
 
 /// Files from this size on are large, and a small round carries less: a few seconds of a slow line.
 pub(super) const SMALL_BYTES: u64 = 4 << 20;
@@ -87,6 +87,7 @@ pub(super) struct FileIntake {
     /// Set while rounds work off what an earlier one has left.
     takes_large: bool,
     pub(super) room: RoomSearch,
+    pub(super) renames: RenameTracker,
 }
 
 impl FileIntake {
@@ -115,5 +116,6 @@ impl FileIntake {
     pub(super) fn succeed(&mut self, has_more: bool) {
         self.takes_large = has_more;
         self.room.succeed();
+        self.renames.end_round();
     }
 }

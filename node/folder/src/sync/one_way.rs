@@ -1,13 +1,14 @@
 //! Keeps the versions of a folder that is never written to.
 //!
 //! A [`round`] has the walk of `add` visit the changed directories under a [`guide`], takes everything else from the
-//! previous version, and publishes the result without those [`losses`] that may go. [`standing`] relates the
+//! [`previous`] version, and publishes the result without those [`losses`] that may go. [`standing`] relates the
 //! folder to the versions of its name.
 
 mod guide;
 mod losses;
 mod overtake;
 pub(crate) mod patterns;
+mod previous;
 mod round;
 pub(super) mod standing;
 

@@ -5,6 +5,7 @@
 //! [`fetch`]ed, and each put in place by a [`swap`]. Small rounds [`overtake`] a long transfer.
 
 mod admission;
+mod backlog;
 mod checkpoint;
 mod choice;
 mod direction;
@@ -47,6 +48,7 @@ use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::Dir;
 use p2p_node_util::lock;
 
+pub use self::{backlog::BatchLimit, first_contact::FirstContact, pattern_files::WithheldEntries};
 pub(super) use self::{
     direction::TwoWayRounds,
     stored_names::{RecordAccess, recorded_name},
@@ -56,7 +58,6 @@ use self::{
     record::{DirectoryKey, TwoWayRecord},
     settings::FolderSettingsFile,
 };
-pub use self::{first_contact::FirstContact, pattern_files::WithheldEntries};
 use super::{
     changes::{ChangedPaths, FolderWatcher},
     save_watch::SaveWatch,

@@ -38,7 +38,7 @@ use p2p_node_content::{
     pin::PinService,
     record::SCANS,
 };
-use p2p_node_folder::sync::{SyncDeps, SyncService};
+use p2p_node_folder::sync::{BatchLimit, SyncDeps, SyncService};
 use p2p_node_fs::{Fs, FsDeps, protect_unpublished};
 use p2p_node_net::{Keyring, Network};
 use p2p_node_store::{Store, StoreError};
@@ -338,6 +338,7 @@ impl Services {
             catalogue: catalogue.clone(),
             locate: locate.clone(),
             store: store.clone(),
+            batch_limit: BatchLimit::default(),
         };
         let sync = SyncService::start(sync_deps, workers.group())?;
         let top_tasks = workers.group();

@@ -234,3 +234,62 @@ async fn a_file_that_does_not_fit_is_tried_again_when_it_changes() {
         until_watched("it is saved", async || folder.stored_size("film").await == Some(5 * MIB)).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_half_written_file_that_is_renamed_takes_its_saved_version_along() {
+    for two_way in [true, false] {
+        let folder = EitherFolder::begin(Household::found(3).await, two_way, "put a 0; put d/f 1234567890").await;
+        let mut file = File::create(folder.home.docs(DESK).join("d/f")).expect("a writable file");
+        file.write_all(b"1234").expect("a writable file");
+        until_watched("it is named", async || folder.waits("d/f", WaitingReason::Unfinished).await).await;
+        for (command, old, new) in [("mv d/f d/g", "d/f", "d/g"), ("mv d e", "d/g", "e/g"), ("mv e/g h", "e/g", "h")] {
+            folder.home.sh(DESK, command);
+            until_watched(command, async || folder.stored(old).await.is_none()).await;
+            assert_eq!(folder.stored(new).await.as_deref(), Some("1234567890"), "{command}");
+            until("it is named anew", async || folder.waits(new, WaitingReason::Unfinished).await).await;
+        }
+        drop(file);
+        folder.until_stored("h", "1234").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_does_not_fit_and_is_renamed_takes_its_saved_version_along() {
+    for two_way in [true, false] {
+        let folder = EitherFolder::begin(cramped().await, two_way, "put a 0; put film old").await;
+        folder.write_film("film", 24);
+        assert!(folder.command(json!({})).await.lacks_room);
+        folder.home.sh(DESK, "mv film holiday");
+        assert!(folder.command(json!({})).await.lacks_room);
+        until("the rename is saved", async || folder.stored("film").await.is_none()).await;
+        assert_eq!(folder.stored("holiday").await.as_deref(), Some("old"));
+        assert!(folder.waits("holiday", WaitingReason::NoRoom).await);
+
+        // Another file may get its inode, but not its content.
+        folder.home.sh(DESK, "rm holiday");
+        folder.write_film("other", 25);
+        folder.command(json!({})).await;
+        until("the deletion is saved", async || folder.stored("holiday").await.is_none()).await;
+        assert_eq!(folder.stored("other").await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repository_that_does_not_fit_stays_as_it_was_and_stops_no_other_file() {
+    for two_way in [true, false] {
+        let setup = "put a 0; for r in big small; do put $r/.git/HEAD 0; put $r/.git/refs/x 0; put $r/.git/objects/ab/c 0; done";
+        let folder = EitherFolder::begin(cramped().await, two_way, setup).await;
+        folder.pause().await;
+        folder.write_film("big/.git/objects/ab/film", 24);
+        folder.home.sh(DESK, "put a 1; put big/.git/refs/x 1; put small/.git/refs/x 11");
+        let line = folder.resume().await;
+        assert!(line.lacks_room && line.skipped.len() == 1 && line.skipped[0].path.ends_with("big/.git"), "{line:?}");
+        folder.until_stored("a", "1").await;
+        folder.until_stored("small/.git/refs/x", "11").await;
+        assert_eq!(folder.stored("big/.git/refs/x").await.as_deref(), Some("0"));
+
+        folder.home.sh(DESK, "rm big/.git/objects/ab/film");
+        assert!(!folder.command(json!({})).await.lacks_room);
+        folder.until_stored("big/.git/refs/x", "1").await;
+    }
+}

@@ -5,7 +5,7 @@
 
 use std::{collections::HashSet, io, thread::sleep, time::Duration, vec};
 
-use p2p_node_platform::{Dir, FileHandle as _, FileId, FileKind};
+use p2p_node_platform::{Dir, FileHandle as _, FileId, FileKind, FileStatus};
 use p2p_node_util::io_reason::reason;
 use p2p_protocol::{
     catalogue::ContentKind,
@@ -15,7 +15,7 @@ use p2p_protocol::{
 use super::{CHANGED, IngestBatch, TreeReader, UnreadableEntry, WalkEntry, WalkFinding, failure};
 use crate::{
     ingest::{
-        chunk_set::IngestMarker, open_file::KEEPS_CHANGING, read_failures::ReadFailures, repository,
+        FileAdvice, chunk_set::IngestMarker, open_file::KEEPS_CHANGING, read_failures::ReadFailures, repository,
         walk_stats::WalkStats,
     },
     scanner::{DirectoryListing, EntryScanner, ListedName, database_of},
@@ -104,12 +104,14 @@ impl TreeReader {
         let mut listing = if mounted { DirectoryListing::default() } else { DirectoryListing::read(&directory)? };
         let mut packing = None;
         if !self.options.dry_run && listing.is_repository() {
-            if self.adviser().is_some_and(|guide| guide.keeps_repositories()) {
-                if is_top {
-                    return Err(failure("it is a git repository, which is saved as a whole"));
+            match self.advice_on_repository(name, &directory, &status) {
+                FileAdvice::Read => {}
+                _ if is_top => return Err(failure("it is a git repository, which is saved as a whole")),
+                FileAdvice::Refuse(why) => return Err(failure(why)),
+                FileAdvice::Keep | FileAdvice::Postpone => {
+                    self.unreadable.push(UnreadableEntry::new(name));
+                    return Ok(());
                 }
-                self.unreadable.push(UnreadableEntry::new(name));
-                return Ok(());
             }
             packing = Some(repository::packing(&directory));
             // The first listing may be from before a packing that has ended since.
@@ -146,6 +148,12 @@ impl TreeReader {
             packing,
         });
         Ok(())
+    }
+
+    fn advice_on_repository(&self, name: &str, directory: &Dir, status: &FileStatus) -> FileAdvice {
+        let Some(guide) = self.adviser() else { return FileAdvice::Read };
+        let saved_size = self.scan.as_ref().and_then(|scan| scan.last_reading(name, status)).map(|(size, _)| size);
+        guide.advise_repository(&self.path(name), &|| repository::size(directory), saved_size)
     }
 
     fn enter_repository(&mut self, entry: &WalkEntry, name: &str, batch: &mut IngestBatch) {

@@ -1,4 +1,4 @@
-//! Tells the walk of a synced folder where to look, and gives it the previous version for everything else.
+//! Tells the walk of a synced folder where to look, and which of the changed files to read.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -6,32 +6,20 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use futures::{
-    FutureExt as _,
-    future::{BoxFuture, ready},
-};
 use p2p_node_cluster::copies::replicate::UploadPace;
 use p2p_node_content::{
-    distinct_chunks::DistinctChunks,
-    ingest::{FileAdvice, FoundFile, PreviousEntry, PreviousVersion, WalkFinding, WalkGuide},
+    ingest::{FileAdvice, FoundFile, WalkFinding, WalkGuide},
     scanner::{FolderFilter, companions},
 };
-use p2p_node_fs::{
-    Fs, FsError, View,
-    tree::{EditableTree, TreePath},
-};
+use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{FileStatus, OpenFiles};
-use p2p_protocol::{
-    Cid,
-    catalogue::ContentKind,
-    dag::{ChildLink, DagLink},
-};
 
 use crate::sync::{
     busy::{BusyFiles, BusySign, MAX_DISTRUSTED_BYTES, is_unfinished},
     changes::{ChangedPaths, FolderWatcher},
     intake::{ChangedFile, FileIntake, IntakeVerdict, SMALL_BYTES, SmallAllowance},
     lock,
+    renames::FileInFolder,
     room::NO_ROOM,
     save_watch::{SaveWatch, WaitCause},
 };
@@ -97,10 +85,16 @@ pub(super) struct GuideFindings {
     /// What a small round has taken on.
     pub(super) allowance: SmallAllowance,
     pub(super) read_in_passing: Vec<TreePath>,
+    /// The paths that [renamed](crate::sync::renames) files have had, the newest first.
+    pub(super) former_paths: HashMap<TreePath, Vec<TreePath>>,
 }
 
 fn owned(path: &[&str]) -> TreePath {
     path.iter().map(|&name| name.to_owned()).collect()
+}
+
+fn stamp_of(status: &FileStatus) -> u64 {
+    (status.modified.0 as u64) << 32 | u64::from(status.modified.1)
 }
 
 impl RoundGuide {
@@ -118,6 +112,41 @@ impl RoundGuide {
         }
         let modified = Duration::new(found.status.modified.0.max(0) as u64, found.status.modified.1);
         (UNIX_EPOCH.elapsed().unwrap_or_default().abs_diff(modified) < BUSY).then_some(BusySign::Written)
+    }
+
+    fn postpones(&self, path: &[&str], found: &FoundFile<'_>, saved_size: Option<u64>) -> bool {
+        if !found.is_new
+            && let Some(before) = &self.postponed_before
+            && let Some(sign) = self.busy_sign(path, found, saved_size)
+        {
+            return lock(&self.found).postponed.postpone(owned(path), found.status.size, sign, before);
+        }
+        false
+    }
+
+    fn note_verdict(&self, path: TreePath, verdict: IntakeVerdict) -> FileAdvice {
+        let findings = &mut *lock(&self.found);
+        let (advice, cause) = match verdict {
+            IntakeVerdict::Read => {
+                findings.has_read = true;
+                if matches!(self.scope, WalkScope::Overtaking(_)) {
+                    findings.read_in_passing.push(path.clone());
+                }
+                (FileAdvice::Read, WaitCause::Sending)
+            }
+            IntakeVerdict::Later => {
+                findings.later.extend([path.clone()]);
+                if let Some(before) = &self.postponed_before {
+                    findings.postponed.keep_due(&path, before);
+                }
+                (FileAdvice::Keep, WaitCause::Sending)
+            }
+            IntakeVerdict::NoRoom => (FileAdvice::Refuse(NO_ROOM), WaitCause::NoRoom),
+        };
+        if lock(&self.save_watch).note_unsaved(path.clone(), cause) && advice != FileAdvice::Read {
+            findings.unsaved.insert(path);
+        }
+        advice
     }
 
     fn verdict(&self, file: ChangedFile) -> IntakeVerdict {
@@ -166,47 +195,49 @@ impl WalkGuide for RoundGuide {
     }
 
     fn advise(&self, path: &[&str], found: &FoundFile<'_>) -> FileAdvice {
-        let FileStatus { size, modified, .. } = found.status;
         let own_path = owned(path);
-        let saved_size = match &self.scope {
+        let mut saved_size = match &self.scope {
             WalkScope::Overtaking(_) if !self.is_reported(path) => return FileAdvice::Keep,
             WalkScope::Overtaking(sizes) => sizes.get(&own_path).copied(),
             WalkScope::All | WalkScope::Small => found.saved_size,
         };
-        if let Some(before) = self.postponed_before.as_ref().filter(|_| !found.is_new)
-            && let Some(sign) = self.busy_sign(path, found, saved_size)
-            && lock(&self.found).postponed.postpone(own_path.clone(), size, sign, before)
+        let renames = lock(&self.intake).renames.clone();
+        let on_disk = FileInFolder { top: &self.watcher.root, path: &own_path, inode: found.status.id.inode };
+        if saved_size.is_none()
+            && let Some(tracked) = renames.recall(on_disk)
         {
-            return FileAdvice::Postpone;
+            saved_size = Some(tracked.saved_size);
+            lock(&self.found).former_paths.insert(own_path.clone(), tracked.paths);
         }
-        let stamp = (modified.0 as u64) << 32 | u64::from(modified.1);
-        let verdict = self.verdict(ChangedFile::new(path, size, saved_size, stamp));
-        let findings = &mut *lock(&self.found);
-        let (advice, cause) = match verdict {
-            IntakeVerdict::Read => {
-                findings.has_read = true;
-                if matches!(self.scope, WalkScope::Overtaking(_)) {
-                    findings.read_in_passing.push(own_path.clone());
-                }
-                (FileAdvice::Read, WaitCause::Sending)
-            }
-            IntakeVerdict::Later => {
-                findings.later.extend([own_path.clone()]);
-                if let Some(before) = &self.postponed_before {
-                    findings.postponed.keep_due(&own_path, before);
-                }
-                (FileAdvice::Keep, WaitCause::Sending)
-            }
-            IntakeVerdict::NoRoom => (FileAdvice::Refuse(NO_ROOM), WaitCause::NoRoom),
+        let advice = if self.postpones(path, found, saved_size) {
+            FileAdvice::Postpone
+        } else {
+            let verdict = self.verdict(ChangedFile::new(path, found.status.size, saved_size, stamp_of(&found.status)));
+            self.note_verdict(own_path.clone(), verdict)
         };
-        if lock(&self.save_watch).note_unsaved(own_path.clone(), cause) && advice != FileAdvice::Read {
-            findings.unsaved.insert(own_path);
+        if advice != FileAdvice::Read
+            && let Some(size) = saved_size
+        {
+            renames.note_waiting(on_disk, size);
         }
         advice
     }
 
-    fn keeps_repositories(&self) -> bool {
-        matches!(self.scope, WalkScope::Overtaking(_))
+    fn advise_repository(&self, path: &[&str], measure: &dyn Fn() -> u64, saved_size: Option<u64>) -> FileAdvice {
+        if matches!(self.scope, WalkScope::Overtaking(_)) {
+            return FileAdvice::Keep;
+        }
+        // The folder itself cannot be left out.
+        if path.is_empty() {
+            return FileAdvice::Read;
+        }
+        let size = measure();
+        if saved_size == Some(size) {
+            return FileAdvice::Read;
+        }
+        // It never waits for small files, or a version would have its work tree without it.
+        let verdict = lock(&self.intake).admit(ChangedFile::new(path, size, saved_size, 0), false);
+        self.note_verdict(owned(path), verdict)
     }
 
     fn pace(&self) -> Arc<UploadPace> {
@@ -226,58 +257,5 @@ impl WalkGuide for RoundGuide {
                 self.watcher.watch_file(path, inode, is_read);
             }
         }
-    }
-}
-
-/// Looks up links in the previous version. Their sizes and kinds are not set, because directories store neither.
-pub(super) struct PreviousLinks {
-    fs: Fs,
-    content: Mutex<View>,
-    attributes: Option<Mutex<View>>,
-}
-
-impl PreviousLinks {
-    pub(super) fn new(fs: &Fs, tree: &EditableTree) -> Self {
-        let attributes = View::of_attributes(fs, tree.clone()).map(Mutex::new);
-        Self { fs: fs.clone(), content: View::of(fs, tree.clone()).into(), attributes }
-    }
-
-    /// Returns the bytes of the file at `path`, if there is one.
-    pub(super) async fn size(&self, path: &[String]) -> Result<Option<u64>, FsError> {
-        let view = uncrowded(&self.content, |tree| Some(View::of(&self.fs, tree)));
-        Ok(view.lookup(path).await?.filter(|entry| entry.kind == ContentKind::File).map(|entry| entry.content.size))
-    }
-
-    /// Returns the part of the attribute tree for the entry at `path`.
-    pub(super) async fn attributes(&self, path: &[String]) -> Result<Option<ChildLink>, FsError> {
-        let Some(view) = &self.attributes else { return Ok(None) };
-        let view = uncrowded(view, |tree| View::of_attributes(&self.fs, tree));
-        view.link(&p2p_protocol::dag::attribute_path(path)).await
-    }
-}
-
-fn uncrowded(view: &Mutex<View>, open: impl FnOnce(EditableTree) -> Option<View>) -> View {
-    let mut view = lock(view);
-    if view.is_crowded()
-        && let Some(fresh) = open(view.tree().clone())
-    {
-        *view = fresh;
-    }
-    view.clone()
-}
-
-impl PreviousVersion for PreviousLinks {
-    fn entry(&self, path: Vec<String>) -> BoxFuture<'_, Result<Option<PreviousEntry>, String>> {
-        let entry = async move {
-            let view = uncrowded(&self.content, |tree| Some(View::of(&self.fs, tree)));
-            let Some(ChildLink { cid, tsize }) = view.link(&path).await? else { return Ok(None) };
-            let (link, attributes) = (DagLink { cid, size: 0, tsize }, self.attributes(&path).await?);
-            Ok(Some(PreviousEntry { link, kind: ContentKind::File, attributes }))
-        };
-        entry.map(|entry: Result<_, FsError>| entry.map_err(|why| why.to_string())).boxed()
-    }
-
-    fn list(&self, _: Cid, distinct: DistinctChunks) -> BoxFuture<'_, Result<DistinctChunks, String>> {
-        ready(Ok(distinct)).boxed()
     }
 }

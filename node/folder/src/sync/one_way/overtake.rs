@@ -17,7 +17,7 @@ use p2p_node_fs::{
 use p2p_node_util::lock;
 use tokio::time::{Instant, sleep};
 
-use super::{OneWayRounds, guide::PreviousLinks, round::RoundOrder};
+use super::{OneWayRounds, previous::PreviousLinks, round::RoundOrder};
 use crate::sync::{
     Result,
     changes::ChangedPaths,

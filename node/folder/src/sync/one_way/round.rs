@@ -23,8 +23,9 @@ use tokio::sync::watch;
 
 use super::{
     OneWayRounds,
-    guide::{GuideFindings, PreviousLinks, RoundGuide, UNMOUNTED, WalkScope},
+    guide::{GuideFindings, RoundGuide, UNMOUNTED, WalkScope},
     losses::{self, LocalChanges, RetainedEntries, RoundRights},
+    previous::{PreviousLinks, PreviousOfWalk},
     standing::{FolderStanding, NameDispute},
 };
 use crate::sync::{
@@ -355,7 +356,9 @@ impl FolderWorker<OneWayRounds> {
             found: Default::default(),
         });
         let links: Arc<dyn PreviousVersion> = match previous {
-            Some(previous) => Arc::new(PreviousLinks::new(&self.deps.fs, previous)),
+            Some(previous) => {
+                Arc::new(PreviousOfWalk { links: PreviousLinks::new(&self.deps.fs, previous), guide: guide.clone() })
+            }
             None => Arc::new(NoPreviousVersion),
         };
         let (key, preserve, wanted) = (transaction.key(), transaction.preserves(), transaction.replicas());

@@ -6,10 +6,12 @@ use std::{collections::HashSet, mem};
 use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::OpenFiles;
 use p2p_node_util::{lock, plain_text::composed};
-use p2p_protocol::two_way::{StateKind, StateLayout};
+use p2p_protocol::two_way::{EntryContent, StateKind, StateLayout};
 
 use super::{
     OpenFolder, child_path,
+    read::ReadEntry,
+    record::{FileNote, TOP},
     round::TwoWayRound,
     scan::{DirectoryOnDisk, FolderScan},
     send::FoundChanges,
@@ -17,6 +19,7 @@ use super::{
 use crate::sync::{
     busy::{BusyFiles, BusySign, is_unfinished},
     intake::{ChangedFile, FileIntake, IntakeVerdict, SMALL_BYTES},
+    renames::{FileInFolder, RenameTracker},
     room::NO_ROOM,
     save_watch::WaitCause,
 };
@@ -47,18 +50,74 @@ impl OpenFolder {
     }
 
     /// Returns those of the changed files that are open for writing, and shorter than their saved versions.
-    pub(super) fn unfinished_files(&self, found: &FoundChanges) -> HashSet<(usize, String)> {
+    pub(super) fn unfinished_files(&self, found: &FoundChanges, renames: &RenameTracker) -> HashSet<(usize, String)> {
         let open_files = OpenFiles::default();
         let is_half_written = |(index, name): &&(usize, String)| {
             let scanned = &found.scan.directories[*index];
             let file = &scanned.files[name];
             let open = || self.disk.open_path(&scanned.path, scanned.identity)?.open_file(name);
+            let size_before_rename = || {
+                let path = child_path(&scanned.path, name);
+                Some(
+                    renames
+                        .recall(FileInFolder { top: &self.watcher.root, path: &path, inode: file.inode })?
+                        .saved_size,
+                )
+            };
             file.kind == StateKind::File
-                && self.saved_size(scanned, name).is_some_and(|saved| file.size < saved)
+                && self.saved_size(scanned, name).or_else(size_before_rename).is_some_and(|saved| file.size < saved)
                 && open().is_ok_and(|file| is_unfinished(&file, name, &open_files))
         };
         found.changed.iter().filter(is_half_written).cloned().collect()
     }
+
+    /// Gives each waiting file that was [renamed](crate::sync::renames) its saved content, as if that had been read.
+    /// Returns their paths.
+    pub(super) fn follow_renames(
+        &self,
+        found: &mut FoundChanges,
+        renames: &RenameTracker,
+        layout: &StateLayout,
+    ) -> HashSet<TreePath> {
+        let mut renamed = HashSet::new();
+        for (index, name) in &found.left_unread {
+            let scanned = &mut found.scan.directories[*index];
+            let saved_size = self.saved_size(scanned, name);
+            let Some(file) = scanned.files.get_mut(name).filter(|file| file.kind == StateKind::File) else { continue };
+            let path = child_path(&scanned.path, name);
+            let on_disk = FileInFolder { top: &self.watcher.root, path: &path, inode: file.inode };
+            if let Some(size) = saved_size {
+                renames.note_waiting(on_disk, size);
+            } else if let Some(tracked) = renames.recall(on_disk) {
+                renames.note_waiting(on_disk, tracked.saved_size);
+                let noted = tracked.paths.iter().find_map(|path| self.note_at(path));
+                file.read = noted.and_then(|(name, note)| as_saved(name, note, layout)).map(Box::new);
+                renamed.insert(path);
+            }
+        }
+        renamed
+    }
+
+    fn note_at<'a>(&'a self, path: &'a [String]) -> Option<(&'a str, &'a FileNote)> {
+        let (name, above) = path.split_last()?;
+        let key = above.iter().try_fold(TOP, |key, name| self.record.directory(key).children.get(name).copied())?;
+        Some((name, self.record.file(key, name)?))
+    }
+}
+
+/// Returns the content of a recorded file, unless another machine has replaced it.
+fn as_saved(disk_name: &str, note: &FileNote, layout: &StateLayout) -> Option<ReadEntry> {
+    let (directory, dot) = note.dots.first()?;
+    let entry = layout.state.directories.get(directory)?.named(note.name(disk_name));
+    let content = entry.iter().find(|entry| entry.dot == *dot)?.content.clone();
+    Some(ReadEntry {
+        id_as_cut: content.id,
+        content: EntryContent { mode: note.disk_mode, ..content },
+        digest: note.digest?,
+        // So the next scan finds that the disk has other bytes.
+        stamp: None,
+        is_stored: true,
+    })
 }
 
 fn is_stored_too(scanned: &DirectoryOnDisk, name: &str, layout: &StateLayout) -> bool {
@@ -83,7 +142,11 @@ impl TwoWayRound<'_> {
             } else {
                 return true;
             };
-            !self.worker.busy.postpone(child_path(&scanned.path, &changed.1), file.size, sign, &before)
+            let waits = self.worker.busy.postpone(child_path(&scanned.path, &changed.1), file.size, sign, &before);
+            if waits {
+                found.left_unread.push(changed.clone());
+            }
+            !waits
         });
         lock(&self.worker.save_watch).note_busy(&self.worker.busy);
         before
@@ -148,6 +211,7 @@ impl TwoWayRound<'_> {
                 }
             }
             found.waiting += 1;
+            found.left_unread.push((*index, name.clone()));
             false
         });
     }

@@ -20,6 +20,7 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{
     TwoWayRecord, TwoWayWorker, WithheldEntries,
+    backlog::{BacklogBatch, SendBacklog},
     disk::DiskAbilities,
     displaced::MIN_STAY,
     round::{TwoWayOrder, TwoWayOutcome, TwoWayRound, UserAnswer},
@@ -57,6 +58,7 @@ pub(in crate::sync) struct TwoWayRounds {
     /// The entries that it found to be only in a cloud.
     pub(super) placeholders: u64,
     pub(super) read_time: Duration,
+    pub(super) backlog: SendBacklog,
     /// The chunks that the name had at the last warm-up.
     warm_chunks: u64,
     /// See [`FolderDisk::turn`](super::disk::FolderDisk::turn).
@@ -78,6 +80,7 @@ impl TwoWayRounds {
             withheld: None,
             placeholders: 0,
             read_time: MIN_READ_TIME,
+            backlog: SendBacklog::default(),
             warm_chunks: 0,
             turn: Arc::default(),
             takes_over: false,
@@ -112,8 +115,17 @@ impl SyncDirection for TwoWayRounds {
 }
 
 impl TwoWayWorker {
+    /// Call it before the changes are taken, so that a save does not wait for the whole backlog.
+    fn next_batch(&mut self) -> Option<BacklogBatch> {
+        let mut reported = lock(&self.inbox.pending).paths.clone();
+        reported.extend(self.busy.paths());
+        reported.extend(self.direction.unread.keys().cloned());
+        self.direction.backlog.next_batch(&reported)
+    }
+
     /// Returns the order for a round that looks at all that is due.
     fn due_order(&mut self) -> TwoWayOrder {
+        let batch = self.next_batch();
         let mut due = self.take_changes();
         due.paths.extend(self.direction.unread.keys().cloned());
         if self.record.deletions_wait {
@@ -122,7 +134,7 @@ impl TwoWayWorker {
         if due.is_retry {
             self.direction.failed.clear();
         }
-        due.into()
+        TwoWayOrder { batch, ..due.into() }
     }
 
     /// Runs rounds for a command until the folder is in sync, or cannot come nearer.
@@ -130,6 +142,8 @@ impl TwoWayWorker {
         // A confirmation is for the question that the user has seen, and new options may bring up another.
         let mut order = TwoWayOrder { progress, ..self.order_of(&command) };
         self.direction.takes_over = self.is_takeover(&command);
+        // Its options may change what a scan finds.
+        self.direction.backlog = SendBacklog::default();
         let notes = self.set_options(command.options.clone()).await?;
         let has_stranded = self.record.is_saved() && !notes.is_empty();
         let mut report = RoundReport { receipt: None, notes, unmatched: Vec::new(), warnings: Vec::new() };
@@ -155,6 +169,7 @@ impl TwoWayWorker {
         let mut repeats = 0;
         loop {
             self.direction.failed.clear();
+            order.batch = self.next_batch();
             order.closed = self.take_changes().closed;
             let outcome = self.run_round(&mut order).await;
             // The consent does not cover patterns that arrive later.
@@ -316,7 +331,7 @@ impl TwoWayWorker {
         let has_version = outcome.as_ref().is_ok_and(|outcome| outcome.receipt.is_some());
         self.end_round(RoundEnd {
             began,
-            has_scanned_all: order.changed.is_everything(),
+            has_scanned_all: order.changed.is_everything() && order.batch.is_none(),
             has_version,
             has_failed: outcome.is_err(),
             left,
@@ -325,7 +340,7 @@ impl TwoWayWorker {
         outcome
     }
 
-    async fn round(&mut self, order: &TwoWayOrder) -> Result<TwoWayOutcome> {
+    async fn round(&mut self, order: &mut TwoWayOrder) -> Result<TwoWayOutcome> {
         let snapshot = match self.direction.name.snapshot(&order.wishes).await {
             Ok(snapshot) => snapshot,
             Err(_) if self.record.version.is_some() && self.direction.name.has_lost_every_state().await => {
@@ -336,6 +351,9 @@ impl TwoWayWorker {
         tracing::debug!(is_partial = snapshot.is_partial, "merged the versions");
         self.view.send_modify(|view| view.unmerged.clone_from(&snapshot.unmerged));
         let folder = self.open(order.may_begin).await?;
+        if self.direction.backlog.is_empty() {
+            order.batch = None;
+        }
         if order.changed.is_empty() && !lock(&folder.0).must_scan {
             lock(&folder.0).findings.skipped = self.direction.unread.clone();
         }

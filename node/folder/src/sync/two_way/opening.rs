@@ -9,7 +9,7 @@ use p2p_node_util::plain_text::composed;
 
 use super::{
     FolderDisk, FolderSettingsFile, OpenFolder, RoundFindings, SharedFolder, TwoWayRecord, TwoWayWorker,
-    settings::network_of, unblock,
+    backlog::SendBacklog, settings::network_of, unblock,
 };
 use crate::sync::{
     FolderSyncError, Result,
@@ -137,6 +137,10 @@ impl TwoWayWorker {
         self.record.deletions_wait |= is_copy;
         self.record.private_identity = identity;
         self.watcher = folder.watcher.clone();
+        // Until a whole scan, a record that was read anew has neither watches nor patterns.
+        if folder.must_scan {
+            self.direction.backlog = SendBacklog::default();
+        }
         folder.must_scan |= self.direction.must_scan;
         Ok(SharedFolder(Arc::new(Mutex::new(folder))))
     }

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::{
     SharedFolder, TwoWayWorker,
+    backlog::{BacklogBatch, SendBacklog},
     overtake::LongTransfer,
     record::{RecordChange, RecordIntent},
 };
@@ -36,6 +37,8 @@ pub(super) enum UserAnswer {
 #[derive(Default, Debug)]
 pub(super) struct TwoWayOrder {
     pub(super) changed: ChangedPaths,
+    /// If set, it looks only at this, and leaves `changed` to a later round.
+    pub(super) batch: Option<BacklogBatch>,
     /// The files that may have changed although their stamps have not.
     pub(super) closed: HashSet<TreePath>,
     /// Whether programs were still writing when the round was due.
@@ -113,6 +116,9 @@ impl<'a> TwoWayRound<'a> {
             });
         }
         let mut sent = self.send(&mut outcome).await;
+        if sent.is_err() {
+            self.worker.direction.backlog = SendBacklog::default();
+        }
         if let Err(why) = &sent
             && self.order.overtakes.is_none()
             && self.worker.retries_with_fewer(why).await

@@ -34,6 +34,7 @@ const BUSY: Duration = Duration::from_millis(400);
 pub(super) struct ScannedFile {
     pub(super) kind: StateKind,
     pub(super) size: u64,
+    pub(super) inode: u64,
     pub(super) mode: Option<u32>,
     /// `None` if it was written a moment ago.
     pub(super) stamp: Option<u64>,
@@ -479,6 +480,7 @@ impl OpenFolder {
             has_companions: entry.companions().next().is_some(),
             kind: entry.kind,
             size: entry.size(),
+            inode: entry.status().id.inode,
             mode: self.disk.mode(entry.status()),
             stamp: entry.settled_stamp(&self.disk),
             is_busy: entry.was_written_within(BUSY),

@@ -22,7 +22,9 @@ use p2p_protocol::{
 use tokio::time::Instant;
 
 use super::{
-    FirstContact, OpenFolder, child_path,
+    FirstContact, OpenFolder,
+    backlog::SendBacklog,
+    child_path,
     disk::DirectoryCursor,
     overtake::{FinishedReads, LongTransfer},
     plan::{CommitPlan, FolderLosses, has_moved},
@@ -42,9 +44,6 @@ use crate::sync::{
 pub(super) const MIN_READ_TIME: Duration = Duration::from_secs(30);
 const MAX_READ_TIME: Duration = Duration::from_secs(600);
 
-/// Files for one version, each of which takes 4 KiB of memory until it is committed.
-const MAX_READ_FILES: usize = 43_000;
-
 /// What was read of the disk.
 #[derive(Default)]
 pub(super) struct FoundChanges {
@@ -59,6 +58,8 @@ pub(super) struct FoundChanges {
     pub(super) yields: bool,
     /// Those of the changed files that seem to be half written.
     pub(super) unfinished: HashSet<(usize, String)>,
+    /// The changed files that are busy, or that the intake has not admitted.
+    pub(super) left_unread: Vec<(usize, String)>,
     displaced: Vec<(u64, ReadEntry)>,
     /// Whether some files are not read yet. A vanished one may be among them.
     pub(super) has_more: bool,
@@ -135,6 +136,11 @@ impl TwoWayRound<'_> {
         self.update_patterns().await?;
         let began = Instant::now();
         let mut found = FoundChanges { scan: self.scan().await?, ..FoundChanges::default() };
+        if let Some(batch) = &self.order.batch {
+            found.waiting = batch.later_files;
+            found.has_more = true;
+            found.must_yield_later = true;
+        }
         if found.scan.is_whole {
             self.worker.direction.withheld = found.scan.withheld_entries();
             self.worker.direction.placeholders =
@@ -143,10 +149,11 @@ impl TwoWayRound<'_> {
         let closed = self.order.closed.clone();
         let layout = self.snapshot.layout.clone();
         let is_background = self.order.is_background;
+        let renames = lock(&self.worker.intake).renames.clone();
         let compared = self.folder.with(move |folder| {
             found.changed = folder.changed_files(&found.scan, &closed, &layout);
             if is_background {
-                found.unfinished = folder.unfinished_files(&found);
+                found.unfinished = folder.unfinished_files(&found, &renames);
             }
             found.changed_slots = folder.examine_displaced(0);
             let gone = found.scan.gone_files(&folder.record).count();
@@ -180,9 +187,12 @@ impl TwoWayRound<'_> {
         let mut scope = ScanScope::whole(self.snapshot.layout.clone());
         scope.distrusted.extend(self.order.closed.iter().cloned());
         let changed = self.order.changed.clone();
+        let batch = self.order.batch.as_ref().map(|batch| batch.paths.clone());
         let inbox = self.worker.inbox.clone();
         let scanned = self.folder.with(move |folder| {
-            if !folder.must_scan {
+            if let Some(batch) = batch {
+                scope.changed = batch;
+            } else if !folder.must_scan {
                 scope.changed = changed;
             }
             if scope.changed.is_empty() {
@@ -213,11 +223,16 @@ impl TwoWayRound<'_> {
         let mut changed = mem::take(&mut found.changed);
         let size = |(index, name): &(usize, String)| found.scan.directories[*index].files[name].size;
         changed.sort_by_cached_key(|file| size(file) / SMALL_BYTES);
-        let bytes: u64 = changed.iter().map(size).sum();
+        let batch = self.order.batch.as_ref();
+        let bytes = changed.iter().map(size).sum::<u64>() + batch.map_or(0, |batch| batch.later_bytes);
         self.order.progress.send_modify(|progress| progress.total_bytes = Some(progress.bytes + bytes));
         let mut jobs: Vec<_> = found.changed_slots.iter().copied().map(EntryToRead::displaced).collect();
-        // Each version scans the whole folder, so their number must not grow with it.
-        let taken = changed.len().min(MAX_READ_FILES.max(changed.len() / 8));
+        let limit = match batch {
+            Some(batch) => batch.paths.paths().count(),
+            None => self.worker.deps.batch_limit.among(changed.len()),
+        };
+        let taken = changed.len().min(limit);
+        let job_count = jobs.len() + taken;
         let mut unsent = (jobs.len() + changed.len()) as u64;
         for file in &changed[..taken] {
             let mut job = EntryToRead::scanned(&found.scan, file);
@@ -225,7 +240,7 @@ impl TwoWayRound<'_> {
             jobs.push(job);
         }
         if unsent > 0 {
-            self.worker.view.send_modify(|view| view.show_work(unsent));
+            self.worker.view.send_modify(|view| view.show_work(unsent + batch.map_or(0, |batch| batch.later_files)));
         }
         let reuses_objects = jobs.iter().any(|job| !job.objects.is_empty());
         let reading = self.read(&found.scan, jobs, true, self.cuts());
@@ -238,7 +253,15 @@ impl TwoWayRound<'_> {
         let is_cut_short = (done.len() as u64) < unsent;
         if self.order.overtakes.is_none() {
             let read_time = &mut self.worker.direction.read_time;
-            *read_time = if is_cut_short { (2 * *read_time).min(MAX_READ_TIME) } else { MIN_READ_TIME };
+            let goes_on = is_cut_short || self.order.batch.is_some();
+            *read_time = if goes_on { (2 * *read_time).min(MAX_READ_TIME) } else { MIN_READ_TIME };
+            if done.len() < job_count {
+                // On a slow line a scan costs little, and keeps the small files ahead.
+                self.worker.direction.backlog = SendBacklog::default();
+            } else if self.order.batch.is_none() && taken > 0 {
+                let record = &lock(&self.folder.0).record;
+                self.worker.direction.backlog = SendBacklog::new(record, &found.scan, changed.split_off(taken), limit);
+            }
         }
         if let Some(transfer) = overtaken {
             return Ok(Some(FinishedReads::new(transfer, &found.scan, done)));
@@ -341,7 +364,7 @@ impl TwoWayRound<'_> {
     }
 
     /// Notes the commit in the record, makes it, and notes that.
-    async fn commit(&mut self, found: FoundChanges) -> Result<Option<Receipt>> {
+    async fn commit(&mut self, mut found: FoundChanges) -> Result<Option<Receipt>> {
         let name = self.worker.direction.name.clone();
         let mut commit = name.begin(&self.order.wishes).await?;
         let now = commit.snapshot();
@@ -351,9 +374,12 @@ impl TwoWayRound<'_> {
             return Err(FsError::Changed(self.worker.record.name.clone()).into());
         }
         let layout = now.layout.clone();
-        let counted =
-            self.folder.with(move |folder| Ok((FolderLosses::of(&folder.record, &found.scan, &layout), found)));
-        let (mut losses, mut found) = counted.await?;
+        let renames = lock(&self.worker.intake).renames.clone();
+        let counted = self.folder.with(move |folder| {
+            let renamed = folder.follow_renames(&mut found, &renames, &layout);
+            Ok((FolderLosses::of(&folder.record, &found.scan, &layout), found, renamed))
+        });
+        let (mut losses, mut found, renamed) = counted.await?;
         let handling = self.guard(&losses, &found);
         if handling == LossHandling::Wait && !found.has_more && losses.count() > 0 {
             let record = &lock(&self.folder.0).record;
@@ -363,7 +389,8 @@ impl TwoWayRound<'_> {
         }
         let deleted = if handling == LossHandling::Commit { losses.count() } else { 0 };
         commit.sent = found.sent;
-        let saved = found.scan.read_paths();
+        let mut saved = found.scan.read_paths();
+        saved.retain(|path| !renamed.contains(path));
         let mut write = commit.write();
         let planned = self.folder.with(move |folder| {
             let (record, scan) = (&folder.record, &found.scan);

@@ -30,6 +30,7 @@ fn read_file(content: u8) -> ScannedFile {
     let content = EntryContent { kind, id: digest, size, mode: None, node, logs: Vec::new() };
     let read = Some(ReadEntry { content, id_as_cut: digest, digest, stamp: None, is_stored: true }.into());
     ScannedFile {
+        inode: 0,
         kind,
         size,
         mode: None,

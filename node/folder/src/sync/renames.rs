@@ -1,0 +1,80 @@
+//! Recognises a file that is renamed while its change waits, so that its saved version moves along.
+//!
+//! Otherwise it would be a deletion and a new file: a half-written one would be saved at once, and one that does not
+//! fit would leave the current version.
+
+use std::{
+    collections::HashMap,
+    mem,
+    path::Path,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use p2p_node_fs::tree::TreePath;
+use p2p_node_util::lock;
+
+/// Files that are remembered, and the paths of each. It has several only until a version has its rename.
+const MAX_FILES: usize = 4096;
+const MAX_PATHS: usize = 4;
+
+/// A changed file on the disk.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FileInFolder<'a> {
+    pub(super) top: &'a Path,
+    pub(super) path: &'a [String],
+    pub(super) inode: u64,
+}
+
+impl FileInFolder<'_> {
+    /// An inode alone tells nothing, because ext4 reuses it at once.
+    fn birth_time(&self) -> Option<Duration> {
+        let mut path = self.top.to_owned();
+        path.extend(self.path);
+        p2p_node_platform::birth_time(&path).filter(|time| !time.is_zero())
+    }
+}
+
+/// What is known of a file whose change waits.
+#[derive(Clone, Debug)]
+pub(super) struct TrackedFile {
+    /// The newest first. The first that the store has holds its saved version.
+    pub(super) paths: Vec<TreePath>,
+    pub(super) saved_size: u64,
+    born: Duration,
+    /// Whether the running round has left it unread.
+    waits: bool,
+}
+
+/// The waiting files that have a saved version, by inode. Clones share them.
+#[derive(Clone, Default, Debug)]
+pub(super) struct RenameTracker(Arc<Mutex<HashMap<u64, TrackedFile>>>);
+
+impl RenameTracker {
+    /// Returns what an earlier round has noted of a file, under whatever path. Blocks.
+    pub(super) fn recall(&self, file: FileInFolder<'_>) -> Option<TrackedFile> {
+        let known = lock(&self.0).get(&file.inode)?.clone();
+        (file.birth_time() == Some(known.born)).then_some(known)
+    }
+
+    /// Notes that a round leaves a file unread. Blocks.
+    pub(super) fn note_waiting(&self, file: FileInFolder<'_>, saved_size: u64) {
+        let Some(born) = file.birth_time() else { return };
+        let files = &mut *lock(&self.0);
+        let mut paths = match files.remove(&file.inode) {
+            Some(known) if known.born == born => known.paths,
+            _ => Vec::new(),
+        };
+        paths.retain(|path| path != file.path);
+        paths.insert(0, file.path.to_vec());
+        paths.truncate(MAX_PATHS);
+        if files.len() < MAX_FILES {
+            files.insert(file.inode, TrackedFile { paths, saved_size, born, waits: true });
+        }
+    }
+
+    /// Ends a round that has looked at every waiting file.
+    pub(super) fn end_round(&self) {
+        lock(&self.0).retain(|_, file| mem::take(&mut file.waits));
+    }
+}

@@ -1,0 +1,106 @@
+//! The changed files that a scan has found beyond one version's worth. The next rounds look only at their own batch of
+//! them, or a first sync would scan the whole folder for each version.
+//!
+//! It only says where to look. Deletions wait, and the last batch is left to an ordinary round, which finds all that the
+//! others have missed.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{Arc, OnceLock},
+};
+
+use p2p_node_fs::tree::TreePath;
+
+use super::{child_path, record::TwoWayRecord, scan::FolderScan};
+use crate::sync::changes::ChangedPaths;
+
+/// Files for one version, each of which takes 4 KiB of memory until it is committed.
+const BATCH_FILES: usize = 43_000;
+/// Each version writes the whole manifest, so their number must not grow with the folder.
+const MAX_BATCHES: usize = 8;
+
+/// The files of a two-way folder that one version takes. Clones share it.
+#[derive(Clone, Default, Debug)]
+pub struct BatchLimit(Arc<OnceLock<usize>>);
+
+impl BatchLimit {
+    /// Lets a test have a backlog with few files. The first call counts.
+    pub fn set(&self, files: usize) {
+        self.0.get_or_init(|| files);
+    }
+
+    pub(super) fn among(&self, changed_files: usize) -> usize {
+        self.0.get().copied().unwrap_or(BATCH_FILES).max(changed_files.div_ceil(MAX_BATCHES))
+    }
+}
+
+#[derive(Debug)]
+struct BacklogFile {
+    directory: usize,
+    name: String,
+    size: u64,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct SendBacklog {
+    directories: Vec<TreePath>,
+    files: VecDeque<BacklogFile>,
+    /// What the scan has missed. Each round looks there too, or it would not recognise the files that have moved.
+    vanished: Vec<TreePath>,
+    batch_files: usize,
+}
+
+/// What one round takes of a backlog.
+#[derive(Debug)]
+pub(super) struct BacklogBatch {
+    pub(super) paths: ChangedPaths,
+    pub(super) later_files: u64,
+    pub(super) later_bytes: u64,
+}
+
+impl SendBacklog {
+    /// Takes the `changed` files of a scan that its own round has left.
+    pub(super) fn new(
+        record: &TwoWayRecord,
+        scan: &FolderScan,
+        changed: Vec<(usize, String)>,
+        batch_files: usize,
+    ) -> Self {
+        if changed.len() <= batch_files {
+            return Self::default();
+        }
+        let files = changed.into_iter().map(|(directory, name)| BacklogFile {
+            size: scan.directories[directory].files[&name].size,
+            directory,
+            name,
+        });
+        let directories = scan.directories.iter().map(|scanned| scanned.path.clone());
+        // The record still has the old paths of the directories that have moved.
+        let paths: HashMap<_, _> =
+            scan.directories.iter().filter_map(|scanned| Some((scanned.key?, &scanned.path))).collect();
+        let gone_directories = scan.gone_directories(record).into_iter().map(|key| &record.directory(key).note);
+        let gone = scan.gone_files(record).chain(gone_directories.map(|note| (note.parent, &note.disk_name)));
+        let vanished = gone.filter_map(|(above, name)| Some(child_path(paths.get(&above)?, name))).collect();
+        Self { directories: directories.collect(), files: files.collect(), vanished, batch_files }
+    }
+
+    /// Is false after each batch, unless the backlog was given up since.
+    pub(super) fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
+    /// Returns the next batch, with the paths that were `reported` meanwhile, unless an ordinary round is due.
+    pub(super) fn next_batch(&mut self, reported: &ChangedPaths) -> Option<BacklogBatch> {
+        if self.files.len() <= self.batch_files || reported.is_everything() {
+            *self = Self::default();
+            return None;
+        }
+        let taken = self.files.drain(..self.batch_files);
+        let taken = taken.map(|file| child_path(&self.directories[file.directory], &file.name));
+        Some(BacklogBatch {
+            paths: ChangedPaths::exactly(taken.chain(reported.paths().chain(&self.vanished).cloned())),
+            later_files: self.files.len() as u64,
+            later_bytes: self.files.iter().map(|file| file.size).fold(0, u64::saturating_add),
+        })
+    }
+}
