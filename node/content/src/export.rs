@@ -16,6 +16,7 @@ mod file;
 mod logs;
 mod modes;
 mod names;
+mod open_databases;
 mod ownership;
 mod read_ahead;
 mod record;

@@ -80,7 +80,7 @@ pub use self::{
     forwarded::{ForwardedTree, archive, forward_path},
     previous_version::{NoPreviousVersion, PreviousEntry, PreviousVersion},
     scan::{ScanOptions, TreeScan},
-    stage::{FileAdvice, FoundFile, SentCopies, StagedFolder, WalkFinding, WalkGuide},
+    stage::{FileAdvice, FoundFile, FoundRepository, SentCopies, StagedFolder, WalkFinding, WalkGuide},
     stream::AnnotationMaker,
 };
 use super::{distinct_chunks::DistinctChunks, record::SCANS};

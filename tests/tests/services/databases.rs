@@ -218,3 +218,25 @@ async fn the_history_of_a_database_has_the_versions_in_which_only_its_log_change
     let (_, changes) = home.on(NAS).library.fs().path_history("docs/a/x.db").await.expect("it has a history");
     assert_eq!(Vec::from_iter(changes.iter().map(|change| change.version.version)), [2, 1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_get_replaces_no_database_that_a_program_has_open() {
+    /// The bytes on which each of SQLite's connections has a read lock.
+    const SHARED: std::ops::Range<u32> = 0x4000_0002..0x4000_0200;
+    let home = Household::with_databases(false).await;
+    for path in ["docs", "docs/a/x.db"] {
+        home.write_database("docs/a/x.db", "live", true);
+        let program = fs::File::open(home.machines.home(NAS, "docs/a/x.db")).expect("it exists");
+        assert!(p2p_node_platform::lock_for_reading(&program, &SHARED));
+        let directory = home.machines.home(NAS, path).with_file_name("");
+        let request = json!({ "reference": path, "directory": directory, "force": true });
+        let refusal = home.on(NAS).command::<GetRequest>(request.clone()).await.expect_err("it is open");
+        assert!(format!("{refusal:?}").contains("has the database x.db open"), "{refusal:?}");
+        let marks = || marks_in(&home.machines.home(NAS, "docs/a"));
+        assert!(marks().contains("x.db=live x.db-wal=live"), "{}", marks());
+
+        p2p_node_platform::unlock_range(&program, &SHARED);
+        home.on(NAS).command::<GetRequest>(request).await.expect("it is written");
+        assert!(marks().contains("x.db=a x.db-wal=a"), "{}", marks());
+    }
+}

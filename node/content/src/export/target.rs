@@ -25,7 +25,7 @@ use super::{
     ExportError, GetOptions, Result,
     modes::ModePolicy,
     names::NameRules,
-    ownership,
+    open_databases, ownership,
     record::ExportRecord,
     replace::{self, DirectoryMerge},
     update::DestinationUpdate,
@@ -341,6 +341,10 @@ impl ExportTarget {
     /// aside. Blocks.
     pub(super) fn commit(self, finished: FinishedPartial) -> Result<(PathBuf, Option<PathBuf>)> {
         let error = |why: io::Error| write_error(&self.path().display().to_string(), &why, &self.partial_path());
+        match (&self.tree, &self.merge_into) {
+            (Some(tree), Some(into)) => open_databases::check_tree(tree, into, &finished.extras).map_err(error)?,
+            _ => open_databases::check_file(&self.parent, &self.name).map_err(error)?,
+        }
         self.complete(&finished).map_err(error)?;
         let verified_at = finished.verified_at;
         let aside = if self.has_logs() {

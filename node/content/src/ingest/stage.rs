@@ -9,7 +9,7 @@ use std::{
 };
 
 use p2p_node_cluster::copies::replicate::{ReplicationOptions, ReplicationReport, UploadPace};
-use p2p_node_platform::FileStatus;
+use p2p_node_platform::{Dir, FileStatus};
 use p2p_node_util::{boxed, io_reason::SkippedEntry, progress::JobProgress};
 use p2p_protocol::{Cid, dag::DagLink};
 use tokio::{io::AsyncRead, sync::watch, time::Instant};
@@ -36,8 +36,8 @@ pub trait WalkGuide: Debug + Send + Sync {
     fn enter(&self, directory: &[&str], is_mount_point: bool, is_new: bool) -> Result<(), String>;
     /// Says what becomes of a changed file, or of a database with its logs.
     fn advise(&self, path: &[&str], file: &FoundFile<'_>) -> FileAdvice;
-    /// Says what becomes of a git repository, which is read whole or not at all. `measure` adds up its files.
-    fn advise_repository(&self, path: &[&str], measure: &dyn Fn() -> u64, saved_size: Option<u64>) -> FileAdvice;
+    /// Says what becomes of a git repository, which is read whole or not at all.
+    fn advise_repository(&self, path: &[&str], repository: &FoundRepository<'_>) -> FileAdvice;
     /// Returns the pace of the walk's upload.
     fn pace(&self) -> Arc<UploadPace>;
 
@@ -59,6 +59,23 @@ pub struct FoundFile<'a> {
     pub saved_size: Option<u64>,
     /// Whether it was [postponed](FileAdvice::Postpone) in vain.
     pub is_new: bool,
+}
+
+/// A git repository that a walk would read.
+#[derive(Debug)]
+pub struct FoundRepository<'a> {
+    pub(super) directory: &'a Dir,
+    /// That of its directory.
+    pub inode: u64,
+    /// Its size at the last walk that read it.
+    pub saved_size: Option<u64>,
+}
+
+impl FoundRepository<'_> {
+    /// Adds up its files. Blocks.
+    pub fn measure(&self) -> u64 {
+        super::repository::size(self.directory)
+    }
 }
 
 /// What becomes of a changed file.

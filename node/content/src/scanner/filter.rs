@@ -125,9 +125,11 @@ impl FilterRules {
     fn verdict(&self, query: FilterQuery<'_>, min_depth: Option<usize>) -> Option<bool> {
         let path = query.path();
         // `build` must not take a branch of that name out of a repository, nor `*.idx` the index of a pack.
+        let is_vital =
+            |inside: &[&str]| VITAL_ENTRIES.contains(&inside[0]) && !is_stray_in_repository(inside, query.is_directory);
         let repository = self
             .above(query.directory)
-            .find(|(depth, rules)| rules.is_repository && VITAL_ENTRIES.contains(&path[*depth]))
+            .find(|(depth, rules)| rules.is_repository && is_vital(&path[*depth..]))
             .map(|(depth, _)| depth)
             .or(query.repository);
         let ask = |list: &PatternList, depth: usize| {
@@ -277,7 +279,7 @@ impl FolderFilter {
     /// own entries, the pattern must name the repository.
     pub fn excludes_member(&self, path: &[String], depth: usize, is_directory: bool) -> bool {
         let mut query = FilterQuery::at(path, is_directory);
-        if !is_stray_in_repository(&query.path()[depth..]) {
+        if !is_stray_in_repository(&query.path()[depth..], is_directory) {
             query.repository = Some(depth);
         }
         lock(&self.0).verdict(query, None) == Some(true)
@@ -368,6 +370,8 @@ mod tests {
             ("**/bare/objects", "objects", true),
             ("modules/", "modules/lib/HEAD", false),
             ("*.key", "stray.key", true),
+            ("*.key", "modules/lib/stray.key", true),
+            ("*.idx", "modules/art/hooks/objects/pack/a.idx", false),
             ("*\n!*/\n!*.jpg", "objects/ab/cd", true),
         ] {
             let filter = FolderFilter::default();
@@ -383,6 +387,10 @@ mod tests {
             ("*.key", "deploy.key", true),
             ("*.key", "ssh/deploy.key", true),
             (".env", "hooks/.env", true),
+            (".env", "modules/lib/hooks/.env", true),
+            ("id_rsa", "worktrees/next/id_rsa", true),
+            ("*.key", "objects/a.key", true),
+            ("*.key", "modules/art/lib/refs/heads/new.key", false),
             ("*.key\n!deploy.key", "deploy.key", false),
             ("*.key", "refs/heads/new.key", false),
             ("*.sample", "hooks/update.sample", false),

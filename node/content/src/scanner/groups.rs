@@ -17,7 +17,7 @@ pub(super) const VITAL_ENTRIES: [&str; 10] =
     ["config", "index", "logs", "modules", OBJECTS, "packed-refs", "refs", "reftable", "shallow", "worktrees"];
 
 /// What git and its usual extensions also put there, by the start of the name.
-const OTHER_OWN_ENTRIES: [&str; 21] = [
+const OTHER_OWN_ENTRIES: [&str; 22] = [
     "annex",
     "branches",
     "common",
@@ -30,6 +30,7 @@ const OTHER_OWN_ENTRIES: [&str; 21] = [
     "gitdir",
     "gitk.",
     "lfs",
+    "locked",
     "lost-found",
     "rebase-",
     "remotes",
@@ -42,7 +43,7 @@ const OTHER_OWN_ENTRIES: [&str; 21] = [
 ];
 
 /// Returns whether the entry at this path inside a repository is none of git's, so that a user has put it there.
-pub(super) fn is_stray_in_repository(path: &[&str]) -> bool {
+pub(super) fn is_stray_in_repository(path: &[&str], is_directory: bool) -> bool {
     let is_own = |name: &str| {
         // `HEAD`, `COMMIT_EDITMSG` and their like.
         name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_')
@@ -55,6 +56,11 @@ pub(super) fn is_stray_in_repository(path: &[&str]) -> bool {
         ["hooks" | "info", .., name] => {
             name.contains('.') && !name.ends_with(".sample") && edited_files(name).all(|file| file.contains('.'))
         }
+        // A submodule's name may have any number of parts.
+        ["modules" | "worktrees", _, inside @ ..] => {
+            !is_directory && (0..inside.len()).all(|start| is_stray_in_repository(&inside[start..], false))
+        }
+        [OBJECTS | "refs" | "lfs", name] => !is_directory && name.contains('.') && *name != "lockcache.db",
         [top, ..] => !is_own(top) && !edited_files(top).any(is_own),
     }
 }

@@ -10,14 +10,14 @@ use std::{
 
 use notify::{
     Config, ErrorKind, Event, EventKind, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher as _,
-    event::{AccessKind, AccessMode},
+    event::{AccessKind, AccessMode, ModifyKind, RenameMode},
 };
 use p2p_node_content::scanner::{DATABASE_INDEX, FolderFilter, PATTERN_FILE, SYNCTHING_FILE, database_of};
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{PolledFiles, WATCH_MISSES_OPEN_FILES, WATCHES_TREES, watch_defect};
 use tokio::{sync::Notify, time::Instant};
 
-use super::lock;
+use super::{lock, renames::ReportedRenames};
 
 /// Changed paths from which the whole folder is scanned instead.
 const MAX_PATHS: usize = 4096;
@@ -106,6 +106,7 @@ pub(super) struct ChangeInbox {
     /// The directories whose pattern files have had an event since a round last looked.
     pub(super) pattern_events: Mutex<HashSet<TreePath>>,
     pub(super) pattern_event: Notify,
+    pub(super) renames: Mutex<ReportedRenames>,
 }
 
 impl ChangeInbox {
@@ -116,6 +117,11 @@ impl ChangeInbox {
         if event.kind == EventKind::Access(AccessKind::Close(AccessMode::Write)) {
             let closed = &mut lock(&self.pending).closed;
             closed.extend(paths.iter().take(MAX_PATHS.saturating_sub(closed.len())).cloned());
+        }
+        if event.kind == EventKind::Modify(ModifyKind::Name(RenameMode::Both))
+            && let [from, to] = &paths[..]
+        {
+            lock(&self.renames).add(from, to);
         }
         for file in event.paths.iter().filter(|path| path.ends_with(PATTERN_FILE)) {
             let directory = changed_path(top, file);

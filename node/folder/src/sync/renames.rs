@@ -18,6 +18,37 @@ use p2p_node_util::lock;
 const MAX_FILES: usize = 4096;
 const MAX_PATHS: usize = 4;
 
+/// The old paths by the new ones, as far as the watches have told since a round last looked. They show the files that
+/// were changed and renamed before any round saw them wait.
+#[derive(Default, Debug)]
+pub(super) struct ReportedRenames(HashMap<TreePath, TreePath>);
+
+impl ReportedRenames {
+    pub(super) fn add(&mut self, from: &[String], to: &[String]) {
+        let first = self.0.remove(from).unwrap_or_else(|| from.to_vec());
+        if self.0.len() < MAX_FILES {
+            self.0.insert(to.to_vec(), first);
+        }
+    }
+
+    pub(super) fn old_paths(&self) -> impl Iterator<Item = TreePath> {
+        self.0.values().cloned()
+    }
+
+    /// Gives the `tracker` those whose old path has a `saved_size`. Blocks.
+    pub(super) fn track(self, top: &Path, tracker: &RenameTracker, saved_size: impl Fn(&[String]) -> Option<u64>) {
+        for (to, from) in self.0 {
+            let Some(saved_size) = saved_size(&from) else { continue };
+            let Ok(status) = p2p_node_platform::link_status(&top.join(to.join("/"))) else { continue };
+            let file = FileInFolder { top, path: &to, inode: status.id.inode };
+            let Some(born) = file.birth_time() else { continue };
+            if tracker.recall(file).is_none() {
+                tracker.insert(file.inode, TrackedFile { paths: vec![from], saved_size, born, waits: false });
+            }
+        }
+    }
+}
+
 /// A changed file on the disk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FileInFolder<'a> {
@@ -29,9 +60,7 @@ pub(super) struct FileInFolder<'a> {
 impl FileInFolder<'_> {
     /// An inode alone tells nothing, because ext4 reuses it at once.
     fn birth_time(&self) -> Option<Duration> {
-        let mut path = self.top.to_owned();
-        path.extend(self.path);
-        p2p_node_platform::birth_time(&path).filter(|time| !time.is_zero())
+        p2p_node_platform::birth_time(&self.top.join(self.path.join("/"))).filter(|time| !time.is_zero())
     }
 }
 
@@ -51,25 +80,29 @@ pub(super) struct TrackedFile {
 pub(super) struct RenameTracker(Arc<Mutex<HashMap<u64, TrackedFile>>>);
 
 impl RenameTracker {
-    /// Returns what an earlier round has noted of a file, under whatever path. Blocks.
+    /// Returns what an earlier round has noted of a file, if that has had another path. Blocks.
     pub(super) fn recall(&self, file: FileInFolder<'_>) -> Option<TrackedFile> {
         let known = lock(&self.0).get(&file.inode)?.clone();
-        (file.birth_time() == Some(known.born)).then_some(known)
+        (known.paths != [file.path] && file.birth_time() == Some(known.born)).then_some(known)
     }
 
     /// Notes that a round leaves a file unread. Blocks.
     pub(super) fn note_waiting(&self, file: FileInFolder<'_>, saved_size: u64) {
         let Some(born) = file.birth_time() else { return };
-        let files = &mut *lock(&self.0);
-        let mut paths = match files.remove(&file.inode) {
+        let mut paths = match lock(&self.0).remove(&file.inode) {
             Some(known) if known.born == born => known.paths,
             _ => Vec::new(),
         };
         paths.retain(|path| path != file.path);
         paths.insert(0, file.path.to_vec());
         paths.truncate(MAX_PATHS);
+        self.insert(file.inode, TrackedFile { paths, saved_size, born, waits: true });
+    }
+
+    fn insert(&self, inode: u64, file: TrackedFile) {
+        let files = &mut *lock(&self.0);
         if files.len() < MAX_FILES {
-            files.insert(file.inode, TrackedFile { paths, saved_size, born, waits: true });
+            files.insert(inode, file);
         }
     }
 

@@ -288,8 +288,28 @@ async fn a_repository_that_does_not_fit_stays_as_it_was_and_stops_no_other_file(
         folder.until_stored("small/.git/refs/x", "11").await;
         assert_eq!(folder.stored("big/.git/refs/x").await.as_deref(), Some("0"));
 
-        folder.home.sh(DESK, "rm big/.git/objects/ab/film");
+        folder.home.sh(DESK, "mv big moved");
+        folder.command(json!({})).await;
+        folder.until_stored("moved/.git/refs/x", "0").await;
+
+        folder.home.sh(DESK, "rm moved/.git/objects/ab/film");
         assert!(!folder.command(json!({})).await.lacks_room);
-        folder.until_stored("big/.git/refs/x", "1").await;
+        folder.until_stored("moved/.git/refs/x", "1").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_half_written_file_waits_also_if_it_is_renamed_at_once_or_over_another() {
+    for two_way in [true, false] {
+        let folder = EitherFolder::begin(Household::found(3).await, two_way, "put short 0; put f 1234567890").await;
+        let mut file = File::create(folder.home.docs(DESK).join("f")).expect("a writable file");
+        file.write_all(b"1234").expect("a writable file");
+        for (old, new, saved) in [("f", "g", "1234567890"), ("g", "short", "0")] {
+            folder.home.sh(DESK, &format!("mv {old} {new}"));
+            until_watched("the rename is saved", async || folder.stored(old).await.is_none()).await;
+            assert_eq!(folder.stored(new).await.as_deref(), Some(saved));
+        }
+        drop(file);
+        folder.until_stored("short", "1234").await;
     }
 }

@@ -15,8 +15,8 @@ use p2p_protocol::{
 use super::{CHANGED, IngestBatch, TreeReader, UnreadableEntry, WalkEntry, WalkFinding, failure};
 use crate::{
     ingest::{
-        FileAdvice, chunk_set::IngestMarker, open_file::KEEPS_CHANGING, read_failures::ReadFailures, repository,
-        walk_stats::WalkStats,
+        FileAdvice, FoundRepository, chunk_set::IngestMarker, open_file::KEEPS_CHANGING, read_failures::ReadFailures,
+        repository, walk_stats::WalkStats,
     },
     scanner::{DirectoryListing, EntryScanner, ListedName, database_of},
 };
@@ -153,7 +153,7 @@ impl TreeReader {
     fn advice_on_repository(&self, name: &str, directory: &Dir, status: &FileStatus) -> FileAdvice {
         let Some(guide) = self.adviser() else { return FileAdvice::Read };
         let saved_size = self.scan.as_ref().and_then(|scan| scan.last_reading(name, status)).map(|(size, _)| size);
-        guide.advise_repository(&self.path(name), &|| repository::size(directory), saved_size)
+        guide.advise_repository(&self.path(name), &FoundRepository { directory, inode: status.id.inode, saved_size })
     }
 
     fn enter_repository(&mut self, entry: &WalkEntry, name: &str, batch: &mut IngestBatch) {

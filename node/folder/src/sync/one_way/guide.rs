@@ -8,7 +8,7 @@ use std::{
 
 use p2p_node_cluster::copies::replicate::UploadPace;
 use p2p_node_content::{
-    ingest::{FileAdvice, FoundFile, WalkFinding, WalkGuide},
+    ingest::{FileAdvice, FoundFile, FoundRepository, WalkFinding, WalkGuide},
     scanner::{FolderFilter, companions},
 };
 use p2p_node_fs::tree::TreePath;
@@ -114,6 +114,29 @@ impl RoundGuide {
         (UNIX_EPOCH.elapsed().unwrap_or_default().abs_diff(modified) < BUSY).then_some(BusySign::Written)
     }
 
+    /// Has `advise` judge an entry by the size of its saved version, which may have another path.
+    fn follow_rename(
+        &self,
+        path: &[String],
+        inode: u64,
+        mut saved_size: Option<u64>,
+        advise: impl FnOnce(Option<u64>) -> FileAdvice,
+    ) -> FileAdvice {
+        let renames = lock(&self.intake).renames.clone();
+        let on_disk = FileInFolder { top: &self.watcher.root, path, inode };
+        if let Some(tracked) = renames.recall(on_disk) {
+            saved_size = Some(tracked.saved_size);
+            lock(&self.found).former_paths.insert(path.to_vec(), tracked.paths);
+        }
+        let advice = advise(saved_size);
+        if advice != FileAdvice::Read
+            && let Some(size) = saved_size
+        {
+            renames.note_waiting(on_disk, size);
+        }
+        advice
+    }
+
     fn postpones(&self, path: &[&str], found: &FoundFile<'_>, saved_size: Option<u64>) -> bool {
         if !found.is_new
             && let Some(before) = &self.postponed_before
@@ -196,34 +219,21 @@ impl WalkGuide for RoundGuide {
 
     fn advise(&self, path: &[&str], found: &FoundFile<'_>) -> FileAdvice {
         let own_path = owned(path);
-        let mut saved_size = match &self.scope {
+        let saved_size = match &self.scope {
             WalkScope::Overtaking(_) if !self.is_reported(path) => return FileAdvice::Keep,
             WalkScope::Overtaking(sizes) => sizes.get(&own_path).copied(),
             WalkScope::All | WalkScope::Small => found.saved_size,
         };
-        let renames = lock(&self.intake).renames.clone();
-        let on_disk = FileInFolder { top: &self.watcher.root, path: &own_path, inode: found.status.id.inode };
-        if saved_size.is_none()
-            && let Some(tracked) = renames.recall(on_disk)
-        {
-            saved_size = Some(tracked.saved_size);
-            lock(&self.found).former_paths.insert(own_path.clone(), tracked.paths);
-        }
-        let advice = if self.postpones(path, found, saved_size) {
-            FileAdvice::Postpone
-        } else {
+        self.follow_rename(&own_path, found.status.id.inode, saved_size, |saved_size| {
+            if self.postpones(path, found, saved_size) {
+                return FileAdvice::Postpone;
+            }
             let verdict = self.verdict(ChangedFile::new(path, found.status.size, saved_size, stamp_of(&found.status)));
             self.note_verdict(own_path.clone(), verdict)
-        };
-        if advice != FileAdvice::Read
-            && let Some(size) = saved_size
-        {
-            renames.note_waiting(on_disk, size);
-        }
-        advice
+        })
     }
 
-    fn advise_repository(&self, path: &[&str], measure: &dyn Fn() -> u64, saved_size: Option<u64>) -> FileAdvice {
+    fn advise_repository(&self, path: &[&str], found: &FoundRepository<'_>) -> FileAdvice {
         if matches!(self.scope, WalkScope::Overtaking(_)) {
             return FileAdvice::Keep;
         }
@@ -231,13 +241,15 @@ impl WalkGuide for RoundGuide {
         if path.is_empty() {
             return FileAdvice::Read;
         }
-        let size = measure();
-        if saved_size == Some(size) {
+        let size = found.measure();
+        if found.saved_size == Some(size) {
             return FileAdvice::Read;
         }
-        // It never waits for small files, or a version would have its work tree without it.
-        let verdict = lock(&self.intake).admit(ChangedFile::new(path, size, saved_size, 0), false);
-        self.note_verdict(owned(path), verdict)
+        self.follow_rename(&owned(path), found.inode, found.saved_size, |saved_size| {
+            // It never waits for small files, or a version would have its work tree without it.
+            let verdict = lock(&self.intake).admit(ChangedFile::new(path, size, saved_size, 0), false);
+            self.note_verdict(owned(path), verdict)
+        })
     }
 
     fn pace(&self) -> Arc<UploadPace> {

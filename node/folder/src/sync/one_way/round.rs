@@ -322,11 +322,28 @@ impl FolderWorker<OneWayRounds> {
         matches!(why, FsError::Read(ReadError::Missing { .. })) && !is_offline
     }
 
+    /// Tells the tracker of the files of the `previous` version that the watches have seen renamed.
+    async fn track_renames(&self, previous: &EditableTree) -> std::io::Result<()> {
+        let reported = std::mem::take(&mut *lock(&self.inbox.renames));
+        let old_paths = ChangedPaths::exactly(reported.old_paths());
+        let sizes = self.saved_sizes(&old_paths, previous).await;
+        if !sizes.is_empty() {
+            let top = self.watcher.root.clone();
+            let renames = lock(&self.intake).renames.clone();
+            tokio::task::spawn_blocking(move || reported.track(&top, &renames, |from| sizes.get(from).copied()))
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Stores what is new in the changed directories.
     async fn walk(&mut self, order: &RoundOrder, begun: &BegunVersion) -> Result<FinishedWalk> {
         let BegunVersion { transaction, rights: RoundRights { accepts_mounts, .. }, .. } = begun;
         let accepts_mounts = *accepts_mounts;
         let previous = begun.previous.as_ref();
+        if let Some(previous) = previous {
+            self.track_renames(previous).await?;
+        }
         let may_be_partial = begun.may_be_partial(order);
         let scope = match previous {
             Some(previous) if order.overtakes => {

@@ -19,7 +19,7 @@ use super::{
 use crate::sync::{
     busy::{BusyFiles, BusySign, is_unfinished},
     intake::{ChangedFile, FileIntake, IntakeVerdict, SMALL_BYTES},
-    renames::{FileInFolder, RenameTracker},
+    renames::{FileInFolder, RenameTracker, ReportedRenames},
     room::NO_ROOM,
     save_watch::WaitCause,
 };
@@ -65,7 +65,9 @@ impl OpenFolder {
                 )
             };
             file.kind == StateKind::File
-                && self.saved_size(scanned, name).or_else(size_before_rename).is_some_and(|saved| file.size < saved)
+                && size_before_rename()
+                    .or_else(|| self.saved_size(scanned, name))
+                    .is_some_and(|saved| file.size < saved)
                 && open().is_ok_and(|file| is_unfinished(&file, name, &open_files))
         };
         found.changed.iter().filter(is_half_written).cloned().collect()
@@ -86,16 +88,26 @@ impl OpenFolder {
             let Some(file) = scanned.files.get_mut(name).filter(|file| file.kind == StateKind::File) else { continue };
             let path = child_path(&scanned.path, name);
             let on_disk = FileInFolder { top: &self.watcher.root, path: &path, inode: file.inode };
-            if let Some(size) = saved_size {
+            let tracked = renames.recall(on_disk);
+            if let Some(size) = tracked.as_ref().map(|tracked| tracked.saved_size).or(saved_size) {
                 renames.note_waiting(on_disk, size);
-            } else if let Some(tracked) = renames.recall(on_disk) {
-                renames.note_waiting(on_disk, tracked.saved_size);
-                let noted = tracked.paths.iter().find_map(|path| self.note_at(path));
+            }
+            if saved_size.is_none()
+                && let Some(tracked) = tracked
+            {
+                // Another machine's file may have arrived at an old path.
+                let mut notes = tracked.paths.iter().filter_map(|path| self.note_at(path));
+                let noted = notes.find(|(_, note)| note.size == tracked.saved_size);
                 file.read = noted.and_then(|(name, note)| as_saved(name, note, layout)).map(Box::new);
                 renamed.insert(path);
             }
         }
         renamed
+    }
+
+    /// Tells the tracker of the recorded files among the `reported` renames.
+    pub(super) fn track_renames(&self, reported: ReportedRenames, renames: &RenameTracker) {
+        reported.track(&self.watcher.root, renames, |from| Some(self.note_at(from)?.1.size));
     }
 
     fn note_at<'a>(&'a self, path: &'a [String]) -> Option<(&'a str, &'a FileNote)> {

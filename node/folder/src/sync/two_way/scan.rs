@@ -397,8 +397,9 @@ impl OpenFolder {
             };
             if is_excluded {
                 self.filter.note_left_out(&path[..path.len() - 1], &path[path.len() - 1], is_directory);
-                let why =
-                    format!("it can be synced only together with {shown}, which is excluded; exclude both or neither");
+                let why = format!(
+                    "it can be synced only together with {shown}, which is excluded; move that away, or exclude both"
+                );
                 return Err(io::Error::other(why));
             }
         }

@@ -150,7 +150,9 @@ impl TwoWayRound<'_> {
         let layout = self.snapshot.layout.clone();
         let is_background = self.order.is_background;
         let renames = lock(&self.worker.intake).renames.clone();
+        let reported = mem::take(&mut *lock(&self.worker.inbox.renames));
         let compared = self.folder.with(move |folder| {
+            folder.track_renames(reported, &renames);
             found.changed = folder.changed_files(&found.scan, &closed, &layout);
             if is_background {
                 found.unfinished = folder.unfinished_files(&found, &renames);

@@ -1,0 +1,49 @@
+//! Keeps a `get` from replacing a database that a program has open. The program would go on committing to the old file,
+//! and its `-shm` would not fit the new one. Every function blocks.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use p2p_node_platform::Dir;
+
+use crate::{
+    ingest::{is_database, is_database_locked},
+    scanner::{database_of, may_be_database},
+};
+
+/// Fails if the file `name` is such a database, or belongs to one.
+pub(super) fn check_file(directory: &Dir, name: &str) -> io::Result<()> {
+    let name = database_of(name).unwrap_or(name);
+    if let Ok(status) = directory.status_of(name)
+        && may_be_database(&status)
+        && let Ok(file) = directory.open_file(name)
+        && is_database(&file, &status)
+        && is_database_locked(&file)
+    {
+        return Err(io::Error::other(format!("a program has the database {name} open; close it, and try again")));
+    }
+    Ok(())
+}
+
+/// Checks what the `partial` would replace in `destination`, and the `extras` that would be moved out of that.
+pub(super) fn check_tree(partial: &Dir, destination: &Dir, extras: &[PathBuf]) -> io::Result<()> {
+    for extra in extras {
+        check_path(destination, extra)?;
+    }
+    for name in partial.names()? {
+        match (partial.open_directory(&name), destination.open_directory(&name)) {
+            (Ok(partial), Ok(destination)) => check_tree(&partial, &destination, &[])?,
+            _ => check_file(destination, &name.to_string_lossy())?,
+        }
+    }
+    Ok(())
+}
+
+fn check_path(top: &Dir, path: &Path) -> io::Result<()> {
+    let mut names = path.iter();
+    let name = names.next_back().unwrap_or_default();
+    let directory = names.try_fold(top.open_directory(".")?, |above, name| above.open_directory(name))?;
+    check_file(&directory, &name.to_string_lossy())
+}
