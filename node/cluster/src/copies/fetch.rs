@@ -389,7 +389,7 @@ impl FetchJob {
     pub async fn sized_chunk(&self, cid: Cid, bytes: u64) -> Result<(Chunk, PeerId), FetchError> {
         let FetchService { network, store, transfer, read_cache, purpose, .. } = &self.inner.fetch;
         match purpose {
-            FetchPurpose::Work | FetchPurpose::Read => transfer.throttle().record_activity(),
+            FetchPurpose::Work | FetchPurpose::Read => transfer.throttle().record_chunks(1),
             FetchPurpose::Background => {}
             FetchPurpose::Drill => return self.inner.queue().request(cid, bytes).await,
         }

@@ -19,12 +19,12 @@ const PAUSE_FACTOR: u32 = 7;
 /// Maximum pause. A step that would exceed it mostly waited for the network or the disk.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
-/// How much each written chunk extends a burst. So one builds up only above 250 chunks a second.
+/// How much each chunk extends a burst. So one builds up only above 250 chunks a second.
 const MILLISECONDS_PER_CHUNK: u64 = 4;
 /// A burst counts while this much of it is left: from 4,000 chunks on, and for up to ten seconds after the last. That
 /// bridges the gap between two versions of a first sync.
 const BURST_MILLISECONDS: RangeInclusive<u64> = 16_000..=26_000;
-/// How long a step waits for the end of a burst, so that endless writes only slow the work down.
+/// How long a step waits for the end of a burst, so that the work never stands still.
 const MAX_BURST_PAUSE: Duration = Duration::from_secs(5);
 
 /// Slows background work while there is recent foreground activity.
@@ -54,8 +54,8 @@ impl BackgroundThrottle {
         self.last.store(self.elapsed(), Ordering::Relaxed);
     }
 
-    /// Records that a user or peer is writing so many `chunks` at once.
-    pub fn record_writes(&self, chunks: usize) {
+    /// Records that a user or peer is writing so many `chunks`, or that a user is reading them.
+    pub fn record_chunks(&self, chunks: usize) {
         self.record_activity();
         let now = self.elapsed();
         let added = chunks as u64 * MILLISECONDS_PER_CHUNK;
@@ -63,7 +63,7 @@ impl BackgroundThrottle {
         let _always_extended = self.burst_end.fetch_update(Ordering::Relaxed, Ordering::Relaxed, extend);
     }
 
-    /// Pauses work that is cheaper after a burst of writes than between its parts. Cancel-safe.
+    /// Pauses work that is cheaper after a burst than between its parts. Cancel-safe.
     pub async fn pause_in_burst(&self) {
         let left = self.burst_end.load(Ordering::Relaxed).saturating_sub(self.elapsed() + BURST_MILLISECONDS.start());
         if left > 0 {
@@ -113,7 +113,7 @@ mod tests {
             let throttle = BackgroundThrottle::default();
             for _ in 0..60 {
                 advance(Duration::from_secs(1)).await;
-                throttle.record_writes(chunks_per_second);
+                throttle.record_chunks(chunks_per_second);
             }
             let began = Instant::now();
             for step in 1..20 {

@@ -307,7 +307,12 @@ impl<D: SyncDirection> FolderWorker<D> {
 
     /// Takes all that is due.
     pub(super) fn take_changes(&mut self) -> DueChanges {
-        let mut due = self.take_new_changes();
+        let new = self.take_new_changes();
+        self.with_older_changes(new)
+    }
+
+    /// Adds what earlier rounds have left, and a scan that is due.
+    pub(super) fn with_older_changes(&mut self, mut due: DueChanges) -> DueChanges {
         due.paths.merge(mem::take(&mut self.revisit));
         if self.schedule.is_scan_due(Instant::now()) {
             due.paths = ChangedPaths::everything();

@@ -65,3 +65,16 @@ async fn a_backlog_obeys_what_changes_meanwhile() {
     home.meet().await;
     assert_eq!(home.sh(PI, "echo * $(ls e | wc -l)"), "e note 60");
 }
+
+#[tokio::test(start_paused = true)]
+async fn what_waits_for_the_last_batch_is_saved_with_it() {
+    let home = Household::found(3).await;
+    home.sh(DESK, "put emptied 0; put gone 0");
+    home.sync(DESK).await;
+    home.limit_batches();
+    for (round, script) in [": >emptied", "rm gone", "seq 700000 >large"].into_iter().enumerate() {
+        let line = home.change(DESK, &format!("{script}; for f in $(seq 30); do put d{round}/$f $f; done")).await;
+        assert_eq!(line.pending, 0);
+        assert!(home.stored_docs().await == home.files(DESK), "after `{script}`");
+    }
+}

@@ -1,6 +1,6 @@
 //! Brings the rows of a [history](p2p_protocol::replication::history) in line with its live versions.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use p2p_node_store::StoreError;
@@ -12,6 +12,7 @@ use p2p_protocol::{
         indexer::IndexerSource,
     },
 };
+use tokio::time::Instant;
 
 use super::{
     RepairDeps,
@@ -24,6 +25,8 @@ use crate::copies::references::{HistoryEpoch, ReferenceTable};
 
 /// Changes that are collected before they are written. A small difference thus takes one write.
 const WRITE_CHANGES: usize = 1024;
+/// How long an update yields to bursts of reads and writes. Repair waits for it, and a server may never be quiet.
+const MAX_YIELD: Duration = Duration::from_secs(120);
 
 /// One update of a history.
 #[derive(Debug)]
@@ -41,6 +44,7 @@ pub(super) struct HistoryJob<'a> {
     /// Whether a rebuild has left references to [`sweep`].
     pub(super) needs_sweep: bool,
     pub(super) gaps: ManifestGaps,
+    began: Instant,
 }
 
 impl<'a> HistoryJob<'a> {
@@ -61,6 +65,7 @@ impl<'a> HistoryJob<'a> {
             removed: false,
             needs_sweep: false,
             gaps: ManifestGaps::new(),
+            began: Instant::now(),
         }
     }
 
@@ -168,7 +173,7 @@ impl<'a> HistoryJob<'a> {
                 started = true;
                 self.write(epoch, step.span, std::mem::take(&mut changes)).await?;
                 // Each large update ends in a scan of all rows, so the versions of a first sync should share one.
-                if self.source.copies != PIN {
+                if self.source.copies != PIN && self.began.elapsed() < MAX_YIELD {
                     self.deps.transfer.throttle().pause_in_burst().await;
                 }
             }

@@ -407,7 +407,7 @@ impl ReplicationJob {
 
     async fn submit_batch(&self, chunks: Vec<Chunk>, last_resort: PutTarget) -> Result<u64, StoreError> {
         let state = self.state.clone();
-        state.shared.transfer.throttle().record_writes(chunks.len());
+        state.shared.transfer.throttle().record_chunks(chunks.len());
         let units = chunks.iter().map(|chunk| chunk.to_ref().length.div_ceil(UNIT_BYTES as u32).max(MIN_UNITS)).sum();
         let bytes: usize = chunks.iter().map(Chunk::len).sum();
         state.shared.transfer.note_awaited_chunk(bytes as u64);

@@ -193,8 +193,8 @@ async fn read_requests<R: AsyncRead + Unpin>(
         };
         rate_limit(shared, &peer, &mut limiter, cost(&message)).await;
         match &message {
-            TransferMessage::PutAll(puts) => shared.throttle.record_writes(puts.len()),
-            TransferMessage::Put(..) | TransferMessage::Take(..) => shared.throttle.record_writes(1),
+            TransferMessage::PutAll(puts) => shared.throttle.record_chunks(puts.len()),
+            TransferMessage::Put(..) | TransferMessage::Take(..) => shared.throttle.record_chunks(1),
             TransferMessage::Want(_) => shared.throttle.record_activity(),
             _ => {}
         }

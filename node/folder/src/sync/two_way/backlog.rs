@@ -1,8 +1,8 @@
 //! The changed files that a scan has found beyond one version's worth. The next rounds look only at their own batch of
 //! them, or a first sync would scan the whole folder for each version.
 //!
-//! It only says where to look. Deletions wait, and the last batch is left to an ordinary round, which finds all that the
-//! others have missed.
+//! It only says where to look, and deletions wait meanwhile. If a round meets or leaves anything else, the last batch is
+//! left to an ordinary round, which finds all that the others have missed.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -11,7 +11,7 @@ use std::{
 
 use p2p_node_fs::tree::TreePath;
 
-use super::{child_path, record::TwoWayRecord, scan::FolderScan};
+use super::{RoundFindings, child_path, record::TwoWayRecord, scan::FolderScan};
 use crate::sync::changes::ChangedPaths;
 
 /// Files for one version, each of which takes 4 KiB of memory until it is committed.
@@ -47,7 +47,10 @@ pub(super) struct SendBacklog {
     files: VecDeque<BacklogFile>,
     /// What the scan has missed. Each round looks there too, or it would not recognise the files that have moved.
     vanished: Vec<TreePath>,
+    /// 0 if there is no backlog.
     batch_files: usize,
+    /// Whether its files are all that is unsent.
+    is_complete: bool,
 }
 
 /// What one round takes of a backlog.
@@ -66,7 +69,7 @@ impl SendBacklog {
         changed: Vec<(usize, String)>,
         batch_files: usize,
     ) -> Self {
-        if changed.len() <= batch_files {
+        if changed.is_empty() {
             return Self::default();
         }
         let files = changed.into_iter().map(|(directory, name)| BacklogFile {
@@ -80,22 +83,37 @@ impl SendBacklog {
             scan.directories.iter().filter_map(|scanned| Some((scanned.key?, &scanned.path))).collect();
         let gone_directories = scan.gone_directories(record).into_iter().map(|key| &record.directory(key).note);
         let gone = scan.gone_files(record).chain(gone_directories.map(|note| (note.parent, &note.disk_name)));
-        let vanished = gone.filter_map(|(above, name)| Some(child_path(paths.get(&above)?, name))).collect();
-        Self { directories: directories.collect(), files: files.collect(), vanished, batch_files }
+        let vanished: Vec<_> = gone.filter_map(|(above, name)| Some(child_path(paths.get(&above)?, name))).collect();
+        let is_complete = vanished.is_empty();
+        Self { directories: directories.collect(), files: files.collect(), vanished, batch_files, is_complete }
     }
 
-    /// Is false after each batch, unless the backlog was given up since.
-    pub(super) fn is_empty(&self) -> bool {
-        self.files.is_empty()
+    pub(super) fn is_given_up(&self) -> bool {
+        self.batch_files == 0
+    }
+
+    /// Notes that the folder may have work beyond it.
+    pub(super) fn mark_incomplete(&mut self) {
+        self.is_complete = false;
+    }
+
+    /// Ends a round with these `findings`.
+    pub(super) fn end_round(&mut self, findings: &RoundFindings) {
+        self.is_complete &= findings.unsent == self.files.len() as u64 && findings.revisit.is_empty();
+        if self.files.is_empty() {
+            *self = Self::default();
+        }
     }
 
     /// Returns the next batch, with the paths that were `reported` meanwhile, unless an ordinary round is due.
     pub(super) fn next_batch(&mut self, reported: &ChangedPaths) -> Option<BacklogBatch> {
-        if self.files.len() <= self.batch_files || reported.is_everything() {
+        self.is_complete &= reported.is_empty();
+        let is_last = self.files.len() <= self.batch_files;
+        if self.files.is_empty() || is_last && !self.is_complete || reported.is_everything() {
             *self = Self::default();
             return None;
         }
-        let taken = self.files.drain(..self.batch_files);
+        let taken = self.files.drain(..self.batch_files.min(self.files.len()));
         let taken = taken.map(|file| child_path(&self.directories[file.directory], &file.name));
         Some(BacklogBatch {
             paths: ChangedPaths::exactly(taken.chain(reported.paths().chain(&self.vanished).cloned())),

@@ -31,7 +31,7 @@ use crate::sync::{
     changes::ChangedPaths,
     network_mark::mark_of,
     schedule::{RoundPace, WorkLeft},
-    worker::{RoundCause, RoundEnd, SyncDirection},
+    worker::{DueChanges, RoundCause, RoundEnd, SyncDirection},
 };
 
 /// Rounds that a command waits for while the folder or its name keeps changing under them.
@@ -115,18 +115,18 @@ impl SyncDirection for TwoWayRounds {
 }
 
 impl TwoWayWorker {
-    /// Call it before the changes are taken, so that a save does not wait for the whole backlog.
-    fn next_batch(&mut self) -> Option<BacklogBatch> {
-        let mut reported = lock(&self.inbox.pending).paths.clone();
-        reported.extend(self.busy.paths());
+    /// Takes all that is due. A batch has the new changes too, so that a save does not wait for the whole backlog.
+    fn take_changes_and_batch(&mut self) -> (DueChanges, Option<BacklogBatch>) {
+        let new = self.take_new_changes();
+        let mut reported = new.paths.clone();
         reported.extend(self.direction.unread.keys().cloned());
-        self.direction.backlog.next_batch(&reported)
+        let batch = self.direction.backlog.next_batch(&reported);
+        (self.with_older_changes(new), batch)
     }
 
     /// Returns the order for a round that looks at all that is due.
     fn due_order(&mut self) -> TwoWayOrder {
-        let batch = self.next_batch();
-        let mut due = self.take_changes();
+        let (mut due, batch) = self.take_changes_and_batch();
         due.paths.extend(self.direction.unread.keys().cloned());
         if self.record.deletions_wait {
             due.paths = ChangedPaths::everything();
@@ -169,8 +169,9 @@ impl TwoWayWorker {
         let mut repeats = 0;
         loop {
             self.direction.failed.clear();
-            order.batch = self.next_batch();
-            order.closed = self.take_changes().closed;
+            let (due, batch) = self.take_changes_and_batch();
+            order.closed = due.closed;
+            order.batch = batch;
             let outcome = self.run_round(&mut order).await;
             // The consent does not cover patterns that arrive later.
             order.answer.take_if(|answer| matches!(answer, UserAnswer::Send(_)));
@@ -298,6 +299,10 @@ impl TwoWayWorker {
             false => Ok(TwoWayOutcome { is_ahead: true, ..TwoWayOutcome::default() }),
         };
 
+        // Its batch may not be saved.
+        if !outcome.as_ref().is_ok_and(|outcome| !outcome.is_ahead) {
+            self.direction.backlog = SendBacklog::default();
+        }
         let is_done = outcome.as_ref().is_ok_and(|outcome| !outcome.is_ahead && !outcome.has_more);
         if !is_done {
             self.revisit.merge(order.changed.clone());
@@ -351,7 +356,7 @@ impl TwoWayWorker {
         tracing::debug!(is_partial = snapshot.is_partial, "merged the versions");
         self.view.send_modify(|view| view.unmerged.clone_from(&snapshot.unmerged));
         let folder = self.open(order.may_begin).await?;
-        if self.direction.backlog.is_empty() {
+        if self.direction.backlog.is_given_up() {
             order.batch = None;
         }
         if order.changed.is_empty() && !lock(&folder.0).must_scan {
@@ -380,6 +385,7 @@ impl TwoWayWorker {
             ))
         });
         let (record, abilities, findings, must_scan) = closed.await?;
+        self.direction.backlog.end_round(&findings);
         if !order.changed.is_empty() || findings.unsent > 0 {
             self.direction.unsent = findings.unsent;
         }

@@ -219,6 +219,7 @@ impl TwoWayRound<'_> {
     fn overtake(&mut self, transfer: Arc<LongTransfer>, cause: RoundCause) -> BoxFuture<'_, Result<Duration>> {
         async move {
             let _upload_rests = self.pace.hold().await;
+            self.worker.direction.backlog.mark_incomplete();
             let mut order = match cause {
                 RoundCause::Changes => self.worker.take_new_changes().into(),
                 RoundCause::Version => TwoWayOrder::background(),

@@ -102,6 +102,7 @@ impl TwoWayRound<'_> {
 
         self.resend_lost().await;
         if let Some(finished) = self.store(&mut found).await? {
+            self.worker.direction.backlog.mark_incomplete();
             // Other rounds have changed the record since the scan.
             let key = self.snapshot.reader.key();
             if !self.catch_up().await? || self.snapshot.reader.key() != key {
@@ -138,8 +139,8 @@ impl TwoWayRound<'_> {
         let mut found = FoundChanges { scan: self.scan().await?, ..FoundChanges::default() };
         if let Some(batch) = &self.order.batch {
             found.waiting = batch.later_files;
-            found.has_more = true;
-            found.must_yield_later = true;
+            found.has_more = batch.later_files > 0;
+            found.must_yield_later = found.has_more;
         }
         if found.scan.is_whole {
             self.worker.direction.withheld = found.scan.withheld_entries();
@@ -255,7 +256,7 @@ impl TwoWayRound<'_> {
         let is_cut_short = (done.len() as u64) < unsent;
         if self.order.overtakes.is_none() {
             let read_time = &mut self.worker.direction.read_time;
-            let goes_on = is_cut_short || self.order.batch.is_some();
+            let goes_on = is_cut_short || batch.is_some_and(|batch| batch.later_files > 0);
             *read_time = if goes_on { (2 * *read_time).min(MAX_READ_TIME) } else { MIN_READ_TIME };
             if done.len() < job_count {
                 // On a slow line a scan costs little, and keeps the small files ahead.
@@ -382,6 +383,9 @@ impl TwoWayRound<'_> {
             Ok((FolderLosses::of(&folder.record, &found.scan, &layout), found, renamed))
         });
         let (mut losses, mut found, renamed) = counted.await?;
+        if losses.count() > 0 {
+            self.worker.direction.backlog.mark_incomplete();
+        }
         let handling = self.guard(&losses, &found);
         if handling == LossHandling::Wait && !found.has_more && losses.count() > 0 {
             let record = &lock(&self.folder.0).record;
