@@ -150,6 +150,7 @@ impl TwoWayRound<'_> {
         let closed = self.order.closed.clone();
         let layout = self.snapshot.layout.clone();
         let is_background = self.order.is_background;
+        let is_batch = self.order.batch.is_some();
         let renames = lock(&self.worker.intake).renames.clone();
         let reported = mem::take(&mut *lock(&self.worker.inbox.renames));
         let compared = self.folder.with(move |folder| {
@@ -160,6 +161,8 @@ impl TwoWayRound<'_> {
             }
             found.changed_slots = folder.examine_displaced(0);
             let gone = found.scan.gone_files(&folder.record).count();
+            // Without watches, only an ordinary round can tell where something has moved.
+            found.has_more |= is_batch && (gone > 0 || !found.scan.gone_directories(&folder.record).is_empty());
             folder.findings.unsent = (found.changed.len() + found.changed_slots.len() + gone) as u64;
             Ok(found)
         });
