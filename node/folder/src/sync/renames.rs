@@ -14,7 +14,7 @@ use std::{
 use p2p_node_fs::tree::TreePath;
 use p2p_node_util::lock;
 
-/// Files that are remembered, and the paths of each. It has several only until a version has its rename.
+/// Files that are remembered, and the paths of each. The older ones matter until a version has its rename.
 const MAX_FILES: usize = 4096;
 const MAX_PATHS: usize = 4;
 
