@@ -42,19 +42,45 @@ const OTHER_OWN_ENTRIES: [&str; 22] = [
     "tortoisegit.",
 ];
 
+/// Parts of the names of `ORIG_HEAD`, `COMMIT_EDITMSG` and their like.
+const STATE_WORDS: [&str; 5] = ["BISECT", "DESCRIPTION", "HEAD", "MERGE", "MSG"];
+/// The first words of git's files in `hooks` and `info`: githooks(5) and gitrepository-layout(5).
+const HOOK_AND_INFO_WORDS: [&str; 17] = [
+    "applypatch",
+    "attributes",
+    "commit",
+    "exclude",
+    "fsmonitor",
+    "grafts",
+    "p4",
+    "post",
+    "pre",
+    "prepare",
+    "proc",
+    "push",
+    "reference",
+    "refs",
+    "sendemail",
+    "sparse",
+    "update",
+];
+
 /// Returns whether the entry at this path inside a repository is none of git's, so that a user has put it there.
 pub(super) fn is_stray_in_repository(path: &[&str], is_directory: bool) -> bool {
     let is_own = |name: &str| {
-        // `HEAD`, `COMMIT_EDITMSG` and their like.
-        name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_')
+        let is_upper_case = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
+        is_upper_case && STATE_WORDS.iter().any(|word| name.contains(word))
             || VITAL_ENTRIES.contains(&name)
             || OTHER_OWN_ENTRIES.iter().any(|start| name.starts_with(start))
+    };
+    let is_hook_or_info = |name: &str| {
+        !name.contains('.') && name.split('-').next().is_some_and(|word| HOOK_AND_INFO_WORDS.contains(&word))
     };
     match path {
         [] | ["hooks" | "info"] => false,
         [.., name] if is_litter(name) => false,
         ["hooks" | "info", .., name] => {
-            name.contains('.') && !name.ends_with(".sample") && edited_files(name).all(|file| file.contains('.'))
+            !is_hook_or_info(name) && !name.ends_with(".sample") && !edited_files(name).any(is_hook_or_info)
         }
         // A submodule's name may have any number of parts.
         ["modules" | "worktrees", _, inside @ ..] => {
