@@ -74,7 +74,7 @@ use self::{
 };
 pub use self::{
     dag::{BlockSource, CompleteDag},
-    database::{DatabaseFile, MAGIC as DATABASE_MAGIC, capture_database, is_database, is_database_locked},
+    database::{DatabaseFile, MAGIC as DATABASE_MAGIC, capture_database, is_database, is_open_database},
     error::AddError,
     feed::{FedFile, FileFeed},
     forwarded::{ForwardedTree, archive, forward_path},

@@ -236,6 +236,11 @@ async fn a_get_replaces_no_database_that_a_program_has_open() {
         assert!(marks().contains("x.db=live x.db-wal=live"), "{}", marks());
 
         p2p_node_platform::unlock_range(&program, &SHARED);
+        if cfg!(target_os = "linux") {
+            let _idle =
+                fs::File::options().write(true).open(home.machines.home(NAS, "docs/a/x.db")).expect("it exists");
+            home.on(NAS).command::<GetRequest>(request.clone()).await.expect_err("it is open without a lock");
+        }
         home.on(NAS).command::<GetRequest>(request).await.expect("it is written");
         assert!(marks().contains("x.db=a x.db-wal=a"), "{}", marks());
     }

@@ -9,18 +9,20 @@ use std::{
 use p2p_node_platform::Dir;
 
 use crate::{
-    ingest::{is_database, is_database_locked},
+    ingest::is_open_database,
     scanner::{database_of, may_be_database},
 };
 
-/// Fails if the file `name` is such a database, or belongs to one.
-pub(super) fn check_file(directory: &Dir, name: &str) -> io::Result<()> {
+/// Fails if the entry `name` is such a database, belongs to one, or is a directory with one.
+pub(super) fn check_entry(directory: &Dir, name: &str) -> io::Result<()> {
+    if let Ok(inside) = directory.open_directory(name) {
+        return inside.names()?.iter().try_for_each(|name| check_entry(&inside, &name.to_string_lossy()));
+    }
     let name = database_of(name).unwrap_or(name);
     if let Ok(status) = directory.status_of(name)
         && may_be_database(&status)
         && let Ok(file) = directory.open_file(name)
-        && is_database(&file, &status)
-        && is_database_locked(&file)
+        && is_open_database(&file, name, &status)
     {
         return Err(io::Error::other(format!("a program has the database {name} open; close it, and try again")));
     }
@@ -35,7 +37,7 @@ pub(super) fn check_tree(partial: &Dir, destination: &Dir, extras: &[PathBuf]) -
     for name in partial.names()? {
         match (partial.open_directory(&name), destination.open_directory(&name)) {
             (Ok(partial), Ok(destination)) => check_tree(&partial, &destination, &[])?,
-            _ => check_file(destination, &name.to_string_lossy())?,
+            _ => check_entry(destination, &name.to_string_lossy())?,
         }
     }
     Ok(())
@@ -45,5 +47,5 @@ fn check_path(top: &Dir, path: &Path) -> io::Result<()> {
     let mut names = path.iter();
     let name = names.next_back().unwrap_or_default();
     let directory = names.try_fold(top.open_directory(".")?, |above, name| above.open_directory(name))?;
-    check_file(&directory, &name.to_string_lossy())
+    check_entry(&directory, &name.to_string_lossy())
 }

@@ -343,7 +343,7 @@ impl ExportTarget {
         let error = |why: io::Error| write_error(&self.path().display().to_string(), &why, &self.partial_path());
         match (&self.tree, &self.merge_into) {
             (Some(tree), Some(into)) => open_databases::check_tree(tree, into, &finished.extras).map_err(error)?,
-            _ => open_databases::check_file(&self.parent, &self.name).map_err(error)?,
+            _ => open_databases::check_entry(&self.parent, &self.name).map_err(error)?,
         }
         self.complete(&finished).map_err(error)?;
         let verified_at = finished.verified_at;

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind, FileStatus, PositionedIo as _};
+use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind, FileStatus, OpenFiles, PositionedIo as _};
 
 use crate::{
     record::FileStamp,
@@ -49,9 +49,11 @@ pub fn is_database(file: &File, status: &FileStatus) -> bool {
     status.size > 0 && may_be_database(status) && header(file).starts_with(MAGIC)
 }
 
-/// Returns whether a program reads or writes a database. One with a write-ahead log is locked while it is open.
-pub fn is_database_locked(file: &File) -> bool {
-    platform::is_locked(file, &(PENDING.start..SHARED.end))
+/// Returns whether the file `name` is a database that a program has open. With a rollback journal, it has no lock
+/// between transactions. Blocks.
+pub fn is_open_database(file: &File, name: &str, status: &FileStatus) -> bool {
+    let has_writer = || platform::has_writer(file).unwrap_or_else(|| OpenFiles::default().has_writer(name, status.id));
+    is_database(file, status) && (platform::is_locked(file, &(PENDING.start..SHARED.end)) || has_writer())
 }
 
 /// Returns a database and those of its logs that hold something, as of one moment. Copies go to `scratch`. Blocks.

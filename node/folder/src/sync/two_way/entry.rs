@@ -6,7 +6,7 @@ use std::{
 };
 
 use p2p_node_content::{
-    ingest::{is_database, is_database_locked},
+    ingest::{is_database, is_open_database},
     inspect::MAX_PATH_BYTES,
     scanner::{DATABASE_INDEX, companion_endings, is_temporary_in_repository},
 };
@@ -219,9 +219,7 @@ impl DiskEntry {
         if platform::is_held_open(&file) {
             return Ok(Some("another program has it open".to_owned()));
         }
-        let is_open =
-            || is_database_locked(&file) || self.has_writer(directory, name, &OpenFiles::default()) == Some(true);
-        Ok((is_database(&file, self.status()) && is_open()).then(|| "a program has this database open".to_owned()))
+        Ok(is_open_database(&file, name, self.status()).then(|| "a program has this database open".to_owned()))
     }
 
     /// Returns whether a program has a part of it open for writing, or `None` if the system cannot tell.
