@@ -46,6 +46,8 @@ pub(in crate::sync) struct TwoWayRounds {
     pub(super) loaded: Option<(TwoWayRecord, DiskAbilities)>,
     /// See [`OpenFolder::must_scan`](super::OpenFolder::must_scan).
     pub(super) must_scan: bool,
+    /// Whether a round since the start has come as far as to store its files.
+    pub(super) has_tried_to_save: bool,
     /// What the last scan could not read, and the number of changes that it left unsent.
     pub(super) unread: BTreeMap<TreePath, String>,
     unsent: u64,
@@ -73,6 +75,7 @@ impl TwoWayRounds {
             name,
             loaded: None,
             must_scan: true,
+            has_tried_to_save: false,
             unread: BTreeMap::new(),
             unsent: 0,
             must_store: HashSet::new(),

@@ -100,7 +100,12 @@ impl TwoWayRound<'_> {
         self.folder.with(|folder| folder.flush(HashSet::new())).await?;
         self.worker.save().await?;
 
-        self.resend_lost().await;
+        // A loss may keep a commit from succeeding, but a start is no sign of one.
+        let is_first = !mem::replace(&mut self.worker.direction.has_tried_to_save, true);
+        let saves_first = is_first && self.order.is_background;
+        if !saves_first {
+            self.resend_lost().await;
+        }
         if let Some(finished) = self.store(&mut found).await? {
             self.worker.direction.backlog.mark_incomplete();
             // Other rounds have changed the record since the scan.
@@ -120,6 +125,9 @@ impl TwoWayRound<'_> {
         outcome.has_more = found.has_more;
         outcome.receipt = self.commit(found).await?;
         tracing::debug!(is_news = outcome.receipt.is_some(), "committed");
+        if saves_first {
+            self.resend_lost().await;
+        }
         let folder = &mut *lock(&self.folder.0);
         folder.findings.unsent = waiting + self.worker.busy.paths().len() as u64;
         folder.must_scan &= outcome.has_more;
