@@ -8,6 +8,11 @@ use std::alloc::{GlobalAlloc, Layout};
 
 use mimalloc::MiMalloc;
 
+// See `build.rs`. The linker meets it first, and so takes nothing from the crate's own archive.
+#[cfg(small_allocator_pages)]
+#[link(name = "mimalloc_small_pages", kind = "static", modifiers = "+whole-archive")]
+unsafe extern "C" {}
+
 const MIN_TABLE_BYTES: usize = 2 << 20;
 
 pub struct SparseTableAllocator;
