@@ -19,6 +19,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     build.flags(["-DNDEBUG", "-DMI_DEBUG=0", "-DMI_NO_THP=1", "-Wno-error=date-time", "-ftls-model=initial-exec"]);
     // Pages of 16 and 128 KiB, in place of 64 KiB, 512 KiB and 4 MiB.
     build.flags(["-DMI_ARENA_SLICE_SHIFT=14", "-DMI_ENABLE_LARGE_PAGES=0"]);
+    // In KiB. The descriptors of so many pages do not fit the head of a larger arena.
+    build.flag("-DMI_DEFAULT_ARENA_RESERVE=262144");
     build.try_compile("mimalloc_small_pages")?;
     println!("cargo::rustc-link-search=native={}", env::var("OUT_DIR")?);
     println!("cargo::rustc-cfg=small_allocator_pages");

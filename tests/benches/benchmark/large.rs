@@ -40,7 +40,7 @@ pub struct LargeOptions {
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum LargePart {
-    /// One first sending of 300,000 small files, beside those of 30,000
+    /// First sendings of 300,000 small files (the other build makes one), beside those of 30,000
     Linear,
     /// One first sync of the tree to two more folders, beside rsync; then the memory at rest
     Tree,
@@ -109,14 +109,18 @@ fn linear(builds: &[NamedBuild], files: u64, rounds: usize, work: &Path) {
     make_small_files(&work.join("small"), files);
     make_small_files(&work.join("large"), 10 * files);
     let mut figures: Vec<_> = builds.iter().map(|_| Figures::default()).collect();
-    for size in std::iter::repeat_n("small", rounds).chain(["large"]) {
-        for ((program, _), figures) in builds.iter().zip(&mut figures) {
-            let network = Network::found_in(*program, MACHINES, &work.join("data"));
-            figures.record(size, seconds(|| sync(&network[0], &work.join(size))));
-            figures.record(&format!("{size} work"), network.cpu_seconds());
-            drop(network);
-            remove(&work.join("data"));
-            remove(&work.join(size).join(".p2p-sync"));
+    for round in 0..rounds {
+        for (number, ((program, _), figures)) in builds.iter().zip(&mut figures).enumerate() {
+            // The speed of a shared host drifts within minutes, so small sendings stand on both sides of a large one.
+            let has_large = round == 0 || number + 1 == builds.len();
+            for size in ["small", "large", "small"].into_iter().filter(|size| has_large || *size == "small") {
+                let network = Network::found_in(*program, MACHINES, &work.join("data"));
+                figures.record(size, seconds(|| sync(&network[0], &work.join(size))));
+                figures.record(&format!("{size} work"), network.cpu_seconds());
+                drop(network);
+                remove(&work.join("data"));
+                remove(&work.join(size).join(".p2p-sync"));
+            }
         }
     }
     for ((_, build), figures) in builds.iter().zip(&figures) {
