@@ -8,7 +8,7 @@ declare -A debian_packages=(
   [nft]=nftables [ntfs-3g]=ntfs-3g [prometheus]=prometheus [rclone]=rclone [restic]=restic
   [mkfs.ext4]=e2fsprogs [shellcheck]=shellcheck [systemd-nspawn]=systemd-container
   [ffmpeg]=ffmpeg [heif-enc]=libheif-examples [firefox]=firefox-esr [WebKitWebDriver]=webkit2gtk-driver [Xvfb]=xvfb
-  [exiftool]=libimage-exiftool-perl [strace]=strace
+  [exiftool]=libimage-exiftool-perl [strace]=strace [openssl]=openssl [sshd]=openssh-server
 )
 # Debian lacks these. It has Firefox, but not its driver.
 declare -A conda_packages=([cargo-nextest]=cargo-nextest [geckodriver]=geckodriver [weed]=seaweedfs)
@@ -26,8 +26,8 @@ from_conda() {
 
 from_debian() {
   # Under systemd these packages start their daemons, which is unwanted on a machine in use.
-  if [[ -d /run/systemd/system && $* = *@(miniupnpd|prometheus)* ]]; then
-    echo "Install miniupnpd and prometheus, and stop their services." >&2
+  if [[ -d /run/systemd/system && $* = *@(miniupnpd|openssh-server|prometheus)* ]]; then
+    echo "Install miniupnpd, openssh-server and prometheus, and stop their services." >&2
     return 1
   fi
   apt-get update -qq

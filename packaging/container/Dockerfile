@@ -7,9 +7,10 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
     cargo build --locked --release -p p2p-node && install -D target/release/p2p-node /out/p2p-node \
     && install -d -o 65532 -g 65532 -m 700 /out/data
 
-# ffmpeg and libheif make the thumbnails of videos and HEIC photos. The certificates are for alerts over https.
+# ffmpeg and libheif make the thumbnails of videos and HEIC photos. rclone reaches the targets of backups. The
+# certificates are for those, and for alerts over https.
 FROM debian:bookworm-slim
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates ffmpeg libheif-examples tzdata \
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates ffmpeg libheif-examples rclone tzdata \
     && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 65532 nonroot && useradd --uid 65532 --gid 65532 --create-home nonroot
 USER 65532:65532

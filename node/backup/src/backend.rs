@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
     sync::{Arc, Mutex},
 };
 
@@ -15,7 +16,8 @@ use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, 
 
 use crate::{
     BackupError, Result,
-    bridge::RuntimeBridge,
+    faults::FileFault,
+    session::TargetConnection,
     storage::{RepositoryFile, RepositoryPart, RepositoryStorage},
 };
 
@@ -23,14 +25,21 @@ use crate::{
 const MAX_WINDOW_BYTES: u32 = 4 << 20;
 /// A read this far beyond the last one still counts as sequential, since parallel workers have reordered the blobs.
 const MAX_GAP_BYTES: u32 = 256 << 10;
-const MAX_WINDOWS: usize = 4;
+const MAX_WINDOWS: usize = 8;
+/// A tree is written after those below it and read before them, so its window also reaches back.
+const TREE_WINDOW_BYTES: u32 = 1 << 20;
+/// Failed reads in a row after which a server is not asked for a pack again. Each takes seconds.
+const MAX_FAILED_READS: u32 = 3;
+/// The library computes a negative offset for the header of a shorter pack.
+const MIN_PACK_BYTES: u32 = 4;
 
 pub(crate) struct GuardedBackend {
-    storage: Arc<dyn RepositoryStorage>,
-    bridge: RuntimeBridge,
+    connection: TargetConnection,
     failure: Mutex<Option<BackupError>>,
-    /// The files whose bytes do not match their names.
-    damaged: Mutex<BTreeSet<RepositoryFile>>,
+    /// Files that no listing shows.
+    hidden: Mutex<BTreeSet<RepositoryFile>>,
+    /// The packs in which nothing is read ahead any more, with their last failures in a row.
+    failing: Mutex<BTreeMap<RepositoryFile, u32>>,
     /// What the library has deleted. It sees these no more.
     doomed: Mutex<BTreeSet<RepositoryFile>>,
     /// Files that the library can read, and that are not in the repository.
@@ -52,12 +61,12 @@ impl PackWindow {
 }
 
 impl GuardedBackend {
-    pub(crate) fn new(storage: Arc<dyn RepositoryStorage>, bridge: RuntimeBridge) -> Arc<Self> {
+    pub(crate) fn new(connection: TargetConnection) -> Arc<Self> {
         Arc::new(Self {
-            storage,
-            bridge,
+            connection,
             failure: Mutex::default(),
-            damaged: Mutex::default(),
+            hidden: Mutex::default(),
+            failing: Mutex::default(),
             doomed: Mutex::default(),
             offered: Mutex::default(),
             windows: Mutex::default(),
@@ -67,20 +76,17 @@ impl GuardedBackend {
     /// Returns the outcome of a call of the library. A failure of the storage goes before whatever that says.
     pub(crate) fn outcome<T>(&self, outcome: RusticResult<T>) -> Result<T> {
         self.check()?;
-        outcome.map_err(|why| match self.damaged().first() {
-            Some(file) => BackupError::Damaged(format!("its file {file} has changed")),
-            None => BackupError::Internal(one_line(&why)),
-        })
+        outcome.or_else(|why| self.connection.check_faults().and(Err(BackupError::Internal(one_line(&why)))))
     }
 
     /// Fails if the job is cancelled, or the storage has failed.
     pub(crate) fn check(&self) -> Result<()> {
-        self.bridge.check()?;
+        self.connection.bridge.check()?;
         lock(&self.failure).clone().map_or(Ok(()), Err)
     }
 
-    pub(crate) fn damaged(&self) -> BTreeSet<RepositoryFile> {
-        lock(&self.damaged).clone()
+    pub(crate) fn set_hidden(&self, files: BTreeSet<RepositoryFile>) {
+        *lock(&self.hidden) = files;
     }
 
     pub(crate) fn doomed(&self) -> BTreeSet<RepositoryFile> {
@@ -101,46 +107,68 @@ impl GuardedBackend {
     }
 
     fn attempt<T>(&self, request: impl FnOnce(&dyn RepositoryStorage) -> Result<T>) -> RusticResult<T> {
-        self.check().and_then(|()| request(&*self.storage)).map_err(|why| {
+        self.check().and_then(|()| request(&*self.connection.storage)).map_err(|why| {
             lock(&self.failure).get_or_insert(why);
             RusticError::new(ErrorKind::Backend, "The storage has failed.")
         })
     }
 
-    fn note_damage(&self, file: RepositoryFile) -> Box<RusticError> {
-        lock(&self.damaged).insert(file);
-        RusticError::new(ErrorKind::Verification, "The file {file} is damaged.")
-            .attach_context("file", file.to_string())
-    }
-
-    fn read_window(&self, pack: RepositoryFile, offset: u32, length: u32) -> RusticResult<PackWindow> {
-        let end = offset.saturating_add(length);
-        let last = lock(&self.windows).iter().find(|window| window.pack == pack).cloned();
-        let ahead = match last {
-            Some(last) if last.start <= offset && end <= last.end() => return Ok(last),
-            Some(last) if offset.abs_diff(last.end()) <= MAX_GAP_BYTES => {
-                MAX_WINDOW_BYTES.min((last.bytes.len() as u32).saturating_mul(2))
+    fn read_window(&self, pack: RepositoryFile, wanted: Range<u32>, is_tree: bool) -> RusticResult<PackWindow> {
+        let covers =
+            |window: &PackWindow| window.pack == pack && window.start <= wanted.start && wanted.end <= window.end();
+        let known = lock(&self.windows).iter().find(|window| covers(window)).cloned();
+        let window = match known {
+            Some(known) => known,
+            // A bad sector beside the blob must not cost it.
+            None => {
+                self.fetch(pack, self.widened(pack, &wanted, is_tree)).or_else(|_| self.fetch(pack, wanted.clone()))?
             }
-            _ => 0,
         };
-        let range = offset..end.max(offset.saturating_add(ahead));
-        let bytes = self.attempt(|storage| storage.read(pack, Some(range)))?.ok_or_else(|| missing(pack))?;
-        let window = PackWindow { pack, start: offset, bytes };
-        if window.end() < end {
-            return Err(self.note_damage(pack));
+        if !covers(&window) {
+            self.connection.faults.note(pack, FileFault::Changed);
+            return Err(unreadable(pack));
         }
         let mut windows = lock(&self.windows);
-        windows.retain(|other| other.pack != pack);
-        if length <= MAX_WINDOW_BYTES {
+        windows.retain(|other| other.pack != pack || is_tree && other.start != window.start);
+        if wanted.end - wanted.start <= MAX_WINDOW_BYTES {
             windows.push_front(window.clone());
             windows.truncate(MAX_WINDOWS);
         }
         Ok(window)
     }
+
+    /// Adds what is likely to be read next.
+    fn widened(&self, pack: RepositoryFile, wanted: &Range<u32>, is_tree: bool) -> Range<u32> {
+        if lock(&self.failing).contains_key(&pack) {
+            return wanted.clone();
+        }
+        let start = if is_tree { wanted.start - wanted.start % TREE_WINDOW_BYTES } else { wanted.start };
+        let length = match lock(&self.windows).iter().find(|window| window.pack == pack) {
+            _ if is_tree => TREE_WINDOW_BYTES,
+            Some(last) if start.abs_diff(last.end()) <= MAX_GAP_BYTES => {
+                MAX_WINDOW_BYTES.min((last.bytes.len() as u32).saturating_mul(2))
+            }
+            _ => 0,
+        };
+        start..wanted.end.max(start.saturating_add(length))
+    }
+
+    fn fetch(&self, pack: RepositoryFile, range: Range<u32>) -> RusticResult<PackWindow> {
+        if !self.connection.is_disk() && lock(&self.failing).get(&pack) >= Some(&MAX_FAILED_READS) {
+            return Err(unreadable(pack));
+        }
+        let start = range.start;
+        let Some(bytes) = self.attempt(|_| self.connection.fetch(pack, Some(range)))? else {
+            *lock(&self.failing).entry(pack).or_default() += 1;
+            return Err(unreadable(pack));
+        };
+        lock(&self.failing).entry(pack).and_modify(|failures| *failures = 0);
+        Ok(PackWindow { pack, start, bytes })
+    }
 }
 
-fn missing(file: RepositoryFile) -> Box<RusticError> {
-    RusticError::new(ErrorKind::Backend, "The file {file} is missing.").attach_context("file", file.to_string())
+fn unreadable(file: RepositoryFile) -> Box<RusticError> {
+    RusticError::new(ErrorKind::Backend, "The file {file} cannot be read.").attach_context("file", file.to_string())
 }
 
 /// The library's own display has a paragraph for each part.
@@ -161,7 +189,9 @@ impl ReadBackend for GuardedBackend {
         let part = RepositoryPart::from(kind);
         let mut files = self.attempt(|storage| storage.list(part))?;
         let doomed = lock(&self.doomed);
-        files.retain(|(id, _)| !doomed.contains(&part.file(*id)));
+        let hidden = lock(&self.hidden);
+        files.retain(|(id, _)| !doomed.contains(&part.file(*id)) && !hidden.contains(&part.file(*id)));
+        files.retain(|(_, size)| kind != FileType::Pack || *size >= MIN_PACK_BYTES);
         Ok(files)
     }
 
@@ -170,16 +200,13 @@ impl ReadBackend for GuardedBackend {
         if let Some(bytes) = lock(&self.offered).get(&file) {
             return Ok(bytes.clone());
         }
-        let bytes = self.attempt(|storage| storage.read(file, None))?.ok_or_else(|| missing(file))?;
         // The library would put damaged bytes into its cache.
-        if kind != FileType::Config && file.part.file_for(&bytes) != file {
-            return Err(self.note_damage(file));
-        }
-        Ok(bytes)
+        self.attempt(|_| self.connection.fetch_whole(file))?.ok_or_else(|| unreadable(file))
     }
 
-    fn read_partial(&self, kind: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
-        let window = self.read_window(RepositoryPart::from(kind).file(*id), offset, length)?;
+    fn read_partial(&self, kind: FileType, id: &Id, is_tree: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
+        let window =
+            self.read_window(RepositoryPart::from(kind).file(*id), offset..offset.saturating_add(length), is_tree)?;
         let start = (offset - window.start) as usize;
         Ok(window.bytes.slice(start..start + length as usize))
     }

@@ -1,29 +1,31 @@
 //! Reads a backup as a person would after a fire: with the password alone, and with nothing that is cached here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
 use p2p_node_util::progress::JobProgress;
 use rand::Rng as _;
 use rustic_core::{
-    FileType, ReadBackend as _,
+    FileType,
     repofile::{BlobType, Node},
 };
 use tempfile::TempDir;
 
 use crate::{
     BackupError, Result,
+    faults::FileFault,
     job::BackupJob,
     lock::HeldRepositoryLock,
+    losses::check_trees,
     node::name_of,
-    packs::{each_indexed, intact_blob},
-    record::{BackupDamage, record_error},
+    packs::{PackedBlob, check_pack, each_indexed, survey},
+    record::record_error,
     run::reader::bytes_of,
     selection::SelectedVersion,
     session::{IndexedRepository, RepositorySession},
-    snapshot::SnapshotList,
-    storage::{RepositoryFile, RepositoryPart},
+    snapshot::{STATE_DIRECTORY, SnapshotList},
+    storage::RepositoryPart,
 };
 
 /// The files of a drill, and the blobs that it reads of each, of about 1 MiB.
@@ -52,53 +54,66 @@ struct BackupCheck<'a> {
 
 /// Checks the structure, and restores random files.
 pub(crate) fn drill(job: &BackupJob) -> Result<CheckOutcome> {
-    let drilled = BackupCheck::begin(job).and_then(|mut check| check.drill().map(|()| check.outcome));
-    job.note_damage(&drilled);
-    if matches!(drilled, Ok(_) | Err(BackupError::Damaged(_))) {
-        job.note(|ledger| {
-            ledger.drilled_at = Some(job.began);
-            // A sample says little about a backup that is known to be damaged.
-            if ledger.damage.is_none() {
-                ledger.checked_at = Some(job.began);
-            }
-        });
-    }
-    drilled
+    check(job, |check| check.drill())
 }
 
 /// Reads every file of the repository, and then drills. Only this ends a damage.
 pub(crate) fn verify(job: &BackupJob) -> Result<CheckOutcome> {
-    let mut files = BTreeSet::new();
-    let verified = BackupCheck::begin(job).and_then(|mut check| {
-        files = check.find_damaged()?;
-        let ledger = job.ledger();
-        match Vec::from_iter(&files)[..] {
-            [] => check.drill().map(|()| check.outcome),
-            [file, ..] if files.iter().all(|file| ledger.is_foreign(file)) => Err(BackupError::Damaged(format!(
-                "its file {file} has changed. Another program may have made it, so it stays until you delete it"
-            ))),
-            [file] => Err(BackupError::Damaged(format!("its file {file} has changed or is missing"))),
-            [file, ..] => Err(BackupError::Damaged(format!(
-                "{} of its files have changed or are missing, as {file}",
-                files.len()
-            ))),
-        }
-    });
-    match &verified {
-        Ok(_) => job.note(|ledger| {
+    check(job, |check| {
+        check.read_packs()?;
+        check.drill()?;
+        job.note(|ledger| {
             ledger.damage = None;
-            ledger.checked_at = Some(job.began);
+            ledger.suspects.clear();
+        });
+        Ok(())
+    })
+}
+
+fn check(job: &BackupJob, work: impl FnOnce(&mut BackupCheck<'_>) -> Result<()>) -> Result<CheckOutcome> {
+    // This stays if the daemon is killed.
+    let since = job.ledger().unchecked.map_or(job.began, |(since, _)| since);
+    job.note(|ledger| ledger.unchecked = Some((since, BackupError::Stopped.to_string())));
+    let checked = BackupCheck::begin(job).and_then(|mut check| work(&mut check).map(|()| check.outcome));
+    job.note_damage(&checked);
+    job.note(|ledger| match &checked {
+        Ok(_) | Err(BackupError::Damaged(_) | BackupError::Unmendable(_)) => {
             ledger.drilled_at = Some(job.began);
-        }),
-        Err(BackupError::Damaged(what)) => job.note(|ledger| {
-            files.retain(|file| file.part != RepositoryPart::Keys && !ledger.is_foreign(file));
-            let is_repair_due = !files.is_empty();
-            ledger.damage = Some(BackupDamage { what: what.clone(), files, is_repair_due });
-            ledger.drilled_at = Some(job.began);
-        }),
-        Err(_) => {}
+            ledger.unchecked = None;
+            // A sample says little about a backup that is known to be damaged.
+            match &mut ledger.damage {
+                None => ledger.checked_at = Some(job.began),
+                // A machine that has what is lost may be back.
+                Some(damage) => damage.is_repair_due = true,
+            }
+        }
+        Err(why) => ledger.unchecked = Some((since, why.to_string())),
+    });
+    checked
+}
+
+/// Reads the snapshots, and fails unless the listings and the index agree with them and with the last run.
+pub(crate) fn check_listings(job: &BackupJob, session: &RepositorySession) -> Result<SnapshotList> {
+    let snapshots = SnapshotList::read(session)?;
+    survey(session)?;
+    let found = session.connection.check_faults();
+    job.forget_known_faults();
+    session.connection.check_faults()?;
+    let ledger = job.ledger();
+    if !ledger.unmendable.is_empty() {
+        return Err(BackupError::Unmendable(format!("no connected machine has {}", ledger.lost.join(", "))));
     }
-    verified
+    if let Err(BackupError::Damaged(what)) = found {
+        return Err(BackupError::Damaged(format!(
+            "{what}. Another program may have made it, so it stays until you delete it"
+        )));
+    }
+    found?;
+    let trees = BTreeSet::from_iter(snapshots.trees());
+    if !ledger.whole_trees.is_subset(&trees) {
+        return Err(BackupError::Damaged("one of its newest snapshots is missing".to_owned()));
+    }
+    Ok(snapshots)
 }
 
 impl<'a> BackupCheck<'a> {
@@ -106,71 +121,57 @@ impl<'a> BackupCheck<'a> {
         let connection = job.connect()?;
         // Another disk at the same place is no damage.
         connection.open(&job.settings.key, None)?;
-        let key = connection.unlock(&job.settings.password).map_err(|why| match why {
-            BackupError::WrongPassword(_) => BackupError::Damaged("its password no longer opens it".to_owned()),
-            why => why,
-        })?;
+        match connection.unlock(&job.settings.password) {
+            Ok(_) => job.note(|ledger| ledger.needs_password = false),
+            Err(BackupError::WrongPassword(target)) => {
+                job.note(|ledger| ledger.needs_password = true);
+                return Err(BackupError::PasswordChanged(target));
+            }
+            Err(why) => return Err(why),
+        }
         let scratch = &job.deps.scratch;
         let cache = std::fs::create_dir_all(scratch).and_then(|()| TempDir::new_in(scratch));
         let cache = cache.map_err(|why| record_error(scratch, &why))?;
-        let session = connection.open(&key, Some(cache.path().to_owned()))?;
+        let session = job.open_with(&connection, cache.path().to_owned())?;
         Ok(Self { job, _lock: session.lock_if_writable()?, session, _cache: cache, outcome: CheckOutcome::default() })
     }
 
-    fn find_damaged(&mut self) -> Result<BTreeSet<RepositoryFile>> {
+    fn read_packs(&mut self) -> Result<()> {
         let Self { job, session, outcome, .. } = self;
-        let mut unread = BTreeMap::from_iter(session.storage().list(RepositoryPart::Data)?);
-        let listed = BTreeSet::from_iter(unread.keys().copied());
+        let mut unread = session.list(FileType::Pack)?;
         let total_bytes = Some(unread.values().map(|size| u64::from(*size)).sum());
         job.progress.send_replace(JobProgress { total_bytes, ..JobProgress::default() });
-        let mut damaged = BTreeSet::new();
         // A pack that no index has is the remains of an interrupted run.
-        each_indexed(session, |pack, blobs| {
-            let file = RepositoryPart::Data.file(pack);
-            session.backend.check()?;
-            if unread.remove(&pack).is_none() && listed.contains(&pack) {
-                return Ok(());
-            }
-            let bytes = session.storage().read(file, None)?.unwrap_or_default();
-            let has_all = blobs.iter().all(|blob| intact_blob(&session.cipher, &bytes, blob).is_some());
-            if !has_all || RepositoryPart::Data.file_for(&bytes) != file {
-                damaged.insert(file);
-            }
-            outcome.bytes += bytes.len() as u64;
+        each_indexed(session, |pack| {
+            let Some(size) = unread.remove(&*pack.id) else { return Ok(()) };
+            check_pack(session, *pack.id, &Vec::from_iter(PackedBlob::all_in(pack)))?;
+            outcome.bytes += u64::from(size);
             job.progress.send_modify(|progress| progress.bytes = outcome.bytes);
             Ok(())
-        })?;
-        for kind in [FileType::Key, FileType::Snapshot] {
-            for id in session.backend.outcome(session.backend.list(kind))? {
-                let _noted_if_damaged = session.backend.read_full(kind, &id);
-            }
-        }
-        session.backend.check()?;
-        Ok(&damaged | &session.backend.damaged())
+        })
     }
 
     fn drill(&mut self) -> Result<()> {
-        let snapshots = SnapshotList::read(&self.session)?;
-        if let Some(file) = self.session.backend.damaged().first() {
-            return Err(BackupError::Damaged(format!("its file {file} has changed")));
+        for id in self.session.list(FileType::Key)?.into_keys() {
+            self.session.connection.fetch_whole(RepositoryPart::Keys.file(id))?;
         }
-        if let Some(id) = snapshots.unreadable.first() {
-            let file = RepositoryPart::Snapshots.file(*id);
-            return Err(self.session.unreadable_snapshot(*id, format!("its file {file} cannot be read")));
+        let snapshots = check_listings(self.job, &self.session)?;
+        if let Some(what) = self.job.ledger().remaining_damage() {
+            return Err(BackupError::Damaged(what));
         }
-        self.outcome.snapshots = snapshots.trees.len() as u64;
-        self.session.check_structure(snapshots.trees.values().copied().collect())?;
+        self.outcome.snapshots = snapshots.all.len() as u64;
         let repository = self.session.indexed()?;
-        let selection = self.job.selection()?;
+        check_trees(&self.session, &repository, snapshots.trees())?;
+        let selection = self.job.selection(&snapshots)?;
         let mut sample = FileSample::default();
-        for (path, all) in &snapshots.by_path {
-            let Some(last) = all.last() else { continue };
-            let current = selection.versions.iter().find(|it| it.path == *path && it.traits == last.tags.traits);
+        for last in snapshots.folders.values().filter_map(|all| all.last()) {
+            let current = selection.versions.iter().find(|it| it.path == last.path && it.traits == last.tags.traits);
             let mut unread = vec![(Vec::new(), last.tree)];
             while let Some((above, tree)) = unread.pop() {
                 for node in self.session.backend.outcome(repository.get_tree(&tree))? {
                     let path = [&above[..], &[name_of(&node).unwrap_or_default()]].concat();
                     match node.subtree {
+                        Some(_) if path == [STATE_DIRECTORY] => {}
                         Some(subtree) => unread.push((path, subtree)),
                         None if node.meta.size > 0 => sample.offer(SampledFile { current, path, node }),
                         None => {}
@@ -194,7 +195,12 @@ impl<'a> BackupCheck<'a> {
             let bytes = repository.get_blob_cached(&(**blob).into(), BlobType::Data);
             self.session.backend.check()?;
             let bytes = bytes.ok().filter(|bytes| RepositoryPart::Data.file_for(bytes).id == **blob);
-            restored.extend(bytes.ok_or_else(|| BackupError::Damaged("a file in it cannot be restored".to_owned()))?);
+            let Some(bytes) = bytes else {
+                let pack = self.session.backend.outcome(repository.get_index_entry(blob))?.pack;
+                self.job.faults.note(RepositoryPart::Data.file(*pack), FileFault::Changed);
+                return self.session.connection.check_faults();
+            };
+            restored.extend(bytes);
         }
         let Some(current) = file.current else { return Ok(()) };
         let inside = file.path[current.path.split('/').count().min(file.path.len())..].to_vec();

@@ -32,16 +32,27 @@ pub enum BackupError {
     NeedsPassword(String),
     #[error("The password does not open the repository at {0}")]
     WrongPassword(String),
-    #[error("{0} has another repository than this backup's, or its file `config` is damaged")]
+    #[error("{0} has another repository than this backup's")]
     OtherRepository(String),
     #[error("{target} cannot be used now: {why}")]
     Unreachable { target: String, why: String },
+    /// The target delivers other files.
+    #[error("{target} does not deliver its file {file}: {why}")]
+    BadFile { target: String, file: String, why: String },
+    #[error("The certificate of {target} is not trusted: {why}")]
+    Untrusted { target: String, why: String },
+    #[error("{target} redirects to {place}")]
+    Redirected { target: String, place: String },
+    #[error("The password of the repository at {0} has been changed")]
+    PasswordChanged(String),
+    #[error("The repository's file {0} cannot be read, and may be the lock of a program that is running")]
+    UnreadableLock(String),
     #[error("{target} refuses access: {why}")]
     Refused { target: String, why: String },
     #[error("{0} refuses deletions, so nothing was freed")]
     AppendOnly(String),
-    #[error("{0} is full")]
-    Full(String),
+    #[error("{target} is full: {why}")]
+    Full { target: String, why: String },
     #[error("{0} is full, and has no room for what must be written before more can be deleted")]
     FullForPrune(String),
     #[error("rclone cannot be started: {0}")]
@@ -54,10 +65,15 @@ pub enum BackupError {
     LockLost,
     #[error("The backup is damaged: {0}")]
     Damaged(String),
+    /// Damage that a repair has left.
+    #[error("The backup is damaged: {0}")]
+    Unmendable(String),
     #[error("The repository has no snapshot that p2p-node has made{0}")]
     NoSnapshot(String),
     #[error("{0} exists in this network, with other content than in the backup")]
     NameInUse(String),
+    #[error("{0} is whole in this network, and newer than in the backup")]
+    NewerHere(String),
     #[error("cannot use {path}: {why}")]
     Record { path: String, why: String },
     #[error("It was stopped")]
@@ -77,6 +93,8 @@ impl BackupError {
             Self::NotPluggedIn(_)
                 | Self::OtherRepository(_)
                 | Self::Unreachable { .. }
+                | Self::BadFile { .. }
+                | Self::UnreadableLock(_)
                 | Self::Locked { .. }
                 | Self::LockLost
                 | Self::Stopped

@@ -12,9 +12,11 @@ use tokio::sync::watch::Sender;
 use crate::{
     BackupDeps, BackupError, Result,
     bridge::RuntimeBridge,
-    record::{BackupDamage, BackupLedger, BackupSettings, CACHE_DIRECTORY, STATE_FILE},
+    faults::FileFaults,
+    record::{BackupLedger, BackupSettings, CACHE_DIRECTORY, STATE_FILE},
     selection::BackupSelection,
     session::{RepositorySession, TargetConnection},
+    snapshot::SnapshotList,
 };
 
 pub(crate) struct BackupJob {
@@ -24,6 +26,7 @@ pub(crate) struct BackupJob {
     pub(crate) ledger: Arc<Mutex<BackupLedger>>,
     pub(crate) progress: Sender<JobProgress>,
     pub(crate) bridge: RuntimeBridge,
+    pub(crate) faults: FileFaults,
     /// The date at which it began, in Unix seconds.
     pub(crate) began: u64,
 }
@@ -33,18 +36,26 @@ impl BackupJob {
         &self.deps.fs
     }
 
-    fn path(&self, file: &str) -> PathBuf {
+    pub(crate) fn path(&self, file: &str) -> PathBuf {
         self.deps.directory().join(&self.name).join(file)
     }
 
     pub(crate) fn connect(&self) -> Result<TargetConnection> {
         self.deps.check_place(&self.settings.target)?;
-        self.deps.connect(&self.settings.target, &self.name, self.bridge.clone())
+        let BackupSettings { target, certificates, .. } = &*self.settings;
+        let connection = self.deps.connect(target, certificates.as_deref(), &self.name, self.bridge.clone())?;
+        Ok(TargetConnection { faults: self.faults.clone(), ..connection })
     }
 
     /// Opens the repository with the stored key and the cache.
     pub(crate) fn open(&self) -> Result<RepositorySession> {
-        self.connect()?.open(&self.settings.key, Some(self.path(CACHE_DIRECTORY)))
+        self.open_with(&self.connect()?, self.path(CACHE_DIRECTORY))
+    }
+
+    pub(crate) fn open_with(&self, connection: &TargetConnection, cache: PathBuf) -> Result<RepositorySession> {
+        let session = connection.open(&self.settings.key, Some(cache))?;
+        session.backend.set_hidden(self.ledger().set_aside);
+        Ok(session)
     }
 
     /// Empties the cache, which would hide damage and repairs.
@@ -52,8 +63,8 @@ impl BackupJob {
         let _never_made = std::fs::remove_dir_all(self.path(CACHE_DIRECTORY));
     }
 
-    pub(crate) fn selection(&self) -> Result<BackupSelection> {
-        self.bridge.run(BackupSelection::read(self.fs().clone(), self.settings.only.clone()))?
+    pub(crate) fn selection(&self, snapshots: &SnapshotList) -> Result<BackupSelection> {
+        BackupSelection::read(self, snapshots)
     }
 
     pub(crate) fn ledger(&self) -> BackupLedger {
@@ -68,12 +79,28 @@ impl BackupJob {
         }
     }
 
-    /// Records the damage that an outcome shows, unless some is known.
-    pub(crate) fn note_damage<T>(&self, outcome: &Result<T>) {
+    /// Forgets the faults that no repair can end, so that they stop no other work.
+    pub(crate) fn forget_known_faults(&self) {
+        let ledger = self.ledger();
+        self.faults.retain(|file| !ledger.is_foreign(file) && !ledger.unmendable.contains(file));
+    }
+
+    /// Hands the faults to the next run, and records the damage that an outcome shows. Returns whether any is new.
+    pub(crate) fn note_damage<T>(&self, outcome: &Result<T>) -> bool {
+        self.forget_known_faults();
+        let files = self.faults.files();
+        self.faults.retain(|_| false);
+        let is_new = !files.is_subset(&self.ledger().suspects);
+        if is_new {
+            self.note(|ledger| ledger.suspects.extend(files));
+        }
         if let Err(BackupError::Damaged(what)) = outcome {
             self.note(|ledger| {
-                ledger.damage.get_or_insert(BackupDamage { what: what.clone(), ..BackupDamage::default() });
+                let damage = ledger.damage.get_or_insert_default();
+                damage.what.clone_from(what);
+                damage.is_repair_due = true;
             });
         }
+        is_new
     }
 }

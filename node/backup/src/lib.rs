@@ -1,22 +1,29 @@
 //! Backups outside the network: ordinary restic repositories, which restic restores alone (`docs/dev/backup.md`).
 //!
 //! The [`BackupService`] has this machine's backups, and starts each [`job`] on a thread of its own ([`bridge`]). A
-//! [`run`] writes a [`snapshot`] for each version of the [`selection`], a [`check`] reads them back, [`prune`] frees
-//! space, and [`restore`] fills a network. All reach their [`storage`] through a [`session`], whose [`backend`] guards
-//! against what `rustic_core` lets pass.
+//! [`run`] writes a [`snapshot`] for each version of the [`selection`], a [`check`] reads them back, a [`repair`] ends
+//! their [`faults`], [`prune`] frees space, and [`restore`] mends or fills a network. All reach their [`storage`] through
+//! a [`session`], whose [`backend`] guards against what `rustic_core` lets pass.
 
 mod backend;
+mod blobs;
 mod bridge;
 mod check;
 mod cipher;
 mod error;
+mod faults;
+mod folders;
+mod form;
 mod job;
+mod keys;
 mod lock;
+mod losses;
 mod node;
 mod packs;
 mod place;
 mod prune;
 mod record;
+mod repair;
 mod restore;
 mod retention;
 mod run;
@@ -24,8 +31,10 @@ mod selection;
 mod service;
 mod session;
 mod snapshot;
+mod spares;
 mod storage;
 mod target;
+mod update;
 
 use std::path::PathBuf;
 
@@ -34,13 +43,13 @@ use p2p_node_net::BandwidthLimiter;
 use p2p_node_store::Store;
 use p2p_node_util::worker::TaskGroup;
 
-use self::{bridge::RuntimeBridge, session::TargetConnection};
+use self::{bridge::RuntimeBridge, faults::FileFaults, session::TargetConnection};
 pub use self::{
     bridge::on_backup_threads_idle,
     check::CheckOutcome,
     error::BackupError,
     prune::{PruneMode, PruneOutcome},
-    restore::{BackupRestoreOptions, NameRestoral, RestoredName},
+    restore::{BackupRestoreOptions, NameRestoral, RestoralKind, RestoredName},
     run::RunOutcome,
     service::{AddedBackup, BackupService, BackupStanding, NewBackup},
     target::BackupTarget,
@@ -76,8 +85,16 @@ impl BackupDeps {
     }
 
     /// Reaches a target for the backup with this `name`.
-    fn connect(&self, target: &BackupTarget, name: &str, bridge: RuntimeBridge) -> Result<TargetConnection> {
-        TargetConnection::new(target, short_hash(&format!("{}/{name}", self.fs.local())), bridge, &self.bandwidth)
+    fn connect(
+        &self,
+        target: &BackupTarget,
+        certificates: Option<&str>,
+        name: &str,
+        bridge: RuntimeBridge,
+    ) -> Result<TargetConnection> {
+        let writer = short_hash(&format!("{}/{name}", self.fs.local()));
+        let storage = storage::connect(target, certificates, &writer, &bridge, &self.bandwidth)?;
+        Ok(TargetConnection { target: target.clone(), storage, bridge, writer, faults: FileFaults::default() })
     }
 }
 

@@ -1,6 +1,7 @@
 //! restic's locks, which `rustic_core` neither takes nor heeds (restic's references, "Locks").
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc, Mutex,
         mpsc::{self, RecvTimeoutError},
@@ -17,6 +18,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     BackupError, Result,
     cipher::RepositoryCipher,
+    job::BackupJob,
+    session::RepositorySession,
     storage::{RepositoryFile, RepositoryPart, RepositoryStorage},
 };
 
@@ -153,6 +156,7 @@ impl LockHolder {
     /// Fails if `own` is gone, or another lock conflicts. It removes this writer's earlier ones, and the stale
     /// ones that conflict: a restic that wakes goes on if it still finds its lock, whatever was deleted meanwhile.
     fn check_others(&self, own: Option<RepositoryFile>) -> Result<()> {
+        let mut missed = Vec::new();
         'look: for _ in 0..MAX_LOOKS {
             let listed = self.storage.list(RepositoryPart::Locks)?;
             let files = Vec::from_iter(listed.into_iter().map(|(id, _)| RepositoryPart::Locks.file(id)));
@@ -161,8 +165,19 @@ impl LockHolder {
             }
             let mut stale = Vec::new();
             for file in files.into_iter().filter(|file| Some(*file) != own) {
-                // It may have been replaced by one that the listing lacks.
-                let Some(bytes) = self.storage.read(file, None)? else { continue 'look };
+                let bytes = match self.storage.read(file, None) {
+                    Ok(Some(bytes)) => bytes,
+                    // It may have been replaced by one that the listing lacks.
+                    Ok(None) if !missed.contains(&file) => {
+                        missed.push(file);
+                        continue 'look;
+                    }
+                    Ok(None) | Err(BackupError::BadFile { .. }) if self.mode.is_exclusive() => {
+                        return Err(BackupError::UnreadableLock(file.to_string()));
+                    }
+                    Ok(None) | Err(BackupError::BadFile { .. }) => continue,
+                    Err(why) => return Err(why),
+                };
                 // An interrupted upload leaves a lock that cannot be read, and that no program holds.
                 let Some(other) = self.cipher.open_json::<LockFile>(&bytes) else { continue };
                 let is_stale = Timestamp::now().as_second() - other.time.as_second() > STALE_SECONDS;
@@ -189,4 +204,27 @@ impl LockHolder {
         }
         Err(BackupError::Locked { host: "another machine".to_owned(), pid: 0 })
     }
+}
+
+/// Deletes the locks that have been unreadable for so long that any lock is stale. restic does nothing while one exists.
+pub(crate) fn remove_unreadable_locks(job: &BackupJob, session: &RepositorySession) -> Result<()> {
+    let now = job.fs().running_seconds();
+    let before = job.ledger().unreadable_locks;
+    let mut unreadable = BTreeMap::new();
+    for (id, _) in session.storage().list(RepositoryPart::Locks)? {
+        let file = RepositoryPart::Locks.file(id);
+        match session.storage().read(file, None) {
+            Ok(Some(bytes)) if session.cipher.open(&bytes).is_some() => continue,
+            Ok(_) | Err(BackupError::BadFile { .. }) => {}
+            Err(why) => return Err(why),
+        }
+        let since = before.get(&id).map_or(now, |since| now.min(*since));
+        if now - since <= STALE_SECONDS.unsigned_abs() || session.storage().remove(file).is_err() {
+            unreadable.insert(id, since);
+        }
+    }
+    if unreadable != before {
+        job.note(|ledger| ledger.unreadable_locks = unreadable);
+    }
+    Ok(())
 }

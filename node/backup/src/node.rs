@@ -34,6 +34,11 @@ pub(crate) fn content_stamp(content: &Cid, salt: u8) -> Timestamp {
     Timestamp::new(seconds, ((bits & ((1 << 34) - 1)) % 1_000_000_000) as i32).unwrap_or_default()
 }
 
+/// Returns whether a node was made of this content.
+pub(crate) fn has_stamp(node: &Node, content: &Cid) -> bool {
+    (0..=u8::from(node.is_dir())).any(|salt| node.meta.ctime == Some(content_stamp(content, salt)))
+}
+
 /// Quotes a name as Go does, as far as its reader needs that. The library does not on Windows.
 pub(crate) fn quote_name(name: &str) -> String {
     name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
@@ -92,6 +97,11 @@ pub(crate) fn to_node(name: &str, walked: &WalkedEntry, stamp: Timestamp, undate
         links: if link_group.is_some() { 2 } else { 0 },
         ..Metadata::default()
     };
+    if node_type == NodeType::Dir {
+        // With the stamp, this shows that nothing below it has changed.
+        meta.inode = walked.attributes_key() >> 1;
+    }
+    crate::form::record(walked, &mut meta);
     for (name, value) in attributes.iter().flat_map(|attributes| &attributes.extended) {
         // The library does not export the type.
         let value = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, value);

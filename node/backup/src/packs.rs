@@ -1,98 +1,168 @@
-//! Reads packs whole, and makes a new one from what is left of a damaged one (restic's references, "Pack Format").
+//! Reads and writes single packs, which the library does not offer (restic's references, "Pack Format").
 
-use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
-use bytes::{BufMut as _, Bytes};
+use bytes::{Buf as _, BufMut as _, Bytes};
 use rustic_core::{
-    Id, RepairIndexOptions,
-    repofile::{BlobType, IndexBlob, IndexFile},
+    FileType, Id, ReadBackend as _,
+    repofile::{BlobType, IndexFile, IndexId, IndexPack},
 };
 
-use crate::{
-    Result, cipher::RepositoryCipher, job::BackupJob, lock::LockMode, record::BackupDamage, session::RepositorySession,
-    snapshot::SnapshotList, storage::RepositoryPart,
-};
+use crate::{Result, cipher::RepositoryCipher, faults::FileFault, session::RepositorySession, storage::RepositoryPart};
 
-/// Calls `visit` with each pack of the index files that can be read, and the blobs in it.
-pub(crate) fn each_indexed(
-    session: &RepositorySession,
-    mut visit: impl FnMut(Id, &[IndexBlob]) -> Result<()>,
-) -> Result<()> {
-    for (id, _) in session.storage().list(RepositoryPart::Index)? {
-        let index = session.repository.get_file::<IndexFile>(&id.into());
+/// The bits of an entry's first byte in a pack's header.
+const TREE_BIT: u8 = 1;
+const COMPRESSED_BIT: u8 = 2;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct PackedBlob {
+    pub(crate) id: Id,
+    pub(crate) is_tree: bool,
+    offset: u32,
+    length: u32,
+    /// Set if it is compressed.
+    plain_length: Option<NonZeroU32>,
+}
+
+impl PackedBlob {
+    pub(crate) fn all_in(pack: &IndexPack) -> impl Iterator<Item = Self> {
+        pack.blobs.iter().map(|blob| Self {
+            id: *blob.id,
+            is_tree: blob.tpe == BlobType::Tree,
+            offset: blob.location.offset,
+            length: blob.location.length,
+            plain_length: blob.location.uncompressed_length,
+        })
+    }
+
+    /// Returns the length of its content.
+    pub(crate) fn size(&self) -> u32 {
+        /// A nonce and a MAC.
+        const SEAL_BYTES: u32 = 32;
+        self.plain_length.map_or(self.length.saturating_sub(SEAL_BYTES), NonZeroU32::get)
+    }
+
+    /// Returns its sealed bytes. An error is one of the whole target.
+    pub(crate) fn read(&self, session: &RepositorySession, pack: Id) -> Result<Option<Bytes>> {
+        let read = session.backend.read_partial(FileType::Pack, &pack, self.is_tree, self.offset, self.length);
+        session.backend.check().map(|()| read.ok())
+    }
+
+    /// Returns its content, if that matches its id.
+    pub(crate) fn open(&self, cipher: &RepositoryCipher, sealed: &[u8]) -> Option<Bytes> {
+        let mut content = cipher.open(sealed)?;
+        if let Some(length) = self.plain_length {
+            let frame = std::mem::replace(&mut content, Vec::with_capacity(length.get() as usize));
+            zstd_safe::decompress(&mut content, &frame).ok()?;
+        }
+        (RepositoryPart::Data.file_for(&content).id == self.id).then(|| content.into())
+    }
+}
+
+/// Calls `visit` with each pack of the index files that can be read.
+pub(crate) fn each_indexed(session: &RepositorySession, mut visit: impl FnMut(&IndexPack) -> Result<()>) -> Result<()> {
+    for id in session.backend.outcome(session.repository.list::<IndexId>())? {
+        let index = session.repository.get_file::<IndexFile>(&id);
         session.backend.check()?;
-        for pack in index.into_iter().flat_map(|index| index.packs) {
-            visit(*pack.id, &pack.blobs)?;
+        match index {
+            Ok(index) => index.packs.iter().try_for_each(&mut visit)?,
+            Err(_) => session.connection.faults.note(RepositoryPart::Index.file(*id), FileFault::Changed),
         }
     }
     Ok(())
 }
 
-/// Returns the sealed bytes of a blob, if they are as they were written.
-pub(crate) fn intact_blob(cipher: &RepositoryCipher, pack: &Bytes, blob: &IndexBlob) -> Option<Bytes> {
-    let start = blob.location.offset as usize;
-    let sealed = pack.get(start..start.checked_add(blob.location.length as usize)?)?;
-    cipher.open(sealed).map(|_| pack.slice_ref(sealed))
-}
-
-/// Returns a pack of the intact ones among `blobs`, if there are any.
-fn salvage(cipher: &RepositoryCipher, pack: &Bytes, blobs: &[IndexBlob]) -> Result<Option<Bytes>> {
-    let mut content = Vec::new();
-    let mut header = Vec::new();
-    for blob in blobs {
-        let Some(sealed) = intact_blob(cipher, pack, blob) else { continue };
-        let plain_length = blob.location.uncompressed_length;
-        header.put_u8(u8::from(blob.tpe == BlobType::Tree) | u8::from(plain_length.is_some()) << 1);
-        header.put_u32_le(blob.location.length);
-        header.extend(plain_length.iter().flat_map(|length| length.get().to_le_bytes()));
-        // The library does not give the bytes of an id.
-        let hex = blob.id.to_hex();
-        header.extend((0..32).filter_map(|at| u8::from_str_radix(&hex.as_str()[2 * at..][..2], 16).ok()));
-        content.put(sealed);
-    }
-    if content.is_empty() {
-        return Ok(None);
-    }
-    let header = cipher.seal(&header)?;
-    content.put_slice(&header);
-    content.put_u32_le(header.len() as u32);
-    Ok(Some(content.into()))
-}
-
-/// Takes the damaged files out of the repository, and all that was lost with them out of its index. The run that
-/// follows stores that again, as far as current versions have it, which also mends the earlier snapshots that share it.
-pub(crate) fn remove_damage(job: &BackupJob, damage: &BackupDamage) -> Result<()> {
-    job.clear_cache();
-    let session = job.open()?;
-    session.check_deletions()?;
-    let lock = session.lock(LockMode::Exclusive)?;
-    let mut blobs = BTreeMap::new();
-    each_indexed(&session, |pack, listed| {
-        if damage.files.contains(&RepositoryPart::Data.file(pack)) {
-            blobs.insert(pack, listed.to_vec());
-        }
+/// Notes the faults that the index and the list of packs show together. Returns whether a pack is in no index.
+pub(crate) fn survey(session: &RepositorySession) -> Result<bool> {
+    let mut indexed = Vec::new();
+    each_indexed(session, |pack| {
+        indexed.push((*pack.id, pack.pack_size()));
         Ok(())
     })?;
-    SnapshotList::read(&session)?;
-    // Reading the index and the snapshots has shown which of their files are damaged now.
-    let mut doomed = session.backend.damaged();
-    let ledger = job.ledger();
-    doomed.retain(|file| !ledger.is_foreign(file));
-    for (pack, blobs) in blobs {
-        let file = RepositoryPart::Data.file(pack);
-        let Some(bytes) = session.storage().read(file, None)? else { continue };
-        let is_whole = blobs.iter().all(|blob| intact_blob(&session.cipher, &bytes, blob).is_some());
-        // It may have been the cable.
-        if is_whole && RepositoryPart::Data.file_for(&bytes) == file {
-            continue;
+    indexed.sort_unstable();
+    indexed.dedup();
+    // Packs are written before their index, so they are listed after it.
+    let mut listed = session.list(FileType::Pack)?;
+    for (pack, size) in indexed {
+        match listed.remove(&pack) {
+            Some(found) if found == size => {}
+            Some(_) => session.connection.faults.note(RepositoryPart::Data.file(pack), FileFault::Changed),
+            None => session.connection.faults.note(RepositoryPart::Data.file(pack), FileFault::Missing),
         }
-        let salvaged = salvage(&session.cipher, &bytes, &blobs)?;
-        if let Some(salvaged) = salvaged {
-            session.storage().write(RepositoryPart::Data.file_for(&salvaged), vec![salvaged])?;
-        }
-        doomed.insert(file);
     }
-    session.backend.set_doomed(doomed);
-    session.backend.outcome(session.repository.repair_index(&RepairIndexOptions::default(), false))?;
-    session.delete_doomed(&lock)
+    Ok(!listed.is_empty())
+}
+
+/// Reads all of a pack, and notes a fault unless it is as it was written and has these `blobs`.
+pub(crate) fn check_pack(session: &RepositorySession, pack: Id, blobs: &[PackedBlob]) -> Result<bool> {
+    let file = RepositoryPart::Data.file(pack);
+    let Some(bytes) = session.connection.fetch_whole(file)? else { return Ok(false) };
+    let sealed = |blob: &PackedBlob| bytes.get(blob.offset as usize..)?.get(..blob.length as usize);
+    let is_whole = blobs.iter().all(|blob| sealed(blob).and_then(|sealed| session.cipher.open(sealed)).is_some());
+    if !is_whole {
+        session.connection.faults.note(file, FileFault::Changed);
+    }
+    Ok(is_whole)
+}
+
+/// Returns the blobs that the header of a pack with this `size` lists, or none if that cannot be read.
+pub(crate) fn read_header(session: &RepositorySession, pack: Id, size: u32) -> Result<Vec<PackedBlob>> {
+    let read = |end: u32, length: u32| {
+        session.backend.read_partial(FileType::Pack, &pack, false, end.checked_sub(length)?, length).ok()
+    };
+    let sealed = read(size, 4).and_then(|mut length| read(size - 4, length.get_u32_le()));
+    session.backend.check()?;
+    Ok(sealed.and_then(|sealed| decode_header(&session.cipher.open(&sealed)?)).unwrap_or_default())
+}
+
+fn decode_header(mut header: &[u8]) -> Option<Vec<PackedBlob>> {
+    let mut blobs = Vec::new();
+    let mut offset = 0;
+    while let Ok(kind) = header.try_get_u8() {
+        let length = header.try_get_u32_le().ok()?;
+        let plain_length =
+            if kind & COMPRESSED_BIT == 0 { None } else { NonZeroU32::new(header.try_get_u32_le().ok()?) };
+        let mut id = [0; 32];
+        header.try_copy_to_slice(&mut id).ok()?;
+        blobs.push(PackedBlob { id: Id::new(id), is_tree: kind & TREE_BIT != 0, offset, length, plain_length });
+        offset = offset.checked_add(length)?;
+    }
+    Some(blobs)
+}
+
+/// A pack in memory.
+#[derive(Default)]
+pub(crate) struct NewPack {
+    content: Vec<u8>,
+    header: Vec<u8>,
+}
+
+impl NewPack {
+    pub(crate) fn add(&mut self, blob: &PackedBlob, sealed: &[u8]) {
+        let kind = if blob.is_tree { TREE_BIT } else { 0 };
+        self.header.put_u8(kind | blob.plain_length.map_or(0, |_| COMPRESSED_BIT));
+        self.header.put_u32_le(sealed.len() as u32);
+        self.header.extend(blob.plain_length.iter().flat_map(|length| length.get().to_le_bytes()));
+        // The library does not give the bytes of an id.
+        let hex = blob.id.to_hex();
+        self.header.extend((0..32).filter_map(|at| u8::from_str_radix(&hex.as_str()[2 * at..][..2], 16).ok()));
+        self.content.put(sealed);
+    }
+
+    pub(crate) fn add_tree(&mut self, cipher: &RepositoryCipher, tree: &[u8]) -> Result<Id> {
+        let id = RepositoryPart::Data.file_for(tree).id;
+        self.add(&PackedBlob { id, is_tree: true, offset: 0, length: 0, plain_length: None }, &cipher.seal(tree)?);
+        Ok(id)
+    }
+
+    /// Writes it unless it is empty. No index has it yet.
+    pub(crate) fn write(mut self, session: &RepositorySession) -> Result<()> {
+        if self.content.is_empty() {
+            return Ok(());
+        }
+        let header = session.cipher.seal(&self.header)?;
+        self.content.put_slice(&header);
+        self.content.put_u32_le(header.len() as u32);
+        session.storage().write(RepositoryPart::Data.file_for(&self.content), vec![self.content.into()])
+    }
 }

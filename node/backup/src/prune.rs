@@ -9,13 +9,18 @@ use rustic_core::{
 
 use crate::{
     BackupError, Result,
+    check::check_listings,
     job::BackupJob,
-    lock::{HeldRepositoryLock, LockMode},
+    lock::{HeldRepositoryLock, LockMode, remove_unreadable_locks},
+    losses::check_trees,
+    packs::survey,
+    repair::drop_unmendable,
     retention::{AgedSnapshot, DAY_SECONDS, local_day, retained},
-    selection::BackupSelection,
+    run::current_tree,
     session::RepositorySession,
-    snapshot::{SnapshotList, VersionSnapshot},
+    snapshot::{SnapshotList, shown},
     storage::RepositoryPart,
+    update::update,
 };
 
 /// Within this period, thinning frees at most one part in so many.
@@ -29,6 +34,8 @@ pub struct PruneOutcome {
     pub snapshots: u64,
     /// The names that are no longer stored, and lose all their snapshots.
     pub names: Vec<String>,
+    /// The first things that the backup has lost for good, and that are taken out of their snapshots.
+    pub lost: Vec<String>,
     /// About the space that comes free.
     pub freed_bytes: u64,
 }
@@ -62,7 +69,7 @@ fn thin_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &Snapsho
     let ledger = job.ledger();
     let is_due = ledger.thinned_at.is_none_or(|at| now.abs_diff(at) >= DAY_SECONDS);
     // The earlier snapshots of a damaged backup may be the ones that are whole.
-    if expired.is_empty() || !is_due || ledger.damage.is_some() {
+    if expired.is_empty() || !is_due || ledger.damage.is_some() || !snapshots.unreadable.is_empty() {
         return Ok(());
     }
     match session.check_deletions() {
@@ -91,39 +98,80 @@ fn thin_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &Snapsho
     if is_within_budget { remove(job, session, &lock, &expired, plan) } else { Ok(()) }
 }
 
-/// Removes the snapshots whose time is over, and those of what is no longer stored.
+/// Removes the snapshots whose time is over, those of removed folders, and what a repair has named as lost.
 pub(crate) fn prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
-    let session = job.open()?;
-    let pruned = prune_in(job, &session, mode);
-    if mode == PruneMode::Remove {
-        session.try_to_keep_reserve();
-    }
+    let pruned = try_prune(job, mode);
+    job.note_damage(&pruned);
     match pruned {
-        Err(BackupError::Full(target)) => Err(BackupError::FullForPrune(target)),
+        Err(BackupError::Full { target, .. }) => Err(BackupError::FullForPrune(target)),
         pruned => pruned,
     }
 }
 
-fn prune_in(job: &BackupJob, session: &RepositorySession, mode: PruneMode) -> Result<PruneOutcome> {
+fn try_prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
+    let mut lost = job.ledger().lost;
+    if mode == PruneMode::Remove && !lost.is_empty() {
+        let named = job.ledger().unmendable;
+        // What could not be read may be back, and so may a machine that has it.
+        job.note(|ledger| ledger.damage.get_or_insert_default().is_repair_due = true);
+        update(job)?;
+        if job.ledger().unmendable.is_subset(&named) {
+            lost = job.ledger().lost;
+            drop_unmendable(job, &job.open()?)?;
+        }
+    }
+    let mut session = job.open()?;
     session.check_deletions()?;
+    if mode == PruneMode::DryRun && !lost.is_empty() {
+        // The library plans nothing while a blob is missing.
+        let (doomed, names) = doomed(job, &SnapshotList::read(&session)?)?;
+        return Ok(PruneOutcome { snapshots: doomed.len() as u64, names, lost, freed_bytes: 0 });
+    }
+    if mode == PruneMode::Remove {
+        remove_unreadable_locks(job, &session)?;
+        if may_have_moved_files(job, &session)? {
+            match update(job) {
+                Ok(_) | Err(BackupError::Full { .. }) => session = job.open()?,
+                Err(why) => return Err(why),
+            }
+        }
+    }
+    let pruned = prune_in(job, &session, mode);
+    if mode == PruneMode::Remove {
+        session.try_to_keep_reserve();
+    }
+    Ok(PruneOutcome { lost, ..pruned? })
+}
+
+/// Returns whether the files of a removed folder may be in a version that has no snapshot yet.
+fn may_have_moved_files(job: &BackupJob, session: &RepositorySession) -> Result<bool> {
+    let snapshots = SnapshotList::read(session)?;
+    let selection = job.selection(&snapshots)?;
+    Ok(!selection.removed.is_empty() && selection.versions.iter().any(|it| current_tree(&snapshots, it).is_none()))
+}
+
+/// Returns the snapshots that a prune removes, and the names that lose all of theirs.
+fn doomed(job: &BackupJob, snapshots: &SnapshotList) -> Result<(BTreeSet<Id>, Vec<String>)> {
+    let removed = job.selection(snapshots)?.removed;
+    let mut doomed = expired(job, snapshots);
+    let mut names = Vec::new();
+    // Otherwise it may have been restored or renamed without this machine's knowledge.
+    if job.fs().knows_all_names() {
+        for all in removed.iter().map(|folder| snapshots.of_folder(folder)) {
+            names.extend(all.last().map(|last| shown(&last.path).to_owned()));
+            doomed.extend(all.iter().map(|snapshot| snapshot.id));
+        }
+    }
+    names.sort();
+    Ok((doomed, names))
+}
+
+fn prune_in(job: &BackupJob, session: &RepositorySession, mode: PruneMode) -> Result<PruneOutcome> {
     let lock = match mode {
         PruneMode::DryRun => session.lock_if_writable()?,
         PruneMode::Remove => Some(session.lock(LockMode::Exclusive)?),
     };
-    let snapshots = SnapshotList::read(session)?;
-    let BackupSelection { stored, .. } = job.selection()?;
-    let mut doomed = expired(job, &snapshots);
-    let mut names = Vec::new();
-    // A name may also be unknown because this machine has not heard of it again.
-    if job.fs().knows_all_names() {
-        for (path, all) in snapshots.by_path.iter().filter(|(path, _)| !stored.contains(*path)) {
-            let own = own(job, all);
-            if !own.is_empty() {
-                names.push(path.rsplit('/').next().unwrap_or_default().to_owned());
-                doomed.extend(own.iter().map(|snapshot| snapshot.id));
-            }
-        }
-    }
+    let (doomed, names) = doomed(job, &check_listings(job, session)?)?;
     let plan = plan(session, &doomed, Repacking::Some)?;
     let sizes = plan.stats.size_sum();
     let freed_bytes = sizes.remove + sizes.repackrm + plan.stats.size_unref;
@@ -137,36 +185,38 @@ fn prune_in(job: &BackupJob, session: &RepositorySession, mode: PruneMode) -> Re
             ledger.stale_lock = None;
         });
     }
-    Ok(PruneOutcome { snapshots: doomed.len() as u64, names, freed_bytes })
+    Ok(PruneOutcome { snapshots: doomed.len() as u64, names, lost: Vec::new(), freed_bytes })
 }
 
-/// Returns the snapshots of this network. Those of an earlier one may be all that is left of it.
-fn own<'a>(job: &BackupJob, all: &'a [VersionSnapshot]) -> Vec<&'a VersionSnapshot> {
-    all.iter().filter(|snapshot| snapshot.tags.network == job.deps.network()).collect()
-}
-
-/// Notes when each snapshot was first seen, and returns those that the retention rule lets go.
-fn expired(job: &BackupJob, snapshots: &SnapshotList) -> BTreeSet<Id> {
+/// Notes when each of this network's snapshots was first seen, and returns that. Those of an earlier network never
+/// expire: they may be all that is left of it.
+pub(crate) fn note_ages(job: &BackupJob, snapshots: &SnapshotList) -> BTreeMap<Id, u64> {
     let now = job.fs().running_seconds();
     let before = job.ledger().seen;
     // A repair knows by this that a damaged snapshot is its own.
     let mut seen = BTreeMap::from_iter(snapshots.unreadable.iter().filter_map(|id| Some((*id, *before.get(id)?))));
-    let mut expired = BTreeSet::new();
-    for all in snapshots.by_path.values() {
-        let own = own(job, all);
-        let mut aged = Vec::new();
-        for snapshot in &own {
-            // The running time goes back if the store's index is rebuilt.
-            let since = before.get(&snapshot.id).map_or(now, |since| now.min(*since));
-            seen.insert(snapshot.id, since);
-            let day = local_day(snapshot.time);
-            aged.push(AgedSnapshot { day, age: now - since, is_complete: snapshot.tags.is_complete });
-        }
-        let kept = retained(&aged);
-        expired.extend(own.iter().enumerate().filter(|(at, _)| !kept.contains(at)).map(|(_, snapshot)| snapshot.id));
+    for snapshot in snapshots.folders_of(job.deps.network()).flatten() {
+        // The running time goes back if the store's index is rebuilt.
+        seen.insert(snapshot.id, before.get(&snapshot.id).map_or(now, |since| now.min(*since)));
     }
     if seen != before {
-        job.note(|ledger| ledger.seen = seen);
+        job.note(|ledger| ledger.seen.clone_from(&seen));
+    }
+    seen
+}
+
+/// Returns the snapshots that the retention rule lets go.
+fn expired(job: &BackupJob, snapshots: &SnapshotList) -> BTreeSet<Id> {
+    let seen = note_ages(job, snapshots);
+    let now = job.fs().running_seconds();
+    let mut expired = BTreeSet::new();
+    for own in snapshots.folders_of(job.deps.network()) {
+        let kept = retained(&Vec::from_iter(own.iter().map(|snapshot| AgedSnapshot {
+            day: local_day(snapshot.time),
+            age: now.saturating_sub(seen[&snapshot.id]),
+            is_complete: snapshot.tags.is_complete,
+        })));
+        expired.extend(own.iter().enumerate().filter(|(at, _)| !kept.contains(at)).map(|(_, snapshot)| snapshot.id));
     }
     expired
 }
@@ -187,7 +237,12 @@ fn options(without: &BTreeSet<Id>, repacking: Repacking) -> PruneOptions {
 }
 
 fn plan(session: &RepositorySession, without: &BTreeSet<Id>, repacking: Repacking) -> Result<PrunePlan> {
-    session.backend.outcome(session.repository.prune_plan(&options(without, repacking)))
+    let planned = session.backend.outcome(session.repository.prune_plan(&options(without, repacking)));
+    // The library does not say which of its errors are damage.
+    if let Err(BackupError::Internal(_)) = planned {
+        check_trees(session, &session.indexed()?, SnapshotList::read(session)?.trees())?;
+    }
+    planned
 }
 
 fn remove(
@@ -197,12 +252,13 @@ fn remove(
     snapshots: &BTreeSet<Id>,
     planned: PrunePlan,
 ) -> Result<()> {
-    let mut staying = SnapshotList::read(session)?.trees;
+    let mut staying = SnapshotList::read(session)?.all;
+    session.connection.check_faults()?;
     staying.retain(|id, _| !snapshots.contains(id));
-    let staying = Vec::from_iter(staying.into_values());
+    let staying = Vec::from_iter(staying.into_values().map(|(tree, _)| tree));
+    job.note(|ledger| ledger.whole_trees = &ledger.whole_trees & &BTreeSet::from_iter(staying.iter().copied()));
     lock.confirm()?;
     snapshots.iter().try_for_each(|id| session.storage().remove(RepositoryPart::Snapshots.file(*id)))?;
-    job.note(|ledger| ledger.has_indexed_all = false);
     // Repacking fills what room there is, so it never gets the reserve.
     let storage = session.storage();
     let free_anew = |repacking| {
@@ -215,10 +271,10 @@ fn remove(
         free(&session, lock, &staying, plan(&session, &BTreeSet::new(), repacking)?)
     };
     match storage.keep_reserve().and_then(|()| free(session, lock, &staying, planned)) {
-        Err(BackupError::Full(_)) => {
+        Err(BackupError::Full { .. }) => {
             free_anew(Repacking::None)?;
             let repacked = free_anew(Repacking::Some);
-            if let Err(BackupError::Full(_)) = repacked {
+            if let Err(BackupError::Full { .. }) = repacked {
                 // The packs of that attempt have taken the room that the step before it made.
                 free_anew(Repacking::None)?;
             }
@@ -226,7 +282,6 @@ fn remove(
         }
         freed => freed?,
     }
-    job.note(|ledger| ledger.has_indexed_all = true);
     Ok(())
 }
 
@@ -244,7 +299,9 @@ fn free(session: &RepositorySession, lock: &HeldRepositoryLock, staying: &[TreeI
         return Ok(());
     }
     session.backend.set_doomed(doomed);
-    session.check_structure(staying.to_vec())?;
+    survey(session)?;
+    session.connection.check_faults()?;
+    check_trees(session, &session.indexed()?, staying.iter().copied())?;
     session.delete_doomed(lock)
 }
 

@@ -51,6 +51,12 @@ pub(crate) struct BackupSettings {
     pub(crate) warn_after: u64,
     pub(crate) only: Vec<String>,
     pub(crate) added_at: u64,
+    /// Those that a server's must be, or be signed by, in PEM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) certificates: Option<String>,
+    /// Whether the user has chosen `warn_after`. Release 0.3 did not note that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_warn_after_given: bool,
 }
 
 /// What the jobs have found. Without it, all snapshots count as new, and the next run looks at everything.
@@ -67,10 +73,29 @@ pub(crate) struct BackupLedger {
     pub(crate) lacking: BTreeMap<String, u64>,
     pub(crate) keyless: u64,
     pub(crate) damage: Option<BackupDamage>,
-    /// Whether every pack that this machine has written is known to be in the index.
+    /// Only release 0.3 reads it. A run clears it, so that such a writer looks for packs without an index.
     pub(crate) has_indexed_all: bool,
-    /// The index as the last run left it.
+    /// The fingerprint of the index and the packs, as the last run left them.
     pub(crate) index: Option<Id>,
+    /// The trees of the newest snapshots, as far as the index then had all of them.
+    pub(crate) whole_trees: BTreeSet<TreeId>,
+    /// The names that the last run left out because they are empty, and an earlier network's snapshot is not.
+    pub(crate) unrestored: Vec<String>,
+    /// By folder, the name under which `--only` has chosen it. Thinning may remove the last snapshot with that name.
+    pub(crate) chosen: BTreeMap<String, String>,
+    /// The files that the next run reads again, and replaces if need be.
+    pub(crate) suspects: BTreeSet<RepositoryFile>,
+    /// The files that a repair has replaced, and not deleted yet. No job sees them.
+    pub(crate) set_aside: BTreeSet<RepositoryFile>,
+    /// The snapshots and keys that a repair could not make whole, and the first things that they lack, in words.
+    pub(crate) unmendable: BTreeSet<RepositoryFile>,
+    pub(crate) lost: Vec<String>,
+    /// When each was first found so, in seconds of running time.
+    pub(crate) unreadable_locks: BTreeMap<Id, u64>,
+    /// Whether the last check found the password changed.
+    pub(crate) needs_password: bool,
+    /// The start of the first check since one came to its end, and why the last did not.
+    pub(crate) unchecked: Option<(u64, String)>,
     /// By path, the tree of what an unfinished snapshot has so far.
     pub(crate) checkpoints: BTreeMap<String, TreeId>,
     /// When each of this network's snapshots was first seen. This and the next two are in seconds of running time.
@@ -90,6 +115,23 @@ impl BackupLedger {
     pub(crate) fn is_foreign(&self, file: &RepositoryFile) -> bool {
         file.part == RepositoryPart::Snapshots && !self.seen.contains_key(&file.id)
     }
+
+    pub(crate) fn all_suspects(&self) -> BTreeSet<RepositoryFile> {
+        self.suspects.iter().chain(self.damage.iter().flat_map(|damage| &damage.files)).copied().collect()
+    }
+
+    pub(crate) fn is_repair_due(&self) -> bool {
+        !self.suspects.is_empty() || self.damage.as_ref().is_some_and(|damage| damage.is_repair_due)
+    }
+
+    /// Says what a repair has left. It names no stored file.
+    pub(crate) fn remaining_damage(&self) -> Option<String> {
+        if !self.unmendable.is_empty() {
+            return Some("it has lost something that no connected machine has".to_owned());
+        }
+        let file = self.set_aside.first()?;
+        Some(format!("its file {file} is replaced, and stays until a run is allowed to delete it"))
+    }
 }
 
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
@@ -97,7 +139,7 @@ impl BackupLedger {
 pub(crate) struct BackupDamage {
     /// It names no stored file.
     pub(crate) what: String,
-    /// The packs, index files and snapshots that a run is to replace. It is also due if only the index is wrong.
+    /// The suspects of release 0.3.
     pub(crate) files: BTreeSet<RepositoryFile>,
     pub(crate) is_repair_due: bool,
 }

@@ -1,30 +1,28 @@
-//! `backup restore`: turns the newest snapshot of each path into a version, without a copy on disk in between.
+//! `backup restore`: mends the names that the network has, and turns the newest snapshot of each other into a version.
 
+mod choice;
+mod chunks;
 mod journal;
+mod mend;
+mod publish;
+mod rebuild;
 mod tree;
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt};
 
-use p2p_node_fs::{Author, Durability, FsError, KeyChoice, TreeRequest};
+use p2p_node_fs::{Fs, FsError};
 use p2p_node_util::{plain_text::composed, progress::JobProgress};
-use p2p_protocol::{
-    Cid,
-    catalogue::{ContentKind, Publication},
-    chunker::ChunkerKind,
-};
-use rustic_core::{Id, TreeId, repofile::Node};
-use tempfile::TempDir;
+use p2p_protocol::{Cid, catalogue::Publication};
 use tokio::sync::watch::Sender;
 use zeroize::Zeroizing;
 
-use self::{journal::RestoreJournal, tree::SnapshotReader};
+use self::{choice::ChosenSnapshot, mend::MendOutcome};
 use crate::{
     BackupDeps, BackupError, BackupTarget, Result,
+    blobs::BlobReader,
     bridge::RuntimeBridge,
-    node::name_of,
-    record::record_error,
-    session::{IndexedRepository, RepositorySession},
-    snapshot::{SnapshotList, VersionSnapshot},
+    faults::leave_suspects,
+    snapshot::{MAX_LISTED, SnapshotList, shown},
     storage::RepositoryPart,
 };
 
@@ -33,6 +31,8 @@ use crate::{
 pub struct BackupRestoreOptions {
     /// Where the repository is.
     pub target: BackupTarget,
+    /// The certificates that its server's must be, or be signed by, in PEM.
+    pub certificates: Option<String>,
     /// Its password.
     pub password: Zeroizing<String>,
     /// The latest time of a snapshot, in Unix seconds.
@@ -54,6 +54,8 @@ pub struct RestoredName {
     pub name: String,
     /// The time of its snapshot, in Unix seconds.
     pub time: i64,
+    /// The times of the last snapshots of other folders that have had this name.
+    pub namesakes: Vec<i64>,
     /// An error concerns this name alone.
     pub outcome: Result<NameRestoral>,
 }
@@ -61,22 +63,45 @@ pub struct RestoredName {
 /// A name that the network has now.
 #[derive(Clone, Debug)]
 pub struct NameRestoral {
+    /// It is not the snapshot's after a rename.
+    pub name: Option<String>,
     /// Its root.
     pub root: Cid,
     /// Its content bytes.
     pub size: u64,
-    /// False if an earlier call had restored it.
-    pub is_new: bool,
+    /// How it came here.
+    pub kind: RestoralKind,
     /// Whether it has all that its version had.
     pub is_complete: bool,
     /// The first paths that are missing, or come from an earlier snapshot.
     pub lacking: Vec<String>,
 }
 
+/// What a restore has done for a name.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RestoralKind {
+    /// It has published the snapshot.
+    Published,
+    /// Nothing, since every chunk was found.
+    Found,
+    /// It has stored the chunks again that the name's versions had lost.
+    Mended,
+    /// It has published the snapshot under this other name, because a synced folder has its own.
+    Beside(String),
+    /// Files stay lost.
+    StillLost {
+        /// The other name that has what the backup has at their paths, if it has anything.
+        aside: Option<String>,
+        /// The first paths that are missing there too, or come from an earlier snapshot.
+        unread: Vec<String>,
+    },
+}
+
 struct BackupRestore<'a> {
     deps: &'a BackupDeps,
-    session: RepositorySession,
-    repository: IndexedRepository,
+    bridge: &'a RuntimeBridge,
+    options: &'a BackupRestoreOptions,
+    blobs: BlobReader<'a>,
     progress: &'a Sender<JobProgress>,
 }
 
@@ -87,162 +112,153 @@ pub(crate) fn restore(
     progress: &Sender<JobProgress>,
 ) -> Result<Vec<RestoredName>> {
     // No backup can have this name, so its lock is taken for no other's.
-    let connection = deps.connect(&options.target, "", bridge.clone())?;
-    let key = connection.unlock(&options.password)?;
-    let cache = std::fs::create_dir_all(&deps.scratch).and_then(|()| TempDir::new_in(&deps.scratch));
-    let cache = cache.map_err(|why| record_error(&deps.scratch, &why))?;
-    let session = connection.open(&key, Some(cache.path().to_owned()))?;
+    let connection = deps.connect(&options.target, options.certificates.as_deref(), "", bridge.clone())?;
+    let session = connection.open(&connection.unlock(&options.password)?, None)?;
     let _lock = session.lock_if_writable()?;
     let snapshots = SnapshotList::read(&session)?;
-    let unreadable = |id: &Id| {
-        let why = "this snapshot cannot be read, so one name may be missing or older".to_owned();
-        let name = RepositoryPart::Snapshots.file(*id).to_string();
-        RestoredName { name, time: 0, outcome: Err(session.unreadable_snapshot(*id, why)) }
+    connection.faults.retain(|file| file.part == RepositoryPart::Snapshots);
+    let is_damage = matches!(connection.check_faults(), Err(BackupError::Damaged(_)));
+    let unreadable = |why: String| match is_damage {
+        true => BackupError::Damaged(why),
+        false => BackupError::Unreachable { target: options.target.to_string(), why },
     };
-    let mut restored = Vec::from_iter(snapshots.unreadable.iter().map(unreadable));
-    let count = restored.len();
-    let chosen = choose(&snapshots, options).map_err(|why| match snapshots.unreadable.first() {
-        None => why,
-        Some(id) => session.unreadable_snapshot(*id, format!("{count} of its snapshots cannot be read. {why}")),
+    let mut restored = Vec::from_iter(snapshots.unreadable.iter().map(|id| RestoredName {
+        name: RepositoryPart::Snapshots.file(*id).to_string(),
+        time: 0,
+        namesakes: Vec::new(),
+        outcome: Err(unreadable("this snapshot cannot be read, so one name may be missing or older".to_owned())),
+    }));
+    let restore = BackupRestore { deps, bridge, options, blobs: BlobReader::open(&session)?, progress };
+    // A machine that has just joined hears of the network's names first.
+    let fs = deps.fs.clone();
+    bridge.run(async move { drop(fs.all_names().await) })?;
+    let all = restore.choose(&snapshots).map_err(|why| match restored.len() {
+        0 => why,
+        count => unreadable(format!("{count} of its snapshots cannot be read. {why}")),
     })?;
-    let total_bytes = Some(chosen.iter().filter_map(|(_, all)| all.last()).map(|snapshot| snapshot.size).sum());
-    progress.send_replace(JobProgress { total_bytes, ..JobProgress::default() });
-    let restore = BackupRestore { deps, repository: session.salvaged_index()?, session, progress };
-    for (path, all) in chosen {
-        let Some(snapshot) = all.last() else { continue };
-        let name = shown(path).to_owned();
-        progress.send_modify(|progress| progress.current = Some(name.clone()));
-        let last_complete = all.iter().rfind(|earlier| earlier.tags.is_complete);
-        let outcome = restore.store(path, snapshot, last_complete.copied());
-        restore.session.backend.check()?;
-        restored.push(RestoredName { name, time: snapshot.time, outcome });
+    let total_bytes = Some(all.iter().map(|chosen| chosen.snapshot.size).sum());
+    let mut bytes = 0;
+    for chosen in all {
+        let name = shown(&chosen.snapshot.path).to_owned();
+        progress.send_replace(JobProgress {
+            bytes,
+            total_bytes,
+            current: Some(name.clone()),
+            ..JobProgress::default()
+        });
+        bytes += chosen.snapshot.size;
+        let outcome = restore.bring_back(&chosen);
+        leave_suspects(deps, &session.repository.key(), &connection.faults);
+        session.backend.check()?;
+        let name = match &outcome {
+            Ok(NameRestoral { name: Some(now), .. }) => now.clone(),
+            _ => name,
+        };
+        restored.push(RestoredName { name, time: chosen.snapshot.time, namesakes: chosen.namesakes, outcome });
     }
     Ok(restored)
 }
 
-/// Returns the name, or else the label.
-fn shown(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or_default()
-}
-
-/// Returns the wanted paths, each with its snapshots up to the date. Fails if a name has none.
-fn choose<'a>(
-    snapshots: &'a SnapshotList,
-    BackupRestoreOptions { at, only, .. }: &BackupRestoreOptions,
-) -> Result<Vec<(&'a str, Vec<&'a VersionSnapshot>)>> {
-    let only = Vec::from_iter(only.iter().map(|name| composed(name)));
-    let mut chosen = Vec::new();
-    for (path, all) in
-        snapshots.by_path.iter().filter(|(path, _)| only.is_empty() || only.contains(&composed(shown(path))))
-    {
-        let early = Vec::from_iter(all.iter().filter(|snapshot| at.is_none_or(|at| snapshot.time <= at)));
-        if !early.is_empty() {
-            chosen.push((path.as_str(), early));
-        }
-    }
-    let date = if at.is_some() { " up to that date" } else { "" };
-    match only.iter().find(|name| chosen.iter().all(|(path, _)| composed(shown(path)) != **name)) {
-        Some(name) => Err(BackupError::NoSnapshot(format!(" of {name}{date}"))),
-        None if chosen.is_empty() => Err(BackupError::NoSnapshot(date.to_owned())),
-        None => Ok(chosen),
-    }
-}
-
 impl BackupRestore<'_> {
-    /// Publishes a snapshot. What it lacks comes from the `last_complete` one.
-    fn store(
+    /// Waits for the file system.
+    fn ask<T: Send + 'static, F: Future<Output = Result<T, FsError>> + Send + 'static>(
         &self,
-        path: &str,
-        snapshot: &VersionSnapshot,
-        last_complete: Option<&VersionSnapshot>,
-    ) -> Result<NameRestoral> {
-        let Self { deps, session, .. } = self;
-        let bridge = &session.connection.bridge;
-        let traits = &snapshot.tags.traits;
-        let (name, label) = match path.split_once('/') {
-            Some((_, label)) => (None, label.to_owned()),
-            None => (Some(path.to_owned()), traits.label.clone().unwrap_or_else(|| path.to_owned())),
-        };
-        let mut journal = RestoreJournal::open(&deps.data_dir, snapshot.id)?;
-        let request = TreeRequest {
-            name,
-            replicas: Some(traits.copies.max(1)),
-            key: if traits.is_encrypted { KeyChoice::Random } else { KeyChoice::Inherited },
-            preserve: Some(!snapshot.tags.is_plain),
-            ..TreeRequest::default()
-        };
-        let fs = deps.fs.clone();
-        let wanted = request.name.clone();
-        if let Some(existing) = bridge.run(async move { fs.current_named(&wanted?).await })? {
-            if !journal.has_made(existing.root) && !traits.describes(&existing) {
-                return Err(BackupError::NameInUse(path.to_owned()));
-            }
-            // What could not be read the last time may have been repaired.
-            if journal.is_complete() || traits.describes(&existing) {
-                self.progress.send_modify(|progress| progress.bytes += snapshot.size);
-                let is_complete = snapshot.tags.is_complete;
-                return Ok(NameRestoral { is_new: false, is_complete, ..NameRestoral::of(&existing) });
-            }
-        }
-        let fs = deps.fs.clone();
-        let key = journal.key();
-        let (mut transaction, staging) = bridge.run(async move {
-            let mut transaction = fs.begin_tree(request, Author::Command).await?;
-            if transaction.key().is_some() {
-                transaction.take_key(Some(key))?;
-            }
-            let staging = transaction.stage_chunks().await?;
-            Ok::<_, FsError>((transaction, staging))
-        })??;
-        let chunker = match snapshot.tags.is_plain {
-            // Content without a name is known by the CID that an add has given it.
-            true => ChunkerKind::default(),
-            false => ChunkerKind::for_versions(transaction.key().is_some()),
-        };
-        let top =
-            self.top(snapshot.tree, path).ok_or_else(|| BackupError::Damaged(format!("{label} cannot be read")))?;
-        let earlier = match last_complete {
-            Some(complete) if !snapshot.tags.is_complete => self.top(complete.tree, path),
-            _ => None,
-        };
-        let staging = Arc::new(staging);
-        let reader = SnapshotReader::new(self, snapshot, staging.clone(), &mut journal, chunker)?;
-        let read = reader.read(&top, earlier.and_then(|top| top.subtree))?;
-        let content = read.content.cid;
-        let attributes = read.attributes.map(|link| link.cid);
-        let kind = match (top.is_dir(), top.is_file()) {
-            (true, _) => ContentKind::Directory,
-            (_, true) => ContentKind::File,
-            _ => ContentKind::Symlink,
-        };
-        transaction.set_staged(content, attributes, kind, label);
-        journal.note_root(content, read.lacking.is_empty());
-        let receipt = bridge.run(async move {
-            if let Some(staging) = Arc::into_inner(staging) {
-                staging.finish().await?;
-            }
-            transaction.commit(Durability::Copies).await
-        })??;
-        journal.finish();
-        let lacking = [read.lacking, snapshot.lacking.clone()].concat();
-        let is_complete = snapshot.tags.is_complete && lacking.is_empty();
-        Ok(NameRestoral { is_complete, lacking, ..NameRestoral::of(&receipt.publication) })
+        question: impl FnOnce(Fs) -> F,
+    ) -> Result<T> {
+        Ok(self.bridge.run(question(self.deps.fs.clone()))??)
     }
 
-    /// Returns the node at `path` in a snapshot's tree.
-    fn top(&self, tree: TreeId, path: &str) -> Option<Node> {
-        let find = |tree: TreeId, name: &str| {
-            self.repository.get_tree(&tree).ok()?.into_iter().find(|node| name_of(node).as_deref() == Some(name))
-        };
-        match path.split_once('/') {
-            Some((above, name)) => find(find(tree, above)?.subtree?, name),
-            None => find(tree, path),
+    fn current_at(&self, path: &str) -> Result<Option<Publication>> {
+        if path.contains('/') {
+            return Ok(None);
         }
+        let name = path.to_owned();
+        self.ask(|fs| async move { Ok(fs.current_named(&name).await) })
+    }
+
+    fn bring_back(&self, chosen: &ChosenSnapshot<'_>) -> Result<NameRestoral> {
+        let snapshot = chosen.snapshot;
+        let occupant = self.current_at(&snapshot.path)?;
+        if let Some(current) = chosen.heir.as_ref().or(occupant.as_ref()) {
+            let MendOutcome { has_mended, lost } = self.mend(current, chosen.folder)?;
+            if !lost.is_empty() {
+                return self.restore_aside(chosen, current, lost);
+            }
+            if snapshot.tags.traits.describes(current) || has_mended && self.options.at.is_none() {
+                let kind = if has_mended { RestoralKind::Mended } else { RestoralKind::Found };
+                return Ok(NameRestoral { kind, ..NameRestoral::of(current) });
+            }
+        }
+        // A synced name cannot be moved out of the way. One that has simply gone on since needs no copy.
+        let is_synced = occupant.is_some_and(|occupant| occupant.lineage.writer.is_some());
+        match self.publish(chosen, &snapshot.path, None) {
+            Err(BackupError::NameInUse(name)) if is_synced && (chosen.heir.is_none() || self.options.at.is_some()) => {
+                let (other, done) = self.publish_beside(chosen, &name, None)?;
+                Ok(NameRestoral { name: Some(name), kind: RestoralKind::Beside(other), is_complete: false, ..done })
+            }
+            Err(BackupError::NameInUse(name)) if is_synced => Err(BackupError::NewerHere(name)),
+            published => published,
+        }
+    }
+
+    /// Publishes under the first name like `name` that is free, or has the same already. Also returns that.
+    fn publish_beside(
+        &self,
+        chosen: &ChosenSnapshot<'_>,
+        name: &str,
+        only: Option<&BTreeSet<String>>,
+    ) -> Result<(String, NameRestoral)> {
+        /// Leaves room for the ending.
+        const MAX_STEM_BYTES: usize = 200;
+        let stem = &name[..name.floor_char_boundary(MAX_STEM_BYTES)];
+        let mut other = format!("{stem} (restored)");
+        let mut number = 1;
+        loop {
+            match self.publish(chosen, &other, only) {
+                Err(BackupError::NameInUse(_)) => number += 1,
+                published => return Ok((other, published?)),
+            }
+            other = format!("{stem} (restored {number})");
+        }
+    }
+
+    /// Gives what the backup has at the `lost` paths another name, since it may be older than what is lost.
+    fn restore_aside(
+        &self,
+        chosen: &ChosenSnapshot<'_>,
+        current: &Publication,
+        lost: BTreeSet<String>,
+    ) -> Result<NameRestoral> {
+        let path = &chosen.snapshot.path;
+        let name = current.name.as_deref().unwrap_or(shown(path));
+        // Its user may have renamed it to make room.
+        let in_place = (composed(name) != shown(path)).then(|| self.publish(chosen, path, None));
+        let published = match in_place {
+            None | Some(Err(BackupError::NameInUse(_))) => self.publish_beside(chosen, name, Some(&lost)),
+            Some(published) => published.map(|done| (path.clone(), done)),
+        };
+        let mut unread = Vec::new();
+        let aside = match published {
+            Err(BackupError::NoSnapshot(_)) => None,
+            published => {
+                let (other, done) = published?;
+                unread = done.lacking;
+                Some(other)
+            }
+        };
+        let lacking = lost.into_iter().filter(|path| !path.is_empty()).take(MAX_LISTED).collect();
+        Ok(NameRestoral {
+            kind: RestoralKind::StillLost { aside, unread },
+            is_complete: false,
+            lacking,
+            ..NameRestoral::of(current)
+        })
     }
 }
 
 impl NameRestoral {
-    fn of(version: &Publication) -> Self {
-        Self { root: version.root, size: version.size, is_new: true, is_complete: true, lacking: Vec::new() }
+    fn of(Publication { name, root, size, .. }: &Publication) -> Self {
+        let kind = RestoralKind::Published;
+        Self { name: name.clone(), root: *root, size: *size, kind, is_complete: true, lacking: Vec::new() }
     }
 }

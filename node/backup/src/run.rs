@@ -6,12 +6,13 @@
 //!                                  └─────────────────────────────┴─────────┘
 //! ```
 
+mod again;
 mod pass;
 pub(crate) mod reader;
 mod source;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -20,10 +21,12 @@ use p2p_node_util::progress::JobProgress;
 use rustic_core::{
     RepairIndexOptions, TreeId,
     jiff::{Timestamp, tz::TimeZone},
-    repofile::SnapshotFile,
+    repofile::{Node, SnapshotFile},
 };
 
+pub(crate) use self::again::store_again;
 use self::{
+    again::BrokenSnapshot,
     pass::count_nodes,
     source::{PassFindings, PassPlan},
 };
@@ -31,9 +34,12 @@ use crate::{
     BackupError, Result,
     job::BackupJob,
     lock::{HeldRepositoryLock, LockMode},
+    losses::LossFinder,
+    node::quote_name,
+    packs::survey,
     selection::{BackupSelection, SelectedVersion},
     session::{IndexedRepository, RepositorySession},
-    snapshot::{SnapshotList, SnapshotTags},
+    snapshot::{STATE_DIRECTORY, SnapshotList, SnapshotTags, VersionSnapshot},
     storage::RepositoryPart,
 };
 
@@ -65,12 +71,17 @@ pub struct RunOutcome {
     pub lacking_paths: Vec<String>,
 }
 
+/// An index, and how long reading it took.
+type TimedIndex = (Arc<IndexedRepository>, Duration);
+
 /// A version that is to get a snapshot.
 struct DueVersion {
     selected: SelectedVersion,
     /// The entries that earlier slices of this run have covered.
     done: u64,
     is_retry: bool,
+    /// Set if the version has had a snapshot, which this pass is to make whole.
+    mends: Option<BrokenSnapshot>,
 }
 
 /// A pass whose snapshot is not saved yet.
@@ -84,6 +95,8 @@ struct BackupRun<'a> {
     job: &'a BackupJob,
     session: &'a RepositorySession,
     snapshots: &'a mut SnapshotList,
+    /// The trees of snapshots of which the index is known to have everything.
+    whole_trees: BTreeSet<TreeId>,
     outcome: RunOutcome,
 }
 
@@ -97,18 +110,27 @@ pub(crate) fn run(
     let lacking = selection.unknown.iter().map(|name| (name.clone(), 0)).collect();
     let lacking_paths =
         selection.unknown.iter().map(|name| format!("{name} (no name is called so any more)")).collect();
-    let mut run =
-        BackupRun { job, session, snapshots, outcome: RunOutcome { lacking, lacking_paths, ..RunOutcome::default() } };
-    let mut index = session.index_fingerprint()?;
-    let is_index_known = job.ledger().index == Some(index);
-    let (unchanged, due): (Vec<_>, _) = selection.versions.iter().cloned().partition(|it| run.last_tree(it).is_some());
-    run.outcome.unchanged = unchanged.len() as u64;
+    let outcome = RunOutcome { lacking, lacking_paths, ..RunOutcome::default() };
+    let mut index = session.fingerprint()?;
+    let ledger = job.ledger();
+    let is_known = ledger.index == Some(index);
+    let whole_trees = if is_known { ledger.whole_trees } else { BTreeSet::new() };
+    let mut run = BackupRun { job, session, snapshots, whole_trees, outcome };
     session.try_to_keep_reserve();
-    if !due.is_empty() || !is_index_known {
+    run.outcome.unchanged = selection.versions.len() as u64;
+    if !is_known || !selection.versions.iter().all(|selected| run.has(selected)) {
         let lock = session.lock(LockMode::Shared)?;
-        run.write(&lock, due, if is_index_known { Vec::new() } else { unchanged })?;
-        index = session.index_fingerprint()?;
+        if !is_known {
+            run.index_all_packs()?;
+        }
+        let read = run.read_index()?;
+        let due = run.find_due(&read.0, selection)?;
+        run.outcome.unchanged -= due.len() as u64;
+        run.write(&lock, read, due)?;
+        index = session.fingerprint()?;
     }
+    let newest = selection.versions.iter().filter_map(|selected| last_complete_of(run.snapshots, selected));
+    let whole_trees = newest.map(|last| last.tree).filter(|tree| run.whole_trees.contains(tree)).collect();
     let outcome = run.outcome;
     job.note(|ledger| {
         ledger.ran_at = Some(job.began);
@@ -117,50 +139,79 @@ pub(crate) fn run(
         }
         ledger.lacking.clone_from(&outcome.lacking);
         ledger.keyless = selection.keyless;
-        ledger.has_indexed_all = true;
+        ledger.unrestored.clone_from(&selection.unrestored);
+        ledger.whole_trees = whole_trees;
+        ledger.has_indexed_all = false;
         ledger.index = Some(index);
         ledger.checkpoints.clear();
     });
     Ok(outcome)
 }
 
+fn last_complete_of<'a>(snapshots: &'a SnapshotList, selected: &SelectedVersion) -> Option<&'a VersionSnapshot> {
+    snapshots.of_folder(&selected.folder).iter().rfind(|snapshot| snapshot.tags.is_complete)
+}
+
+/// Returns the tree of a version's newest snapshot, if that was made of all of it.
+pub(crate) fn current_tree(snapshots: &SnapshotList, selected: &SelectedVersion) -> Option<TreeId> {
+    let last = snapshots.of_folder(&selected.folder).last()?;
+    // A restore takes the newest at each path, which may be that of a namesake.
+    let is_newest = snapshots.at_path(&selected.path).last()?.id == last.id;
+    (is_newest && last.tags.is_complete && last.tags.traits == selected.traits).then_some(last.tree)
+}
+
 impl BackupRun<'_> {
-    /// Returns the tree of a version's newest snapshot, if that has all of it.
-    fn last_tree(&self, selected: &SelectedVersion) -> Option<TreeId> {
-        let last = self.snapshots.of(&selected.path).last()?;
-        let is_own = last.tags.network == self.job.deps.network();
-        (is_own && last.tags.is_complete && last.tags.traits == selected.traits).then_some(last.tree)
+    fn has(&self, selected: &SelectedVersion) -> bool {
+        current_tree(self.snapshots, selected).is_some_and(|tree| self.whole_trees.contains(&tree))
     }
 
-    /// Writes the `due` versions, and those of the `doubtful` ones from which another program has taken something.
+    /// Fails if a pack is missing, and takes those into use again that an interrupted run or a lost index has left.
+    fn index_all_packs(&self) -> Result<()> {
+        let session = self.session;
+        let has_unindexed = survey(session)?;
+        session.connection.check_faults()?;
+        if has_unindexed {
+            // Index files that this replaces stay until a prune.
+            session.backend.outcome(session.repository.repair_index(&RepairIndexOptions::default(), false))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the versions without a snapshot, and those from whose snapshot something has gone.
+    fn find_due(
+        &mut self,
+        repository: &IndexedRepository,
+        selection: &BackupSelection,
+    ) -> Result<VecDeque<DueVersion>> {
+        let mut finder = LossFinder::new(self.session, repository);
+        let mut due = VecDeque::new();
+        for selected in &selection.versions {
+            if let Some(last) = last_complete_of(self.snapshots, selected)
+                && !self.whole_trees.contains(&last.tree)
+                && finder.below(last.tree)?.is_none()
+            {
+                self.whole_trees.insert(last.tree);
+            }
+            if !self.has(selected) {
+                due.push_back(DueVersion { selected: selected.clone(), done: 0, is_retry: false, mends: None });
+            }
+        }
+        Ok(due)
+    }
+
+    /// Writes the versions of the `queue`, and returns the index afterwards.
     fn write(
         &mut self,
         lock: &HeldRepositoryLock,
-        mut due: Vec<SelectedVersion>,
-        doubtful: Vec<SelectedVersion>,
-    ) -> Result<()> {
+        (mut repository, mut reading): TimedIndex,
+        mut queue: VecDeque<DueVersion>,
+    ) -> Result<TimedIndex> {
         let Self { job, session, .. } = *self;
-        if !job.ledger().has_indexed_all {
-            // What an interrupted run has uploaded is used again. Index files that this replaces stay until a prune.
-            session.backend.outcome(session.repository.repair_index(&RepairIndexOptions::default(), false))?;
-        }
-        job.note(|ledger| ledger.has_indexed_all = false);
-        let (mut repository, mut reading) = self.read_index()?;
-        for selected in doubtful {
-            let tree = self.last_tree(&selected).unwrap_or_default();
-            if count_nodes(session, &repository, tree)?.is_none() {
-                self.outcome.unchanged -= 1;
-                due.push(selected);
-            }
-        }
-        let total_bytes = Some(due.iter().map(|selected| selected.version.size).sum());
+        let total_bytes = Some(queue.iter().map(|due| due.selected.version.size).sum());
         job.progress.send_replace(JobProgress { total_bytes, ..JobProgress::default() });
-        let versions = Vec::from_iter(due.iter().map(|selected| selected.version.clone()));
+        let versions = Vec::from_iter(queue.iter().map(|due| due.selected.version.clone()));
         let fs = job.fs().clone();
         let _held = job.bridge.spawn(async move { fs.hold(versions).await });
-
-        let mut queue =
-            VecDeque::from_iter(due.into_iter().map(|it| DueVersion { selected: it, done: 0, is_retry: false }));
         while !queue.is_empty() {
             let began = Instant::now();
             let mut finished = Vec::new();
@@ -180,10 +231,24 @@ impl BackupRun<'_> {
                 queue.extend(self.conclude(lock, &repository, pass)?);
             }
         }
-        Ok(())
+        Ok((repository, reading))
     }
 
-    fn read_index(&self) -> Result<(Arc<IndexedRepository>, Duration)> {
+    /// Returns the top nodes of a folder's last complete snapshot if that is whole, with the name that it has now.
+    fn whole_tops(&self, repository: &IndexedRepository, selected: &SelectedVersion) -> Result<Vec<Node>> {
+        let Some(last) = last_complete_of(self.snapshots, selected) else { return Ok(Vec::new()) };
+        if !self.whole_trees.contains(&last.tree) {
+            return Ok(Vec::new());
+        }
+        let mut tops = Vec::from_iter(self.session.tree(repository, last.tree)?.into_iter().flatten());
+        tops.retain(|node| node.name == quote_name(&last.path) || last.tags.traits.state.is_some());
+        for node in tops.iter_mut().filter(|node| node.name == quote_name(&last.path)) {
+            node.name = quote_name(&selected.path);
+        }
+        Ok(tops)
+    }
+
+    fn read_index(&self) -> Result<TimedIndex> {
         let began = Instant::now();
         Ok((Arc::new(self.session.indexed()?), began.elapsed()))
     }
@@ -195,23 +260,47 @@ impl BackupRun<'_> {
         job.progress.send_modify(|progress| progress.current = Some(due.selected.shown().to_owned()));
         let undated = Timestamp::from_millisecond(version.time_milliseconds.cast_signed()).unwrap_or_default();
         let fs = job.fs().clone();
-        let top = match job.bridge.run(async move { fs.walk(version).await })? {
-            Ok(top) => top,
+        let walk = async move {
+            let top = fs.walk(version).await?;
+            Ok::<_, p2p_node_fs::FsError>((top.two_way_state().await, top))
+        };
+        let (state, top) = match job.bridge.run(walk)? {
+            Ok(walked) => walked,
             Err(why) => {
                 tracing::debug!(%why, "a version is left out of a backup");
                 self.note_lacking(&due.selected, 0, &[String::new()]);
                 return Ok(None);
             }
         };
-        let earlier = self.snapshots.of(&path);
+        let earlier = self.snapshots.at_path(&path);
         let last_complete = earlier.iter().rfind(|snapshot| snapshot.tags.is_complete);
         let mut parents = Vec::from_iter(job.ledger().checkpoints.get(&path).copied());
-        parents.extend(earlier.last().into_iter().chain(last_complete).map(|snapshot| snapshot.tree));
+        match &due.mends {
+            Some(broken) => parents.extend(&broken.parents),
+            None => parents.extend(earlier.last().into_iter().chain(last_complete).map(|snapshot| snapshot.tree)),
+        }
         parents.dedup();
         let slice = (Duration::from_secs(job.settings.every) / SLICES_PER_INTERVAL).clamp(MIN_SLICE, MAX_SLICE);
-        let plan = PassPlan { path, top, parents, undated, salt: due.is_retry.into(), slice, done_before: due.done };
+        let whole = self.whole_tops(repository, &due.selected)?;
+        let model = due.mends.as_ref().map(|broken| broken.snapshot.tree);
+        let plan = PassPlan {
+            path,
+            top,
+            state,
+            parents,
+            whole,
+            model,
+            undated,
+            salt: due.is_retry.into(),
+            slice,
+            done_before: due.done,
+        };
         let bytes_before = job.progress.borrow().bytes;
-        let (snapshot, findings) = pass::archive(job, session, repository, plan)?;
+        let (snapshot, mut findings) = pass::archive(job, session, repository, plan)?;
+        if !findings.kept.is_empty() {
+            findings.has_metadata |=
+                last_complete_of(self.snapshots, &due.selected).is_some_and(|it| !it.tags.is_plain);
+        }
         if findings.cut_at.is_some() {
             // The next slice counts its files again.
             job.progress.send_modify(|progress| progress.bytes = bytes_before);
@@ -227,14 +316,14 @@ impl BackupRun<'_> {
         &mut self,
         lock: &HeldRepositoryLock,
         repository: &IndexedRepository,
-        FinishedPass { due, snapshot, findings }: FinishedPass,
+        FinishedPass { due, mut snapshot, findings }: FinishedPass,
     ) -> Result<Option<DueVersion>> {
         let path = due.selected.path.clone();
         if let Some(done) = findings.cut_at {
             self.job.note(|ledger| ledger.checkpoints.extend([(path, snapshot.tree)]));
             return Ok(Some(DueVersion { done, ..due }));
         }
-        if count_nodes(self.session, repository, snapshot.tree)? != Some(findings.nodes) {
+        if count_nodes(self.session, repository, snapshot.tree, &findings.kept)? != Some(findings.nodes) {
             if due.is_retry {
                 let shown = due.selected.shown();
                 return Err(BackupError::Damaged(format!("a new snapshot of {shown} could not be read back")));
@@ -243,23 +332,39 @@ impl BackupRun<'_> {
             self.job.note(|ledger| ledger.checkpoints.extend([(path, snapshot.tree)]));
             return Ok(Some(DueVersion { is_retry: true, ..due }));
         }
+        self.whole_trees.insert(snapshot.tree);
+        if let Some(broken) = &due.mends {
+            return self.replace(lock, repository, &broken.snapshot, snapshot.tree, &findings).map(|()| None);
+        }
         if findings.lacking_count > 0 {
             self.note_lacking(&due.selected, findings.lacking_count, &findings.lacking);
         }
-        let last = self.snapshots.of(&path).last();
+        let last = self.snapshots.of_folder(&due.selected.folder).last();
+        let numbers = last.into_iter().chain(self.snapshots.at_path(&path).last()).map(|last| last.tags.number);
+        let mut traits = due.selected.traits;
+        if findings.lacks_state {
+            traits.state = None;
+        }
+        // The library has not seen the files of unchanged directories.
+        if let Some(summary) = &mut snapshot.summary {
+            summary.total_bytes_processed = due.selected.version.size;
+        }
         let tags = SnapshotTags {
             network: self.job.deps.network(),
-            number: last.map_or(0, |last| last.tags.number) + 1,
+            folder: due.selected.folder,
+            number: numbers.max().unwrap_or(0) + 1,
             version: due.selected.version.version,
-            traits: due.selected.traits,
+            traits,
             is_complete: findings.lacking_count == 0,
             is_plain: !findings.has_metadata,
         };
+        let tops = self.session.tree(repository, snapshot.tree)?.into_iter().flatten();
+        let has_top = tops.map(|node| node.name).any(|name| name != STATE_DIRECTORY || name == path);
         // A version with a lost file is tried at every run.
-        let is_repeated = last.is_some_and(|last| {
-            last.tree == snapshot.tree && SnapshotTags { number: tags.number, ..last.tags.clone() } == tags
+        let is_repeated = self.snapshots.at_path(&path).last().is_some_and(|last| {
+            last.tree == snapshot.tree && SnapshotTags { number: last.tags.number + 1, ..last.tags.clone() } == tags
         });
-        if findings.nodes > 0 && !is_repeated {
+        if has_top && !is_repeated {
             lock.confirm()?;
             self.save(snapshot, &tags, &findings.lacking)?;
         }

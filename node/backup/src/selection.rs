@@ -3,16 +3,24 @@
 use std::collections::BTreeSet;
 
 use futures::TryStreamExt as _;
-use p2p_node_fs::{Fs, FsError};
+use p2p_node_fs::{FolderTrace, Fs, FsError};
 use p2p_node_util::plain_text::composed;
 use p2p_protocol::catalogue::{ContentKind, Publication, label_from};
 
-use crate::{Result, snapshot::VersionTraits};
+use crate::{
+    Result,
+    folders::assign_folders,
+    job::BackupJob,
+    short_hash,
+    snapshot::{SnapshotList, VersionTraits, first_folder_at, shown},
+};
 
 #[derive(Clone, Debug)]
 pub(crate) struct SelectedVersion {
     /// `NAME`, `NAME (MACHINE)` for another version with that name, or `CID/LABEL` for content without one.
     pub(crate) path: String,
+    /// See [`SnapshotTags::folder`](crate::snapshot::SnapshotTags::folder).
+    pub(crate) folder: String,
     pub(crate) version: Publication,
     pub(crate) traits: VersionTraits,
 }
@@ -20,8 +28,10 @@ pub(crate) struct SelectedVersion {
 #[derive(Default, Debug)]
 pub(crate) struct BackupSelection {
     pub(crate) versions: Vec<SelectedVersion>,
-    /// The paths of all that is stored, whether it is selected or not.
-    pub(crate) stored: BTreeSet<String>,
+    /// The folders with snapshots that are known to be removed.
+    pub(crate) removed: BTreeSet<String>,
+    /// The empty names whose snapshots would hide those of an earlier network.
+    pub(crate) unrestored: Vec<String>,
     /// The names that were asked for, and are not stored.
     pub(crate) unknown: Vec<String>,
     /// The items that were encrypted without a name. No machine has their keys.
@@ -29,7 +39,7 @@ pub(crate) struct BackupSelection {
 }
 
 impl SelectedVersion {
-    fn new(path: String, version: Publication) -> Self {
+    pub(crate) fn new(path: String, version: Publication) -> Self {
         let mut content = blake3::Hasher::new();
         content.update(&version.root.hash.digest);
         // That of a two-way name has its state, which changes also when the files do not.
@@ -40,68 +50,118 @@ impl SelectedVersion {
         }
         let has_label =
             version.kind == ContentKind::File && version.name.as_ref().is_some_and(|it| *it != version.label);
+        let state = if version.lineage.has_state { version.lineage.attributes } else { None };
         let traits = VersionTraits {
+            state: state.map(|root| short_hash(&root.to_string())),
+            origin: Self::origin_of(&version),
+            is_conflict: false,
             copies: version.replicas,
             is_encrypted: version.kind == ContentKind::Sealed,
             label: has_label.then(|| version.label.clone()).filter(|label| *label != version.root.to_string()),
             content: content.finalize().to_hex()[..16].to_owned(),
         };
-        Self { path, version, traits }
+        Self { path, folder: String::new(), version, traits }
+    }
+
+    pub(crate) fn origin_of(version: &Publication) -> Option<(String, String)> {
+        Some((composed(version.name.as_ref()?).into_owned(), FolderTrace::origin_of(version)))
     }
 
     /// Returns what messages call it.
     pub(crate) fn shown(&self) -> &str {
-        self.path.rsplit('/').next().unwrap_or_default()
+        shown(&self.path)
     }
 }
 
 impl BackupSelection {
-    /// Selects the current versions of the names in `only`, or of everything if that is empty.
-    pub(crate) async fn read(fs: Fs, only: Vec<String>) -> Result<Self> {
-        // The first waits for the other machines after a start, and the second publishes the drives' last writes.
-        drop(fs.all_names().await);
-        let mut currents: Vec<Publication> = fs.names().await.try_collect().await.map_err(FsError::from)?;
-        // In an open network, any stranger could fill the disk.
-        currents.retain(|current| fs.may_change(current));
-        // Of several versions with one name, the one that a plain reference gives keeps that name.
-        let is_given = |current: &Publication| {
-            current.name.as_ref().is_some_and(|name| fs.find_version(name).is_ok_and(|(given, _)| given == *current))
-        };
-        currents.sort_by_cached_key(|current| (current.name.clone(), !is_given(current), current.publisher));
-        // The heads of a two-way name are about to be merged.
-        let in_conflict = currents.iter().filter(|current| !current.lineage.has_state).flat_map(|it| fs.others(it));
-        let in_conflict = Vec::from_iter(in_conflict.filter(Publication::is_content));
-
-        let mut selection = Self::default();
-        let only = BTreeSet::from_iter(only.iter().map(|name| composed(name).into_owned()));
-        for version in currents.into_iter().chain(in_conflict) {
-            let name = version.name.as_ref().map(|name| composed(name).into_owned());
-            let path = match &name {
-                Some(name) if selection.stored.contains(name) => {
-                    label_from(&format!("{name:.180} ({})", fs.machine_name(&version.publisher)), name)
+    /// Selects the current versions of the folders that `--only` has named, or else of everything.
+    pub(crate) fn read(job: &BackupJob, snapshots: &SnapshotList) -> Result<Self> {
+        let network = job.deps.network();
+        let newest = Vec::from_iter(snapshots.folders_of(network.clone()).filter_map(|all| all.last().cloned()));
+        let fs = job.fs().clone();
+        let (stored, removed) = job.bridge.run(async move {
+            let mut stored = stored_versions(&fs).await?;
+            let removed = assign_folders(&fs, &mut stored, newest).await;
+            Ok::<_, FsError>((stored, removed))
+        })??;
+        let only = BTreeSet::from_iter(job.settings.only.iter().map(|name| composed(name).into_owned()));
+        let mut unknown = only.clone();
+        let mut selection = Self { removed, ..Self::default() };
+        let mut chosen = job.ledger().chosen;
+        for mut selected in stored {
+            let earlier = snapshots.of_folder(&selected.folder);
+            let names = selected.traits.origin.iter().map(|(name, _)| name).chain(chosen.get(&selected.folder));
+            let chosen_as = names.chain(earlier.iter().map(|it| &it.path)).find(|name| only.contains(*name)).cloned();
+            if earlier.is_empty() {
+                selected.folder = first_folder_at(&network, &selected.path);
+                while snapshots.folders.contains_key(&selected.folder) {
+                    selected.folder = short_hash(&selected.folder);
                 }
-                Some(name) => name.clone(),
-                None => format!("{}/{}", version.root, version.label),
-            };
-            let is_wanted = only.is_empty() || name.as_ref().is_some_and(|name| only.contains(name));
-            let is_taken = !selection.stored.insert(path.clone());
-            let path = match name {
-                // Several machines have added the same content.
-                None if is_taken => continue,
-                // Two machines have one label.
-                Some(name) if is_taken => format!("{name:.50} ({})", version.publisher),
-                _ => path,
-            };
-            selection.stored.insert(path.clone());
-            if is_wanted && version.name.is_none() && version.kind == ContentKind::Sealed {
-                selection.keyless += 1;
-            } else if is_wanted {
-                selection.versions.push(SelectedVersion::new(path, version));
+            }
+            if let Some(name) = chosen_as {
+                unknown.remove(&name);
+                chosen.insert(selected.folder.clone(), name);
+            } else if !only.is_empty() {
+                continue;
+            }
+            let hides =
+                snapshots.at_path(&selected.path).last().is_some_and(|it| it.tags.network != network && it.size > 0);
+            match &selected.version {
+                Publication { name: None, kind: ContentKind::Sealed, .. } => selection.keyless += 1,
+                Publication { size: 0, .. } if hides => selection.unrestored.push(selected.path),
+                _ => selection.versions.push(selected),
             }
         }
-        selection.unknown = only.into_iter().filter(|name| !selection.stored.contains(name)).collect();
+        if chosen != job.ledger().chosen {
+            job.note(|ledger| ledger.chosen = chosen);
+        }
+        selection.unknown = unknown.into_iter().collect();
         Ok(selection)
     }
+}
+
+/// Returns the current versions and those in conflict with them, without their folders.
+async fn stored_versions(fs: &Fs) -> Result<Vec<SelectedVersion>, FsError> {
+    // The first waits for the other machines after a start, and the second publishes the drives' last writes.
+    drop(fs.all_names().await);
+    let mut currents: Vec<Publication> = fs.names().await.try_collect().await?;
+    // In an open network, any stranger could fill the disk.
+    currents.retain(|current| fs.may_change(current));
+    // Of several versions with one name, the one that a plain reference gives keeps that name.
+    let is_given = |current: &Publication| {
+        current.name.as_ref().is_some_and(|name| fs.find_version(name).is_ok_and(|(given, _)| given == *current))
+    };
+    currents.sort_by_cached_key(|current| (current.name.clone(), !is_given(current), current.publisher));
+    // The heads of a two-way name are about to be merged.
+    let in_conflict = currents.iter().filter(|current| !current.lineage.has_state).flat_map(|it| fs.others(it));
+    let in_conflict = Vec::from_iter(in_conflict.filter(Publication::is_content));
+
+    let mut stored = Vec::new();
+    let mut paths = BTreeSet::new();
+    let current_count = currents.len();
+    for (position, version) in currents.into_iter().chain(in_conflict).enumerate() {
+        let name = version.name.as_ref().map(|name| composed(name).into_owned());
+        let path = match &name {
+            Some(name) if paths.contains(name) => {
+                label_from(&format!("{name:.180} ({})", fs.machine_name(&version.publisher)), name)
+            }
+            Some(name) => name.clone(),
+            None => format!("{}/{}", version.root, version.label),
+        };
+        let is_taken = !paths.insert(path.clone());
+        let path = match name {
+            // Several machines have added the same content.
+            None if is_taken => continue,
+            // Two machines have one label.
+            Some(name) if is_taken => format!("{name:.50} ({})", version.publisher),
+            _ => path,
+        };
+        paths.insert(path.clone());
+        let mut selected = SelectedVersion::new(path, version);
+        selected.traits.is_conflict = position >= current_count;
+        stored.push(selected);
+    }
+    Ok(stored)
 }
 
 impl VersionTraits {

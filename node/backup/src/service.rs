@@ -2,6 +2,7 @@
 
 mod add;
 mod schedule;
+mod standing;
 
 use std::{
     collections::BTreeMap,
@@ -14,12 +15,16 @@ use tokio::sync::watch::Sender;
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
-pub use self::add::{AddedBackup, NewBackup};
+pub use self::{
+    add::{AddedBackup, NewBackup},
+    standing::BackupStanding,
+};
 use crate::{
     BackupDeps, BackupError, BackupRestoreOptions, CheckOutcome, PruneMode, PruneOutcome, RestoredName, Result,
     RunOutcome,
     bridge::run_job,
     check,
+    faults::FileFaults,
     job::BackupJob,
     now, prune,
     record::{ALL_BACKUPS, BackupLedger, BackupSettings, ONE_BACKUP, SETTINGS_FILE, STATE_FILE, record_error},
@@ -55,33 +60,6 @@ struct OwnBackup {
     failure: Mutex<Option<BackupError>>,
     /// Cancelled when it is removed, or gets other settings.
     ended: CancellationToken,
-}
-
-/// How a backup of this machine stands. Times are Unix seconds. It has no secret.
-#[derive(Clone, Default, Debug)]
-pub struct BackupStanding {
-    /// What the user calls it.
-    pub name: String,
-    /// Where it is.
-    pub target: String,
-    /// The start of the last run that left nothing out.
-    pub complete_at: Option<u64>,
-    /// When it was last read back without a fault.
-    pub checked_at: Option<u64>,
-    /// From when on it counts as behind, unless a run completes.
-    pub behind_at: u64,
-    /// Set while a job works on it.
-    pub progress: Option<JobProgress>,
-    /// The stored names of which the last run left something out.
-    pub lacking: Vec<String>,
-    /// What a check has found wrong.
-    pub damage: Option<String>,
-    /// Why the last run failed.
-    pub failure: Option<BackupError>,
-    /// The bytes of old snapshots that are too many to go without a person.
-    pub waiting_bytes: u64,
-    /// The host whose stale lock keeps old snapshots from being removed.
-    pub stale_lock: Option<String>,
 }
 
 impl BackupService {
@@ -163,15 +141,6 @@ impl BackupService {
         found.unwrap_or_else(|| Err(BackupError::Unknown(name.to_owned())))
     }
 
-    /// Returns how each backup stands, by name. It takes microseconds.
-    pub fn standings(&self) -> Vec<BackupStanding> {
-        let standing = |(name, backup): (&String, &Result<Arc<OwnBackup>>)| match backup {
-            Ok(backup) => backup.standing(),
-            Err(why) => BackupStanding { name: name.clone(), failure: Some(why.clone()), ..BackupStanding::default() },
-        };
-        lock(&self.backups).iter().map(standing).collect()
-    }
-
     /// Brings a backup up to date, after the job that works on it now. It goes on if the future is dropped.
     #[boxed]
     pub async fn run(&self, name: &str, progress: &Sender<JobProgress>) -> Result<RunOutcome> {
@@ -236,25 +205,6 @@ impl BackupService {
 }
 
 impl OwnBackup {
-    fn standing(&self) -> BackupStanding {
-        let ledger = lock(&self.ledger);
-        // A date from a clock that ran ahead would hide that it has stopped.
-        let complete_at = ledger.complete_at.filter(|at| *at <= now() + self.settings.warn_after);
-        BackupStanding {
-            name: self.name.clone(),
-            target: self.settings.target.to_string(),
-            complete_at,
-            checked_at: ledger.checked_at,
-            behind_at: complete_at.unwrap_or(self.settings.added_at).saturating_add(self.settings.warn_after),
-            progress: self.turn.try_lock().is_err().then(|| self.progress.borrow().clone()),
-            lacking: ledger.lacking.keys().cloned().collect(),
-            damage: ledger.damage.as_ref().map(|damage| damage.what.clone()),
-            failure: lock(&self.failure).clone(),
-            waiting_bytes: ledger.waiting_bytes,
-            stale_lock: ledger.stale_lock.clone(),
-        }
-    }
-
     /// Does `work` when the jobs before it have ended. Dropping the future cancels it.
     async fn job<T: Send + 'static>(&self, work: impl FnOnce(&BackupJob) -> Result<T> + Send + 'static) -> Result<T> {
         let run = async {
@@ -266,7 +216,16 @@ impl OwnBackup {
             let work = move |bridge| {
                 let _turn = turn;
                 let (deps, name, settings, ledger, progress) = parts;
-                work(&BackupJob { deps, name, settings, ledger, progress, bridge, began })
+                work(&BackupJob {
+                    deps,
+                    name,
+                    settings,
+                    ledger,
+                    progress,
+                    bridge,
+                    faults: FileFaults::default(),
+                    began,
+                })
             };
             run_job(&self.deps.tasks, work).await
         };

@@ -1,17 +1,16 @@
 //! An open repository, for the length of one job.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use bytes::Bytes;
-use p2p_node_net::BandwidthLimiter;
 use rustic_core::{
-    CheckOptions, ConfigOptions, Credentials, FileType, Id, IndexedFullStatus, KeyOptions, OpenStatus,
-    ReadBackend as _, Repository, RepositoryBackends, RepositoryOptions, TreeId,
-    repofile::{ConfigFile, MasterKey},
+    ConfigOptions, Credentials, FileType, Id, IndexedFullStatus, KeyOptions, OpenStatus, ReadBackend as _, Repository,
+    RepositoryBackends, RepositoryOptions, TreeId,
+    repofile::{ConfigFile, MasterKey, Tree},
 };
 use serde::Serialize;
 
@@ -20,9 +19,10 @@ use crate::{
     backend::GuardedBackend,
     bridge::RuntimeBridge,
     cipher::RepositoryCipher,
+    faults::{FileFault, FileFaults},
+    keys::substitute_config,
     lock::{HeldRepositoryLock, LockMode},
-    packs::each_indexed,
-    storage::{self, RepositoryFile, RepositoryPart, RepositoryStorage},
+    storage::{RepositoryFile, RepositoryPart, RepositoryStorage},
 };
 
 /// restic's size. The library has up to six packs in memory, and would let them grow with the repository.
@@ -37,7 +37,8 @@ pub(crate) struct TargetConnection {
     pub(crate) storage: Arc<dyn RepositoryStorage>,
     pub(crate) bridge: RuntimeBridge,
     /// Marks the locks and temporary files of one backup on one machine.
-    writer: String,
+    pub(crate) writer: String,
+    pub(crate) faults: FileFaults,
 }
 
 pub(crate) struct RepositorySession {
@@ -49,32 +50,13 @@ pub(crate) struct RepositorySession {
 }
 
 impl TargetConnection {
-    pub(crate) fn new(
-        target: &BackupTarget,
-        writer: String,
-        bridge: RuntimeBridge,
-        bandwidth: &BandwidthLimiter,
-    ) -> Result<Self> {
-        let storage = storage::connect(target, &writer, &bridge, bandwidth)?;
-        Ok(Self { target: target.clone(), storage, bridge, writer })
-    }
-
     /// Returns the sealed configuration, if there is a repository.
     pub(crate) fn config(&self) -> Result<Option<Bytes>> {
         self.storage.read(RepositoryFile::config(), None)
     }
 
-    fn existing_config(&self) -> Result<Bytes> {
-        let shown = self.target.to_string();
-        self.config()?.ok_or_else(|| match self.storage.list(RepositoryPart::Keys) {
-            Ok(keys) if !keys.is_empty() => BackupError::NoConfig(shown),
-            Err(why @ BackupError::NotPluggedIn(_)) => why,
-            _ => BackupError::NoRepository(shown),
-        })
-    }
-
     fn backend(&self) -> Arc<GuardedBackend> {
-        GuardedBackend::new(self.storage.clone(), self.bridge.clone())
+        GuardedBackend::new(self.clone())
     }
 
     /// Makes a repository where there is none, and returns its key.
@@ -99,35 +81,16 @@ impl TargetConnection {
         Ok(key)
     }
 
-    /// Returns the key that a password opens. That takes up to 137 MiB, and some tenths of a second.
-    pub(crate) fn unlock(&self, password: &str) -> Result<MasterKey> {
-        self.existing_config()?;
-        let backend = self.backend();
-        let library = library(&backend, None)?;
-        let keys = backend.outcome(backend.list(FileType::Key))?;
-        // The library gives up at a damaged key, although another may be whole.
-        let is_damaged = |id: &Id| backend.read_full(FileType::Key, id).is_err();
-        backend.set_doomed(keys.into_iter().filter(is_damaged).map(|id| RepositoryPart::Keys.file(id)).collect());
-        match library.open(&Credentials::password(password)) {
-            Err(why) if why.is_incorrect_password() && backend.doomed().is_empty() => {
-                Err(BackupError::WrongPassword(self.target.to_string()))
-            }
-            Err(why) if why.is_code("C001") => Err(BackupError::Damaged("its file config has changed".to_owned())),
-            opened => Ok(backend.outcome(opened)?.key()),
-        }
-    }
-
     /// Opens the repository that has this key. The `cache` gets what is no file content, encrypted.
     pub(crate) fn open(&self, key: &MasterKey, cache: Option<PathBuf>) -> Result<RepositorySession> {
         let cipher = RepositoryCipher::new(key)?;
-        let stored: Option<ConfigFile> = cipher.open_json(&self.existing_config()?);
         let config = ConfigFile {
             datapack_size: Some(PACK_BYTES),
             datapack_growfactor: Some(0),
-            ..stored.ok_or_else(|| BackupError::OtherRepository(self.target.to_string()))?
+            ..self.own_config(&cipher)?.unwrap_or_else(substitute_config)
         };
         // Without a cache, each directory of a snapshot is a request.
-        let cache = if matches!(self.target, BackupTarget::Directory(_)) { None } else { cache };
+        let cache = if self.is_disk() { None } else { cache };
         let backend = self.backend();
         let repository = open_with(&backend, cache.as_deref(), key.clone(), config)?;
         Ok(RepositorySession { connection: self.clone(), backend, repository, cipher, cache })
@@ -163,7 +126,7 @@ impl RepositorySession {
         storage.tidy();
         let take = || HeldRepositoryLock::take(storage.clone(), self.cipher.clone(), writer, mode);
         match take() {
-            Err(BackupError::Full(_)) if mode.is_exclusive() => {
+            Err(BackupError::Full { .. }) if mode.is_exclusive() => {
                 storage.release_reserve()?;
                 take()
             }
@@ -171,23 +134,15 @@ impl RepositorySession {
         }
     }
 
-    /// Returns the error for a snapshot that is listed and cannot be read. Only wrong bytes prove damage.
-    pub(crate) fn unreadable_snapshot(&self, id: Id, why: String) -> BackupError {
-        if self.backend.damaged().contains(&RepositoryPart::Snapshots.file(id)) {
-            return BackupError::Damaged(why);
-        }
-        BackupError::Unreachable { target: self.connection.target.to_string(), why }
-    }
-
     /// Sets the reserve aside as far as it fits. A target that takes no writes fails the next one that matters.
     pub(crate) fn try_to_keep_reserve(&self) {
         let _tried_again_by_each_run = self.storage().keep_reserve();
     }
 
-    /// Takes a lock for reading. A disk that is full or read-only must be readable too, and nothing prunes it.
+    /// Takes a lock for reading. A target that takes no writes, for whatever reason, must be readable too.
     pub(crate) fn lock_if_writable(&self) -> Result<Option<HeldRepositoryLock>> {
         match self.lock(LockMode::Shared) {
-            Err(BackupError::Full(_) | BackupError::Refused { .. }) => Ok(None),
+            Err(BackupError::Full { .. } | BackupError::Refused { .. } | BackupError::Unreachable { .. }) => Ok(None),
             taken => taken.map(Some),
         }
     }
@@ -202,19 +157,32 @@ impl RepositorySession {
         self.backend.outcome(self.reopened()?.to_indexed())
     }
 
-    /// Reads the index, and the headers of the packs that its whole files lack. It writes nothing.
-    pub(crate) fn salvaged_index(&self) -> Result<IndexedRepository> {
-        each_indexed(self, |_, _| Ok(()))?;
-        self.backend.set_doomed(self.backend.damaged());
-        // A pack with a damaged header fails the first way.
-        self.backend.outcome(self.reopened()?.to_indexed_checked()).or_else(|_| self.indexed())
+    /// Returns the files of a folder with their sizes, without those that are set aside or given up.
+    pub(crate) fn list(&self, kind: FileType) -> Result<BTreeMap<Id, u32>> {
+        Ok(self.backend.outcome(self.backend.list_with_size(kind))?.into_iter().collect())
     }
 
-    /// Returns a value that changes whenever a program changes the index.
-    pub(crate) fn index_fingerprint(&self) -> Result<Id> {
-        let files = BTreeSet::from_iter(self.storage().list(RepositoryPart::Index)?);
-        let names: String = files.iter().map(|(id, size)| format!("{}{size}", id.to_hex().as_str())).collect();
-        Ok(RepositoryPart::Index.file_for(names.as_bytes()).id)
+    /// Returns a value that changes whenever an index file or a pack comes, goes or changes its size.
+    pub(crate) fn fingerprint(&self) -> Result<Id> {
+        let mut hasher = blake3::Hasher::new();
+        for part in [RepositoryPart::Index, RepositoryPart::Data] {
+            for (id, size) in BTreeSet::from_iter(self.storage().list(part)?) {
+                hasher.update(id.to_hex().as_bytes()).update(&size.to_be_bytes());
+            }
+        }
+        Ok(Id::new(hasher.finalize().into()))
+    }
+
+    /// Reads a tree. If the index has one that cannot be read, that is noted as a fault of its pack.
+    pub(crate) fn tree(&self, repository: &IndexedRepository, id: TreeId) -> Result<Option<Tree>> {
+        let tree = repository.get_tree(&id).ok();
+        self.backend.check()?;
+        if tree.is_none()
+            && let Ok(entry) = repository.get_index_entry(&id)
+        {
+            self.connection.faults.note(RepositoryPart::Data.file(*entry.pack), FileFault::Changed);
+        }
+        Ok(tree)
     }
 
     /// Writes a snapshot or an index file.
@@ -249,21 +217,5 @@ impl RepositorySession {
         }
         self.backend.set_doomed(BTreeSet::new());
         Ok(())
-    }
-
-    /// Fails unless all that these snapshots need is in the index, and all that the index has is in a pack.
-    pub(crate) fn check_structure(&self, trees: Vec<TreeId>) -> Result<()> {
-        let checked = self.repository.check_with_trees(CheckOptions::default().trust_cache(true), trees);
-        let mut findings = self.backend.outcome(checked)?;
-        let count = findings.0.len();
-        // The library does not export the type by which it tells errors from warnings.
-        findings.0.retain(|(level, _)| format!("{level:?}") == "Error");
-        tracing::debug!(findings = count, errors = findings.0.len(), "checked the structure of a backup");
-        match (findings.0.len(), self.backend.damaged().first()) {
-            (0, _) => Ok(()),
-            (_, Some(file)) => Err(BackupError::Damaged(format!("its file {file} has changed"))),
-            // The library's texts name files, which may be encrypted here.
-            _ => Err(BackupError::Damaged("parts of its snapshots are missing".to_owned())),
-        }
     }
 }

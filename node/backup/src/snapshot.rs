@@ -6,11 +6,16 @@ use std::collections::BTreeMap;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use rustic_core::{
-    FileType, Id, ReadBackend as _, StringList, TreeId,
+    Id, StringList, TreeId,
     repofile::{SnapshotFile, SnapshotId},
 };
 
-use crate::{Result, session::RepositorySession};
+use crate::{Result, faults::FileFault, session::RepositorySession, short_hash, storage::RepositoryPart};
+
+/// The paths that a snapshot lists as lacking.
+pub(crate) const MAX_LISTED: usize = 1000;
+/// The blocks of a two-way state lie there, beside the folder.
+pub(crate) const STATE_DIRECTORY: &str = ".p2p-node-state";
 
 /// restic splits tags at commas.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b',').add(b'%');
@@ -26,13 +31,21 @@ pub(crate) struct VersionTraits {
     pub(crate) label: Option<String>,
     /// Equal for versions with the same files and attributes.
     pub(crate) content: String,
+    /// Equal for versions with the same two-way state.
+    pub(crate) state: Option<String>,
+    /// Its name and the origin of its timeline. Release 0.3 wrote neither.
+    pub(crate) origin: Option<(String, String)>,
+    /// Whether another head of its timeline is the current one.
+    pub(crate) is_conflict: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct SnapshotTags {
     /// Tells this network's snapshots from those of one that wrote the repository before.
     pub(crate) network: String,
-    /// Rises with each snapshot of a path, whatever the clock does.
+    /// Equal for the snapshots of one folder, through all its renames.
+    pub(crate) folder: String,
+    /// Rises with each snapshot of a path and of a folder, whatever the clock does.
     pub(crate) number: u64,
     pub(crate) version: u64,
     pub(crate) traits: VersionTraits,
@@ -45,6 +58,8 @@ pub(crate) struct SnapshotTags {
 #[derive(Clone, Debug)]
 pub(crate) struct VersionSnapshot {
     pub(crate) id: Id,
+    /// Without the first slash.
+    pub(crate) path: String,
     pub(crate) tree: TreeId,
     /// In Unix seconds.
     pub(crate) time: i64,
@@ -59,8 +74,10 @@ pub(crate) struct VersionSnapshot {
 pub(crate) struct SnapshotList {
     /// By path without the first slash, oldest first.
     pub(crate) by_path: BTreeMap<String, Vec<VersionSnapshot>>,
-    /// The trees of all snapshots, also those of other programs.
-    pub(crate) trees: BTreeMap<Id, TreeId>,
+    /// The same by folder.
+    pub(crate) folders: BTreeMap<String, Vec<VersionSnapshot>>,
+    /// The trees and times of all snapshots, also those of other programs.
+    pub(crate) all: BTreeMap<Id, (TreeId, i64)>,
     pub(crate) unreadable: Vec<Id>,
 }
 
@@ -81,26 +98,52 @@ impl SnapshotTags {
         if let Some(label) = &traits.label {
             tags.add(format!("label={}", utf8_percent_encode(label, ESCAPED)));
         }
+        tags.add(format!("folder={}", self.folder));
+        if let Some((name, origin)) = &traits.origin {
+            tags.add(format!("origin={}/{origin}", utf8_percent_encode(name, ESCAPED)));
+        }
+        if let Some(state) = &traits.state {
+            tags.add(format!("state={state}"));
+        }
+        if traits.is_conflict {
+            tags.add("conflict".to_owned());
+        }
         tags
     }
 
-    fn decode(tags: &StringList) -> Option<Self> {
+    fn decode(tags: &StringList, path: &str) -> Option<Self> {
         let value = |key: &str| tags.iter().find_map(|tag| tag.strip_prefix(key)?.strip_prefix('='));
         let [network, number, content] = Vec::from_iter(value("p2p-node")?.split('-')).try_into().ok()?;
+        let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let origin = value("origin").and_then(|origin| origin.split_once('/'));
         Some(Self {
+            folder: value("folder").map_or_else(|| first_folder_at(network, path), str::to_owned),
             network: network.to_owned(),
             number: number.parse().ok()?,
             version: value("version")?.parse().ok()?,
             traits: VersionTraits {
                 copies: value("copies")?.parse().ok()?,
                 is_encrypted: tags.contains("encrypted"),
-                label: value("label").map(|label| percent_decode_str(label).decode_utf8_lossy().into_owned()),
+                label: value("label").map(decoded),
+                state: value("state").map(str::to_owned),
+                origin: origin.map(|(name, origin)| (decoded(name), origin.to_owned())),
+                is_conflict: tags.contains("conflict"),
                 content: content.to_owned(),
             },
             is_complete: tags.contains("complete") && !ALTERED.iter().any(|tag| tags.contains(tag)),
             is_plain: tags.contains("plain"),
         })
     }
+}
+
+/// Returns the id of the first folder that a network has had at a path. The snapshots of release 0.3 belong to it.
+pub(crate) fn first_folder_at(network: &str, path: &str) -> String {
+    short_hash(&format!("{network}/{path}"))
+}
+
+/// Returns the name in a snapshot's path, or else the label.
+pub(crate) fn shown(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
 }
 
 impl SnapshotList {
@@ -113,32 +156,47 @@ impl SnapshotList {
             match session.repository.get_file::<SnapshotFile>(&id) {
                 Ok(file) => list.add(*id, file),
                 Err(_) => {
-                    // The cache may have the damage, and not the repository.
-                    let _noted_if_damaged = session.backend.read_full(FileType::Snapshot, &id);
                     session.backend.check()?;
+                    session.connection.faults.note(RepositoryPart::Snapshots.file(*id), FileFault::Changed);
                     list.unreadable.push(*id);
                 }
             }
         }
-        for snapshots in list.by_path.values_mut() {
+        for snapshots in list.by_path.values_mut().chain(list.folders.values_mut()) {
             snapshots.sort_by_key(|snapshot| (snapshot.tags.number, snapshot.time, snapshot.id));
         }
         Ok(list)
     }
 
     pub(crate) fn add(&mut self, id: Id, file: SnapshotFile) {
-        self.trees.insert(id, file.tree);
+        let time = file.time.timestamp().as_second();
+        self.all.insert(id, (file.tree, time));
         let path = file.paths.iter().next().and_then(|path| path.strip_prefix('/'));
-        if let Some((path, tags)) = path.zip(SnapshotTags::decode(&file.tags)) {
+        if let Some(path) = path
+            && let Some(tags) = SnapshotTags::decode(&file.tags, path)
+        {
             let lacking = file.description.and_then(|list| serde_json::from_str(&list).ok()).unwrap_or_default();
             let size = file.summary.map_or(0, |summary| summary.total_bytes_processed);
-            let time = file.time.timestamp().as_second();
-            let snapshot = VersionSnapshot { id, tree: file.tree, time, size, tags, lacking };
+            let snapshot = VersionSnapshot { id, path: path.to_owned(), tree: file.tree, time, size, tags, lacking };
+            self.folders.entry(snapshot.tags.folder.clone()).or_default().push(snapshot.clone());
             self.by_path.entry(path.to_owned()).or_default().push(snapshot);
         }
     }
 
-    pub(crate) fn of(&self, path: &str) -> &[VersionSnapshot] {
+    pub(crate) fn trees(&self) -> impl Iterator<Item = TreeId> {
+        self.all.values().map(|(tree, _)| *tree)
+    }
+
+    /// Returns the snapshots of each folder of a network.
+    pub(crate) fn folders_of(&self, network: String) -> impl Iterator<Item = &[VersionSnapshot]> {
+        self.folders.values().filter(move |all| all.iter().all(|it| it.tags.network == network)).map(Vec::as_slice)
+    }
+
+    pub(crate) fn of_folder(&self, folder: &str) -> &[VersionSnapshot] {
+        self.folders.get(folder).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn at_path(&self, path: &str) -> &[VersionSnapshot] {
         self.by_path.get(path).map_or(&[], Vec::as_slice)
     }
 }
@@ -150,9 +208,18 @@ mod tests {
     #[test]
     fn tags_are_those_of_the_manual_and_come_back() {
         let label = Some("a, 5%.txt".to_owned());
-        let traits = VersionTraits { copies: 3, is_encrypted: true, label, content: "c0ffee".to_owned() };
+        let traits = VersionTraits {
+            copies: 3,
+            is_encrypted: true,
+            label,
+            content: "c0ffee".to_owned(),
+            state: None,
+            origin: Some(("a,b".to_owned(), "9f/0".to_owned())),
+            is_conflict: false,
+        };
         let tags = SnapshotTags {
             network: "ab12".to_owned(),
+            folder: "f0".to_owned(),
             number: 7,
             version: 40,
             traits,
@@ -160,10 +227,18 @@ mod tests {
             is_plain: true,
         };
         let text = tags.encode().to_string();
-        assert_eq!(text, "complete,copies=3,encrypted,label=a%2C 5%25.txt,p2p-node=ab12-7-c0ffee,plain,version=40");
-        let decode = |text: &str| SnapshotTags::decode(&text.parse().expect("any text is a list"));
+        assert_eq!(
+            text,
+            "complete,copies=3,encrypted,folder=f0,label=a%2C 5%25.txt,origin=a%2Cb/9f/0,\
+             p2p-node=ab12-7-c0ffee,plain,version=40"
+        );
+        let decode = |text: &str| SnapshotTags::decode(&text.parse().expect("any text is a list"), "docs");
         assert_eq!(decode(&text), Some(tags));
         assert_eq!(decode(&format!("{text},repaired")).map(|tags| tags.is_complete), Some(false));
+        assert_eq!(
+            decode(&text.replace("folder=f0,", "")).map(|tags| tags.folder),
+            Some(first_folder_at("ab12", "docs"))
+        );
         assert_eq!(decode("complete,copies=3,version=40"), None);
     }
 }

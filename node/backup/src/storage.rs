@@ -6,6 +6,7 @@ mod directory;
 mod http;
 mod rclone;
 mod rest;
+mod trust;
 
 use std::{fmt, ops::Range, sync::Arc};
 
@@ -68,6 +69,11 @@ impl RepositoryFile {
     pub(crate) fn config() -> Self {
         RepositoryPart::Config.file(Id::default())
     }
+
+    /// Returns whether it is a key or a snapshot, which only a spare copy can mend.
+    pub(crate) fn needs_spare(&self) -> bool {
+        matches!(self.part, RepositoryPart::Keys | RepositoryPart::Snapshots)
+    }
 }
 
 /// Its path in the REST protocol. On a disk, a pack is one directory deeper.
@@ -86,7 +92,8 @@ pub(crate) trait RepositoryStorage: Send + Sync {
     fn create(&self) -> Result<()>;
     /// Returns the files of a folder with their sizes. It never takes a failure for an empty folder.
     fn list(&self, folder: RepositoryPart) -> Result<Vec<(Id, u32)>>;
-    /// Returns a file, or as much of a range as it has. `None` means that it does not exist.
+    /// Returns a file, or as much of a range as it has. `None` means that it does not exist. A failure is a
+    /// [`BadFile`](crate::BackupError::BadFile) if the target passes a [`probe`] afterwards.
     fn read(&self, file: RepositoryFile, range: Option<Range<u32>>) -> Result<Option<Bytes>>;
     /// Writes a file, which is whole and durable on return, and absent or whole after a crash.
     fn write(&self, file: RepositoryFile, pieces: Vec<Bytes>) -> Result<()>;
@@ -105,16 +112,27 @@ pub(crate) trait RepositoryStorage: Send + Sync {
     }
 }
 
+/// Returns whether the target delivers the configuration or a key, other than the file that has `failed`.
+fn probe(storage: &dyn RepositoryStorage, failed: RepositoryFile, delivers: impl Fn(RepositoryFile) -> bool) -> bool {
+    let is_other_delivered = |file| file != failed && delivers(file);
+    // A pulled disk may still give the configuration from the system's cache.
+    storage.list(RepositoryPart::Keys).is_ok_and(|keys| {
+        is_other_delivered(RepositoryFile::config())
+            || keys.iter().any(|(id, _)| is_other_delivered(RepositoryPart::Keys.file(*id)))
+    })
+}
+
 /// `writer` tells this backup's temporary files from those of other machines.
 pub(crate) fn connect(
     target: &BackupTarget,
+    certificates: Option<&str>,
     writer: &str,
     bridge: &RuntimeBridge,
     bandwidth: &BandwidthLimiter,
 ) -> Result<Arc<dyn RepositoryStorage>> {
     let client = match target {
         BackupTarget::Directory(path) => return Ok(Arc::new(DirectoryStorage::new(path.clone(), writer))),
-        BackupTarget::Rest(_) => http::RestClient::to_server(target, bandwidth.clone())?,
+        BackupTarget::Rest(_) => http::RestClient::to_server(target, certificates, bandwidth.clone())?,
         BackupTarget::Rclone(remote) => {
             let process = bridge.run(rclone::RcloneProcess::start(remote.clone()))??;
             http::RestClient::to_rclone(target, process, bandwidth.clone())

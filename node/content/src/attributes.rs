@@ -59,7 +59,7 @@ impl AttributePlace {
     }
 
     /// Returns a number that is equal for places that say the same of an entry and of all below it.
-    pub(crate) fn key(&self) -> u64 {
+    pub fn key(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.link.as_ref().map_or(&[0; 32], |link| &link.cid.hash.digest));
         let (user, group) = self.inherited.unwrap_or((u32::MAX, u32::MAX));

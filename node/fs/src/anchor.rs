@@ -23,7 +23,7 @@ pub struct PathAnchor {
     path: TreePath,
 }
 
-fn origins(version: &Publication) -> impl Iterator<Item = String> {
+pub(crate) fn origins(version: &Publication) -> impl Iterator<Item = String> {
     let origins = version.origins().into_iter();
     origins.map(|origin| format!("{:016x}/{}", u64::from_be_bytes(origin.founder.0), origin.generation))
 }

@@ -16,6 +16,7 @@ mod copy_count;
 mod database;
 pub mod drive;
 mod error;
+mod fate;
 #[doc(hidden)]
 pub mod file;
 pub mod folder_base;
@@ -23,6 +24,7 @@ mod housekeeping;
 #[doc(hidden)]
 pub mod journal;
 mod limited;
+mod mend;
 #[doc(hidden)]
 pub mod names;
 mod notices;
@@ -87,7 +89,9 @@ pub use self::{
     copy_count::CopyCount,
     database::{DatabaseLogs, database_of},
     error::FsError,
+    fate::{FolderFate, FolderTrace},
     journal::{UnpublishedWrites, protect_unpublished},
+    mend::{EntryGap, LostLeaf, VersionGaps},
     notices::FsNotice,
     past::{
         ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, PathVersion,

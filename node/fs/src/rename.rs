@@ -118,6 +118,12 @@ impl Fs {
 
     /// Returns the current version of what a timeline was renamed to, perhaps several times, unless that is removed.
     pub(crate) async fn renamed_to(&self, line: &Timeline) -> Option<Publication> {
+        let last = self.last_of_renames(line).await?;
+        (last.is_active() && self.deps.catalogue.rename_of(line).is_some()).then(|| last.current().clone())
+    }
+
+    /// Returns the timeline at which the renames of `line` end, or `None` if one leads to no timeline that is known.
+    pub(crate) async fn last_of_renames(&self, line: &Timeline) -> Option<Timeline> {
         let catalogue = &self.deps.catalogue;
         let mut line = line.clone();
         let mut followed = HashSet::new();
@@ -126,14 +132,14 @@ impl Fs {
             for entry in catalogue.rename_entries(&line) {
                 self.deps.catch_up.refresh(&entry).await;
             }
-            let note = catalogue.rename_of(&line)?;
+            let Some(note) = catalogue.rename_of(&line) else { return Some(line) };
             if !followed.insert(note.version_key()) {
                 return None;
             }
             self.deps.catch_up.refresh(&note.label).await;
             line = catalogue.writable(&note.label).timeline_of(&note)?.clone();
             if line.is_active() {
-                return Some(line.current().clone());
+                return Some(line);
             }
         }
     }

@@ -36,6 +36,7 @@ pub use self::{
     content::{EntryReader, RepositoryMember, StoredMember},
     groups::database_scraps,
     resolve::{ConflictChoice, ResolvedConflict},
+    stored::STATE_SHARD_BYTES,
 };
 pub(crate) use self::{
     content::{DescribedLink, describe_root, is_same_content},

@@ -4,7 +4,7 @@ use std::{fmt, path::PathBuf, time::Duration};
 
 use p2p_node_backup::{
     BackupError, BackupRestoreOptions, BackupService, BackupTarget, CheckOutcome, NewBackup, PruneMode, PruneOutcome,
-    RestoredName,
+    RestoralKind, RestoredName,
 };
 use p2p_node_util::{boxed, plain_text::composed, progress::JobProgress};
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,9 @@ pub struct BackupLocation {
     pub login: Option<(String, String)>,
     /// The repository's password.
     pub password: Option<String>,
+    /// The certificates that a server's must be, or be signed by, in PEM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificates: Option<String>,
 }
 
 impl fmt::Debug for BackupLocation {
@@ -83,7 +86,15 @@ impl NodeBackups<'_> {
                 );
             }
         }
-        let new = NewBackup { name, target, password: location.password.map(Into::into), every, warn_after, only };
+        let new = NewBackup {
+            name,
+            target,
+            certificates: location.certificates,
+            password: location.password.map(Into::into),
+            every,
+            warn_after,
+            only,
+        };
         let added = self.service.add(new).await?;
         Ok(BackupAccess {
             name: added.name,
@@ -118,12 +129,7 @@ impl NodeBackups<'_> {
     #[boxed]
     pub async fn verify(&self, name: &str, progress: &Sender<JobProgress>) -> Result<BackupVerifyReport> {
         let name = self.own(name)?.name;
-        let verified = self.service.verify(&name, progress).await.map_err(|why| match why {
-            BackupError::Damaged(_) => {
-                Error::from(why).hint("`p2p-node backup run` stores again what is lost; then verify again")
-            }
-            why => why.into(),
-        });
+        let verified = self.service.verify(&name, progress).await.map_err(|why| advise(why, &name));
         let CheckOutcome { snapshots, bytes, compared_files } = verified?;
         Ok(BackupVerifyReport { name, snapshots, bytes, compared_files })
     }
@@ -133,8 +139,9 @@ impl NodeBackups<'_> {
     pub async fn prune(&self, name: &str, dry_run: bool) -> Result<BackupPruneReport> {
         let name = self.own(name)?.name;
         let mode = if dry_run { PruneMode::DryRun } else { PruneMode::Remove };
-        let PruneOutcome { snapshots, names, freed_bytes } = self.service.prune(&name, mode).await?;
-        Ok(BackupPruneReport { name, snapshots, names, freed_bytes, dry_run })
+        let PruneOutcome { snapshots, names, lost, freed_bytes } =
+            self.service.prune(&name, mode).await.map_err(|why| advise(why, &name))?;
+        Ok(BackupPruneReport { name, snapshots, names, lost, freed_bytes, dry_run })
     }
 
     /// Stops writing a backup, and leaves its target as it is.
@@ -157,7 +164,8 @@ impl NodeBackups<'_> {
         let target = location.parse()?;
         let password = location.password.ok_or_else(|| BackupError::NeedsPassword(target.to_string()))?.into();
         let only = as_names(&only);
-        let restored = self.service.restore(BackupRestoreOptions { target, password, at, only }, progress).await?;
+        let options = BackupRestoreOptions { target, certificates: location.certificates, password, at, only };
+        let restored = self.service.restore(options, progress).await?;
         Ok(restored.into_iter().map(restore_line).collect())
     }
 
@@ -172,23 +180,48 @@ impl NodeBackups<'_> {
     }
 }
 
+/// Adds the next step for the writer of the backup `name`.
+fn advise(why: BackupError, name: &str) -> Error {
+    let name = shlex::try_quote(name).unwrap_or(name.into());
+    let hint = match why {
+        BackupError::Damaged(_) | BackupError::BadFile { .. } => {
+            format!("`p2p-node backup run {name}` stores again what is lost; then `p2p-node backup verify {name}`")
+        }
+        BackupError::Unmendable(_) => format!(
+            "`p2p-node backup prune {name}` gives that up, and keeps the rest; then `p2p-node backup verify {name}`"
+        ),
+        BackupError::PasswordChanged(_) => {
+            format!("give the new one with `p2p-node backup add {name} TARGET --password-file FILE`")
+        }
+        _ => return why.into(),
+    };
+    Error::from(why).hint(hint)
+}
+
 /// `ls` prints a slash after a folder.
 fn as_names(typed: &[String]) -> Vec<String> {
     typed.iter().map(|name| name.trim_end_matches('/').to_owned()).collect()
 }
 
-fn restore_line(RestoredName { name, time, outcome }: RestoredName) -> BackupRestoreLine {
-    let time = rfc3339(u64::try_from(time).unwrap_or(0).saturating_mul(1000));
-    let line = BackupRestoreLine { name, time, ..BackupRestoreLine::default() };
+fn restore_line(RestoredName { name, time, namesakes, outcome }: RestoredName) -> BackupRestoreLine {
+    let date = |time: i64| rfc3339(u64::try_from(time).unwrap_or(0).saturating_mul(1000));
+    let namesakes = namesakes.into_iter().map(date).collect();
+    let line = BackupRestoreLine { name, time: date(time), namesakes, ..BackupRestoreLine::default() };
     match outcome {
-        Ok(done) => BackupRestoreLine {
-            cid: Some(done.root.to_string()),
-            size: done.size,
-            existed: !done.is_new,
-            complete: done.is_complete,
-            lacking: done.lacking,
-            ..line
-        },
+        Ok(done) => {
+            let cid = Some(done.root.to_string());
+            let line =
+                BackupRestoreLine { cid, size: done.size, complete: done.is_complete, lacking: done.lacking, ..line };
+            match done.kind {
+                RestoralKind::Published => line,
+                RestoralKind::Found => BackupRestoreLine { existed: true, ..line },
+                RestoralKind::Mended => BackupRestoreLine { existed: true, mended: true, ..line },
+                RestoralKind::Beside(other) => BackupRestoreLine { restored_as: Some(other), ..line },
+                RestoralKind::StillLost { aside, unread } => {
+                    BackupRestoreLine { existed: true, still_lost: true, restored_as: aside, unread, ..line }
+                }
+            }
+        }
         Err(why) => BackupRestoreLine { problem: Some(Error::from(why).to_string()), ..line },
     }
 }
@@ -218,7 +251,7 @@ impl From<BackupError> for Error {
                 "check the login, or that the daemon's user may write there; the packaged service needs \
                  ReadWritePaths= outside /media and /mnt",
             ),
-            BackupError::Full(_) => Self::refused(message).hint("free space there, or run `p2p-node backup prune`"),
+            BackupError::Full { .. } => Self::refused(message).hint("free space there, or run `p2p-node backup prune`"),
             BackupError::FullForPrune(_) => {
                 Self::refused(message).hint("move other files off it, or raise its quota; then try again")
             }
@@ -227,9 +260,18 @@ impl From<BackupError> for Error {
                 Self::failed(message).hint("try again later, or run `restic unlock` if that process has ended")
             }
             BackupError::NameInUse(_) => {
-                Self::refused(message).hint("give it another name with `p2p-node mv`, and restore again")
+                Self::refused(message).hint("it is whole, and stays. To have the backup's files too, rename it with `p2p-node mv`, and restore again")
             }
+            BackupError::Untrusted { .. } => {
+                Self::failed(message).hint("if you know the server, give its current certificate with --cacert")
+            }
+            BackupError::NewerHere(_) => Self::refused(message).hint("with --at, the older files get a name beside it"),
+            BackupError::Redirected { .. } => Self::refused(message).hint("give the repository's address there"),
+            BackupError::UnreadableLock(_) => Self::failed(message).hint("try again in half an hour, or delete that file"),
+            BackupError::BadFile { .. } => Self::failed(message).hint("try again"),
             BackupError::Damaged(_)
+            | BackupError::Unmendable(_)
+            | BackupError::PasswordChanged(_)
             | BackupError::NoConfig(_)
             | BackupError::OtherRepository(_)
             | BackupError::Unreachable { .. }

@@ -70,7 +70,7 @@ pub enum BackupCommand {
         /// The backup
         name: String,
     },
-    /// Free the space of old snapshots, and of names that are no longer stored
+    /// Free the space of old snapshots and of removed names, and give up what the backup has lost
     Prune {
         /// The backup
         name: String,
@@ -87,7 +87,7 @@ pub enum BackupCommand {
         /// The backup
         name: String,
     },
-    /// Store the names of a backup in this network; repeat it to go on after an interruption
+    /// Bring back lost files and names from a backup; repeat it to go on after an interruption
     Restore {
         /// Where it is.
         #[command(flatten)]
@@ -154,7 +154,7 @@ pub(super) async fn run(
         Some(BackupCommand::Prune { name, dry_run, yes }) => {
             if !dry_run && !yes && !global.json && question::is_possible() {
                 let preview = backups.call(&BackupPruneRequest { name: name.clone(), dry_run: true }, &name).await?;
-                if preview.snapshots > 0 {
+                if preview.snapshots > 0 || !preview.lost.is_empty() {
                     question::confirm(&words::pruned(&preview).join(" ")).await?;
                 }
             }
@@ -223,7 +223,10 @@ impl BackupClient<'_> {
     async fn run(&mut self, name: String) -> Result<(), CliFailure> {
         let report = self.call(&BackupRunRequest { name: name.clone() }, &name).await?;
         self.print(&report, words::ran)?;
-        if report.backup.state == BackupState::Damaged {
+        if !report.backup.lost.is_empty() {
+            let lost = text::escape(&report.backup.lost.join(", ")).to_string();
+            output::warn(&format!("the backup has lost {lost}. `p2p-node backup prune` gives that up"));
+        } else if report.backup.state == BackupState::Damaged {
             output::warn("the backup counts as damaged until `p2p-node backup verify` has passed");
         }
         if report.lacking.is_empty() {
@@ -231,17 +234,24 @@ impl BackupClient<'_> {
         }
         self.fail(&Error::new(Kind::UnderReplicated, "The backup is incomplete; its earlier snapshots stay").hint(
             "start the machines that are off and run it again; `p2p-node verify NAME` shows which files are lost. If a \
-             name has changed, give `backup add` the new one with --only",
+             name was removed, give `backup add` the others with --only",
         ))
     }
 
     async fn restore(&mut self, request: &BackupRestoreRequest) -> Result<(), CliFailure> {
         let lines: Vec<BackupRestoreLine> = self.call_for_all(request).await?;
         lines.iter().try_for_each(|line| self.print(line, words::restored))?;
-        match lines.iter().filter(|line| !line.complete).count() {
-            0 => Ok(()),
-            count => self
-                .fail(&Error::new(Kind::Incomplete, format!("{count} of {} were not restored in full", lines.len()))),
+        let count = lines.iter().filter(|line| !line.complete).count();
+        if count == 0 {
+            return Ok(());
         }
+        let mut failure = Error::new(Kind::Incomplete, format!("{count} of {} were not restored in full", lines.len()));
+        if lines.iter().any(|line| line.still_lost) {
+            failure =
+                failure.hint("a machine that syncs the folder sends newer files with `p2p-node sync NAME --resume`");
+        } else if lines.iter().any(|line| !line.lacking.is_empty()) {
+            failure = failure.hint("the backup may be damaged; another one, or an earlier --at, may have these files");
+        }
+        self.fail(&failure)
     }
 }

@@ -42,9 +42,11 @@ pub fn run(program: Program, tree: &Path, work: &Path) {
         let baseline = seconds(|| back_up(&folder, &theirs));
         format!("{time:.2} / {baseline:.2} = {:.2}", time / baseline)
     };
+    let password = work.join("password");
+    fs::write(&password, "benchmark").expect("a writable folder");
     sync_disk();
     let first = seconds(|| {
-        output(network[0].command(["backup", "add", "usb", utf8(&ours)]));
+        output(network[0].command(["backup", "add", "usb", utf8(&ours), "--password-file", utf8(&password)]));
         run()
     });
     let peak = mebibytes(network[0].peak_memory());
@@ -67,4 +69,18 @@ pub fn run(program: Program, tree: &Path, work: &Path) {
     fs::write(folder.join("changed"), "changed").expect("a writable folder");
     add(&network);
     again("one file changed");
+    drop(network);
+    restore(program, &ours, &password, work);
+}
+
+fn restore(program: Program, repository: &Path, password: &Path, work: &Path) {
+    let login = [utf8(repository), "--password-file", utf8(password)];
+    let restored = work.join("restored");
+    sync_disk();
+    let arguments = ["--no-cache", "restore", "latest", "--target", utf8(&restored), "--repo"];
+    let baseline = seconds(|| output(command("restic", arguments.iter().chain(&login))));
+    sync_disk();
+    let network = Network::found(program, 1);
+    let time = seconds(|| output(network[0].command(["backup", "restore"].iter().chain(&login))));
+    row_with_goal("whole restore / restic, s", format!("{time:.2} / {baseline:.2} = {:.2}", time / baseline), "3");
 }

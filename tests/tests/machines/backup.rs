@@ -1,7 +1,11 @@
 //! Backups outside the network. restic is the judge of each: it checks the repository, and restores what `get` gives.
 
+mod fault_table;
 mod faults;
+mod faulty_server;
+mod folders;
 mod interruptions;
+mod logins;
 mod recovery;
 mod servers;
 
@@ -50,7 +54,15 @@ pub fn trials() -> Vec<Trial> {
         trial("targets_and_names_that_cannot_work_are_refused", refusals),
         trial("every_machine_knows_it_also_when_its_writer_is_dead", verdict),
     ];
-    let modules = [faults::trials(), interruptions::trials(), recovery::trials(), servers::trials()];
+    let modules = [
+        fault_table::trials(),
+        faults::trials(),
+        folders::trials(),
+        logins::trials(),
+        interruptions::trials(),
+        recovery::trials(),
+        servers::trials(),
+    ];
     own.into_iter().chain(modules.into_iter().flatten()).collect()
 }
 
@@ -69,6 +81,14 @@ fn with_sample(options: DaemonOptions) -> UserHome {
     tree::write_random(&home.path("files/a/large"), 1, 20 * MIB);
     home.run("add --preserve --name files files").ok();
     home
+}
+
+/// Makes an empty repository at `place`, which the file `password` opens at once.
+fn quick_repository(home: &UserHome, place: &str) {
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/quick-repositories/red");
+    home.shell(&format!(
+        "echo secret >password; cp -r '{fixture}' {place}; mkdir {place}/{{data,index,locks,snapshots}}"
+    ));
 }
 
 /// Adds the backup `usb`, and waits for its first run.
@@ -156,6 +176,12 @@ fn changes() -> Result<(), String> {
     assert_eq!(run(), ["1 1"]);
     judge(&home, "usb");
 
+    // An attribute changes no directory's CID.
+    home.shell(r#"python3 -c 'import os; os.setxattr("files/z/a-b", "user.mood", b"fine")'"#);
+    home.run("add --name files files").ok();
+    assert_eq!(run(), ["1 0"]);
+    judge(&home, "usb");
+
     // What other programs and other names have stays until a prune, and the former for good.
     restic(&home, "usb", "backup password");
     tree::write_random(&home.path("gone"), 2, 4 * MIB);
@@ -164,11 +190,11 @@ fn changes() -> Result<(), String> {
     home.run("rm gone").ok();
     assert_eq!(run(), ["0 0"]);
     assert_eq!(home.fields("backup prune usb --dry-run", &["snapshots", "names"]), [r#"1 ["gone"]"#]);
-    assert_eq!(snapshots(&home, "usb").len(), 4);
+    assert_eq!(snapshots(&home, "usb").len(), 5);
     let bytes = || home.shell("du -sb usb | cut -f1").parse::<u64>().expect("a size");
     let before = bytes();
     home.run("backup prune usb").ok();
-    assert_eq!(snapshots(&home, "usb").len(), 3);
+    assert_eq!(snapshots(&home, "usb").len(), 4);
     assert!(bytes() + 3 * MIB < before, "the space is free at once");
     judge(&home, "usb");
     Ok(())

@@ -63,10 +63,28 @@ const LAST_DISK: &str = r#"
 const FIRE: &str = r#"
     mkdir -p media/usb
     p2p-node() {
-        if [ "$1 $2" = "backup restore" ]; then rm -r Documents; export P2P_NODE_DATA_DIR=$NEW_NETWORK; fi
+        if [ "$1 $2 $#" = "backup restore 5" ]; then rm -r Documents; export P2P_NODE_DATA_DIR=$NEW_NETWORK; fi
         if [ "$1 $2 $#" != "backup add 4" ]; then command p2p-node "$@"; return; fi
         command p2p-node "$@" | sed -n 's/^  Password  //p' >password.txt
     }"#;
+
+/// Leaves a new NAS that knows the name `Photos` from a laptop, and the backup of the dead one.
+const DEAD_DISK: &str = r#"
+    export P2P_NODE_LISTEN=/ip4/127.0.0.1/tcp/0 P2P_NODE_NO_MDNS=true P2P_NODE_HTTP=off P2P_NODE_REPLICAS=1
+    start() {
+        export P2P_NODE_DATA_DIR=~/$1
+        timeout 300 p2p-node daemon --label "$@" >$1.ready 2>>daemon.log &
+        until [ -s $1.ready ]; do kill -0 $!; sleep 0.1; done
+    }
+    wait_for_name() { until p2p-node history Photos; do kill -0 $!; sleep 0.1; done; }
+    trap 'kill $(jobs -pr); wait' EXIT
+    mkdir -p media/usb; echo secret >password.txt
+    start nas
+    p2p-node add --name Photos holiday
+    p2p-node backup add usb media/usb/backup --password-file password.txt; p2p-node backup run usb
+    start laptop --role light --join $(p2p-node network code); wait_for_name
+    p2p-node --data-dir nas stop
+    start new --join $(p2p-node network code); wait_for_name"#;
 
 /// A lab of which one machine has died. Each line runs on the machine that the comment above it names.
 const LAB: &str = r#"
@@ -93,6 +111,7 @@ fn story(page: &str) -> (&'static str, &'static str) {
         "backup" => {
             ("versions laptop 12 Documents", "grep -x 12 old/count; test -s 2025.ods; restic dump latest ~/a.pdf")
         }
+        "disk-dies" => (DEAD_DISK, "p2p-node get Photos back; diff -r holiday back"),
         "drive" => ("", "rclone check --download Music store:Music"),
         "editing" => ("", "p2p-node cat documents/old/a.pdf; p2p-node cat documents/2026/scans/beach.pdf"),
         "fire" => (FIRE, "test -s Documents/taxes/2025.ods; diff -r Documents/taxes rescued/Documents/taxes"),

@@ -97,6 +97,7 @@ fn archive_backup_and_passwords_go_on(nas: &Daemon, root: &Path) {
     });
     nas.run(["backup", "run", "usb"]).ok();
     nas.run(["backup", "verify", "usb"]).ok();
+    assert_eq!(nas.json_lines(["backup", "prune", "usb", "--dry-run"])[0]["names"], serde_json::json!([]));
     let login = |key: &str| {
         let password = fs::read_to_string(root.join("keys").join(key)).expect("a password").trim().to_owned();
         DriveClient { password, ..DriveClient::new(nas) }

@@ -106,7 +106,7 @@ pub async fn forget_and_restore(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// Writes a backup outside the network, removes the name, and restores it from there on another machine.
+/// Writes a backup outside the network. On another machine, that mends the name, and restores it after its removal.
 pub async fn restore_from_outside(world: &mut World, step: &Step) -> Verdict {
     let Some(files) = undisturbed(world, step).await else { return Ok(()) };
     let disk = world.machines.home(step.machine, &format!("usb-{}", world.record.next_number()));
@@ -120,10 +120,21 @@ pub async fn restore_from_outside(world: &mut World, step: &Step) -> Verdict {
     // Simulated time races while a job has its thread, so none may begin by itself.
     writer.command::<BackupRmRequest>(json!({ "name": "usb" })).await.expect("it was added");
 
+    let other = world.machines.client(neighbour(step));
+    let request = json!({ "location": location, "only": [] });
+    // Without the root, every chunk below it must be made again exactly.
+    let versions = readable(A_WAY_BACK, step.name, other.history(step.name).await)?;
+    let root: p2p_protocol::Cid = versions[0].cid.parse().expect("a CID");
+    for machine in world.machines.all() {
+        world.machines.store(machine).remove(vec![root.hash]).await.expect("an open store");
+    }
+    let mended = other.command::<BackupRestoreRequest>(request.clone()).await;
+    let is_whole = mended.as_ref().is_ok_and(|lines| lines[0].existed && lines[0].complete);
+    require!(A_WAY_BACK, is_whole, "mending ends with {mended:?}");
+
     fronts::rm_name(world, &Step { pace: Pace::Settled, ..*step }).await?;
     world.wait(SETTLE).await;
-    let other = world.machines.client(neighbour(step));
-    let restored = other.command::<BackupRestoreRequest>(json!({ "location": location, "only": [] })).await;
+    let restored = other.command::<BackupRestoreRequest>(request).await;
     require!(A_WAY_BACK, restored.as_ref().is_ok_and(|lines| lines[0].complete), "the restore ends with {restored:?}");
     world.record.name(step.name).has_policy = false;
     world.record.apply(neighbour(step), step.name, &fronts::whole(Way::Replace, files), Ending::Acknowledged, true);

@@ -1,11 +1,13 @@
 //! Law 21: each kind of trouble is provoked on whole nodes, and ends by what its finding advises.
 
+mod backup_years;
 mod backups;
 mod copies;
 mod disks;
 mod folders;
 mod identities;
 mod losses;
+mod mending;
 mod writes;
 
 use std::{fs, path::Path, time::Duration};
@@ -52,6 +54,16 @@ async fn with_docs(count: usize) -> Household {
     home.save(NAS, "docs", "first text").await;
     home.wait_for_file("docs/text", "first text").await;
     home
+}
+
+/// Puts one of the quick repositories at `~/usb`, and its password into `~/password`.
+fn plug_in_new(home: &Household, machine: Machine, colour: &str) {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/quick-repositories").join(colour);
+    for file in files_below(&fixture) {
+        let inside = file.strip_prefix(&fixture).expect("it is inside").display();
+        fs::copy(&file, home.write(machine, &format!("usb/{inside}"), "")).expect("a writable directory");
+    }
+    home.write(machine, "password", "secret");
 }
 
 /// Adds 200 kB as `photos`.

@@ -89,6 +89,7 @@ impl RestoreJournal {
     }
 
     pub(super) fn note(&mut self, path: &str, RestoredEntry { content, attributes }: RestoredEntry) {
+        self.entries.insert(self.hash(path), RestoredEntry { content, attributes });
         let saved = |link: DagLink| (link.cid.to_string(), link.size, link.tsize);
         self.append(&RestoreJournalLine::Entry(self.hash(path), saved(content), attributes.map(saved)));
     }
@@ -111,7 +112,10 @@ impl RestoreJournal {
     pub(super) fn finish(self) {
         let line = self.root.map(|(digest, is_complete)| RestoreJournalLine::Root(digest, is_complete));
         drop(self.file);
-        let _only_a_hint = fs::write(&self.path, serde_json::to_vec(&line).unwrap_or_default());
+        let _only_a_hint = match line {
+            Some(line) => fs::write(&self.path, serde_json::to_vec(&line).unwrap_or_default()),
+            None => fs::remove_file(&self.path),
+        };
     }
 
     fn hash(&self, path: &str) -> String {

@@ -1,46 +1,31 @@
 //! Makes the chunks of a version and of its attribute tree from a snapshot, and stores them as they come.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use p2p_node_fs::ChunkStaging;
 use p2p_protocol::{
-    Chunk,
     chunker::{Chunker, ChunkerKind},
-    dag::{
-        DagLink, DagProfile, DirectoryBuilder, EntryAttributes, FileBuilder, FileMetadata, OWN_ATTRIBUTES,
-        attribute_name, symlink_with_profile,
-    },
+    dag::{DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata, attribute_name, symlink_with_profile},
 };
-use rustic_core::{
-    TreeId,
-    repofile::{BlobType, Node},
-};
+use rustic_core::{TreeId, repofile::Node};
 
 use super::{
     BackupRestore,
+    choice::ChosenSnapshot,
+    chunks::{AttributePart, BATCH_BYTES, ChunkBatches, MAX_DEPTH, internal},
     journal::{RestoreJournal, RestoredEntry},
 };
 use crate::{
     BackupError, Result,
     node::{attributes_of, link_target, metadata_of, name_of},
-    snapshot::VersionSnapshot,
-    storage::RepositoryPart,
+    snapshot::MAX_LISTED,
 };
-
-/// Chunks are handed over in batches of about this cost, and the journal has the entries that reach it.
-const BATCH_BYTES: u64 = 4 << 20;
-/// What a smaller chunk costs.
-const MIN_CHUNK_BYTES: u64 = 4096;
-/// No stored path has more components.
-const MAX_DEPTH: usize = 2048;
-const MAX_LISTED: usize = 1000;
-const SET_IDS: u32 = 0o6000;
 
 /// A snapshot whose chunks have been handed over.
 pub(super) struct ReadSnapshot {
     pub(super) content: DagLink,
     pub(super) attributes: Option<DagLink>,
+    pub(super) staging: ChunkStaging,
     /// The first paths that could not be read.
     pub(super) lacking: Vec<String>,
 }
@@ -55,19 +40,17 @@ struct SnapshotPlace<'a> {
     owner: Option<(u32, u32)>,
     /// The same directory in the last complete snapshot, if this one lacks something.
     earlier: Option<TreeId>,
+    /// The paths that are wanted, unless all below this one are.
+    only: Option<&'a BTreeSet<String>>,
 }
 
 pub(super) struct SnapshotReader<'a> {
     restore: &'a BackupRestore<'a>,
-    snapshot: &'a VersionSnapshot,
-    staging: Arc<ChunkStaging>,
+    chosen: &'a ChosenSnapshot<'a>,
+    batches: ChunkBatches,
     journal: &'a mut RestoreJournal,
     profile: DagProfile,
     chunker: Chunker,
-    batch: Vec<Chunk>,
-    /// The cost of all chunks so far, and of those that were handed over.
-    made: u64,
-    submitted: u64,
     lacking: Vec<String>,
     lacking_count: u64,
 }
@@ -75,85 +58,73 @@ pub(super) struct SnapshotReader<'a> {
 impl<'a> SnapshotReader<'a> {
     pub(super) fn new(
         restore: &'a BackupRestore<'a>,
-        snapshot: &'a VersionSnapshot,
-        staging: Arc<ChunkStaging>,
+        chosen: &'a ChosenSnapshot<'a>,
+        batches: ChunkBatches,
         journal: &'a mut RestoreJournal,
         chunker: ChunkerKind,
     ) -> Result<Self> {
         Ok(Self {
             restore,
-            snapshot,
-            profile: staging.profile(),
-            staging,
+            chosen,
+            profile: batches.staging.profile(),
+            batches,
             journal,
             chunker: Chunker::new(chunker).map_err(internal)?,
-            batch: Vec::new(),
-            made: 0,
-            submitted: 0,
             lacking: Vec::new(),
             lacking_count: 0,
         })
     }
 
-    pub(super) fn read(mut self, top: &Node, earlier: Option<TreeId>) -> Result<ReadSnapshot> {
-        let stored = self.entry(top, SnapshotPlace { path: "", depth: 0, owner: None, earlier })?;
+    pub(super) fn read(
+        mut self,
+        top: &Node,
+        earlier: Option<TreeId>,
+        only: Option<&BTreeSet<String>>,
+    ) -> Result<ReadSnapshot> {
+        let stored = self.entry(top, SnapshotPlace { path: "", depth: 0, owner: None, earlier, only })?;
         let unreadable = || BackupError::Damaged(format!("{} cannot be read", name_of(top).unwrap_or_default()));
         let RestoredEntry { content, attributes } = stored.ok_or_else(unreadable)?;
-        self.submit()?;
-        Ok(ReadSnapshot { content, attributes, lacking: self.lacking })
+        Ok(ReadSnapshot { content, attributes, staging: self.batches.flush()?, lacking: self.lacking })
     }
 
     /// Returns `None` for an entry that the repository has lost. All others are still worth having.
     fn entry(&mut self, node: &Node, place: SnapshotPlace<'_>) -> Result<Option<RestoredEntry>> {
-        if let Some(stored) = self.journal.find(place.path)
-            && self.adopt(stored)?
+        // The next attempt may read what an earlier snapshot has stood in for.
+        let key = format!("{}/{:?}/{:?}", place.path, node.meta.ctime, node.meta.mtime);
+        if let Some(stored) = self.journal.find(&key)
+            && self.batches.adopt(stored.content)?
+            && stored.attributes.map_or(Ok(true), |link| self.batches.adopt(link))?
         {
             self.restore.progress.send_modify(|progress| progress.bytes += stored.content.size);
             return Ok(Some(stored));
         }
-        let made_before = self.made;
+        let made_before = self.batches.made;
         let lacking_before = self.lacking_count;
-        let metadata = if self.snapshot.tags.is_plain { FileMetadata::default() } else { metadata_of(node) };
-        let mut own = attributes_of(node);
-        // The root of an attribute tree is a directory.
+        let metadata = if self.chosen.snapshot.tags.is_plain { FileMetadata::default() } else { metadata_of(node) };
+        let own = attributes_of(node);
         let mut parts = (node.is_dir() || place.depth == 0).then(Vec::new);
+        let mut made = Vec::new();
         let content = match (node.subtree.zip(parts.as_mut()), link_target(node)) {
             (Some((tree, parts)), _) => {
                 self.directory(tree, metadata, SnapshotPlace { owner: own.owner, ..place }, parts)?
             }
             (None, Some(target)) => {
-                let made = symlink_with_profile(&target, FileMetadata { mode: None, ..metadata }, &self.profile).ok();
-                made.map(|(chunk, link)| self.keep(chunk, link))
+                let symlink = symlink_with_profile(&target, FileMetadata { mode: None, ..metadata }, &self.profile);
+                let (chunk, link) = symlink.ok().unzip();
+                made.extend(chunk);
+                link
             }
             (None, None) if node.is_file() => self.file(node, metadata)?,
             (None, None) => None,
         };
-        self.restore.session.backend.check()?;
         let Some(content) = content else { return Ok(None) };
-        // As in an add: the names of one file have equal leaves, and a program that is moved keeps its user.
-        let names_owner = own.hard_link.is_some() || node.is_file() && metadata.mode.unwrap_or(0) & SET_IDS != 0;
-        if !names_owner && own.owner == place.owner {
-            own.owner = None;
-        }
-        let stored = RestoredEntry { content, attributes: self.attributes(&own, parts)? };
-        self.submit_if_full()?;
-        if self.made - made_before >= BATCH_BYTES && self.lacking_count == lacking_before {
-            self.submit()?;
-            self.journal.note(place.path, stored);
+        let attributes = AttributePart { own, parts }.build(node, place.owner, &self.profile, &mut made)?;
+        self.batches.add(made)?;
+        let stored = RestoredEntry { content, attributes };
+        if self.batches.made - made_before >= BATCH_BYTES && self.lacking_count == lacking_before {
+            self.journal.note(&key, stored);
         }
         Ok(Some(stored))
-    }
-
-    fn adopt(&self, RestoredEntry { content, attributes }: RestoredEntry) -> Result<bool> {
-        let staging = self.staging.clone();
-        self.restore.session.connection.bridge.run(async move {
-            for link in [Some(content), attributes].into_iter().flatten() {
-                if !staging.adopt(link).await {
-                    return false;
-                }
-            }
-            true
-        })
     }
 
     /// Adds what its entries have in the attribute tree to `parts`.
@@ -167,118 +138,70 @@ impl<'a> SnapshotReader<'a> {
         if place.depth >= MAX_DEPTH {
             return Ok(None);
         }
-        let Some(mut nodes) = self.nodes(tree) else { return Ok(None) };
+        let Some(mut nodes) = self.nodes(tree, place.path)? else { return Ok(None) };
         let path_of = |name: &str| if place.depth == 0 { name.to_owned() } else { format!("{}/{name}", place.path) };
         let mut earlier = BTreeMap::new();
-        for (name, node) in place.earlier.and_then(|tree| self.nodes(tree)).unwrap_or_default() {
+        for (name, node) in place.earlier.map_or(Ok(None), |tree| self.restore.blobs.nodes(tree))?.unwrap_or_default() {
             earlier.extend(node.subtree.map(|tree| (name.clone(), tree)));
-            if self.snapshot.lacking.contains(&path_of(&name)) {
+            if self.chosen.snapshot.lacking.contains(&path_of(&name)) {
                 nodes.entry(name).or_insert(node);
             }
         }
+        let only = place.only.filter(|only| !only.contains(place.path));
+        nodes.retain(|name, _| only.is_none_or(|only| leads_to(only, &path_of(name))));
         let mut builder = DirectoryBuilder::with_profile(metadata, self.profile.clone());
         for (name, node) in nodes {
             let path = path_of(&name);
-            let inside = SnapshotPlace { path: &path, depth: place.depth + 1, earlier: earlier.remove(&name), ..place };
+            let inside =
+                SnapshotPlace { path: &path, depth: place.depth + 1, earlier: earlier.remove(&name), only, ..place };
             match self.entry(&node, inside)? {
                 Some(stored) if builder.add_entry(name.clone(), stored.content).is_ok() => {
                     parts.extend(stored.attributes.map(|link| (attribute_name(&name).into_owned(), link)));
                 }
-                _ => {
-                    self.lacking_count += 1;
-                    self.lacking.extend((self.lacking.len() < MAX_LISTED).then_some(path));
-                }
+                _ => self.note_lacking(&path),
             }
         }
-        self.finish_directory(builder).map(Some)
+        let mut made = Vec::new();
+        let link = builder.finish(&mut |chunk| made.push(chunk)).map_err(internal)?;
+        self.batches.add(made)?;
+        Ok(Some(link))
     }
 
-    fn nodes(&self, tree: TreeId) -> Option<BTreeMap<String, Node>> {
-        let nodes = self.restore.repository.get_tree(&tree).ok()?.into_iter();
-        Some(nodes.map(|node| (name_of(&node).unwrap_or_else(|| node.name.clone()), node)).collect())
+    /// Lists a directory. An earlier snapshot stands in for a lost list, which would cost all files below it.
+    fn nodes(&mut self, tree: TreeId, path: &str) -> Result<Option<BTreeMap<String, Node>>> {
+        if let Some(nodes) = self.restore.blobs.nodes(tree)? {
+            return Ok(Some(nodes));
+        }
+        let earlier = self.restore.earlier_node(self.chosen, path)?;
+        let Some(tree) = earlier.and_then(|node| node.subtree) else { return Ok(None) };
+        self.note_lacking(path);
+        self.restore.blobs.nodes(tree)
     }
 
-    fn finish_directory(&mut self, builder: DirectoryBuilder) -> Result<DagLink> {
-        builder.finish(&mut |chunk| self.push(chunk)).map_err(internal)
+    /// The top is listed as a dot.
+    pub(super) fn note_lacking(&mut self, path: &str) {
+        self.lacking_count += 1;
+        if self.lacking.len() < MAX_LISTED {
+            self.lacking.push(if path.is_empty() { "." } else { path }.to_owned());
+        }
     }
 
     fn file(&mut self, node: &Node, metadata: FileMetadata) -> Result<Option<DagLink>> {
         let mut builder = FileBuilder::with_profile(metadata, self.profile.clone());
-        let mut size = 0;
-        for blob in node.content.iter().flatten() {
-            let read = self.restore.repository.get_blob_cached(&(**blob).into(), BlobType::Data).ok();
-            let Some(mut bytes) = read.filter(|bytes| RepositoryPart::Data.file_for(bytes).id == **blob) else { break };
-            size += bytes.len() as u64;
-            self.restore.progress.send_modify(|progress| progress.bytes += bytes.len() as u64);
-            while !bytes.is_empty() {
-                bytes = bytes.slice(self.chunker.push(&bytes)..);
-                while let Some(leaf) = self.chunker.next_chunk() {
-                    self.add_leaf(&mut builder, leaf)?;
-                }
-            }
-            self.submit_if_full()?;
-        }
-        for leaf in self.chunker.finish() {
-            self.add_leaf(&mut builder, leaf)?;
-        }
-        let mut nodes = Vec::new();
-        let link = builder.finish(&mut nodes);
-        for chunk in nodes {
-            self.push(chunk);
-        }
-        Ok((size == node.meta.size).then_some(link))
-    }
-
-    fn add_leaf(&mut self, builder: &mut FileBuilder, bytes: Bytes) -> Result<()> {
-        let (link, leaf) = self.profile.leaf(bytes).ok_or_else(|| internal("a chunk is too long"))?;
-        let mut made = vec![leaf];
-        builder.add_leaf(link, &mut made);
-        for chunk in made {
-            self.push(chunk);
-        }
-        Ok(())
-    }
-
-    /// Makes an entry's part of the attribute tree, which is a directory if there are `parts`.
-    fn attributes(&mut self, own: &EntryAttributes, parts: Option<Vec<(String, DagLink)>>) -> Result<Option<DagLink>> {
-        let encoded = if own.is_empty() { None } else { own.encode() };
-        let leaf = encoded.and_then(|bytes| self.profile.leaf(bytes.into()));
-        let leaf = leaf.map(|(link, chunk)| self.keep(chunk, link));
-        let Some(mut parts) = parts else { return Ok(leaf) };
-        parts.extend(leaf.map(|leaf| (OWN_ATTRIBUTES.to_owned(), leaf)));
-        if parts.is_empty() {
-            return Ok(None);
-        }
-        let mut builder = DirectoryBuilder::with_profile(FileMetadata::default(), self.profile.clone());
-        for (name, link) in parts {
-            // Only a name of the greatest length, which is longer than any disk's, does not fit.
-            let _too_long = builder.add_entry(name, DagLink { size: 0, ..link });
-        }
-        self.finish_directory(builder).map(Some)
-    }
-
-    fn keep(&mut self, chunk: Chunk, link: DagLink) -> DagLink {
-        self.push(chunk);
-        link
-    }
-
-    fn push(&mut self, chunk: Chunk) {
-        self.made += MIN_CHUNK_BYTES.max(chunk.len() as u64);
-        self.batch.push(chunk);
-    }
-
-    fn submit_if_full(&mut self) -> Result<()> {
-        if self.made - self.submitted >= BATCH_BYTES { self.submit() } else { Ok(()) }
-    }
-
-    fn submit(&mut self) -> Result<()> {
-        self.submitted = self.made;
-        let staging = self.staging.clone();
-        let batch = std::mem::take(&mut self.batch);
-        Ok(self.restore.session.connection.bridge.run(async move { staging.submit(batch).await })??)
+        let is_whole = self.restore.cut(node, &mut self.chunker, &self.profile, |link, leaf| {
+            let mut made = vec![leaf];
+            builder.add_leaf(link, &mut made);
+            self.batches.add(made)
+        })?;
+        let mut made = Vec::new();
+        let link = builder.finish(&mut made);
+        self.batches.add(made)?;
+        Ok(is_whole.then_some(link))
     }
 }
 
-fn internal(why: impl ToString) -> BackupError {
-    BackupError::Internal(why.to_string())
+/// Returns whether `path` is one of the `wanted` paths, or a directory above one.
+fn leads_to(wanted: &BTreeSet<String>, path: &str) -> bool {
+    let below = format!("{path}/");
+    wanted.contains(path) || wanted.range(below.clone()..).next().is_some_and(|next| next.starts_with(&below))
 }

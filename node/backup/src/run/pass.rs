@@ -1,6 +1,6 @@
 //! One pass of the library over a version, and the proof that the repository has all of its result.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{collections::HashSet, path::PathBuf, sync::Arc};
 
 use p2p_node_util::lock;
 use rustic_core::{BackupOptions, ParentOptions, TreeId, repofile::SnapshotFile};
@@ -47,23 +47,24 @@ pub(super) fn archive(
 }
 
 /// Returns the number of nodes below a tree, or `None` unless all its trees can be read and all its content is indexed.
+/// It enters none of the `kept` directories.
 pub(super) fn count_nodes(
     session: &RepositorySession,
     repository: &IndexedRepository,
     top: TreeId,
+    kept: &HashSet<String>,
 ) -> Result<Option<u64>> {
-    let mut unread = vec![top];
+    let mut unread = vec![(String::new(), top)];
     let mut nodes = 0;
-    while let Some(id) = unread.pop() {
-        let tree = repository.get_tree(&id);
-        session.backend.check()?;
-        let Ok(tree) = tree else { return Ok(None) };
+    while let Some((path, id)) = unread.pop() {
+        let Some(tree) = session.tree(repository, id)? else { return session.connection.check_faults().map(|()| None) };
         for node in tree {
             let is_indexed = node.content.iter().flatten().all(|blob| repository.get_index_entry(blob).is_ok());
             if !is_indexed || node.is_file() && node.content.is_none() {
                 return Ok(None);
             }
-            unread.extend(node.subtree);
+            let below = node.subtree.map(|subtree| (format!("{path}/{}", node.name), subtree));
+            unread.extend(below.filter(|(path, _)| !kept.contains(path)));
             nodes += 1;
         }
     }

@@ -13,7 +13,7 @@ use futures::{
 use p2p_node_fs::{Fs, FsEntry};
 use p2p_node_util::lock;
 
-use super::source::PassContext;
+use super::source::{PassContext, STATE_PATH};
 use crate::bridge::BridgedTask;
 
 /// Files up to this size are fetched ahead. The library reads only one for each core at a time.
@@ -61,9 +61,11 @@ impl VersionFile {
 
     pub(super) fn prefetch(&mut self) {
         if let Some(entry) = self.entry.take() {
-            let mut findings = lock(&self.context.findings);
-            findings.read_files += 1;
-            findings.read_bytes += self.left;
+            if !self.path.starts_with(STATE_PATH) {
+                let mut findings = lock(&self.context.findings);
+                findings.read_files += 1;
+                findings.read_bytes += self.left;
+            }
             let bytes = bytes_of(self.context.fs.clone(), entry, 0, u64::MAX);
             self.step = Some(self.context.bridge.spawn(fetch_step(bytes)));
         }

@@ -1,10 +1,11 @@
 //! Presents one version to the library as the files to back up, depth first and sorted by the bytes of their names.
 //!
 //! The library reads a file unless a parent snapshot has it with the same size and times. The walk makes the same
-//! comparison, so that it can fetch the changed small files ahead, and touches no other.
+//! comparison, so that it can fetch the changed small files ahead, and touches no other. A directory that the
+//! last whole snapshot has unchanged is not entered.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{HashMap, HashSet, VecDeque},
     path::PathBuf,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -22,20 +23,24 @@ use crate::{
     bridge::RuntimeBridge,
     node::{content_stamp, plain_directory, quote_name, to_node},
     session::IndexedRepository,
+    snapshot::{MAX_LISTED, STATE_DIRECTORY, shown},
 };
 
 /// Entries that are described at once, and that wait for the library. With their files they take up to 32 MiB.
 const PAGE_ENTRIES: usize = 128;
 /// A slice goes on for so many times as long as it took to reach its first changed file.
 const SLICE_FACTOR: u32 = 10;
-/// The paths that a snapshot lists as lacking. It counts all.
-const MAX_LISTED: usize = 1000;
+/// The start of the paths in a two-way state. No file's path has it.
+pub(super) const STATE_PATH: &str = "/";
 
 /// What one pass over a version has come across.
 #[derive(Default, Debug)]
 pub(super) struct PassFindings {
     /// The nodes that the snapshot must have.
     pub(super) nodes: u64,
+    /// The directories that have kept their trees, by their quoted paths in the snapshot. What is in them is not counted.
+    pub(super) kept: HashSet<String>,
+    pub(super) lacks_state: bool,
     pub(super) lacking_count: u64,
     /// Below the top, which is the empty path.
     pub(super) lacking: Vec<String>,
@@ -62,6 +67,10 @@ impl PassContext {
             tracing::debug!(%why, "an entry is left out of a backup");
         }
         let mut findings = lock(&self.findings);
+        if path.starts_with(STATE_PATH) {
+            findings.lacks_state = true;
+            return;
+        }
         findings.lacking_count += 1;
         if findings.lacking.len() < MAX_LISTED {
             findings.lacking.push(path.to_owned());
@@ -74,7 +83,13 @@ pub(super) struct PassPlan {
     /// The path of the version in the snapshot.
     pub(super) path: String,
     pub(super) top: WalkedEntry,
+    pub(super) state: Option<Result<WalkedEntry, FsError>>,
+    /// The trees from which unchanged files take their content.
     pub(super) parents: Vec<TreeId>,
+    /// The top nodes of a snapshot that lacks nothing, with the names that they have now.
+    pub(super) whole: Vec<Node>,
+    /// A tree that is only asked for the times of entries without one.
+    pub(super) model: Option<TreeId>,
     /// The time for an entry that has none, unless a parent has the same content there.
     pub(super) undated: Timestamp,
     /// Makes every directory differ from those of the parents.
@@ -95,6 +110,7 @@ struct EarlierNode {
 }
 
 /// A directory that is being walked.
+#[derive(Default)]
 struct WalkLevel {
     /// `None` for those above the version's top.
     directory: Option<Arc<WalkedEntry>>,
@@ -104,6 +120,10 @@ struct WalkLevel {
     numbered: PathBuf,
     /// By quoted name.
     earlier: HashMap<String, Vec<EarlierNode>>,
+    /// The directories of the whole snapshot, by quoted name.
+    whole: HashMap<String, Node>,
+    /// Its quoted path in the snapshot.
+    quoted: String,
     links: std::vec::IntoIter<(String, ChildLink)>,
     described: VecDeque<(String, Result<WalkedEntry, FsError>)>,
 }
@@ -168,7 +188,9 @@ impl VersionWalk {
         let path = self.plan.path.clone();
         let mut names = Vec::from_iter(path.split('/'));
         let top = (names.pop().unwrap_or_default().to_owned(), Ok(self.plan.top.clone()));
-        let mut level = self.level(None, String::new(), PathBuf::new(), &self.plan.parents);
+        let earlier = Vec::from_iter(self.plan.model.iter().chain(&self.plan.parents).copied());
+        let mut level = self.level(None, String::new(), PathBuf::new(), &earlier);
+        level.whole = directories(std::mem::take(&mut self.plan.whole));
         for name in names {
             let subtrees = level.subtrees(name);
             let numbered = level.numbered.join("0");
@@ -178,6 +200,10 @@ impl VersionWalk {
             level = self.level(None, String::new(), numbered, &subtrees);
         }
         level.described.push_back(top);
+        if path != STATE_DIRECTORY {
+            level.described.extend(self.plan.state.take().map(|state| (STATE_DIRECTORY.to_owned(), state)));
+            level.described.make_contiguous().sort_by(|one, other| one.0.cmp(&other.0));
+        }
         self.levels.push(level);
     }
 
@@ -188,7 +214,7 @@ impl VersionWalk {
             let node = EarlierNode { stamp: meta.ctime, time: meta.mtime, size: meta.size, subtree };
             earlier.entry(name).or_default().push(node);
         }
-        WalkLevel { directory, path, numbered, earlier, links: Vec::new().into_iter(), described: VecDeque::new() }
+        WalkLevel { directory, path, numbered, earlier, ..WalkLevel::default() }
     }
 
     fn emit(&mut self, path: PathBuf, node: Node, open: Option<VersionFile>) {
@@ -216,7 +242,8 @@ impl VersionWalk {
         }
         self.position += 1;
         let path = match &level.directory {
-            None => String::new(),
+            None if name == shown(&self.plan.path) => String::new(),
+            None => STATE_PATH.to_owned(),
             Some(_) if level.path.is_empty() => name.clone(),
             Some(_) => format!("{}/{name}", level.path),
         };
@@ -247,6 +274,18 @@ impl VersionWalk {
             self.context.note_lacking(&path, why);
         }
         if is_directory {
+            let quoted = format!("{}/{}", level.quoted, node.name);
+            let whole = level.whole.get(&node.name);
+            let identity = |of: &Node| (of.meta.ctime, of.meta.inode, of.meta.device_id);
+            if let Some(same) = whole.filter(|whole| identity(whole) == identity(&node)) {
+                self.context.progress.send_modify(|progress| progress.bytes += entry.link.tsize);
+                lock(&self.context.findings).kept.insert(quoted);
+                // With the path of the directory above, the library adds the node as it is.
+                self.emit(level.numbered.clone(), same.clone(), None);
+                return None;
+            }
+            let whole = whole.and_then(|whole| self.repository.get_tree(&whole.subtree?).ok());
+            let whole = directories(whole.into_iter().flatten());
             let directory = Arc::new(walked);
             let listed = directory.clone();
             let links = match self.context.bridge.run(async move { listed.links().await }).ok()? {
@@ -258,7 +297,7 @@ impl VersionWalk {
             };
             self.emit(numbered.clone(), node, None);
             let below = self.level(Some(directory), path, numbered, &level.subtrees(name));
-            return Some(WalkLevel { links: links.into_iter(), ..below });
+            return Some(WalkLevel { links: links.into_iter(), whole, quoted, ..below });
         }
         let mut file = node.is_file().then(|| VersionFile::new(self.context.clone(), path, entry.clone()));
         let is_unchanged = alike.iter().any(|it| it.time == node.meta.mtime && it.size == node.meta.size);
@@ -274,6 +313,10 @@ impl VersionWalk {
         self.emit(numbered, node, file);
         None
     }
+}
+
+fn directories(nodes: impl IntoIterator<Item = Node>) -> HashMap<String, Node> {
+    nodes.into_iter().filter(|node| node.subtree.is_some()).map(|node| (node.name.clone(), node)).collect()
 }
 
 impl WalkLevel {

@@ -14,6 +14,8 @@ use crate::{
     bridge::{RuntimeBridge, run_job},
     now,
     record::{BackupLedger, BackupSettings, CACHE_DIRECTORY, SETTINGS_FILE, STATE_FILE, record_error},
+    spares::SPARES_DIRECTORY,
+    storage::RepositoryPart,
 };
 
 /// All of them are on this machine's card.
@@ -32,6 +34,8 @@ pub struct NewBackup {
     pub name: String,
     /// Where it is.
     pub target: BackupTarget,
+    /// The certificates that its server's must be, or be signed by, in PEM.
+    pub certificates: Option<String>,
     /// Without one, a new repository gets a random password.
     pub password: Option<Zeroizing<String>>,
     /// The time between two runs.
@@ -111,11 +115,20 @@ impl BackupService {
         }
         let _never_made = tokio::fs::remove_dir_all(directory.join(CACHE_DIRECTORY)).await;
         let continued = earlier.filter(|earlier| is_same(&earlier.settings.key, &settings.key));
+        if continued.is_none() {
+            let _never_made = tokio::fs::remove_dir_all(directory.join(SPARES_DIRECTORY)).await;
+        }
         let ledger = continued.map(|earlier| lock(&earlier.ledger).clone()).unwrap_or_default();
-        let ledger = BackupLedger { ran_at: None, ..ledger };
+        let ledger = BackupLedger { ran_at: None, needs_password: false, ..ledger };
         let saved = self.deps.save(&name, &STATE_FILE, &ledger);
         self.insert(name, settings, ledger);
         saved.map(|()| added)
+    }
+}
+
+impl BackupSettings {
+    pub(super) fn has_own_warn_after(&self) -> bool {
+        self.is_warn_after_given || self.warn_after != DEFAULT_WARN_AFTER.max(self.every.saturating_mul(2))
     }
 }
 
@@ -129,14 +142,21 @@ impl OwnBackup {
 fn open(
     deps: &BackupDeps,
     bridge: RuntimeBridge,
-    NewBackup { name, target, password, every, warn_after, only }: NewBackup,
+    NewBackup { name, target, certificates, password, every, warn_after, only }: NewBackup,
     before: Option<Arc<BackupSettings>>,
 ) -> Result<(BackupSettings, AddedBackup)> {
     deps.check_place(&target)?;
-    let connection = deps.connect(&target, &name, bridge)?;
+    let certificates = certificates.or_else(|| before.as_ref()?.certificates.clone());
+    let connection = deps.connect(&target, certificates.as_deref(), &name, bridge)?;
     let is_new = before.is_none()
         && match connection.config() {
             Err(BackupError::NotPluggedIn(_)) => true,
+            Err(BackupError::BadFile { .. }) => false,
+            // With the password, a repository that has lost its configuration can be taken over.
+            Ok(None) => {
+                password.is_none()
+                    || !connection.storage.list(RepositoryPart::Snapshots).is_ok_and(|all| !all.is_empty())
+            }
             config => config?.is_none(),
         };
     let (password, is_password_made) = match (password, &before) {
@@ -159,9 +179,24 @@ fn open(
         shares_disk: deps.shares_disk(&target),
         every: Duration::from_secs(every),
     };
+    let is_warn_after_given = warn_after.is_some() || before.as_ref().is_some_and(|before| before.has_own_warn_after());
     let warn_after = warn_after.map_or(usual.max(every.saturating_mul(2)), seconds);
     let added_at = before.map_or_else(now, |before| before.added_at);
-    Ok((BackupSettings { target, password, is_password_made, key, every, warn_after, only, added_at }, added))
+    Ok((
+        BackupSettings {
+            target,
+            password,
+            is_password_made,
+            key,
+            every,
+            warn_after,
+            only,
+            added_at,
+            certificates,
+            is_warn_after_given,
+        },
+        added,
+    ))
 }
 
 fn is_same(one: &MasterKey, other: &MasterKey) -> bool {

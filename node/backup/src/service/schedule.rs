@@ -13,15 +13,7 @@ use tokio::{
 
 use super::OwnBackup;
 use crate::{
-    BackupError, Result, RunOutcome, check,
-    job::BackupJob,
-    now,
-    packs::remove_damage,
-    prune::thin,
-    record::{BackupDamage, BackupLedger},
-    run,
-    snapshot::SnapshotList,
-    storage::RepositoryPart,
+    BackupError, Result, RunOutcome, check, now, record::BackupLedger, storage::RepositoryPart, update::update,
 };
 
 /// How often the date is read, which counts a sleep, and a disk is looked for. The system answers that from its cache.
@@ -144,31 +136,5 @@ impl OwnBackup {
         if let Err(why) = self.job(if damage.is_some() { check::verify } else { check::drill }).await {
             tracing::warn!("the check of the backup {} has not passed: {why}", self.name);
         }
-    }
-}
-
-/// Repairs, writes and thins.
-fn update(job: &BackupJob) -> Result<RunOutcome> {
-    let outcome = try_update(job);
-    job.note_damage(&outcome);
-    outcome
-}
-
-fn try_update(job: &BackupJob) -> Result<RunOutcome> {
-    let damage = job.ledger().damage.filter(|damage| damage.is_repair_due);
-    if let Some(damage) = &damage {
-        remove_damage(job, damage)?;
-    }
-    let session = job.open()?;
-    job.deps.check_server(&session.connection)?;
-    let selection = job.selection()?;
-    let mut snapshots = SnapshotList::read(&session)?;
-    let outcome = run::run(job, &session, &selection, &mut snapshots)?;
-    if let Some(damage) = damage {
-        job.note(|ledger| ledger.damage = Some(BackupDamage { is_repair_due: false, ..damage }));
-    }
-    match thin(job, &session, &snapshots) {
-        Ok(()) | Err(BackupError::Locked { .. }) => Ok(outcome),
-        Err(why) => Err(why),
     }
 }

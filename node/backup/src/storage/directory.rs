@@ -12,7 +12,7 @@ use p2p_node_platform::{self as platform, sync_directory};
 use p2p_node_util::io_reason::reason;
 use rustic_core::Id;
 
-use super::{RepositoryFile, RepositoryPart, RepositoryStorage};
+use super::{RepositoryFile, RepositoryPart, RepositoryStorage, probe};
 use crate::{BackupError, Result};
 
 /// What the top of a new disk has, beside hidden entries.
@@ -51,7 +51,7 @@ impl DirectoryStorage {
     fn error(&self, why: &io::Error) -> BackupError {
         let target = self.top.display().to_string();
         match why.kind() {
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => BackupError::Full(target),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => BackupError::Full { target, why: reason(why) },
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
                 BackupError::Refused { target, why: reason(why) }
             }
@@ -110,15 +110,18 @@ fn sync_folder(path: &Path) -> io::Result<()> {
 fn list_into(folder: &Path, has_subfolders: bool, files: &mut Vec<(Id, u32)>) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        let status = match entry.metadata() {
+        let id = entry.file_name().to_str().and_then(|name| name.parse().ok());
+        match (entry.metadata(), id) {
             // Other programs' locks come and go.
-            Err(why) if why.kind() == ErrorKind::NotFound => continue,
-            status => status?,
-        };
-        if status.is_dir() && has_subfolders {
-            list_into(&entry.path(), false, files)?;
-        } else if let Some(id) = entry.file_name().to_str().and_then(|name| name.parse().ok()) {
-            files.push((id, u32::try_from(status.len()).unwrap_or(u32::MAX)));
+            (Err(why), _) if why.kind() == ErrorKind::NotFound => {}
+            // Reading it reports a bad inode, which hides no other file.
+            (Err(_), Some(id)) => files.push((id, 0)),
+            (Ok(status), Some(id)) => files.push((id, u32::try_from(status.len()).unwrap_or(u32::MAX))),
+            (status, None) => {
+                if has_subfolders && status?.is_dir() {
+                    list_into(&entry.path(), false, files)?;
+                }
+            }
         }
     }
     Ok(())
@@ -176,6 +179,12 @@ impl RepositoryStorage for DirectoryStorage {
         };
         match read {
             Err(why) if why.kind() == ErrorKind::NotFound && file.part == RepositoryPart::Config => Ok(None),
+            Err(why)
+                if why.kind() != ErrorKind::NotFound && probe(self, file, |it| fs::read(self.path(it)).is_ok()) =>
+            {
+                let target = self.top.display().to_string();
+                Err(BackupError::BadFile { target, file: file.to_string(), why: reason(&why) })
+            }
             read => Ok(self.unless_absent(read)?.map(Bytes::from)),
         }
     }

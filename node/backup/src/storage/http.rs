@@ -28,7 +28,7 @@ use p2p_node_util::lock;
 use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::rclone::RcloneProcess;
+use super::{rclone::RcloneProcess, trust::trusting};
 use crate::{BackupError, BackupTarget, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -72,10 +72,16 @@ pub(super) struct RestRequest {
 pub(super) struct RestAnswer {
     pub(super) status: StatusCode,
     pub(super) body: Bytes,
+    /// Where a redirect leads, without the query, which may hold a secret.
+    pub(super) location: Option<String>,
 }
 
 impl RestClient {
-    pub(super) fn to_server(target: &BackupTarget, bandwidth: BandwidthLimiter) -> Result<Self> {
+    pub(super) fn to_server(
+        target: &BackupTarget,
+        certificates: Option<&str>,
+        bandwidth: BandwidthLimiter,
+    ) -> Result<Self> {
         let url = target.url().ok_or_else(|| BackupError::BadTarget("its address is invalid".to_owned()))?;
         let mut tcp = HttpConnector::new();
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -83,8 +89,16 @@ impl RestClient {
         tcp.enforce_http(false);
         let client = Client::builder(TokioExecutor::new());
         let transport = if url.scheme() == "https" {
-            let tls = HttpsConnectorBuilder::new().with_provider_and_platform_verifier(aws_lc_rs::default_provider());
-            let tls = tls.map_err(|why| BackupError::Refused { target: target.to_string(), why: why.to_string() })?;
+            let tls = HttpsConnectorBuilder::new();
+            let tls = match certificates.map(trusting) {
+                Some(Ok(config)) => tls.with_tls_config(config),
+                Some(Err(why)) => {
+                    return Err(BackupError::BadTarget(format!("the certificate that was given is invalid ({why})")));
+                }
+                None => tls
+                    .with_provider_and_platform_verifier(aws_lc_rs::default_provider())
+                    .map_err(|why| BackupError::Untrusted { target: target.to_string(), why: why.to_string() })?,
+            };
             RestTransport::Tls(client.build(tls.https_only().enable_http1().wrap_connector(tcp)))
         } else {
             RestTransport::Plain(client.build(tcp))
@@ -161,6 +175,8 @@ impl RestClient {
             RestTransport::Rclone(process) => process.requests.clone().send_request(request).await?,
         };
         let status = response.status();
+        let location = response.headers().get(header::LOCATION).and_then(|place| place.to_str().ok());
+        let location = location.and_then(|place| place.split('?').next()).map(|place| self.target.redact(place));
         let mut incoming = response.into_body();
         let mut body = BytesMut::new();
         while let Some(frame) = incoming.frame().await {
@@ -172,7 +188,12 @@ impl RestClient {
             self.bandwidth.charge_download(bytes.len()).await;
             *lock(moved_at) = Instant::now();
         }
-        Ok(RestAnswer { status, body: body.freeze() })
+        if let RestTransport::Rclone(process) = &self.transport
+            && status.is_success()
+        {
+            process.forget_complaint();
+        }
+        Ok(RestAnswer { status, body: body.freeze(), location })
     }
 
     fn paced(&self, mut pieces: Vec<Bytes>, moved_at: Arc<Mutex<Instant>>) -> PacedRequestBody {

@@ -3,6 +3,7 @@
 //! It opens no port, so it needs no password, and it ends with the daemon even after a kill.
 
 use std::{
+    env,
     path::Path,
     process::Stdio,
     sync::{Arc, Mutex},
@@ -22,10 +23,12 @@ use super::http::PacedRequestBody;
 use crate::{BackupError, Result};
 
 const MAX_LINE_BYTES: u64 = 4096;
+/// Where Homebrew and MacPorts put it. The `PATH` of a Mac's service has none of them.
+const MAC_PLACES: [&str; 3] = ["/opt/homebrew/bin/rclone", "/usr/local/bin/rclone", "/opt/local/bin/rclone"];
 
 pub(super) struct RcloneProcess {
     pub(super) requests: SendRequest<PacedRequestBody>,
-    /// The last line of its log. Its answers have only a status.
+    /// The last failure in its log. Its answers have only a status.
     complaint: Arc<Mutex<String>>,
     _child: Child,
     _driver: AbortOnDropHandle<()>,
@@ -34,10 +37,12 @@ pub(super) struct RcloneProcess {
 impl RcloneProcess {
     pub(super) async fn start(remote: String) -> Result<Self> {
         let failed = |why: String| BackupError::NoRclone(why);
-        let mut command = helper_command(Path::new("rclone"));
+        let mut command = helper_command(program());
         // A remote can have its keys inside. Every user sees the arguments, but not the environment.
         command.env("RCLONE_CONFIG_P2PNODETARGET_TYPE", "alias").env("RCLONE_CONFIG_P2PNODETARGET_REMOTE", remote);
         command.args(["serve", "restic", "--stdio", "--b2-hard-delete", "--ask-password=false", "p2pnodetarget:"]);
+        // Only at this level does version 1.60 say why it answers 404.
+        command.arg("--log-level=DEBUG").env_remove("RCLONE_VERBOSE").env_remove("RCLONE_QUIET");
         let mut child =
             command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(|why| failed(reason(&why)))?;
         let (Some(input), Some(output), Some(log)) = (child.stdin.take(), child.stdout.take(), child.stderr.take())
@@ -57,6 +62,23 @@ impl RcloneProcess {
     pub(super) fn complaint(&self) -> String {
         lock(&self.complaint).clone()
     }
+
+    pub(super) fn forget_complaint(&self) {
+        lock(&self.complaint).clear();
+    }
+}
+
+fn program() -> &'static Path {
+    let is_in_path = || env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|it| it.join("rclone").exists());
+    let places = if cfg!(target_os = "macos") && !is_in_path() { &MAC_PLACES[..] } else { &[] };
+    places.iter().map(|place| Path::new(*place)).find(|place| place.exists()).unwrap_or(Path::new("rclone"))
+}
+
+/// Returns whether a line of the log gives the reason for a failure. The other debugging lines may show a login.
+fn is_complaint(line: &str) -> bool {
+    let is_failure = ["ERROR", "CRITICAL", "Failed", "NOTICE: Failed", "Fatal"].iter().any(|it| line.starts_with(it));
+    // Version 1.60 logs a failed listing as a dump of pointers.
+    (is_failure || line.contains(" request error: ")) && !line.ends_with("object not found") && !line.contains(")(0x")
 }
 
 async fn keep_last_line(log: impl AsyncRead + Unpin, last: Arc<Mutex<String>>) {
@@ -67,8 +89,8 @@ async fn keep_last_line(log: impl AsyncRead + Unpin, last: Arc<Mutex<String>>) {
         // The date and time before it would make each failure a new one.
         let text = text.trim_start_matches(|c: char| c.is_ascii_digit() || "/: ".contains(c)).trim();
         // The rest of a line that was cut may begin in the middle of a key.
-        if !text.is_empty() && line.ends_with(b"\n") && !text.starts_with("NOTICE") {
-            text.clone_into(&mut lock(&last));
+        if line.ends_with(b"\n") && is_complaint(text) {
+            text.trim_start_matches("DEBUG : ").clone_into(&mut lock(&last));
         }
         line.clear();
     }

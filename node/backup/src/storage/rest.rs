@@ -11,11 +11,36 @@ use tokio::time::sleep;
 use super::{
     RepositoryFile, RepositoryPart, RepositoryStorage,
     http::{RestAnswer, RestClient, RestRequest},
+    probe,
 };
-use crate::{BackupError, Result, bridge::RuntimeBridge};
+use crate::{BackupError, BackupTarget, Result, bridge::RuntimeBridge};
 
 /// The pauses between the attempts at a request. They bridge a dropped connection; the schedule retries the rest.
 const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(100), Duration::from_secs(1), Duration::from_secs(3)];
+
+/// rclone answers 404 or 500 for any failure. These are the words in which providers and systems give the cause.
+const FULL_WORDS: [&str; 7] = [
+    "no space left",
+    "quota exceeded",
+    "storagequota",
+    "storage_cap",
+    "insufficient storage",
+    "insufficient_space",
+    "quotalimitreached",
+];
+const REFUSAL_WORDS: [&str; 11] = [
+    "permission denied",
+    "read-only",
+    "forbidden",
+    "unauthorized",
+    "accessdenied",
+    "invalidaccesskeyid",
+    "signaturedoesnotmatch",
+    "unable to authenticate",
+    "bad_auth_token",
+    "invalid_grant",
+    "didn't find section",
+];
 
 pub(super) struct RestStorage {
     client: Arc<RestClient>,
@@ -41,19 +66,31 @@ impl RestStorage {
     }
 
     /// Reads a file. rclone answers 404 for any download that fails, so that counts only if it is repeated, and the
-    /// configuration can be read before and after the repetition.
+    /// target passes a probe before and after the repetition.
     fn download(&self, file: RepositoryFile, range: Option<Range<u32>>) -> Result<Option<RestAnswer>> {
         let download = RestRequest { range, ..request(Method::GET, file.to_string()) };
         for _ in 0..2 {
-            let answer = self.call(download.clone())?;
-            if answer.is_some() || file.part == RepositoryPart::Config {
-                return Ok(answer);
-            }
-            if self.call(request(Method::GET, RepositoryFile::config().to_string()))?.is_none() {
-                return Err(self.unexpected("it has stopped delivering its files"));
+            match self.call(download.clone()) {
+                Ok(None) if self.delivers_beside(file) => {}
+                Ok(None) if file.part == RepositoryPart::Config && self.list(RepositoryPart::Keys)?.is_empty() => break,
+                Ok(None) => return Err(self.unexpected("it has stopped delivering its files")),
+                Err(BackupError::Unreachable { target, why } | BackupError::Refused { target, why })
+                    if self.delivers_beside(file) =>
+                {
+                    return Err(BackupError::BadFile { target, file: file.to_string(), why });
+                }
+                answer => return answer,
             }
         }
         Ok(None)
+    }
+
+    fn delivers_beside(&self, failed: RepositoryFile) -> bool {
+        probe(self, failed, |file| matches!(self.call(request(Method::GET, file.to_string())), Ok(Some(_))))
+    }
+
+    fn is_rclone(&self) -> bool {
+        matches!(self.client.target, BackupTarget::Rclone(_))
     }
 
     fn unexpected(&self, why: &str) -> BackupError {
@@ -72,11 +109,15 @@ async fn call(client: Arc<RestClient>, request: RestRequest) -> Result<Option<Re
     loop {
         let (status, why) = match client.send(request.clone()).await {
             Ok(answer) if answer.status.is_success() => return Ok(Some(answer)),
-            Ok(RestAnswer { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
-            Ok(RestAnswer { status: status @ StatusCode::RANGE_NOT_SATISFIABLE, .. }) => {
-                return Ok(Some(RestAnswer { status, body: Bytes::new() }));
+            Ok(RestAnswer { status: status @ StatusCode::NOT_FOUND, .. }) => (Some(status), String::new()),
+            // Following it could take the login to another host.
+            Ok(RestAnswer { status, location: Some(place), .. }) if status.is_redirection() => {
+                return Err(BackupError::Redirected { target, place });
             }
-            Ok(RestAnswer { status, body }) => {
+            Ok(RestAnswer { status: status @ StatusCode::RANGE_NOT_SATISFIABLE, .. }) => {
+                return Ok(Some(RestAnswer { status, body: Bytes::new(), location: None }));
+            }
+            Ok(RestAnswer { status, body, .. }) => {
                 let text = String::from_utf8_lossy(&body[..body.len().min(4096)]);
                 let is_news = !text.trim().is_empty() && Some(text.trim()) != status.canonical_reason();
                 let detail = if is_news { format!(": {text}") } else { String::new() };
@@ -85,12 +126,14 @@ async fn call(client: Arc<RestClient>, request: RestRequest) -> Result<Option<Re
             Err(why) => (None, why),
         };
         let why = client.explain(&why).await;
+        let says = |words: &[&str]| words.iter().any(|word| why.to_lowercase().contains(word));
         match status {
-            Some(StatusCode::INSUFFICIENT_STORAGE) => return Err(BackupError::Full(target)),
-            // rclone answers 500 for a full disk.
-            _ if why.contains("no space left on device") => return Err(BackupError::Full(target)),
+            Some(StatusCode::INSUFFICIENT_STORAGE) => return Err(BackupError::Full { target, why }),
+            _ if request.method == Method::POST && says(&FULL_WORDS) => return Err(BackupError::Full { target, why }),
+            _ if says(&REFUSAL_WORDS) => return Err(BackupError::Refused { target, why }),
+            None if says(&["invalid peer certificate"]) => return Err(BackupError::Untrusted { target, why }),
+            Some(StatusCode::NOT_FOUND) => return Ok(None),
             Some(StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS) => {}
-            // A redirect could take the login to another host.
             Some(status) if !status.is_server_error() => return Err(BackupError::Refused { target, why }),
             _ => {}
         }
@@ -106,8 +149,8 @@ impl RepositoryStorage for RestStorage {
 
     fn list(&self, folder: RepositoryPart) -> Result<Vec<(Id, u32)>> {
         let Some(answer) = self.call(request(Method::GET, format!("{}/", folder.name())))? else {
-            // A copy of a repository may lack this folder. Of any other, older versions of rclone say so on any failure.
-            return if folder == RepositoryPart::Locks {
+            // A copy of a repository may lack its locks, and a new one all. An old rclone says so on any failure.
+            return if folder == RepositoryPart::Locks || folder == RepositoryPart::Keys && !self.is_rclone() {
                 Ok(Vec::new())
             } else {
                 Err(self.unexpected(&format!("it does not list the folder {}", folder.name())))
@@ -124,7 +167,7 @@ impl RepositoryStorage for RestStorage {
             return Ok(Some(Bytes::new()));
         }
         let answer = self.download(file, range.clone())?;
-        Ok(answer.map(|RestAnswer { status, body }| match range {
+        Ok(answer.map(|RestAnswer { status, body, .. }| match range {
             // A server may ignore the range.
             Some(range) if status == StatusCode::OK => {
                 body.slice(body.len().min(range.start as usize)..body.len().min(range.end as usize))
@@ -142,6 +185,10 @@ impl RepositoryStorage for RestStorage {
                 if self.read(file, None).is_ok_and(|found| found.is_some_and(|found| found == pieces.concat())) =>
             {
                 Ok(())
+            }
+            // OpenSSH's server has no other word for a full disk or quota.
+            Err(BackupError::Unreachable { target, why }) if why.contains("SSH_FX_FAILURE") => {
+                Err(BackupError::Full { target, why })
             }
             Err(why) => Err(why),
         }

@@ -77,6 +77,23 @@ pub struct ListingDiff {
 }
 
 impl Inspect {
+    /// Returns for each of up to 1,024 chunks whether a connected machine holds it. This machine's copies are read.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    #[boxed]
+    pub async fn are_held(&self, hashes: &[Multihash], replicas: u8) -> Result<Vec<bool>, StoreError> {
+        let read = stream::iter(hashes.to_vec()).map(async |hash| Ok(self.store.verify(&hash).await?.is_some()));
+        let own: Vec<Result<bool, StoreError>> = read.buffered(VERIFY_CONCURRENCY).collect().await;
+        let mut held = own.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let elsewhere = Vec::from_iter(hashes.iter().zip(&held).filter(|(_, held)| !**held).map(|(hash, _)| *hash));
+        let found = HolderFinder::new(self.transfer.clone(), self.locate.clone()).find(&elsewhere, replicas).await;
+        for (held, holders) in held.iter_mut().filter(|held| !**held).zip(found) {
+            *held = !holders.is_empty();
+        }
+        Ok(held)
+    }
+
     /// Returns whether the connected machines hold every chunk of a version. This reads only its manifest.
     ///
     /// # Errors

@@ -10,7 +10,7 @@ use p2p_protocol::{
 
 use super::Transaction;
 use crate::{
-    Fs, Result,
+    CopyWait, Fs, Result,
     commit::NewRoot,
     tree::{DraftNodes, TreeRoots},
 };
@@ -32,13 +32,8 @@ impl Transaction {
     /// Begins to store chunks with the key and the copies of the name. Fails if the store takes no writes.
     #[boxed]
     pub async fn stage_chunks(&self) -> Result<ChunkStaging> {
-        self.fs.deps.locate.discovered().await;
-        let job = self.fs.begin_job(self.wait.replication(self.replicas())).await?;
-        Ok(ChunkStaging {
-            fs: self.fs.clone(),
-            nodes: self.fs.new_nodes(self.name(), self.replicas(), self.key()),
-            job,
-        })
+        let nodes = self.fs.new_nodes(self.name(), self.replicas(), self.key());
+        ChunkStaging::begin(&self.fs, nodes, self.wait, self.replicas()).await
     }
 
     /// Makes a staged file, link or folder with the file name `label` the whole tree.
@@ -49,6 +44,11 @@ impl Transaction {
 }
 
 impl ChunkStaging {
+    pub(crate) async fn begin(fs: &Fs, nodes: DraftNodes<FetchJob>, wait: CopyWait, replicas: u8) -> Result<Self> {
+        fs.deps.locate.discovered().await;
+        Ok(Self { fs: fs.clone(), nodes, job: fs.begin_job(wait.replication(replicas)).await? })
+    }
+
     /// Returns the profile with which the chunks must be made.
     pub fn profile(&self) -> DagProfile {
         self.nodes.profile()

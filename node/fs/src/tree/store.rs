@@ -11,7 +11,7 @@ use p2p_node_content::{distinct_chunks::DistinctChunks, inspect::ReadError};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, Key, MAX_CHUNK_BYTES,
     dag::ChildLink,
-    manifest::{ChunkListing, MAX_INLINE_ENTRIES, ManifestEditStep, ManifestEditor, ManifestRef},
+    manifest::{ChunkListing, MAX_INLINE_ENTRIES, ManifestEditStep, ManifestEditor, ManifestForm, ManifestRef},
 };
 
 use super::{DraftNodes, EditableTree, kept_uses::TreeUses, uses::add_difference};
@@ -102,6 +102,21 @@ impl Fs {
         };
         self.keep_uses(&nodes.name, uses, chunks).await?;
         Ok(StoredTree { listing, chunks, size })
+    }
+
+    /// Writes the whole manifest of a published version. No leaf is read, so a lost one keeps no other from being listed.
+    pub(crate) async fn store_manifest(
+        &self,
+        tree: &EditableTree,
+        form: ManifestForm,
+        job: &ReplicationJob,
+    ) -> Result<()> {
+        let FsDeps { scratch, blocking, .. } = &*self.deps;
+        let gain = self.confirm_gained(&self.nodes(tree), (None, tree.roots()), (job, true)).await?;
+        let (_all, sorted) = self.on_disk(gain.difference, DistinctChunks::snapshot).await?;
+        let scratch_error = |why| ReadError::scratch(scratch, &why).into();
+        let too_large = |_| FsError::TooLarge(tree.name.clone());
+        sorted.list_in_steps(form, blocking, |_, made| submit_all(made, job), scratch_error, too_large).await.map(drop)
     }
 
     /// Stores or confirms the chunks that the second of `roots` has beyond the first.

@@ -19,15 +19,6 @@ impl TwoWayName {
             && state.unavailable.values().all(|why| self.0.fs.is_lost(why))
     }
 
-    /// Returns whether the connected machines hold every chunk of `version`.
-    ///
-    /// # Errors
-    /// Fails if the store does.
-    #[boxed]
-    pub async fn is_whole(&self, version: &Publication) -> Result<bool> {
-        Ok(self.0.fs.deps.inspect.is_whole(version).await?)
-    }
-
     /// Stores the directories and the state again from memory, and returns the files that `version` then still lacks.
     ///
     /// # Errors
@@ -45,20 +36,5 @@ impl TwoWayName {
         job.finish().await?;
         let reference = format!("{}/{name}@{}", version.publisher, version.version);
         Ok(fs.deps.inspect.check(&reference, &watch::Sender::default()).await?.lost)
-    }
-
-    /// Stores the manifest of `version` again.
-    ///
-    /// # Errors
-    /// Fails if a directory or the root of a file is still lost.
-    #[boxed]
-    pub async fn mend_manifest(&self, version: &Publication) -> Result<()> {
-        let fs = &self.0.fs;
-        let tree = fs.open_version(version.clone())?;
-        let job = fs.begin_job(CopyWait::default().replication(version.replicas)).await?;
-        // The content is taken as sent: a file that stays lost must not keep the others from being listed.
-        fs.store_tree(&fs.nodes(&tree), None, tree.roots(), (&job, true)).await?;
-        job.finish().await?;
-        Ok(())
     }
 }

@@ -21,7 +21,7 @@ const SEEN: &str = "%seen";
 const BLOCKS: &str = "%state";
 const HIDDEN: &str = "%hidden";
 /// Size from which the list of blocks is sharded. A change then rewrites about 15 KB of it.
-const INDEX_BYTES: usize = 16 << 10;
+pub const STATE_SHARD_BYTES: usize = 16 << 10;
 /// Directories, and blocks of one, that are read at once.
 const CONCURRENT_READS: usize = 32;
 
@@ -164,6 +164,6 @@ impl StateBlocks {
 fn write_list(nodes: &mut DraftNodes<FetchJob>, entries: Vec<(String, ChildLink)>) -> Result<ChildLink> {
     let mut list = DirectoryEditor::default();
     nodes.valid(entries.iter().try_for_each(|(name, link)| list.set(name, Some(*link))))?;
-    let link = list.finish(&nodes.profile().with_shard_threshold(INDEX_BYTES), &mut |chunk| nodes.keep(chunk));
+    let link = list.finish(&nodes.profile().with_shard_threshold(STATE_SHARD_BYTES), &mut |chunk| nodes.keep(chunk));
     nodes.valid(link)
 }

@@ -42,6 +42,8 @@ pub struct FsEntry {
     pub modified: i64,
     /// The target of a symbolic link.
     pub target: Option<Bytes>,
+    /// The size of the first part of a file whose root has several.
+    pub first_part_bytes: Option<u64>,
     source: FetchJob,
 }
 
@@ -140,6 +142,7 @@ impl FsEntry {
         let mut content = DagLink { cid: link.cid, size: link.tsize, tsize: link.tsize };
         let (mut kind, mut annotation) = (ContentKind::File, FileAnnotation::default());
         let mut target = None;
+        let mut first_part_bytes = None;
         if is_unstored {
             kind = ContentKind::Directory;
         } else if link.cid.codec != Codec::Raw {
@@ -152,7 +155,8 @@ impl FsEntry {
                 DagNode::File { parts, inline, .. } if parts.len() == 1 && inline.is_empty() => {
                     (content.cid, content.tsize) = (parts[0].cid, parts[0].tsize);
                 }
-                DagNode::File { .. } | DagNode::Leaf(_) => {}
+                DagNode::File { parts, .. } => first_part_bytes = parts.first().map(|part| part.size),
+                DagNode::Leaf(_) => {}
                 DagNode::Directory { .. } | DagNode::Shard { .. } => kind = ContentKind::Directory,
                 DagNode::Symlink { target: stored, .. } => {
                     kind = ContentKind::Symlink;
@@ -161,7 +165,7 @@ impl FsEntry {
             }
         }
         let modified = annotation.metadata.mtime.map_or(published, |(seconds, _)| seconds);
-        Ok(FsEntry { name, kind, link, content, annotation, modified, target, source })
+        Ok(FsEntry { name, kind, link, content, annotation, modified, target, first_part_bytes, source })
     }
 }
 

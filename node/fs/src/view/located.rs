@@ -52,12 +52,17 @@ impl Fs {
         self.deps.catalogue.by_root(root).into_iter().find(is_readable)
     }
 
+    /// Like [`open_version`](Self::open_version), also for content without a name.
+    pub(crate) fn open_content(&self, version: Publication) -> Result<EditableTree> {
+        match version.name {
+            Some(_) => self.open_version(version),
+            None => Ok(EditableTree { name: version.label.clone(), head: version, key: None }),
+        }
+    }
+
     pub(crate) async fn view_in(&self, version: Publication, path: TreePath) -> Result<ViewedEntry> {
         let file_name = file_name(&version).to_owned();
-        let tree = match version.name {
-            Some(_) => self.open_version(version)?,
-            None => EditableTree { name: version.label.clone(), head: version, key: None },
-        };
+        let tree = self.open_content(version)?;
         let mut found = View::of(self, tree).entry_at(path).await?;
         if found.path.is_empty() {
             found.entry.name = file_name;

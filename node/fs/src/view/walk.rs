@@ -20,6 +20,7 @@ const CONCURRENT_READS: usize = 64;
 pub struct WalkedEntry {
     viewed: ViewedEntry,
     attributes: Option<Arc<AttributeNode>>,
+    attributes_key: u64,
     link_group: Option<u64>,
     lost_attributes: Option<FsError>,
 }
@@ -41,8 +42,9 @@ impl Fs {
 
 impl WalkedEntry {
     async fn read(viewed: ViewedEntry, place: Option<AttributePlace>) -> Self {
-        let mut walked = Self { viewed, attributes: None, link_group: None, lost_attributes: None };
+        let mut walked = Self { viewed, attributes: None, attributes_key: 0, link_group: None, lost_attributes: None };
         let Some(place) = place else { return walked };
+        walked.attributes_key = place.key();
         match place.read(&walked.viewed.view.source, &walked.viewed.entry.name).await {
             Ok(node) => {
                 walked.link_group = node.own.hard_link.and(place.link).map(|leaf| walked.group_with(leaf));
@@ -67,6 +69,22 @@ impl WalkedEntry {
     /// Returns its attributes, with the owner that it inherits, or `None` if its version has none.
     pub fn attributes(&self) -> Option<&EntryAttributes> {
         self.attributes.as_ref().map(|node| &node.own)
+    }
+
+    /// Returns a number that stays while its attributes do, and those of all below it.
+    pub fn attributes_key(&self) -> u64 {
+        self.attributes_key
+    }
+
+    /// Returns the two-way state of its version as a directory of blocks, if there is one.
+    #[boxed]
+    pub async fn two_way_state(&self) -> Option<Result<Self>> {
+        let lineage = &self.viewed.view.tree().head.lineage;
+        if !lineage.has_state {
+            return None;
+        }
+        let link = ChildLink { cid: lineage.attributes?, tsize: 0 };
+        Some(self.describe(vec![("its state".to_owned(), link)]).await.pop()?.1)
     }
 
     /// Returns a number that the names of one file have in common, if it has several.

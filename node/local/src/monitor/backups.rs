@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Times are Unix seconds.
-#[derive(Clone, Copy, PartialEq, Default, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackupCard {
     complete_at: Option<u64>,
@@ -20,6 +20,8 @@ pub(crate) struct BackupCard {
     behind_at: u64,
     /// Never `behind`: each machine sees that for itself, also when the writer is dead.
     state: BackupState,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    left_out: Vec<String>,
 }
 
 impl BackupCard {
@@ -32,7 +34,7 @@ impl BackupCard {
             _ => BackupState::Ok,
         };
         let BackupStanding { complete_at, checked_at, behind_at, .. } = *standing;
-        Self { complete_at, checked_at, behind_at, state }
+        Self { complete_at, checked_at, behind_at, state, left_out: left_out(standing) }
     }
 
     fn line(&self, node: &LocalNode, writer: &PeerId, name: &str) -> BackupLine {
@@ -46,10 +48,34 @@ impl BackupCard {
             complete_as_of: self.complete_at.map(date),
             checked: self.checked_at.map(date),
             state: if is_behind { BackupState::Behind } else { self.state },
+            left_out: self.left_out.clone(),
             behind_from: date(self.behind_at),
             ..BackupLine::default()
         }
     }
+}
+
+fn left_out(BackupStanding { only, keyless, unrestored, .. }: &BackupStanding) -> Vec<String> {
+    /// A card is small.
+    const MAX_NAMED: usize = 3;
+    let listed = |names: &[String]| {
+        let named = names.iter().take(MAX_NAMED).map(|name| format!("{name:.40}"));
+        let more = (names.len() > MAX_NAMED).then(|| format!("{} more", names.len() - MAX_NAMED));
+        crate::verdict::listed(named.chain(more).collect())
+    };
+    let mut all = Vec::new();
+    if !only.is_empty() {
+        all.push(format!("all but {}", listed(only)));
+    }
+    match keyless {
+        0 => {}
+        1 => all.push("1 item that was encrypted without a name".to_owned()),
+        count => all.push(format!("{count} items that were encrypted without a name")),
+    }
+    if !unrestored.is_empty() {
+        all.push(format!("the empty {}, whose earlier files wait for `p2p-node backup restore`", listed(unrestored)));
+    }
+    all
 }
 
 /// Returns this machine's backups, by name.
@@ -64,7 +90,7 @@ pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
     let mut others = Vec::new();
     for (peer, card) in node.monitor().record().others.cards() {
         let backups = card.dates.iter().flat_map(|dates| &dates.backups);
-        others.extend(backups.map(|(name, backup)| (peer, name.clone(), *backup)));
+        others.extend(backups.map(|(name, backup)| (peer, name.clone(), backup.clone())));
     }
     others.sort_by_key(|(peer, ..)| node.services().catalogue.roster().is_given_up(peer));
     for (peer, name, backup) in others {
@@ -80,7 +106,19 @@ pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
 
 fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
     let line = BackupCard::of(&standing).line(node, &node.fs().local(), &standing.name);
-    let BackupStanding { target, progress, lacking, damage, failure, waiting_bytes, stale_lock, .. } = standing;
+    let BackupStanding {
+        target,
+        progress,
+        lacking,
+        damage,
+        failure,
+        waiting_bytes,
+        stale_lock,
+        lost,
+        needs_password,
+        unchecked,
+        ..
+    } = standing;
     let lacks = (!lacking.is_empty()).then(|| format!("it lacks files of {}", crate::verdict::listed(lacking)));
     let failure = failure.map(|why| why.to_string());
     let problem = match line.state {
@@ -94,6 +132,9 @@ fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
         problem,
         prunable_bytes: (waiting_bytes > 0).then_some(waiting_bytes),
         stale_lock,
+        lost,
+        needs_password,
+        unchecked,
         ..line
     }
 }

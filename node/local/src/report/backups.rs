@@ -42,6 +42,9 @@ pub struct BackupLine {
     pub state: BackupState,
     /// From when on it counts as behind, unless a run completes.
     pub behind_from: String,
+    /// What it leaves out on purpose, in words. Omitted if nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
     /// Where it is, without the login. Only on the writer, like all that follows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
@@ -57,6 +60,15 @@ pub struct BackupLine {
     /// The host whose stale restic lock keeps old snapshots from being removed. Only on its writer; omitted if none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale_lock: Option<String>,
+    /// The first things that it has lost for good, which `backup prune` gives up. Omitted if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
+    /// True if its password was changed with another program. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_password: bool,
+    /// Why no check has come to its end for two weeks. Omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unchecked: Option<String>,
 }
 
 /// How far a run or a check is.
@@ -137,6 +149,9 @@ pub struct BackupPruneReport {
     pub snapshots: u64,
     /// The names that are no longer stored, and lose all their snapshots.
     pub names: Vec<String>,
+    /// The first things that were lost, and are taken out of their snapshots. Omitted if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
     /// About the space that comes free.
     pub freed_bytes: u64,
     /// True if nothing was changed.
@@ -160,6 +175,21 @@ pub struct BackupRestoreLine {
     pub complete: bool,
     /// The first paths that are missing, or come from an earlier snapshot.
     pub lacking: Vec<String>,
+    /// True if its stored versions got back what they had lost. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub mended: bool,
+    /// True if the stored name still lacks the paths in `lacking`, or more if that is empty. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub still_lost: bool,
+    /// The other name that has the backup's files, or those at the lost paths. Omitted if none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_as: Option<String>,
+    /// With `still_lost`, the first paths that the other name lacks too, or has from an earlier snapshot. Omitted if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unread: Vec<String>,
+    /// The times of other folders' last snapshots under this name, for `--at`. Omitted if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub namesakes: Vec<String>,
     /// Why it was not restored. Omitted if it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,

@@ -26,10 +26,23 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
             Finding::new(kind, Warning, summary).remedy(remedy).alarm(Some(this), &subject, Patience::Brief)
         };
         let run = Act::run(this, "backup run {}", &[name]);
+        let verify = Act::run(this, "backup verify {}", &[name]);
         match state {
+            _ if backup.needs_password => {
+                let add = Act::run(this, "backup add {} TARGET --password-file FILE", &[name]);
+                let remedy = Remedy::when("With the new password in FILE", [add]);
+                found.push(trouble(FindingKind::BackupFailed, "cannot be checked", "failed", remedy));
+            }
+            BackupState::Damaged if !backup.lost.is_empty() => {
+                let find = Act::inspect(this, "backup prune {} --dry-run", &[name], "what it is");
+                let acts = [find, Act::run(this, "backup prune {}", &[name]), verify.clone()];
+                let remedy = Remedy::new(facts.switch_on_absent().into_iter().chain(acts))
+                    .losing("gives that up, and drops the old snapshots and those of removed folders");
+                found.push(trouble(FindingKind::BackupDamaged, "is damaged", "damaged", remedy));
+            }
             BackupState::Damaged => {
                 let find = Act::inspect(this, "backup verify {}", &[name], "all the damage");
-                let remedy = Remedy::new([find, run, Act::run(this, "backup verify {}", &[name])]);
+                let remedy = Remedy::new([find, run, verify.clone()]);
                 found.push(trouble(FindingKind::BackupDamaged, "is damaged", "damaged", remedy));
             }
             BackupState::Failed => {
@@ -42,6 +55,13 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
                 found.push(trouble(FindingKind::BackupIncomplete, "is incomplete", "incomplete", remedy));
             }
             _ => {}
+        }
+        if let Some(why) = &backup.unchecked {
+            let summary = format!("The backup {name} on {label} has not been checked for weeks: {why}");
+            let remedy = Remedy::new([Act::PlugInBackup(this.into(), name.clone()), verify]);
+            let unchecked = Finding::new(FindingKind::BackupUnchecked, Warning, summary).remedy(remedy);
+            // The check that follows a run may be the one that passes.
+            found.push(unchecked.alarm(Some(this), &format!("{name}/unchecked"), Patience::Day));
         }
         if let Some(bytes) = prunable_bytes {
             let summary = format!("Old snapshots in the backup {name} take {}", human_size(*bytes));

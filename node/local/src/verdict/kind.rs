@@ -157,6 +157,8 @@ finding_kinds! {
         BackupDamaged => "backup",
         /// A backup's last run has failed in a way that will not pass.
         BackupFailed => "backup",
+        /// No check of a backup has come to its end for weeks.
+        BackupUnchecked => "backup",
         /// A backup lacks files that could not be read.
         BackupIncomplete => "backup",
         /// A backup has had no complete run for too long.

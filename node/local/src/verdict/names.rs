@@ -1,5 +1,7 @@
 //! Findings about the names that the census found short of copies, or unreadable.
 
+use std::collections::BTreeSet;
+
 use p2p_node_fs::{AilingName, NameHealth};
 
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, copies::UNTIL_COPIED, listed};
@@ -48,9 +50,11 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
         let summary = format!("Some earlier or removed versions of {subject} cannot be read");
         Finding::new(FindingKind::HistoryLost, Warning, summary).alarm(None, &format!("{reference}/history"), patience)
     };
+    let switch_on = facts.switch_on_absent().map(Remedy::from);
+    lost = switch_on.iter().cloned().chain(from_backup(facts, name)).fold(lost, Finding::remedy);
     // Nothing is to be given up while it may come back.
-    if let Some(switch_on) = facts.switch_on_absent() {
-        return lost.remedy(switch_on);
+    if switch_on.is_some() {
+        return lost;
     }
     if !facts.roster.forgotten.is_empty() {
         let forgotten = listed(facts.roster.forgotten.clone());
@@ -70,13 +74,18 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
         "If these fail, because its list of files is lost too",
         [Act::run(RunOn::Any, "rm {}", &[reference])],
     );
-    let lost = match facts.status.backups.first() {
-        Some(backup) => lost.note(format!("Before you give files up, look for them in the backup {}.", backup.name)),
-        None => lost,
-    };
     lost.remedy(store_again(facts, name))
         .remedy(give_up.losing("removes that file everywhere"))
         .remedy(remove.losing("moves all its versions to the trash"))
+}
+
+fn from_backup(facts: &Facts, name: &AilingName) -> Option<Remedy> {
+    let backups = Vec::from_iter(facts.status.backups.iter().map(|backup| &*backup.name).collect::<BTreeSet<_>>());
+    if backups.is_empty() || name.is_removed {
+        return None;
+    }
+    let restore = Act::run(RunOn::Any, "backup restore TARGET --password-file FILE --only {}", &[&name.name]);
+    Some(Remedy::when(format!("If they were there at a run of the backup {}", backups.join(" or ")), [restore]))
 }
 
 /// Returns a machine with versions of the name that is not connected. A light one is not "away".

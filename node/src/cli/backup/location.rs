@@ -17,6 +17,8 @@ use p2p_node_util::{io_reason::reason, plain_text};
 use crate::cli::text;
 
 const MAX_PASSWORD_BYTES: u64 = 4096;
+/// Room for a system's whole bundle.
+const MAX_CERTIFICATE_BYTES: u64 = 512 << 10;
 
 /// The target and the password of `backup add` and `backup restore`.
 #[derive(Args, Clone)]
@@ -26,6 +28,9 @@ pub struct BackupLocationArgs {
     /// File with the repository's password, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
+    /// Trust the certificates in this PEM file for a rest:https server; can be repeated [default: $RESTIC_CACERT]
+    #[arg(long, value_name = "FILE")]
+    pub cacert: Vec<PathBuf>,
 }
 
 impl fmt::Debug for BackupLocationArgs {
@@ -40,8 +45,42 @@ impl BackupLocationArgs {
         let user = env::var("RESTIC_REST_USERNAME").unwrap_or_default();
         let login = env::var("RESTIC_REST_PASSWORD").ok().map(|password| (user, password));
         let password = self.password_file.as_deref().map(read_password).transpose()?;
-        Ok(BackupLocation { target: self.target, directory, login, password })
+        let certificates = self.certificates()?;
+        Ok(BackupLocation { target: self.target, directory, login, password, certificates })
     }
+
+    fn certificates(&self) -> Result<Option<String>> {
+        let is_https = self.target.trim().to_ascii_lowercase().trim_start_matches("rest:").starts_with("https:");
+        let mut files = self.cacert.clone();
+        if !is_https && !files.is_empty() {
+            return Err(Error::usage("--cacert is for a rest:https:// target")
+                .hint("for rclone, set RCLONE_CA_CERT in the daemon's environment"));
+        }
+        if is_https && files.is_empty() {
+            let listed = env::var("RESTIC_CACERT").unwrap_or_default();
+            files.extend(listed.split(',').filter(|file| !file.is_empty()).map(PathBuf::from));
+        }
+        let all = files.iter().map(|file| read_certificates(file)).collect::<Result<String>>()?;
+        Ok((!all.is_empty()).then_some(all))
+    }
+}
+
+/// Returns only the certificates of a file, which may also have the server's private key.
+fn read_certificates(path: &Path) -> Result<String> {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+    let refusal = |why: &str| Error::usage(format!("cannot read a certificate from {}: {why}", text::path(path)));
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(MAX_CERTIFICATE_BYTES + 1).read_to_end(&mut bytes));
+    if read.map_err(|why| refusal(&reason(&why)))? as u64 > MAX_CERTIFICATE_BYTES {
+        return Err(refusal("it has over 512 KiB"));
+    }
+    let pem = plain_text::decode(&bytes).unwrap_or_default();
+    let mut certificates = String::new();
+    for (base64, _) in pem.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END)) {
+        certificates += &format!("{BEGIN}\n{}\n{END}\n", String::from_iter(base64.split_whitespace()));
+    }
+    if certificates.is_empty() { Err(refusal("it has none in PEM format")) } else { Ok(certificates) }
 }
 
 /// Reads it as restic does: without a byte order mark, and without the space around it.

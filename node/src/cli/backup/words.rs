@@ -33,6 +33,7 @@ pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
         None => "has no complete run yet".to_owned(),
     };
     let mut sentences = vec![format!("{name} on {label}{place} {trouble}{date}.")];
+    sentences.extend(left_out(backup));
     sentences.extend(checked.as_ref().map(|time| format!("Last checked: {}.", local_time::format(time))));
     sentences.extend(problem.as_ref().map(|problem| format!("Cause: {problem}.")));
     match progress {
@@ -46,6 +47,10 @@ pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
         None => {}
     }
     sentences.join(" ")
+}
+
+fn left_out(backup: &BackupLine) -> impl Iterator<Item = String> {
+    backup.left_out.iter().map(|what| format!("It leaves out {what}."))
 }
 
 pub(super) fn added(BackupAccess { name, target, password, created, every, only, .. }: &BackupAccess) -> Vec<String> {
@@ -70,6 +75,7 @@ pub(super) fn added(BackupAccess { name, target, password, created, every, only,
 pub(super) fn ran(report: &BackupRunReport) -> Vec<String> {
     let BackupRunReport { backup, snapshots, read_files, added_bytes, lacking, is_disk, .. } = report;
     let work = match snapshots {
+        0 if *added_bytes > 0 => format!("{} stored again", human_size(*added_bytes)),
         0 => "nothing more to write".to_owned(),
         _ => format!(
             "{}, {} read, {} added",
@@ -83,6 +89,7 @@ pub(super) fn ran(report: &BackupRunReport) -> Vec<String> {
         false => vec![format!("The backup {} has {work}. It lacks:", backup.name)],
     };
     lines.extend(lacking.iter().take(MAX_PATHS).map(|path| format!("  {path}")));
+    lines.extend(left_out(backup));
     if *is_disk && backup.progress.is_none() {
         lines.push("The disk can be unplugged.".to_owned());
     }
@@ -101,7 +108,7 @@ pub(super) fn verified(
 }
 
 pub(super) fn pruned(
-    BackupPruneReport { name, snapshots, names, freed_bytes, dry_run }: &BackupPruneReport,
+    BackupPruneReport { name, snapshots, names, lost, freed_bytes, dry_run }: &BackupPruneReport,
 ) -> Vec<String> {
     let verb = if *dry_run { "Would remove" } else { "Removed" };
     let count = counted(*snapshots, "snapshot");
@@ -110,6 +117,13 @@ pub(super) fn pruned(
         lines.push(format!(
             "That includes all that this network wrote of {}, which it no longer has.",
             names.join(", ")
+        ));
+    }
+    if !lost.is_empty() {
+        lines.push(format!(
+            "{} up what it has lost: {}.",
+            if *dry_run { "Would give" } else { "Gave" },
+            lost.join(", ")
         ));
     }
     lines
@@ -122,16 +136,47 @@ pub(super) fn removed(BackupAccess { name, target, password, .. }: &BackupAccess
 }
 
 pub(super) fn restored(line: &BackupRestoreLine) -> Vec<String> {
-    let BackupRestoreLine { name, time, size, existed, complete, lacking, problem, .. } = line;
-    if let Some(problem) = problem {
-        return vec![format!("{name} was not restored: {problem}")];
+    let mut lines = vec![restoral(line)];
+    lines.extend(line.lacking.iter().take(MAX_PATHS).map(|path| format!("  {path}")));
+    if line.still_lost {
+        lines.push(match &line.restored_as {
+            Some(other) => format!("  What the backup has as of {} is in \"{other}\".", local_time::format(&line.time)),
+            None => "  This backup cannot give any of it.".to_owned(),
+        });
     }
-    let verb = if *existed { "is here already" } else { "is restored" };
+    if !line.unread.is_empty() {
+        let paths = line.unread[..line.unread.len().min(MAX_PATHS)].join(", ");
+        lines.push(format!("  These are missing there, or come from an earlier snapshot: {paths}"));
+    }
+    for time in &line.namesakes {
+        lines.push(format!("  The backup also has an earlier folder of this name, which --at {time} restores."));
+    }
+    lines
+}
+
+fn restoral(line: &BackupRestoreLine) -> String {
+    let BackupRestoreLine { name, time, size, existed, complete, lacking, problem, .. } = line;
+    let size = human_size(*size);
+    if let Some(problem) = problem {
+        return format!("{name} was not restored: {problem}");
+    }
+    if line.mended {
+        return format!("{name} ({size}) is mended, and whole again.");
+    }
+    if line.still_lost {
+        let ending = if lacking.is_empty() { "." } else { ". These stay lost:" };
+        return format!("{name} ({size}) could not be mended in full{ending}");
+    }
+    let verb = match &line.restored_as {
+        Some(other) => format!("is a synced name here, so it is restored to \"{other}\""),
+        None if *existed => "is here already".to_owned(),
+        None => "is restored".to_owned(),
+    };
     let ending = match (complete, lacking.is_empty()) {
+        (false, true) if line.restored_as.is_some() => ".",
         (true, _) => ".",
         (false, true) => ", but may lack files.",
         (false, false) => ". These are missing, or come from an earlier snapshot:",
     };
-    let first = format!("{name} ({}) {verb} as of {}{ending}", human_size(*size), local_time::format(time));
-    [first].into_iter().chain(lacking.iter().take(MAX_PATHS).map(|path| format!("  {path}"))).collect()
+    format!("{name} ({size}) {verb} as of {}{ending}", local_time::format(time))
 }

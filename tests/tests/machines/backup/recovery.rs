@@ -33,7 +33,7 @@ fn new_network() -> Result<(), String> {
     nas.run("add --name docs docs").ok();
     assert!(restore("").expect_code(7).text().contains("docs was not restored: docs exists in this network"));
     nas.run("mv docs mine").ok();
-    assert_eq!(restore("").ok().text().matches("is here already").count(), 2);
+    assert_eq!(restore("").ok().text().matches("is here already").count(), 3);
     nas.run("get files -o got").ok();
     assert_same(&nas, "got", utf8(&old.path("files")));
     assert_eq!([nas.text("cat secret"), nas.text(&format!("cat {unnamed}"))], ["hidden", "unnamed"]);

@@ -33,7 +33,7 @@ pub fn with_rclone(name: &str, body: fn() -> Result<(), String>) -> Trial {
 pub struct Server(Child);
 
 impl Server {
-    fn start(mut command: Command, port: u16) -> Self {
+    pub fn start(mut command: Command, port: u16) -> Self {
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("start");
         reaper::register_process(child.id());
         let server = Self(child);
@@ -57,7 +57,7 @@ impl Drop for Server {
     }
 }
 
-fn free_ports<const COUNT: usize>() -> [u16; COUNT] {
+pub fn free_ports<const COUNT: usize>() -> [u16; COUNT] {
     let listeners = [(); COUNT].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
     listeners.map(|listener| listener.local_addr().expect("an address").port())
 }

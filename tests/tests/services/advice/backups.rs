@@ -5,8 +5,8 @@ use p2p_tests::process::tree::write_random;
 use super::*;
 
 /// Adds the backup `usb`, which runs too rarely to end a finding by itself.
-async fn add_backup(home: &mut Household, machine: Machine) {
-    home.write(machine, "password", "a long password");
+pub(super) async fn add_backup(home: &mut Household, machine: Machine) {
+    plug_in_new(home, machine, "red");
     run(home, machine, "backup add usb ~/usb --password-file ~/password --every 2d").await;
     run(home, machine, "backup run usb").await;
 }
@@ -25,14 +25,17 @@ async fn a_damaged_backup() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backup_whose_config_was_moved() {
+async fn a_backup_whose_files_were_moved() {
     let mut home = with_docs(1).await;
     add_backup(&mut home, NAS).await;
-    let [config, moved] = ["usb/config", "config"].map(|path| home.machines.home(NAS, path));
-    fs::rename(&config, &moved).expect("it is there");
+    let [usb, moved] = ["usb", "moved"].map(|path| home.machines.home(NAS, path));
+    fs::rename(&usb, &moved).and_then(|()| fs::create_dir_all(usb.join("keys"))).expect("it is there");
     home.save(NAS, "docs", "second text").await;
     try_run(&mut home, NAS, "backup run usb").await.expect_err("it fails");
-    let mend = |act: &Act| matches!(act, Act::MendBackupTarget(..)) && fs::rename(&moved, &config).is_ok();
+    let mend = |act: &Act| {
+        matches!(act, Act::MendBackupTarget(..))
+            && fs::remove_dir_all(&usb).and_then(|()| fs::rename(&moved, &usb)).is_ok()
+    };
     user(&mut home, NAS).by_hand(mend).cure(FindingKind::BackupFailed).await;
 }
 
@@ -84,4 +87,50 @@ async fn large_old_snapshots() {
     run(&mut home, NAS, "backup run usb").await;
     user(&mut home, NAS).cure(FindingKind::BackupPrunable).await;
     run(&mut home, NAS, "backup verify usb").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_that_has_lost_what_no_machine_has() {
+    let mut home = with_docs(1).await;
+    add_backup(&mut home, NAS).await;
+    let packs = files_below(&home.machines.home(NAS, "usb/data"));
+    home.save(NAS, "docs", "second text").await;
+    run(&mut home, NAS, "forget docs --before now").await;
+    packs.iter().try_for_each(fs::remove_file).expect("they are there");
+    run(&mut home, NAS, "backup run usb").await;
+    user(&mut home, NAS).choosing("gives that up").cure(FindingKind::BackupDamaged).await;
+}
+
+#[test]
+fn a_backup_whose_checks_do_not_end() {
+    with_date(async |date| {
+        let mut home = with_docs(1).await;
+        add_backup(&mut home, NAS).await;
+        run(&mut home, NAS, "backup add usb ~/usb --every 30d").await;
+        run(&mut home, NAS, "backup run usb").await;
+        let [usb, drawer] = ["usb", "drawer"].map(|path| home.machines.home(NAS, path));
+        // The disk still seems to be there, so its return starts no check.
+        fs::rename(usb.join("keys"), &drawer).and_then(|()| fs::write(usb.join("keys"), "")).expect("it is there");
+        try_run(&mut home, NAS, "backup verify usb").await.expect_err("it cannot be listed");
+        fs::remove_file(usb.join("keys")).and_then(|()| fs::rename(&drawer, usb.join("keys"))).expect("it is there");
+        skip_eight_days(date).await;
+        skip_eight_days(date).await;
+        run(&mut home, NAS, "backup run usb").await;
+        user(&mut home, NAS)
+            .by_hand(|act| matches!(act, Act::PlugInBackup(..)))
+            .cure(FindingKind::BackupUnchecked)
+            .await;
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_that_cannot_be_read_goes_once_it_would_be_stale() {
+    let mut home = with_docs(1).await;
+    add_backup(&mut home, NAS).await;
+    let lock = home.write(NAS, &format!("usb/locks/{}", "ab".repeat(32)), "damaged");
+    run(&mut home, NAS, "backup run usb").await;
+    assert!(lock.exists());
+    tokio::time::advance(Duration::from_secs(1900)).await;
+    run(&mut home, NAS, "backup run usb").await;
+    assert!(!lock.exists());
 }

@@ -38,7 +38,8 @@ impl TwoWayRound<'_> {
 
     async fn mend(&self, version: &Publication) -> Result<()> {
         let name = &self.worker.direction.name;
-        if name.is_whole(version).await? {
+        let fs = &self.worker.deps.fs;
+        if fs.is_whole(version).await? {
             return Ok(());
         }
         let scope =
@@ -56,11 +57,11 @@ impl TwoWayRound<'_> {
                 let (read, _) = self.read(scan, entries[done..].iter().map(to_read).collect(), true, cuts).await?;
                 done += read.len();
             }
-            if name.is_whole(version).await? {
+            if fs.is_whole(version).await? {
                 return Ok(());
             }
         }
-        name.mend_manifest(version).await?;
+        fs.mend_manifest(version).await?;
         Ok(())
     }
 }

@@ -8,6 +8,7 @@ import { byId, formatSize, formatTime, h, update } from './node.js';
  * @property {string | null} complete_as_of
  * @property {string | null} checked
  * @property {string} state
+ * @property {string[]} [left_out]
  * @property {string} [problem]
  * @property {{ bytes: number, total_bytes: number | null }} [progress]
  */
@@ -16,11 +17,12 @@ import { byId, formatSize, formatTime, h, update } from './node.js';
 const TROUBLE = { behind: 'is behind', incomplete: 'is incomplete', failed: 'has failed', damaged: 'is damaged' };
 
 /** @param {Backup} backup */
-function describe({ name, label, complete_as_of: time, checked, state, problem, progress }) {
+function describe({ name, label, complete_as_of: time, checked, state, left_out: leftOut = [], problem, progress }) {
   const trouble = TROUBLE[state];
   let date = 'has no complete run yet';
   if (time) date = `${trouble ? 'was last complete at' : 'is complete as of'} ${formatTime(time)}`;
   const sentences = [`${name} on ${label} ${trouble ? `${trouble}, and ` : ''}${date}.`];
+  sentences.push(...leftOut.map((what) => `It leaves out ${what}.`));
   if (checked) sentences.push(`Last checked: ${formatTime(checked)}.`);
   if (problem) sentences.push(`Cause: ${problem}.`);
   if (progress?.total_bytes) {

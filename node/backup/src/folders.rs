@@ -1,0 +1,57 @@
+//! Finds which stored version continues the snapshots of a folder, whatever it is called now.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use p2p_node_fs::{FolderFate, FolderTrace, Fs};
+
+use crate::{selection::SelectedVersion, snapshot::VersionSnapshot};
+
+/// Returns what has become of the folder that has this newest snapshot.
+pub(crate) async fn fate_of(fs: &Fs, last: &VersionSnapshot) -> FolderFate {
+    if let Some((root, _label)) = last.path.split_once('/') {
+        return root.parse().map_or(FolderFate::Unknown, |root| fs.fate_of_content(root));
+    }
+    let (name, origin) = last.tags.traits.origin.clone().unzip();
+    let name = name.unwrap_or_else(|| last.path.clone());
+    fs.fate_of(&FolderTrace { name, origin, version: last.tags.version }).await
+}
+
+/// Gives the `versions` the folders that they continue, from the `newest` snapshot of each. Returns the folders that are
+/// known to be removed.
+pub(crate) async fn assign_folders(
+    fs: &Fs,
+    versions: &mut [SelectedVersion],
+    mut newest: Vec<VersionSnapshot>,
+) -> BTreeSet<String> {
+    let by_path = BTreeMap::from_iter(versions.iter().enumerate().map(|(at, it)| (it.path.clone(), at)));
+    let mut by_origin = BTreeMap::new();
+    for (at, selected) in versions.iter().enumerate().filter(|(_, it)| !it.traits.is_conflict) {
+        by_origin.extend(selected.traits.origin.clone().map(|origin| (origin, at)));
+    }
+    let mut removed = BTreeSet::new();
+    // Of two folders that were merged, the later goes on.
+    newest.sort_by_key(|last| last.tags.number);
+    for last in newest {
+        let traits = &last.tags.traits;
+        let is_alike = |at: &&usize| {
+            let now = &versions[**at].traits;
+            traits.origin.is_none() || now.origin == traits.origin && now.is_conflict == traits.is_conflict
+        };
+        let in_place = by_path.get(&last.path).filter(is_alike);
+        let heir = match fate_of(fs, &last).await {
+            FolderFate::Stored(current) if !traits.is_conflict => {
+                in_place.or_else(|| by_origin.get(&SelectedVersion::origin_of(&current)?))
+            }
+            // A conflict that is resolved counts as removed.
+            FolderFate::Stored(_) | FolderFate::Removed if in_place.is_none() => {
+                removed.insert(last.tags.folder);
+                continue;
+            }
+            _ => in_place,
+        };
+        if let Some(at) = heir {
+            versions[*at].folder = last.tags.folder;
+        }
+    }
+    removed
+}

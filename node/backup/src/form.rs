@@ -1,0 +1,80 @@
+//! What makes an entry's CID beside its bytes. It is kept in two fields of a node from which restic restores nothing.
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use p2p_node_fs::WalkedEntry;
+use p2p_protocol::dag::{DagProfile, FileAnnotation, FileMetadata};
+use rustic_core::repofile::{Metadata, Node};
+
+use crate::node::metadata_of;
+
+/// The bits of `device_id`. Release 0.3 has set none.
+const MODE: u64 = 0o7777;
+const IS_RECORDED: u64 = 1 << 12;
+const HAS_MODE: u64 = 1 << 13;
+const HAS_TIME: u64 = 1 << 14;
+const IS_WRAPPED: u64 = 1 << 15;
+/// The bits from here on have the size of the first part.
+const PART_SHIFT: u32 = 16;
+/// `user` goes on with the number of a hard link, a colon, and a drive's attributes in Base64.
+const USER_PREFIX: &str = "p2p-node:";
+
+pub(crate) struct EntryForm {
+    pub(crate) annotation: FileAnnotation,
+    /// Whether the root has the file's content as its only part.
+    pub(crate) is_wrapped: bool,
+}
+
+pub(crate) fn record(walked: &WalkedEntry, meta: &mut Metadata) {
+    let entry = walked.entry();
+    let FileAnnotation { metadata, attributes } = &entry.annotation;
+    meta.device_id = IS_RECORDED
+        | metadata.mode.map_or(0, |mode| HAS_MODE | u64::from(mode) & MODE)
+        | metadata.mtime.map_or(0, |_| HAS_TIME)
+        | if entry.link.cid == entry.content.cid { 0 } else { IS_WRAPPED }
+        | entry.first_part_bytes.unwrap_or(0) << PART_SHIFT;
+    let hard_link = walked.attributes().and_then(|own| own.hard_link).map(|number| number.to_string());
+    if hard_link.is_some() || !attributes.is_empty() {
+        let attributes = BASE64_STANDARD.encode(attributes);
+        meta.user = Some(format!("{USER_PREFIX}{}:{attributes}", hard_link.unwrap_or_default()));
+    }
+}
+
+fn user_fields(node: &Node) -> Option<(&str, &str)> {
+    node.meta.user.as_deref()?.strip_prefix(USER_PREFIX)?.split_once(':')
+}
+
+/// Returns the recorded form, or else the usual ones, always in the same order.
+pub(crate) fn possible_forms(node: &Node) -> Vec<EntryForm> {
+    let bits = node.meta.device_id;
+    let shown = metadata_of(node);
+    let mode = if bits & IS_RECORDED == 0 { shown.mode } else { Some((bits & MODE) as u32) };
+    let attributes = user_fields(node).and_then(|(_, encoded)| BASE64_STANDARD.decode(encoded).ok());
+    let attributes = Bytes::from(attributes.unwrap_or_default());
+    let form = |bits: u64| {
+        let metadata = FileMetadata {
+            mode: if bits & HAS_MODE == 0 { None } else { mode },
+            mtime: if bits & HAS_TIME == 0 { None } else { shown.mtime },
+        };
+        let annotation = FileAnnotation { metadata, attributes: attributes.clone() };
+        EntryForm { annotation, is_wrapped: bits & IS_WRAPPED != 0 }
+    };
+    match bits & IS_RECORDED {
+        0 => [HAS_MODE | HAS_TIME | IS_WRAPPED, 0, HAS_TIME | IS_WRAPPED, HAS_MODE | IS_WRAPPED].map(form).into(),
+        _ => vec![form(bits)],
+    }
+}
+
+/// Returns the sizes that a file's leaves may have, if they all have one.
+pub(crate) fn possible_leaf_sizes(node: &Node) -> impl Iterator<Item = u32> {
+    let width = DagProfile::STANDARD.width() as u64;
+    let first = node.meta.device_id >> PART_SHIFT;
+    let below = move |size: &u64| (*size > 0 && size.is_multiple_of(width)).then(|| size / width);
+    let first = if first == 0 { node.meta.size } else { first };
+    std::iter::successors(Some(first), below).filter_map(|size| size.try_into().ok())
+}
+
+/// Returns the number that the version gave to the names of one file.
+pub(crate) fn hard_link_of(node: &Node) -> Option<u64> {
+    user_fields(node)?.0.parse().ok()
+}

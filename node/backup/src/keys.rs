@@ -1,0 +1,74 @@
+//! Opens a repository's key files, and tells a damaged configuration from that of another repository.
+
+use rustic_core::repofile::{ConfigFile, KeyFile, MasterKey};
+
+use crate::{
+    BackupError, Result,
+    cipher::RepositoryCipher,
+    faults::FileFault,
+    session::TargetConnection,
+    storage::{RepositoryFile, RepositoryPart},
+};
+
+/// Files of each kind that are tried with a key.
+const MAX_WITNESSES: usize = 4;
+/// An irreducible polynomial: the example in restic's references.
+const SPARE_POLYNOMIAL: u64 = 0x0025_b468_838d_cb75;
+
+/// Returns a configuration with which any repository can be read. Large files are cut elsewhere than with the lost one.
+pub(crate) fn substitute_config() -> ConfigFile {
+    ConfigFile::new(2, rustic_core::Id::random().into(), SPARE_POLYNOMIAL)
+}
+
+impl TargetConnection {
+    /// Returns the key that a password opens. That takes up to 137 MiB, and some tenths of a second for each key file.
+    pub(crate) fn unlock(&self, password: &str) -> Result<MasterKey> {
+        // Only this request has every rclone say why it is refused.
+        let config = self.fetch(RepositoryFile::config(), None)?;
+        self.faults.retain(|file| file.part != RepositoryPart::Config);
+        let keys = self.storage.list(RepositoryPart::Keys)?;
+        for (id, _) in &keys {
+            let Some(bytes) = self.fetch_whole(RepositoryPart::Keys.file(*id))? else { continue };
+            let Ok(file) = serde_json::from_slice::<KeyFile>(&bytes) else { continue };
+            if let Ok(opened) = file.key_from_password(&password) {
+                let mut key = MasterKey::new();
+                (key.encrypt, key.mac.k, key.mac.r) = opened.to_keys();
+                return Ok(key);
+            }
+        }
+        self.check_faults()?;
+        Err(match config {
+            _ if !keys.is_empty() => BackupError::WrongPassword(self.target.to_string()),
+            Some(_) => BackupError::Damaged("it has no key file".to_owned()),
+            None => BackupError::NoRepository(self.target.to_string()),
+        })
+    }
+
+    /// Returns the configuration, or notes its fault. Fails unless the repository is the one that has this key.
+    pub(crate) fn own_config(&self, cipher: &RepositoryCipher) -> Result<Option<ConfigFile>> {
+        let shown = self.target.to_string();
+        let (fault, otherwise) = match self.config() {
+            Ok(Some(sealed)) => match cipher.open_json(&sealed) {
+                Some(config) => return Ok(Some(config)),
+                None => (FileFault::Changed, BackupError::OtherRepository(shown)),
+            },
+            Ok(None) if self.storage.list(RepositoryPart::Keys)?.is_empty() => {
+                return Err(BackupError::NoRepository(shown));
+            }
+            Ok(None) => (FileFault::Unreadable("it was not found".to_owned()), BackupError::NoConfig(shown)),
+            Err(BackupError::BadFile { why, .. }) => (FileFault::Unreadable(why), BackupError::NoConfig(shown)),
+            Err(why) => return Err(why),
+        };
+        for part in [RepositoryPart::Snapshots, RepositoryPart::Index] {
+            for (id, _) in self.storage.list(part)?.into_iter().take(MAX_WITNESSES) {
+                if let Ok(Some(sealed)) = self.storage.read(part.file(id), None)
+                    && cipher.open(&sealed).is_some()
+                {
+                    self.faults.note(RepositoryFile::config(), fault);
+                    return Ok(None);
+                }
+            }
+        }
+        Err(otherwise)
+    }
+}

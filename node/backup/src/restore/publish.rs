@@ -1,0 +1,117 @@
+//! Publishes a snapshot as a new version, without a copy on disk in between.
+
+use std::collections::BTreeSet;
+
+use p2p_node_fs::{Author, Durability, KeyChoice, TreeParent, TreeRequest};
+use p2p_protocol::{
+    catalogue::{ContentKind, Publication, VersionParent},
+    chunker::ChunkerKind,
+};
+
+use super::{
+    BackupRestore, NameRestoral, RestoralKind, choice::ChosenSnapshot, chunks::ChunkBatches, journal::RestoreJournal,
+    tree::SnapshotReader,
+};
+use crate::{BackupError, Result, snapshot::shown, storage::RepositoryPart};
+
+impl BackupRestore<'_> {
+    /// Publishes a snapshot at `path`, or `only` some paths of it. What it lacks comes from the last complete one.
+    pub(super) fn publish(
+        &self,
+        chosen: &ChosenSnapshot<'_>,
+        path: &str,
+        only: Option<&BTreeSet<String>>,
+    ) -> Result<NameRestoral> {
+        let snapshot = chosen.snapshot;
+        let traits = &snapshot.tags.traits;
+        let label = traits.label.clone().unwrap_or_else(|| shown(path).to_owned());
+        let id = match only {
+            Some(only) => RepositoryPart::Snapshots.file_for(format!("{:?}{only:?}", snapshot.id).as_bytes()).id,
+            None => snapshot.id,
+        };
+        let mut journal = RestoreJournal::open(&self.deps.data_dir, id)?;
+        let mut parent = TreeParent::default();
+        match self.current_at(path)? {
+            None => {}
+            // Otherwise what could not be read the last time may have been repaired.
+            Some(existing) if journal.has_made(existing.root) => {
+                if journal.is_complete() && self.is_whole(&existing)? {
+                    let is_complete = snapshot.tags.is_complete;
+                    return Ok(NameRestoral { kind: RestoralKind::Found, is_complete, ..NameRestoral::of(&existing) });
+                }
+            }
+            // A folder that its user has emptied is newer than its snapshot.
+            Some(existing) if chosen.heir.is_none() && self.is_empty(existing.clone())? => {
+                if existing.lineage.writer.is_none() {
+                    parent = TreeParent::Given(VersionParent::Merge(vec![existing]));
+                }
+            }
+            Some(_) => return Err(BackupError::NameInUse(path.to_owned())),
+        }
+        let request = TreeRequest {
+            name: (!path.contains('/')).then(|| path.to_owned()),
+            parent,
+            replicas: Some(traits.copies.max(1)),
+            key: if traits.is_encrypted { KeyChoice::Random } else { KeyChoice::Inherited },
+            preserve: Some(!snapshot.tags.is_plain),
+            ..TreeRequest::default()
+        };
+        let key = journal.key();
+        let (mut transaction, staging) = self.ask(|fs| async move {
+            let is_two_way = request.name.as_ref().is_some_and(|name| fs.two_way_versions(name).is_some());
+            let mut transaction = fs.begin_tree(request, Author::Command).await?;
+            if transaction.key().is_some() && !is_two_way {
+                transaction.take_key(Some(key))?;
+            }
+            let staging = transaction.stage_chunks().await?;
+            Ok((transaction, staging))
+        })?;
+        let chunker = match snapshot.tags.is_plain {
+            // Content without a name is known by the CID that an add has given it.
+            true => ChunkerKind::default(),
+            false => ChunkerKind::for_versions(transaction.key().is_some()),
+        };
+        let top = self.blobs.find(snapshot.tree, &snapshot.path)?;
+        let is_top_lost = top.is_none();
+        let top = if is_top_lost { self.earlier_node(chosen, "")? } else { top };
+        let top = top.ok_or_else(|| BackupError::Damaged(format!("{} cannot be read", shown(&snapshot.path))))?;
+        let earlier = match chosen.last_complete() {
+            Some(complete) if !snapshot.tags.is_complete => self.blobs.find(complete.tree, &complete.path)?,
+            _ => None,
+        };
+        let mut reader =
+            SnapshotReader::new(self, chosen, ChunkBatches::new(self.bridge, staging), &mut journal, chunker)?;
+        if is_top_lost {
+            reader.note_lacking("");
+        }
+        let read = reader.read(&top, earlier.and_then(|top| top.subtree), only)?;
+        if only.is_some() && read.content.size == 0 {
+            journal.finish();
+            return Err(BackupError::NoSnapshot(" with these files".to_owned()));
+        }
+        let kind = match (top.is_dir(), top.is_file()) {
+            (true, _) => ContentKind::Directory,
+            (_, true) => ContentKind::File,
+            _ => ContentKind::Symlink,
+        };
+        transaction.set_staged(read.content.cid, read.attributes.map(|link| link.cid), kind, label);
+        journal.note_root(read.content.cid, read.lacking.is_empty());
+        let receipt = self.ask(|_| async move {
+            read.staging.finish().await?;
+            transaction.commit(Durability::Copies).await
+        })?;
+        // A two-way name draws its own directories.
+        journal.note_root(receipt.publication.root, read.lacking.is_empty());
+        journal.finish();
+        let lacking = [read.lacking, snapshot.lacking.clone()].concat();
+        let is_complete = snapshot.tags.is_complete && lacking.is_empty();
+        Ok(NameRestoral { is_complete, lacking, ..NameRestoral::of(&receipt.publication) })
+    }
+
+    fn is_empty(&self, version: Publication) -> Result<bool> {
+        self.ask(|fs| async move {
+            let top = fs.walk(version).await?;
+            Ok(top.entry().kind == ContentKind::Directory && top.links().await?.is_empty())
+        })
+    }
+}

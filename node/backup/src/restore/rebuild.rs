@@ -1,0 +1,267 @@
+//! Makes the very chunks again that an entry of a snapshot was read from. Each node's stamp tells which cuts and which
+//! form it had.
+
+use bytes::Bytes;
+use p2p_node_fs::{LostLeaf, two_way::STATE_SHARD_BYTES};
+use p2p_protocol::{
+    Chunk,
+    chunker::{Chunker, ChunkerKind, STANDARD_CHUNK_BYTES},
+    dag::{DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata, attribute_name, symlink_with_profile},
+    seal::MAX_CONTENT_BYTES,
+};
+use rustic_core::{Id, TreeId, repofile::Node};
+
+use super::{
+    BackupRestore,
+    chunks::{AttributePart, BATCH_BYTES, ChunkBatches, MAX_DEPTH, internal},
+    journal::{RestoreJournal, RestoredEntry},
+};
+use crate::{
+    Result,
+    form::{hard_link_of, possible_forms, possible_leaf_sizes},
+    node::{attributes_of, has_stamp, link_target},
+};
+
+/// A larger file is read twice, unless its cuts are those of the large file before it.
+const MAX_HELD_BYTES: u64 = 32 << 20;
+
+/// A root that an entry may have had, with those of its chunks that are not handed over yet.
+#[derive(Clone)]
+pub(super) struct PossibleRoot {
+    pub(super) link: DagLink,
+    pub(super) chunks: Vec<Chunk>,
+}
+
+impl From<(Chunk, DagLink)> for PossibleRoot {
+    fn from((chunk, link): (Chunk, DagLink)) -> Self {
+        Self { link, chunks: vec![chunk] }
+    }
+}
+
+pub(super) struct ChunkRebuilder<'a> {
+    restore: &'a BackupRestore<'a>,
+    journal: &'a mut RestoreJournal,
+    pub(super) batches: ChunkBatches,
+    profile: DagProfile,
+    /// The cuts of the last file that had several leaves.
+    proven_cuts: Option<ChunkerKind>,
+    /// Leaves are mostly smaller than blobs.
+    last_blob: Option<(Id, Bytes)>,
+}
+
+impl<'a> ChunkRebuilder<'a> {
+    pub(super) fn new(restore: &'a BackupRestore<'a>, journal: &'a mut RestoreJournal, batches: ChunkBatches) -> Self {
+        let profile = batches.staging.profile();
+        Self { restore, journal, batches, profile, proven_cuts: None, last_blob: None }
+    }
+
+    /// Stores those of the `leaves` that a file has in their places, and returns the others. It reads only their blobs.
+    pub(super) fn leaves(&mut self, node: &Node, mut leaves: Vec<LostLeaf>) -> Result<Vec<LostLeaf>> {
+        leaves.sort_by_key(|leaf| leaf.offset);
+        let starts = self.blob_starts(node)?;
+        let mut left = Vec::new();
+        for leaf in leaves {
+            match self.read(&starts, leaf.offset, leaf.size)?.and_then(|bytes| self.profile.leaf(bytes)) {
+                Some((link, chunk)) if link.cid == leaf.cid => {
+                    self.restore.progress.send_modify(|progress| progress.bytes += leaf.size);
+                    self.batches.add([chunk])?;
+                }
+                _ => left.push(leaf),
+            }
+        }
+        Ok(left)
+    }
+
+    /// Returns a file's blobs with their offsets, as far as those are known.
+    fn blob_starts(&self, node: &Node) -> Result<Vec<(u64, Id)>> {
+        let mut starts = Vec::new();
+        let mut offset = 0;
+        for blob in node.content.iter().flatten() {
+            let Some(size) = self.restore.blobs.size(**blob)? else { break };
+            starts.push((offset, **blob));
+            offset += size;
+        }
+        Ok(starts)
+    }
+
+    fn read(&mut self, starts: &[(u64, Id)], offset: u64, size: u64) -> Result<Option<Bytes>> {
+        let end = offset.saturating_add(size);
+        let first = starts.partition_point(|(start, _)| *start <= offset).saturating_sub(1);
+        let mut bytes = Vec::new();
+        for (start, id) in starts[first..].iter().take_while(|(start, _)| *start < end) {
+            if self.last_blob.as_ref().is_none_or(|(last, _)| last != id) {
+                self.last_blob = self.restore.blobs.read(*id)?.map(|blob| (*id, blob));
+            }
+            let Some((_, blob)) = &self.last_blob else { return Ok(None) };
+            let inside = |at: u64| at.saturating_sub(*start).min(blob.len() as u64) as usize;
+            bytes.extend_from_slice(&blob[inside(offset)..inside(end)]);
+        }
+        Ok(Some(bytes.into()))
+    }
+
+    /// Stores all below an entry. Returns its root, one for each possible form if its stamp does not tell, or none.
+    pub(super) fn entry(&mut self, node: &Node, depth: usize) -> Result<Vec<PossibleRoot>> {
+        // Versions share most of their entries.
+        let key = serde_json::to_string(&node.meta).map_err(internal)?;
+        if let Some(RestoredEntry { content, .. }) = self.journal.find(&key)
+            && self.batches.adopt(content)?
+        {
+            return Ok(vec![PossibleRoot { link: content, chunks: Vec::new() }]);
+        }
+        let made_before = self.batches.made;
+        let mut roots = match (node.subtree, link_target(node)) {
+            (Some(tree), _) if depth < MAX_DEPTH => Vec::from_iter(self.directory(node, tree, depth)?),
+            (None, Some(target)) => {
+                let make = |metadata| symlink_with_profile(&target, metadata, &self.profile).ok().map(Into::into);
+                Vec::from_iter(stamped(node, make))
+            }
+            (None, None) if node.is_file() => self.file(node)?,
+            _ => Vec::new(),
+        };
+        if let [root] = &mut roots[..] {
+            self.batches.add(root.chunks.drain(..))?;
+            if node.is_dir() || self.batches.made - made_before >= BATCH_BYTES {
+                self.journal.note(&key, RestoredEntry { content: root.link, attributes: None });
+            }
+        }
+        Ok(roots)
+    }
+
+    fn directory(&mut self, node: &Node, tree: TreeId, depth: usize) -> Result<Option<PossibleRoot>> {
+        let mut entries = Vec::new();
+        for (name, node) in self.restore.blobs.nodes(tree)?.unwrap_or_default() {
+            let roots = self.entry(&node, depth + 1)?;
+            if roots.is_empty() {
+                return Ok(None);
+            }
+            entries.push((name, roots));
+        }
+        // Files whose form is not recorded are taken to have the same.
+        let forms = entries.iter().map(|(_, roots)| roots.len()).max().unwrap_or(1);
+        let make = |metadata, profile: &DagProfile, form: usize| {
+            let mut builder = DirectoryBuilder::with_profile(metadata, profile.clone());
+            let mut chunks = Vec::new();
+            for (name, roots) in &entries {
+                let root = roots.get(form).or(roots.first())?;
+                builder.add_entry(name.clone(), root.link).ok()?;
+                chunks.extend_from_slice(&root.chunks);
+            }
+            Some(PossibleRoot { link: builder.finish(&mut |chunk| chunks.push(chunk)).ok()?, chunks })
+        };
+        let profiles = [self.profile.clone(), self.profile.clone().with_shard_threshold(STATE_SHARD_BYTES)];
+        let mut layouts = profiles.iter().flat_map(|profile| (0..forms).map(move |form| (profile, form)));
+        Ok(layouts.find_map(|(profile, form)| stamped(node, |metadata| make(metadata, profile, form))))
+    }
+
+    fn file(&mut self, node: &Node) -> Result<Vec<PossibleRoot>> {
+        if node.meta.size < STANDARD_CHUNK_BYTES.into() {
+            let Some(bytes) = self.read(&self.blob_starts(node)?, 0, node.meta.size)? else { return Ok(Vec::new()) };
+            if let Some(root) = stamped(node, |metadata| metadata.inline(bytes.clone(), &self.profile).map(Into::into))
+            {
+                self.restore.progress.send_modify(|progress| progress.bytes += node.meta.size);
+                return Ok(vec![root]);
+            }
+        }
+        for cuts in self.possible_cuts(node) {
+            let is_held = node.meta.size <= MAX_HELD_BYTES;
+            let is_trusted = self.proven_cuts == Some(cuts);
+            let Ok(chunker) = &mut Chunker::new(cuts) else { continue };
+            let mut links = Vec::new();
+            let mut held = Vec::new();
+            let is_whole = self.restore.cut(node, chunker, &self.profile, |link, leaf| {
+                links.push(link);
+                if is_held {
+                    held.push(leaf);
+                } else if is_trusted {
+                    self.batches.add([leaf])?;
+                }
+                Ok(())
+            })?;
+            if !is_whole {
+                break;
+            }
+            let roots = file_roots(node, &links, &self.profile);
+            if roots.is_empty() {
+                continue;
+            }
+            if !is_held && !is_trusted {
+                self.restore.cut(node, chunker, &self.profile, |_, leaf| self.batches.add([leaf]))?;
+            }
+            self.batches.add(held)?;
+            if links.len() > 1 {
+                self.proven_cuts = Some(cuts);
+            }
+            return Ok(roots);
+        }
+        Ok(Vec::new())
+    }
+
+    /// Returns the likeliest first.
+    fn possible_cuts(&self, node: &Node) -> Vec<ChunkerKind> {
+        let is_sealed = self.profile.is_sealed();
+        let mut all = Vec::from_iter(self.proven_cuts);
+        let by_content = if is_sealed { &[][..] } else { &[ChunkerKind::Adaptive, ChunkerKind::FastCdc] };
+        let sizes = possible_leaf_sizes(node).filter(|bytes| !is_sealed || *bytes as usize <= MAX_CONTENT_BYTES);
+        let fixed = sizes.map(|bytes| ChunkerKind::Fixed { bytes });
+        for cuts in [ChunkerKind::default()].iter().chain(by_content).copied().chain(fixed) {
+            if !all.contains(&cuts) {
+                all.push(cuts);
+            }
+        }
+        all
+    }
+
+    /// Makes the attribute tree of an entry, as an add does. It reads no file.
+    pub(super) fn attributes(
+        &self,
+        node: &Node,
+        inherited: Option<(u32, u32)>,
+        depth: usize,
+        made: &mut Vec<Chunk>,
+    ) -> Result<Option<DagLink>> {
+        let mut own = attributes_of(node);
+        own.hard_link = hard_link_of(node);
+        let mut parts = Vec::new();
+        if let Some(tree) = node.subtree
+            && depth < MAX_DEPTH
+        {
+            for (name, node) in self.restore.blobs.nodes(tree)?.unwrap_or_default() {
+                let part = self.attributes(&node, own.owner, depth + 1, made)?;
+                parts.extend(part.map(|link| (attribute_name(&name).into_owned(), link)));
+            }
+        }
+        let parts = (node.is_dir() || depth == 0).then_some(parts);
+        AttributePart { own, parts }.build(node, inherited, &self.profile, made)
+    }
+}
+
+/// Returns the root that has a node's stamp, among those that `make` gives for its possible modes and times.
+fn stamped(node: &Node, make: impl Fn(FileMetadata) -> Option<PossibleRoot>) -> Option<PossibleRoot> {
+    let mut roots = possible_forms(node).into_iter().filter_map(|form| make(form.annotation.metadata));
+    roots.find(|root| has_stamp(node, &root.link.cid))
+}
+
+/// The stamp is that of the root, or of its only part.
+fn file_roots(node: &Node, leaves: &[DagLink], profile: &DagProfile) -> Vec<PossibleRoot> {
+    let build = |metadata| {
+        let mut builder = FileBuilder::with_profile(metadata, profile.clone());
+        let mut chunks = Vec::new();
+        leaves.iter().for_each(|leaf| builder.add_leaf(*leaf, &mut chunks));
+        PossibleRoot { link: builder.finish(&mut chunks), chunks }
+    };
+    let plain = build(FileMetadata::default());
+    let mut roots = Vec::new();
+    for form in possible_forms(node) {
+        let Some((chunk, link)) = form.annotation.wrap(plain.link, profile) else { continue };
+        if has_stamp(node, &link.cid) {
+            // An empty file has no part.
+            return vec![(chunk, link).into()];
+        }
+        let wrapped = PossibleRoot { link, chunks: [&plain.chunks[..], &[chunk]].concat() };
+        roots.push(if form.is_wrapped { wrapped } else { plain.clone() });
+    }
+    match has_stamp(node, &plain.link.cid) {
+        true => roots,
+        false => Vec::from_iter(stamped(node, |metadata| Some(build(metadata)))),
+    }
+}

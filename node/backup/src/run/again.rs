@@ -1,0 +1,90 @@
+//! Stores what snapshots have lost again, from the versions that the network still has of them.
+
+use std::collections::BTreeSet;
+
+use rustic_core::{TreeId, repofile::SnapshotFile};
+
+use super::{BackupRun, DueVersion, RunOutcome, source::PassFindings};
+use crate::{
+    Result,
+    job::BackupJob,
+    lock::{HeldRepositoryLock, LockMode},
+    losses::LossFinder,
+    selection::{BackupSelection, SelectedVersion},
+    session::{IndexedRepository, RepositorySession},
+    snapshot::{SnapshotList, VersionSnapshot},
+    storage::RepositoryPart,
+};
+
+pub(super) struct BrokenSnapshot {
+    pub(super) snapshot: VersionSnapshot,
+    /// The library stores no tree that a parent names, so none of these has lost one.
+    pub(super) parents: Vec<TreeId>,
+}
+
+/// Returns the bytes that it has added. Afterwards the `snapshots` are out of date.
+pub(crate) fn store_again(
+    job: &BackupJob,
+    session: &RepositorySession,
+    selection: &BackupSelection,
+    snapshots: &mut SnapshotList,
+) -> Result<u64> {
+    let lock = session.lock(LockMode::Shared)?;
+    let mut run = BackupRun { job, session, snapshots, whole_trees: BTreeSet::new(), outcome: RunOutcome::default() };
+    let mut index = run.read_index()?;
+    for current in &selection.versions {
+        let mut untried = run.snapshots.of_folder(&current.folder).to_vec();
+        // The newest comes first, and mends most of what the others lack.
+        while let Some(due) = run.next_broken(&index.0, current, &mut untried)? {
+            run.whole_trees.clear();
+            index = run.write(&lock, index, [due].into())?;
+        }
+        run.whole_trees.clear();
+    }
+    Ok(run.outcome.added_bytes)
+}
+
+impl BackupRun<'_> {
+    fn next_broken(
+        &self,
+        repository: &IndexedRepository,
+        current: &SelectedVersion,
+        untried: &mut Vec<VersionSnapshot>,
+    ) -> Result<Option<DueVersion>> {
+        let mut finder = LossFinder::new(self.session, repository);
+        while let Some(snapshot) = untried.pop() {
+            let Some(losses) = finder.below(snapshot.tree)? else { continue };
+            let retained = self.job.fs().retained_with(&current.version).into_iter();
+            let alike = retained.filter(|version| snapshot.tags.traits.describes(version));
+            let Some(version) = alike.min_by_key(|it| it.version.abs_diff(snapshot.tags.version)) else { continue };
+            let parents =
+                if losses.has_lost_trees { self.whole_trees.iter().copied().collect() } else { vec![snapshot.tree] };
+            let selected = SelectedVersion::new(snapshot.path.clone(), version);
+            let mends = Some(BrokenSnapshot { snapshot, parents });
+            return Ok(Some(DueVersion { selected, done: 0, is_retry: false, mends }));
+        }
+        Ok(None)
+    }
+
+    /// Gives a snapshot the `tree` of a new pass, unless that has made its own one whole.
+    pub(super) fn replace(
+        &self,
+        lock: &HeldRepositoryLock,
+        repository: &IndexedRepository,
+        broken: &VersionSnapshot,
+        tree: TreeId,
+        findings: &PassFindings,
+    ) -> Result<()> {
+        let Self { job, session, .. } = *self;
+        let has_all = findings.lacking_count == 0 && !findings.lacks_state;
+        if !has_all || LossFinder::new(session, repository).below(broken.tree)?.is_none() {
+            return Ok(());
+        }
+        let file: SnapshotFile = session.backend.outcome(session.repository.get_file(&broken.id.into()))?;
+        lock.confirm()?;
+        session.save(RepositoryPart::Snapshots, &SnapshotFile { tree, ..file })?;
+        job.note(|ledger| ledger.set_aside.extend([RepositoryPart::Snapshots.file(broken.id)]));
+        session.backend.set_hidden(job.ledger().set_aside);
+        Ok(())
+    }
+}

@@ -1,0 +1,146 @@
+//! Copies of a repository's small files on its writer: the configuration, the keys, and this network's snapshots.
+//!
+//! They follow the target's listing, so a key that `restic key passwd` has removed is never written again.
+
+use std::{collections::BTreeMap, fs, path::PathBuf};
+
+use bytes::Bytes;
+use p2p_node_platform::create_private_directory;
+use rustic_core::{Id, KeyOptions};
+
+use crate::{
+    BackupError, Result,
+    job::BackupJob,
+    keys::substitute_config,
+    session::RepositorySession,
+    storage::{RepositoryFile, RepositoryPart},
+};
+
+pub(crate) const SPARES_DIRECTORY: &str = "spares";
+
+pub(crate) struct SpareFiles<'a> {
+    pub(crate) job: &'a BackupJob,
+    pub(crate) session: &'a RepositorySession,
+}
+
+impl SpareFiles<'_> {
+    fn path(&self, file: RepositoryFile) -> PathBuf {
+        self.job.path(SPARES_DIRECTORY).join(file.to_string())
+    }
+
+    fn load(&self, file: RepositoryFile) -> Option<Bytes> {
+        let bytes = fs::read(self.path(file)).ok()?;
+        let is_whole = match file.part {
+            RepositoryPart::Config => self.session.cipher.open(&bytes).is_some(),
+            part => part.file_for(&bytes) == file,
+        };
+        is_whole.then(|| bytes.into())
+    }
+
+    /// Copies a file unless that is done. A copy that is torn, or cannot be written, is made by the next run.
+    pub(crate) fn keep(&self, file: RepositoryFile) -> Result<()> {
+        if self.load(file).is_none()
+            && let Some(bytes) = self.session.connection.fetch_whole(file)?
+        {
+            let path = self.path(file);
+            let saved = path.parent().map_or(Ok(()), create_private_directory).and_then(|()| fs::write(&path, bytes));
+            if let Err(error) = saved {
+                tracing::debug!(%error, "cannot keep a copy of a backup's file");
+            }
+        }
+        Ok(())
+    }
+
+    fn kept(&self, part: RepositoryPart) -> Vec<Id> {
+        let entries = fs::read_dir(self.job.path(SPARES_DIRECTORY).join(part.name())).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    }
+
+    /// Drops the copies of the files that are not `listed`. Returns whether there were any.
+    fn follow(&self, part: RepositoryPart, listed: &BTreeMap<Id, u32>) -> bool {
+        let gone = self.kept(part).into_iter().filter(|id| !listed.contains_key(id));
+        gone.filter(|id| fs::remove_file(self.path(part.file(*id))).is_ok()).count() > 0
+    }
+
+    /// Writes those of these files again that the target has spoilt.
+    pub(crate) fn mend(&self) -> Result<()> {
+        let config = RepositoryFile::config();
+        if self.job.faults.files().contains(&config) {
+            self.mend_config()?;
+        }
+        self.keep(config)?;
+        self.mend_keys()?;
+        let listed = BTreeMap::from_iter(self.session.storage().list(RepositoryPart::Snapshots)?);
+        self.follow(RepositoryPart::Snapshots, &listed);
+        for file in self.job.ledger().all_suspects() {
+            if file.part == RepositoryPart::Snapshots
+                && let Some(spare) = self.load(file)
+                && self.session.connection.fetch_whole(file)?.is_none()
+            {
+                self.replace(file, spare)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn mend_config(&self) -> Result<()> {
+        let file = RepositoryFile::config();
+        let bytes = match (self.load(file), self.session.connection.check_faults()) {
+            (Some(spare), _) => spare,
+            // The real one may be back at the next run.
+            (None, Err(why @ BackupError::BadFile { .. })) if !self.job.ledger().suspects.contains(&file) => {
+                return Err(why);
+            }
+            (None, _) => self.session.cipher.seal_json(&substitute_config())?,
+        };
+        self.replace(file, bytes)?;
+        self.session.connection.check_faults()
+    }
+
+    fn mend_keys(&self) -> Result<()> {
+        let part = RepositoryPart::Keys;
+        let mut listed = BTreeMap::from_iter(self.session.storage().list(part)?);
+        // restic removes no last key.
+        if listed.is_empty() {
+            listed.extend(self.kept(part).into_iter().map(|id| (id, 0)));
+        }
+        if self.follow(part, &listed) {
+            // The check shows whether this machine's password was among them.
+            self.job.note(|ledger| ledger.drilled_at = None);
+        }
+        for file in listed.keys().map(|id| part.file(*id)) {
+            match (self.session.connection.fetch_whole(file)?, self.load(file)) {
+                (Some(_), _) => self.keep(file)?,
+                (None, Some(spare)) => self.replace(file, spare)?,
+                (None, None) => {}
+            }
+        }
+        let faulty = self.job.faults.files();
+        let has_none = listed.keys().all(|id| faulty.contains(&part.file(*id)));
+        let ledger = self.job.ledger();
+        if has_none && !ledger.needs_password && (listed.is_empty() || ledger.is_repair_due()) {
+            let added = self.session.repository.add_key(&self.job.settings.password, &KeyOptions::default());
+            self.keep(part.file(*self.session.backend.outcome(added)?))?;
+        }
+        Ok(())
+    }
+
+    /// A target that refuses keeps the fault, and still gets new snapshots.
+    fn replace(&self, file: RepositoryFile, bytes: Bytes) -> Result<()> {
+        let storage = self.session.storage();
+        let written = match storage.write(file, vec![bytes.clone()]) {
+            // restic's server overwrites nothing.
+            Err(BackupError::Refused { .. }) => storage.remove(file).and_then(|()| storage.write(file, vec![bytes])),
+            written => written,
+        };
+        match written {
+            Ok(()) => {
+                tracing::warn!("wrote the file {file} of the backup {} again", self.job.name);
+                self.job.faults.retain(|other| *other != file);
+                Ok(())
+            }
+            Err(BackupError::Refused { .. }) => Ok(()),
+            Err(why) => Err(why),
+        }
+    }
+}

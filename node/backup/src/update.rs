@@ -1,0 +1,78 @@
+//! All that `backup run` does, in its order: repairs, writes and thins.
+
+use crate::{
+    BackupError, Result, RunOutcome,
+    faults::take_left_suspects,
+    job::BackupJob,
+    lock::remove_unreadable_locks,
+    prune::{note_ages, thin},
+    repair, run,
+    snapshot::SnapshotList,
+    spares::SpareFiles,
+    storage::RepositoryPart,
+};
+
+/// Mending one file can reveal the next: a snapshot, then its index, then its trees.
+const MAX_ATTEMPTS: usize = 5;
+
+/// Damage that it comes across is repaired at once.
+pub(crate) fn update(job: &BackupJob) -> Result<RunOutcome> {
+    take_left_suspects(job);
+    let mut attempts = 1;
+    loop {
+        let outcome = attempt(job);
+        let has_found_more = job.note_damage(&outcome);
+        if !has_found_more || !matches!(outcome, Err(BackupError::Damaged(_))) || attempts == MAX_ATTEMPTS {
+            return outcome;
+        }
+        attempts += 1;
+    }
+}
+
+fn attempt(job: &BackupJob) -> Result<RunOutcome> {
+    let repairs = job.ledger().is_repair_due();
+    if repairs {
+        job.clear_cache();
+    }
+    let mut session = job.open()?;
+    let has_substitute_config = !job.faults.files().is_empty();
+    SpareFiles { job, session: &session }.mend()?;
+    if has_substitute_config {
+        session = job.open()?;
+    }
+    let session = &session;
+    job.deps.check_server(&session.connection)?;
+    remove_unreadable_locks(job, session)?;
+    if repairs {
+        repair::set_damage_aside(job, session)?;
+    }
+    let read_snapshots = || {
+        let snapshots = SnapshotList::read(session)?;
+        job.forget_known_faults();
+        // Their spare copies have been tried.
+        let tried = job.ledger().all_suspects();
+        job.faults.retain(|file| !file.needs_spare() || !tried.contains(file));
+        session.connection.check_faults().map(|()| snapshots)
+    };
+    let mut snapshots = read_snapshots()?;
+    let selection = job.selection(&snapshots)?;
+    let mut mended_bytes = 0;
+    if repairs {
+        mended_bytes = run::store_again(job, session, &selection, &mut snapshots)?;
+        snapshots = read_snapshots()?;
+    }
+    let mut outcome = run::run(job, session, &selection, &mut snapshots)?;
+    outcome.added_bytes += mended_bytes;
+    note_ages(job, &snapshots);
+    for own in snapshots.folders_of(job.deps.network()).flatten() {
+        SpareFiles { job, session }.keep(RepositoryPart::Snapshots.file(own.id))?;
+    }
+    session.connection.check_faults()?;
+    if repairs {
+        repair::conclude(job, session)?;
+    }
+    match thin(job, session, &snapshots) {
+        Ok(()) | Err(BackupError::Locked { .. } | BackupError::UnreadableLock(_)) => Ok(outcome),
+        Err(why) => Err(why),
+    }
+}

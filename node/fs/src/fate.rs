@@ -1,0 +1,78 @@
+//! What has become of a folder that something outside the network remembers.
+
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Cid,
+    catalogue::{EntrySubject, Publication, Timeline},
+};
+
+use crate::{Fs, anchor::origins};
+
+/// A version of a name, as it was written down.
+#[derive(Clone, Debug)]
+pub struct FolderTrace {
+    /// The name at that time, in any Unicode form.
+    pub name: String,
+    /// See [`origin_of`](Self::origin_of). Without it, any folder of that name will do, and a stored one first.
+    pub origin: Option<String>,
+    /// The version's number.
+    pub version: u64,
+}
+
+/// Where a folder is now.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum FolderFate {
+    /// With its current version, which may have another name.
+    Stored(Box<Publication>),
+    /// This machine has its removal.
+    Removed,
+    /// This machine has not heard of it, or of the name that it was given.
+    Unknown,
+}
+
+impl FolderTrace {
+    /// Returns a text that tells a version's folder from its namesakes.
+    pub fn origin_of(version: &Publication) -> String {
+        origins(version).next().unwrap_or_default()
+    }
+
+    fn is_in(&self, line: &Timeline) -> bool {
+        let is_related = |version| self.origin.as_ref().is_none_or(|own| origins(version).any(|other| other == *own));
+        line.versions().iter().any(|version| version.version >= self.version && is_related(version))
+    }
+}
+
+impl Fs {
+    /// Follows a folder through its renames.
+    #[boxed]
+    pub async fn fate_of(&self, trace: &FolderTrace) -> FolderFate {
+        let forms = p2p_node_util::plain_text::unicode_forms(&trace.name);
+        let shared = Vec::from_iter(forms.iter().map(|name| self.writable(name)));
+        let lines = shared.iter().flat_map(|shared| shared.timelines()).filter(|line| trace.is_in(line));
+        let found = lines.min_by_key(|line| !line.is_active());
+        let Some(line) = found else { return FolderFate::Unknown };
+        let last = if line.is_active() { Some(line.clone()) } else { self.last_of_renames(line).await };
+        match last {
+            Some(last) if last.is_active() => FolderFate::Stored(last.current().clone().into()),
+            Some(_) => FolderFate::Removed,
+            None => FolderFate::Unknown,
+        }
+    }
+
+    /// Like [`fate_of`](Self::fate_of), for content without a name.
+    pub fn fate_of_content(&self, root: Cid) -> FolderFate {
+        let shared = self.deps.catalogue.shared(&EntrySubject::Root(root));
+        match shared.active().find(|line| self.may_change(line.current())) {
+            Some(line) => FolderFate::Stored(line.current().clone().into()),
+            None if shared.timelines().is_empty() => FolderFate::Unknown,
+            None => FolderFate::Removed,
+        }
+    }
+
+    /// Returns the versions with content that the timeline of `version` retains.
+    pub fn retained_with(&self, version: &Publication) -> Vec<Publication> {
+        let shared = self.deps.catalogue.shared(&version.subject());
+        let Some(line) = shared.timeline_of(version) else { return Vec::new() };
+        line.versions().iter().cloned().chain(self.snapshots(line)).filter(Publication::is_content).collect()
+    }
+}
