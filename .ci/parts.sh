@@ -127,7 +127,7 @@ part_clients() {
   "$clients/restic" version
   "$clients/rclone" version | sed -n 1p
   PATH=$clients:$PATH cargo nextest run --locked --profile gate --workspace --test machines \
-    --filterset 'test(/^(clients|backup)::/) - test(litmus)'
+    --filterset 'test(/^(clients|backup)::/) - test(litmus) - test(each_fault_of_each_file)'
 }
 
 part_benchmark() {

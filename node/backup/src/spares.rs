@@ -125,12 +125,24 @@ impl SpareFiles<'_> {
         Ok(())
     }
 
+    fn remove_and_write(&self, file: RepositoryFile, bytes: Bytes) -> Result<()> {
+        let storage = self.session.storage();
+        // The key may be whole after all. A twin with a line break opens the repository if this ends halfway.
+        let twin_bytes = [&bytes[..], b"\n"].concat();
+        let twin = (file.part == RepositoryPart::Keys).then(|| file.part.file_for(&twin_bytes));
+        if let Some(twin) = twin {
+            storage.write(twin, vec![twin_bytes.into()])?;
+        }
+        storage.remove(file)?;
+        storage.write(file, vec![bytes])?;
+        twin.map_or(Ok(()), |twin| storage.remove(twin))
+    }
+
     /// A target that refuses keeps the fault, and still gets new snapshots.
     fn replace(&self, file: RepositoryFile, bytes: Bytes) -> Result<()> {
-        let storage = self.session.storage();
-        let written = match storage.write(file, vec![bytes.clone()]) {
+        let written = match self.session.storage().write(file, vec![bytes.clone()]) {
             // restic's server overwrites nothing.
-            Err(BackupError::Refused { .. }) => storage.remove(file).and_then(|()| storage.write(file, vec![bytes])),
+            Err(BackupError::Refused { .. }) => self.remove_and_write(file, bytes),
             written => written,
         };
         match written {

@@ -565,3 +565,29 @@ fn older_cuts_make_no_conflict_and_an_upgrade_sends_nothing_again() {
     old.run("verify").ok();
     assert!(old.node.status()["disk_bytes"].as_u64() < Some(before / 2), "the scrub compresses");
 }
+
+#[test]
+#[ignore = "run by scripts/upgrade.sh"]
+fn backup_of_the_last_release_mends_a_name_and_follows_its_rename() {
+    let founder = last_release().daemon().environment("P2P_NODE_JOIN", "");
+    let setup = "mkdir -p old/a; echo 1 >old/a/sector-is-fine; echo 2 >old/deleted; echo secret >password";
+    let mut home = UserHome::new(founder.start(), setup);
+    let add = "backup add usb usb --password-file password";
+    for line in ["add --preserve --name old old", add, "backup run usb", "rm old/deleted", "backup run usb"] {
+        home.run(line).ok();
+    }
+    home.node.terminate();
+    home.shell(&format!("LC_ALL=C sed -i s/sector-is-fine/sector-is-gone/ {}/segments/*", utf8(home.node.data_dir())));
+    home.node.restart_with_program(NODE);
+    let restore = "backup restore usb --password-file password";
+    assert!(home.text(restore).contains("is mended"));
+    assert_eq!(home.text("cat old/a/sector-is-fine"), "1");
+
+    for line in ["mv old new", "backup run usb"] {
+        home.run(line).ok();
+        assert_eq!(home.fields("backup prune usb", &["snapshots"]), ["0"]);
+    }
+    assert_eq!(home.fields(restore, &["name", "existed"]), ["new true"]);
+    home.run("rm new").ok();
+    assert_eq!(home.fields("backup prune usb", &["snapshots", "names"]), [r#"3 ["new"]"#]);
+}

@@ -30,24 +30,25 @@ impl BackupRestore<'_> {
             None => snapshot.id,
         };
         let mut journal = RestoreJournal::open(&self.deps.data_dir, id)?;
-        let mut parent = TreeParent::default();
-        match self.current_at(path)? {
-            None => {}
-            // Otherwise what could not be read the last time may have been repaired.
+        let parent = match self.current_at(path)? {
+            None => TreeParent::default(),
             Some(existing) if journal.has_made(existing.root) => {
                 if journal.is_complete() && self.is_whole(&existing)? {
                     let is_complete = snapshot.tags.is_complete;
                     return Ok(NameRestoral { kind: RestoralKind::Found, is_complete, ..NameRestoral::of(&existing) });
                 }
+                // What could not be read the last time may have been repaired.
+                TreeParent::default()
             }
             // A folder that its user has emptied is newer than its snapshot.
             Some(existing) if chosen.heir.is_none() && self.is_empty(existing.clone())? => {
-                if existing.lineage.writer.is_none() {
-                    parent = TreeParent::Given(VersionParent::Merge(vec![existing]));
+                match existing.lineage.writer {
+                    Some(_) => TreeParent::default(),
+                    None => TreeParent::Given(VersionParent::Merge(vec![existing])),
                 }
             }
             Some(_) => return Err(BackupError::NameInUse(path.to_owned())),
-        }
+        };
         let request = TreeRequest {
             name: (!path.contains('/')).then(|| path.to_owned()),
             parent,
