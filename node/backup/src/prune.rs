@@ -115,8 +115,9 @@ fn try_prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
         // What could not be read may be back, and so may a machine that has it.
         job.note(|ledger| ledger.damage.get_or_insert_default().is_repair_due = true);
         update(job)?;
-        if job.ledger().unmendable.is_subset(&named) {
-            lost = job.ledger().lost;
+        let now = job.ledger();
+        if now.unmendable.is_subset(&named) && now.lost.iter().all(|what| lost.contains(what)) {
+            lost = now.lost;
             drop_unmendable(job, &job.open()?)?;
         }
     }
@@ -152,12 +153,15 @@ fn may_have_moved_files(job: &BackupJob, session: &RepositorySession) -> Result<
 
 /// Returns the snapshots that a prune removes, and the names that lose all of theirs.
 fn doomed(job: &BackupJob, snapshots: &SnapshotList) -> Result<(BTreeSet<Id>, Vec<String>)> {
-    let removed = job.selection(snapshots)?.removed;
+    let selection = job.selection(snapshots)?;
+    let lacking = job.ledger().lacking;
+    // A removed folder may have been moved into the part that the last run could not read.
+    let has_gaps = selection.versions.iter().any(|selected| lacking.contains_key(selected.shown()));
     let mut doomed = expired(job, snapshots);
     let mut names = Vec::new();
     // Otherwise it may have been restored or renamed without this machine's knowledge.
-    if job.fs().knows_all_names() {
-        for all in removed.iter().map(|folder| snapshots.of_folder(folder)) {
+    if job.fs().knows_all_names() && !has_gaps {
+        for all in selection.removed.iter().map(|folder| snapshots.of_folder(folder)) {
             names.extend(all.last().map(|last| shown(&last.path).to_owned()));
             doomed.extend(all.iter().map(|snapshot| snapshot.id));
         }
