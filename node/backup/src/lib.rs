@@ -18,6 +18,7 @@ mod job;
 mod keys;
 mod lock;
 mod losses;
+mod moved;
 mod node;
 mod packs;
 mod place;

@@ -13,10 +13,10 @@ use crate::{
     job::BackupJob,
     lock::{HeldRepositoryLock, LockMode, remove_unreadable_locks},
     losses::check_trees,
+    moved::{may_have_moved_files, moved_folders},
     packs::survey,
     repair::drop_unmendable,
     retention::{AgedSnapshot, DAY_SECONDS, local_day, retained},
-    run::current_tree,
     session::RepositorySession,
     snapshot::{SnapshotList, shown},
     storage::RepositoryPart,
@@ -123,36 +123,34 @@ fn try_prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
     }
     let mut session = job.open()?;
     session.check_deletions()?;
+    let mut moved = BTreeSet::new();
     if mode == PruneMode::DryRun && !lost.is_empty() {
         // The library plans nothing while a blob is missing.
-        let (doomed, names) = doomed(job, &SnapshotList::read(&session)?)?;
+        let (doomed, names) = doomed(job, &SnapshotList::read(&session)?, &moved)?;
         return Ok(PruneOutcome { snapshots: doomed.len() as u64, names, lost, freed_bytes: 0 });
     }
     if mode == PruneMode::Remove {
         remove_unreadable_locks(job, &session)?;
         if may_have_moved_files(job, &session)? {
-            match update(job) {
-                Ok(_) | Err(BackupError::Full { .. }) => session = job.open()?,
-                Err(why) => return Err(why),
+            let is_full = match update(job) {
+                Err(BackupError::Full { .. }) => true,
+                updated => updated.map(|_| false)?,
+            };
+            session = job.open()?;
+            if is_full {
+                moved = moved_folders(job, &session)?;
             }
         }
     }
-    let pruned = prune_in(job, &session, mode);
+    let pruned = prune_in(job, &session, mode, &moved);
     if mode == PruneMode::Remove {
         session.try_to_keep_reserve();
     }
     Ok(PruneOutcome { lost, ..pruned? })
 }
 
-/// Returns whether the files of a removed folder may be in a version that has no snapshot yet.
-fn may_have_moved_files(job: &BackupJob, session: &RepositorySession) -> Result<bool> {
-    let snapshots = SnapshotList::read(session)?;
-    let selection = job.selection(&snapshots)?;
-    Ok(!selection.removed.is_empty() && selection.versions.iter().any(|it| current_tree(&snapshots, it).is_none()))
-}
-
-/// Returns the snapshots that a prune removes, and the names that lose all of theirs.
-fn doomed(job: &BackupJob, snapshots: &SnapshotList) -> Result<(BTreeSet<Id>, Vec<String>)> {
+/// Returns the snapshots that a prune removes, and the names that lose all of theirs. The `moved` folders stay.
+fn doomed(job: &BackupJob, snapshots: &SnapshotList, moved: &BTreeSet<String>) -> Result<(BTreeSet<Id>, Vec<String>)> {
     let selection = job.selection(snapshots)?;
     let lacking = job.ledger().lacking;
     // A removed folder may have been moved into the part that the last run could not read.
@@ -161,7 +159,7 @@ fn doomed(job: &BackupJob, snapshots: &SnapshotList) -> Result<(BTreeSet<Id>, Ve
     let mut names = Vec::new();
     // Otherwise it may have been restored or renamed without this machine's knowledge.
     if job.fs().knows_all_names() && !has_gaps {
-        for all in selection.removed.iter().map(|folder| snapshots.of_folder(folder)) {
+        for all in selection.removed.difference(moved).map(|folder| snapshots.of_folder(folder)) {
             names.extend(all.last().map(|last| shown(&last.path).to_owned()));
             doomed.extend(all.iter().map(|snapshot| snapshot.id));
         }
@@ -170,12 +168,17 @@ fn doomed(job: &BackupJob, snapshots: &SnapshotList) -> Result<(BTreeSet<Id>, Ve
     Ok((doomed, names))
 }
 
-fn prune_in(job: &BackupJob, session: &RepositorySession, mode: PruneMode) -> Result<PruneOutcome> {
+fn prune_in(
+    job: &BackupJob,
+    session: &RepositorySession,
+    mode: PruneMode,
+    moved: &BTreeSet<String>,
+) -> Result<PruneOutcome> {
     let lock = match mode {
         PruneMode::DryRun => session.lock_if_writable()?,
         PruneMode::Remove => Some(session.lock(LockMode::Exclusive)?),
     };
-    let (doomed, names) = doomed(job, &check_listings(job, session)?)?;
+    let (doomed, names) = doomed(job, &check_listings(job, session)?, moved)?;
     let plan = plan(session, &doomed, Repacking::Some)?;
     let sizes = plan.stats.size_sum();
     let freed_bytes = sizes.remove + sizes.repackrm + plan.stats.size_unref;

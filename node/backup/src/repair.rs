@@ -20,7 +20,7 @@ use crate::{
     record::BackupDamage,
     retention::local_day,
     session::RepositorySession,
-    snapshot::{STATE_DIRECTORY, SnapshotList},
+    snapshot::{MAX_LISTED, STATE_DIRECTORY, SnapshotList},
     storage::{RepositoryFile, RepositoryPart},
 };
 
@@ -134,6 +134,10 @@ pub(crate) fn conclude(job: &BackupJob, session: &RepositorySession) -> Result<(
         }
     }
     named.extend(paths.iter().take(MAX_NAMED).map(|(path, time)| format!("{path} as of {}", local_day(*time))));
+    if paths.len() > MAX_NAMED {
+        let bound = if paths.len() < MAX_LISTED { "" } else { "at least " };
+        named.push(format!("{bound}{} more", paths.len() - MAX_NAMED));
+    }
     if unmendable.is_empty() && snapshots.unreadable.is_empty() {
         lock.confirm()?;
         delete_set_aside(job, session, &[RepositoryPart::Index, RepositoryPart::Data])?;

@@ -51,12 +51,27 @@ impl Fs {
         let lines = shared.iter().flat_map(|shared| shared.timelines()).filter(|line| trace.is_in(line));
         let found = lines.min_by_key(|line| !line.is_active());
         let Some(line) = found else { return FolderFate::Unknown };
+        let renamed = self.renamed_before_reuse(line, trace.version);
+        let line = renamed.as_ref().unwrap_or(line);
         let last = if line.is_active() { Some(line.clone()) } else { self.last_of_renames(line).await };
         match last {
             Some(last) if last.is_active() => FolderFate::Stored(last.current().clone().into()),
             Some(_) => FolderFate::Removed,
             None => FolderFate::Unknown,
         }
+    }
+
+    /// Returns the timeline that a folder went to after its `version`, if `line` has only taken its place. A name that
+    /// has left the trash gives its origin to the next folder.
+    fn renamed_before_reuse(&self, line: &Timeline, version: u64) -> Option<Timeline> {
+        let catalogue = &self.deps.catalogue;
+        let notes = catalogue.rename_entries(line).into_iter().flat_map(|entry| catalogue.current_with_name(&entry));
+        let note = notes.filter(|note| !catalogue.is_excluded(&note.publisher)).max_by_key(|note| note.version)?;
+        let last_before = note.lineage.snapshot_of?;
+        if version > last_before || line.versions().iter().any(|old| old.version <= last_before) {
+            return None;
+        }
+        self.writable(&note.label).timeline_of(&note).filter(|renamed| renamed.is_active()).cloned()
     }
 
     /// Like [`fate_of`](Self::fate_of), for content without a name.

@@ -59,32 +59,40 @@ const LAST_DISK: &str = r#"
     : >disk/data/network.toml
     LC_ALL=C sed -i s/sector-is-fine/sector-is-gone/ disk/data/segments/*.seg"#;
 
-/// Keeps the printed password, and lets the house burn before the restore: only the disk is left.
-const FIRE: &str = r#"
-    mkdir -p media/usb
-    p2p-node() {
-        if [ "$1 $2 $#" = "backup restore 5" ]; then rm -r Documents; export P2P_NODE_DATA_DIR=$NEW_NETWORK; fi
-        if [ "$1 $2 $#" != "backup add 4" ]; then command p2p-node "$@"; return; fi
-        command p2p-node "$@" | sed -n 's/^  Password  //p' >password.txt
-    }"#;
-
-/// Leaves a new NAS that knows the name `Photos` from a laptop, and the backup of the dead one.
-const DEAD_DISK: &str = r#"
+/// Starts a NAS. `lose_nas NAME` leaves a new one, which knows that name from a laptop and has none of its files.
+const MORTAL_NAS: &str = r#"
     export P2P_NODE_LISTEN=/ip4/127.0.0.1/tcp/0 P2P_NODE_NO_MDNS=true P2P_NODE_HTTP=off P2P_NODE_REPLICAS=1
     start() {
         export P2P_NODE_DATA_DIR=~/$1
         timeout 300 p2p-node daemon --label "$@" >$1.ready 2>>daemon.log &
         until [ -s $1.ready ]; do kill -0 $!; sleep 0.1; done
     }
-    wait_for_name() { until p2p-node history Photos; do kill -0 $!; sleep 0.1; done; }
+    wait_for_name() { until p2p-node ls | grep $1; do kill -0 $!; sleep 0.1; done; }
+    lose_nas() {
+        start laptop --role light --join $(p2p-node network code); wait_for_name $1
+        p2p-node --data-dir nas stop
+        start new --join $(p2p-node network code); wait_for_name $1
+    }
     trap 'kill $(jobs -pr); wait' EXIT
-    mkdir -p media/usb; echo secret >password.txt
-    start nas
+    mkdir -p media/usb
+    start nas"#;
+
+/// Keeps the printed password. The first restore follows the loss of the NAS, and the second that of all machines.
+const FIRE: &str = r#"
+    p2p-node() {
+        case "$1 $2 $#" in
+            "backup add 4") command p2p-node "$@" | sed -n 's/^  Password  //p' >password.txt ;;
+            "backup restore 7") lose_nas Documents; command p2p-node "$@" >said; grep "is mended" said ;;
+            "backup restore 5") rm -r Documents; start heir; command p2p-node "$@" ;;
+            *) command p2p-node "$@" ;;
+        esac
+    }"#;
+
+const DEAD_DISK: &str = r#"
+    echo secret >password.txt
     p2p-node add --name Photos holiday
     p2p-node backup add usb media/usb/backup --password-file password.txt; p2p-node backup run usb
-    start laptop --role light --join $(p2p-node network code); wait_for_name
-    p2p-node --data-dir nas stop
-    start new --join $(p2p-node network code); wait_for_name"#;
+    lose_nas Photos"#;
 
 /// A lab of which one machine has died. Each line runs on the machine that the comment above it names.
 const LAB: &str = r#"
@@ -197,7 +205,7 @@ fn run(page: &str, script: &str) -> Result<(), String> {
     symlink(NODE.0, work.join("bin/p2p-node")).expect("link the program");
     let script = script.replace("127.0.0.1:4280", &DriveClient::new(&cluster[0]).address.to_string());
     let script = script.replace("/media/usb", "~/media/usb");
-    let new_network = before.contains("NEW_NETWORK").then(|| crate::backup::founder().start());
+    let nas = if before.contains("lose_nas") { MORTAL_NAS } else { "" };
     let mut shell = local_command("bash", &work.join("home"));
     // restic would ask for its password on a terminal.
     shell
@@ -206,8 +214,7 @@ fn run(page: &str, script: &str) -> Result<(), String> {
         .envs(std::env::var_os("TZ").map(|zone| ("TZ", zone)));
     shell.env("P2P_NODE_DATA_DIR", cluster[0].data_dir());
     shell.envs(cluster.nodes.get(1).map(|other| ("OTHER", other.data_dir())));
-    shell.envs(new_network.as_ref().map(|machine| ("NEW_NETWORK", machine.data_dir())));
-    shell.args(["-ec", &format!("PATH=$TMPDIR/bin:$PATH\n{HOME}\n{before}\nset -x\n{script}{after}")]);
+    shell.args(["-ec", &format!("PATH=$TMPDIR/bin:$PATH\n{HOME}\n{nas}\n{before}\nset -x\n{script}{after}")]);
     CommandOutput::run(shell).ok();
     Ok(())
 }

@@ -44,7 +44,8 @@ async fn run(home: &mut Household, machine: Machine, line: &str) {
 
 async fn try_run(home: &mut Household, machine: Machine, line: &str) -> crate::client::Answer<String> {
     let directory = home.machines.home(machine, "").display().to_string();
-    let words = Vec::from_iter(line.split(' ').map(|word| word.replace("~/", &directory)));
+    let words = shlex::split(line).expect("balanced quotes");
+    let words = Vec::from_iter(words.iter().map(|word| word.replace("~/", &directory)));
     user(home, machine).run(machine, &Vec::from_iter(words.iter().map(String::as_str))).await
 }
 

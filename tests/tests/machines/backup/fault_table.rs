@@ -152,10 +152,15 @@ impl FaultBench {
     fn meet(&self, command: &str, object: &str, fault: RepositoryFault) {
         use RepositoryFault::{Brief, Damaged, Full, ReadOnly, Undelivered};
         let home = &self.writer;
+        let refuses_writes = matches!(fault, Full | ReadOnly);
+        if refuses_writes {
+            home.run("add --name news password").ok();
+        }
         let said = home.run(&format!("backup {command} usb"));
         let is_harmless = object.is_empty() || object.starts_with("locks");
         match command {
             "verify" => assert_eq!(said.code == 0, is_harmless, "{}", said.stderr),
+            _ if refuses_writes => assert!(said.code != 0, "{}", said.text()),
             // Only reading everything shows the other faults.
             "run" if !matches!(fault, Damaged | Undelivered | Brief) => {
                 said.ok();
@@ -164,8 +169,13 @@ impl FaultBench {
             _ => {}
         }
         if matches!(fault, Brief | Full | ReadOnly) {
-            assert_eq!(home.fields("backup", &["state"]), ["ok"], "that is no damage");
+            assert_ne!(home.fields("backup", &["state"]), ["damaged"]);
             *self.server.faults() = ServerFaults::default();
+        }
+        if refuses_writes {
+            home.run("backup run usb").ok();
+            restic(home, "usb", "dump --no-lock --path /news latest /news | cmp - password");
+            home.run("rm --now news").ok();
         }
         let found = home.run("backup verify usb");
         if found.code != 0 {

@@ -9,6 +9,8 @@ pub fn trials() -> Vec<Trial> {
     vec![
         trial("snapshots_follow_a_rename_and_not_the_next_folder_of_that_name", renames),
         trial("folder_that_is_moved_into_another_stays_in_it_through_a_prune", moved),
+        trial("prune_of_a_full_target_tells_a_moved_folder_from_a_deleted_one", moved_while_full),
+        trial("prune_gives_up_no_loss_that_was_not_named_or_counted", further_loss),
         trial("empty_folder_of_a_new_network_hides_nothing_and_is_filled", new_machine),
         trial("file_that_cannot_be_stored_again_is_named_and_only_a_prune_drops_it", unmendable),
         trial("target_that_refuses_deletions_is_mended_and_goes_on", append_only),
@@ -62,6 +64,45 @@ fn moved() -> Result<(), String> {
     assert!(home.text("backup run usb").contains("It leaves out 1 item that was encrypted without a name."));
     run_all(&home, &["mv Pictures Media/", "backup prune usb"]);
     assert_eq!(restic(&home, "usb", "dump latest /Media/Pictures/kept"), "kept");
+    Ok(())
+}
+
+fn moved_while_full() -> Result<(), String> {
+    let home = with_pictures();
+    run_all(&home, &["mkdir Media", "add --name other other"]);
+    let server = FaultyServer::start(&home.path("usb"));
+    back_up(&home, &server.address);
+    server.faults().upload_status = Some(507);
+    server.faults().takes_locks = true;
+    run_all(&home, &["mv Pictures Media/", "rm Media/Pictures/kept", "rm other"]);
+    // This server does not even take the new index.
+    assert!(home.run("backup prune usb").stderr.contains("is full"));
+    let listed = restic(&home, "usb", "snapshots");
+    assert!(listed.contains("/Pictures") && !listed.contains("/other"), "{listed}");
+    server.faults().upload_status = None;
+    assert_eq!(home.fields("backup prune usb", &["names"]), [r#"["Pictures"]"#]);
+    restic(&home, "usb", "dump --path /Media latest /Media/Pictures/deleted | cmp - Pictures/deleted");
+    Ok(())
+}
+
+fn further_loss() -> Result<(), String> {
+    let home = with_pictures();
+    home.shell("for n in $(seq 24); do cp Pictures/deleted Pictures/$n; done");
+    tree::write_random(&home.path("other/film"), 2, MIB / 8);
+    run_all(&home, &["add --name Pictures Pictures", "add --name other other"]);
+    back_up(&home, "usb");
+    home.shell("rm Pictures/deleted Pictures/[0-9]* other/film");
+    run_all(&home, &["add --keep 1 --name Pictures Pictures", "add --keep 1 --name other other", "backup run usb"]);
+    damage_largest_pack(&home);
+    home.run("backup verify usb").expect_code(1);
+    let said = home.run("backup run usb").ok().stderr;
+    assert!(said.contains("5 more"), "{said}");
+
+    home.shell("rm $(ls -S usb/data/*/* | sed -n 2p)");
+    home.run("backup prune usb").expect_code(1);
+    assert!(restic(&home, "usb", "find film").contains("/other/film"));
+    assert!(home.text("backup prune usb --dry-run").contains("6 more"));
+    run_all(&home, &["backup prune usb", "backup verify usb"]);
     Ok(())
 }
 

@@ -119,6 +119,8 @@ async fn a_newer_version_is_mended_where_it_can_be_and_no_file_is_replaced() {
     for line in ["mv films/old films/moved", "forget films --before now", "mv films movies"] {
         run(&mut home, NAS, line).await;
     }
+    // The next folder called `films` then gets the origin of this one.
+    home.wait_for_empty_trash().await;
     home.machines.store(NAS).damage(b"rotting");
     let lines = restore(&home, NAS).await;
     assert!(lines[0].mended && lines[0].name == "movies", "{lines:?}");
@@ -136,6 +138,48 @@ async fn a_newer_version_is_mended_where_it_can_be_and_no_file_is_replaced() {
     let aside = home.on(NAS).tree("movies (restored)").await.expect("it is stored");
     assert_eq!(aside, [("twin".to_owned(), "a sound film".to_owned())].into());
     home.on(NAS).cat("movies/twin").await.expect_err("the older one has not taken its place");
+
+    for line in ["rm movies/twin", "mv 'movies (restored)/twin' movies/", "verify movies"] {
+        run(&mut home, NAS, line).await;
+    }
+    home.wait_for_file("movies/twin", "a sound film").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_is_newer_than_the_backup_comes_from_its_folder_or_gives_way_to_the_restored_one() {
+    let mut home = with_one_copy().await;
+    home.write(DESK, "letters/first", "first");
+    run(&mut home, DESK, "sync ~/letters --replicas 1").await;
+    run(&mut home, NAS, "add ~/films --name films").await;
+    add_backup(&mut home, NAS).await;
+    run(&mut home, NAS, "backup rm usb").await;
+    home.put(NAS, "films/later", "later").await;
+    home.write(DESK, "letters/second", "second");
+    run(&mut home, DESK, "sync ~/letters").await;
+    replace_nas(&mut home).await;
+
+    let line = restore(&home, DESK).await.remove(0);
+    assert!(line.still_lost && line.lacking.is_empty(), "{line:?}");
+    run(&mut home, DESK, "sync letters --resume").await;
+    for line in ["rm films", "mv 'films (restored)' films", "verify films"] {
+        run(&mut home, NAS, line).await;
+    }
+    home.wait_for_file("letters/second", "second").await;
+    home.wait_for_file("films/old/bad", "a rotting film").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prune_spares_a_folder_that_may_have_moved_into_what_cannot_be_read() {
+    let mut home = with_one_copy().await;
+    for line in ["add ~/films --name films", "mkdir -p media/shelf/a-telling-name"] {
+        run(&mut home, NAS, line).await;
+    }
+    add_backup(&mut home, NAS).await;
+    run(&mut home, NAS, "mv films media/shelf/").await;
+    home.machines.store(NAS).damage(b"a-telling-name");
+    home.restart_with(NAS, |_| {}).await;
+    run(&mut home, NAS, "backup prune usb").await;
+    assert!(restore(&home, NAS).await.iter().any(|line| line.name == "films" && line.complete));
 }
 
 #[tokio::test(start_paused = true)]
