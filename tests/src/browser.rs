@@ -80,6 +80,19 @@ impl Browser {
         Some(Self::launch(Some(&script), profile, width, height))
     }
 
+    /// Starts a browser that has installed the certificate `authority`. Needs `certutil`.
+    #[track_caller]
+    pub fn start_trusting(profile: &Path, authority: &Path) -> Self {
+        fs::create_dir_all(profile.join(".pki/nssdb")).expect("create dir");
+        let mut install = crate::drive::local_command("certutil", profile);
+        install.args(["-d", "sql:.pki/nssdb", "-A", "-t", "C,,", "-n", "test", "-i"]).arg(authority);
+        crate::process::CommandOutput::run(install).ok();
+        let script = profile.join("chromium");
+        fs::write(&script, "#!/bin/sh\nHOME=${0%/*} exec chromium \"$@\"\n").expect("write file");
+        fs::set_permissions(&script, Permissions::from_mode(0o755)).expect("chmod");
+        Self::launch(Some(&script), profile, 1200, 800)
+    }
+
     #[track_caller]
     fn launch(program: Option<&Path>, profile: &Path, width: u32, height: u32) -> Self {
         // It takes a free port on IPv6, and exits if another process has the same port on IPv4.

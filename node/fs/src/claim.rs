@@ -12,7 +12,7 @@ use p2p_protocol::{
     catalogue::{Publication, SoleWriter, WriterKind},
 };
 
-use crate::{Fs, FsError, Result, side_effects::has_only_side_effects};
+use crate::{Fs, FsError, Result, side_effects::has_only_side_effects, tree::EditableTree};
 
 /// The claim of a drive that has locked a file, and written none.
 pub(crate) const LOCK_CLAIM: SoleWriter = SoleWriter { kind: WriterKind::Drive, sequence: 0 };
@@ -139,6 +139,12 @@ impl Fs {
             Some(source) => FsError::SyncedHere { name: name(), folder: source.path },
             None => FsError::OtherWriter { name: name(), kind: theirs, machine: machine(), is_local },
         })
+    }
+
+    /// Returns whether this machine's drive may write to `tree`, as far as claims and keys go.
+    pub fn takes_drive_writes(&self, tree: &EditableTree) -> bool {
+        self.check_claim(&tree.head, Some(WriterKind::Drive)).is_ok()
+            && (tree.head.lineage.has_state || self.check_key(tree).is_ok())
     }
 
     /// Ends this machine's claim on a name whose last lock has ended, if its drive has changed nothing.

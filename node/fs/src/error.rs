@@ -99,6 +99,10 @@ pub enum FsError {
     Irreplaceable(String),
     #[error("This login cannot change {0}: that would change a git repository, or which files are saved (.p2pignore)")]
     Protected(String),
+    #[error("This login cannot change {0} as a whole: removing or renaming it would stop its sync on every machine")]
+    TopFolder(String),
+    #[error("There is no room for this: {0}")]
+    NoRoomForLogin(String),
     #[error("{0} is not empty")]
     NotEmpty(String),
     #[error("only folders can be made or changed at the top of the drive: put files into one")]
@@ -145,6 +149,7 @@ impl FsError {
                 | Self::Read(ReadError::NoSpace { .. })
                 | Self::Store(StoreError::NoSpace { .. } | StoreError::ReadOnly)
                 | Self::Publish(PublishError::Store(StoreError::NoSpace { .. }) | PublishError::QuotaExceeded(_))
+                | Self::NoRoomForLogin(_)
                 | Self::NoSecondCopy { are_full: true, .. }
         )
     }

@@ -2,8 +2,9 @@
 //!
 //! Such a write has its chunks and a [`record`] on this machine's disk, and views show it on top of the newest version.
 //! The [`publish`] task turns the journal into a version, which claims the name for this machine. Until then no chunk
-//! is freed that the write [`needs`].
+//! is freed that the write [`needs`]. The writes of [`devices`] keep their labels.
 
+mod devices;
 mod needs;
 mod publish;
 pub mod record;
@@ -22,9 +23,12 @@ use p2p_node_util::lock;
 use p2p_protocol::{Cid, catalogue::WriterKind, replication::LocalTime};
 use tokio::{task::coop::unconstrained, time::Instant};
 
-pub(crate) use self::record::{JournalEntry, load};
+pub(crate) use self::{
+    devices::RecentPuts,
+    record::{JournalEntry, load},
+};
 use crate::{
-    Fs, FsError, Receipt, Result,
+    Fs, FsError, LoginMark, Receipt, Result,
     tree::{EditableTree, TreeEdit, TreePath},
     two_way::repositories_in,
     volume::{Volume, VolumeState},
@@ -40,6 +44,7 @@ pub(crate) struct JournalWrite {
     /// See [`Transaction::has_read`](crate::Transaction::has_read).
     pub(crate) read: Vec<(TreePath, Option<Cid>)>,
     pub(crate) step: WriteStep,
+    pub(crate) login: Option<LoginMark>,
 }
 
 /// The place of a write in a program's save.
@@ -154,7 +159,7 @@ impl Volume {
         self,
         seen: EditableTree,
         kind: WriterKind,
-        JournalWrite { mut edits, read, step }: JournalWrite,
+        JournalWrite { mut edits, read, step, login }: JournalWrite,
     ) -> Result<Receipt> {
         let mut state = self.state.lock().await;
         let view = self.view(&mut state).await?;
@@ -192,6 +197,7 @@ impl Volume {
             edits,
             at: Instant::now(),
             step,
+            login,
         };
         // The record is queued under the lock, which keeps the order. The sync is awaited without it, and so is shared.
         let mut saving = pin!(maybe_done(self.fs.deps.store.log_record(entry.key(), entry.encode())));

@@ -11,6 +11,7 @@ mod anchor;
 mod census;
 mod claim;
 mod commit;
+mod conflicted_copy;
 mod copies;
 mod copy_count;
 mod database;
@@ -24,6 +25,7 @@ mod housekeeping;
 #[doc(hidden)]
 pub mod journal;
 mod limited;
+mod login;
 mod mend;
 #[doc(hidden)]
 pub mod names;
@@ -53,7 +55,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     fmt,
     path::PathBuf,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -91,6 +93,7 @@ pub use self::{
     error::FsError,
     fate::{FolderFate, FolderTrace},
     journal::{UnpublishedWrites, protect_unpublished},
+    login::{LoginAccount, LoginMark, RoomClaim},
     mend::{EntryGap, LostLeaf, VersionGaps},
     notices::FsNotice,
     past::{
@@ -152,8 +155,8 @@ pub struct FsDeps {
 pub struct Fs {
     deps: Arc<FsDeps>,
     shared: Arc<FsShared>,
-    /// Whether it serves a [limited](Self::limited) login.
-    is_limited: bool,
+    /// The device that it [serves](Self::for_login).
+    login: Option<Arc<dyn LoginAccount>>,
 }
 
 struct FsShared {
@@ -166,6 +169,9 @@ struct FsShared {
     uses: UseCache,
     arrivals: database::DatabaseArrivals,
     landmarks: limited::LandmarkCache,
+    recent_puts: journal::RecentPuts,
+    /// Whether this run has been seen to be level with all connected peers.
+    has_caught_up: AtomicBool,
     search: SearchService,
     synced: OnceLock<Box<claim::SourceLookup>>,
 }
@@ -195,10 +201,12 @@ impl Fs {
             uses: UseCache::default(),
             arrivals: database::DatabaseArrivals::default(),
             landmarks: limited::LandmarkCache::default(),
+            recent_puts: journal::RecentPuts::default(),
+            has_caught_up: AtomicBool::new(false),
             search,
             synced: OnceLock::new(),
         };
-        let fs = Self { deps: Arc::new(deps), shared: Arc::new(shared), is_limited: false };
+        let fs = Self { deps: Arc::new(deps), shared: Arc::new(shared), login: None };
         fs.resume_volumes()?;
         drop(fs.deps.tasks.serve("needs of waiting writes", fs.clone().report_needed_chunks()));
         fs.start_retention();

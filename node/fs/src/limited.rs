@@ -1,13 +1,14 @@
-//! Law 19: a limited login changes no exclude patterns, and nothing in a git repository.
+//! Law 19: a limited login changes no top folder, no exclude patterns, and nothing in a git repository.
 //!
 //! Patterns stop the owner's files from being saved, and git runs what its settings say. Fronts serve such a login with
-//! a [limited handle](Fs::limited), whose every change is checked here. The [`landmarks`] of a tree say where it has
+//! a [handle of its own](Fs::for_login), whose every change is checked here. The [`landmarks`] of a tree say where it has
 //! such files.
 
 mod landmarks;
 
 use std::collections::BTreeSet;
 
+use p2p_node_content::inspect::ReadError;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
@@ -62,20 +63,41 @@ fn check_touched(name: &str, touched: &[TouchedPath<'_>], protected: &[TreePath]
 }
 
 impl Fs {
-    /// Returns the handle for a login that is limited to some names. It refuses with [`FsError::Protected`].
-    #[must_use]
-    pub fn limited(&self) -> Self {
-        Self { is_limited: true, ..self.clone() }
+    pub(crate) fn is_limited(&self) -> bool {
+        self.login.as_ref().is_some_and(|login| login.is_limited())
     }
 
-    /// Returns the handle for work that serves all writers of a name, whichever of them has set it off.
-    pub(crate) fn unlimited(&self) -> Self {
-        Self { is_limited: false, ..self.clone() }
+    /// Checks that a version's name may be removed or moved.
+    pub(crate) fn check_limited_top(&self, version: &Publication) -> Result<()> {
+        if self.is_limited() { Err(FsError::TopFolder(version.name.clone().unwrap_or_default())) } else { Ok(()) }
+    }
+
+    /// Returns whether a reference reads nothing but what a current version has. The name need not exist.
+    #[boxed]
+    pub async fn shows_only_current(&self, reference: &str) -> bool {
+        let (version, path) = match self.find_version(reference) {
+            Ok(found) => found,
+            Err(ReadError::UnknownName(_) | ReadError::NotCidOrName(_) | ReadError::Ambiguous { .. }) => {
+                return self.find_in_trash(reference).await.is_none();
+            }
+            Err(_) => return false,
+        };
+        let shared = self.deps.catalogue.shared(&version.subject());
+        let Some(line) = shared.timeline_of(&version).filter(|line| line.is_active()) else { return false };
+        if line.heads().any(|head| head.root == version.root) {
+            return self.find_in_trash(reference).await.is_none();
+        }
+        // A page reads from the version that it has opened, and a video must outlast a change of another file.
+        let [old, new] = [self.link_in(&version, &path).await, self.link_in(line.current(), &path).await];
+        matches!((old, new), (Ok(Some(old)), Ok(Some(new))) if old.cid == new.cid)
     }
 
     /// Refuses a path by its spelling alone, before any content is read.
-    pub(crate) fn check_limited_path(&self, path: &[String]) -> Result<()> {
-        if self.is_limited && path.iter().any(|name| is_reserved(name)) {
+    ///
+    /// # Errors
+    /// [`FsError::Protected`].
+    pub fn check_limited_path(&self, path: &[String]) -> Result<()> {
+        if self.is_limited() && path.iter().any(|name| is_reserved(name)) {
             return Err(FsError::Protected(path.join("/")));
         }
         Ok(())
@@ -117,12 +139,9 @@ impl Fs {
         check_touched(name, &[TouchedPath::TOP], &landmarks.protected())
     }
 
-    /// Checks that a version may come or go as a whole.
+    /// Checks that a version may come as a whole.
     #[boxed]
-    pub(crate) async fn check_limited_name(&self, version: &Publication) -> Result<()> {
-        if !self.is_limited {
-            return Ok(());
-        }
+    async fn check_limited_name(&self, version: &Publication) -> Result<()> {
         let tree = self.open_version(version.clone())?;
         check_touched(&tree.name, &[TouchedPath::TOP], &self.landmarks_of(&tree).await?.protected())
     }
@@ -130,7 +149,7 @@ impl Fs {
     /// Checks all that would change if `version` became current.
     #[boxed]
     pub(crate) async fn check_limited_restore(&self, version: &Publication) -> Result<()> {
-        if !self.is_limited {
+        if !self.is_limited() {
             return Ok(());
         }
         let shared = self.deps.catalogue.shared(&version.subject());

@@ -1,5 +1,6 @@
 //! What the catalogue says of names, their versions and their machines.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
@@ -46,6 +47,24 @@ impl Fs {
     /// Returns whether a name that this machine does not know is in fact not stored.
     pub fn knows_all_names(&self) -> bool {
         self.deps.catch_up.is_complete() && !self.deps.catalogue.has_overflowed()
+    }
+
+    /// Waits a few seconds for the first comparison with the connected peers, and returns whether that has ended.
+    #[boxed]
+    pub async fn has_caught_up(&self) -> bool {
+        let known = &self.shared.has_caught_up;
+        if !known.load(Ordering::Relaxed) {
+            self.deps.inspect.wait_for_catalogue().await;
+            known.fetch_or(self.deps.catalogue.is_caught_up(), Ordering::Relaxed);
+        }
+        known.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a name, in any Unicode form, is only in the trash.
+    pub fn is_in_trash(&self, name: &str) -> bool {
+        let forms = Vec::from_iter(unicode_forms(name).iter().map(|form| self.named(form)));
+        let lines = || forms.iter().flat_map(SharedName::timelines);
+        !lines().any(Timeline::is_active) && lines().any(Timeline::is_in_trash)
     }
 
     /// Returns the seconds that this machine has run. No date can move them.

@@ -39,12 +39,19 @@ pub enum FsNotice {
     Dropped { name: String, machine: String },
     /// A user of another machine has asked to forget versions of `name`. This `machine` obeys after its trash period.
     Forgetting { name: String, machine: String },
-    /// The folder of `name` on this `machine` has rewritten at least so many `files` since the version `before`.
+    /// The folder of `name` on this `machine` has rewritten at least so many `files` since the version `before`, or
+    /// else its drive has.
     Rewritten {
         name: String,
         machine: String,
         files: u64,
         before: VersionMark,
+        /// The label of the login that has done it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        device: Option<String>,
+        /// Whether they were deleted instead.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        are_deleted: bool,
         /// Set by [`Fs::notices`] while that version is stored.
         #[serde(skip)]
         undo: Option<RewriteUndo>,
@@ -83,8 +90,10 @@ impl std::fmt::Display for FsNotice {
                 )
             }
             Self::Dropped { name, machine } => write!(f, "{machine} dropped versions of {name}"),
-            Self::Rewritten { name, machine, files, .. } => {
-                write!(f, "At least {files} files of {name} were rewritten on {machine} within minutes")
+            Self::Rewritten { name, machine, files, device, are_deleted, .. } => {
+                let verb = if *are_deleted { "deleted" } else { "rewritten" };
+                let author = device.as_ref().map_or_else(|| "on".to_owned(), |device| format!("by {device} through"));
+                write!(f, "At least {files} files of {name} were {verb} {author} {machine} within minutes")
             }
         }
     }

@@ -50,7 +50,7 @@ impl Fs {
         Ok((version, path, versions))
     }
 
-    async fn link_in(&self, version: &Publication, path: &[String]) -> Result<Option<ChildLink>> {
+    pub(crate) async fn link_in(&self, version: &Publication, path: &[String]) -> Result<Option<ChildLink>> {
         self.view_of(version)?.link(path).await
     }
 

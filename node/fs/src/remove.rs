@@ -70,7 +70,7 @@ impl Fs {
     /// Fails if it was removed already, or if the store fails.
     #[boxed]
     pub async fn remove(&self, current: Publication, now: bool) -> Result<Receipt> {
-        self.check_limited_name(&current).await?;
+        self.check_limited_top(&current)?;
         if now {
             self.release_held(&current.subject(), &|_| true).await?;
         }
@@ -246,7 +246,7 @@ impl Fs {
     /// [`FsError::Changed`] if it has been written since, and stays.
     #[boxed]
     pub async fn remove_moved(&self, moved: &EditableTree) -> Result<Receipt> {
-        self.check_limited_name(&moved.head).await?;
+        self.check_limited_top(&moved.head)?;
         let volume = self.volume(&moved.name);
         let mut publisher = volume.publisher.lock().await;
         volume.publish_earlier_writes(&mut publisher).await?;

@@ -28,7 +28,6 @@ impl Fs {
     #[boxed]
     pub async fn rename(&self, tree: &EditableTree, name: &str) -> Result<[Receipt; 2]> {
         self.check_movable(tree)?;
-        self.check_limited_name(&tree.head).await?;
         let name = self.valid_name(name)?;
         let catalogue = &self.deps.catalogue;
         self.refresh(&[tree.name.clone(), name.clone()]).await;
@@ -71,6 +70,7 @@ impl Fs {
     }
 
     fn check_movable(&self, EditableTree { name, head, .. }: &EditableTree) -> Result<()> {
+        self.check_limited_top(head)?;
         self.check_claim(head, None)?;
         if head.lineage.has_state {
             return Err(FsError::MovesTwoWay(name.clone()));

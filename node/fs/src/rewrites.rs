@@ -1,19 +1,24 @@
-//! Gives notice when a synced folder rewrites many files within minutes. Only its user can tell ransomware from a
-//! reformatting, so the files are saved all the same.
+//! Gives notice when a synced folder or a drive rewrites many files within minutes, or a device deletes as many. Only a
+//! person can tell ransomware from a reformatting, so the changes are saved all the same.
 //!
 //! Each version's rewritten [`files`] are added up in a record, which outlasts a restart.
 
 mod files;
 
-use std::{collections::HashSet, path::PathBuf};
+use std::{collections::HashSet, future::ready, path::PathBuf};
 
 use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::Publication;
 use serde::{Deserialize, Serialize};
 
-use self::files::{RewrittenFile, count_files, has_all, rewritten_files};
-use crate::{Fs, FsNotice, Result, records::KeyedByName as _, tree::EditableTree};
+use self::files::{RewrittenFile, count_files, has_all, path_hash, rewritten_files};
+use crate::{
+    Fs, FsNotice, Result, is_side_effect,
+    past::is_scratch,
+    records::KeyedByName as _,
+    tree::{EditableTree, TreePath, composed_path},
+};
 
 const REWRITES: RecordTable<RewriteRecord> = RecordTable::json(RecordKind::Rewrites);
 pub(crate) const FORMATS: StoredFormats = &[&REWRITES];
@@ -51,7 +56,7 @@ pub enum RewriteUndo {
     Copy { reference: String },
 }
 
-/// What this machine's folder has rewritten lately. Times are seconds of running time.
+/// What this machine, or one of its devices, has rewritten lately. Times are seconds of running time.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct RewriteRecord {
@@ -97,24 +102,47 @@ impl RewriteRecord {
     }
 }
 
-/// Watches the versions that this machine's folder makes of one name.
+/// What a drive has put into a version. The rest of a two-way version may be merged from other machines.
+pub(crate) struct DriveWrites {
+    pub(crate) device: Option<String>,
+    /// In composed form.
+    pub(crate) paths: HashSet<TreePath>,
+}
+
+impl DriveWrites {
+    fn cover(&self, path: &[String]) -> bool {
+        let path = composed_path(path);
+        (1..=path.len()).any(|end| self.paths.contains(&path[..end]))
+    }
+}
+
+/// What one record adds up.
+#[derive(Clone, Copy)]
+struct RewriteTally<'a> {
+    device: Option<&'a str>,
+    are_deleted: bool,
+}
+
+/// Watches the versions that this machine makes of one name.
 pub(crate) struct RewriteWatch<'a> {
     pub(crate) fs: &'a Fs,
     pub(crate) name: &'a str,
 }
 
 impl RewriteWatch<'_> {
-    /// Examines the version `new` that a folder has made of `heads`, the current one first. The caller does not hold
-    /// the name's lock.
+    /// Examines the version `new` that a folder or a `drive` has made of `heads`, the current one first. The caller
+    /// does not hold the name's lock.
     #[boxed]
-    pub(crate) async fn examine(&self, heads: &[Publication], new: &Publication) {
+    pub(crate) async fn examine(&self, heads: &[Publication], new: &Publication, drive: Option<&DriveWrites>) {
+        let volume = self.fs.volume(self.name);
+        let _in_order = volume.examining.lock().await;
         // The version is published, so its commit must not fail.
-        if let Err(error) = self.add_up(heads, new).await {
+        if let Err(error) = self.compare(heads, new, drive).await {
             tracing::warn!(%error, "cannot tell whether many files of a folder were rewritten");
         }
     }
 
-    async fn add_up(&self, heads: &[Publication], new: &Publication) -> Result<()> {
+    async fn compare(&self, heads: &[Publication], new: &Publication, drive: Option<&DriveWrites>) -> Result<()> {
         let fs = self.fs;
         let new = fs.open_version(new.clone())?;
         let heads = heads.iter().map(|head| fs.open_version(head.clone())).collect::<Result<Vec<_>>>()?;
@@ -123,22 +151,52 @@ impl RewriteWatch<'_> {
             return Ok(());
         }
         let Some((old, merged)) = heads.split_first() else { return Ok(()) };
-        let files = rewritten_files(fs, old, merged, &new, ALWAYS_MANY).await;
+        let is_own = |path: &[String]| drive.is_none_or(|drive| drive.cover(path));
+        let device = drive.and_then(|drive| drive.device.as_deref());
+        let mut files = rewritten_files(fs, old, merged, &new, ALWAYS_MANY).await;
+        files.retain(|file| is_own(&file.path));
+        let paths = files.iter().map(|file| path_hash(&file.path)).collect();
+        let tally = RewriteTally { device, are_deleted: false };
+        self.add_up(tally, old, paths, self.is_restore(&files, &new)).await?;
+        // A synced folder asks before it deletes many files.
+        if device.is_none() {
+            return Ok(());
+        }
+        let mut deleted = fs.count_deleted(&old.head, &new.head).await?;
+        deleted.retain(|(path, count)| is_own(path) && !is_scratch(path, *count > 1) && !is_side_effect(path));
+        let each_file = |(path, count): &(TreePath, u64)| {
+            let hash = path_hash(path);
+            (0..*count).map(move |number| hash ^ number as u32)
+        };
+        // A file that has got other content under another name is counted above.
+        let paths = deleted.iter().flat_map(each_file).skip(files.len()).take(ALWAYS_MANY).collect();
+        self.add_up(RewriteTally { are_deleted: true, ..tally }, old, paths, ready(false)).await
+    }
 
+    async fn add_up(
+        &self,
+        tally: RewriteTally<'_>,
+        old: &EditableTree,
+        mut paths: Vec<u32>,
+        is_restore: impl Future<Output = bool>,
+    ) -> Result<()> {
+        let fs = self.fs;
         let now = fs.now();
-        let saved = REWRITES.readable_of(&fs.deps.store, Some(self.name))?.pop();
-        let mut record = saved.map(|(_, record)| record).unwrap_or_default();
+        let author = tally.device.map(|device| blake3::hash(format!("{}{device}", tally.are_deleted).as_bytes()));
+        let key = REWRITES.key(self.name, author.as_ref().map_or(&[], |hash| &hash.as_bytes()[..8]));
+        let mut record = REWRITES.get_readable(&fs.deps.store, &key)?.unwrap_or_default();
         record.expire(now);
+        let is_by_hand = paths.len() <= HAND_FILES;
         let mut known: HashSet<_> = record.paths().collect();
-        let paths: Vec<_> = files.iter().map(RewrittenFile::path_hash).filter(|path| known.insert(*path)).collect();
+        paths.retain(|path| known.insert(*path));
         if paths.is_empty() {
             return Ok(());
         }
         let is_many = self.is_many(known.len(), old, &mut record).await?;
         // A restore can take several versions too, and its last ones may be small.
-        if (is_many || record.restored_at.is_some()) && self.is_restore(&files, &new).await {
+        if (is_many || record.restored_at.is_some()) && is_restore.await {
             // One file that changes back and forth must not hide the others.
-            if files.len() > HAND_FILES {
+            if !is_by_hand {
                 record.steps.clear();
                 record.restored_at = Some(now);
             }
@@ -148,12 +206,12 @@ impl RewriteWatch<'_> {
             if is_many {
                 // While the rewriting goes on, only its first notice names a version without any damage.
                 if record.reported_at.is_none() || fs.notice_board().count_rewrites(self.name)? == 0 {
-                    self.report(record.start(), known.len() as u64).await?;
+                    self.report(tally, record.start(), known.len() as u64).await?;
                 }
                 record = RewriteRecord { reported_at: Some(now), ..RewriteRecord::default() };
             }
         }
-        Ok(fs.deps.store.put_record(REWRITES.key(self.name, &[]), REWRITES.encode(&record)).await?)
+        Ok(fs.deps.store.put_record(key, REWRITES.encode(&record)).await?)
     }
 
     async fn is_many(&self, rewritten: usize, folder: &EditableTree, record: &mut RewriteRecord) -> Result<bool> {
@@ -184,11 +242,19 @@ impl RewriteWatch<'_> {
         false
     }
 
-    async fn report(&self, before: VersionMark, files: u64) -> Result<()> {
+    async fn report(&self, tally: RewriteTally<'_>, before: VersionMark, files: u64) -> Result<()> {
         let fs = self.fs;
         let version = self.find(&before);
         let machine = fs.machine_name(&fs.local());
-        let notice = FsNotice::Rewritten { name: self.name.to_owned(), machine, files, before, undo: None };
+        let notice = FsNotice::Rewritten {
+            name: self.name.to_owned(),
+            machine,
+            files,
+            before,
+            device: tally.device.map(str::to_owned),
+            are_deleted: tally.are_deleted,
+            undo: None,
+        };
         fs.notice_board().give(notice).await?;
         // Versions are thinned after a day, and the user may be away for longer.
         if let Some(version) = version {

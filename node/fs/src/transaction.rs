@@ -24,7 +24,7 @@ pub use self::{
     stage::{AddSource, StagedFile},
 };
 use crate::{
-    Author, CopyWait, DatabaseLogs, Fs, FsError, Receipt, Result, View,
+    Author, CopyWait, DatabaseLogs, Fs, FsError, Receipt, Result, RoomClaim, View,
     commit::{NewRoot, WholeCommit, WholeTree},
     database::keep_databases_whole,
     journal::{JournalWrite, WriteStep},
@@ -294,10 +294,35 @@ impl Transaction {
     /// # Errors
     /// Fails if the name has got another writer or key, was removed, or if the version cannot be stored or published.
     #[boxed]
-    pub async fn commit(mut self, durability: Durability) -> Result<Receipt> {
-        if self.fs.is_limited {
+    pub async fn commit(self, durability: Durability) -> Result<Receipt> {
+        let Some(login) = self.fs.login.clone() else { return self.commit_with_logs(durability).await };
+        if login.is_limited() {
             self.check_limits().await?;
         }
+        let linked = self.claim_linked()?;
+        let bytes = self.files.iter().map(|file| file.room.bytes()).fold(linked.bytes(), u64::saturating_add);
+        let receipt = self.commit_with_logs(durability).await?;
+        login.note_write(bytes);
+        Ok(receipt)
+    }
+
+    /// Claims room for the content that was not staged here. Even a copy takes room in the synced folders.
+    fn claim_linked(&self) -> Result<RoomClaim> {
+        let mut room = self.fs.claim_room();
+        for edit in self.groups.iter().flatten() {
+            match edit {
+                TreeEdit::Put { link, .. } if self.files.iter().all(|file| file.link.cid != link.cid) => {
+                    room.grow(link.tsize)?;
+                }
+                TreeEdit::MakeDirectory { .. } => room.grow(0)?,
+                _ => {}
+            }
+        }
+        Ok(room)
+    }
+
+    #[boxed]
+    async fn commit_with_logs(mut self, durability: Durability) -> Result<Receipt> {
         if self.whole().is_some() || !matches!(self.author, Author::Command | Author::Drive) {
             return self.commit_groups(durability).await;
         }
@@ -339,15 +364,15 @@ impl Transaction {
                     Author::Drive if is_empty => WriteStep::Placeholder,
                     _ => WriteStep::Any,
                 };
-                return fs
-                    .commit_write(*tree, kind, JournalWrite { edits: groups.concat(), read, step }, &files, durability)
-                    .await;
+                let write = JournalWrite { edits: groups.concat(), read, step, login: fs.login_mark() };
+                return fs.commit_write(*tree, kind, write, &files, durability).await;
             }
             (TransactionBase::Head(tree), None) => {
                 fs.check_moves(&View::of(&fs, (*tree).clone()), &groups.concat()).await?;
                 let is_single = groups.len() == 1;
                 groups.retain(|group| !group.is_empty());
-                let receipt = fs.volume(&tree.name).edit(*tree, groups, wait).await?;
+                let device = fs.login_mark().map(|login| login.label);
+                let receipt = fs.volume(&tree.name).edit(*tree, groups, wait, device).await?;
                 if let (true, [Err(why)]) = (is_single, &receipt.placed[..]) {
                     return Err(why.clone());
                 }
@@ -356,7 +381,7 @@ impl Transaction {
         };
         let receipt = fs.confirm(receipt, wait).await;
         if is_watched && let Some(name) = &receipt.publication.name {
-            RewriteWatch { fs: &fs, name }.examine(receipt.before.as_slice(), &receipt.publication).await;
+            RewriteWatch { fs: &fs, name }.examine(receipt.before.as_slice(), &receipt.publication, None).await;
         }
         Ok(receipt)
     }

@@ -7,6 +7,7 @@
 
 mod absorb;
 pub(crate) mod added;
+mod authors;
 mod commit;
 mod content;
 mod draw;
@@ -26,7 +27,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures::TryStreamExt as _;
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    catalogue::{Publication, Timeline},
+    catalogue::{Publication, Timeline, WriterKind},
     seal::ContentKey,
     two_way::{Dot, StateLayout, TwoWayState},
 };
@@ -47,6 +48,7 @@ pub(crate) use self::{
 };
 use crate::{
     Fs, FsError, Result,
+    conflicted_copy::original_name,
     folder_base::{self, FolderId},
     tree::TreePath,
     volume::Volume,
@@ -176,11 +178,18 @@ impl Fs {
             }
             None => (self.names().await.try_collect().await?, Vec::new()),
         };
-        let two_way = versions.into_iter().filter(|version| version.lineage.has_state);
+        let by_name = BTreeMap::from_iter(versions.into_iter().filter_map(|it| Some((it.name.clone()?, it))));
         let mut conflicts = Vec::new();
-        for name in two_way.filter_map(|version| version.name).collect::<std::collections::BTreeSet<_>>() {
-            let layout = self.two_way(&name).snapshot(&TwoWayWishes::default()).await?.layout;
-            let found = self.deps.blocking.run(move || conflicts_in(&name, &layout)).await?;
+        for (name, version) in by_name {
+            let found = if self.two_way_versions(&name).is_some() {
+                let layout = self.two_way(&name).snapshot(&TwoWayWishes::default()).await?.layout;
+                self.deps.blocking.run(move || conflicts_in(&name, &layout)).await?
+            } else if version.writer_kind() == Some(WriterKind::Drive) {
+                // A drive's folder whose machine is away must not hide the conflicts of the others.
+                self.conflicted_copies(&version).await.unwrap_or_default()
+            } else {
+                continue;
+            };
             let is_asked = |conflict: &FileConflict| {
                 conflict.path.starts_with(&below) || conflict.copies.iter().any(|copy| copy.path == below)
             };
@@ -196,13 +205,17 @@ fn conflicts_in(name: &str, layout: &StateLayout) -> BTreeMap<TreePath, FileConf
     for (number, directory) in layout.directories.iter().enumerate() {
         let path = |name: &str| [layout.path(number), vec![name.to_owned()]].concat();
         let files = layout.files(number);
-        for (shown, file) in files.iter().filter(|(shown, file)| **shown != file.entry().name) {
+        for (shown, file) in &files {
             let entry = file.entry();
-            let holder = match directory.children.get(&entry.name) {
+            let original = original_name(&entry.name);
+            if *shown == original {
+                continue;
+            }
+            let holder = match directory.children.get(&original) {
                 Some(child) => layout.directories[*child].heads().next().map(|head| head.place.dot),
-                None => files.get(&entry.name).map(|file| file.entry().dot),
+                None => files.get(&original).map(|file| file.entry().dot),
             };
-            let path_of_file = path(&entry.name);
+            let path_of_file = path(&original);
             let conflict = conflicts.entry(path_of_file.clone()).or_insert_with(|| FileConflict {
                 name: name.to_owned(),
                 path: path_of_file,

@@ -37,6 +37,8 @@ pub struct View {
     source: FetchJob,
     /// The version with the unpublished writes. It keeps the directories that were read.
     draft: Arc<Mutex<TreeDraft<FetchJob>>>,
+    /// Random for each state of the unpublished writes.
+    revision: u64,
 }
 
 impl fmt::Debug for View {
@@ -63,6 +65,17 @@ impl Fs {
         let rebase = async move { behind.rebase_if_behind(&mut *behind.publisher.lock().await).await };
         let _late = timeout(PUBLISH_TIMEOUT, self.deps.tasks.task(rebase)).await;
         volume.view(&mut *volume.state.lock().await).await
+    }
+
+    /// Like [`view`](Self::view), after a short wait for the merge of a two-way name. One head lacks another's files.
+    ///
+    /// # Errors
+    /// As `view`.
+    #[boxed]
+    pub async fn merged_view(&self, name: &str) -> Result<View> {
+        let head = self.view(name).await?.tree.head.clone();
+        let _goes_on = timeout(PUBLISH_TIMEOUT, self.prepare_two_way(&head)).await;
+        self.view(name).await
     }
 
     /// Publishes a name's journal, and returns the version that has its writes. Only that has the root of a folder.
@@ -111,7 +124,7 @@ impl View {
     pub(crate) fn of_nodes(fs: &Fs, nodes: DraftNodes<FetchJob>, root: Cid, tree: EditableTree) -> Self {
         let source = nodes.source.clone();
         let draft = Arc::new(Mutex::new(TreeDraft::new(nodes, root)));
-        Self { fs: fs.clone(), tree: Arc::new(tree), source, draft }
+        Self { fs: fs.clone(), tree: Arc::new(tree), source, draft, revision: 0 }
     }
 
     /// Makes this handle's reads give up when no peer is sending.
@@ -135,7 +148,7 @@ impl View {
             Err(shared) => lock(&shared).clone(),
         };
         let placed = draft.apply_all(edits).await?;
-        Ok((Self { draft: Arc::new(Mutex::new(draft)), ..self }, placed))
+        Ok((Self { draft: Arc::new(Mutex::new(draft)), revision: rand::random(), ..self }, placed))
     }
 
     /// Runs `read`, which polls a read of the draft once, until that lacks no node. Nodes are fetched without the lock.
@@ -164,6 +177,19 @@ impl View {
     /// Returns what a version with this view's writes has at `path`, unless it is an edited directory.
     pub(crate) async fn published_cid(&self, path: &[String]) -> Result<Option<Option<Cid>>> {
         self.read(|draft| draft.unedited_cid(path).now_or_never()).await
+    }
+
+    /// Returns a text that differs whenever anything at or below `path` does. That of the top takes no read.
+    ///
+    /// # Errors
+    /// Fails if a directory above it cannot be read.
+    #[boxed]
+    pub async fn change_tag(&self, path: &[String]) -> Result<String> {
+        let stored = match path {
+            [] => (!lock(&self.draft).has_edits()).then(|| self.tree.root()),
+            _ => self.published_cid(path).await?.flatten(),
+        };
+        Ok(stored.map_or_else(|| self.revision.to_string(), |cid| cid.to_string()))
     }
 
     /// Returns whether `path` is a directory.

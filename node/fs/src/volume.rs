@@ -49,6 +49,8 @@ pub(crate) struct VolumeShared {
     pub(crate) uploads: Mutex<Vec<TreePath>>,
     /// Held while uploads are compared with what the name has, and then added. It is taken before `publisher`.
     pub(crate) placing: tokio::sync::Mutex<()>,
+    /// Held while a version is searched for rewritten files. It is taken before `publisher`.
+    pub(crate) examining: tokio::sync::Mutex<()>,
     /// Whether a task watches over unsettled versions.
     pub(crate) is_unsettled: AtomicBool,
 }
@@ -99,7 +101,7 @@ impl Fs {
             open.retain(|_, volume| Arc::strong_count(volume) > 1);
         }
         let new = || Arc::new(VolumeShared { name: name.to_string(), ..VolumeShared::default() });
-        Volume { fs: self.unlimited(), shared: open.entry(name.to_string()).or_insert_with(new).clone() }
+        Volume { fs: self.without_login(), shared: open.entry(name.to_string()).or_insert_with(new).clone() }
     }
 
     /// Opens the volumes in which an earlier run left work, and starts their tasks.

@@ -4,6 +4,7 @@
 //! The file uses libp2p's protobuf encoding (libp2p peer-ids spec), so other libp2p tools can read it.
 
 pub mod logins;
+pub(crate) mod meter;
 pub mod network;
 pub mod scope;
 pub mod web;
@@ -165,7 +166,7 @@ fn load(path: &Path) -> Result<Option<Keypair>> {
 
 /// Reads a secret file, or returns `None` if it is absent. A group-readable file only causes a warning: another user
 /// owns it, or its file system has no modes.
-fn read_secret(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>> {
+pub(crate) fn read_secret(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>> {
     let bytes = match fs::read(path) {
         Ok(bytes) => Zeroizing::new(bytes),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -192,7 +193,7 @@ fn create_key(directory: &Path, file: &str) -> Result<Keypair> {
 static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// Atomically writes `bytes` to the file `name`, readable only by its owner.
-fn write_secret(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+pub(crate) fn write_secret(directory: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let _held = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let path = directory.join(name);
     replace_private_file(&path, bytes).map_err(|error| io_error("create", &path, error))

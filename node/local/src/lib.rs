@@ -2,7 +2,9 @@
 
 pub mod accounts;
 pub mod backups;
+mod devices;
 pub mod error;
+pub mod https;
 pub mod identity;
 pub mod messages;
 pub mod monitor;

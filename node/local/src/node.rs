@@ -10,6 +10,7 @@ mod membership;
 mod network_file;
 mod network_move;
 pub(crate) mod new_identity;
+mod origins;
 mod role;
 mod rotation;
 mod services;
@@ -75,9 +76,12 @@ pub use self::{
 };
 use crate::{
     backups::NodeBackups,
+    devices::DeviceAccount,
+    https::HttpsCertificate,
     identity,
     identity::{IdentityError, logins::DeviceLogins, network::SavedNetwork, web::ReplacedAccess},
     monitor::{self, Monitor},
+    report::LoginLine,
     settings::{DEFAULT_PORT, DecidingFiles, MachineRole, NodeOptions, SettingChange, Settings},
     shares::{self, Shares},
 };
@@ -180,8 +184,8 @@ type Result<T, E = NodeError> = std::result::Result<T, E>;
 #[derive(Clone, Debug)]
 pub struct LocalNode {
     inner: Arc<NodeInner>,
-    /// Set in the handle that serves a limited login.
-    limited_fs: Option<Fs>,
+    /// Set in the handle that serves a device.
+    login_fs: Option<Fs>,
 }
 
 /// The handle for a node's own tasks, which must not keep it alive.
@@ -190,7 +194,7 @@ pub(crate) struct WeakNode(Weak<NodeInner>);
 
 impl WeakNode {
     pub(crate) fn upgrade(&self) -> Option<LocalNode> {
-        self.0.upgrade().map(|inner| LocalNode { inner, limited_fs: None })
+        self.0.upgrade().map(|inner| LocalNode { inner, login_fs: None })
     }
 }
 
@@ -200,8 +204,10 @@ struct NodeInner {
     shares: Shares,
     backups: BackupService,
     logins: Arc<DeviceLogins>,
+    https: Option<Arc<HttpsCertificate>>,
+    options: NodeOptions,
     settings_files: DecidingFiles,
-    requested_change: watch::Sender<Option<SettingChange>>,
+    requested_change: watch::Sender<Option<Vec<SettingChange>>>,
     /// Cancelled to ask the daemon to exit.
     exit: CancellationToken,
     services: Services,
@@ -276,7 +282,8 @@ impl LocalNode {
             download: NonZeroU64::new(settings.download_rate),
         });
         let tuning = net::NetTuning { bandwidth: bandwidth.clone(), ..net::NetTuning::default() };
-        Self::start_on(settings, store, rand::random(), bandwidth, |config| net::start_tuned(config, tuning)).await
+        Self::start_on(settings, options, store, rand::random(), bandwidth, |config| net::start_tuned(config, tuning))
+            .await
     }
 
     /// Starts a whole node on a simulated network and the given store. The data directory must exist, and holds the
@@ -285,6 +292,7 @@ impl LocalNode {
     #[boxed]
     pub async fn start_simulated(
         settings: Settings,
+        options: NodeOptions,
         store: Store,
         network: &net::simulated::SimulatedNetwork,
         seed: u64,
@@ -292,11 +300,12 @@ impl LocalNode {
         let connect = |config: net::NetConfig| {
             std::future::ready(Ok(network.start(config.keypair.public().into(), config.keyring)))
         };
-        Self::start_on(settings, store, seed, net::BandwidthLimiter::default(), connect).await
+        Self::start_on(settings, options, store, seed, net::BandwidthLimiter::default(), connect).await
     }
 
     async fn start_on<F: Future<Output = Result<(Network, NetDriver), NetError>>>(
         settings: Settings,
+        options: NodeOptions,
         store: Store,
         seed: u64,
         bandwidth: net::BandwidthLimiter,
@@ -320,7 +329,7 @@ impl LocalNode {
                     .map_err(NodeError::from)?;
             }
             let opened = OpenedDataDir { store: store.clone(), keypair, network_state, known, port };
-            Self::join(&settings, opened, seed, bandwidth, connect).await
+            Self::join(&settings, options, opened, seed, bandwidth, connect).await
         };
         let started = match joining.await {
             Ok(node) => node,
@@ -335,6 +344,7 @@ impl LocalNode {
 
     async fn join<F: Future<Output = Result<(Network, NetDriver), NetError>>>(
         settings: &Settings,
+        options: NodeOptions,
         OpenedDataDir { store, keypair, network_state, known, port }: OpenedDataDir,
         seed: u64,
         bandwidth: net::BandwidthLimiter,
@@ -474,14 +484,17 @@ impl LocalNode {
             bandwidth,
             tasks: services.top_tasks.clone(),
         });
+        let https = HttpsCertificate::start(settings, &options, &services.top_tasks).await;
         let node = Self {
-            limited_fs: None,
+            login_fs: None,
             inner: Arc::new(NodeInner {
                 monitor,
-                shares: Shares::open(settings, membership.id(), services.store.unreadable()),
+                shares: Shares::open(settings, &options, membership.id(), services.store.unreadable()),
                 backups,
                 logins: Arc::new(DeviceLogins::open(&settings.data_dir, services.store.unreadable())),
-                settings_files: DecidingFiles::of(settings),
+                settings_files: DecidingFiles::of(settings, &options),
+                https,
+                options,
                 requested_change: watch::Sender::default(),
                 exit: CancellationToken::new(),
                 services,
@@ -561,6 +574,11 @@ impl LocalNode {
         peer_cache::finish(network, store, locate, &self.inner.network_id).await;
         driver.stop().await;
         self.inner.monitor.save().await;
+        let logins = self.logins().clone();
+        if !logins.list().is_empty() {
+            let saving = tokio::task::spawn_blocking(move || logins.save_or_warn());
+            let _disk_hangs = tokio::time::timeout(Duration::from_secs(1), saving).await;
+        }
         match tokio::time::timeout(STORE_CLOSE_TIMEOUT, self.inner.services.store.close()).await {
             Ok(closed) => Ok(closed?),
             Err(_) => Err(NodeError::NotClosed),
@@ -569,7 +587,7 @@ impl LocalNode {
 
     /// Returns the options that it was started with.
     pub fn options(&self) -> NodeOptions {
-        NodeOptions { ephemeral: self.services().store.is_ephemeral() }
+        NodeOptions { ephemeral: self.services().store.is_ephemeral(), ..self.inner.options.clone() }
     }
 
     /// Returns the node's services.
@@ -579,16 +597,15 @@ impl LocalNode {
 
     /// Returns the file system, through which the fronts read and change names.
     pub fn fs(&self) -> &Fs {
-        self.limited_fs.as_ref().unwrap_or(&self.inner.services.fs)
+        self.login_fs.as_ref().unwrap_or(&self.inner.services.fs)
     }
 
-    /// Returns the handle with which a front serves a login. One for some names gets a [limited](Fs::limited) file system.
+    /// Returns the handle with which a front serves a request, which may come from a device's own `login`.
     #[must_use]
-    pub fn for_login(&self, scope: &identity::scope::LoginScope) -> Self {
-        if scope.sees_all() {
-            return self.clone();
-        }
-        Self { inner: self.inner.clone(), limited_fs: Some(self.fs().limited()) }
+    pub fn for_login(&self, login: Option<&LoginLine>) -> Self {
+        let node = Self { inner: self.inner.clone(), login_fs: None };
+        let account = login.map(|login| DeviceAccount { node: node.clone(), login: login.clone() });
+        Self { login_fs: account.map(|account| node.fs().for_login(Arc::new(account))), ..node }
     }
 
     /// Returns the backups outside the network.

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 pub use self::ConfirmedCopies as Copies;
 pub(crate) use self::time::{rfc3339_ago, timestamp_now};
 pub use self::{
-    access::{DevicePassword, LoginCode, LoginKind, LoginLine, MountReport, ShareLine},
+    access::{CertificateReport, DevicePassword, LoginCode, LoginKind, LoginLine, MountReport, ShareLine},
     backups::{
         BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupState,
         BackupVerifyReport,
@@ -624,6 +624,9 @@ pub struct VersionLine {
     /// Label of the publishing machine. Omitted if none is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publisher_label: Option<String>,
+    /// The login that wrote it through that machine, in a two-way name. Omitted if none is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device: Option<String>,
     /// Time of publication.
     pub time: String,
     /// True if this version records the removal of the content. Omitted if false.

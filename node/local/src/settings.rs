@@ -274,6 +274,14 @@ pub struct PartialSettings {
     pub http: Option<ListenSetting>,
     /// As [`Settings::http_origin`].
     pub http_origin: Option<Vec<HttpOrigin>>,
+    /// As [`NodeOptions::https`].
+    pub https: Option<bool>,
+    /// The chain of [`NodeOptions::https_files`].
+    pub https_cert: Option<PathBuf>,
+    /// Its key.
+    pub https_key: Option<PathBuf>,
+    /// As [`NodeOptions::outside_address`].
+    pub outside_address: Option<HttpOrigin>,
     /// As [`Settings::gateway`].
     pub gateway: Option<ListenSetting>,
     /// As [`Settings::gateway_timeout`].
@@ -363,6 +371,10 @@ impl PartialSettings {
             label: self.label.or(other.label),
             http: self.http.or(other.http),
             http_origin: self.http_origin.or(other.http_origin),
+            https: self.https.or(other.https),
+            https_cert: self.https_cert.or(other.https_cert),
+            https_key: self.https_key.or(other.https_key),
+            outside_address: self.outside_address.or(other.outside_address),
             gateway: self.gateway.or(other.gateway),
             gateway_timeout: self.gateway_timeout.or(other.gateway_timeout),
             metrics: self.metrics.or(other.metrics),
@@ -421,9 +433,11 @@ impl Settings {
         let path = named.unwrap_or_else(|| data_dir.join(CONFIG_FILE));
         let role_file = given.role.is_none().then(|| path.clone());
         let http_file = given.http.is_none().then(|| path.clone());
+        let https_decided_in = given.https.is_none().then(|| path.clone());
+        let outside_address_decided_in = given.outside_address.is_none().then(|| path.clone());
         let alert_url_file = given.alert_url.is_none().then_some(path);
         let mut partial = given.or(file);
-        let options = NodeOptions::resolve(&partial)?;
+        let options = NodeOptions { https_decided_in, outside_address_decided_in, ..NodeOptions::resolve(&partial)? };
         if options.ephemeral {
             partial.role = Some(MachineRole::Light);
         }

@@ -25,7 +25,7 @@ use crate::{
     monitor::{self, DAY},
     node::{LocalNode, WeakNode},
     report::{ShareLine, rfc3339},
-    settings::Settings,
+    settings::{NodeOptions, Settings},
 };
 
 /// In the data directory. If it is lost, the links come back from the peers.
@@ -51,7 +51,7 @@ struct SavedShares {
 #[derive(Debug)]
 pub(crate) struct Shares {
     pub(crate) table: watch::Sender<ShareTable>,
-    /// As [`Settings::share_origin`].
+    /// As [`Settings::share_origin`], or else the outside address.
     origin: Option<String>,
     listener: OnceLock<SocketAddr>,
     /// The digest of the table on the disk.
@@ -62,13 +62,18 @@ pub(crate) struct Shares {
 
 impl Shares {
     /// Loads the links. Blocks.
-    pub(crate) fn open(settings: &Settings, network: &str, unreadable: &UnreadableRecords) -> Self {
+    pub(crate) fn open(
+        settings: &Settings,
+        options: &NodeOptions,
+        network: &str,
+        unreadable: &UnreadableRecords,
+    ) -> Self {
         let saved = FILE.load_readable(&settings.data_dir.join(FILE.name), unreadable);
         let table = saved.filter(|saved| saved.network == network).map(|saved| saved.links).unwrap_or_default();
         Self {
             saved: Mutex::new(table.digest()),
             table: watch::Sender::new(table),
-            origin: settings.share_origin.as_ref().map(ToString::to_string),
+            origin: settings.share_origin.as_ref().or(options.outside_address.as_ref()).map(ToString::to_string),
             listener: OnceLock::new(),
             asked: tokio::sync::Mutex::default(),
         }
@@ -222,7 +227,14 @@ impl LocalNode {
         let reach = if reached.is_some() { "where this machine's address is reachable" } else { "on this machine" };
         let warning =
             format!("The link works only {reach}. For more, give one daemon --share-listen and --share-origin.");
-        Some((format!("http://{}", reached.unwrap_or(web::local_address(address))), Some(warning)))
+        // No friend's browser trusts this machine's own certificate, so the listener for links does without it.
+        let origin = match reached {
+            Some(reached) if listener.is_none() || self.https().is_some_and(|https| !https.is_own()) => {
+                self.origin_at(reached)
+            }
+            _ => format!("http://{}", reached.unwrap_or(web::local_address(address))),
+        };
+        Some((origin, Some(warning)))
     }
 }
 

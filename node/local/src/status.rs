@@ -183,6 +183,11 @@ impl NodeStatus<'_> {
         self.services.store.disk()
     }
 
+    /// Returns whether the disk has so many `bytes` twice, beyond what the store needs to go on.
+    pub fn can_spare(self, bytes: u64) -> bool {
+        self.services.store.can_spare(bytes)
+    }
+
     /// Returns the space for copies, or `None` on a light machine.
     pub fn space(self) -> Option<StoreSpace> {
         let usage = self.services.store.usage();

@@ -6,6 +6,7 @@ mod archives;
 mod backups;
 mod command;
 mod copies;
+pub(crate) mod devices;
 mod finding;
 mod kind;
 pub(crate) mod limits;
@@ -69,6 +70,8 @@ pub(crate) struct Facts {
     pub(crate) computers: BTreeMap<String, String>,
     pub(crate) stalled: Vec<(WorkerSnapshot, Stall)>,
     pub(crate) overruled: Vec<OverruledVersion>,
+    pub(crate) devices: Vec<devices::DeviceFacts>,
+    pub(crate) certificate: Option<crate::https::CertificateFault>,
     pub(crate) roster: limits::RosterFacts,
     /// For each name with a notice of a conflict, the exact references of its sides, the current one first.
     pub(crate) sides: BTreeMap<String, Vec<String>>,
@@ -117,6 +120,7 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
             own::findings(facts, voice),
             archives::own(facts),
             backups::own(facts),
+            devices::findings(facts),
             workers::findings(facts),
             records::findings(facts, voice),
             unreadable::findings(facts),

@@ -368,6 +368,26 @@ mod tests {
         Ok(())
     }
 
+    /// The library has TLS 1.2 for the sake of old phones and backup servers.
+    #[tokio::test]
+    async fn peers_refuse_tls_1_2_in_both_directions() -> io::Result<()> {
+        let peer = || Tls::new(&Keypair::generate_ed25519());
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let versions = [&futures_rustls::rustls::version::TLS12];
+        let mut old = peer()?;
+        let verifier = Arc::new(CertificateVerifier(old.verified.clone()));
+        let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&versions);
+        let client = client.map_err(io::Error::other)?.dangerous().with_custom_certificate_verifier(verifier);
+        old.client = client.with_no_client_auth().into();
+        let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions);
+        let server = server.map_err(io::Error::other)?.with_no_client_auth();
+        old.server = server.with_cert_resolver(old.server.cert_resolver.clone()).into();
+        for refusal in [handshake(old.clone(), peer()?).await, handshake(peer()?, old).await] {
+            assert!(format!("{refusal:?}").contains("ProtocolVersion"), "{refusal:?}");
+        }
+        Ok(())
+    }
+
     /// quinn does not show a connection's cipher, so its handshake is run without it.
     #[test]
     fn quic_negotiates_chacha_if_either_side_lacks_aes() -> Result<(), Box<dyn std::error::Error>> {

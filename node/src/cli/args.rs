@@ -277,13 +277,15 @@ The link works on this machine. If the daemon listens on the network (--http 0.0
 proxy (--http-origin), links for other machines are printed on standard error; JSON has all links in \"urls\".
 Otherwise, run ssh -L 4280:localhost:4280 THIS_MACHINE on the other machine and open the link there.
 The same address serves WebDAV at /dav/ and restic at /restic/NAME, for any user name. Each has a password that \
-opens nothing else.
+opens nothing else. Nextcloud's apps take the address itself, with a password from --new-password.
 
 Examples:
   p2p-node web --open
   p2p-node web --phone
   p2p-node web --phone --label Tablet --only Photos --read-only
-  p2p-node web --new-password Uploader --only Photos
+  p2p-node web --new-password Phone --only Photos --warn-after 7d
+  p2p-node web --new-password Laptop --only School --quota 20GiB
+  p2p-node web --certificate
   p2p-node web --password
   p2p-node web --password restic
   p2p-node web --new-token
@@ -301,7 +303,7 @@ P2P_NODE_BOOTSTRAP (comma-separated addresses), P2P_NODE_NO_MDNS, P2P_NODE_RELAY
 P2P_NODE_ROLE, P2P_NODE_ARCHIVE, P2P_NODE_UPLOAD_RATE, P2P_NODE_DOWNLOAD_RATE, P2P_NODE_ON_ALERT, P2P_NODE_ALERT_URL, P2P_NODE_HEARTBEAT_URL, \
 P2P_NODE_DESKTOP_ALERTS, \
 P2P_NODE_CAPACITY, P2P_NODE_REPAIR_DELAY, P2P_NODE_REPAIR_RATE, P2P_NODE_AUDIT_INTERVAL, \
-P2P_NODE_TRASH_PERIOD, P2P_NODE_GC_GRACE, P2P_NODE_SCRUB_PERIOD, P2P_NODE_LABEL, P2P_NODE_HTTP, P2P_NODE_HTTP_ORIGIN, P2P_NODE_GATEWAY, P2P_NODE_GATEWAY_TIMEOUT, P2P_NODE_METRICS, P2P_NODE_SHARE_LISTEN, P2P_NODE_SHARE_ORIGIN, P2P_NODE_LOG_FORMAT, P2P_NODE_GROUP, P2P_NODE_MOUNT_CHECK, P2P_NODE_CATALOGUE_ENTRIES, P2P_NODE_JOIN, \
+P2P_NODE_TRASH_PERIOD, P2P_NODE_GC_GRACE, P2P_NODE_SCRUB_PERIOD, P2P_NODE_LABEL, P2P_NODE_HTTP, P2P_NODE_HTTP_ORIGIN, P2P_NODE_HTTPS, P2P_NODE_HTTPS_CERT, P2P_NODE_HTTPS_KEY, P2P_NODE_OUTSIDE_ADDRESS, P2P_NODE_GATEWAY, P2P_NODE_GATEWAY_TIMEOUT, P2P_NODE_METRICS, P2P_NODE_SHARE_LISTEN, P2P_NODE_SHARE_ORIGIN, P2P_NODE_LOG_FORMAT, P2P_NODE_GROUP, P2P_NODE_MOUNT_CHECK, P2P_NODE_CATALOGUE_ENTRIES, P2P_NODE_JOIN, \
 P2P_NODE_JOIN_FILE, P2P_NODE_NETWORK and P2P_NODE_CONFIG. Each option except --config is also a key in the settings file:
 
   listen = [\"/ip4/0.0.0.0/tcp/4242\"]

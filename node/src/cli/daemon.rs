@@ -163,6 +163,20 @@ pub struct DaemonArgs {
     /// this machine's addresses and names]
     #[arg(long, value_name = "URL")]
     pub http_origin: Vec<HttpOrigin>,
+    /// Speak HTTPS at that address too, and nothing else to other machines; without --https-cert, this machine makes a
+    /// certificate, which `p2p-node web --certificate` shows
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
+    pub https: Option<bool>,
+    /// Certificate chain in PEM for HTTPS, also at --share-listen; it is read again every minute [default: none]
+    #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+    pub https_cert: Option<PathBuf>,
+    /// Its private key in PEM [default: none]
+    #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+    pub https_key: Option<PathBuf>,
+    /// URL under which the dashboard is reached from the internet; codes for devices and links for friends use it
+    /// [default: none]
+    #[arg(long, value_name = "URL", value_parser = HttpOrigin::parse_outside)]
+    pub outside_address: Option<HttpOrigin>,
     /// Address of an IPFS gateway, or off; anyone who can reach it can read any content whose CID they know [default:
     /// off]
     #[arg(long, value_name = "ADDR|off")]
@@ -226,6 +240,10 @@ impl DaemonArgs {
             label: self.label.clone(),
             http: self.http,
             http_origin: (!self.http_origin.is_empty()).then(|| self.http_origin.clone()),
+            https: self.https,
+            https_cert: self.https_cert.clone(),
+            https_key: self.https_key.clone(),
+            outside_address: self.outside_address.clone(),
             gateway: self.gateway,
             gateway_timeout: self.gateway_timeout,
             metrics: self.metrics,
@@ -373,14 +391,14 @@ enum StopReason {
     JoinNetwork(SavedNetwork),
     /// The node restarts with a new identity.
     RenewIdentity,
-    /// The node restarts with this setting.
-    ChangeSetting(SettingChange),
+    /// The node restarts with these settings.
+    ChangeSetting(Vec<SettingChange>),
 }
 
 /// Serves until `stop.stopping`, restarting the node when its network, identity or a setting changes.
 async fn daemon(
     mut settings: Settings,
-    options: NodeOptions,
+    mut options: NodeOptions,
     interactive: [bool; 4],
     json: bool,
     recent: LogBuffer,
@@ -393,8 +411,10 @@ async fn daemon(
             StopReason::Shutdown => return Ok(()),
             StopReason::JoinNetwork(network) => network,
             StopReason::RenewIdentity => continue,
-            StopReason::ChangeSetting(change) => {
-                change.apply(&mut settings);
+            StopReason::ChangeSetting(changes) => {
+                for change in changes {
+                    change.apply(&mut settings, &mut options);
+                }
                 continue;
             }
         };
@@ -540,7 +560,14 @@ async fn serve_all(
     };
     let sharing = async {
         if let Some(shares) = wait_until_bound(shares, &stop.stopping).await {
-            http::serve_shares(shares, node.clone(), stop.for_one_listener(), COMMANDS_GRACE).await;
+            http::serve_shares(
+                shares,
+                node.clone(),
+                settings.share_origin.clone(),
+                stop.for_one_listener(),
+                COMMANDS_GRACE,
+            )
+            .await;
         }
     };
     tokio::join!(

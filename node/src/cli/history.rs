@@ -42,7 +42,7 @@ pub(super) async fn run(args: HistoryArgs, client: &ApiClient, output: &mut Prin
                 if version.removed { "removed" } else { ls::kind_name(version.kind) }.to_owned(),
                 text::escape(&version.cid),
                 text::escape(&version.time),
-                text::peer(&version.publisher, version.publisher_label.as_deref()),
+                author(&version, text::peer(&version.publisher, version.publisher_label.as_deref())),
                 text::escape(&version.name),
             ];
             columns.row(row, output)?;
@@ -59,13 +59,20 @@ pub(super) async fn run(args: HistoryArgs, client: &ApiClient, output: &mut Prin
                     human_size(version.size)
                 },
                 local_time::format(&version.time),
-                text::machine(&version.publisher, version.publisher_label.as_deref()),
+                author(&version, text::machine(&version.publisher, version.publisher_label.as_deref())),
                 summary(&version),
             ];
             columns.row(row, output)?;
         }
     }
     columns.finish(output)
+}
+
+fn author(version: &VersionLine, machine: String) -> String {
+    match &version.device {
+        Some(device) => format!("{} through {machine}", text::escape(device)),
+        None => machine,
+    }
 }
 
 /// Returns what a version changed, such as "2 changed, 6 deleted", and whether it is the current one.

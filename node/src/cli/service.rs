@@ -157,6 +157,13 @@ async fn running_options(client: &ApiClient) -> Result<Vec<(String, Vec<String>)
                 let refusal = Error::refused("The daemon runs with --config, which a service does not read");
                 return Err(refusal.hint("stop it, and move that file to config.toml in the data directory"));
             }
+            Some((key @ ("https-cert" | "https-key"), files))
+                if files.clone().any(|file| Path::new(file).is_relative()) =>
+            {
+                let refusal =
+                    Error::refused(format!("--{key} is relative to a directory that a service does not know"));
+                return Err(refusal.hint("start the daemon again with the whole path"));
+            }
             Some((key, values)) => {
                 options.push((key.to_owned(), values.map(|value| value.to_string_lossy().into()).collect()))
             }

@@ -1,28 +1,32 @@
-//! `web`: prints the dashboard's login link or a password, replaces them, and logs phones in and out.
+//! `web`: prints the dashboard's login link, a password or the certificate, replaces them, and logs phones in and out.
+
+use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum};
 use p2p_node_api::{
     client::ApiClient,
     commands::{
         logins::{LoginCodeRequest, LoginEndRequest, LoginListRequest, NewPasswordRequest},
-        web::{LinkRequest, NewTokenRequest},
+        web::{CertificateRequest, LinkRequest, NewTokenRequest},
     },
 };
 use p2p_node_local::{
     error::Error,
     identity::scope::LoginScope,
     report::{DashboardLink, LoginKind},
+    settings::units::{human_duration, human_size, parse_duration, parse_size},
 };
 
 use super::{
     columns::Columns,
     local_time,
     output::{self, CliFailure, Printer, single_result},
-    qr_code,
+    qr_code, text,
 };
 
 /// These take no limits. clap drops a `requires` whose target conflicts with a given option, so it is told both.
-const OTHER_ACTIONS: [&str; 5] = ["open", "password", "new_token", "logins", "end_login"];
+const OTHER_ACTIONS: [&str; 7] =
+    ["open", "password", "new_token", "logins", "end_login", "certificate", "new_certificate"];
 
 /// Arguments of `web`.
 #[derive(Args, Clone, Debug)]
@@ -44,7 +48,7 @@ pub struct WebArgs {
     /// The name of that login, such as "Kitchen tablet" [default: its browser and system]
     #[arg(long, value_name = "TEXT", requires = "phone", conflicts_with_all = OTHER_ACTIONS, conflicts_with = "new_password")]
     pub label: Option<String>,
-    /// Print a WebDAV password of its own for the device LABEL
+    /// Print a password of its own for the device LABEL, for WebDAV and Nextcloud's apps
     #[arg(long, value_name = "LABEL", group = "devices")]
     pub new_password: Option<String>,
     /// Let the new login or password see only this stored folder; may be repeated [default: all]
@@ -53,6 +57,21 @@ pub struct WebArgs {
     /// Let the new login or password change and share nothing
     #[arg(long, requires = "new_login", conflicts_with_all = OTHER_ACTIONS)]
     pub read_only: bool,
+    /// Let it see no earlier versions and no trash
+    #[arg(long, requires = "new_login", conflicts_with_all = OTHER_ACTIONS)]
+    pub current_only: bool,
+    /// Let it send at most so much within the trash period, such as 20GiB [default: no limit]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size, requires = "new_login", conflicts_with_all = OTHER_ACTIONS)]
+    pub quota: Option<u64>,
+    /// Warn when it has sent no request for so long, such as 7d [default: never]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "new_login", conflicts_with_all = OTHER_ACTIONS)]
+    pub warn_after: Option<Duration>,
+    /// Show the certificate for HTTPS: its fingerprint, its end, and the file to install
+    #[arg(long, group = "devices")]
+    pub certificate: bool,
+    /// Replace this machine's own certificate; each device must then accept the new one
+    #[arg(long, group = "devices")]
+    pub new_certificate: bool,
     /// List the logins and passwords of single devices on this machine
     #[arg(long, group = "devices")]
     pub logins: bool,
@@ -75,7 +94,16 @@ pub enum PasswordScope {
 
 /// Prints the link.
 pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
-    let scope = LoginScope { only: args.only.clone(), read_only: args.read_only };
+    let scope = LoginScope {
+        only: args.only.clone(),
+        read_only: args.read_only,
+        current_only: args.current_only,
+        quota: args.quota,
+        warn_after: args.warn_after.map(|time| time.as_secs().max(1)),
+    };
+    if args.certificate || args.new_certificate {
+        return show_certificate(CertificateRequest { replace: args.new_certificate }, client, output).await;
+    }
     if args.phone {
         return invite_phone(&LoginCodeRequest { label: args.label.clone(), scope }, client, output).await;
     }
@@ -123,10 +151,7 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
 
 async fn invite_phone(request: &LoginCodeRequest, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let code = single_result(client.call(request).await?, |_| {}).await?;
-    // A daemon that was started before an upgrade ignores the limits, and its code would open everything.
-    if code.scope == LoginScope::default() && request.scope != code.scope {
-        return Err(Error::failed("The running daemon is too old to limit a login").hint("restart it").into());
-    }
+    check_limits(&request.scope, &code.scope)?;
     if output.is_json() {
         return output.json(&code);
     }
@@ -148,6 +173,7 @@ async fn make_password(
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
     let made = single_result(client.call(request).await?, |_| {}).await?;
+    check_limits(&request.scope, &made.login.scope)?;
     if output.is_json() {
         return output.json(&made);
     }
@@ -156,18 +182,64 @@ async fn make_password(
     }
     let rights = rights(&made.login.scope);
     output::note(&format!("This password {rights} at {}, with any user name. It is shown only now.", made.url));
+    if !made.server.is_empty() {
+        qr_code::print(&made.app_code);
+        output::note(&format!("In a Nextcloud app, the server is {}.", made.server));
+        // It has the password, and a script's standard error ends up in logs.
+        if output::is_interactive() {
+            output::note(&format!("On a phone, scan the code in that app, or open {}", made.app_code));
+        }
+    }
+    if let Some(fingerprint) = &made.fingerprint {
+        output::note(&format!("Accept the certificate if its SHA-256 is {fingerprint}."));
+    }
     output.line(&made.password)
+}
+
+/// A daemon that was started before an upgrade ignores the limits that it does not know.
+fn check_limits(asked: &LoginScope, got: &LoginScope) -> Result<(), Error> {
+    if asked.only.is_empty() == got.only.is_empty() && *got == (LoginScope { only: got.only.clone(), ..*asked }) {
+        return Ok(());
+    }
+    Err(Error::failed("The running daemon is too old to limit a login").hint("restart it"))
+}
+
+async fn show_certificate(
+    request: CertificateRequest,
+    client: &ApiClient,
+    output: &mut Printer,
+) -> Result<(), CliFailure> {
+    let report = single_result(client.call(&request).await?, |_| {}).await?;
+    if output.is_json() {
+        return output.json(&report);
+    }
+    for warning in &report.warnings {
+        output::warn(warning);
+    }
+    if request.replace {
+        output::note("The certificate is replaced. Each device must accept the new one.");
+    }
+    output.line(&format!("Fingerprint  {} (SHA-256)", report.fingerprint))?;
+    output.line(&format!("Valid until  {:.10}", report.until))?;
+    output.line(&format!("Valid for    {}", text::escape(&report.names.join(", "))))?;
+    report.authority.iter().try_for_each(|file| output.line(&format!("To install   {}", text::escape(file))))
 }
 
 fn rights(scope: &LoginScope) -> String {
     let verb = if scope.read_only { "reads" } else { "reads and changes" };
-    let names = if scope.sees_all() { "all files".to_owned() } else { scope.only.join(", ") };
-    format!("{verb} {names}")
+    let names = if scope.only.is_empty() { "all files".to_owned() } else { scope.only.join(", ") };
+    let limits = [
+        scope.current_only.then(|| "no versions or trash".to_owned()),
+        scope.quota.map(|bytes| format!("quota {}", human_size(bytes))),
+        scope.warn_after.map(|seconds| format!("warning after {} of silence", human_duration(seconds as f64))),
+    ];
+    let limits = Vec::from_iter(limits.into_iter().flatten()).join(", ");
+    if limits.is_empty() { format!("{verb} {names}") } else { format!("{verb} {names} ({limits})") }
 }
 
 async fn list_logins(client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let mut lines = client.call(&LoginListRequest {}).await?;
-    let mut columns = Columns::new(&['<'; 5]);
+    let mut columns = Columns::new(&['<'; 6]);
     while let Some(line) = lines.next(|_| {}).await? {
         if output.is_json() {
             output.json(&line)?;
@@ -175,8 +247,10 @@ async fn list_logins(client: &ApiClient, output: &mut Printer) -> Result<(), Cli
             let [created, seen] = [line.created, line.last_seen].map(|time| local_time::format(&time));
             let way = if line.kind == LoginKind::Drive { " over WebDAV" } else { "" };
             let rights = rights(&line.scope) + way;
+            let sent = line.last_sent.map(|time| format!("last sent {}", local_time::format(&time)));
+            let sent = sent.unwrap_or_else(|| "nothing sent".to_owned());
             columns.row(
-                vec![line.id, line.label, format!("since {created}"), format!("last seen {seen}"), rights],
+                vec![line.id, line.label, format!("since {created}"), format!("last seen {seen}"), sent, rights],
                 output,
             )?;
         }

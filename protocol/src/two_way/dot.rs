@@ -67,6 +67,11 @@ impl VersionVector {
         self.0.get(&writer).map_or("", |(_, label)| label)
     }
 
+    /// Returns the label of the writer with the highest count, which has made the last commit.
+    pub fn last_label(&self) -> Option<&str> {
+        self.0.values().max().map(|(_, label)| label.as_str())
+    }
+
     fn count_of(&self, writer: WriterId) -> u64 {
         self.0.get(&writer).map_or(0, |(count, _)| *count)
     }

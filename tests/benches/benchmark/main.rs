@@ -7,6 +7,7 @@ mod backup;
 mod commands;
 mod compare;
 mod dashboard;
+mod devices;
 mod engine;
 mod figures;
 mod fleet;
@@ -80,6 +81,8 @@ enum Benchmark {
     Mount(mount::MountOptions),
     /// The first screen of a folder of photos, and of a large folder; one run, in Chromium
     Dashboard(dashboard::DashboardOptions),
+    /// A guest's sync with nextcloudcmd, HTTPS, and an upload in parts
+    Devices,
     /// The same transfers with rsync, sendme and Kubo, as far as they are installed
     Compare(compare::CompareOptions),
     /// How add and get scale with file size, file count and chunk count
@@ -117,6 +120,7 @@ fn main() -> ExitCode {
         Benchmark::Archive(options) => archive::run(setup, &options),
         Benchmark::Mount(options) => mount::run(setup, &options),
         Benchmark::Dashboard(options) => dashboard::run(setup, &options),
+        Benchmark::Devices => devices::run(setup),
         Benchmark::Compare(options) => compare::run(setup, &options),
         Benchmark::Growth(options) => growth::run(setup, &options),
         Benchmark::Idle(options) => idle::run(setup, &options),

@@ -132,13 +132,21 @@ impl Client {
 
     /// Returns the secrets of a new [`Login::Phone`] and a new [`Login::App`] with these limits.
     pub fn new_device(&self, only: &[&str], read_only: bool) -> (String, String) {
-        let scope = LoginScope { only: only.iter().map(|name| (*name).to_owned()).collect(), read_only };
+        let scope = LoginScope {
+            only: only.iter().map(|name| (*name).to_owned()).collect(),
+            read_only,
+            ..LoginScope::default()
+        };
+        self.new_device_with("app", scope)
+    }
+
+    pub fn new_device_with(&self, label: &str, scope: LoginScope) -> (String, String) {
         let logins = self.library.logins();
         let access = self.access();
         let salt = access.login_salt();
         let (code, _) = logins.new_code(salt, None, scope.clone());
         let cookie = logins.redeem(salt, &code, "phone".to_owned()).expect("the code is new");
-        (cookie, logins.new_password(salt, "app".to_owned(), scope).expect("a writable data directory").0)
+        (cookie, logins.new_password(salt, label.to_owned(), scope).expect("a writable data directory").0)
     }
 
     /// Locks a file of the drive, and returns the token.

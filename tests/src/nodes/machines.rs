@@ -10,7 +10,7 @@ use std::{
 
 use libp2p::PeerId;
 use p2p_node::{
-    Settings,
+    NodeOptions, Settings,
     net::simulated::{self, LinkProfile, SimulatedNetwork, Topology},
     node::LocalNode,
     store::{Store, StoreImage},
@@ -62,6 +62,8 @@ pub struct Machines {
     root: PathBuf,
     network: SimulatedNetwork,
     hosts: Vec<Host>,
+    /// For the next start of any machine.
+    pub options: NodeOptions,
     /// Decides the identities, while `seed` changes with each start.
     first_seed: u64,
     seed: u64,
@@ -89,7 +91,14 @@ impl Machines {
         configure: impl Fn(&mut Settings),
     ) -> Self {
         let network = SimulatedNetwork::new(seed, Topology::Full, link);
-        let mut machines = Self { root: root.to_owned(), network, hosts: Vec::new(), first_seed: seed, seed };
+        let mut machines = Self {
+            root: root.to_owned(),
+            network,
+            hosts: Vec::new(),
+            options: NodeOptions::default(),
+            first_seed: seed,
+            seed,
+        };
         for machine in 0..count {
             machines.add((machine > 0).then_some(0), &configure).await;
         }
@@ -257,7 +266,14 @@ impl Machines {
             store.make_ephemeral();
         }
         self.seed = self.seed.wrapping_mul(31).wrapping_add(1);
-        let node = LocalNode::start_simulated(host.settings.clone(), store.clone(), &self.network, self.seed).await;
+        let node = LocalNode::start_simulated(
+            host.settings.clone(),
+            self.options.clone(),
+            store.clone(),
+            &self.network,
+            self.seed,
+        )
+        .await;
         let node = node.map_err(|why| why.to_string())?;
         assert_eq!(node.ready().peer_id, host.peer.to_string());
         host.running = Some((Client::new(node), store));

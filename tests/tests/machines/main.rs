@@ -17,7 +17,9 @@ mod file_systems;
 mod folders;
 mod full_disks;
 mod gate_report;
+mod guests;
 mod hanging_disk;
+mod https;
 mod idle;
 mod last_release;
 mod mount;
@@ -70,6 +72,8 @@ fn main() -> ExitCode {
         full_disks::trials(),
         disks::trials(),
         clients::trials(),
+        guests::trials(),
+        https::trials(),
         docs::trials(),
         writer_faults::trials(),
         hanging_disk::trials(),

@@ -357,13 +357,17 @@ async fn upload_archive(client: &Client, name: &str, content: &str) -> Answer<()
 
 pub async fn drive_put(world: &mut World, step: &Step) -> Verdict {
     let (client, content) = (world.client(step), world.record.new_content());
-    let file = format!("/dav/{}/{}", step.name, step.path);
+    // Every other machine is written through the address for Nextcloud's clients, by a device of its own.
+    let device = (step.machine % 2 == 1).then(|| client.new_device(&[], false).1);
+    let login = device.as_deref().map_or(Login::Drive, Login::App);
+    let top = if device.is_some() { "remote.php/webdav" } else { "dav" };
+    let file = format!("/{top}/{}/{}", step.name, step.path);
     let intent = change(Way::Drive, [(step.path, Some(&content))], world.exists(step));
     let call = async {
-        let put = async || client.http(Login::Drive, &format!("PUT {file}"), content.clone()).await.map(drop);
+        let put = async || client.http(login, &format!("PUT {file}"), content.clone()).await.map(drop);
         match (put().await, file.rsplit_once('/')) {
             (Err(Failure { status: Some(409), .. }), Some((folder, _))) if step.path.contains('/') => {
-                client.http(Login::Drive, &format!("MKCOL {folder}"), "").await?;
+                client.http(login, &format!("MKCOL {folder}"), "").await?;
                 put().await.map_err(undecided)
             }
             (answer, _) => answer,
@@ -566,6 +570,7 @@ pub async fn wrong_password(world: &mut World, step: &Step) -> Verdict {
         (Login::App(&app), format!("GET /dav/{name}/{}", step.path)),
         (Login::App(&app), format!("MOVE /dav/{name} /dav/elsewhere")),
         (Login::App(&reader), format!("DELETE /dav/{name}")),
+        (Login::Friend, format!("PROPFIND /remote.php/webdav/{name}")),
         (Login::Restic, format!("POST /restic/{name}/{}", restic_paths("locks", "").0)),
         (Login::Restic, format!("GET /dav/{name}/{}", step.path)),
         (Login::Drive, "GET /api/v1/ls".to_owned()),

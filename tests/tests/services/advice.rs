@@ -3,6 +3,7 @@
 mod backup_years;
 mod backups;
 mod copies;
+mod devices;
 mod disks;
 mod folders;
 mod identities;

@@ -47,11 +47,15 @@ fn configured_proxy_origin_is_accepted() {
     let guard = guard("127.0.0.1:4280");
     assert!(guard.is_configured_host("home.example.org") && guard.is_configured_host("NAS.example.org:4280"));
     assert!(!guard.is_configured_host("nas.example.org") && !guard.is_configured_host("example.org"));
-    let own = |origin: &str, host: &str| guard.is_own_origin(origin.as_bytes(), host);
+    let own = |origin: &str, host: &str| guard.is_own_origin(origin.as_bytes(), host, false);
     // A proxy may forward the browser's Host or use the upstream address.
     assert!(own("https://home.example.org", "home.example.org") && own("https://home.example.org", "127.0.0.1:4280"));
     assert!(!own("http://home.example.org", "home.example.org") && !own("https://evil.example", "home.example.org"));
     assert!(own("http://127.0.0.1:4280", "127.0.0.1:4280") && !own("http://evil.example", "evil.example"));
+    for is_tls in [false, true] {
+        assert_eq!(guard.is_own_origin(b"https://127.0.0.1:4280", "127.0.0.1:4280", is_tls), is_tls);
+        assert_eq!(guard.is_own_origin(b"http://127.0.0.1:4280", "127.0.0.1:4280", is_tls), !is_tls);
+    }
     assert!(guard.is_secure("home.example.org") && !guard.is_secure("nas.example.org:4280"));
     assert!(!guard.is_secure("127.0.0.1:4280"));
 }

@@ -180,6 +180,11 @@ impl Catalogue {
         let _ = timeout(CATCH_UP_TIMEOUT, self.ledger.caught_up().wait_for(|caught_up| *caught_up)).await;
     }
 
+    /// Returns whether [`caught_up`](Self::caught_up) has nothing to wait for.
+    pub fn is_caught_up(&self) -> bool {
+        *self.ledger.caught_up().borrow()
+    }
+
     /// Returns the live publications of a root, current or earlier: this node's first, then newest first.
     pub fn by_root(&self, root: &Cid) -> Vec<Publication> {
         self.own_first(self.all_with_root(root), |entry| !entry.removed)

@@ -235,6 +235,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<network::JoinRequest>();
     registry.register::<web::LinkRequest>();
     registry.register::<web::NewTokenRequest>();
+    registry.register::<web::CertificateRequest>();
     registry.register::<logins::LoginCodeRequest>();
     registry.register::<logins::NewPasswordRequest>();
     registry.register::<logins::LoginListRequest>();

@@ -311,6 +311,7 @@ fn rm_restore_and_history() {
     changed.short = Some("s".into());
     golden(&changed, r#"{"cid":"c","name":"n","version":2,"short":"s"}"#);
     let mut line = VersionLine {
+        device: None,
         current: false,
         changes: None,
         path: None,

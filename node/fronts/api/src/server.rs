@@ -3,6 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use axum::{Router, body::Body, middleware};
+use futures::future::BoxFuture;
 use hyper::{
     Request,
     body::Incoming,
@@ -18,7 +19,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::Semaphore,
     task::JoinSet,
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -31,7 +32,7 @@ const MAX_CONNECTIONS: usize = 256;
 const MAX_HEADERS: usize = 100;
 /// Read buffer per connection. It fits a [`OPTIONS_HEADER`] with the longest name.
 const BUFFER_BYTES: usize = 64 * 1024;
-/// Timeout for receiving a request's headers.
+/// Timeout for receiving a request's headers, and for a handshake.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a failed `accept`, which usually means that file descriptors ran out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -62,15 +63,36 @@ pub enum Caller {
     Guest,
 }
 
+/// Marks a request that has come over TLS.
+#[derive(Clone, Copy, Debug)]
+pub struct OverTls;
+
+/// Carries HTTP.
+pub trait HttpStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> HttpStream for S {}
+
+/// A connection that is ready for its first request.
+#[allow(missing_docs)] // The names document the variants.
+pub enum OpenedConnection<S> {
+    Plain(S),
+    Tls(Box<dyn HttpStream>),
+}
+
 /// A source of connections.
 pub trait HttpListener: Send {
     /// An accepted connection.
-    type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
+    type Stream: HttpStream;
     /// Whether its clients pass on pipes, as `add -` does. Such content may pause for any time.
     const CARRIES_PIPES: bool = false;
 
     /// Accepts the next connection. Cancel-safe.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
+
+    /// Runs any handshake. That happens in the connection's task, where a silent client holds up no other.
+    fn open(&self, stream: Self::Stream) -> BoxFuture<'static, io::Result<OpenedConnection<Self::Stream>>> {
+        Box::pin(async { Ok(OpenedConnection::Plain(stream)) })
+    }
 }
 
 impl HttpListener for ApiSocket {
@@ -107,9 +129,19 @@ pub async fn accept_loop<L: HttpListener>(listener: L, router: Router, stop: Ser
         match accepted {
             (permit, Ok((stream, caller))) => {
                 let (router, stopping) = (router.clone(), stop.stopping.clone());
+                let opening = timeout(HEAD_TIMEOUT, listener.open(stream));
                 connections.spawn(async move {
                     let _held_until_the_end = permit;
-                    serve_connection(stream, caller, L::CARRIES_PIPES, router, stopping).await;
+                    match stopping.run_until_cancelled(opening).await {
+                        Some(Ok(Ok(OpenedConnection::Plain(stream)))) => {
+                            serve_connection(stream, caller, None, L::CARRIES_PIPES, router, stopping).await;
+                        }
+                        Some(Ok(Ok(OpenedConnection::Tls(stream)))) => {
+                            serve_connection(stream, caller, Some(OverTls), L::CARRIES_PIPES, router, stopping).await;
+                        }
+                        Some(Ok(Err(error))) => tracing::debug!(%error, "a handshake failed"),
+                        Some(Err(_)) | None => {}
+                    }
                 });
             }
             (_, Err(error)) => {
@@ -131,8 +163,9 @@ async fn drain(connections: &mut JoinSet<()>, within: Duration) {
 }
 
 async fn serve_connection(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    stream: impl HttpStream,
     caller: Caller,
+    tls: Option<OverTls>,
     carries_pipes: bool,
     router: Router,
     stopping: CancellationToken,
@@ -140,6 +173,9 @@ async fn serve_connection(
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(caller);
+        if let Some(tls) = tls {
+            request.extensions_mut().insert(tls);
+        }
         let is_pipe = carries_pipes && request.headers().contains_key(OPTIONS_HEADER);
         let request = request.map(Body::new);
         router.call(if is_pipe { request } else { paced(request) })
@@ -186,7 +222,7 @@ mod tests {
         };
         let router = Router::new().route("/read", read(0)).route("/busy", read(100));
         let (mut client, stream) = tokio::io::duplex(4096);
-        let serving = serve_connection(stream, Caller::Owner, carries_pipes, router, CancellationToken::new());
+        let serving = serve_connection(stream, Caller::Owner, None, carries_pipes, router, CancellationToken::new());
         let sending = async move {
             let headers = format!("{OPTIONS_HEADER}: 0\r\nConnection: close\r\nContent-Length: {}", count * bytes);
             client.write_all(format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).await.expect("write");

@@ -6,7 +6,7 @@ use axum::http::{StatusCode, request::Parts};
 use p2p_node_api::http::files::{ReceivedUri, decode_path};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::{HttpResult, failure, header_text};
+use super::{HttpResult, failure, header_text, nextcloud::RemoteArea};
 
 /// Headers in which proxies give the whole path that they were asked for.
 const WHOLE_PATH_HEADERS: [&str; 5] =
@@ -23,13 +23,13 @@ const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove
 pub(super) struct DriveAddress(Vec<String>);
 
 /// Returns the components of the path of a URL or path, still encoded. The host is ignored, because proxies change it.
-fn components(address: &str) -> impl Iterator<Item = &str> {
+pub(super) fn components(address: &str) -> impl Iterator<Item = &str> {
     let url = address.split_once("://").filter(|_| !address.starts_with('/'));
     let path = url.map_or(address, |(_, rest)| rest.find('/').map_or("", |at| &rest[at..]));
     path.split('/').filter(|part| !part.is_empty())
 }
 
-fn decoded(address: &str) -> Vec<String> {
+pub(super) fn decoded(address: &str) -> Vec<String> {
     components(address).map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned()).collect()
 }
 
@@ -64,9 +64,9 @@ impl DriveAddress {
     /// Returns the path on the drive that a header names. Some proxies remove their prefix from headers too.
     pub(super) fn path_of(&self, address: &str) -> HttpResult<Vec<String>> {
         let whole = decoded(address);
-        let Some(top) =
-            [&self.0[..], &["dav".to_owned()]].into_iter().find(|top| whole.starts_with(top)).map(<[_]>::len)
-        else {
+        let own = [&self.0[..], &["dav".to_owned()]].into_iter().find(|top| whole.starts_with(top)).map(<[_]>::len);
+        let is_files = |(area, top)| (area == RemoteArea::Files).then_some(top);
+        let Some(top) = own.or_else(|| RemoteArea::of(&whole).and_then(is_files)) else {
             let why =
                 format!("{address:.255} is not on this drive; a proxy must name its prefix in X-Forwarded-Prefix");
             return Err(failure(StatusCode::BAD_GATEWAY, why));

@@ -1,4 +1,5 @@
 //! WebDAV at `/dav/` (RFC 4918, classes 1 and 2), with ownCloud's times and checksums. Each name is a folder.
+//! [`nextcloud`] is a second address of the same handlers.
 //!
 //! The `dav-server` crate (0.11) is not used, because it loses data over a store like this: it answers an unreadable
 //! folder as an empty one, deletes the target of a `MOVE` in a step of its own, commits a `PUT` before it checks the
@@ -10,10 +11,13 @@ pub mod conditions;
 #[doc(hidden)]
 pub mod locks;
 mod names;
+pub mod nextcloud;
 mod properties;
 mod write;
 #[doc(hidden)]
 pub mod xml;
+
+use std::sync::Arc;
 
 use axum::{
     Extension, Router,
@@ -32,11 +36,11 @@ use p2p_node_api::{
     },
     routes::ApiState,
 };
-use p2p_node_fs::{Fs, FsEntry};
-use p2p_node_local::{identity::scope::LoginScope, node::LocalNode};
+use p2p_node_fs::{Fs, FsEntry, View};
+use p2p_node_local::{identity::scope::LoginScope, node::LocalNode, report::LoginLine};
 use p2p_protocol::catalogue::ContentKind;
 
-use self::{address::DriveAddress, locks::DavLocks};
+use self::{address::DriveAddress, locks::DavLocks, nextcloud::NextcloudState};
 
 const METHODS: &str = "OPTIONS, GET, HEAD, PUT, DELETE, MKCOL, COPY, MOVE, PROPFIND, PROPPATCH, LOCK, UNLOCK";
 /// The start of the year 1, before which HTTP has no dates.
@@ -52,13 +56,26 @@ struct DavCall {
     scope: LoginScope,
     /// The name, then the path in it. The top of the drive has neither.
     path: Vec<String>,
+    /// Set at the address for Nextcloud's clients.
+    nextcloud: Option<Arc<NextcloudState>>,
 }
 
-/// Returns the routes below `/dav/`.
-pub fn routes(api: ApiState<LocalNode>) -> Router {
+#[derive(Clone)]
+struct DavServer {
+    api: ApiState<LocalNode>,
+    locks: DavLocks,
+    nextcloud: Arc<NextcloudState>,
+}
+
+/// Returns the routes below `/dav/` and `/remote.php/`.
+pub fn routes(api: ApiState<LocalNode>, nextcloud: Arc<NextcloudState>) -> Router {
     let router =
         ["/dav", "/dav/", "/dav/{*path}"].into_iter().fold(Router::new(), |all, path| all.route(path, any(serve)));
-    router.with_state((api, DavLocks::default()))
+    router.route("/remote.php/{*path}", any(nextcloud::serve)).with_state(DavServer {
+        api,
+        locks: DavLocks::default(),
+        nextcloud,
+    })
 }
 
 /// Answers `OPTIONS`.
@@ -67,20 +84,35 @@ pub fn capabilities() -> Response {
 }
 
 async fn serve(
-    State((api, locks)): State<(ApiState<LocalNode>, DavLocks)>,
+    State(server): State<DavServer>,
     Extension(scope): Extension<LoginScope>,
     request: Request,
 ) -> HttpResult {
-    let (request, body) = request.into_parts();
-    let path = path_below_top(request.uri.path())?;
-    let address = DriveAddress::of(&request, &path)?;
-    let api = ApiState { node: api.node.for_login(&scope), ..api };
-    DavCall { api, locks, request, body: IncomingBody::new(body), address, scope, path }.dispatch().await
+    let path = path_below_top(request.uri().path())?;
+    server.call(scope, request, path)?.dispatch().await
+}
+
+impl DavServer {
+    fn call(&self, scope: LoginScope, request: Request, path: Vec<String>) -> HttpResult<DavCall> {
+        let (request, body) = request.into_parts();
+        let address = DriveAddress::of(&request, &path)?;
+        let api = ApiState { node: self.api.node.for_login(request.extensions.get()), ..self.api.clone() };
+        let body = IncomingBody::new(body);
+        Ok(DavCall { api, locks: self.locks.clone(), request, body, address, scope, path, nextcloud: None })
+    }
 }
 
 /// Returns the name that `path` is in, and the path within it.
 fn split_name(path: &[String]) -> HttpResult<(&String, &[String])> {
     path.split_first().ok_or_else(|| failure(StatusCode::FORBIDDEN, "the top of the drive cannot be changed"))
+}
+
+async fn dated_entry(view: &View, inside: &[String]) -> HttpResult<Option<FsEntry>> {
+    let mut found = view.lookup(inside).await?;
+    if let Some((_, above)) = inside.split_last() {
+        view.date(above, found.as_mut_slice(), false).await;
+    }
+    Ok(found)
 }
 
 fn not_found(path: &[String]) -> HttpFailure {
@@ -172,18 +204,21 @@ impl DavCall {
         header_text(&self.request.headers, name)
     }
 
+    fn number(&self, header: &str) -> Option<u64> {
+        self.header(header)?.parse().ok()
+    }
+
+    fn login(&self) -> Option<&LoginLine> {
+        self.request.extensions.get()
+    }
+
     /// Returns what is at `path`, which is not the top.
     async fn lookup(&self, path: &[String]) -> HttpResult<Option<FsEntry>> {
         let (name, inside) = split_name(path)?;
-        let view = match self.fs().view(name).await {
-            Err(why) if why.is_unused_name() => return Ok(None),
-            view => view?,
-        };
-        let mut found = view.lookup(inside).await?;
-        if let Some((_, above)) = inside.split_last() {
-            view.date(above, found.as_mut_slice(), false).await;
+        match self.fs().view(name).await {
+            Err(why) if why.is_unused_name() => Ok(None),
+            view => dated_entry(&view?, inside).await,
         }
-        Ok(found)
     }
 
     /// Returns the file or folder at `path`. WebDAV has no symbolic links, so those are hidden.

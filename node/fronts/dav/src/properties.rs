@@ -9,6 +9,7 @@ use std::{
 use axum::{
     body::{Body, Bytes},
     http::StatusCode,
+    response::Response,
 };
 use futures::stream;
 use p2p_node_fs::{Author, FsEntry, If};
@@ -19,11 +20,11 @@ use serde::{Deserialize, Serialize};
 use super::{
     DavCall, DriveAddress, HttpResult, entity_tag, failure, http_date,
     locks::DavLocks,
+    nextcloud::SyncFacts,
     not_found, parse_http_date, split_name,
-    xml::{self, DAV, DECLARATION, child, element, escape, inner_xml},
+    xml::{self, DAV, DECLARATION, OWNCLOUD, XmlPrefixes, child, element, escape, inner_xml},
 };
 
-const OWNCLOUD: &str = "http://owncloud.org/ns";
 const MICROSOFT: &str = "urn:schemas-microsoft-com:";
 /// The properties that a request for all gets, besides those of clients.
 const LIVE: [&str; 8] = [
@@ -92,17 +93,30 @@ pub(super) struct DavResource {
     pub(super) modified: i64,
     pub(super) tag: Option<String>,
     pub(super) attributes: DavAttributes,
+    /// Set for Nextcloud's clients.
+    pub(super) sync: Option<SyncFacts>,
 }
+
+/// The first is the folder of the others.
+pub(super) type DavResources = Box<dyn Iterator<Item = DavResource> + Send>;
 
 impl DavResource {
     pub(super) fn of(path: Vec<String>, entry: &FsEntry) -> Self {
         let size = (entry.kind == ContentKind::File).then_some(entry.content.size);
-        Self { path, size, modified: entry.modified, tag: entity_tag(entry), attributes: DavAttributes::of(entry) }
+        Self {
+            path,
+            size,
+            modified: entry.modified,
+            tag: entity_tag(entry),
+            attributes: DavAttributes::of(entry),
+            sync: None,
+        }
     }
 }
 
 /// Writes the answers to one `PROPFIND`.
-struct PropertyQuery {
+pub(super) struct PropertyQuery {
+    prefixes: XmlPrefixes,
     /// `None` asks for all.
     names: Option<Vec<PropertyName>>,
     has_values: bool,
@@ -113,7 +127,15 @@ struct PropertyQuery {
 }
 
 impl PropertyQuery {
+    pub(super) fn asks_for_checksums(&self) -> bool {
+        self.names.iter().flatten().any(|(namespace, name)| namespace == OWNCLOUD && name == "checksums")
+    }
+
     fn value(&self, of: &DavResource, wanted: &PropertyName) -> Option<String> {
+        // No client can overrule these with a property of its own.
+        if let Some(value) = of.sync.and_then(|facts| facts.property(of, &wanted.0, &wanted.1)) {
+            return Some(value);
+        }
         if let Some((_, inner)) = of.attributes.properties.iter().find(|(name, _)| name == wanted) {
             return Some(inner.clone());
         }
@@ -132,7 +154,9 @@ impl PropertyQuery {
             // A machine that stores nothing has no figure, and Finder would take 0 for a full disk.
             (DAV, "quota-used-bytes") if self.space != (0, 0) => self.space.0.to_string(),
             (DAV, "quota-available-bytes") if self.space != (0, 0) => self.space.1.to_string(),
-            (OWNCLOUD, "checksums") => element(OWNCLOUD, "checksum", &escape(of.attributes.checksum.as_ref()?)),
+            (OWNCLOUD, "checksums") => {
+                self.prefixes.element(OWNCLOUD, "checksum", &escape(of.attributes.checksum.as_ref()?))
+            }
             _ => return None,
         })
     }
@@ -150,9 +174,31 @@ impl PropertyQuery {
                 None if self.names.is_some() => (StatusCode::NOT_FOUND, String::new()),
                 None => continue,
             };
-            by_status.entry(status).or_default().push_str(&element(&name.0, &name.1, &inner));
+            by_status.entry(status).or_default().push_str(&self.prefixes.element(&name.0, &name.1, &inner));
         }
-        resource_xml(&self.address.href(&of.path, of.size.is_none()), by_status)
+        self.prefixes.apply(resource_xml(&self.address.href(&of.path, of.size.is_none()), by_status))
+    }
+
+    pub(super) fn respond(self, resources: DavResources) -> Response {
+        let prefixes = self.prefixes;
+        let mut answers = resources.map(move |resource| self.answer(&resource)).peekable();
+        let first = answers.next().unwrap_or_default();
+        if answers.peek().is_none() {
+            return xml::response(StatusCode::MULTI_STATUS, prefixes.multistatus(&first));
+        }
+        let frame = prefixes.multistatus("\n");
+        let (start, end) = frame.split_once('\n').unwrap_or_default();
+        let mut parts = [start.to_owned(), first].into_iter().chain(answers).chain([end.to_owned()]);
+        let pieces = std::iter::from_fn(move || {
+            let mut piece = parts.next()?;
+            while piece.len() < PIECE_BYTES
+                && let Some(part) = parts.next()
+            {
+                piece.push_str(&part);
+            }
+            Some(Ok::<_, Infallible>(piece))
+        });
+        xml::response(StatusCode::MULTI_STATUS, Body::from_stream(stream::iter(pieces)))
     }
 }
 
@@ -161,10 +207,6 @@ fn resource_xml(href: &str, by_status: BTreeMap<StatusCode, String>) -> String {
         format!("<D:propstat><D:prop>{found}</D:prop><D:status>HTTP/1.1 {status}</D:status></D:propstat>")
     };
     format!("<D:response>{href}{}</D:response>", String::from_iter(by_status.into_iter().map(group)))
-}
-
-fn multistatus(responses: &str) -> String {
-    format!("{DECLARATION}<D:multistatus xmlns:D=\"DAV:\">{responses}</D:multistatus>")
 }
 
 fn name_of(property: Node<'_, '_>) -> PropertyName {
@@ -202,9 +244,24 @@ impl DavCall {
             let error = format!("{DECLARATION}<D:error xmlns:D=\"DAV:\"><D:propfind-finite-depth/></D:error>");
             return Ok(xml::response(StatusCode::FORBIDDEN, error));
         }
+        let query = self.property_query().await?;
+        let with_members = self.header("depth") != Some("0");
+        let resources = match &self.nextcloud {
+            Some(state) => state.resources(self, with_members, query.asks_for_checksums()).await?,
+            None => self.resources(with_members).await?,
+        };
+        Ok(query.respond(resources))
+    }
+
+    fn prefixes(&self) -> XmlPrefixes {
+        if self.nextcloud.is_some() { XmlPrefixes::Nextcloud } else { XmlPrefixes::Plain }
+    }
+
+    pub(super) async fn property_query(&self) -> HttpResult<PropertyQuery> {
         let text = self.xml_text().await?;
-        let space = self.api.node.status().space().map_or((0, 0), |space| (space.used_bytes, space.free_bytes));
+        let space = self.api.node.space_for(self.login()).map_or((0, 0), |space| (space.used_bytes, space.free_bytes));
         let mut query = PropertyQuery {
+            prefixes: self.prefixes(),
             names: None,
             has_values: true,
             locks: self.locks.clone(),
@@ -221,29 +278,11 @@ impl DavCall {
             });
             query.has_values = child(document.root_element(), "propname").is_none();
         }
-        let with_members = self.header("depth") != Some("0");
-        let mut answers = self.resources(with_members).await?.map(move |resource| query.answer(&resource)).peekable();
-        let first = answers.next().unwrap_or_default();
-        if answers.peek().is_none() {
-            return Ok(xml::response(StatusCode::MULTI_STATUS, multistatus(&first)));
-        }
-        let frame = multistatus("\n");
-        let (start, end) = frame.split_once('\n').unwrap_or_default();
-        let mut parts = [start.to_owned(), first].into_iter().chain(answers).chain([end.to_owned()]);
-        let pieces = std::iter::from_fn(move || {
-            let mut piece = parts.next()?;
-            while piece.len() < PIECE_BYTES
-                && let Some(part) = parts.next()
-            {
-                piece.push_str(&part);
-            }
-            Some(Ok::<_, Infallible>(piece))
-        });
-        Ok(xml::response(StatusCode::MULTI_STATUS, Body::from_stream(stream::iter(pieces))))
+        Ok(query)
     }
 
     /// Returns what is at the request's path, and `with_members` what is in it. Each gets its path only when it is due.
-    async fn resources(&self, with_members: bool) -> HttpResult<Box<dyn Iterator<Item = DavResource> + Send>> {
+    async fn resources(&self, with_members: bool) -> HttpResult<DavResources> {
         if self.path.is_empty() {
             return Ok(Box::new(self.top_resources(with_members).await?.into_iter()));
         }
@@ -316,9 +355,9 @@ impl DavCall {
         let mut by_status = BTreeMap::<_, String>::new();
         for (PropertyChange { name, .. }, status) in changes.iter().zip(statuses) {
             let status = if status.is_success() && !succeeds { StatusCode::FAILED_DEPENDENCY } else { status };
-            by_status.entry(status).or_default().push_str(&element(&name.0, &name.1, ""));
+            by_status.entry(status).or_default().push_str(&self.prefixes().element(&name.0, &name.1, ""));
         }
         let answer = resource_xml(&self.address.href(&self.path, entry.kind == ContentKind::Directory), by_status);
-        Ok(xml::response(StatusCode::MULTI_STATUS, multistatus(&answer)))
+        Ok(xml::response(StatusCode::MULTI_STATUS, self.prefixes().multistatus(&answer)))
     }
 }

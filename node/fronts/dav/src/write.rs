@@ -110,6 +110,9 @@ impl DavCall {
             ));
         }
 
+        // A client that waits for this answer then sends nothing in vain.
+        self.fs().claim_room().grow(self.number("content-length").unwrap_or(0))?;
+
         let given_time = self.header("x-oc-mtime").and_then(|time| time.split('.').next()?.parse().ok());
         let seconds = given_time.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed());
         let metadata = FileMetadata {
@@ -172,7 +175,7 @@ impl DavCall {
         let digest =
             known.into_iter().find_map(|(name, function)| Some((function, self.checksum_of(name)?.to_owned())));
         // Finder sends its files in chunks, and their length in this header.
-        BodyClaims { length: self.header("x-expected-entity-length").and_then(|length| length.parse().ok()), digest }
+        BodyClaims { length: self.number("x-expected-entity-length"), digest }
     }
 
     pub(super) async fn make_folder(&self) -> HttpResult {

@@ -11,6 +11,8 @@ use roxmltree::{Document, Node, ParsingOptions};
 use super::{DavCall, HttpResult, failure};
 
 pub(super) const DAV: &str = "DAV:";
+pub(super) const OWNCLOUD: &str = "http://owncloud.org/ns";
+pub(super) const NEXTCLOUD: &str = "http://nextcloud.org/ns";
 pub(super) const DECLARATION: &str = r#"<?xml version="1.0" encoding="utf-8"?>"#;
 /// Limits of a request. The second also bounds the depth of recursion.
 const MAX_BYTES: usize = 64 << 10;
@@ -79,6 +81,41 @@ pub(super) fn element(namespace: &str, name: &str, inner: &str) -> String {
     match namespace {
         DAV => format!("<D:{name}>{inner}</D:{name}>"),
         _ => format!("<{name} xmlns=\"{}\">{inner}</{name}>", escape(namespace)),
+    }
+}
+
+/// The prefixes in an answer.
+#[derive(Clone, Copy)]
+pub(super) enum XmlPrefixes {
+    Plain,
+    /// `d:`, `oc:` and `nc:`. The library of the iOS app looks for those very letters.
+    Nextcloud,
+}
+
+impl XmlPrefixes {
+    /// Like [`element`], for a part of [`multistatus`](Self::multistatus).
+    pub(super) fn element(self, namespace: &str, name: &str, inner: &str) -> String {
+        match (self, namespace) {
+            (Self::Nextcloud, OWNCLOUD) => format!("<oc:{name}>{inner}</oc:{name}>"),
+            (Self::Nextcloud, NEXTCLOUD) => format!("<nc:{name}>{inner}</nc:{name}>"),
+            _ => element(namespace, name, inner),
+        }
+    }
+
+    /// Gives WebDAV's own elements their prefix. Text has no `<`.
+    pub(super) fn apply(self, xml: String) -> String {
+        match self {
+            Self::Plain => xml,
+            Self::Nextcloud => xml.replace("<D:", "<d:").replace("</D:", "</d:"),
+        }
+    }
+
+    pub(super) fn multistatus(self, responses: &str) -> String {
+        let bindings = match self {
+            Self::Plain => format!(r#"xmlns:D="{DAV}""#),
+            Self::Nextcloud => format!(r#"xmlns:d="{DAV}" xmlns:oc="{OWNCLOUD}" xmlns:nc="{NEXTCLOUD}""#),
+        };
+        self.apply(format!("{DECLARATION}<D:multistatus {bindings}>{responses}</D:multistatus>"))
     }
 }
 

@@ -1,12 +1,12 @@
 //! Access control and security headers of the dashboard.
 //!
 //! Any page open in the user's browser can send requests to the loopback, and an attacker's domain can resolve to it
-//! (DNS rebinding). So every request needs a Host of this machine, no foreign Origin, and the token. Below
-//! `/dav/` and `/restic/` that front's password does instead of the token.
+//! (DNS rebinding). So every request needs a Host of this machine, no foreign Origin, and the token. For WebDAV,
+//! Nextcloud's apps and restic, that front's password does instead of the token.
 //!
 //! A Host is accepted if no remote attacker can serve a page under it: an IP address, `localhost` and, when listening
 //! beyond the loopback, the machine's dotless name with or without `.local` (RFC 6762). Other names must be configured
-//! with `--http-origin`: a third party controls their DNS, and the host name may come from an untrusted DHCP server.
+//! or be in the certificate: a third party controls their DNS, and the host name may come from an untrusted DHCP server.
 
 use std::{
     io,
@@ -17,9 +17,9 @@ use std::{
 use axum::{
     body::{Body, HttpBody as _},
     extract::{MatchedPath, Request, State},
-    http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, uri::Authority},
+    http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, uri::Authority},
     middleware::Next,
-    response::{IntoResponse as _, Response},
+    response::{AppendHeaders, IntoResponse as _, Response},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -28,15 +28,17 @@ use p2p_node_api::{
         commands::{error_response, owner_only},
         files::{HttpResult, OwnerRights, ReceivedUri, failure},
     },
-    server::Caller,
+    server::{Caller, OverTls},
 };
 use p2p_node_local::{
     error::Error,
+    https::HttpsCertificate,
     identity::{
         logins::{DeviceLogins, LOGIN_SECONDS},
         scope::LoginScope,
-        web::{DashboardAccess, ReplacedAccess},
+        web::{DashboardAccess, ReplacedAccess, machine_hosts},
     },
+    node::LocalNode,
     report::LoginKind,
     settings::HttpOrigin,
 };
@@ -52,6 +54,8 @@ use crate::{
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; media-src 'self'; \
                       connect-src 'self'; frame-src 'self'; manifest-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'self'";
+/// Browsers take a cookie with this prefix only over TLS, so no plain page can replace it.
+const SECURE_PREFIX: &str = "__Host-";
 /// Headers by which a proxy says that the browser is elsewhere.
 const PROXY_HEADERS: [&str; 5] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip"];
 
@@ -61,16 +65,13 @@ pub struct DashboardNames {
     /// This machine's names, without a domain.
     machine: Vec<String>,
     /// Origins from the settings.
-    origins: Vec<HttpOrigin>,
+    pub(crate) origins: Vec<HttpOrigin>,
 }
 
 impl DashboardNames {
     /// Takes the machine's host name and label as `names`. Only the part before the first dot is used.
     pub fn new<'a>(names: impl IntoIterator<Item = &'a str>, origins: Vec<HttpOrigin>) -> Self {
-        let first = |name: &str| name.split('.').next().unwrap_or_default().to_ascii_lowercase();
-        let fits =
-            |name: &String| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
-        Self { machine: names.into_iter().map(first).filter(fits).collect(), origins }
+        Self { machine: machine_hosts(names), origins }
     }
 }
 
@@ -84,7 +85,7 @@ pub enum PasswordFront {
 impl PasswordFront {
     fn serving(path: &str) -> Option<Self> {
         match path.split('/').nth(1)? {
-            "dav" => Some(Self::Drive),
+            "dav" | "remote.php" | "ocs" | "index.php" => Some(Self::Drive),
             "restic" => Some(Self::Restic),
             _ => None,
         }
@@ -103,6 +104,8 @@ pub struct DashboardGuard {
     /// As [`MachineInfo::has_guests`](crate::MachineInfo::has_guests).
     has_guests: bool,
     names: DashboardNames,
+    https: Option<Arc<HttpsCertificate>>,
+    outside: Option<HttpOrigin>,
 }
 
 impl DashboardGuard {
@@ -115,11 +118,14 @@ impl DashboardGuard {
             logins: None,
             has_guests: true,
             names,
+            https: None,
+            outside: None,
         }
     }
 
-    pub(super) fn with_sessions(self, logins: Arc<DeviceLogins>, has_guests: bool) -> Self {
-        Self { logins: Some(logins), has_guests, ..self }
+    pub(super) fn serving(self, node: &LocalNode, has_guests: bool) -> Self {
+        let outside = node.options().outside_address;
+        Self { logins: Some(node.logins().clone()), has_guests, https: node.https().cloned(), outside, ..self }
     }
 
     /// Says what `secret` is to a request for `front`, or for the dashboard.
@@ -143,20 +149,52 @@ impl DashboardGuard {
         authorised.or_else(|| self.recognise(self.cookie(headers)?.as_bytes(), None))
     }
 
+    /// A browser that logged in before HTTPS was on has only the plain one.
     fn cookie<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
-        let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
-        let mut cookies = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
-        Some(cookies.find(|(name, _)| *name == self.cookie)?.1)
+        cookie_named(headers, &format!("{SECURE_PREFIX}{}", self.cookie))
+            .or_else(|| cookie_named(headers, &self.cookie))
     }
 
-    /// Returns the header that keeps a browser logged in with `secret`.
-    pub(super) fn set_cookie(&self, secret: &str, headers: &HeaderMap) -> [(HeaderName, String); 1] {
+    /// Returns the headers that keep a browser logged in with `secret`.
+    pub(super) fn set_cookie(
+        &self,
+        secret: &str,
+        headers: &HeaderMap,
+        connection: &Extensions,
+    ) -> AppendHeaders<Vec<(HeaderName, String)>> {
+        let is_tls = connection.get::<OverTls>().is_some();
         // A proxy that replaces the Host names the browser's scheme. A false claim only restricts the sender's cookie.
-        let forwarded = headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
-        let secure = if forwarded || self.is_secure(host(headers)) { "; Secure" } else { "" };
-        let cookie =
-            format!("{}={secret}; HttpOnly; SameSite=Strict; Path=/; Max-Age={LOGIN_SECONDS}{secure}", self.cookie);
-        [(header::SET_COOKIE, cookie)]
+        let secure =
+            if is_tls || is_forwarded_https(headers) || self.is_secure(host(headers)) { "; Secure" } else { "" };
+        let prefix = if is_tls { SECURE_PREFIX } else { "" };
+        let name = &self.cookie;
+        let mut cookies = vec![format!(
+            "{prefix}{name}={secret}; HttpOnly; SameSite=Strict; Path=/; Max-Age={LOGIN_SECONDS}{secure}"
+        )];
+        // An old bookmark would send the plain one in the clear.
+        if is_tls && connection.get() == Some(&Caller::Guest) && cookie_named(headers, name).is_some() {
+            cookies.push(format!("{name}=; Path=/; Max-Age=0"));
+        }
+        AppendHeaders(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)).collect())
+    }
+
+    /// Returns whether a secret opens the drive and nothing else.
+    pub(super) fn is_drive_password(&self, secret: &str) -> bool {
+        let of_device =
+            |logins: &Arc<DeviceLogins>| logins.recognise(self.access().login_salt(), secret, LoginKind::Drive);
+        self.recognise(secret.as_bytes(), Some(PasswordFront::Drive)) == Some(Credential::DrivePassword)
+            || self.logins.as_ref().and_then(of_device).is_some()
+    }
+
+    /// Returns the origin under which a request was sent.
+    pub(super) fn origin_of(&self, headers: &HeaderMap, connection: &Extensions) -> String {
+        let host = host(headers);
+        let proxy = self.names.origins.iter().find(|origin| origin.is_secure());
+        match proxy {
+            _ if connection.get::<OverTls>().is_some() || self.is_secure(host) => format!("https://{host}"),
+            Some(proxy) if is_forwarded_https(headers) => proxy.to_string(),
+            _ => format!("http://{host}"),
+        }
     }
 
     pub(super) fn is_token(&self, secret: &str) -> bool {
@@ -208,7 +246,13 @@ impl DashboardGuard {
     fn is_local(&self, request: &Request) -> bool {
         let has_proxy =
             !self.names.origins.is_empty() || PROXY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
-        request.extensions().get() == Some(&Caller::Owner) && !has_proxy
+        request.extensions().get() == Some(&Caller::Owner)
+            && !has_proxy
+            && !self.is_outside_host(host(request.headers()))
+    }
+
+    fn is_outside_host(&self, host: &str) -> bool {
+        self.outside.as_ref().is_some_and(|outside| outside.host().eq_ignore_ascii_case(host))
     }
 
     /// Whether `host` is this machine's address or a name that cannot resolve elsewhere. A listener on all addresses
@@ -216,7 +260,7 @@ impl DashboardGuard {
     pub fn is_own_host(&self, host: &str) -> bool {
         let Ok(host) = host.parse::<Authority>() else { return false };
         let name = host.host().to_ascii_lowercase();
-        if name == "localhost" {
+        if name == "localhost" || self.https.as_ref().is_some_and(|https| https.names(&name)) {
             return true;
         }
         let bare = name.trim_start_matches('[').trim_end_matches(']');
@@ -229,20 +273,23 @@ impl DashboardGuard {
 
     /// Whether `host` belongs to a configured origin.
     pub fn is_configured_host(&self, host: &str) -> bool {
-        self.names.origins.iter().any(|origin| origin.host().eq_ignore_ascii_case(host))
+        self.is_outside_host(host) || self.names.origins.iter().any(|origin| origin.host().eq_ignore_ascii_case(host))
     }
 
     /// Whether `origin` is the dashboard's own. A proxy may forward the browser's Host or replace it with this
     /// machine's.
-    pub fn is_own_origin(&self, origin: &[u8], host: &str) -> bool {
+    pub fn is_own_origin(&self, origin: &[u8], host: &str, is_tls: bool) -> bool {
+        let scheme = if is_tls || self.is_outside_host(host) { "https" } else { "http" };
+        let is_known = self.is_own_host(host) || self.is_outside_host(host) || is_tls && self.is_configured_host(host);
         self.names.origins.iter().any(|own| own.to_string().as_bytes() == origin)
-            || self.is_own_host(host) && origin == format!("http://{host}").as_bytes()
+            || is_known && origin == format!("{scheme}://{host}").as_bytes()
     }
 
     /// Whether `host` is reached only over TLS, so that the cookie can be marked `Secure`.
     pub fn is_secure(&self, host: &str) -> bool {
         let mut named = self.names.origins.iter().filter(|origin| origin.host().eq_ignore_ascii_case(host)).peekable();
-        named.peek().is_some() && named.all(HttpOrigin::is_secure) && !self.is_own_host(host)
+        self.is_outside_host(host)
+            || named.peek().is_some() && named.all(HttpOrigin::is_secure) && !self.is_own_host(host)
     }
 }
 
@@ -264,7 +311,8 @@ fn sent_secret(headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Vec<
 pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Request, next: Next) -> Response {
     let (headers, path) = (request.headers(), request.uri().path());
     let host = host(headers);
-    let own_origin = |origin: &HeaderValue| guard.is_own_origin(origin.as_bytes(), host);
+    let is_tls = request.extensions().get::<OverTls>().is_some();
+    let own_origin = |origin: &HeaderValue| guard.is_own_origin(origin.as_bytes(), host, is_tls);
     // Health is not secret, and probes may use any Host.
     let probe = path.starts_with("/health/");
     let mut response = if !(probe || guard.is_own_host(host) || guard.is_configured_host(host)) {
@@ -277,6 +325,9 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Req
     } else if request.method() == Method::OPTIONS && path == "/" {
         // Explorer asks this first, and without a password.
         p2p_node_dav::capabilities()
+    } else if path == "/" && crate::nextcloud::is_desktop_client(headers) {
+        // It takes a demand for a password here for a proxy's, and would not offer the login page.
+        StatusCode::NO_CONTENT.into_response()
     } else if accepted_credentials(&request).contains(&Credential::Nothing) {
         next.run(request).await
     } else {
@@ -332,12 +383,15 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
     }
     request.extensions_mut().insert(visitor.clone());
     request.extensions_mut().insert(visitor.scope());
+    if let Some(login) = visitor.login.clone() {
+        request.extensions_mut().insert(login);
+    }
     if OWNERS.contains(&visitor.credential) {
         request.extensions_mut().insert(OwnerRights);
     }
     // Each visit renews the cookie, so that a login in use does not expire.
     let cookie = if request.uri().path() == "/" { guard.cookie(request.headers()) } else { None };
-    let renewal = cookie.map(|secret| guard.set_cookie(secret, request.headers()));
+    let renewal = cookie.map(|secret| guard.set_cookie(secret, request.headers(), request.extensions()));
     // A lock-out ends the token that has asked for it. That takes the recovery code, and its answer has no secret.
     let outlasts_token = request.uri().path() == "/api/v1/network/rotate";
     let token_changes = (visitor.login.is_none() && !outlasts_token).then(|| replaced.clone());
@@ -398,7 +452,8 @@ fn unauthorised(front: Option<PasswordFront>) -> Response {
 /// Serves `/PREFIX/dav/…` and `/PREFIX/restic/…`, which match no route, for a proxy that leaves its prefix in the path.
 pub(super) async fn strip_proxy_prefix(mut request: Request) -> Request {
     let (path, whole) = (request.uri().path(), request.uri().path_and_query().map_or("", |whole| whole.as_str()));
-    let front = path.match_indices('/').find(|(at, _)| PasswordFront::serving(&path[*at..]).is_some());
+    let is_front = |rest: &str| matches!(rest.split('/').nth(1), Some("dav" | "remote.php" | "restic"));
+    let front = path.match_indices('/').find(|(at, _)| is_front(&path[*at..]));
     if let Some(rest) = front.and_then(|(at, _)| whole[at..].parse().ok()) {
         let received = std::mem::replace(request.uri_mut(), rest);
         request.extensions_mut().insert(ReceivedUri(received));
@@ -406,7 +461,17 @@ pub(super) async fn strip_proxy_prefix(mut request: Request) -> Request {
     request
 }
 
-fn host(headers: &HeaderMap) -> &str {
+fn cookie_named<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
+    let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
+    let mut cookies = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    Some(cookies.find(|(name, _)| *name == wanted)?.1)
+}
+
+fn is_forwarded_https(headers: &HeaderMap) -> bool {
+    headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https")
+}
+
+pub(super) fn host(headers: &HeaderMap) -> &str {
     headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
 }
 

@@ -3,8 +3,8 @@
 //! On the dashboard's listener, [`rights`] says what needs the [token](p2p_node_local::identity::web), a password or a
 //! phone's [`session`]; [`guard`] has the other checks. The commands are
 //! offered too, except those that access files by path: browsers send files through [`upload`]. [`gateway`] serves
-//! files, [`browse`] the rows of folders, [`events`] changes, and [`page`] the static files. WebDAV and restic share the
-//! listener.
+//! files, [`browse`] the rows of folders, [`events`] changes, and [`page`] the static files. WebDAV, restic and the routes
+//! for [`nextcloud`]'s apps share the listener.
 
 mod answer;
 #[doc(hidden)]
@@ -23,11 +23,13 @@ pub mod gateway;
 #[doc(hidden)]
 pub mod guard;
 mod html;
+mod https;
 mod limited;
 #[doc(hidden)]
 pub mod listen;
 mod login;
 mod metrics;
+mod nextcloud;
 #[doc(hidden)]
 pub mod page;
 mod photos;
@@ -49,7 +51,8 @@ use p2p_node_api::{
     routes::ApiState,
     server::{ServerShutdown, accept_loop},
 };
-use p2p_node_local::{identity::web::DashboardAccess, node::LocalNode, report::DiskStatus};
+use p2p_node_dav::nextcloud::NextcloudState;
+use p2p_node_local::{identity::web::DashboardAccess, node::LocalNode, report::DiskStatus, settings::HttpOrigin};
 use p2p_node_util::boxed;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -82,9 +85,19 @@ pub async fn serve_gateway(
 
 /// Serves share links and nothing else, with shutdown as in [`serve`].
 #[boxed]
-pub async fn serve_shares(listener: BoundHttpListener, node: LocalNode, stop: ServerShutdown, grace: Duration) {
+pub async fn serve_shares(
+    listener: BoundHttpListener,
+    node: LocalNode,
+    origin: Option<HttpOrigin>,
+    stop: ServerShutdown,
+    grace: Duration,
+) {
     node.serve_shares_at(listener.address());
-    accept_loop(listener, share::routes(ApiState { node, stop: stop.clone() }), stop, grace).await;
+    // No friend's browser trusts this machine's own certificate.
+    let certificate = node.https().filter(|https| !https.is_own());
+    let router = share::routes(ApiState { node: node.clone(), stop: stop.clone() });
+    let router = https::require(router, certificate, Vec::from_iter(origin));
+    accept_loop(listener.with_certificate(certificate), router, stop, grace).await;
 }
 
 /// Serves the Prometheus metrics, with shutdown as in [`serve`].
@@ -105,6 +118,7 @@ pub async fn serve(
 ) {
     let _preparing =
         AbortOnDropHandle::new(node.tasks().serve("thumbnails", photos::prepare_after_changes(node.clone())));
+    let listener = listener.with_certificate(node.https());
     let router = router(listener.address(), (web, names), node, machine, &stop);
     accept_loop(listener, router, stop, grace).await;
 }
@@ -117,8 +131,11 @@ pub fn router(
     machine: MachineInfo,
     stop: &ServerShutdown,
 ) -> Router {
+    let proxied = names.origins.clone();
+    let certificate = node.https().cloned();
+    let apps = Arc::new(NextcloudState::new(&node));
     let guard = DashboardGuard::new(web.clone(), node.replaced_access().clone(), address, names);
-    let guard = Arc::new(guard.with_sessions(node.logins().clone(), machine.has_guests));
+    let guard = Arc::new(guard.serving(&node, machine.has_guests));
     let probed = node.clone();
     let (api, jobs) = (ApiState { node, stop: stop.clone() }, upload::UploadJobs::default());
     let routes = Router::new()
@@ -127,7 +144,9 @@ pub fn router(
         .route("/login", get(login::follow_link))
         .with_state(guard.clone())
         .merge(page::routes())
-        .merge(p2p_node_dav::routes(api.clone()))
+        .merge(p2p_node_dav::routes(api.clone(), apps.clone()))
+        .merge(nextcloud::routes(api.node.clone(), guard.clone(), apps))
+        .merge(https::routes(certificate.clone()))
         .merge(p2p_node_restic::routes(api.clone(), machine.append_only))
         .merge(diagnostics::routes(machine))
         .merge(settings::routes(api.node.clone(), address.port()))
@@ -150,7 +169,7 @@ pub fn router(
     // The second routing comes before the guard, which thus sees the path that is served.
     let prefixed =
         Router::new().fallback_service(routes.clone()).layer(middleware::map_request(guard::strip_proxy_prefix));
-    routes.merge(share::routes(api)).fallback_service(prefixed)
+    https::require(routes.merge(share::routes(api)).fallback_service(prefixed), certificate.as_ref(), proxied)
 }
 
 /// Answers the readiness probe. A node that cannot store new data is not ready, although it still serves reads.

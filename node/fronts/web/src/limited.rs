@@ -1,4 +1,4 @@
-//! Serves a login that is limited to some names (law 19).
+//! Serves a login that is limited to some names, to their current files, or by a quota (law 19).
 //!
 //! Each reference in its requests must stay within them, and each list is cut down to them. A route that is not named
 //! here is closed to it. Requests are taken apart without `..`, so that a new field does not compile unchecked.
@@ -51,6 +51,12 @@ const SELF_CHECKING: &[&str] = &[
     "/dav",
     "/dav/",
     "/dav/{*path}",
+    "/index.php/apps/files/api/v1/thumbnail/{width}/{height}/{*path}",
+    "/index.php/core/preview",
+    "/index.php/core/preview.png",
+    "/ocs/{version}/cloud/capabilities",
+    "/ocs/{version}/cloud/user",
+    "/remote.php/{*path}",
     "/api/v1/entry",
     "/api/v1/live",
     "/api/v1/login-end",
@@ -78,7 +84,7 @@ struct LimitedLogin {
 pub(crate) async fn confine(State(api): State<ApiState<LocalNode>>, request: Request, next: Next) -> JsonAnswer {
     match request.extensions().get::<LoginScope>().cloned() {
         Some(scope) if !scope.sees_all() => {
-            let api = ApiState { node: api.node.for_login(&scope), ..api };
+            let api = ApiState { node: api.node.for_login(request.extensions().get()), ..api };
             Ok(Box::pin(LimitedLogin { api, scope }.serve(request, next)).await?)
         }
         _ => Ok(next.run(request).await),
@@ -110,6 +116,9 @@ impl LimitedLogin {
 
     async fn command(self, name: &str, request: Request) -> Result<Response> {
         match name {
+            "history" if self.scope.current_only => self.current_version(read_command(request).await?).await,
+            "ls-removed" | "ls-removed-inside" if self.scope.current_only => Ok(lines([(); 0])),
+            "restore" | "restore-paths" if self.scope.current_only => Err(self.scope.refusal()),
             "cat" => {
                 self.run(request, |CatRequest { reference, offset: _, length: _, fresh: _ }| vec![reference]).await
             }
@@ -177,7 +186,10 @@ impl LimitedLogin {
 
     /// Other names are not searched at all: their matches would use up the limit, and so show that they exist.
     async fn find(self, command: FindRequest) -> Result<Response> {
-        let FindRequest { reference, text: _, limit: _, removed: _ } = &command;
+        let FindRequest { reference, text: _, limit: _, removed } = &command;
+        if *removed && self.scope.current_only {
+            return Ok(lines([(); 0]));
+        }
         self.check(reference.iter().collect()).await?;
         let found = command.search(self.api.node.clone(), Some(&self.scope)).await?;
         Ok(stream_response(&self.api, found, false).await)
@@ -202,6 +214,16 @@ impl LimitedLogin {
         Ok(stream_response(&api, seen.boxed(), V::UNTIL_STOPPED).await)
     }
 
+    /// The page reads the size and date of a name from its history.
+    async fn current_version(self, HistoryRequest { reference, brief: _ }: HistoryRequest) -> Result<Response> {
+        self.check(vec![&reference]).await?;
+        if self.fs().is_path(&reference) {
+            return Err(self.scope.refusal());
+        }
+        let seen = self.list(HistoryRequest { reference, brief: true }).try_filter(|line| ready(line.current));
+        Ok(stream_response(&self.api, seen.boxed(), false).await)
+    }
+
     async fn conflicts(self, command: ConflictsRequest) -> Result<Response> {
         let ConflictsRequest { reference } = &command;
         self.check(reference.iter().collect()).await?;
@@ -220,7 +242,13 @@ impl LimitedLogin {
     }
 
     async fn links(&self) -> Vec<ShareLine> {
-        self.api.node.list_shares_in(&self.scope).await
+        let mut links = Vec::new();
+        for link in self.api.node.list_shares_in(&self.scope).await {
+            if !self.scope.current_only || self.check(vec![&link.reference]).await.is_ok() {
+                links.push(link);
+            }
+        }
+        links
     }
 
     async fn stop_link(self, command: ShareStopRequest) -> Result<Response> {

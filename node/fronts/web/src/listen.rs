@@ -1,26 +1,33 @@
-//! TCP listeners for HTTP. Stalled connections time out.
+//! TCP listeners for HTTP. Stalled connections time out. With a certificate, the same port speaks HTTPS too.
 
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
     pin::Pin,
+    sync::Arc,
     time::Duration,
 };
 
-use p2p_node_api::server::{Caller, HttpListener};
+use futures::future::BoxFuture;
+use p2p_node_api::server::{Caller, HttpListener, OpenedConnection};
 use p2p_node_local::{
     error::{Error, Result},
+    https::HttpsCertificate,
     settings::ListenSetting,
 };
 use p2p_node_util::boxed;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_io_timeout::TimeoutStream;
+use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 use tokio_util::sync::CancellationToken;
 
 /// Default port of the dashboard.
 const PORT: u16 = 4280;
 /// How long a client may go without reading before it is disconnected.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The type of the record that opens a TLS connection (RFC 8446, 5.1). No method of HTTP starts with it.
+const TLS_HANDSHAKE: u8 = 22;
 
 /// Interval between attempts to bind an unavailable address.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -68,9 +75,14 @@ impl HttpBinding {
 pub struct BoundHttpListener {
     listener: TcpListener,
     address: SocketAddr,
+    tls: Option<Arc<ServerConfig>>,
 }
 
 impl BoundHttpListener {
+    pub(crate) fn with_certificate(self, https: Option<&Arc<HttpsCertificate>>) -> Self {
+        Self { tls: https.map(|https| https.server_config().into()), ..self }
+    }
+
     /// The local address, with the actual port.
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -125,7 +137,7 @@ pub async fn listen_at(address: SocketAddr, option: &str, interactive: bool) -> 
 pub async fn bind(address: SocketAddr) -> io::Result<BoundHttpListener> {
     let listener = TcpListener::bind(address).await?;
     let address = listener.local_addr()?;
-    Ok(BoundHttpListener { listener, address })
+    Ok(BoundHttpListener { listener, address, tls: None })
 }
 
 impl HttpListener for BoundHttpListener {
@@ -140,5 +152,18 @@ impl HttpListener for BoundHttpListener {
         // The guard middleware handles authorisation.
         let caller = if from.ip().to_canonical().is_loopback() { Caller::Owner } else { Caller::Guest };
         Ok((Box::pin(stream), caller))
+    }
+
+    fn open(&self, stream: Self::Stream) -> BoxFuture<'static, io::Result<OpenedConnection<Self::Stream>>> {
+        let tls = self.tls.clone();
+        Box::pin(async move {
+            let Some(tls) = tls else { return Ok(OpenedConnection::Plain(stream)) };
+            let mut first = [0];
+            TimeoutStream::get_ref(&stream).peek(&mut first).await?;
+            if first != [TLS_HANDSHAKE] {
+                return Ok(OpenedConnection::Plain(stream));
+            }
+            Ok(OpenedConnection::Tls(Box::new(TlsAcceptor::from(tls).accept(stream).await?)))
+        })
     }
 }

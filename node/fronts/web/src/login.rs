@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{
     extract::{Query, State},
-    http::{HeaderMap, StatusCode, header},
+    http::{Extensions, HeaderMap, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -36,6 +36,7 @@ pub(super) async fn follow_link(
     State(guard): State<Arc<DashboardGuard>>,
     Query(query): Query<LoginQuery>,
     headers: HeaderMap,
+    connection: Extensions,
 ) -> Response {
     let secret = match query {
         LoginQuery::Owner { token } if guard.is_token(&token) => token,
@@ -54,7 +55,7 @@ pub(super) async fn follow_link(
             }
         }
     };
-    let cookie = guard.set_cookie(&secret, &headers);
+    let cookie = guard.set_cookie(&secret, &headers, &connection);
     // A redirect would still count as coming from the other site. Over plain HTTP, browsers do not say where they were.
     let may_be_foreign = !matches!(header_text(&headers, "sec-fetch-site"), Some("none" | "same-origin"));
     if may_be_foreign && wants_page(&headers) {

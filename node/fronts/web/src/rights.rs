@@ -37,13 +37,17 @@ struct Grant {
 
 pub(crate) const OWNERS: &[Credential] = &[Token, GroupToken, LocalToken];
 const WRITERS: &[Credential] = &[PhoneLogin, Token, GroupToken, LocalToken];
+const DRIVES: &[Credential] = &[DrivePassword, Token, GroupToken, LocalToken];
+const ANYONE: &[Credential] =
+    &[Nothing, DrivePassword, ResticPassword, ReadingLogin, PhoneLogin, Token, GroupToken, LocalToken];
 const BROWSERS: &[Credential] = &[ReadingLogin, PhoneLogin, Token, GroupToken, LocalToken];
 
 const GRANTS: &[Grant] = &[
     // Phones ask for the icons without their cookie. A link has its secret in the address.
     Grant {
-        to: &[Nothing, DrivePassword, ResticPassword, ReadingLogin, PhoneLogin, Token, GroupToken, LocalToken],
+        to: ANYONE,
         routes: &[
+            "/authority.crt",
             "/health/live",
             "/health/ready",
             "/icon-180.png",
@@ -54,7 +58,29 @@ const GRANTS: &[Grant] = &[
             "/s/{*path}",
         ],
     },
-    Grant { to: &[DrivePassword, Token, GroupToken, LocalToken], routes: &["/dav", "/dav/", "/dav/{*path}"] },
+    Grant { to: DRIVES, routes: &["/dav", "/dav/", "/dav/{*path}"] },
+    // Nextcloud's apps, before and after their login.
+    Grant {
+        to: ANYONE,
+        routes: &[
+            "/index.php/204",
+            "/index.php/login/v2",
+            "/index.php/login/v2/flow/{id}",
+            "/index.php/login/v2/poll",
+            "/status.php",
+        ],
+    },
+    Grant {
+        to: DRIVES,
+        routes: &[
+            "/index.php/apps/files/api/v1/thumbnail/{width}/{height}/{*path}",
+            "/index.php/core/preview",
+            "/index.php/core/preview.png",
+            "/ocs/{version}/cloud/capabilities",
+            "/ocs/{version}/cloud/user",
+            "/remote.php/{*path}",
+        ],
+    },
     Grant { to: &[ResticPassword, Token, GroupToken, LocalToken], routes: &["/restic", "/restic/", "/restic/{*path}"] },
     // Reading files.
     Grant {

@@ -12,7 +12,11 @@ use p2p_node_api::{
     http::commands::{owner_only, run_command},
     routes::ApiState,
 };
-use p2p_node_local::{identity::scope::LoginScope, node::LocalNode, report::LoginLine};
+use p2p_node_local::{
+    identity::scope::LoginScope,
+    node::LocalNode,
+    report::{DevicePassword, LoginLine},
+};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 
@@ -48,6 +52,13 @@ struct ListedLogin {
     login: LoginLine,
 }
 
+#[derive(Serialize)]
+struct ShownPassword {
+    qr: String,
+    #[serde(flatten)]
+    password: DevicePassword,
+}
+
 pub(crate) fn routes(api: ApiState<LocalNode>) -> Router {
     Router::new()
         .route("/api/v1/session", get(describe))
@@ -71,14 +82,19 @@ async fn describe(Extension(visitor): Extension<Visitor>) -> Response {
 async fn new_code(State(api): State<ApiState<LocalNode>>, body: Bytes) -> JsonAnswer {
     let request = if body.is_empty() { LoginCodeRequest::default() } else { json(Json::from_bytes(&body))? };
     Ok(lines(collect_results(&api, request).await?.into_iter().map(|code| {
-        let picture = render_svg(code.url.as_bytes()).unwrap_or_default();
-        let qr = format!("data:image/svg+xml,{}", utf8_percent_encode(&picture, NON_ALPHANUMERIC));
+        let qr = qr_address(&code.url);
         serde_json::json!({ "url": code.url, "until": code.until, "qr": qr, "warnings": code.warnings })
     })))
 }
 
 async fn new_password(State(api): State<ApiState<LocalNode>>, sent: SentJson<NewPasswordRequest>) -> JsonAnswer {
-    Ok(run_command(api, json(sent)?).await)
+    let made = collect_results(&api, json(sent)?).await?;
+    Ok(lines(made.into_iter().map(|password| ShownPassword { qr: qr_address(&password.app_code), password })))
+}
+
+fn qr_address(text: &str) -> String {
+    let picture = render_svg(text.as_bytes()).unwrap_or_default();
+    format!("data:image/svg+xml,{}", utf8_percent_encode(&picture, NON_ALPHANUMERIC))
 }
 
 async fn list(State(api): State<ApiState<LocalNode>>, Extension(visitor): Extension<Visitor>) -> Response {

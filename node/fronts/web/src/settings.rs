@@ -1,20 +1,30 @@
-//! Changes phone access and the alert address. Only a browser on the machine itself gets here.
+//! Changes phone access, HTTPS and two addresses. Only a browser on the machine itself gets here.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
 use axum::{Router, extract::State, routing::post};
-use p2p_node_local::{error::Error, node::LocalNode, settings::SettingChange};
+use p2p_node_local::{
+    error::Error,
+    node::LocalNode,
+    settings::{HttpOrigin, SettingChange},
+};
 use serde::Deserialize;
 
 use crate::answer::{JsonAnswer, SentJson, json, lines};
 
 #[derive(Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum AskedSetting {
+#[serde(deny_unknown_fields)]
+struct AskedSettings {
     /// Whether the dashboard listens beyond the loopback.
-    PhoneAccess(bool),
-    /// Empty for none.
-    AlertUrl(String),
+    phone_access: Option<bool>,
+    https: Option<bool>,
+    /// Both are empty for none.
+    outside_address: Option<String>,
+    alert_url: Option<String>,
+}
+
+fn unless_empty<T>(text: &str, parse: fn(&str) -> Result<T, String>) -> Result<Option<T>, Error> {
+    if text.trim().is_empty() { Ok(None) } else { parse(text).map(Some).map_err(Error::usage) }
 }
 
 /// The dashboard keeps its `port`, so that the open page finds it again.
@@ -22,15 +32,22 @@ pub(crate) fn routes(node: LocalNode, port: u16) -> Router {
     Router::new().route("/api/v1/setting", post(change)).with_state((node, port))
 }
 
-async fn change(State((node, port)): State<(LocalNode, u16)>, sent: SentJson<AskedSetting>) -> JsonAnswer {
-    let change = match json(sent)? {
-        AskedSetting::PhoneAccess(true) => SettingChange::Http(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))),
-        AskedSetting::PhoneAccess(false) => SettingChange::Http(SocketAddr::from((Ipv4Addr::LOCALHOST, port))),
-        AskedSetting::AlertUrl(url) if url.trim().is_empty() => SettingChange::AlertUrl(None),
-        AskedSetting::AlertUrl(url) => {
-            SettingChange::AlertUrl(Some(url.parse().map_err(|why: String| Error::usage(why))?))
-        }
-    };
+async fn change(State((node, port)): State<(LocalNode, u16)>, sent: SentJson<AskedSettings>) -> JsonAnswer {
+    let AskedSettings { phone_access, https, outside_address, alert_url } = json(sent)?;
+    let mut change = Vec::from_iter(https.map(SettingChange::Https));
+    if let Some(is_on) = phone_access {
+        let ip = if is_on { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+        change.push(SettingChange::Http(SocketAddr::from((ip, port))));
+    }
+    if let Some(text) = outside_address {
+        change.push(SettingChange::OutsideAddress(unless_empty(&text, HttpOrigin::parse_outside)?));
+    }
+    if let Some(text) = alert_url {
+        change.push(SettingChange::AlertUrl(unless_empty(&text, str::parse)?));
+    }
+    if change.is_empty() {
+        return Err(Error::usage("No setting was given").into());
+    }
     let saving = tokio::task::spawn_blocking(move || node.request_change(change));
     saving.await.map_err(|why| Error::failed(format!("The setting was not saved: {why}")))??;
     Ok(lines([serde_json::json!({ "saved": true })]))

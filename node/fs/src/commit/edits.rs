@@ -28,23 +28,27 @@ const MAX_ATTEMPTS: usize = 16;
 /// Commands that may wait for one name. Each has a client connection, and a process has about this many.
 const MAX_WAITING: usize = 1024;
 
-/// Where edits come from.
+/// Where edits come from. The text is the label of the device that has made them, if one has.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum EditSource<'a> {
     /// A command that waits for its answer.
-    Command,
+    Command(Option<&'a str>),
     /// The journal, whose writer was checked when the writes were acknowledged.
-    Journal(SoleWriter),
+    Journal(SoleWriter, Option<&'a str>),
     /// This version of this machine, which the head lacks.
     Rebase(&'a Publication),
 }
 
-impl EditSource<'_> {
+impl<'a> EditSource<'a> {
+    pub(crate) fn device(self) -> Option<&'a str> {
+        if let Self::Command(device) | Self::Journal(_, device) = self { device } else { None }
+    }
+
     /// Returns the writer to which the edits were acknowledged. A version of `late` writes does not name it.
     fn writer(self, late: Option<LateWrites>) -> Option<SoleWriter> {
         match self {
-            Self::Command => None,
-            Self::Journal(writer) => Some(writer),
+            Self::Command(_) => None,
+            Self::Journal(writer, _) => Some(writer),
             Self::Rebase(own) => {
                 own.lineage.writer.or(late.filter(|late| late.root == Some(own.root)).map(|late| late.last))
             }
@@ -60,8 +64,8 @@ impl EditSource<'_> {
         admitted: &mut [Result<Placed>],
     ) -> Vec<Vec<TreeEdit>> {
         match self {
-            Self::Command => keep_databases_whole(view, nodes, groups, admitted).await,
-            Self::Journal(_) | Self::Rebase(_) => groups.to_vec(),
+            Self::Command(_) => keep_databases_whole(view, nodes, groups, admitted).await,
+            Self::Journal(..) | Self::Rebase(_) => groups.to_vec(),
         }
     }
 
@@ -69,7 +73,8 @@ impl EditSource<'_> {
     pub(crate) fn forwarded(self) -> Self {
         let writer = self.writer(None);
         // The number of the write would count the other name's own journal as published. Those numbers are dates.
-        writer.map_or(Self::Command, |writer| Self::Journal(SoleWriter { sequence: writer.sequence.min(1), ..writer }))
+        let writer = writer.map(|writer| SoleWriter { sequence: writer.sequence.min(1), ..writer });
+        writer.map_or(Self::Command(self.device()), |writer| Self::Journal(writer, self.device()))
     }
 }
 
@@ -79,6 +84,7 @@ pub(crate) struct QueuedEdits {
     tree: EditableTree,
     groups: Vec<Vec<TreeEdit>>,
     wait: CopyWait,
+    device: Option<String>,
     reply: oneshot::Sender<Result<Receipt>>,
 }
 
@@ -91,7 +97,13 @@ impl QueuedEdits {
 impl Volume {
     /// Applies a command's `groups` in order, each wholly or not at all, and publishes one version of them and of
     /// concurrent commands. Once they have left the queue, that completes even if the caller is cancelled.
-    pub(crate) async fn edit(&self, tree: EditableTree, groups: Vec<Vec<TreeEdit>>, wait: CopyWait) -> Result<Receipt> {
+    pub(crate) async fn edit(
+        &self,
+        tree: EditableTree,
+        groups: Vec<Vec<TreeEdit>>,
+        wait: CopyWait,
+        device: Option<String>,
+    ) -> Result<Receipt> {
         let (reply, receipt) = oneshot::channel();
         {
             let mut queue = lock(&self.queue);
@@ -101,7 +113,7 @@ impl Volume {
             if queue.is_empty() {
                 drop(self.fs.deps.tasks.task(self.clone().run_queue()));
             }
-            queue.push(QueuedEdits { tree, groups, wait, reply });
+            queue.push(QueuedEdits { tree, groups, wait, device, reply });
         }
         receipt.await.map_err(|_| ReadError::Stopped(self.name.clone()))?
     }
@@ -115,7 +127,9 @@ impl Volume {
             return waiting.into_iter().for_each(|request| drop(request.reply.send(Err(why.clone()))));
         }
         while let Some(first) = waiting.first() {
-            let kind = |of: &QueuedEdits| (of.wait, of.tree.content_key(), self.fs.follow(&of.tree.head).ok());
+            let kind = |of: &QueuedEdits| {
+                (of.wait, of.device.clone(), of.tree.content_key(), self.fs.follow(&of.tree.head).ok())
+            };
             let shared = kind(first);
             let mut batch = vec![waiting.remove(0)];
             batch.extend(waiting.extract_if(.., |other| kind(other) == shared));
@@ -126,14 +140,16 @@ impl Volume {
     async fn run_batch(&self, publisher: &mut Publisher, batch: Vec<QueuedEdits>) {
         let groups: Vec<_> = batch.iter().flat_map(|request| request.groups.clone()).collect();
         let is_alone = batch.len() == 1;
-        let mut all = self.commit_edits(publisher, &batch[0].tree, &groups, batch[0].wait, EditSource::Command).await;
+        let device = batch[0].device.clone();
+        let source = EditSource::Command(device.as_deref());
+        let mut all = self.commit_edits(publisher, &batch[0].tree, &groups, batch[0].wait, source).await;
         let mut placed = all.as_mut().map(|all| std::mem::take(&mut all.placed)).unwrap_or_default().into_iter();
-        for QueuedEdits { tree, groups, wait, reply } in batch {
+        for QueuedEdits { tree, groups, wait, reply, .. } in batch {
             let receipt = match &all {
                 Ok(all) => Ok(Receipt { placed: placed.by_ref().take(groups.len()).collect(), ..all.clone() }),
                 Err(why) if is_alone => Err(why.clone()),
                 // The content of another request may be the cause.
-                Err(_) => self.commit_edits(publisher, &tree, &groups, wait, EditSource::Command).await,
+                Err(_) => self.commit_edits(publisher, &tree, &groups, wait, source).await,
             };
             let _cancelled = reply.send(receipt);
         }
@@ -170,8 +186,8 @@ impl Volume {
         late: Option<LateWrites>,
     ) -> Result<()> {
         let kind = match source {
-            EditSource::Journal(_) | EditSource::Rebase(_) => source.writer(late).map(|writer| writer.kind),
-            EditSource::Command => {
+            EditSource::Journal(..) | EditSource::Rebase(_) => source.writer(late).map(|writer| writer.kind),
+            EditSource::Command(_) => {
                 for edit in group {
                     match edit {
                         TreeEdit::Expect { .. } => {}
@@ -221,8 +237,8 @@ impl Volume {
         let roots = TreeRoots { content: root, attributes };
         let head = Box::new(tree.head.clone());
         let (writer, parent) = match source {
-            EditSource::Command => (fs.own_claim(&head), VersionParent::Edit(head)),
-            EditSource::Journal(writer) => {
+            EditSource::Command(_) => (fs.own_claim(&head), VersionParent::Edit(head)),
+            EditSource::Journal(writer, _) => {
                 let claim = fs.own_claim(&head);
                 let is_looking = writer.kind == WriterKind::Drive
                     && claim.is_none_or(|claim| claim == LOCK_CLAIM)
@@ -261,7 +277,7 @@ impl Volume {
         // Asking as late as possible leaves other machines the least time to edit the same version.
         let is_fresh = self.ask_peers(wait).await;
         let new = commit.finish(draft, writer, is_fresh)?;
-        let is_command = matches!(source, EditSource::Command);
+        let is_command = matches!(source, EditSource::Command(_));
         let changes = if is_command || !is_fresh { Some(diff(&nodes, tree.root(), root).await?) } else { None };
         if is_command {
             fs.keep_before_deletion(&tree, &deleted(changes.as_deref().unwrap_or_default())).await?;

@@ -11,10 +11,11 @@ use p2p_node_util::{
 use p2p_protocol::catalogue::{Publication, SoleWriter, WriterKind};
 use tokio::time::Instant;
 
-use super::{JournalEntry, WriteStep, unsaved::WrittenFiles};
+use super::{JournalEntry, WriteStep, devices::batch_length, unsaved::WrittenFiles};
 use crate::{
     CopyWait, FsError, Receipt, Result,
     commit::EditSource,
+    rewrites::{DriveWrites, RewriteWatch},
     tree::{EditableTree, TreeEdit, TreePath, composed_path},
     two_way::continue_repositories,
     volume::{Publisher, Volume, VolumeState},
@@ -143,11 +144,11 @@ impl Volume {
         let mut batch = Vec::from_iter(state.journal.iter().take(due.min(MAX_BATCH)).cloned());
         let published = state.published;
         drop(state);
+        batch.truncate(batch_length(&batch));
 
         let tree = if tree.is_none() && !batch.is_empty() { self.renamed_tree().await } else { tree };
         let mut version = None;
         while let Some(last) = batch.last() {
-            let source = EditSource::Journal(SoleWriter { kind: last.kind, sequence: last.sequence });
             let unpublished = batch.iter().filter(|entry| entry.sequence > published);
             let (fitting, others): (Vec<_>, Vec<_>) =
                 unpublished.partition(|entry| tree.as_ref().is_some_and(|tree| entry.applies_to(tree, published)));
@@ -155,8 +156,16 @@ impl Volume {
             self.save_entries_elsewhere(&others).await?;
             let Some(tree) = tree.as_ref().filter(|_| !fitting.is_empty()) else { break };
             let groups: Vec<_> = fitting.iter().map(|entry| entry.checked_edits()).collect();
-            match self.commit_writes(publisher, tree, &groups, source).await {
+            let device = self.fs.devices_of(&fitting);
+            let source =
+                EditSource::Journal(SoleWriter { kind: last.kind, sequence: last.sequence }, device.as_deref());
+            let committed = match self.fs.keep_replaced(tree, &fitting).await {
+                Ok(()) => self.commit_writes(publisher, tree, &groups, source).await,
+                Err(why) => Err(why),
+            };
+            match committed {
                 Ok(mut receipt) => {
+                    self.watch_rewrites(&fitting, device.clone(), &receipt);
                     if receipt.placed.iter().any(Result::is_err) {
                         let mut written = WrittenFiles::default();
                         for (entry, placed) in fitting.iter().zip(&receipt.placed) {
@@ -200,6 +209,26 @@ impl Volume {
             }
         }
         Ok(batch.len())
+    }
+
+    /// Has the version of a drive's `writes` examined, unless they only add files.
+    fn watch_rewrites(&self, writes: &[&JournalEntry], device: Option<String>, receipt: &Receipt) {
+        let may_drop = |write: &&JournalEntry| {
+            write.kind == WriterKind::Drive
+                && (write.step == WriteStep::Placeholder
+                    || write.expects.iter().any(|(_, old)| old.is_some())
+                    || write.edits.iter().any(|edit| matches!(edit, TreeEdit::Remove { .. })))
+        };
+        let Receipt { before: Some(old), publication: new, .. } = receipt.clone() else { return };
+        if writes.iter().any(may_drop) {
+            let paths = writes.iter().flat_map(|write| &write.edits).flat_map(TreeEdit::paths);
+            let writes = DriveWrites { device, paths: paths.map(|path| composed_path(path)).collect() };
+            let fs = self.fs.clone();
+            drop(self.fs.deps.tasks.task(async move {
+                let name = new.name.as_deref().unwrap_or_default();
+                RewriteWatch { fs: &fs, name }.examine(&[old], &new, Some(&writes)).await;
+            }));
+        }
     }
 
     /// Returns what the name has become, if a rename has removed it.

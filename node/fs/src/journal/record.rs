@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::WriteStep;
 use crate::{
+    LoginMark,
     records::KeyedByName as _,
     tree::{EditableTree, TreeEdit, TreePath, WhenTaken},
 };
@@ -40,6 +41,7 @@ pub struct JournalEntry {
     pub(crate) expects: Vec<(TreePath, Option<Cid>)>,
     /// A put replaces a file, and nothing else does.
     pub edits: Vec<TreeEdit>,
+    pub(crate) login: Option<LoginMark>,
     /// When this run made or loaded it.
     pub(crate) at: Instant,
     /// This is not saved.
@@ -63,6 +65,8 @@ pub struct JournalRecord {
     /// The modes and times that directories get after the edits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     directories: Vec<(TreePath, Option<u32>, Option<FileTime>)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    login: Option<LoginMark>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -131,13 +135,15 @@ impl JournalEntry {
             edits,
             empty,
             directories,
+            login: self.login.clone(),
             expects: self.expects.iter().map(|(path, cid)| (path.clone(), cid.map(|cid| cid.to_string()))).collect(),
         };
         serde_json::to_vec(&record).expect("strings, numbers and lists always encode").into()
     }
 
     pub fn decode(record: JournalRecord) -> Option<Self> {
-        let JournalRecord { name, sequence, kind, key, replicas, time, edits, expects, empty, directories } = record;
+        let JournalRecord { name, sequence, kind, key, replicas, time, edits, expects, empty, directories, login } =
+            record;
         let before = empty.into_iter().map(|path| Some(TreeEdit::ExpectEmpty { path }));
         let set = |(path, mode, mtime)| Some(TreeEdit::SetDirectory { path, metadata: FileMetadata { mode, mtime } });
         let expect = |(path, cid): (_, Option<String>)| Some((path, cid.map(|cid| cid.parse()).transpose().ok()?));
@@ -163,6 +169,7 @@ impl JournalEntry {
                 .chain(edits.into_iter().map(edit))
                 .chain(directories.into_iter().map(set))
                 .collect::<Option<_>>()?,
+            login,
             at: Instant::now(),
             step: WriteStep::Any,
         })

@@ -56,7 +56,7 @@ impl fmt::Display for BatchName {
 
 /// Entries that were deleted together.
 #[derive(Clone)]
-pub(super) struct TrashBatch {
+pub(crate) struct TrashBatch {
     pub(super) name: BatchName,
     /// The whole trash tree.
     pub(super) view: View,
@@ -139,7 +139,7 @@ impl Fs {
     /// Finds `NAME@VERSION/path` in the trash, if no version has it. Returns the current version, the batch and the
     /// path.
     #[boxed]
-    pub(super) async fn find_in_trash(&self, reference: &str) -> Option<(Publication, TrashBatch, TreePath)> {
+    pub(crate) async fn find_in_trash(&self, reference: &str) -> Option<(Publication, TrashBatch, TreePath)> {
         let asked = self.deps.inspect.numbered_path(reference).filter(|asked| !asked.path.is_empty())?;
         // After a rename, another version can have got that number.
         if let Ok((retained, path)) = self.find_version(reference)

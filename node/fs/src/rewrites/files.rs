@@ -21,16 +21,14 @@ const MAX_READS: usize = 1 << 14;
 const CONCURRENT_READS: usize = 32;
 
 pub(super) struct RewrittenFile {
-    path: TreePath,
+    pub(super) path: TreePath,
     /// The id of its new content.
     content: [u8; 32],
 }
 
-impl RewrittenFile {
-    pub(super) fn path_hash(&self) -> u32 {
-        let [a, b, c, d, ..] = *blake3::hash(self.path.join("/").as_bytes()).as_bytes();
-        u32::from_be_bytes([a, b, c, d])
-    }
+pub(super) fn path_hash(path: &[String]) -> u32 {
+    let [a, b, c, d, ..] = *blake3::hash(path.join("/").as_bytes()).as_bytes();
+    u32::from_be_bytes([a, b, c, d])
 }
 
 /// Returns the files of `old` that have other content in `new`, and stops soon after `enough`. Content that came from

@@ -28,6 +28,7 @@ use super::{KeyChoice, Transaction, TransactionBase};
 use crate::{
     Fs, FsEntry, FsError, Result,
     commit::NewRoot,
+    login::{RoomClaim, RoomMeter},
     tree::{TreePath, check_new_path, composed_path, join_path},
     volume::Volume,
 };
@@ -50,13 +51,14 @@ pub struct StagedFile {
     /// Its root.
     pub link: DagLink,
     pub(super) report: ReplicationReport,
+    pub(super) room: RoomClaim,
     /// Lasts until the file is put, so that its placeholder is not published just before.
     _upload: Option<UploadNote>,
 }
 
 impl StagedFile {
     pub(super) fn new(link: DagLink, report: ReplicationReport) -> Self {
-        Self { link, report, _upload: None }
+        Self { link, report, room: RoomClaim::default(), _upload: None }
     }
 }
 
@@ -175,13 +177,16 @@ impl Transaction {
         annotation: Option<AnnotationMaker>,
     ) -> Result<StagedFile> {
         check_new_path(self.name(), path)?;
+        self.fs.check_limited_path(path)?;
         let upload = UploadNote(self.fs.volume(self.name()), composed_path(path));
         lock(&upload.0.uploads).push(upload.1.clone());
         let chunker = ChunkerKind::for_versions(self.key().is_some());
         let options = (ReadOptions { chunker, key: self.key(), ..ReadOptions::default() }, self.staging());
         let shown = join_path(self.name(), path);
-        let (link, report) = self.fs.deps.ingest.stage_stream(reader, &shown, options, annotation).await?;
-        Ok(StagedFile { link, report, _upload: Some(upload) })
+        let meter = RoomMeter::new(&self.fs);
+        let staged = self.fs.deps.ingest.stage_stream(meter.watch(reader), &shown, options, annotation).await;
+        let ((link, report), room) = meter.finish(staged.map_err(FsError::from))?;
+        Ok(StagedFile { link, report, room, _upload: Some(upload) })
     }
 
     /// Stores a new root that gives a file another annotation.
@@ -192,7 +197,9 @@ impl Transaction {
     pub async fn annotate(&self, file: &FsEntry, annotation: &FileAnnotation) -> Result<StagedFile> {
         let (root, link) =
             annotation.wrap(file.content, &self.profile()).ok_or_else(|| FsError::TooLarge(file.name.clone()))?;
-        self.stage_root(root, link).await
+        let mut room = self.fs.claim_room();
+        room.grow(root.len() as u64)?;
+        Ok(StagedFile { room, ..self.stage_root(root, link).await? })
     }
 
     /// Stores a symbolic link.

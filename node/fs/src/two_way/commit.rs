@@ -55,6 +55,8 @@ pub struct TwoWayCommit<'a> {
     pub(super) wishes: TwoWayWishes,
     pub(super) replicas: u8,
     writer: Option<WriterRun>,
+    /// The label of its writes, if that is not this machine's.
+    pub(super) device: Option<String>,
     /// Set by a writer that has just sent every chunk of the entries that it adds.
     pub sent: Option<SentCopies>,
 }
@@ -138,7 +140,19 @@ impl<'a> TwoWayCommit<'a> {
         let sequence = shared.versions().filter_map(|own| fs.own_claim(own)).map(|own| own.sequence).max().unwrap_or(0);
         let nodes = fs.new_nodes(&name, replicas, state.key.clone());
         publisher.shelve_if_large(volume);
-        Ok(Self { volume, publisher, nodes, versions, parents, sequence, wishes, replicas, writer: None, sent: None })
+        Ok(Self {
+            volume,
+            publisher,
+            nodes,
+            versions,
+            parents,
+            sequence,
+            wishes,
+            replicas,
+            writer: None,
+            device: None,
+            sent: None,
+        })
     }
 
     /// Returns the state that the commit changes.
@@ -164,8 +178,8 @@ impl<'a> TwoWayCommit<'a> {
 
     /// Returns the empty set of this commit's changes.
     pub fn write(&mut self) -> StateWrite {
-        let run = *self.writer.insert(self.publisher.two_way.take_writer());
-        StateWrite::new(self.state().layout.state.clone(), self.volume.fs.state_writer(run.id))
+        let run = *self.writer.insert(self.publisher.two_way.take_writer(&self.device));
+        StateWrite::new(self.state().layout.state.clone(), self.volume.fs.state_writer(run.id, self.device.clone()))
     }
 
     /// Takes the changes.
@@ -327,7 +341,7 @@ impl<'a> PreparedCommit<'a> {
             }
             let receipt = fs.confirm(receipt, wait).await;
             if let Some(name) = &receipt.publication.name {
-                RewriteWatch { fs, name }.examine(&changed_heads, &receipt.publication).await;
+                RewriteWatch { fs, name }.examine(&changed_heads, &receipt.publication, None).await;
             }
             Ok(Some(receipt))
         }
@@ -354,7 +368,7 @@ impl<'a> PreparedCommit<'a> {
                 None => commit.publish(layout).await,
             };
             match &receipt {
-                Ok(_) => commit.publisher.two_way.writer = commit.writer,
+                Ok(_) => commit.publisher.two_way.writers.extend(commit.writer.map(|run| (commit.device.take(), run))),
                 // The state may have entries of a version that was dropped and freed since it was merged.
                 Err(why) if commit.volume.fs.is_lost(why) => commit.merge_anew().await,
                 Err(_) => {}

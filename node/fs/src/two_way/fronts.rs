@@ -43,10 +43,11 @@ impl Volume {
             commit.prepare(write).publish().await?;
             return Err(FsError::Changed(tree.name.clone()));
         }
+        commit.device = source.device().map(str::to_owned);
         let seen = commit.draw().await?;
         let merged = View::of_nodes(&self.fs, commit.nodes.clone(), seen.root(), tree.clone());
         let groups = &source.extend(&merged, &commit.nodes, groups, &mut admitted).await;
-        let is_journal = matches!(source, EditSource::Journal(_));
+        let is_journal = matches!(source, EditSource::Journal(..));
         let applied: Vec<_> =
             groups.iter().map(|group| if is_journal { acknowledged(group) } else { group.clone() }).collect();
         let (nodes, root, placed) = apply_groups(&commit.nodes, seen.root(), &applied, admitted).await?;
@@ -54,11 +55,11 @@ impl Volume {
         let done = groups.iter().zip(&placed).filter(|(_, placed)| placed.is_ok()).flat_map(|(group, _)| group);
         let author = commit.author_of(done.cloned().collect(), &seen).await?;
         match source {
-            EditSource::Command => {
+            EditSource::Command(_) => {
                 let changes = diff(&commit.nodes, seen.root(), root).await?;
                 self.fs.keep_before_deletion(tree, &deleted(&changes)).await?;
             }
-            EditSource::Journal(writer) => {
+            EditSource::Journal(writer, _) => {
                 commit.sequence = commit.sequence.max(writer.sequence);
                 let mut authored = TreeDraft::new(commit.nodes.clone(), root);
                 commit.publisher.repositories.clear();

@@ -42,6 +42,9 @@ const SLEEP: Duration = Duration::from_secs(5);
 /// The content that a save may have to wait for: two seconds of a line of 8 Mbit/s.
 const QUICK_COPY_BYTES: u64 = 2 << 20;
 
+/// The writer of the files that a name had before it became two-way.
+pub(super) const FOUNDING_LABEL: &str = "stored";
+
 /// A writer id with its time of birth by both clocks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriterRun {
@@ -69,8 +72,8 @@ pub(crate) struct MergedState {
     pub(super) unavailable: HashMap<Cid, FsError>,
     /// When these are tried again, and the count of changes among the peers at the last attempt.
     retry: Option<(Instant, u64)>,
-    /// It is put back only after a commit has succeeded, so the dots of a failed one are never seen.
-    pub(super) writer: Option<WriterRun>,
+    /// By device. One is put back only after a commit has succeeded, so the dots of a failed one are never seen.
+    pub(super) writers: HashMap<Option<String>, WriterRun>,
     /// The versions of which a machine without the state in memory has read the vector, and their join.
     pub(super) surveyed: (HashSet<Cid>, VersionVector),
 }
@@ -95,11 +98,11 @@ impl MergedState {
         state_root(version).is_none_or(|root| self.refused.contains_key(&root))
     }
 
-    pub(super) fn take_writer(&mut self) -> WriterRun {
+    pub(super) fn take_writer(&mut self, device: &Option<String>) -> WriterRun {
         let now = p2p_node_platform::clock::running(Instant::now().into_std());
         let is_awake = |run: &WriterRun| run.began.1.elapsed().unwrap_or_default() < now - run.began.0 + SLEEP;
         let new = || WriterRun { id: rand::random(), began: (now, SystemTime::now()) };
-        self.writer.take().filter(is_awake).unwrap_or_else(new)
+        self.writers.remove(device).filter(is_awake).unwrap_or_else(new)
     }
 
     pub(super) fn set(&mut self, state: TwoWayState, key: Option<ContentKey>) {
@@ -124,16 +127,20 @@ impl MergedState {
         if self.merged.is_empty() {
             self.set(TwoWayState::default(), self.key.clone());
             self.is_unpublished = false;
-            self.writer = None;
+            self.writers.clear();
         }
     }
 }
 
 impl Fs {
-    pub(super) fn state_writer(&self, id: WriterId) -> StateWriter {
+    pub(super) fn state_writer(&self, id: WriterId, device: Option<String>) -> StateWriter {
         let now = now_milliseconds();
         let time = WriteTime { seconds: now / 1000, offset_minutes: local_offset_minutes(now) };
-        StateWriter { id, label: self.label(&self.local()).unwrap_or_else(|| self.local().to_string()), time }
+        StateWriter { id, label: device.unwrap_or_else(|| self.label_in_state(&self.local())), time }
+    }
+
+    pub(super) fn label_in_state(&self, machine: &p2p_protocol::PeerId) -> String {
+        self.label(machine).unwrap_or_else(|| machine.to_string())
     }
 
     pub(super) async fn vector_of(&self, version: &Publication) -> Result<VersionVector> {
@@ -150,7 +157,7 @@ impl Fs {
         let hash = blake3::hash(&[&head.root.to_bytes()[..], &head.time_milliseconds.to_be_bytes()].concat());
         let id = hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
         let time = WriteTime { seconds: head.time_milliseconds / 1000, offset_minutes: 0 };
-        let mut write = StateWrite::new(Arc::default(), StateWriter { id, label: "stored".to_owned(), time });
+        let mut write = StateWrite::new(Arc::default(), StateWriter { id, label: FOUNDING_LABEL.to_owned(), time });
         let nothing = DrawnTree::default();
         let absorber = TreeAbsorber { nodes: &nodes, seen: &nothing, now: &nothing.layout, author: &TreeAuthor::Whole };
         absorber.run(tree.root(), &mut write).await?;
@@ -312,10 +319,10 @@ impl Volume {
         sides.sort_by_key(|(_, key)| (*key != newest, key.is_none(), key.as_ref().map(|key| *key.bytes())));
         let [(first, key), (second, other_key)] = sides;
 
-        let run = state.take_writer();
+        let run = state.take_writer(&None);
         let mut is_unpublished = key != other_key;
         let mut rescue = |merged: TwoWayState, mover, deleter| {
-            let mut write = StateWrite::new(merged.clone().into(), self.fs.state_writer(run.id));
+            let mut write = StateWrite::new(merged.clone().into(), self.fs.state_writer(run.id, None));
             is_unpublished |= !write.rescue(mover, deleter).is_empty();
             write.finish().unwrap_or(merged)
         };
@@ -325,7 +332,7 @@ impl Volume {
         }
         state.set(rescue(merged, first, second), key);
         state.is_unpublished |= is_unpublished;
-        state.writer = Some(run);
+        state.writers.insert(None, run);
         Ok(())
     }
 

@@ -16,7 +16,8 @@ use p2p_protocol::{
 
 use super::TwoWayWishes;
 use crate::{
-    Durability, Fs, FsError, If, Receipt, Result, Transaction,
+    Durability, Fs, FsError, If, Receipt, Result, Transaction, View,
+    conflicted_copy::{ConflictedCopy, original_name},
     tree::{EditableTree, TreePath, composed_path, join_path},
 };
 
@@ -83,11 +84,13 @@ impl Fs {
         self.refresh(&[reference.to_owned()]).await;
         let (tree, path) = self.resolve_tree(reference).await?;
         let none = || FsError::NoConflict(join_path(&tree.name, &path));
-        if !self.is_in_two_way(&tree.head) {
-            return Err(none());
-        }
-        let layout = self.two_way(&tree.name).snapshot(&TwoWayWishes::default()).await?.layout;
-        let (conflict, named) = self.find_conflict(&tree, &layout, &composed_path(&path)).await?.ok_or_else(none)?;
+        let found = if self.is_in_two_way(&tree.head) {
+            let layout = self.two_way(&tree.name).snapshot(&TwoWayWishes::default()).await?.layout;
+            self.find_conflict(&tree, &layout, &composed_path(&path)).await?
+        } else {
+            self.find_uploaded_conflict(&tree, &path).await?
+        };
+        let (conflict, named) = found.ok_or_else(none)?;
         let path = conflict.path(&conflict.name);
         let shown = join_path(&tree.name, &path);
         let is_seen = |side: &ConflictSide| seen.is_none_or(|seen| seen.iter().any(|cid| side.has_root(cid)));
@@ -133,7 +136,7 @@ impl Fs {
                 && (!is_inside || file.content().kind == StateKind::Repository)
         };
         let (named, name) = match files.iter().find(has_member) {
-            Some((shown, file)) => (shown.clone(), file.entry().name.clone()),
+            Some((shown, file)) => (shown.clone(), original_name(&file.entry().name)),
             None if directory.children.contains_key(&path[depth]) => (path[depth].clone(), path[depth].clone()),
             None => return Ok(None),
         };
@@ -144,7 +147,7 @@ impl Fs {
             let labels = layout.directories[*own].heads().map(|head| label(head.place.dot.writer)).collect();
             sides.push(ConflictSide { name: name.clone(), labels, is_file: false, members: vec![("", root)] });
         }
-        for (shown, file) in files.iter().filter(|(_, file)| file.entry().name == name) {
+        for (shown, file) in files.iter().filter(|(_, file)| original_name(&file.entry().name) == name) {
             let content = file.content();
             let logs = content.logs.iter().map(|(log, link)| (log.ending(), link.cid));
             sides.push(ConflictSide {
@@ -161,6 +164,27 @@ impl Fs {
         let members = files.iter().flat_map(|(shown, file)| file.content().links(shown)).map(|(member, _)| member);
         let taken = members.chain(directory.children.keys().cloned()).collect();
         Ok(Some((OpenConflict { above: path[..depth].to_vec(), name, sides, taken }, named)))
+    }
+
+    /// Like [`find_conflict`](Self::find_conflict), in a name without a state. Only a client makes copies there.
+    async fn find_uploaded_conflict(
+        &self,
+        tree: &EditableTree,
+        path: &[String],
+    ) -> Result<Option<(OpenConflict, String)>> {
+        let Some((named, above)) = path.split_last() else { return Ok(None) };
+        let name = original_name(named);
+        let links = View::of(self, tree.clone()).links(above).await?;
+        let mut sides = Vec::new();
+        for (shown, link) in links.iter().filter(|(shown, _)| original_name(shown) == name) {
+            let device = ConflictedCopy::parse(shown).map(|copy| copy.device.to_owned());
+            let labels = vec![device.unwrap_or_else(|| self.machine_name(&tree.head.publisher))];
+            sides.push(ConflictSide { name: shown.clone(), labels, is_file: true, members: vec![("", link.cid)] });
+        }
+        sides.sort_by_key(|side| side.name != name);
+        let has_copy = sides.iter().any(|side| side.name != name);
+        let taken = links.into_iter().map(|(name, _)| name).collect();
+        Ok(has_copy.then(|| (OpenConflict { above: above.to_vec(), name, sides, taken }, named.clone())))
     }
 
     /// Returns the side of `machine`, and its label there. Of several it takes the one that the user has `named`.

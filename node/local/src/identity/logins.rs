@@ -15,7 +15,7 @@ use p2p_node_util::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{Result, io_error, scope::LoginScope, web::typeable_password};
+use super::{Result, io_error, meter::LoginMeter, scope::LoginScope, web::typeable_password};
 use crate::{
     monitor::{DAY, HOUR},
     report::{LoginKind, LoginLine, rfc3339},
@@ -52,6 +52,8 @@ struct DeviceLogin {
     kind: LoginKind,
     #[serde(default)]
     scope: LoginScope,
+    #[serde(default)]
+    meter: LoginMeter,
 }
 
 /// A code, and the login that it gives.
@@ -79,6 +81,7 @@ impl DeviceLogin {
             label: self.label.clone(),
             created: rfc3339(self.created.saturating_mul(1000)),
             last_seen: rfc3339(self.last_seen.saturating_mul(1000)),
+            last_sent: self.meter.last_sent().map(|seconds| rfc3339(seconds.saturating_mul(1000))),
             kind: self.kind,
             scope: self.scope.clone(),
         }
@@ -149,6 +152,7 @@ impl DeviceLogins {
             code: String::new(),
             unused_until: None,
             kind: LoginKind::Drive,
+            meter: LoginMeter::default(),
             scope,
         };
         let line = login.line();
@@ -176,6 +180,7 @@ impl DeviceLogins {
             unused_until: Some(offer.until),
             kind: LoginKind::Browser,
             scope: offer.scope,
+            meter: LoginMeter::default(),
         };
         let is_added = self.logins.send_if_modified(|logins| {
             if logins.iter().any(|other| other.code == login.code && other.unused_until.is_none()) {
@@ -207,6 +212,16 @@ impl DeviceLogins {
             false
         });
         found
+    }
+
+    /// Reads or changes the meter of a login, unless that has ended.
+    pub(crate) fn with_meter<T>(&self, id: &str, visit: impl FnOnce(&mut LoginMeter) -> T) -> Option<T> {
+        let mut result = None;
+        self.logins.send_if_modified(|logins| {
+            result = logins.iter_mut().find(|login| login.id() == id).map(|login| visit(&mut login.meter));
+            false
+        });
+        result
     }
 
     /// Returns the logins that work.

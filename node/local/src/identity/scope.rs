@@ -16,6 +16,15 @@ pub struct LoginScope {
     /// Whether it changes and shares nothing.
     #[serde(default)]
     pub read_only: bool,
+    /// Whether it sees no earlier versions and no trash. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub current_only: bool,
+    /// The bytes that it may send within the trash period. Omitted if there is no such limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota: Option<u64>,
+    /// The seconds without a request after which `status` warns. Omitted if it never does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warn_after: Option<u64>,
 }
 
 impl NameFilter for LoginScope {
@@ -25,14 +34,14 @@ impl NameFilter for LoginScope {
 }
 
 impl LoginScope {
-    /// Returns whether it sees all names, and may read by CID.
+    /// Returns whether it sees all names and the machines, and may read by CID. Any other login is *limited*.
     pub fn sees_all(&self) -> bool {
-        self.only.is_empty()
+        self.only.is_empty() && !self.current_only && self.quota.is_none()
     }
 
     /// Returns whether it sees this name, in any Unicode form.
     pub fn sees(&self, name: &str) -> bool {
-        self.sees_all() || self.only.iter().any(|own| composed(own) == composed(name))
+        self.only.is_empty() || self.only.iter().any(|own| composed(own) == composed(name))
     }
 
     /// Returns whether it sees content that has this name, or none.
@@ -43,10 +52,12 @@ impl LoginScope {
         }
     }
 
-    /// Refuses a reference that could mean anything else than its names.
+    /// Refuses a reference that could mean anything else than what it sees.
     #[boxed]
     pub async fn check(&self, fs: &Fs, reference: &str) -> Result<()> {
-        if self.sees_all() || fs.stays_within(reference, self).await { Ok(()) } else { Err(self.refusal()) }
+        let is_within = self.sees_all() || fs.stays_within(reference, self).await;
+        let is_seen = is_within && (!self.current_only || fs.shows_only_current(reference).await);
+        if is_seen { Ok(()) } else { Err(self.refusal()) }
     }
 
     /// Like [`check`](Self::check), for a reference whose first component becomes a name if it means nothing yet.
@@ -61,7 +72,9 @@ impl LoginScope {
 
     /// Returns the answer to all that lies outside. It does not tell whether that exists.
     pub fn refusal(&self) -> Error {
-        Error::refused(format!("This login opens only {}", self.only.join(", ")))
+        let part = if self.current_only { "the current files of " } else { "" };
+        let names = if self.only.is_empty() { "stored folders".to_owned() } else { self.only.join(", ") };
+        Error::refused(format!("This login opens only {part}{names}"))
     }
 
     /// Returns the answer to a change by a login that only reads.

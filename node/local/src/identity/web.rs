@@ -71,12 +71,6 @@ impl DashboardAccess {
         self.salt.as_ref().unwrap_or(&self.token)
     }
 
-    /// Returns the origin under which other devices reach the dashboard, if they can.
-    pub fn origin_for_others(&self) -> Option<String> {
-        let direct = || Some(format!("http://{}", address_for_others(self.address?)?));
-        self.origins.first().cloned().or_else(direct)
-    }
-
     /// Returns a password that opens restic's repositories and nothing else. It does not reveal the token.
     pub fn restic_password(&self) -> Zeroizing<String> {
         let derived = blake3::derive_key("p2p-node 2026 restic password", self.token.as_bytes());
@@ -103,13 +97,12 @@ impl fmt::Debug for DashboardAccess {
     }
 }
 
-/// Returns the login links: first for this machine, then for others if the dashboard listens on all addresses or has
-/// configured origins.
-pub fn links(address: SocketAddr, web: &DashboardAccess) -> Vec<String> {
-    let elsewhere = address_for_others(address).filter(|_| address.ip().is_unspecified());
-    let addresses = std::iter::once(local_address(address)).chain(elsewhere);
-    let origins = addresses.map(|address| format!("http://{address}")).chain(web.origins.iter().cloned());
-    origins.map(|origin| format!("{origin}/login?token={}", *web.token)).collect()
+/// Returns those of a machine's host name and label that can be a host, each up to its first dot.
+pub fn machine_hosts<'a>(names: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+    let first = |name: &str| name.split('.').next().unwrap_or_default().to_ascii_lowercase();
+    let fits =
+        |name: &String| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
+    names.into_iter().map(first).filter(fits).collect()
 }
 
 /// Returns the address under which other machines reach a listener, if they can.

@@ -51,14 +51,14 @@ impl LocalNode {
                 Error::refused("The role is fixed by a capacity of 0").hint("change that, and start the daemon again")
             );
         }
-        self.request_change(SettingChange::Role(role))
+        self.request_change(vec![SettingChange::Role(role)])
     }
 
-    /// Saves a setting in the settings file, and asks the daemon to restart the node with it. Blocks.
+    /// Saves settings in their file, and asks the daemon to restart the node with them. Blocks.
     ///
     /// # Errors
     /// Fails if the file does not decide that setting, or cannot be written.
-    pub fn request_change(&self, change: SettingChange) -> Result<()> {
+    pub fn request_change(&self, change: Vec<SettingChange>) -> Result<()> {
         // The restart takes only one change along.
         if self.inner.requested_change.borrow().is_some() {
             return Err(Error::refused("Another setting is being changed").hint("try again in a moment"));
@@ -69,7 +69,7 @@ impl LocalNode {
     }
 
     /// Waits until a setting is changed. Cancel-safe.
-    pub async fn requested_change(&self) -> Option<SettingChange> {
+    pub async fn requested_change(&self) -> Option<Vec<SettingChange>> {
         let mut requested = self.inner.requested_change.subscribe();
         requested.wait_for(Option::is_some).await.ok()?.clone()
     }

@@ -43,10 +43,35 @@ pub struct DevicePassword {
     pub password: String,
     /// The address of the drive.
     pub url: String,
+    /// The server's address for Nextcloud's apps.
+    #[serde(default)]
+    pub server: String,
+    /// The text of the QR code for Nextcloud's phone apps. It has the password.
+    #[serde(default)]
+    pub app_code: String,
+    /// The SHA-256 by which to recognise this machine's own certificate. Omitted if it uses none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
     /// Its line in `web --logins`.
     #[serde(flatten)]
     pub login: LoginLine,
     /// Warnings, such as that one of its folders does not exist. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// Output of `web --certificate --json` and `web --new-certificate --json`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CertificateReport {
+    /// Its SHA-256, as apps show it.
+    pub fingerprint: String,
+    /// When it ends.
+    pub until: String,
+    /// The host names and addresses that it is for.
+    pub names: Vec<String>,
+    /// The file that a device installs to trust it, or null if the certificate comes from files.
+    pub authority: Option<String>,
+    /// What is wrong with it, or with newer files. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -73,6 +98,9 @@ pub struct LoginLine {
     pub created: String,
     /// When it was last used.
     pub last_seen: String,
+    /// When it last changed something. Omitted if it never has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_sent: Option<String>,
     /// What it opens.
     #[serde(default)]
     pub kind: LoginKind,

@@ -54,7 +54,7 @@ pub struct ArchiveReport {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alert {
     /// `away`, `copies`, `lost`, `disk`, `folder`, `pin`, `archive`, `backup`, `unsaved`, `dropped`, `rewritten`,
-    /// `drill`, `setup` or `test`. More may be added.
+    /// `device`, `certificate`, `drill`, `setup` or `test`. More may be added.
     pub kind: String,
     /// The machine that has the trouble. For `copies`, `lost` and `dropped`, the one that sends the alert.
     pub label: String,

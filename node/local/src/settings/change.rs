@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use super::{AlertUrl, ListenSetting, MachineRole, Settings, save_setting};
+use super::{AlertUrl, HttpOrigin, ListenSetting, MachineRole, NodeOptions, Settings, save_setting};
 use crate::error::{Error, Result};
 
 /// A new value, which takes effect when the daemon restarts its node.
@@ -12,6 +12,10 @@ pub enum SettingChange {
     Role(MachineRole),
     /// `http`.
     Http(SocketAddr),
+    /// `https`.
+    Https(bool),
+    /// `outside-address`, or none.
+    OutsideAddress(Option<HttpOrigin>),
     /// `alert-url`, or none.
     AlertUrl(Option<AlertUrl>),
 }
@@ -21,23 +25,36 @@ pub enum SettingChange {
 pub(crate) struct DecidingFiles {
     role: Option<PathBuf>,
     http: Option<PathBuf>,
+    https: Option<PathBuf>,
+    outside_address: Option<PathBuf>,
     alert_url: Option<PathBuf>,
 }
 
 impl DecidingFiles {
-    pub(crate) fn of(settings: &Settings) -> Self {
+    pub(crate) fn of(settings: &Settings, options: &NodeOptions) -> Self {
         Self {
             role: settings.role_file.clone(),
             http: settings.http_file.clone(),
+            https: options.https_decided_in.clone(),
+            outside_address: options.outside_address_decided_in.clone(),
             alert_url: settings.alert_url_file.clone(),
         }
     }
 
-    /// Writes a change to its file. Blocks.
-    pub(crate) fn save(&self, change: &SettingChange) -> Result<()> {
+    /// Writes the changes to their file, unless one of them is fixed. Blocks.
+    pub(crate) fn save(&self, changes: &[SettingChange]) -> Result<()> {
+        let lines: Vec<_> = changes.iter().map(|change| self.line(change)).collect::<Result<_>>()?;
+        lines.into_iter().try_for_each(|(file, key, value)| save_setting(file, key, value.as_slice()))
+    }
+
+    fn line(&self, change: &SettingChange) -> Result<(&PathBuf, &'static str, Option<String>)> {
         let (key, file, value) = match change {
             SettingChange::Role(role) => ("role", &self.role, Some(role.to_string())),
             SettingChange::Http(address) => ("http", &self.http, Some(address.to_string())),
+            SettingChange::Https(is_on) => ("https", &self.https, Some(is_on.to_string())),
+            SettingChange::OutsideAddress(origin) => {
+                ("outside-address", &self.outside_address, origin.as_ref().map(ToString::to_string))
+            }
             SettingChange::AlertUrl(url) => ("alert-url", &self.alert_url, url.as_ref().map(|url| url.0.to_string())),
         };
         let Some(file) = file else {
@@ -45,16 +62,18 @@ impl DecidingFiles {
             return Err(Error::refused(format!("This setting is fixed by --{key} or P2P_NODE_{variable}"))
                 .hint("start the daemon without that"));
         };
-        save_setting(file, key, value.as_slice())
+        Ok((file, key, value))
     }
 }
 
 impl SettingChange {
     /// Puts the value into the settings for the next start.
-    pub fn apply(self, settings: &mut Settings) {
+    pub fn apply(self, settings: &mut Settings, options: &mut NodeOptions) {
         match self {
             Self::Role(role) => settings.role = role,
             Self::Http(address) => settings.http = Some(ListenSetting::At(address)),
+            Self::Https(is_on) => options.https = is_on,
+            Self::OutsideAddress(origin) => options.outside_address = origin,
             Self::AlertUrl(url) => settings.alert_url = url,
         }
     }

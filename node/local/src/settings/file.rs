@@ -67,6 +67,14 @@ struct SettingsFile {
     http: Option<String>,
     #[serde(alias = "http_origin")]
     http_origin: Option<OneOrMany>,
+    #[serde(default, deserialize_with = "boolean")]
+    https: Option<bool>,
+    #[serde(alias = "https_cert")]
+    https_cert: Option<PathBuf>,
+    #[serde(alias = "https_key")]
+    https_key: Option<PathBuf>,
+    #[serde(alias = "outside_address")]
+    outside_address: Option<String>,
     gateway: Option<String>,
     #[serde(alias = "gateway_timeout")]
     gateway_timeout: Option<String>,
@@ -254,6 +262,15 @@ fn parse(text: &str) -> Result<PartialSettings, String> {
         label: file.label,
         http: parsed("http", file.http)?,
         http_origin: file.http_origin.map(origins).transpose()?,
+        https: file.https,
+        https_cert: file.https_cert,
+        https_key: file.https_key,
+        outside_address: file
+            .outside_address
+            .as_deref()
+            .map(super::HttpOrigin::parse_outside)
+            .transpose()
+            .map_err(|why| format!("outside-address: {why}"))?,
         gateway: parsed("gateway", file.gateway)?,
         gateway_timeout: duration("gateway-timeout", file.gateway_timeout)?,
         metrics: parsed("metrics", file.metrics)?,

@@ -1,6 +1,8 @@
 //! The options that are newer than [`Settings`](super::Settings), whose fields are frozen.
 
-use super::{DisplayedSetting, MachineRole, PartialSettings};
+use std::path::PathBuf;
+
+use super::{DisplayedSetting, HttpOrigin, MachineRole, PartialSettings};
 use crate::error::{Error, Result};
 
 /// Further options of a node. Start from the default, and set fields.
@@ -10,6 +12,16 @@ pub struct NodeOptions {
     /// Makes it a light machine that leaves the network when it stops, or after an hour's silence. A write then
     /// succeeds only when a machine that stores copies has it.
     pub ephemeral: bool,
+    /// Whether the daemon's dashboard speaks HTTPS too, and nothing else to other machines.
+    pub https: bool,
+    /// The chain and the key for that, in PEM. Without them the machine makes a certificate.
+    pub https_files: Option<(PathBuf, PathBuf)>,
+    /// The address under which devices and friends reach the daemon's dashboard from the internet.
+    pub outside_address: Option<HttpOrigin>,
+    /// The settings file that decides `https`, unless an option or the environment does.
+    pub(crate) https_decided_in: Option<PathBuf>,
+    /// The same for `outside_address`.
+    pub(crate) outside_address_decided_in: Option<PathBuf>,
 }
 
 impl NodeOptions {
@@ -19,11 +31,23 @@ impl NodeOptions {
             return Err(Error::usage("An ephemeral machine stores no copies, so its role cannot be full")
                 .hint("leave out --role or --ephemeral"));
         }
-        Ok(Self { ephemeral })
+        if partial.https_cert.is_some() != partial.https_key.is_some() {
+            return Err(Error::usage("A certificate and its key come together")
+                .hint("give both --https-cert and --https-key, which may name the same file"));
+        }
+        let https_files = partial.https_cert.clone().zip(partial.https_key.clone());
+        let https = partial.https.unwrap_or(https_files.is_some());
+        Ok(Self { ephemeral, https, https_files, outside_address: partial.outside_address.clone(), ..Self::default() })
     }
 
     /// Returns each option with its value.
     pub fn shown(&self) -> Vec<DisplayedSetting> {
-        vec![("ephemeral", Some(self.ephemeral.to_string()))]
+        vec![
+            ("ephemeral", Some(self.ephemeral.to_string())),
+            ("https", Some(self.https.to_string())),
+            ("https-cert", self.https_files.as_ref().map(|(chain, _)| chain.display().to_string())),
+            ("https-key", self.https_files.as_ref().map(|(_, key)| key.display().to_string())),
+            ("outside-address", self.outside_address.as_ref().map(ToString::to_string)),
+        ]
     }
 }

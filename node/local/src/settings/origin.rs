@@ -15,7 +15,23 @@ impl HttpOrigin {
         self.secure
     }
 
-    /// The `HostTrust` header of requests to this origin.
+    /// Reads the address under which a machine is reached from the internet. It may lack its `https://`.
+    ///
+    /// # Errors
+    /// A user-facing message.
+    pub fn parse_outside(text: &str) -> Result<Self, String> {
+        let origin: Self =
+            if text.contains("://") { text.parse() } else { format!("https://{}", text.trim()).parse() }?;
+        if origin.secure { Ok(origin) } else { Err(format!("{origin} is not encrypted: begin it with https://")) }
+    }
+
+    /// The host without a port or brackets.
+    pub(crate) fn name(&self) -> &str {
+        let end = if self.host.starts_with('[') { ']' } else { ':' };
+        self.host.trim_start_matches('[').split(end).next().unwrap_or_default()
+    }
+
+    /// The `Host` header of requests to this origin.
     pub fn host(&self) -> &str {
         &self.host
     }

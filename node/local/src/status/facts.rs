@@ -23,6 +23,8 @@ impl NodeStatus<'_> {
             Facts { now: crate::report::timestamp_now(), status, check, overruled, dismissed, ..Facts::default() };
         facts.unreadable_names = self.services.repair.long_unreadable_names();
         facts.stalled = self.stalled_workers();
+        facts.devices = self.node.device_facts();
+        facts.certificate = self.node.https().and_then(|https| https.fault());
         facts.roster = self.roster_facts();
         facts.lowered = self.services.catalogue.awaited_copy_settings();
         facts.lowered.retain(|name, asked| {

@@ -57,6 +57,7 @@ pub(crate) fn task_title(name: &str) -> Option<&'static str> {
         "gossip" => "receiving changes",
         "greeting" => "greeting machines",
         "heartbeat" => "sending its heartbeat",
+        "https" => "reading its certificate",
         "introductions" => "introducing this machine",
         "journal" => "logging changes",
         "known publishers" => "tracking machines that add files",

@@ -145,8 +145,15 @@ finding_kinds! {
         WriteAstray => "unsaved",
         /// Another machine has dropped versions, or asks for that.
         VersionsDropped => "dropped",
-        /// A synced folder has rewritten many files at once.
+        /// A synced folder or a drive has rewritten many files at once, or a device has deleted them.
         FilesRewritten => "rewritten",
+
+        /// A device has sent no request for as long as its login allows.
+        DeviceSilent => "device",
+        /// A device's writes have found no room for a day.
+        DeviceRefused => "device",
+        /// The certificate for HTTPS is unusable, is about to end, or names an address that is gone.
+        CertificateUnfit => "certificate",
 
         /// This archive has no room.
         ArchiveFull => "archive",

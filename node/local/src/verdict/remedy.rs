@@ -48,6 +48,10 @@ pub enum Act {
     PlugInBackup(NamedMachine, String),
     /// Removes the cause for which that target refuses a run.
     MendBackupTarget(NamedMachine, String),
+    /// Has the device of this name connect.
+    OpenApp(String),
+    /// Puts a valid certificate and its key into the files that a daemon reads.
+    RenewCertificate(NamedMachine),
 }
 
 impl Act {
@@ -105,6 +109,10 @@ impl fmt::Display for Act {
             Self::MendSkippedFiles(..) => f.write_str("mend them, or leave them out in .p2pignore"),
             Self::PlugInBackup(_, name) => write!(f, "plug in the disk of the backup {name}, or check its server"),
             Self::MendBackupTarget(..) => f.write_str("mend that on the backup's disk or server"),
+            Self::OpenApp(device) => write!(f, "open the app on {device}, and see that it connects"),
+            Self::RenewCertificate(machine) => {
+                write!(f, "put a current certificate and its key at --https-cert and --https-key on {}", machine.label)
+            }
         }
     }
 }

@@ -4,6 +4,7 @@ use std::{fs, net::TcpStream};
 
 use p2p_tests::{
     browser::Browser,
+    drive::DriveClient,
     photos::Landscape,
     process::{ScratchDir, TIMEOUT, spare_port, text, utf8, wait::check, wait_until},
     webhook::Webhook,
@@ -16,6 +17,7 @@ pub(super) fn trials() -> Vec<(&'static str, fn())> {
     vec![
         ("limited_phone_has_three_tabs_and_is_offered_nothing_that_is_refused", limited_phones),
         ("phone_access_and_the_alert_address_are_set_without_a_file", settings),
+        ("phone_and_laptop_are_added_with_their_folders", add_devices),
     ]
 }
 
@@ -106,6 +108,53 @@ fn limited_phones() {
     }
 }
 
+fn add_devices() {
+    const ORIGIN: &str = "https://nas.invalid";
+    let work = ScratchDir::new("devices");
+    let node = NODE.daemon().arguments(["--https", "--outside-address", ORIGIN]).start();
+    node.run(["mkdir", "School", "Taxes"]).ok();
+    let browser = Browser::start(&work.join("profile"), 1200, 800);
+    browser.open(&text(&node.json(["web"])["url"]));
+    browser.open_view("Machines");
+    for (name, clicks, step, folder) in [
+        ("Laptop", &["A laptop", "School"][..], "desktop client", "School"),
+        ("<b>Phone", &[], "Auto upload", "Photos%20of%20_b_Phone"),
+    ] {
+        browser.click("#phones button", "Add a device");
+        browser.wait_for_text("dialog", "Name of the device");
+        browser.press(name);
+        for choice in clicks {
+            browser.click("dialog label", choice);
+        }
+        browser.assert_accessible("add a device");
+        browser.click("dialog button", "Show the steps");
+        browser.wait_for_text("dialog", step);
+        browser.wait_for_text("dialog", &text(&node.json(["web", "--certificate"])["fingerprint"]));
+        browser.assert_accessible("steps for a device");
+        let password = text(&browser.run("return document.querySelectorAll('dialog[open] input')[1].value"));
+        browser.click("dialog button", "Close");
+        browser.wait_for_text("#phones li", "Has sent nothing yet");
+        let app = DriveClient { password, ..DriveClient::new(&node) };
+        app.dav(&format!("PUT {folder}/sent.txt"), &[], "text", 201);
+        app.dav("GET Taxes", &[], "", 403);
+    }
+    browser.reload();
+    browser.wait_for_text("#phones li", "Last sent something");
+    browser.assert_accessible("devices");
+
+    browser.click("#phones button", "Log in a phone");
+    browser.click("dialog label", "It may only read");
+    browser.click("dialog button", "Show the code");
+    browser.wait_for_text("dialog", "no versions or trash");
+    let link = text(&browser.run("return document.querySelector('dialog[open] input').value"));
+    browser.open(&link.replace(ORIGIN, &text(&browser.run("return location.origin"))));
+    browser.click(".row", "School");
+    browser.click("#entry .row", "sent.txt");
+    browser.wait_for_text("#entry .preview", "text");
+    assert!(!shown(&browser, "nav a").to_string().contains("Trash"));
+    assert_eq!(browser.run("return performance.getEntries().filter((e) => e.responseStatus == 403).length"), 0);
+}
+
 fn settings() {
     let work = ScratchDir::new("devices");
     let port = spare_port();
@@ -134,17 +183,34 @@ fn settings() {
     browser.click("dialog button", "Save");
     browser.wait_for_text("#reach", "Alerts are posted to");
     browser.assert_accessible("phones and alerts");
-    assert_eq!(saved(), format!("http = \"0.0.0.0:{port}\"\nalert-url = \"http://{}/topic\"\n", webhook.address));
+    assert_eq!(
+        saved(),
+        format!("https = true\nhttp = \"0.0.0.0:{port}\"\nalert-url = \"http://{}/topic\"\n", webhook.address)
+    );
     browser.open_view("Machines");
     browser.click("#alerts button", "Send a test alert");
     wait_until("the alert arrives", TIMEOUT, || check(!webhook.messages().is_empty(), "none has"));
 
     browser.open_view("This machine");
-    for (verb, state) in [("Remove", "None."), ("Turn off", "Off: ")] {
+    browser.click("#reach button", "Edit");
+    browser.press("Home.example.org:4280");
+    browser.click("dialog button", "Save");
+    browser.wait_for_text("#reach", "https://home.example.org:4280");
+    node.run(["mkdir", "docs"]).ok();
+    for command in [&["share", "docs"][..], &["web", "--phone"], &["web", "--new-password", "app"]] {
+        assert!(text(&node.json(command)["url"]).starts_with("https://home.example.org:4280/"), "{command:?}");
+    }
+    let outside = [("Host", "home.example.org:4280"), ("Origin", "https://home.example.org:4280")];
+    DriveClient::new(&node).dav("GET docs", &outside, "", 200);
+    browser.click("#reach button", "Edit");
+    browser.run("document.querySelector('dialog input').value = ''");
+    browser.click("dialog button", "Save");
+    browser.wait_for_text("#reach", "Not set.");
+    for (verb, state) in [("Remove", "None."), ("Use plain HTTP", "Not in use."), ("Turn off", "Off: ")] {
         browser.click("#reach button", verb);
         browser.click("dialog button", verb);
         browser.wait_for_text("#reach", state);
     }
     assert!(!is_open());
-    assert_eq!(saved(), format!("http = \"127.0.0.1:{port}\"\n"));
+    assert_eq!(saved(), format!("https = false\nhttp = \"127.0.0.1:{port}\"\n"));
 }

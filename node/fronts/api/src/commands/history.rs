@@ -38,7 +38,9 @@ impl ApiCommand for HistoryRequest {
             let versions = fs.history(&self.reference).await?;
             let current = versions.first().and_then(|newest| fs.current_of(newest));
             let counts = if self.brief { vec![None; versions.len()] } else { fs.count_changes(&versions).await };
-            let lines = versions.iter().zip(counts).map(|(version, counts)| VersionLine {
+            let devices = if self.brief { vec![None; versions.len()] } else { fs.authoring_devices(&versions).await };
+            let lines = versions.iter().zip(counts).zip(devices).map(|((version, counts), device)| VersionLine {
+                device,
                 current: current.as_ref() == Some(version),
                 changes: counts.map(|ChangeCounts { added, changed, removed, moved }| VersionChanges {
                     added,
@@ -56,7 +58,9 @@ impl ApiCommand for HistoryRequest {
 
 async fn path_lines(fs: &Fs, reference: &str) -> Result<Vec<VersionLine>, FsError> {
     let (path, versions) = fs.path_history(reference).await?;
-    let line = |(at, PathVersion { version, change, entry })| VersionLine {
+    let devices = fs.authoring_devices(&Vec::from_iter(versions.iter().map(|it| it.version.clone()))).await;
+    let line = |(at, (PathVersion { version, change, entry }, device))| VersionLine {
+        device,
         cid: entry.link.cid.to_string(),
         kind: entry_kind(entry.kind),
         size: if entry.kind == ContentKind::Directory { entry.link.tsize } else { entry.content.size },
@@ -66,7 +70,7 @@ async fn path_lines(fs: &Fs, reference: &str) -> Result<Vec<VersionLine>, FsErro
         change: Some(super::diff::path_event(&change)),
         ..version_line(&version, fs)
     };
-    Ok(versions.into_iter().enumerate().map(line).collect())
+    Ok(versions.into_iter().zip(devices).enumerate().map(line).collect())
 }
 
 fn version_line(version: &Publication, fs: &Fs) -> VersionLine {
@@ -78,6 +82,7 @@ fn version_line(version: &Publication, fs: &Fs) -> VersionLine {
         size: version.size,
         publisher: version.publisher.to_string(),
         publisher_label: fs.label(&version.publisher),
+        device: None,
         time: rfc3339(version.time_milliseconds),
         removed: !version.is_content(),
         snapshot: version.lineage.snapshot_of.is_some(),

@@ -6,7 +6,7 @@ use p2p_node_content::inspect::ReadError;
 use p2p_node_fs::Fs;
 use p2p_node_local::{
     error::{Error, Result},
-    identity::{scope::LoginScope, web},
+    identity::{logins::LOGIN_SECONDS, scope::LoginScope, web},
     node::LocalNode,
     report::{DevicePassword, LoginCode, LoginLine, rfc3339},
 };
@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
 
+/// The user name that apps are told. Any other works too.
+pub const ANY_USER: &str = "me";
 const MAX_LABEL_CHARS: usize = 64;
 /// Each request of the login is compared with all of them.
 const MAX_NAMES: usize = 100;
@@ -30,6 +32,12 @@ fn valid_label(typed: &str) -> Result<String> {
 async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<String>)> {
     if typed.only.len() > MAX_NAMES {
         return Err(Error::usage(format!("A login can be limited to {MAX_NAMES} folders at most")));
+    }
+    if typed.quota == Some(0) {
+        return Err(Error::usage("A quota of 0 lets a device send nothing").hint("leave it out, or give --read-only"));
+    }
+    if typed.warn_after.is_some_and(|seconds| !(1..LOGIN_SECONDS).contains(&seconds)) {
+        return Err(Error::usage("A login ends after 180 days without use, so its warning must come before that"));
     }
     let mut only = Vec::new();
     let mut warnings = Vec::new();
@@ -88,7 +96,7 @@ impl ApiCommand for LoginCodeRequest {
             let label = self.label.as_deref().map(valid_label).transpose()?;
             let (scope, warnings) = valid_scope(node.fs(), self.scope).await?;
             let web = web::load(node.data_dir())?.filter(|web| web.served).ok_or_else(out_of_reach)?;
-            let origin = match web.origin_for_others() {
+            let origin = match node.origin_for_others(&web) {
                 Some(origin) => origin,
                 None if web.address.is_some_and(|address| address.ip().is_unspecified()) => {
                     return Err(Error::refused("This machine has no IPv4 address that a phone could reach")
@@ -125,18 +133,22 @@ impl ApiCommand for NewPasswordRequest {
             let label = valid_label(&self.label)?;
             let (scope, mut warnings) = valid_scope(node.fs(), self.scope).await?;
             let web = web::load(node.data_dir())?.filter(|web| web.served).ok_or_else(not_served)?;
-            let origin = match web.origin_for_others() {
+            let origin = match node.origin_for_others(&web) {
                 Some(origin) => origin,
                 None => {
                     warnings.push("Only this machine reaches the drive until Phone access is on.".to_owned());
-                    format!("http://{}", web::local_address(web.address.ok_or_else(not_served)?))
+                    node.origin_at(web::local_address(web.address.ok_or_else(not_served)?))
                 }
             };
+            let fingerprint = node.https().and_then(|https| https.own_fingerprint());
             let making =
                 tokio::task::spawn_blocking(move || node.logins().new_password(web.login_salt(), label, scope));
             let (password, login) =
                 making.await.map_err(|why| Error::failed(format!("No password was made: {why}")))??;
-            Ok(single_item(DevicePassword { password, url: format!("{origin}/dav/"), login, warnings }))
+            // The iOS app needs this order, and decodes nothing.
+            let app_code = format!("nc://login/user:{ANY_USER}&password:{password}&server:{origin}");
+            let url = format!("{origin}/dav/");
+            Ok(single_item(DevicePassword { password, url, server: origin, app_code, fingerprint, login, warnings }))
         }
         .boxed()
     }

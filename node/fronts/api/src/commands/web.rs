@@ -1,11 +1,11 @@
-//! `web`: returns the dashboard's login links and passwords, and replaces them.
+//! `web`: returns the dashboard's login links, passwords and certificate, and replaces them.
 
 use futures::FutureExt as _;
 use p2p_node_local::{
     error::Error,
     identity::web::{self, DashboardAccess},
     node::LocalNode,
-    report::DashboardLink,
+    report::{CertificateReport, DashboardLink},
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ impl ApiCommand for LinkRequest {
             Error::failed("The daemon serves no dashboard")
                 .hint("start it without `--http off`, or see its log for the cause")
         };
-        async move { web::load(node.data_dir())?.as_ref().and_then(link).map(single_item).ok_or_else(not_served) }
+        async move { web::load(node.data_dir())?.and_then(|web| link(&node, &web)).map(single_item).ok_or_else(not_served) }
             .boxed()
     }
 }
@@ -63,8 +63,32 @@ impl ApiCommand for NewTokenRequest {
     }
 }
 
-fn link(web: &DashboardAccess) -> Option<DashboardLink> {
-    let urls = web::links(web.address.filter(|_| web.served)?, web);
+/// `web --certificate` and `web --new-certificate`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CertificateRequest {
+    /// Whether it is replaced first.
+    pub replace: bool,
+}
+
+impl ApiCommand for CertificateRequest {
+    const PATH: &'static str = "web-certificate";
+    const LOCAL_ONLY: bool = true;
+    type Answer = CertificateReport;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<CertificateReport> {
+        async move {
+            let is_off = || Error::refused("HTTPS is off").hint("start the daemon with --https");
+            let https = node.https().ok_or_else(is_off)?.clone();
+            let reading =
+                tokio::task::spawn_blocking(move || if self.replace { https.replace() } else { https.report() });
+            reading.await.map_err(|why| Error::failed(format!("The certificate was not read: {why}")))?.map(single_item)
+        }
+        .boxed()
+    }
+}
+
+fn link(node: &LocalNode, web: &DashboardAccess) -> Option<DashboardLink> {
+    let urls = node.login_links(web.address.filter(|_| web.served)?, web);
     Some(DashboardLink {
         url: urls[0].clone(),
         urls,

@@ -8,6 +8,7 @@ import { downloadAction, editActions, pinAction, shareAction } from './file-acti
 import { FolderView } from './folder-view.js';
 import { historySection } from './history.js';
 import { errorText, h } from './node.js';
+import { seesPast } from './permissions.js';
 import { filePreview, noPreview } from './preview.js';
 import { parentLink } from './route.js';
 import { nameOf } from './stored.js';
@@ -17,7 +18,7 @@ import { showViewer } from './viewer.js';
 
 /** @import { Browsed, Stored } from './stored.js' */
 
-const TABS = ['Files', 'Versions', 'Details'];
+const TABS = seesPast ? ['Files', 'Versions', 'Details'] : ['Files', 'Details'];
 const NO_FOLDER = 'Open a folder to add files to it.';
 
 const section = /** @type {HTMLElement} */ (document.getElementById('entry'));
@@ -136,7 +137,7 @@ export class EntryPage {
     for (const button of this.#tabs.children) button.ariaPressed = String(button.textContent === tab);
     this.#preview.hidden = tab !== 'Files';
     this.#about.replaceChildren(...offered([
-      (this.#tabs.hidden || tab === 'Versions') && historySection(stored.entry, stored.inside, stored.item),
+      seesPast && (this.#tabs.hidden || tab === 'Versions') && historySection(stored.entry, stored.inside, stored.item),
       (this.#tabs.hidden || tab === 'Details') && detailsSection(stored),
     ]));
     this.#folder?.list.draw();

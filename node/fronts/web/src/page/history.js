@@ -59,7 +59,7 @@ function versionRow(past, line) {
   const title = `Version ${line.version}`;
   const href = line.current ? entryAddress(entry, inside) : versionAddress(line, inside);
   const change = line.removed ? 'removed' : line.change;
-  const event = `${change ? capitalized(changeWord(change)) : 'Saved'} on ${publisherName(line)}`;
+  const event = `${change ? capitalized(changeWord(change)) : 'Saved'} on ${line.device ?? publisherName(line)}`;
   return record({
     text: [
       h('strong', {}, line.removed ? title : h('a', { href }, title)),

@@ -1,6 +1,6 @@
 // Asks what a new login is called, and what it may do.
 import { openDialog } from './dialog.js';
-import { get, h } from './node.js';
+import { formatSize, get, h } from './node.js';
 
 /** @import { Scope } from './permissions.js' */
 
@@ -8,31 +8,48 @@ import { get, h } from './node.js';
 const MAX_OFFERED = 500;
 
 /** @param {Scope} scope */
-export function rightsText({ only, read_only: isReadOnly }) {
-  return `${isReadOnly ? 'reads' : 'reads and changes'} ${only.join(', ') || 'all files'}`;
+export function rightsText({ only, read_only: isReadOnly, current_only: isCurrentOnly, quota }) {
+  const limits = [isCurrentOnly && 'no versions or trash', quota && `quota ${formatSize(quota)}`].filter(Boolean);
+  const rights = `${isReadOnly ? 'reads' : 'reads and changes'} ${only.join(', ') || 'all files'}`;
+  return limits.length ? `${rights} (${limits.join(', ')})` : rights;
 }
 
 /**
  * @param {HTMLInputElement} box
  * @param {string} text
  */
-const choice = (box, text) => h('label', { class: 'choice' }, box, text);
+export const choice = (box, text) => h('label', { class: 'choice' }, box, text);
+
+/** @returns {Promise<string[]>} */
+export async function offeredFolders() {
+  const folders = (await get('ls')).filter(({ kind }) => kind === 'directory' || kind === 'encrypted');
+  return [...new Set(folders.map(({ name }) => name))].sort((a, b) => a.localeCompare(b)).slice(0, MAX_OFFERED);
+}
+
+/** Returns the boxes for what a login may do in its folders. A reader has no use for what was deleted. */
+export function rightsChoices() {
+  const current = h('input', { type: 'checkbox' });
+  const reading = h('input', { type: 'checkbox', onchange: () => { current.checked = reading.checked; } });
+  return {
+    choices: [choice(reading, 'It may only read'), choice(current, 'It sees no earlier versions and no trash')],
+    chosen: () => ({ read_only: reading.checked, current_only: current.checked }),
+  };
+}
 
 /**
  * @param {{ title: string, verb: string, needsName: boolean }} wording
  * @param {(login: Scope & { label?: string }) => Promise<() => void>} make Returns what shows its result.
  */
 export async function askLogin({ title, verb, needsName }, make) {
-  const folders = (await get('ls')).filter(({ kind }) => kind === 'directory' || kind === 'encrypted');
-  const names = [...new Set(folders.map(({ name }) => name))].sort((a, b) => a.localeCompare(b)).slice(0, MAX_OFFERED);
+  const names = await offeredFolders();
   const label = h('input', { required: needsName, maxlength: 64, placeholder: 'Kitchen tablet', autocomplete: 'off' });
   const boxes = names.map((value) => h('input', { type: 'checkbox', value }));
   const list = h('div', { class: 'choices', hidden: true }, boxes.map((box) => choice(box, box.value)));
   const limited = h('input', { type: 'checkbox', onchange: () => { list.hidden = !limited.checked; } });
-  const reading = h('input', { type: 'checkbox' });
+  const rights = rightsChoices();
   const content = [
     h('label', { class: 'labelled' }, 'Name of the device', label),
-    choice(reading, 'It may only read'),
+    ...rights.choices,
     names.length ? choice(limited, 'It sees only some folders') : null,
     list,
   ];
@@ -40,7 +57,7 @@ export async function askLogin({ title, verb, needsName }, make) {
     const only = limited.checked ? boxes.filter(({ checked }) => checked).map(({ value }) => value) : [];
     // To the daemon, no folder means all of them.
     if (limited.checked && !only.length) throw new Error('Choose at least one folder.');
-    const show = await make({ label: label.value || undefined, only, read_only: reading.checked });
+    const show = await make({ label: label.value || undefined, only, ...rights.chosen() });
     // Closed first, so that the next dialog returns the focus to the page.
     label.closest('dialog').close();
     show();

@@ -1,4 +1,5 @@
 // Gives a device a login by a QR code, or a WebDAV password, and lists and ends those.
+import { addDevice } from './add-device.js';
 import { actionButton, notify, openDialog } from './dialog.js';
 import { copyField } from './links.js';
 import { askLogin, rightsText } from './login-form.js';
@@ -92,7 +93,7 @@ export function askToLogOut({ id, label, kind }) {
 
 /** @param {Login & { current: boolean }} login */
 function loginRow(login) {
-  const { id, label, kind, created, last_seen: lastSeen, current } = login;
+  const { id, label, kind, created, last_seen: lastSeen, last_sent: lastSent, current } = login;
   const attributes = { class: 'quiet', 'aria-label': `Log out ${label}` };
   return record({
     key: id,
@@ -101,6 +102,7 @@ function loginRow(login) {
       current ? ' (this browser)' : null,
       note(capitalized(rightsText(login)), kind === 'drive' ? ' over WebDAV' : null),
       note(`Logged in ${formatTime(created)} · last seen ${formatTime(lastSeen)}`),
+      login.read_only ? null : note(lastSent ? `Last sent something ${formatTime(lastSent)}` : 'Has sent nothing yet'),
     ],
     actions: session.owner || current ? [actionButton('Log out', () => askToLogOut(login), attributes)] : [],
   });
@@ -115,8 +117,9 @@ export const reloadLogins = reloader(list, async () => {
 const PHONE = { title: 'Log in a phone', verb: 'Show the code', needsName: false };
 const APP = { title: 'Password for an app', verb: 'Make the password', needsName: true };
 const buttons = h('div', { class: 'record-actions' },
+  actionButton('Add a device', () => addDevice(reloadLogins)),
   actionButton(PHONE.title, () => askLogin(PHONE, makeCode)),
   actionButton(APP.title, () => askLogin(APP, makePassword)));
 
 export const phonesSection = h('div', { id: 'phones', class: 'topic' },
-  h('h3', {}, 'Phones'), session.owner ? buttons : null, list);
+  h('h3', {}, 'Phones and guests'), session.owner ? buttons : null, list);

@@ -4,6 +4,7 @@
  * @typedef {object} Version A line of `history`. If a path was asked for, `cid`, `kind` and `size` are the path's.
  * @property {string} name
  * @property {string} publisher
+ * @property {string} [device]
  * @property {number} version
  * @property {string} cid
  * @property {string} kind

@@ -2,11 +2,13 @@
 // A folder's address with `photo=NAME` shows that picture over the folder, and `#photos?photo=PATH` over all photos.
 //
 // The history entries before a file or folder are always its parents, so the browser's Back goes up one level.
-import { readOnly, seesAll } from './permissions.js';
+import { readOnly, seesAll, seesPast } from './permissions.js';
 
 const MACHINE_VIEWS = seesAll ? ['space', 'network', 'machine'] : [];
 /** The views that this login has. */
-export const VIEWS = ['content', 'photos', 'trash', 'conflicts', ...(readOnly ? [] : ['links']), ...MACHINE_VIEWS];
+export const VIEWS = [
+  'content', 'photos', ...(seesPast ? ['trash'] : []), 'conflicts', ...(readOnly ? [] : ['links']), ...MACHINE_VIEWS,
+];
 
 let previous;
 

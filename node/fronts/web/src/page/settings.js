@@ -1,5 +1,6 @@
-// The two settings that every household needs: phone access, and the address for alerts.
+// The settings that a household needs: how devices reach this machine, and the address for alerts.
 import { actionButton, notify, openDialog } from './dialog.js';
+import { choice } from './login-form.js';
 import { h, post } from './node.js';
 import { note, record, redraw } from './parts.js';
 import { session } from './permissions.js';
@@ -11,15 +12,42 @@ export const settingsSection = h('div', { id: 'reach', class: 'topic', hidden: !
   h('h3', {}, 'Phones and alerts'), body);
 
 /** @param {boolean} isWanted */
-export function askPhoneAccess(isWanted) {
+export async function askPhoneAccess(isWanted) {
   const verb = isWanted ? 'Turn on' : 'Turn off';
   const effect = isWanted
-    ? 'Devices in any network that this machine is in can then reach the dashboard and WebDAV, with a login. '
-      + 'The connection is not encrypted, so this is for a machine that stays in a network which you trust.'
+    ? 'Devices in any network that this machine is in can then reach the dashboard and WebDAV, with a login.'
     : 'Other devices then no longer reach the dashboard, WebDAV or restic on this machine. Their logins stay.';
-  openDialog(`${verb} phone access?`, [h('p', {}, effect), note(RESTART)], verb, async () => {
-    const done = isWanted ? 'Phone access is on. Under Machines, choose Log in a phone.' : 'Phone access is off.';
-    notify(done, await post('setting', { phone_access: isWanted }));
+  const { https } = Object.fromEntries(await (await fetch('/api/v1/settings')).json());
+  const encrypts = h('input', { type: 'checkbox', checked: isWanted && https !== 'true' });
+  const offer = encrypts.checked ? choice(encrypts, 'Use HTTPS; each device accepts a certificate once') : null;
+  openDialog(`${verb} phone access?`, [h('p', {}, effect), offer, note(RESTART)], verb, async () => {
+    const done = isWanted ? 'Phone access is on. Add a device under Machines.' : 'Phone access is off.';
+    notify(done, await post('setting', { phone_access: isWanted, https: encrypts.checked || undefined }));
+  });
+}
+
+/** @param {boolean} isWanted */
+function askHttps(isWanted) {
+  const verb = isWanted ? 'Use HTTPS' : 'Use plain HTTP';
+  const effect = isWanted
+    ? 'Apps, drives and restic on other machines then need https:// in their address, and accept a certificate once.'
+    : 'Anyone on the way can then read passwords and files, and apps need http:// in their address.';
+  openDialog(`${verb}?`, [h('p', {}, effect), note(RESTART)], verb, async () => {
+    notify(`HTTPS is ${isWanted ? 'on' : 'off'}.`, await post('setting', { https: isWanted }));
+  });
+}
+
+/** @param {string} value */
+function askOutsideAddress(value) {
+  const input = h('input', { value, inputmode: 'url', autocapitalize: 'off', placeholder: 'https://home.example.org' });
+  const content = [
+    h('p', {}, 'New devices and links for friends get this address. Your router must lead it to this machine, '
+      + 'which needs a certificate for it: see "From outside your home" in the manual.'),
+    h('label', { class: 'labelled' }, 'Address, or nothing', input),
+    note(RESTART),
+  ];
+  openDialog('Outside address', content, 'Save', async () => {
+    notify('Saved.', await post('setting', { outside_address: input.value }));
   });
 }
 
@@ -51,7 +79,9 @@ function row(title, state, actions) {
 }
 
 /** @param {Record<string, string | null>} settings As the daemon shows them: an address without its secret part. */
-export function showSettings({ http, 'http-origin': origins, 'alert-url': alertUrl }) {
+export function showSettings(settings) {
+  const { http, 'http-origin': origins, 'outside-address': outside, 'alert-url': alertUrl } = settings;
+  const isSecure = settings.https === 'true';
   const isOpen = http !== null && !/^(127\.|\[::1\])/.test(http);
   const access = isOpen ? 'On: devices in this network can log in.' : 'Off: only this machine reaches the dashboard.';
   const hasAddress = alertUrl !== 'none';
@@ -60,6 +90,12 @@ export function showSettings({ http, 'http-origin': origins, 'alert-url': alertU
     h('ul', { class: 'records' },
       row('Phone access', origins ? `Through ${origins}` : access, [
         actionButton(isOpen ? 'Turn off' : 'Turn on', () => askPhoneAccess(!isOpen)),
+      ]),
+      row('HTTPS', isSecure ? 'Connections from other devices are encrypted.' : 'Not in use.', [
+        actionButton(isSecure ? 'Use plain HTTP' : 'Use HTTPS', () => askHttps(!isSecure)),
+      ]),
+      row('Outside address', outside ?? 'Not set.', [
+        actionButton('Edit', () => askOutsideAddress(outside ?? ''), { 'aria-label': 'Edit the outside address' }),
       ]),
       row('Alert address', hasAddress ? `Alerts are posted to ${alertUrl}.` : 'None.', [
         hasAddress ? actionButton('Remove', askToEndAlerts, { class: 'quiet' }) : null,

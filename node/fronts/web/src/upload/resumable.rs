@@ -32,7 +32,10 @@ use tokio::time::Instant;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{check_id, describe, split_path, stopping};
-use crate::answer::{JsonAnswer, SentJson, SentQuery, json, lines, query};
+use crate::{
+    answer::{JsonAnswer, SentJson, SentQuery, json, lines, query},
+    session::Visitor,
+};
 
 /// Each holds up to two chunks.
 const MAX_UNFINISHED: usize = 16;
@@ -264,16 +267,16 @@ impl ResumableUploads {
 
 async fn receive(
     State(uploads): State<ResumableUploads>,
-    Extension(scope): Extension<LoginScope>,
+    Extension(visitor): Extension<Visitor>,
     Path(id): Path<String>,
     file: SentQuery<AnnouncedFile>,
     start: SentQuery<UploadPosition>,
     body: Body,
 ) -> JsonAnswer {
-    let uploads = ResumableUploads { node: uploads.node.for_login(&scope), ..uploads };
+    let uploads = ResumableUploads { node: uploads.node.for_login(visitor.login.as_ref()), ..uploads };
     check_id(&id)?;
     let file = query(file)?;
-    check_target(&scope, uploads.node.fs(), file.into.as_deref()).await?;
+    check_target(&visitor.scope(), uploads.node.fs(), file.into.as_deref()).await?;
     let start = query(start)?.offset;
     // A request is dropped with its connection, and what it has delivered must stay.
     let appending = uploads.node.tasks().clone().task(async move {
@@ -293,12 +296,12 @@ async fn cancel(State(uploads): State<ResumableUploads>, Path(id): Path<String>)
 
 async fn commit(
     State(uploads): State<ResumableUploads>,
-    Extension(scope): Extension<LoginScope>,
+    Extension(visitor): Extension<Visitor>,
     sent: SentJson<UploadBatch>,
 ) -> JsonAnswer {
-    let uploads = ResumableUploads { node: uploads.node.for_login(&scope), ..uploads };
+    let uploads = ResumableUploads { node: uploads.node.for_login(visitor.login.as_ref()), ..uploads };
     let batch = json(sent)?;
-    check_target(&scope, uploads.node.fs(), batch.into.as_deref()).await?;
+    check_target(&visitor.scope(), uploads.node.fs(), batch.into.as_deref()).await?;
     if batch.ids.len() > MAX_BATCH {
         return Err(Error::usage(format!("A batch has {MAX_BATCH} files at most")).into());
     }

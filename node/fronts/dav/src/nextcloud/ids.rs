@@ -1,0 +1,46 @@
+//! The ids of files. They follow from the path, so they need no table, and all machines agree.
+
+use std::{collections::HashMap, sync::Mutex};
+
+use p2p_node_util::{lock, plain_text::composed};
+
+/// JavaScript and some JSON readers hold no more in a number.
+const ID_BITS: u32 = 53;
+/// Of one generation, which then has about 40,000 paths.
+const MAX_BYTES: usize = 4 << 20;
+const ENTRY_BYTES: usize = 64;
+
+pub(super) fn file_id(path: &[String]) -> u64 {
+    let hash = blake3::hash(composed(&path.join("/")).as_bytes());
+    hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes) >> (u64::BITS - ID_BITS)
+}
+
+/// The paths for which an app may ask for a preview by id.
+#[derive(Default)]
+pub(super) struct ListedPictures(Mutex<PictureGenerations>);
+
+#[derive(Default)]
+struct PictureGenerations {
+    new: HashMap<u64, String>,
+    new_bytes: usize,
+    old: HashMap<u64, String>,
+}
+
+impl ListedPictures {
+    pub(super) fn note(&self, path: &[String]) {
+        let mut known = lock(&self.0);
+        if known.new_bytes > MAX_BYTES {
+            known.old = std::mem::take(&mut *known).new;
+        }
+        let joined = path.join("/");
+        let bytes = ENTRY_BYTES + joined.len();
+        if known.new.insert(file_id(path), joined).is_none() {
+            known.new_bytes += bytes;
+        }
+    }
+
+    pub(super) fn find(&self, id: u64) -> Option<String> {
+        let known = lock(&self.0);
+        known.new.get(&id).or(known.old.get(&id)).cloned()
+    }
+}

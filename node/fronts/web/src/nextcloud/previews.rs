@@ -1,0 +1,79 @@
+//! Thumbnails at the addresses at which Nextcloud's apps look for them.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension, Router,
+    extract::{Path, State},
+    http::StatusCode,
+    routing::get,
+};
+use p2p_node_api::http::files::{HttpFailure, HttpResult, failure};
+use p2p_node_dav::nextcloud::NextcloudState;
+use p2p_node_local::{identity::scope::LoginScope, node::LocalNode};
+use serde::Deserialize;
+
+use crate::{
+    answer::{SentQuery, query},
+    thumbnails::{self, AskedSize},
+};
+
+/// An app that asks for more pixels shows the picture alone.
+const MAX_TILE_PIXELS: u32 = 512;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PreviewQuery {
+    #[serde(rename = "fileId")]
+    id: Option<u64>,
+    file: String,
+    /// The width.
+    x: f64,
+}
+
+pub(super) fn routes(node: LocalNode, state: Arc<NextcloudState>) -> Router {
+    Router::new()
+        .route("/index.php/core/preview", get(by_query))
+        .route("/index.php/core/preview.png", get(by_query))
+        .with_state((node.clone(), state))
+        .route("/index.php/apps/files/api/v1/thumbnail/{width}/{height}/{*path}", get(by_path))
+        .with_state(node)
+}
+
+/// It is the same for what is absent and for what is another login's: anyone can work out an id.
+fn no_preview() -> HttpFailure {
+    failure(StatusCode::NOT_FOUND, "there is no such preview")
+}
+
+async fn by_query(
+    State((node, state)): State<(LocalNode, Arc<NextcloudState>)>,
+    Extension(scope): Extension<LoginScope>,
+    sent: SentQuery<PreviewQuery>,
+) -> HttpResult {
+    let PreviewQuery { id, file, x } = query(sent)?;
+    let path = id.map_or(Some(file), |id| state.picture_path(id)).ok_or_else(no_preview)?;
+    respond(&node, &scope, &path, x).await
+}
+
+async fn by_path(
+    State(node): State<LocalNode>,
+    Extension(scope): Extension<LoginScope>,
+    Path((width, _, path)): Path<(f64, String, String)>,
+) -> HttpResult {
+    respond(&node, &scope, &path, width).await
+}
+
+async fn respond(node: &LocalNode, scope: &LoginScope, path: &str, width: f64) -> HttpResult {
+    let path = Vec::from_iter(path.split('/').filter(|name| !name.is_empty()).map(str::to_owned));
+    let (name, inside) = path.split_first().ok_or_else(no_preview)?;
+    scope.check_new(node.fs(), name).await.map_err(|_| no_preview())?;
+    let view = node.fs().view(name).await?;
+    let file = view.lookup(inside).await?.ok_or_else(no_preview)?;
+    let size = if width > MAX_TILE_PIXELS.into() { AskedSize::Large } else { AskedSize::Small };
+    match thumbnails::respond(node, &file, view.tree().content_key(), size).await {
+        Err(why) if why.status == StatusCode::UNSUPPORTED_MEDIA_TYPE => {
+            Err(failure(StatusCode::NOT_FOUND, why.message))
+        }
+        thumbnail => thumbnail,
+    }
+}

@@ -1,0 +1,63 @@
+//! The copy that a Nextcloud client uploads when its edit has lost. To the store it is an ordinary file.
+
+use std::collections::BTreeMap;
+
+use p2p_protocol::catalogue::{ContentKind, Publication};
+
+use crate::{
+    Fs, Result,
+    tree::TreePath,
+    two_way::{ConflictCopy, FileConflict},
+};
+
+const MARK: &str = " (conflicted copy ";
+/// Each `0` stands for a digit.
+const TIME_PATTERN: &str = "0000-00-00 000000";
+/// Those of one name that are listed.
+const MAX_LISTED: usize = 1000;
+
+/// What `essay (conflicted copy Ben 2026-05-03 101500).odt` says.
+pub(crate) struct ConflictedCopy<'a> {
+    pub(crate) original: String,
+    pub(crate) device: &'a str,
+}
+
+impl<'a> ConflictedCopy<'a> {
+    pub(crate) fn parse(name: &'a str) -> Option<Self> {
+        let (stem, rest) = name.rsplit_once(MARK)?;
+        // The client replaces the brackets in a device's name.
+        let (inside, extension) = rest.split_once(')')?;
+        let (device, time) = inside.split_at_checked(inside.len().checked_sub(TIME_PATTERN.len())?)?;
+        let device = if device.is_empty() { "a device" } else { device.trim() };
+        let is_copy = !stem.is_empty() && time.replace(|c: char| c.is_ascii_digit(), "0") == TIME_PATTERN;
+        is_copy.then(|| Self { original: [stem, extension].concat(), device })
+    }
+}
+
+/// Returns the name of the file that `name` is such a copy of, or else `name`.
+pub(crate) fn original_name(name: &str) -> String {
+    ConflictedCopy::parse(name).map_or_else(|| name.to_owned(), |copy| copy.original)
+}
+
+impl Fs {
+    /// Finds these copies in a version that has no two-way state. The search reads each directory once in a run.
+    pub(crate) async fn conflicted_copies(&self, version: &Publication) -> Result<BTreeMap<TreePath, FileConflict>> {
+        let view = self.view_of(version)?;
+        let top = self.resolve(&self.exact_reference(version), false).await?;
+        let mut conflicts = BTreeMap::new();
+        for (found, _) in self.find_in(&top, MARK.trim(), MAX_LISTED).await.found {
+            let path = TreePath::from_iter(found.split('/').skip(1).map(str::to_owned));
+            let Some(file) = view.lookup(&path).await?.filter(|entry| entry.kind == ContentKind::File) else {
+                continue;
+            };
+            let Some(ConflictedCopy { original, device }) = ConflictedCopy::parse(&file.name) else { continue };
+            let original = [&path[..path.len() - 1], &[original]].concat();
+            let label = view.link(&original).await?.map(|_| self.machine_name(&version.publisher));
+            let new =
+                FileConflict { name: view.tree().name.clone(), path: original.clone(), label, copies: Vec::new() };
+            let copy = ConflictCopy { path, label: device.to_owned(), seconds: file.modified.try_into().unwrap_or(0) };
+            conflicts.entry(original).or_insert(new).copies.push(copy);
+        }
+        Ok(conflicts)
+    }
+}

@@ -1,0 +1,72 @@
+//! Keeps the writes of devices apart: each version says whose it has, and no device drops a file that is not its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use p2p_protocol::Cid;
+
+use super::JournalEntry;
+use crate::{
+    Fs, Result, View,
+    recent::RecentValues,
+    tree::{EditableTree, TreeEdit, TreePath, composed_path},
+};
+
+/// Writers that take more turns than this share a version. Two phones would otherwise make one for each photo.
+const MAX_TURNS: usize = 4;
+
+/// The roots that logins have lately put, with their ids. A file that is not among them counts as another's.
+pub(crate) type RecentPuts = RecentValues<(Cid, String), (), 256>;
+
+/// Returns how many of the oldest `writes` go into one version.
+pub(super) fn batch_length(writes: &[JournalEntry]) -> usize {
+    let mut turns = writes.chunk_by(|one, next| one.login == next.login);
+    let first = turns.next().map_or(0, <[_]>::len);
+    if turns.count() < MAX_TURNS {
+        return first;
+    }
+    // What one writer drops or moves of another's must be in a version first.
+    let mut writers = BTreeMap::<TreePath, _>::new();
+    for (at, write) in writes.iter().enumerate() {
+        for path in write.edits.iter().flat_map(TreeEdit::paths).map(|path| composed_path(path)) {
+            let mut below = writers.range(path.clone()..).take_while(|(other, _)| other.starts_with(&path));
+            if below.any(|(_, login)| *login != &write.login) {
+                return at;
+            }
+            writers.insert(path, &write.login);
+        }
+    }
+    writes.len()
+}
+
+impl Fs {
+    /// Returns what history calls the authors of these `writes`, if a device is among them.
+    pub(super) fn devices_of(&self, writes: &[&JournalEntry]) -> Option<String> {
+        let labels = BTreeSet::from_iter(writes.iter().map(|write| Some(write.login.as_ref()?.label.clone())));
+        labels.last()?.as_ref()?;
+        let named = labels.into_iter().map(|label| label.unwrap_or_else(|| self.machine_name(&self.local())));
+        Some(Vec::from_iter(named).join(" or "))
+    }
+
+    /// Keeps `tree` for the trash period if a device replaces a file of it that is not its own: two phones both make an
+    /// `IMG_0001.JPG`. The caller holds the name's lock.
+    pub(super) async fn keep_replaced(&self, tree: &EditableTree, writes: &[&JournalEntry]) -> Result<()> {
+        let view = View::of(self, tree.clone());
+        let own = &self.shared.recent_puts;
+        let mut replaced = Vec::new();
+        for write in writes {
+            let Some(login) = &write.login else { continue };
+            for edit in &write.edits {
+                let (TreeEdit::Put { path, .. } | TreeEdit::Move { to: path, .. }) = edit else { continue };
+                if let Some(old) = view.link(path).await?
+                    && own.get(&(old.cid, login.id.clone())).is_none()
+                {
+                    replaced.push((path.clone(), old.cid));
+                }
+                if let TreeEdit::Put { link, .. } = edit {
+                    own.insert((link.cid, login.id.clone()), ());
+                }
+            }
+        }
+        self.keep_before_deletion(tree, &replaced).await
+    }
+}

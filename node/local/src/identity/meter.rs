@@ -1,0 +1,71 @@
+//! What a login has sent, and what found no room. Times are Unix seconds.
+
+use serde::{Deserialize, Serialize};
+
+use crate::monitor::DAY;
+
+/// The most that a crash forgets of a login's writes.
+const MAX_UNSAVED_BYTES: u64 = 16 << 20;
+const MAX_UNSAVED_SECONDS: u64 = 60;
+
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LoginMeter {
+    /// For each day with a change, the time of the last one and the bytes of all. Oldest first.
+    days: Vec<(u64, u64)>,
+    refused: Option<RefusedWrites>,
+    /// The bytes of unfinished uploads.
+    #[serde(skip)]
+    pub(crate) arriving: u64,
+    #[serde(skip)]
+    unsaved_bytes: u64,
+    #[serde(skip)]
+    saved_at: u64,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct RefusedWrites {
+    pub(crate) since: u64,
+    last: u64,
+    /// The size of the last, as far as it is known.
+    pub(crate) bytes: u64,
+}
+
+impl LoginMeter {
+    pub(crate) fn last_sent(&self) -> Option<u64> {
+        Some(self.days.last()?.0)
+    }
+
+    /// Returns the bytes that count against a quota, whose `period` is in seconds.
+    pub(crate) fn used(&self, now: u64, period: u64) -> u64 {
+        let recent = self.days.iter().filter(|(last, _)| now.abs_diff(*last) < period);
+        recent.map(|(_, bytes)| *bytes).fold(self.arriving, u64::saturating_add)
+    }
+
+    /// Returns the refusals, unless the device has got over them: it has written since, and met none for a day.
+    pub(crate) fn refused(&self, now: u64) -> Option<RefusedWrites> {
+        self.refused.filter(|refused| now.abs_diff(refused.last) < DAY || self.last_sent() <= Some(refused.last))
+    }
+
+    /// Returns whether the meter is due to be saved.
+    pub(crate) fn note_write(&mut self, now: u64, period: u64, bytes: u64) -> bool {
+        self.days.retain(|(last, _)| now.abs_diff(*last) < period);
+        let earlier = self.days.pop_if(|(last, _)| *last / DAY == now / DAY).map_or(0, |(_, bytes)| bytes);
+        self.days.push((now, earlier.saturating_add(bytes)));
+        self.refused.take_if(|refused| bytes >= refused.bytes);
+        self.unsaved_bytes = self.unsaved_bytes.saturating_add(bytes);
+        let is_due = self.unsaved_bytes >= MAX_UNSAVED_BYTES || now.abs_diff(self.saved_at) >= MAX_UNSAVED_SECONDS;
+        if is_due {
+            self.unsaved_bytes = 0;
+            self.saved_at = now;
+        }
+        is_due
+    }
+
+    /// Returns whether the meter is due to be saved.
+    pub(crate) fn note_refusal(&mut self, now: u64, bytes: u64) -> bool {
+        let since = self.refused(now).map(|refused| refused.since);
+        self.refused = Some(RefusedWrites { since: since.unwrap_or(now), last: now, bytes: bytes.max(1) });
+        since.is_none()
+    }
+}

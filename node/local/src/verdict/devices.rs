@@ -1,0 +1,75 @@
+//! Devices that are silent or find no room, and a certificate that they will refuse. Their apps fail quietly.
+
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, obstacles::make_room};
+use crate::{
+    https::CertificateFault,
+    report::{LoginLine, SafetyLevel::Warning},
+    settings::units::human_duration,
+};
+
+pub(crate) struct DeviceFacts {
+    pub(crate) login: LoginLine,
+    /// Set once its writes have been refused for a day.
+    pub(crate) shortage: Option<DeviceShortage>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum DeviceShortage {
+    Quota,
+    Room,
+}
+
+pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
+    let of_devices = facts.devices.iter().flat_map(|device| [silence(facts, &device.login), refusals(facts, device)]);
+    of_devices.chain([certificate(facts)]).flatten().collect()
+}
+
+fn end_login(facts: &Facts, login: &LoginLine, condition: &str) -> Remedy {
+    Remedy::when(condition, [Act::run(facts.this(), "web --end-login {}", &[&login.id])])
+}
+
+fn silence(facts: &Facts, login: &LoginLine) -> Option<Finding> {
+    let silent = u64::try_from(facts.seconds_since(&login.last_seen)).ok()?;
+    let allowed = human_duration(login.scope.warn_after.filter(|allowed| silent >= *allowed)? as f64);
+    let summary = format!("{} has not been in touch with {} for over {allowed}", login.label, facts.this().name());
+    let finding = Finding::new(FindingKind::DeviceSilent, Warning, summary)
+        .remedy(Act::OpenApp(login.label.clone()))
+        .remedy(end_login(facts, login, "If it is no longer in use"));
+    // This machine may have been off.
+    Some(finding.alarm(Some(facts.this()), &login.id, Patience::RepairDelay))
+}
+
+fn refusals(facts: &Facts, DeviceFacts { login, shortage }: &DeviceFacts) -> Option<Finding> {
+    let this = facts.this();
+    let refused = |why: &str| {
+        let summary = format!("{} has refused files of {} for over a day, because {why}", this.name(), login.label);
+        Finding::new(FindingKind::DeviceRefused, Warning, summary)
+    };
+    let finding = match (*shortage)? {
+        DeviceShortage::Room => refused("the store is nearly full").remedy(Remedy::new(make_room(&[this]))),
+        DeviceShortage::Quota => refused("they exceed its quota").remedy(end_login(
+            facts,
+            login,
+            "Once it has a new password with a higher --quota",
+        )),
+    };
+    Some(finding.alarm(Some(this), &format!("{}/room", login.id), Patience::Brief))
+}
+
+fn certificate(facts: &Facts) -> Option<Finding> {
+    let CertificateFault { why, is_own } = facts.certificate.as_ref()?;
+    let this = facts.this();
+    let remedy = if *is_own {
+        Remedy::from(Act::run(this, "web --new-certificate", &[])).losing("each device must then accept")
+    } else {
+        Act::RenewCertificate(this.into()).into()
+    };
+    let summary = format!("HTTPS on {} needs attention: {why}", this.name());
+    // A renewer writes its two files one after the other.
+    let patience = Patience::RepairDelay;
+    Some(Finding::new(FindingKind::CertificateUnfit, Warning, summary).remedy(remedy).alarm(
+        Some(this),
+        "https",
+        patience,
+    ))
+}

@@ -1,0 +1,208 @@
+//! Guests that sync with `nextcloudcmd` and rclone.
+
+mod android;
+mod random;
+
+use std::process::{Child, Command, Stdio};
+
+use libtest_mimic::Trial;
+use p2p_tests::{
+    drive::{DriveClient, local_command},
+    process::{CommandOutput, DaemonOptions, TIMEOUT, UserHome, spare_port, tree, utf8, wait::check, wait_until},
+};
+
+use crate::{NODE, trial_with};
+
+pub fn trials() -> Vec<Trial> {
+    let trial = |name: &str, test: fn()| {
+        trial_with(name, &["nextcloudcmd", "rclone"], move || {
+            test();
+            Ok(())
+        })
+    };
+    vec![
+        trial("guests::edits_renames_conflicts_and_odd_names_go_both_ways", both_ways),
+        trial("guests::large_file_outlasts_kills_of_either_side", kills),
+        trial("guests::full_store_reader_and_removed_name_cost_the_guest_nothing", refusals),
+        trial("guests::random_edits_under_faults_lose_no_saved_content", random::run),
+        trial("guests::android_app_logs_in_and_uploads_photos", android::run),
+        trial("clients::rclone_syncs_as_with_nextcloud", rclone),
+    ]
+}
+
+/// A machine that syncs `docs` both ways, and a guest whose copy is `guest/docs` in the same home.
+struct GuestBench {
+    home: UserHome,
+    server: String,
+    password: String,
+}
+
+impl GuestBench {
+    fn new(options: DaemonOptions) -> Self {
+        let address = format!("127.0.0.1:{}", spare_port());
+        let node = options.arguments(["--label", "nas", "--https", "--http", &address]).start();
+        let home = UserHome::new(node, "mkdir -p docs/sub guest taxes; echo 1 >docs/a.txt; echo 2 >docs/sub/b");
+        home.run("sync --two-way docs").ok();
+        home.run("add --name taxes taxes").ok();
+        let password = home.text("web --new-password laptop --only docs");
+        Self { home, server: format!("http://{address}"), password }
+    }
+
+    fn client(&self, options: &[&str]) -> Command {
+        let mut command = local_command("nextcloudcmd", &self.home.path(""));
+        command.env("OWNCLOUD_CHUNK_SIZE", "1000000").env("OWNCLOUD_MAX_CHUNK_SIZE", "1000000");
+        // It would leave a file out for a while after a failure.
+        command.env("OWNCLOUD_BLACKLIST_TIME_MIN", "1").env("OWNCLOUD_BLACKLIST_TIME_MAX", "1");
+        command.args(["--trust", "--non-interactive", "-h", "-u", "any one", "-p", &self.password]).args(options);
+        command.args([utf8(&self.home.path("guest")), &self.server]);
+        command
+    }
+
+    fn sync(&self) -> CommandOutput {
+        CommandOutput::run(self.client(&[]))
+    }
+
+    fn begin_sync(&self, options: &[&str]) -> Child {
+        self.client(options).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts")
+    }
+
+    #[track_caller]
+    fn wait_until_stored(&self) {
+        self.home.run("sync docs").ok();
+    }
+
+    /// Syncs until both have the same files.
+    #[track_caller]
+    fn converge(&self) {
+        wait_until("the guest and the member agree", 2 * TIMEOUT, || {
+            let code = self.sync().code;
+            let differences = self.home.shell("diff -rq -x .p2p-sync docs guest/docs 2>&1 || true");
+            check(code == 0 && differences.is_empty(), format!("exit code {code}: {differences}"))
+        });
+    }
+
+    fn restart(&mut self) {
+        self.home.node.kill();
+        self.home.node.restart();
+    }
+}
+
+fn end(mut client: Child) {
+    let _has_ended = client.kill();
+    client.wait().expect("it was started");
+}
+
+const ODD_NAMES: &str = r#"'50% & more #1.txt' 'Grüße 日本 🙂' "it's <b>;+=" 'a%20b' 'x@2' '[1] {2}'"#;
+
+fn both_ways() {
+    let mut bench = GuestBench::new(NODE.daemon());
+    let home = &bench.home;
+    // Over TLS, version 3.7 now and then crashes as it exits. So only the files count here.
+    bench.server = bench.server.replace("http:", "https:");
+    bench.sync();
+    bench.server = bench.server.replace("https:", "http:");
+    assert_eq!(home.shell("ls guest; cat guest/docs/a.txt guest/docs/sub/b"), "docs\n1\n2");
+    bench.sync().ok();
+    home.shell("echo 10 >guest/docs/a.txt; mv guest/docs/sub guest/docs/moved; : >guest/docs/empty; echo 3 >docs/c");
+    bench.wait_until_stored();
+    bench.sync().ok();
+    home.wait_for_docs("a.txt=10 c=3 empty= moved/b=2");
+    assert_eq!(home.fields("history docs/a.txt", &["device"]), ["laptop", ""]);
+    home.shell("mv docs/moved docs/again; rm docs/c guest/docs/empty");
+    bench.wait_until_stored();
+    bench.converge();
+    home.wait_for_docs("a.txt=10 again/b=2");
+
+    // Only a checksum tells these two apart.
+    home.shell("echo own >docs/a.txt; echo not >guest/docs/a.txt; touch -d 2026-05-03 {,guest/}docs/a.txt");
+    bench.wait_until_stored();
+    bench.converge();
+    assert_eq!(home.shell("cat docs/a.txt docs/a*conflicted*"), "own\nnot");
+    assert_eq!(home.fields("conflicts", &["path"]), ["a.txt"]);
+    home.run("conflicts docs/a.txt --keep laptop").ok();
+    home.wait_for_docs("a.txt=not again/b=2");
+
+    home.shell(&format!(r#"for name in {ODD_NAMES}; do echo 1 >"docs/$name"; echo 2 >"guest/docs/again/$name"; done"#));
+    bench.converge();
+    assert_eq!(home.shell("find guest/docs -type f | wc -l"), "14");
+}
+
+fn kills() {
+    let mut bench = GuestBench::new(NODE.daemon());
+    bench.sync().ok();
+    let parts = format!("[ $(ls -A {}/uploads | wc -l) -ge 2 ]", utf8(bench.home.node.data_dir()));
+    for (seed, kills_daemon) in [(1, false), (2, true)] {
+        tree::write_random(&bench.home.path("film"), seed, 30_000_000 + seed);
+        bench.home.shell("cp film guest/docs/");
+        let client = bench.begin_sync(&["--uplimit", "10000"]);
+        bench.home.wait_for(&parts);
+        if kills_daemon {
+            bench.restart();
+        }
+        end(client);
+        bench.converge();
+        bench.home.shell("cmp film docs/film; test -s guest/docs/sub/b");
+    }
+    assert!(bench.home.fields("history docs/film", &["size"]) == ["30000002", "30000001"]);
+}
+
+fn refusals() {
+    let mut bench = GuestBench::new(NODE.daemon().capacity("8MiB"));
+    bench.sync().ok();
+    let home = &bench.home;
+    tree::write_random(&home.path("guest/docs/film"), 1, 7_800_000);
+    home.shell("echo 3 >guest/docs/small; echo '*' >guest/docs/.p2pignore");
+    assert_ne!(bench.sync().code, 0);
+    home.wait_for_docs("a.txt=1 small=3 sub/b=2");
+    home.shell("rm guest/docs/{film,.p2pignore}");
+
+    home.run("rm docs").ok();
+    home.shell("echo 4 >guest/docs/meanwhile");
+    bench.sync();
+    assert_eq!(home.shell("cat guest/docs/{a.txt,sub/b,meanwhile}"), "1\n2\n4");
+    home.run("restore docs").ok();
+    bench.sync();
+    assert_eq!(home.text("cat docs/meanwhile"), "4");
+    home.shell("rm -r guest/docs");
+    bench.sync();
+    assert_eq!(home.text("cat docs/a.txt"), "1");
+
+    bench.password = home.text("web --new-password reader --only docs --read-only");
+    bench.sync();
+    let before = home.fields("ls", &["cid"]);
+    home.shell("rm guest/docs/small; echo edited >guest/docs/a.txt; echo added >guest/docs/new");
+    bench.sync();
+    assert_eq!(home.fields("ls", &["cid"]), before);
+    home.shell("grep -r edited guest/docs; grep added guest/docs/new; test -s guest/docs/small");
+}
+
+fn rclone() {
+    let mut bench = GuestBench::new(NODE.daemon().capacity("40MiB"));
+    let address = DriveClient::new(&bench.home.node).address;
+    let run = |bench: &GuestBench, script: &str| {
+        bench.home.shell(&format!(
+            "export RCLONE_WEBDAV_URL=http://{address}/remote.php/dav/files/me RCLONE_WEBDAV_VENDOR=nextcloud
+            export RCLONE_WEBDAV_BEARER_TOKEN={} RCLONE_RETRIES=1 RCLONE_LOW_LEVEL_RETRIES=1
+            refused() {{ ! rclone \"${{@:2}}\" 2>said && grep -q $1 said || {{ cat said; false; }}; }}
+            {script}",
+            bench.password
+        ))
+    };
+    tree::write_random(&bench.home.path("film"), 1, 25_000_000);
+    tree::write_random(&bench.home.path("second"), 2, 14_000_000);
+    run(
+        &bench,
+        &format!(
+            r#"rclone sync :webdav: guest; cp film guest/docs; for name in {ODD_NAMES}; do echo 1 >"guest/docs/$name"; done
+        rclone sync guest/docs :webdav:docs; rclone moveto :webdav:docs/{{sub,moved}}; mv guest/docs/{{sub,moved}}
+        refused 507 copy second :webdav:docs"#
+        ),
+    );
+    bench.restart();
+    run(&bench, "rclone check guest :webdav:; rclone sha1sum :webdav:docs/film | sha1sum -c");
+    bench.home.wait_for("diff -r -x .p2p-sync docs guest/docs");
+    bench.password = bench.home.text("web --new-password reader --only docs --read-only");
+    run(&bench, "refused 403 deletefile :webdav:docs/a.txt");
+    bench.home.run("rm docs").ok();
+    run(&bench, "refused 503 sync :webdav: guest; cmp film guest/docs/film");
+}

@@ -1,0 +1,177 @@
+//! A limited login harms nothing else: top folders, room, others' files and the past.
+
+use std::time::Duration;
+
+use p2p_node::api::commands::sync::SyncStartRequest;
+use p2p_tests::process::tree::incompressible_text;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::{
+    client::{Answer, Client, Login},
+    household::{DESK, Household, NAS, until},
+};
+
+/// Longer than a write waits for its version.
+pub const PUBLISHED: Duration = Duration::from_secs(10);
+
+/// Starts machines of which `nas` syncs `School` both ways, and has added `Taxes`.
+pub async fn with_school(count: usize, essays: usize) -> Household {
+    let home = Household::found(count).await;
+    for number in 0..essays {
+        home.write(NAS, &format!("School/essays/{number}"), &format!("essay {number}"));
+    }
+    let path = home.machines.home(NAS, "School");
+    let request = json!({ "path": path, "options": {}, "two_way": true, "confirm": false, "replace": false });
+    home.on(NAS).command::<SyncStartRequest>(request).await.expect("it is synced");
+    home.save(NAS, "Taxes", "income").await;
+    home
+}
+
+/// Returns a cookie and a password with these limits.
+pub fn device(client: &Client, label: &str, scope: Value) -> (String, String) {
+    client.new_device_with(label, serde_json::from_value(scope).expect("a scope"))
+}
+
+pub fn status<T>(answer: Answer<T>) -> u16 {
+    answer.map_or_else(|why| why.status.expect("an answer"), |_| 200)
+}
+
+pub async fn send(client: &Client, password: &str, path: &str, bytes: usize) -> u16 {
+    status(client.http(Login::App(password), &format!("PUT /dav/{path}"), incompressible_text(path, bytes)).await)
+}
+
+#[tokio::test(start_paused = true)]
+async fn top_folder_is_neither_removed_nor_moved() {
+    let home = with_school(1, 1).await;
+    let nas = home.on(NAS);
+    let (phone, app) = nas.new_device(&["School", "Taxes", "New"], false);
+    for line in [
+        "DELETE /dav/School",
+        "MOVE /dav/Taxes /dav/New",
+        "MOVE /dav/Taxes /dav/School/t",
+        "DELETE /remote.php/webdav/Taxes",
+    ] {
+        assert_eq!(status(nas.http(Login::App(&app), line, "").await), 403, "{line}");
+    }
+    for (route, body) in [
+        ("rm", json!({ "references": ["Taxes"] })),
+        ("mv", json!({ "sources": ["Taxes"], "destination": "New" })),
+        ("mv", json!({ "sources": ["Taxes"], "destination": "School/" })),
+    ] {
+        assert_eq!(
+            status(nas.http(Login::Phone(&phone), &format!("POST /api/v1/{route}"), body.to_string()).await),
+            403
+        );
+    }
+    assert_eq!([nas.ls().await.len(), nas.tree("School").await.unwrap().len()], [2, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn quota_counts_replaced_files_copies_and_uploads_and_outlasts_a_restart() {
+    let mut home = with_school(1, 1).await;
+    let nas = home.on(NAS);
+    let (phone, app) = device(&nas, "laptop", json!({ "only": ["School"], "quota": 100_000 }));
+    for (bytes, expected) in [(40_000, 200), (70_000, 507), (40_000, 200), (40_000, 507)] {
+        assert_eq!(send(&nas, &app, "School/a", bytes).await, expected);
+    }
+    assert_eq!(status(nas.http(Login::App(&app), "COPY /dav/School/a /dav/School/b", "").await), 507);
+    for fits in [true, false] {
+        let line = "PUT /api/v1/uploads/1?into=School&path=up&size=60000";
+        assert_eq!(nas.http(Login::Phone(&phone), line, vec![1; 60_000]).await.is_ok(), fits);
+        nas.http(Login::Phone(&phone), "POST /api/v1/uploads", r#"{"into":"School","ids":["1"]}"#).await.unwrap();
+    }
+    home.restart_with(NAS, |_| {}).await;
+    let nas = home.on(NAS);
+    nas.http(Login::App(&app), "DELETE /dav/School/a", "").await.expect("that needs no room");
+    assert_eq!([send(&nas, &app, "School/c", 30_000).await, send(&nas, &app, "School/c", 10_000).await], [507, 200]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_names_the_device_and_keeps_what_it_replaces_of_another() {
+    let home = with_school(2, 1).await;
+    let nas = home.on(NAS);
+    let [one, two] = ["one", "two"].map(|label| device(&nas, label, json!({ "only": ["School"] })).1);
+    let put = async |password: &str, file: &str, text: &str| {
+        nas.http(Login::App(password), &format!("PUT /dav/School/{file}"), text.to_owned())
+            .await
+            .expect("it is stored");
+    };
+    put(&one, "IMG_0001.JPG", "first steps").await;
+    put(&two, "IMG_0001.JPG", "a sandwich").await;
+    home.wait_for_file("School/IMG_0001.JPG", "a sandwich").await;
+    let devices = async |reference| {
+        let history = home.on(DESK).history(reference).await.expect("it has one");
+        Vec::from_iter(history.into_iter().map(|line| line.device.unwrap_or_default()))
+    };
+    assert_eq!(devices("School/IMG_0001.JPG").await, ["two", "one"]);
+    assert_eq!(devices("School").await, ["two", "one", ""]);
+    let kept = || nas.library.services().catalogue.snapshot_before_deletion("School")?.lineage.snapshot_of;
+    assert_eq!(kept(), Some(2));
+    put(&two, "IMG_0001.JPG", "its own, again").await;
+    sleep(PUBLISHED).await;
+    assert_eq!(kept(), Some(2));
+
+    for number in 0..20 {
+        put([&one, &two][number % 2], &number.to_string(), &format!("photo {number}")).await;
+    }
+    put(&two, "0", "in its place").await;
+    home.wait_for_file("School/0", "in its place").await;
+    assert_eq!(devices("School/0").await, ["two", "one or two"]);
+    assert_eq!(kept(), Some(5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn mass_rewrites_and_deletions_name_the_device_and_can_be_undone() {
+    for (method, verb) in [("PUT", "rewritten"), ("DELETE", "deleted")] {
+        let home = with_school(1, 60).await;
+        let nas = home.on(NAS);
+        let (_, app) = device(&nas, "the laptop", json!({ "only": ["School"] }));
+        for number in 0..30 {
+            nas.http(Login::App(&app), &format!("{method} /dav/School/essays/{number}"), "noise").await.unwrap();
+            if number == 10 {
+                sleep(PUBLISHED).await;
+                assert_eq!(nas.status().await.notices, []);
+            }
+        }
+        until("it is reported", async || !nas.status().await.notices.is_empty()).await;
+        let message = nas.status().await.notices.remove(0).message;
+        assert!(message.contains(&format!("30 files of School were {verb} by the laptop")), "{message}");
+        assert!(message.contains("`p2p-node restore School@1`"), "{message}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn current_only_login_finds_nothing_of_the_past() {
+    let home = with_school(1, 1).await;
+    let nas = home.on(NAS);
+    home.put(NAS, "Taxes/rash", "for the doctor").await;
+    nas.share("Taxes@2/rash").await.unwrap();
+    let cid = nas.history("Taxes").await.unwrap().remove(0).cid;
+    home.rm(NAS, "Taxes/rash").await;
+    for only in [json!(["Taxes"]), json!([])] {
+        let (phone, app) = device(&nas, "tablet", json!({ "only": only, "current_only": true }));
+        for reference in ["Taxes@2", "Taxes@2/rash", "nas/Taxes@2/rash", &cid] {
+            for route in ["content/", "api/v1/browse?reference=", "api/v1/cat?offset=0&reference=", "api/v1/diff?old="]
+            {
+                assert_eq!(status(nas.http(Login::Phone(&phone), &format!("GET /{route}{reference}"), "").await), 403);
+            }
+            nas.http(Login::App(&app), &format!("GET /dav/{reference}"), "").await.expect_err(reference);
+        }
+        for route in ["ls-removed", "ls-removed-inside?reference=Taxes", "find?text=rash&removed=true", "shares"] {
+            assert_eq!(nas.http(Login::Phone(&phone), &format!("GET /api/v1/{route}"), "").await.expect(route), "");
+        }
+        assert_eq!(
+            status(nas.http(Login::Phone(&phone), "POST /api/v1/restore", r#"{"reference":"Taxes/rash"}"#).await),
+            403
+        );
+        let history = nas.http(Login::Phone(&phone), "GET /api/v1/history?reference=Taxes", "").await.unwrap();
+        assert_eq!(history.lines().count(), 1);
+        for reference in ["Taxes/text", "Taxes@2/text"] {
+            assert_eq!(
+                nas.http(Login::Phone(&phone), &format!("GET /content/{reference}"), "").await.unwrap(),
+                "income"
+            );
+        }
+    }
+}
