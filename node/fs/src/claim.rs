@@ -136,8 +136,8 @@ impl Fs {
             return Ok(());
         }
         Err(match self.synced_source(head) {
-            Some(source) => FsError::SyncedHere { name: name(), folder: source.path },
-            None => FsError::OtherWriter { name: name(), kind: theirs, machine: machine(), is_local },
+            Some(source) if !self.is_limited() => FsError::SyncedHere { name: name(), folder: source.path },
+            _ => FsError::OtherWriter { name: name(), kind: theirs, machine: machine(), is_local },
         })
     }
 

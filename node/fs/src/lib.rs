@@ -83,6 +83,8 @@ use p2p_node_net::{Keyring, Network};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
 
+pub use p2p_node_content::scanner::is_log_header;
+
 pub use self::{
     anchor::PathAnchor,
     census::{AilingName, CensusOutcome, CopyCensus, NameHealth},

@@ -9,7 +9,7 @@ use crate::{
     identity::meter::LoginMeter,
     monitor::DAY,
     node::LocalNode,
-    report::LoginLine,
+    report::{LoginKind, LoginLine},
     settings::units::{human_duration, human_size},
     status::StoreSpace,
     verdict::devices::{DeviceFacts, DeviceShortage},
@@ -63,6 +63,14 @@ impl DeviceAccount {
             // The thread that reads an upload may have no runtime.
             let _saved_later = std::thread::Builder::new().spawn(move || logins.save_or_warn());
         }
+    }
+
+    /// A person in a browser sees for themselves that a folder is gone.
+    fn removed_name(&self) -> Option<String> {
+        if self.login.kind == LoginKind::Browser {
+            return None;
+        }
+        self.login.scope.only.iter().find(|name| self.node.fs().is_in_trash(name)).cloned()
     }
 
     /// Returns why its writes have been refused for a day, if the last one would still be.
@@ -129,6 +137,12 @@ impl LocalNode {
 
     pub(crate) fn device_facts(&self) -> Vec<DeviceFacts> {
         let accounts = self.logins().list().into_iter().map(|login| DeviceAccount { node: self.clone(), login });
-        accounts.map(|account| DeviceFacts { shortage: account.shortage(), login: account.login }).collect()
+        accounts
+            .map(|account| DeviceFacts {
+                shortage: account.shortage(),
+                removed: account.removed_name(),
+                login: account.login,
+            })
+            .collect()
     }
 }

@@ -15,7 +15,7 @@ use crate::{NODE, trial_with};
 
 pub fn trials() -> Vec<Trial> {
     let trial = |name: &str, test: fn()| {
-        trial_with(name, &["nextcloudcmd", "rclone"], move || {
+        trial_with(name, &["nextcloudcmd", "rclone", "rsync"], move || {
             test();
             Ok(())
         })
@@ -24,6 +24,8 @@ pub fn trials() -> Vec<Trial> {
         trial("guests::edits_renames_conflicts_and_odd_names_go_both_ways", both_ways),
         trial("guests::large_file_outlasts_kills_of_either_side", kills),
         trial("guests::full_store_reader_and_removed_name_cost_the_guest_nothing", refusals),
+        trial("guests::restored_machine_gets_the_guests_newer_work_back", restored),
+        trial("guests::log_of_an_open_database_does_not_reach_the_members", database),
         trial("guests::random_edits_under_faults_lose_no_saved_content", random::run),
         trial("guests::android_app_logs_in_and_uploads_photos", android::run),
         trial("clients::rclone_syncs_as_with_nextcloud", rclone),
@@ -123,6 +125,8 @@ fn both_ways() {
     home.wait_for_docs("a.txt=not again/b=2");
 
     home.shell(&format!(r#"for name in {ODD_NAMES}; do echo 1 >"docs/$name"; echo 2 >"guest/docs/again/$name"; done"#));
+    home.shell("touch -d @0 docs/x@2; touch -d 1965-01-01 docs/a%20b; touch -d 2200-01-01 docs/50*");
+    bench.wait_until_stored();
     bench.converge();
     assert_eq!(home.shell("find guest/docs -type f | wc -l"), "14");
 }
@@ -174,6 +178,38 @@ fn refusals() {
     bench.sync();
     assert_eq!(home.fields("ls", &["cid"]), before);
     home.shell("grep -r edited guest/docs; grep added guest/docs/new; test -s guest/docs/small");
+}
+
+fn restored() {
+    let mut bench = GuestBench::new(NODE.daemon());
+    let data = utf8(bench.home.node.data_dir()).to_owned();
+    let while_off = |bench: &mut GuestBench, script: &str| {
+        bench.home.node.kill();
+        bench.home.shell(script);
+        bench.home.node.restart();
+    };
+    bench.home.shell("echo 3 >docs/gone");
+    bench.converge();
+    // A restart is no restore, so this deletion stands.
+    bench.home.shell("rm docs/gone");
+    bench.wait_until_stored();
+    while_off(&mut bench, &format!("cp -a {data} saved; cp -a docs saved-docs"));
+    bench.home.shell("echo newer >guest/docs/a.txt; echo 4 >guest/docs/new");
+    bench.converge();
+    bench.home.wait_for_docs("a.txt=newer new=4 sub/b=2");
+    while_off(&mut bench, &format!("rsync -ac --delete saved/ {data}; rsync -ac --delete saved-docs/ docs"));
+    bench.converge();
+    assert_eq!(bench.home.shell("cat docs/a*conflicted* docs/new"), "newer\n4");
+}
+
+fn database() {
+    let bench = GuestBench::new(NODE.daemon());
+    bench.sync().ok();
+    bench.home.shell(r"cd guest/docs; printf '\x37\x7f\x06\x82 pages' >notes.db-wal; echo Lisbon >travel-journal");
+    bench.sync();
+    assert_eq!(bench.home.text("cat docs/travel-journal"), "Lisbon");
+    assert!(!bench.home.text("ls docs").contains("notes"));
+    bench.home.shell("test -s guest/docs/notes.db-wal");
 }
 
 fn rclone() {

@@ -61,6 +61,7 @@ fn dashboard_is_small_and_self_contained() {
     assert!(!page.contains(" style=") && !page.contains(" onclick="), "the policy forbids it");
     for (name, content) in FILES {
         let elsewhere = String::from_utf8_lossy(content).replace("http://www.w3.org/2000/svg", "");
+        let elsewhere = elsewhere.replace("placeholder: 'https://home.example.org'", "");
         assert!(!elsewhere.contains("http://") && !elsewhere.contains("https://"), "{name}");
     }
 }

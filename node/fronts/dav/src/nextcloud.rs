@@ -10,7 +10,7 @@ mod part;
 mod tags;
 mod uploads;
 
-use std::sync::Arc;
+use std::{io::Cursor, sync::Arc};
 
 use axum::{
     Extension,
@@ -19,7 +19,12 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use p2p_node_api::http::files::{HttpFailure, HttpResult, decode_path, failure};
-use p2p_node_local::{identity::scope::LoginScope, node::LocalNode};
+use p2p_node_fs::{database_of, is_log_header};
+use p2p_node_local::{
+    identity::{epoch::RestoreEpoch, scope::LoginScope},
+    node::LocalNode,
+};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 pub(crate) use self::listing::SyncFacts;
 use self::{
@@ -30,12 +35,17 @@ use self::{
 use crate::{
     DavCall, DavServer,
     address::{components, decoded},
-    not_found,
+    http_date, not_found, parse_http_date,
     xml::{self, DECLARATION, escape},
 };
 
-/// What this front remembers for those clients. A restart may forget all of it.
+const LOG_HEADER_BYTES: u64 = 4;
+
+type PutContent = Box<dyn AsyncRead + Send + Unpin>;
+
+/// What this front remembers for those clients. A restart may forget all but the epoch.
 pub struct NextcloudState {
+    pub(crate) epoch: RestoreEpoch,
     tags: FolderTags,
     pictures: ListedPictures,
     uploads: Arc<PartedUploads>,
@@ -100,6 +110,11 @@ fn explain(why: HttpFailure) -> Response {
     response
 }
 
+/// The desktop client leaves out a file whose time is not strictly within the range of 32 bits.
+fn client_date(seconds: i64) -> String {
+    http_date(seconds.clamp(1, i64::from(u32::MAX) - 1))
+}
+
 fn unavailable(why: impl Into<String>) -> HttpFailure {
     failure(StatusCode::SERVICE_UNAVAILABLE, why)
 }
@@ -107,7 +122,13 @@ fn unavailable(why: impl Into<String>) -> HttpFailure {
 impl NextcloudState {
     /// Begins with nothing, and deletes the parts that an earlier run has left.
     pub fn new(node: &LocalNode) -> Self {
-        Self { tags: FolderTags::new(node), pictures: ListedPictures::default(), uploads: PartedUploads::start(node) }
+        let epoch = RestoreEpoch::open(node.data_dir());
+        Self {
+            tags: FolderTags::new(node, epoch.id()),
+            epoch,
+            pictures: ListedPictures::default(),
+            uploads: PartedUploads::start(node),
+        }
     }
 
     /// Returns the path of a picture or video that was listed lately, to any login.
@@ -129,6 +150,7 @@ impl NextcloudState {
         }
         let destination = call.header("destination").and_then(|to| call.address.path_of(to).ok());
         let is_write = !matches!(method.as_str(), "OPTIONS" | "GET" | "HEAD" | "PROPFIND");
+        self.epoch.renew(is_write).await;
         let answer = call.dispatch().await;
         if answer.as_ref().map_or_else(|why| why.status.is_server_error(), |_| is_write) {
             for path in destination.iter().chain([&call.path]) {
@@ -140,12 +162,33 @@ impl NextcloudState {
         if let Some(tag) = headers.get(header::ETAG).cloned() {
             headers.insert("oc-etag", tag);
         }
+        if let Some(seconds) = headers.get(header::LAST_MODIFIED).and_then(|date| parse_http_date(date.to_str().ok()?))
+            && let Ok(date) = client_date(seconds).try_into()
+        {
+            headers.insert(header::LAST_MODIFIED, date);
+        }
         headers.insert("oc-fileid", HeaderValue::from(file_id(destination.as_ref().unwrap_or(&call.path))));
         Ok(response)
     }
 }
 
 impl DavCall {
+    /// Refuses the log of a database. A sync client sends each changed file alone, so the database beside it may be
+    /// another's by now, and SQLite would ruin that.
+    pub(crate) async fn without_log(&self, mut content: PutContent) -> HttpResult<PutContent> {
+        if self.nextcloud.is_none() || database_of(&self.path).is_none() {
+            return Ok(content);
+        }
+        let mut start = Vec::new();
+        let read = (&mut content).take(LOG_HEADER_BYTES).read_to_end(&mut start).await;
+        read.map_err(|why| failure(StatusCode::BAD_REQUEST, why.to_string()))?;
+        if is_log_header(&start) {
+            let why = "this is part of an open database, whose changes are sent once its program has closed it";
+            return Err(failure(StatusCode::FORBIDDEN, why));
+        }
+        Ok(Box::new(Cursor::new(start).chain(content)))
+    }
+
     /// Fails for a name of this login that is absent, and may come back. The device keeps its copy meanwhile.
     fn check_presence(&self, name: &str) -> HttpResult<()> {
         let fs = self.fs();

@@ -124,6 +124,8 @@ pub(super) struct PropertyQuery {
     address: DriveAddress,
     /// Bytes that this machine uses and has left.
     space: (u64, u64),
+    /// Set for Nextcloud's clients.
+    epoch: Option<String>,
 }
 
 impl PropertyQuery {
@@ -154,6 +156,7 @@ impl PropertyQuery {
             // A machine that stores nothing has no figure, and Finder would take 0 for a full disk.
             (DAV, "quota-used-bytes") if self.space != (0, 0) => self.space.0.to_string(),
             (DAV, "quota-available-bytes") if self.space != (0, 0) => self.space.1.to_string(),
+            (OWNCLOUD, "data-fingerprint") => escape(self.epoch.as_ref()?),
             (OWNCLOUD, "checksums") => {
                 self.prefixes.element(OWNCLOUD, "checksum", &escape(of.attributes.checksum.as_ref()?))
             }
@@ -267,6 +270,7 @@ impl DavCall {
             locks: self.locks.clone(),
             address: self.address.clone(),
             space,
+            epoch: self.nextcloud.as_ref().map(|state| state.epoch.id().to_owned()),
         };
         if !text.is_empty() {
             let document = xml::parse(&text, "propfind")?;

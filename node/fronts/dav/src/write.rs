@@ -122,7 +122,7 @@ impl DavCall {
         // rclone sends SHA-1 and compares MD5, because ownCloud computes that too.
         let (checksum, md5) =
             (self.header("oc-checksum").map(str::to_owned), Arc::new(Mutex::new(md5::Context::new())));
-        let mut reader = self.body.reader(self.claims());
+        let mut reader = self.without_log(self.body.reader(self.claims())).await?;
         if checksum.is_some() {
             let md5 = md5.clone();
             reader = Box::new(InspectReader::new(reader, move |bytes| lock(&md5).consume(bytes)));
@@ -320,7 +320,7 @@ impl DavCall {
             }
             false
         } else if self.begin(to).await?.key() != tree.content_key() {
-            let why = "these folders are not encrypted alike: copy through this computer";
+            let why = "these folders are not encrypted alike: copy through this computer, and then delete the source";
             return Err(failure(StatusCode::BAD_GATEWAY, why));
         } else if is_shallow {
             self.place(to, |transaction| transaction.mkdir(inside, false)).await?

@@ -1,4 +1,4 @@
-//! Devices that are silent or find no room, and a certificate that they will refuse. Their apps fail quietly.
+//! Devices that are silent or refused, and a certificate that they will refuse. Their apps fail quietly.
 
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, obstacles::make_room};
 use crate::{
@@ -11,6 +11,8 @@ pub(crate) struct DeviceFacts {
     pub(crate) login: LoginLine,
     /// Set once its writes have been refused for a day.
     pub(crate) shortage: Option<DeviceShortage>,
+    /// One of its names that is in the trash.
+    pub(crate) removed: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -20,7 +22,10 @@ pub(crate) enum DeviceShortage {
 }
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
-    let of_devices = facts.devices.iter().flat_map(|device| [silence(facts, &device.login), refusals(facts, device)]);
+    let of_devices = facts
+        .devices
+        .iter()
+        .flat_map(|device| [silence(facts, &device.login), refusals(facts, device), removal(facts, device)]);
     of_devices.chain([certificate(facts)]).flatten().collect()
 }
 
@@ -39,7 +44,7 @@ fn silence(facts: &Facts, login: &LoginLine) -> Option<Finding> {
     Some(finding.alarm(Some(facts.this()), &login.id, Patience::RepairDelay))
 }
 
-fn refusals(facts: &Facts, DeviceFacts { login, shortage }: &DeviceFacts) -> Option<Finding> {
+fn refusals(facts: &Facts, DeviceFacts { login, shortage, .. }: &DeviceFacts) -> Option<Finding> {
     let this = facts.this();
     let refused = |why: &str| {
         let summary = format!("{} has refused files of {} for over a day, because {why}", this.name(), login.label);
@@ -54,6 +59,15 @@ fn refusals(facts: &Facts, DeviceFacts { login, shortage }: &DeviceFacts) -> Opt
         )),
     };
     Some(finding.alarm(Some(this), &format!("{}/room", login.id), Patience::Brief))
+}
+
+fn removal(facts: &Facts, DeviceFacts { login, removed, .. }: &DeviceFacts) -> Option<Finding> {
+    let name = removed.as_ref()?;
+    let summary = format!("{} cannot sync {name}, which was removed or renamed", login.label);
+    let finding = Finding::new(FindingKind::DeviceRefused, Warning, summary)
+        .remedy(Remedy::when("If that was a mistake", [Act::run(facts.this(), "restore {}", &[name])]))
+        .remedy(end_login(facts, login, "Once it has a new password for the folders that it needs"));
+    Some(finding.alarm(Some(facts.this()), &format!("{}/name", login.id), Patience::RepairDelay))
 }
 
 fn certificate(facts: &Facts) -> Option<Finding> {

@@ -61,6 +61,16 @@ fn quota_comes_free_with_time_and_a_file_that_never_fits_is_reported() {
     });
 }
 
+#[tokio::test(start_paused = true)]
+async fn device_whose_folder_is_gone_is_reported() {
+    let mut home = with_docs(1).await;
+    home.on(NAS).new_device(&["docs"], false);
+    for choice in ["mistake", "new password"] {
+        home.rm(NAS, "docs").await;
+        user(&mut home, NAS).choosing(choice).cure(FindingKind::DeviceRefused).await;
+    }
+}
+
 #[test]
 fn own_certificate_changes_only_by_command() {
     with_date(async |date| {

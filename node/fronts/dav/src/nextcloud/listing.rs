@@ -7,11 +7,11 @@ use p2p_node_api::http::files::HttpResult;
 use p2p_node_fs::{FsEntry, View};
 use p2p_protocol::catalogue::{ContentKind, WriterKind};
 
-use super::{NextcloudState, checksums::missing_checksums, ids::file_id, unavailable};
+use super::{NextcloudState, checksums::missing_checksums, client_date, ids::file_id, unavailable};
 use crate::{
     DavCall, dated_entry, not_found,
     properties::{DavResource, DavResources},
-    xml::{NEXTCLOUD, OWNCLOUD},
+    xml::{DAV, NEXTCLOUD, OWNCLOUD},
 };
 
 #[derive(Clone, Copy, Default)]
@@ -28,6 +28,7 @@ fn has_preview(name: &str) -> bool {
 impl SyncFacts {
     pub(crate) fn property(self, of: &DavResource, namespace: &str, name: &str) -> Option<String> {
         Some(match (namespace, name) {
+            (DAV, "getlastmodified") => client_date(of.modified),
             (OWNCLOUD, "id" | "fileid") => file_id(&of.path).to_string(),
             (OWNCLOUD, "size") => of.size.unwrap_or(self.bytes).to_string(),
             (OWNCLOUD, "permissions") => self.permissions(of).to_owned(),

@@ -17,6 +17,8 @@ use super::ids::file_id;
 const SLOTS: u64 = 1 << 14;
 
 pub(super) struct FolderTags {
+    /// A restore changes all tags.
+    epoch: String,
     /// Random after an event, so that no run repeats another's.
     salts: Vec<AtomicU32>,
     /// By login, its last write before this run. That stands for the events which a restart has forgotten.
@@ -24,8 +26,9 @@ pub(super) struct FolderTags {
 }
 
 impl FolderTags {
-    pub(super) fn new(node: &LocalNode) -> Self {
+    pub(super) fn new(node: &LocalNode, epoch: &str) -> Self {
         Self {
+            epoch: epoch.to_owned(),
             salts: (0..SLOTS).map(|_| AtomicU32::new(0)).collect(),
             earlier_writes: node.logins().list().into_iter().map(|login| (login.id, login.last_sent)).collect(),
         }
@@ -45,7 +48,8 @@ impl FolderTags {
     /// `state` stands for all that a client sees at and below the folder.
     pub(super) fn tag(&self, login: Option<&LoginLine>, folder: &[String], state: &str) -> String {
         let earlier = login.and_then(|login| self.earlier_writes.get(&login.id)?.as_deref()).unwrap_or_default();
-        let hash = blake3::hash(format!("{earlier} {} {state}", self.salt(folder).load(Ordering::Relaxed)).as_bytes());
+        let salt = self.salt(folder).load(Ordering::Relaxed);
+        let hash = blake3::hash(format!("{} {earlier} {salt} {state}", self.epoch).as_bytes());
         format!("\"{}\"", &hash.to_hex()[..32])
     }
 }

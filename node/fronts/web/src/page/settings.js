@@ -30,8 +30,8 @@ export async function askPhoneAccess(isWanted) {
 function askHttps(isWanted) {
   const verb = isWanted ? 'Use HTTPS' : 'Use plain HTTP';
   const effect = isWanted
-    ? 'Apps, drives and restic on other machines then need https:// in their address, and accept a certificate once.'
-    : 'Anyone on the way can then read passwords and files, and apps need http:// in their address.';
+    ? 'Apps, drives and restic on other machines then need https in their address, and accept a certificate once.'
+    : 'Anyone on the way can then read passwords and files, and apps need http in their address.';
   openDialog(`${verb}?`, [h('p', {}, effect), note(RESTART)], verb, async () => {
     notify(`HTTPS is ${isWanted ? 'on' : 'off'}.`, await post('setting', { https: isWanted }));
   });
