@@ -12,12 +12,15 @@ use std::{
 
 use futures_rustls::rustls::{
     ServerConfig,
-    crypto::aws_lc_rs::default_provider,
+    crypto::aws_lc_rs::{
+        cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256},
+        default_provider,
+    },
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
 use p2p_node_cluster::peers::clock_check::unix_seconds;
-use p2p_node_platform::machine::host_name;
+use p2p_node_platform::{machine::host_name, network::has_aes};
 use p2p_node_util::{lock, worker::TaskGroup};
 
 use self::{
@@ -166,9 +169,15 @@ impl HttpsCertificate {
 
     /// Returns the settings of a server that always shows the current pair. Windows 10 and old phones need TLS 1.2.
     pub fn server_config(self: &Arc<Self>) -> ServerConfig {
-        let builder = ServerConfig::builder_with_provider(default_provider().into());
+        let mut provider = default_provider();
+        // OpenSSL asks for AES-256 first, and a NAS without AES instructions is several times as fast with ChaCha20.
+        let fastest = if has_aes() { TLS13_AES_128_GCM_SHA256 } else { TLS13_CHACHA20_POLY1305_SHA256 };
+        provider.cipher_suites.sort_by_key(|suite| *suite != fastest);
+        let builder = ServerConfig::builder_with_provider(provider.into());
         let builder = builder.with_safe_default_protocol_versions().expect("the provider has ciphers for both");
-        builder.with_no_client_auth().with_cert_resolver(self.clone())
+        let mut config = builder.with_no_client_auth().with_cert_resolver(self.clone());
+        config.ignore_client_order = true;
+        config
     }
 
     /// Reads the files now, and describes the certificate in use. Blocks.

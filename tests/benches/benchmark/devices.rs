@@ -67,8 +67,8 @@ impl Guest {
 
 pub fn run(setup: Setup) {
     require(&["nextcloudcmd", "rclone", "curl"]);
-    small_files(setup);
     https(setup);
+    small_files(setup);
     parts(setup);
     let guest = Guest::new(setup, 20_000);
     output(guest.sync(&["--silent"]));
@@ -101,14 +101,18 @@ fn https(setup: Setup) {
     output(guest.node().command(["add", "--name", "film", utf8(&guest.work.join("film"))]));
     guest.rest();
     let DriveClient { address, password } = DriveClient::new(guest.node());
-    let mut figures = Figures::default();
-    for scheme in ["https", "http"].repeat(setup.rounds) {
-        let mut curl = local_command("curl", guest.node().data_dir());
-        curl.args(["-sf", "--cacert", "https-authority.crt", "-o", "/dev/null"]);
-        curl.arg(format!("{scheme}://me:{password}@{address}/dav/film"));
-        figures.record(scheme, timed(curl));
+    let copy = guest.work.join("copy");
+    for (what, target) in [("into a file", utf8(&copy)), ("discarded", "/dev/null")] {
+        let mut figures = Figures::default();
+        for scheme in ["https", "http"].repeat(setup.rounds) {
+            let mut curl = local_command("curl", guest.node().data_dir());
+            curl.args(["-sf", "--cacert", "https-authority.crt", "-o", target]);
+            curl.arg(format!("{scheme}://me:{password}@{address}/dav/film"));
+            figures.record(scheme, timed(curl));
+            let _may_be_absent = fs::remove_file(&copy);
+        }
+        row_with_goal(&format!("download of 1 GiB {what}, HTTPS / HTTP"), figures.ratio("https", "http"), "1.6");
     }
-    row_with_goal("download of 1 GiB, HTTPS / HTTP", figures.ratio("https", "http"), "1.6");
 }
 
 fn parts(setup: Setup) {
