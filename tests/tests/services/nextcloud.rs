@@ -210,3 +210,23 @@ async fn login_page_hands_a_devices_password_over_once() {
     sleep(Duration::from_secs(600)).await;
     assert_eq!(status(post(&newest, format!("password={password}")).await), 404);
 }
+
+#[tokio::test(start_paused = true)]
+async fn name_stays_listed_while_it_gets_new_versions() {
+    let home = with_school(1, 1).await;
+    let list = async |scope| {
+        let guest = SyncClient::new(home.on(NAS), scope);
+        for _ in 0..150 {
+            match guest.send("PROPFIND ~/", "").await {
+                Ok(listing) => assert!(listing.contains("School"), "{listing}"),
+                refused => assert_eq!(status(refused), 503),
+            }
+        }
+    };
+    let write = async {
+        for number in 0..10 {
+            home.put(NAS, "School/busy", &number.to_string()).await;
+        }
+    };
+    tokio::join!(list(json!({})), list(json!({ "only": ["School"] })), write);
+}
