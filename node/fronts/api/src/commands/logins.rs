@@ -37,7 +37,7 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
         return Err(Error::usage("A quota of 0 lets a device send nothing").hint("leave it out, or give --read-only"));
     }
     if typed.warn_after.is_some_and(|seconds| !(1..LOGIN_SECONDS).contains(&seconds)) {
-        return Err(Error::usage("A login ends after 180 days without use, so its warning must come before that"));
+        return Err(Error::usage("A login ends after 180 days without use, so its warning needs a shorter time"));
     }
     let mut only = Vec::new();
     let mut warnings = Vec::new();

@@ -88,7 +88,10 @@ impl ApiCommand for CertificateRequest {
 }
 
 fn link(node: &LocalNode, web: &DashboardAccess) -> Option<DashboardLink> {
-    let urls = node.login_links(web.address.filter(|_| web.served)?, web);
+    if !web.served {
+        return None;
+    }
+    let urls = node.login_links(web.address?, web);
     Some(DashboardLink {
         url: urls[0].clone(),
         urls,

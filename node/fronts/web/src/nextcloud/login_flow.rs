@@ -30,7 +30,7 @@ const FORM: &str = "<form method=post><p><label>The password of this device<br>\
     <input name=password type=password autocomplete=off required autofocus></label></p>\
     <p><button class=\"button primary\">Log in</button></p></form>\
     <p class=muted>The person who looks after these files makes one with <b>Machines</b>, <b>Add a device</b>.</p>\
-    <p class=muted>Go on only if your own app has just opened this page. Whoever has sent you a link to it would get \
+    <p class=muted>Go on only if your own app has just opened this page. The sender of a link to it would get \
     your files.</p>";
 
 struct WaitingLogin {
