@@ -43,24 +43,31 @@ fn matches(pattern: &str, text: &str) -> bool {
 
 impl Reader {
     fn shell(&self, machine: &str, line: &str) -> Command {
-        let line = line.replace("CODE", &self.code).replace("/media/stick", utf8(self.work.path()));
-        let line = line.replace("https://ntfy.sh/YOUR-TOPIC", &format!("http://{}/topic", self.phone.address));
+        let line = line.replace("/media/stick", utf8(self.work.path()));
         let home = self.work.join(machine);
         fs::create_dir_all(&home).expect("create dir");
         let mut shell = local_command("sh", &home);
         shell.env("P2P_NODE_DATA_DIR", home.join(".local/share/p2p-node"));
         shell.env("P2P_NODE_LISTEN", "/ip4/127.0.0.1/tcp/0").env("P2P_NODE_NO_MDNS", "1").env("P2P_NODE_HTTP", "off");
+        // The reader enters these at a `read`.
+        shell.env("CODE", &self.code).env("ALERT_URL", format!("http://{}/topic", self.phone.address));
         shell.args(["-ec", &format!("PATH=$HOME/..:$PATH; {line}")]);
         shell
     }
 
+    /// Runs the blocks whose fence names a machine, as in `sh nas`. A `text` block after one is its last line's output.
     fn follow(&mut self, page: &str) {
-        for block in page.split("```").filter_map(|block| block.strip_prefix("console\n")) {
-            for step in Vec::from_iter(block.lines()).chunk_by(|_, next| !next.contains("$ ")) {
-                let (machine, line) = step[0].split_once("$ ").expect("a prompt");
+        let blocks = Vec::from_iter(page.split("```").skip(1).step_by(2));
+        for (number, block) in blocks.iter().enumerate() {
+            let Some(block) = block.strip_prefix("sh ") else { continue };
+            let output = blocks.get(number + 1).and_then(|next| next.strip_prefix("text\n")).unwrap_or_default();
+            let mut lines = block.lines().peekable();
+            let machine = lines.next().expect("a machine");
+            while let Some(line) = lines.next() {
+                let expected = if lines.peek().is_none() { output } else { "" };
                 match line.strip_suffix('&') {
                     Some(line) => self.start(machine, line),
-                    None => self.enter(machine, line, &step[1..].join("\n")),
+                    None => self.enter(machine, line, expected),
                 }
             }
         }
@@ -84,6 +91,8 @@ impl Reader {
         });
         if line == "p2p-node network code" {
             self.code = printed.trim().to_owned();
+        } else if line == "cat ~/.local/share/p2p-node/recovery.txt" {
+            fs::write(self.work.join("recovery.txt"), printed).expect("write");
         }
     }
 }

@@ -14,7 +14,7 @@ use p2p_tests::{
 use crate::{NODE, trial_with};
 
 /// The starts of the lines that are not run. The command line's own tests parse those of `p2p-node`.
-const NOT_RUN: [&str; 10] = [
+const NOT_RUN: [&str; 11] = [
     // They build and test the project.
     "cargo ",
     "scripts/",
@@ -25,8 +25,9 @@ const NOT_RUN: [&str; 10] = [
     "p2p-node mount",
     "p2p-node watch",
     "rclone mount",
-    // They need a browser, spare machines, or a person with the recovery code.
-    "p2p-node web --open",
+    // They need a browser, spare machines, or a person who enters a code.
+    "p2p-node open",
+    "read ",
     "p2p-node drain",
     "p2p-node network rotate",
 ];
@@ -116,9 +117,10 @@ fn story(page: &str) -> (&'static str, &'static str) {
     match page {
         "README" => ("get_on_other_machine", "diff -r holiday other/holiday; p2p-node stat backup/config"),
         "leaving" => ("versions Films 2 scans", "diff -r scans Films; grep -x 1 Films-old/count"),
-        "backup" => {
-            ("versions laptop 12 Documents", "grep -x 12 old/count; test -s 2025.ods; restic dump latest ~/a.pdf")
-        }
+        "adding" => (
+            "versions laptop 12 Documents; versions documents 1 Documents",
+            "grep -x 12 old/count; test -s 2025.ods; test -s documents/count",
+        ),
         "disk-dies" => (DEAD_DISK, "p2p-node get Photos back; diff -r holiday back"),
         "drive" => ("", "rclone check --download Music store:Music"),
         "editing" => ("", "p2p-node cat documents/old/a.pdf; p2p-node cat documents/2026/scans/beach.pdf"),
@@ -132,10 +134,11 @@ fn story(page: &str) -> (&'static str, &'static str) {
             ("versions photos 1 holiday/2024; versions docs 4 scans", "grep -x 3 out/count; test -s old/a.jpg")
         }
         "ignoring" => ("p2p-node sync --two-way Documents", "p2p-node cat Documents/.p2pignore | grep node_modules"),
+        "immich" => ("mkdir immich; cp -r holiday immich/library", "diff -r holiday immich-restored"),
         "many-machines" => {
             (LAB, "on lab-01; lab get --fresh build out; diff -r dist out; ! lab status | grep '^lab-0[23]  '")
         }
-        "names" => ("versions documents 1 Documents", ""),
+        "restic" => ("", "restic dump latest ~/a.pdf"),
         "retention" => (
             "versions thesis 2 scans",
             "p2p-node ls --removed | grep thesis@1; ! p2p-node ls --removed | grep ^thesis/",
@@ -153,7 +156,7 @@ fn story(page: &str) -> (&'static str, &'static str) {
 
 pub fn trials() -> Vec<Trial> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let parts = ["start", "every-day", "trouble", "reference"].map(|part| root.join("docs").join(part));
+    let parts = ["start", "every-day", "trouble", "fleet", "reference"].map(|part| root.join("docs").join(part));
     let entries = parts.iter().flat_map(|part| fs::read_dir(part).expect("read dir"));
     let is_generated = |path: &Path| ["commands.md", "exit-codes.md", "json.md"].iter().any(|of| path.ends_with(of));
     let in_docs = entries.map(|entry| entry.expect("an entry").path()).filter(|path| !is_generated(path));
