@@ -37,6 +37,7 @@ pub use shared_name::{NextVersion, SharedName, Timeline, VersionParent};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use signed::decode_ignoring_signature;
 pub use signed::{MAX_ENTRY_BYTES, MAX_NETWORK_BYTES, MAX_SIGNED_BYTES, PublicationId, SignedPublication};
+pub use table::SubjectCursor;
 pub use terms::{DEFAULT_KEEP, NamePolicy, VersionTerms};
 pub use versions::{EntryVersions, MAX_VERSIONS, RetainedVersion, VersionOutcome};
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
 use p2p_node_fs::{FsError, LoginAccount, LoginMark};
-use p2p_protocol::reconcile::Fingerprint;
 
 use crate::{
     identity::meter::LoginMeter,
@@ -125,11 +124,6 @@ impl LoginAccount for DeviceAccount {
 }
 
 impl LocalNode {
-    /// Returns a value that changes with each new version of any name.
-    pub fn catalogue_fingerprint(&self) -> Fingerprint {
-        self.services().catalogue.fingerprint()
-    }
-
     /// Returns what a limited login has sent lately and may still send, and for any other this machine's space.
     pub fn space_for(&self, login: Option<&LoginLine>) -> Option<StoreSpace> {
         let Some(login) = login.filter(|login| !login.scope.sees_all()) else { return self.status().space() };

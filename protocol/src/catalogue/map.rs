@@ -9,7 +9,7 @@ use super::{
     RetainedVersion, SignedPublication, VersionKey, VersionOutcome, body,
     quotas::{PublisherKey, PublisherQuotas},
     signed,
-    table::{VersionRow, VersionTable},
+    table::{SubjectCursor, VersionRow, VersionTable},
 };
 use crate::{Cid, PeerId, reconcile::IdMap};
 
@@ -341,6 +341,15 @@ impl CatalogueMap {
         let by_entry = keys.chunk_by(|a, b| a.entry == b.entry).filter_map(<[VersionKey]>::split_first);
         let (current, earlier): (Vec<_>, Vec<_>) = by_entry.unzip();
         (current.into_iter().copied().collect(), earlier.concat())
+    }
+
+    /// Returns the storage key of the highest version of some entries, and the position of the next page. A page has all
+    /// entries of a subject, so the pages have each subject once, whatever is merged between them.
+    pub fn highest_keys(&self, from: SubjectCursor, rows: usize) -> (Vec<VersionKey>, Option<SubjectCursor>) {
+        let (mut keys, next) = self.table.subjects_from(from, rows);
+        keys.sort_unstable_by(|a, b| b.cmp(a));
+        keys.dedup_by_key(|key| key.entry);
+        (keys, next)
     }
 
     /// Returns the ids of all retained publications, including removals. Catch-up reconciles this set.

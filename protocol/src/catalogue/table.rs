@@ -11,6 +11,13 @@ use crate::Cid;
 /// Rows per page. Paging lets the table grow without moving rows or doubling its capacity.
 const PAGE_ROWS: usize = 4096;
 
+/// A position among all subjects, which no new version moves. The default is the start.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct SubjectCursor {
+    unnamed: bool,
+    hash: u32,
+}
+
 /// The in-memory summary of one publication (48 bytes).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct VersionRow {
@@ -147,6 +154,28 @@ impl VersionTable {
         let hash = name_hash(name);
         let at = self.seek_hash(&self.by_name, |row| row.name, hash, 0);
         self.by_name.iter_from(at).take_while(move |handle| self.get(*handle).is_some_and(|row| row.name == hash))
+    }
+
+    /// Returns the keys of the rows of whole subjects from a position on, and the position after them. It looks at about
+    /// `rows` rows.
+    pub(super) fn subjects_from(&self, from: SubjectCursor, rows: usize) -> (Vec<VersionKey>, Option<SubjectCursor>) {
+        let index = if from.unnamed { &self.by_root } else { &self.by_name };
+        let hash_of = |row: &VersionRow| if from.unnamed { row.root } else { row.name };
+        let handles = index.iter_from(self.seek_hash(index, hash_of, from.hash, 0));
+        let mut keys = Vec::new();
+        let mut last_hash = from.hash;
+        for (seen, row) in handles.filter_map(|handle| self.get(handle)).enumerate() {
+            let hash = hash_of(row);
+            if seen >= rows && hash != last_hash {
+                return (keys, Some(SubjectCursor { hash, ..from }));
+            }
+            last_hash = hash;
+            // The index of roots has the named rows too.
+            if row.named != from.unnamed {
+                keys.push(row.key());
+            }
+        }
+        (keys, (!from.unnamed).then_some(SubjectCursor { unnamed: true, hash: 0 }))
     }
 
     /// Returns the handles of the rows that may have this subject.

@@ -217,10 +217,8 @@ async fn name_stays_listed_while_it_gets_new_versions() {
     let list = async |scope| {
         let guest = SyncClient::new(home.on(NAS), scope);
         for _ in 0..150 {
-            match guest.send("PROPFIND ~/", "").await {
-                Ok(listing) => assert!(listing.contains("School"), "{listing}"),
-                refused => assert_eq!(status(refused), 503),
-            }
+            let listing = guest.send("PROPFIND ~/", "").await.expect("it is listed");
+            assert!(listing.contains("School"), "{listing}");
         }
     };
     let write = async {

@@ -1,12 +1,12 @@
-//! Lists the retained publications page by page from the log, because a catalogue may not fit in memory.
+//! Lists the retained publications page by page, because a catalogue may not fit in memory.
 
-use std::collections::HashMap;
+use std::{collections::HashSet, sync::Arc};
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use p2p_node_store::StoreError;
 use p2p_protocol::{
-    catalogue::{EntrySubject, Publication},
+    catalogue::{Publication, SubjectCursor},
     reconcile::Fingerprint,
 };
 
@@ -19,12 +19,6 @@ use super::{
 /// Size of the largest catalogue that is listed in sorted order: about 3 MiB, sorted without noticeable delay.
 const MAX_SORTED: usize = 4096;
 
-/// A listing reads a name with more writers than this only once. Hundreds of containers may have written one.
-const MANY_WRITERS: usize = 8;
-
-/// A retained publication, and whether it is the current version.
-type PagedPublication = (Publication, bool);
-
 impl Catalogue {
     /// Returns the number of retained publications, including removals, and their fingerprint.
     pub fn count_and_fingerprint(&self) -> (usize, Fingerprint) {
@@ -34,19 +28,11 @@ impl Catalogue {
     }
 
     /// Streams the current version of every timeline that was not removed, except snapshots. Up to 4,096 retained
-    /// publications the order is by name (or label), root and publisher; beyond that by key hash. Concurrent changes
-    /// may or may not appear.
+    /// publications the order is by name (or label), root and publisher; beyond that by a hash. A name that changes
+    /// meanwhile appears once, with any of its current versions.
     pub fn list(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
         let ledger = self.ledger.clone();
-        let mut crowded = HashMap::new();
-        let all = pages(ledger.clone()).map(move |page| {
-            page.map(|page| {
-                let highest = page
-                    .into_iter()
-                    .filter(|(entry, current)| *current && !entry.removed && entry.lineage.snapshot_of.is_none());
-                highest.flat_map(|(entry, _)| current_versions(&ledger, entry, &mut crowded)).collect::<Vec<_>>()
-            })
-        });
+        let all = self.highest_pages().map(move |page| page.map(|page| current_versions(&ledger, page)));
         if self.ledger.map().len() > MAX_SORTED {
             return all.flat_map(|page| stream::iter(flatten_page(page))).boxed();
         }
@@ -69,42 +55,46 @@ impl Catalogue {
         self.signed_live_pages().map(move |page| page.map(|page| ledger.copy_rules.apply_all(page))).boxed()
     }
 
-    /// Streams the highest version of each entry, which may be a removal.
+    /// Streams the highest version of each entry, which may be a removal. The entries of a subject are in one page.
+    ///
+    /// It follows the map, because the log lacks what is merged but not yet written.
     pub(crate) fn highest_pages(&self) -> BoxStream<'static, Result<Vec<Publication>, StoreError>> {
-        let highest = |page: Vec<PagedPublication>| {
-            page.into_iter().filter(|(_, is_highest)| *is_highest).map(|(entry, _)| entry).collect()
-        };
-        pages(self.ledger.clone()).map(move |page| page.map(highest)).boxed()
+        let start = (self.ledger.clone(), Some(SubjectCursor::default()));
+        let pages = stream::try_unfold(start, |(ledger, cursor)| async move {
+            let Some(cursor) = cursor else { return Ok(None) };
+            tokio::task::yield_now().await;
+            let (page, next) = ledger.with_map(|map, stored| {
+                let (keys, next) = map.highest_keys(cursor, PAGE_RECORDS);
+                let read = keys.iter().filter_map(|key| stored.publication(key).transpose());
+                (read.collect::<Result<Vec<_>, StoreError>>(), next)
+            });
+            Ok(Some((page?, (ledger, next))))
+        });
+        pages.boxed()
     }
 
     /// Like [`live_pages`](Self::live_pages), with the numbers of copies that were signed.
     pub(crate) fn signed_live_pages(&self) -> BoxStream<'static, Result<Vec<Publication>, StoreError>> {
-        let live = |page: Vec<PagedPublication>| {
-            page.into_iter().map(|(entry, _)| entry).filter(|entry| !entry.removed).collect()
-        };
-        pages(self.ledger.clone()).map(move |page| page.map(live)).boxed()
+        log_pages(self.ledger.clone()).boxed()
     }
 }
 
-/// Returns the versions of an entry that are current in their timelines, given its highest version.
-fn current_versions(
-    ledger: &Ledger,
-    highest: Publication,
-    crowded: &mut HashMap<EntrySubject, Vec<Publication>>,
-) -> Vec<Publication> {
-    if !ledger.shares_names() || !ledger.map().is_shared(&highest) {
-        return vec![ledger.copy_rules.apply(highest)];
-    }
-    let subject = highest.subject();
-    let mut current = crowded.get(&subject).cloned().unwrap_or_else(|| {
-        let (name, _) = ledger.read_shared(&subject);
-        let current = Vec::from_iter(name.active().map(|line| line.current().clone()));
-        if name.timelines().iter().map(|line| line.keepers().len()).sum::<usize>() > MANY_WRITERS {
-            crowded.insert(subject, current.clone());
+/// Returns the versions that are current in their timelines, given the highest of all entries of some subjects.
+fn current_versions(ledger: &Ledger, mut highest: Vec<Publication>) -> Vec<Publication> {
+    highest.retain(|entry| !entry.removed && entry.lineage.snapshot_of.is_none());
+    let (shared, single): (Vec<_>, Vec<_>) = {
+        let shares_names = ledger.shares_names();
+        let map = ledger.map();
+        highest.into_iter().partition(|entry| shares_names && map.is_shared(entry))
+    };
+    let mut current = ledger.copy_rules.apply_all(single);
+    let mut seen = HashSet::new();
+    for entry in shared {
+        if seen.insert(entry.subject()) {
+            let (name, _) = ledger.read_shared(&entry.subject());
+            current.extend(name.active().map(|line| line.current().clone()));
         }
-        current
-    });
-    current.retain(|current| current.publisher == highest.publisher);
+    }
     current
 }
 
@@ -119,10 +109,8 @@ fn sort_key(entry: &Publication) -> (&str, [u8; 36], Vec<u8>) {
     (entry.name.as_deref().unwrap_or(&entry.label), entry.root.to_bytes(), entry.publisher.to_bytes())
 }
 
-/// Streams the publications retained both at the call and when their page is read. The last item may be an error.
-fn pages(
-    ledger: std::sync::Arc<Ledger>,
-) -> impl futures::Stream<Item = Result<Vec<PagedPublication>, StoreError>> + Send {
+/// Streams the publications that are live both at the call and when their page is read. The last item may be an error.
+fn log_pages(ledger: Arc<Ledger>) -> impl futures::Stream<Item = Result<Vec<Publication>, StoreError>> + Send {
     enum PageCursor {
         Start,
         After(Bytes),
@@ -145,15 +133,12 @@ fn pages(
 }
 
 /// Reads a page of the log and returns it with the cursor for the next page, which is `None` past the end.
-fn read_page(ledger: &Ledger, after: Option<&[u8]>) -> Result<(Vec<PagedPublication>, Option<Bytes>), StoreError> {
+fn read_page(ledger: &Ledger, after: Option<&[u8]>) -> Result<(Vec<Publication>, Option<Bytes>), StoreError> {
     let page = records::PUBLICATIONS.page(ledger.store(), records::PREFIX, after, PAGE_RECORDS)?;
     let next = page.last().map(|(key, _)| key.clone());
     let read = page.into_iter().filter(|(_, (value, _))| value.network == ledger.network_tag());
     let read: Vec<_> = read.map(|(_, (_, signed))| (signed.id(), signed.into_parts().0)).collect();
     let map = ledger.map();
-    let retained = read.into_iter().filter(|(id, _)| map.ids().contains(id)).map(|(_, entry)| {
-        let current = map.current(&entry.publisher, &entry.key()) == Some(entry.version);
-        (entry, current)
-    });
-    Ok((retained.collect(), next))
+    let live = read.into_iter().filter(|(id, entry)| !entry.removed && map.ids().contains(id));
+    Ok((live.map(|(_, entry)| entry).collect(), next))
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use p2p_node_store::{Store, StoreError};
-use p2p_protocol::catalogue::{SignedBytesSource, VersionKey};
+use p2p_protocol::catalogue::{Publication, SignedBytesSource, SignedPublication, VersionKey};
 
 use super::records::{self, NetworkTag};
 
@@ -40,6 +40,20 @@ pub(crate) struct PublicationLookup<'a> {
     pub(super) pending: &'a UnwrittenPublications,
     pub(super) store: &'a Store,
     pub(super) network: NetworkTag,
+}
+
+impl PublicationLookup<'_> {
+    /// Reads a publication for a listing, which must fail with the disk rather than be short.
+    pub(super) fn publication(&self, key: &VersionKey) -> Result<Option<Publication>, StoreError> {
+        let signed = match self.pending.get(key) {
+            Some(bytes) => SignedPublication::decode_trusted(&bytes).ok(),
+            None => {
+                let saved = records::PUBLICATIONS.get_readable(self.store, &records::key(key))?;
+                saved.filter(|(record, _)| record.network == self.network).map(|(_, signed)| signed)
+            }
+        };
+        Ok(signed.map(|signed| signed.into_parts().0))
+    }
 }
 
 impl SignedBytesSource for PublicationLookup<'_> {

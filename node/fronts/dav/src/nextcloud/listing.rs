@@ -14,8 +14,6 @@ use crate::{
     xml::{DAV, NEXTCLOUD, OWNCLOUD},
 };
 
-const MAX_LISTINGS: usize = 8;
-
 #[derive(Clone, Copy, Default)]
 pub(crate) struct SyncFacts {
     is_writable: bool,
@@ -53,31 +51,6 @@ impl SyncFacts {
 }
 
 impl DavCall {
-    /// The catalogue's listing can miss a name whose new version is not on the disk yet, so this checks it.
-    async fn whole_top(&self) -> HttpResult<Vec<DavResource>> {
-        let node = &self.api.node;
-        for _ in 0..MAX_LISTINGS {
-            let before = node.catalogue_fingerprint();
-            let all = self.top_resources(true).await?;
-            let is_whole = if self.scope.only.is_empty() {
-                node.catalogue_fingerprint() == before
-            } else {
-                self.granted_names().all(|name| all[1..].iter().any(|listed| listed.path[0] == name))
-            };
-            if is_whole {
-                return Ok(all);
-            }
-        }
-        Err(unavailable("this machine has not saved the latest changes yet"))
-    }
-
-    /// Looks up each of the login's names, and returns those that a listing must have.
-    fn granted_names(&self) -> impl Iterator<Item = String> {
-        let versions = self.scope.only.iter().filter_map(|name| Some(self.fs().find_version(name).ok()?.0));
-        let shown = versions.filter(|version| version.kind != ContentKind::Symlink);
-        shown.filter_map(|version| version.name).filter(|name| self.scope.sees(name))
-    }
-
     fn may_write(&self, view: &View) -> bool {
         !self.scope.read_only
             && self.fs().takes_drive_writes(view.tree())
@@ -109,7 +82,7 @@ impl NextcloudState {
     }
 
     async fn top(&self, call: &DavCall, with_members: bool) -> HttpResult<DavResources> {
-        let mut all = call.whole_top().await?;
+        let mut all = call.top_resources(true).await?;
         let modified = all[0].modified;
         for name in call.scope.only.iter().filter(|name| call.check_presence(name).is_err()) {
             all.push(DavResource { path: vec![name.clone()], modified, ..DavResource::default() });

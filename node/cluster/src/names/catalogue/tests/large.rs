@@ -71,6 +71,29 @@ async fn small_list_is_sorted_and_omits_superseded_and_removed() {
     assert_eq!(live, 4, "the earlier version of d is live too");
 }
 
+#[tokio::test]
+async fn list_has_each_name_once_while_new_versions_stay_unwritten() {
+    const NAMES: usize = 200;
+    let fabric = SimulatedNetwork::sparse();
+    let a = node(&fabric, 1).await;
+    fill(&a, 3, (0..NAMES).map(|number| number.to_string())).await;
+    a.catalogue.ledger.flushed().await.expect("it is on disk");
+    // Stopping the workers stops the writer.
+    assert!(a.workers.stop(TIMEOUT).await);
+    let change = async {
+        for number in 0..NAMES {
+            a.catalogue.ledger.receive(signed(3, NETWORK, publication(3, &number.to_string(), 2))).await;
+            if number % 50 == 49 {
+                tokio::task::yield_now().await;
+            }
+        }
+    };
+    let (meanwhile, ()) = tokio::join!(list_all(&a), change);
+    assert_eq!(meanwhile.len(), NAMES);
+    assert_eq!(BTreeSet::from_iter(meanwhile.iter().map(|entry| &entry.label)).len(), NAMES);
+    assert_eq!(Vec::from_iter(list_all(&a).await.iter().map(|entry| entry.version)), [2; NAMES]);
+}
+
 /// Lookups see a merged publication before it is on disk.
 #[tokio::test]
 async fn unwritten_publications_are_found_and_superseded_in_memory() {
