@@ -44,6 +44,7 @@ mod ls;
 mod mount;
 mod mount_check;
 mod network;
+mod open;
 mod peers;
 mod pin;
 mod remote;
@@ -71,7 +72,7 @@ mod reference_tests;
 
 use std::{ffi::OsString, panic::AssertUnwindSafe, process::ExitCode};
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::CommandFactory as _;
 use futures::future::LocalBoxFuture;
 use p2p_node_api::client::ApiClient;
 use p2p_node_local::error::{Error, Kind, Result};
@@ -86,7 +87,11 @@ use self::{
 /// Runs the command line and returns the exit code.
 pub fn main() -> ExitCode {
     panic::install();
-    let args = p2p_node_platform::shell::arguments();
+    let mut args = p2p_node_platform::shell::arguments();
+    let is_double_clicked = args.len() == 1 && p2p_node_platform::desktop::is_double_clicked();
+    if is_double_clicked {
+        args.push("open".into());
+    }
     let json = wants_json(&args);
     let code = std::panic::catch_unwind(AssertUnwindSafe(|| run(&args))).unwrap_or_else(|_| {
         let error = Error::failed("The program failed in an unexpected way")
@@ -94,6 +99,11 @@ pub fn main() -> ExitCode {
         // Standard output may be in any state after a panic, so only the error is reported.
         output::report(json, &error)
     });
+    if is_double_clicked && code != 0 {
+        // The window would close with the error in it.
+        output::note("Press Enter to close this window.");
+        let _any_line = std::io::stdin().lines().next();
+    }
     ExitCode::from(code)
 }
 
@@ -117,7 +127,7 @@ fn normalise_args(args: &[OsString]) -> Vec<OsString> {
 }
 
 fn run(args: &[OsString]) -> u8 {
-    let cli = match Cli::try_parse_from(normalise_args(args)) {
+    let cli = match help::parse(normalise_args(args)) {
         Ok(cli) => cli,
         Err(error) => return output::usage(&error, wants_json(args)),
     };
@@ -165,7 +175,7 @@ fn run_client_command(command: CliCommand, global: &GlobalOptions) -> Result<(),
 /// Fails if the program would exit with another code than 0.
 #[cfg(feature = "simulated")]
 pub async fn run_in_process(args: Vec<OsString>, stdout: std::fs::File) -> Result<()> {
-    let cli = Cli::try_parse_from(normalise_args(&args)).map_err(|why| Error::usage(format!("Usage: {why}")))?;
+    let cli = help::parse(normalise_args(&args)).map_err(|why| Error::usage(format!("Usage: {why}")))?;
     match dispatch(cli.command, &cli.global, Printer::to_file(cli.global.json, stdout)).await {
         Ok(()) | Err(CliFailure::StdoutClosed) => Ok(()),
         Err(CliFailure::Reported(kind)) => Err(Error::new(kind, format!("exit code {}", kind.exit_code()))),
@@ -225,6 +235,7 @@ fn dispatch(
             CliCommand::Stop => Ok(stop::run(&client()?).await?),
             CliCommand::Share(arguments) => share::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Mount(arguments) => mount::run(arguments, &client()?, &mut output).await,
+            CliCommand::Open(arguments) => open::run(arguments, &client()?, global, &mut output).await,
             CliCommand::Web(arguments) => web::run(&arguments, &client()?, &mut output).await,
             CliCommand::Daemon(_) | CliCommand::Completions(_) | CliCommand::Man(_) => Ok(()),
         };
@@ -242,11 +253,11 @@ fn dispatch(
     })
 }
 
-/// `service` starts and awaits its daemon itself.
+/// `service` and `open` start and await their daemon themselves.
 fn uses_daemon(command: &CliCommand) -> bool {
     match command {
         CliCommand::Add(arguments) => !arguments.only_hash,
-        CliCommand::Service(_) => false,
+        CliCommand::Service(_) | CliCommand::Open(_) => false,
         _ => true,
     }
 }

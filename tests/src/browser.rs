@@ -194,6 +194,17 @@ impl Browser {
         self.wait(&format!("{selector} shows {text}"), &script);
     }
 
+    /// Waits for the field that matches `selector`, and pastes `text` over what it has.
+    #[track_caller]
+    pub fn paste(&self, selector: &str, text: &str) {
+        self.wait_for_text(selector, "");
+        let field = find_script(selector, "");
+        self.run(&format!(
+            "const field = {field}; field.value = {}; field.dispatchEvent(new Event('input'));",
+            json!(text)
+        ));
+    }
+
     /// Opens a view of the dashboard by its tab, or through the menu where it has none.
     #[track_caller]
     pub fn open_view(&self, title: &str) {

@@ -15,6 +15,7 @@ mod home;
 pub mod link;
 pub mod mounts;
 pub mod namespace;
+pub mod newcomer;
 pub mod output;
 pub mod outsider;
 pub mod placement;

@@ -1,6 +1,9 @@
 //! Opens a repository's key files, and tells a damaged configuration from that of another repository.
 
+use p2p_node_util::plain_text::retyped_password;
+use rand::seq::IndexedRandom as _;
 use rustic_core::repofile::{ConfigFile, KeyFile, MasterKey};
+use zeroize::Zeroizing;
 
 use crate::{
     BackupError, Result,
@@ -20,7 +23,28 @@ pub(crate) fn substitute_config() -> ConfigFile {
     ConfigFile::new(2, rustic_core::Id::random().into(), SPARE_POLYNOMIAL)
 }
 
+/// Without the characters that are mistaken for others on paper. Seven groups of four have 137 bits.
+const PASSWORD_ALPHABET: &[u8] = b"23456789abcdefghjkmnpqrstvwxyz";
+const PASSWORD_GROUPS: usize = 7;
+const GROUP_LENGTH: usize = 4;
+
+pub(crate) fn make_password() -> Zeroizing<String> {
+    let character = |_| PASSWORD_ALPHABET.choose(&mut rand::rng()).copied().map(char::from);
+    let group = |_| String::from_iter((0..GROUP_LENGTH).filter_map(character));
+    Zeroizing::new(Vec::from_iter((0..PASSWORD_GROUPS).map(group)).join("-"))
+}
+
 impl TargetConnection {
+    /// Like [`unlock`](Self::unlock), for a password that may have been copied from paper. Also returns the spelling that
+    /// has worked, which is the only one that restic takes.
+    pub(crate) fn unlock_typed(&self, typed: &str) -> Result<(MasterKey, Zeroizing<String>)> {
+        let made = retyped_password(typed, PASSWORD_GROUPS, GROUP_LENGTH).map(Zeroizing::new);
+        match (self.unlock(typed), made) {
+            (Err(BackupError::WrongPassword(_)), Some(made)) if *made != typed => Ok((self.unlock(&made)?, made)),
+            (key, _) => Ok((key?, Zeroizing::new(typed.to_owned()))),
+        }
+    }
+
     /// Returns the key that a password opens. That takes up to 137 MiB, and some tenths of a second for each key file.
     pub(crate) fn unlock(&self, password: &str) -> Result<MasterKey> {
         // Only this request has every rclone say why it is refused.

@@ -113,7 +113,8 @@ pub(crate) fn restore(
 ) -> Result<Vec<RestoredName>> {
     // No backup can have this name, so its lock is taken for no other's.
     let connection = deps.connect(&options.target, options.certificates.as_deref(), "", bridge.clone())?;
-    let session = connection.open(&connection.unlock(&options.password)?, None)?;
+    let (key, _) = connection.unlock_typed(&options.password)?;
+    let session = connection.open(&key, None)?;
     let _lock = session.lock_if_writable()?;
     let snapshots = SnapshotList::read(&session)?;
     connection.faults.retain(|file| file.part == RepositoryPart::Snapshots);

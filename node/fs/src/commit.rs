@@ -26,7 +26,7 @@ pub(crate) use self::{
     edits::{EditSource, QueuedEdits, deleted},
     whole::{NewRoot, WholeCommit, WholeTree},
 };
-use crate::{Fs, Result, retention::RetentionRule, tree::Placed};
+use crate::{Fs, Result, past::rules::periods::RetentionRule, tree::Placed};
 
 /// The copies that a commit waits for. The default is all that the name has.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -152,19 +152,19 @@ impl NewVersion {
             None => rule.unwrap_or(RetentionRule::of(writer.map(|writer| writer.kind), terms.is_edit)),
         };
         let wait = CopyWait { local: terms.is_uncopied, ..CopyWait::default() };
-        draft.keep = fs.retain(&name, fs.continued(&shared, &draft.parent), rule, policy, time, wait).await?;
+        draft.keep = fs.past().retain(&name, fs.continued(&shared, &draft.parent), rule, policy, time, wait).await?;
         let lineage = Lineage { writer, terms: Some(VersionTerms { policy, ..terms }), ..Lineage::default() };
         // A user who asks for all versions does not mean to lose the oldest.
         let has_count = keep.is_some_and(|keep| keep > 0);
         let publish = async {
             let publication = catalogue.publish_marked(draft, lineage, time).await?;
             if has_count {
-                fs.end_retention(&name).await?;
+                fs.past().end_retention(&name).await?;
             }
             Ok(publication)
         };
         // A nightly add that repeats its count only thins.
-        if has_count && keep != inherited.keep { fs.with_way_back(&name, publish).await } else { publish.await }
+        if has_count && keep != inherited.keep { fs.past().with_way_back(&name, publish).await } else { publish.await }
     }
 }
 
@@ -177,8 +177,10 @@ impl Fs {
     /// Returns the policy that a version with this parent inherits.
     pub(crate) fn inherited(&self, shared: &SharedName, parent: &VersionParent) -> Option<NamePolicy> {
         match parent {
-            VersionParent::Everything => shared.active().map(|line| self.policy_of(line)).reduce(NamePolicy::stronger),
-            _ => self.continued(shared, parent).map(|line| self.policy_of(line)),
+            VersionParent::Everything => {
+                shared.active().map(|line| self.past().policy_of(line)).reduce(NamePolicy::stronger)
+            }
+            _ => self.continued(shared, parent).map(|line| self.past().policy_of(line)),
         }
     }
 

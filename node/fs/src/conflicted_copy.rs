@@ -45,7 +45,7 @@ impl Fs {
         let view = self.view_of(version)?;
         let top = self.resolve(&self.exact_reference(version), false).await?;
         let mut conflicts = BTreeMap::new();
-        for (found, _) in self.find_in(&top, MARK.trim(), MAX_LISTED).await.found {
+        for (found, _) in self.find_in(&top, "", MARK.trim(), MAX_LISTED).await.found {
             let path = TreePath::from_iter(found.split('/').skip(1).map(str::to_owned));
             let Some(file) = view.lookup(&path).await?.filter(|entry| entry.kind == ContentKind::File) else {
                 continue;

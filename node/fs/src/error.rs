@@ -103,6 +103,8 @@ pub enum FsError {
     TopFolder(String),
     #[error("There is no room for this: {0}")]
     NoRoomForLogin(String),
+    #[error("An upload can have at most {} TiB", crate::file::patch::MAX_FILE_BYTES >> 40)]
+    HugeUpload,
     #[error("{0} is not empty")]
     NotEmpty(String),
     #[error("only folders can be made or changed at the top of the drive: put files into one")]
@@ -150,6 +152,7 @@ impl FsError {
                 | Self::Store(StoreError::NoSpace { .. } | StoreError::ReadOnly)
                 | Self::Publish(PublishError::Store(StoreError::NoSpace { .. }) | PublishError::QuotaExceeded(_))
                 | Self::NoRoomForLogin(_)
+                | Self::HugeUpload
                 | Self::NoSecondCopy { are_full: true, .. }
         )
     }

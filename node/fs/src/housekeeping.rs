@@ -1,16 +1,11 @@
-//! The worker that ends the periods of versions and deleted files, and what the file system's workers share.
-
-use std::time::Duration;
+//! What the file system's workers share.
 
 use p2p_node_content::inspect::ReadError;
 use p2p_node_store::StoreError;
-use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan, WorstSetback};
-use p2p_protocol::{reconcile::Fingerprint, replication::LocalTime};
+use p2p_node_util::worker::{Setback, SetbackKind, WorkerPlan};
+use p2p_protocol::{manifest::ManifestForm, replication::LocalTime};
 
 use crate::{Fs, FsError};
-
-/// Leaves the time to meet the other machines after a start.
-const FIRST_ROUND: Duration = Duration::from_secs(300);
 
 impl Fs {
     /// Returns the plan of a worker whose rounds may wait for a long transfer, their own or that of a name's writer.
@@ -49,44 +44,12 @@ impl Fs {
         barrier.map(|time| time.0).ok_or_else(Setback::no_quorum)
     }
 
-    pub(crate) fn start_retention(&self) {
-        let interval = Duration::from_secs(self.check_interval());
-        let plan = WorkerPlan {
-            // A machine that never runs for an hour must end its periods too.
-            first: NextRound::After(interval.min(FIRST_ROUND)),
-            gauge: Some(self.deps.replicate.traffic_gauge()),
-            retry_on: Some(self.deps.locate.changes()),
-            ..WorkerPlan::periodic("retention", interval)
-        };
-        self.deps.tasks.drive(plan, RetentionWorker { fs: self.clone(), examined: None });
+    /// Returns whether every machine's program knows snapshots, and a version that is signed with a higher floor.
+    pub(crate) async fn has_snapshots(&self) -> bool {
+        self.deps.rollout.form().await == ManifestForm::PrefixTree
     }
-}
 
-/// Thins the versions and snapshots of names that nothing writes, and frees the deleted files whose time is over.
-struct RetentionWorker {
-    fs: Fs,
-    /// The catalogue in which all periods have been started.
-    examined: Option<Fingerprint>,
-}
-
-impl Worker for RetentionWorker {
-    async fn round(&mut self) -> RoundOutcome {
-        let fs = &self.fs;
-        let mut worst = WorstSetback::default();
-        let fingerprint = Some(fs.deps.catalogue.fingerprint());
-        if self.examined != fingerprint && fs.shares_names() {
-            let started = fs.start_periods().await;
-            if started.is_ok() {
-                self.examined = fingerprint;
-            }
-            worst.note(started);
-        }
-        worst.note(fs.thin_all().await);
-        worst.note(fs.move_renamed_pins().await);
-        worst.note(fs.expire_deleted().await);
-        worst.note(fs.expire_dropped().await);
-        fs.prune_uses().await;
-        worst.into_result()?;
-        Ok(NextRound::After(Duration::from_secs(fs.check_interval())))
+    pub(crate) fn now(&self) -> u64 {
+        self.deps.references.local_time().0
     }
 }

@@ -1,7 +1,7 @@
 //! The file system: the only maker of versions, and the one way to read them (`docs/dev/file-system.md`).
 //!
 //! A front reads a [`View`] or a [reference](read), and writes a [`Transaction`]. Every version goes through
-//! [`commit`], which checks the name's [`claim`], applies its [`retention`] and has the peers confirm the result.
+//! [`commit`], which checks the name's [`claim`], applies its [retention](past::retention) and has the peers confirm the result.
 //! Writes that are acknowledged earlier wait in the [`journal`]. Edits of an outdated head get a [`rebase`]. The
 //! [`past`] of a name is read from its versions. A [`two_way`] name has no claim and needs no rebase, because its
 //! versions are merged. The [`drive`] offers all names with the operations of POSIX. A [`database`] stays with its
@@ -39,7 +39,6 @@ mod reference;
 mod remove;
 mod rename;
 mod repository;
-mod retention;
 mod rewrites;
 pub mod search;
 mod side_effects;
@@ -85,6 +84,8 @@ use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
 
 pub use p2p_node_content::scanner::is_log_header;
 
+#[doc(hidden)]
+pub use self::past::rules as past_rules;
 pub use self::{
     anchor::PathAnchor,
     census::{AilingName, CensusOutcome, CopyCensus, NameHealth},
@@ -99,7 +100,7 @@ pub use self::{
     mend::{EntryGap, LostLeaf, VersionGaps},
     notices::FsNotice,
     past::{
-        ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, PathVersion,
+        ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, Past, PathVersion,
         RemovedPath,
     },
     reference::TypedReference,
@@ -211,10 +212,10 @@ impl Fs {
         let fs = Self { deps: Arc::new(deps), shared: Arc::new(shared), login: None };
         fs.resume_volumes()?;
         drop(fs.deps.tasks.serve("needs of waiting writes", fs.clone().report_needed_chunks()));
-        fs.start_retention();
+        fs.past().start_retention();
         if fs.shares_names() {
             fs.start_merger();
-            fs.watch_drops();
+            fs.past().watch_drops();
         }
         Ok(fs)
     }
@@ -227,10 +228,10 @@ pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
         journal::record::FORMATS,
         notices::FORMATS,
         past::dropped::FORMATS,
+        past::retention::FORMATS,
         past::trash::FORMATS,
         rebase::FORMATS,
         repository::FORMATS,
-        retention::FORMATS,
         rewrites::FORMATS,
         two_way::added::FORMATS,
         view::dates::FORMATS,

@@ -78,14 +78,14 @@ impl Fs {
         let (version, path) = match self.find_version(reference) {
             Ok(found) => found,
             Err(ReadError::UnknownName(_) | ReadError::NotCidOrName(_) | ReadError::Ambiguous { .. }) => {
-                return self.find_in_trash(reference).await.is_none();
+                return self.past().find_in_trash(reference).await.is_none();
             }
             Err(_) => return false,
         };
         let shared = self.deps.catalogue.shared(&version.subject());
         let Some(line) = shared.timeline_of(&version).filter(|line| line.is_active()) else { return false };
         if line.heads().any(|head| head.root == version.root) {
-            return self.find_in_trash(reference).await.is_none();
+            return self.past().find_in_trash(reference).await.is_none();
         }
         // A page reads from the version that it has opened, and a video must outlast a change of another file.
         let [old, new] = [self.link_in(&version, &path).await, self.link_in(line.current(), &path).await];

@@ -11,7 +11,7 @@ use p2p_node_util::lock;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::{Fs, FsError, Result};
+use crate::{Fs, FsError, Result, file::patch::MAX_FILE_BYTES};
 
 /// The login that has made a write.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -151,6 +151,15 @@ impl Fs {
     /// Returns an empty claim of this handle's login.
     pub fn claim_room(&self) -> RoomClaim {
         RoomClaim { login: self.login.clone(), bytes: 0 }
+    }
+
+    /// Refuses an upload of the announced size before its first byte, if that could never succeed.
+    ///
+    /// # Errors
+    /// Fails if no file can be so large, or the login has no room for it.
+    pub fn check_announced(&self, bytes: u64) -> Result<()> {
+        self.claim_room().grow(bytes)?;
+        if bytes > MAX_FILE_BYTES { Err(FsError::HugeUpload) } else { Ok(()) }
     }
 
     pub(crate) fn login_mark(&self) -> Option<LoginMark> {

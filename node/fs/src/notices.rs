@@ -167,6 +167,17 @@ impl Fs {
         Ok(open)
     }
 
+    /// Ends the notices about dropped versions of `name`, which a person has seen on another machine.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    #[boxed]
+    pub async fn dismiss_drops(&self, name: &str) -> Result<(), StoreError> {
+        let mut saved = NOTICES.readable_of(&self.deps.store, Some(name))?;
+        saved.retain(|(_, notice)| matches!(notice, FsNotice::Dropped { .. } | FsNotice::Forgetting { .. }));
+        self.deps.store.change_records(saved.into_iter().map(|(key, _)| (key, None)).collect()).await
+    }
+
     pub(crate) fn notice_board(&self) -> NoticeBoard<'_> {
         NoticeBoard(&self.deps.store)
     }

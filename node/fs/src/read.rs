@@ -16,7 +16,7 @@ use futures::{
 };
 use p2p_node_content::{
     export::{CarOptions, ExportError, ExportOutcome, GetOptions, ReadAheadWindow},
-    inspect::{DagCheck, DagStat, DirectoryItem, NameFilter, ReadError, ResolvedNode},
+    inspect::{ContentPathForm, DagCheck, DagStat, DirectoryItem, NameFilter, ReadError, ResolvedNode},
     pin::{CompletedPin, PinError, ResolvedPin},
 };
 use p2p_node_store::StoreError;
@@ -24,7 +24,7 @@ use p2p_node_util::{boxed, lock, progress::JobProgress};
 use p2p_protocol::{
     Cid,
     catalogue::{BaseVersion, Publication},
-    dag::DirectoryEntry,
+    dag::{ChildLink, DirectoryEntry},
 };
 use tokio::{
     sync::watch::Sender,
@@ -32,7 +32,7 @@ use tokio::{
 };
 
 use crate::{
-    Fs, FsError,
+    Fs, FsError, View,
     folder_base::{self, FolderId},
     search::TreeMatches,
     volume::Volume,
@@ -48,6 +48,22 @@ type Result<T, E = ReadError> = std::result::Result<T, E>;
 type ByteStream = BoxStream<'static, Result<Bytes, ExportError>>;
 
 impl Fs {
+    /// Returns whether a reference is a path inside a name, and not a whole name or a machine's.
+    pub fn is_path(&self, reference: &str) -> bool {
+        let inspect = &self.deps.inspect;
+        matches!(inspect.reference_form(reference), Ok(ContentPathForm::Inside))
+            && inspect.machine_reading(reference).is_none()
+            && !matches!(self.find_version(reference), Err(ReadError::FreshRoot(_)))
+    }
+
+    pub(crate) async fn link_in(&self, version: &Publication, path: &[String]) -> Result<Option<ChildLink>, FsError> {
+        self.view_of(version)?.link(path).await
+    }
+
+    pub(crate) fn view_of(&self, version: &Publication) -> Result<View, FsError> {
+        Ok(View::of(self, self.open_version(version.clone())?))
+    }
+
     /// Makes the catalogue's version of the name in `reference` contain this machine's writes. With `fresh` it also
     /// contains every version that was committed anywhere.
     pub(crate) async fn prepare_read(&self, reference: &str, fresh: bool) -> Result<()> {
@@ -112,21 +128,21 @@ impl Fs {
     #[boxed]
     pub async fn resolve(&self, reference: &str, fresh: bool) -> Result<ResolvedNode> {
         self.prepare_read(reference, fresh).await?;
-        self.deps.inspect.resolve(&self.readable_reference(reference).await).await
+        self.deps.inspect.resolve(&self.past().readable_reference(reference).await).await
     }
 
     /// Lists a directory sorted by name, or a single file. Fails as [`resolve`](Self::resolve) does.
     #[boxed]
     pub async fn list(&self, reference: &str, fresh: bool) -> Result<Vec<DirectoryItem>> {
         self.prepare_read(reference, fresh).await?;
-        self.deps.inspect.list_path(&self.readable_reference(reference).await).await
+        self.deps.inspect.list_path(&self.past().readable_reference(reference).await).await
     }
 
     /// Returns the size and the copies of content. Fails as [`resolve`](Self::resolve) does.
     #[boxed]
     pub async fn stat(&self, reference: &str, fresh: bool, placement: bool) -> Result<DagStat> {
         self.prepare_read(reference, fresh).await?;
-        self.deps.inspect.stat(&self.readable_reference(reference).await, placement).await
+        self.deps.inspect.stat(&self.past().readable_reference(reference).await, placement).await
     }
 
     /// Checks that content is complete. Fails as [`resolve`](Self::resolve) does.
@@ -149,7 +165,7 @@ impl Fs {
         progress: &Sender<JobProgress>,
     ) -> Result<ExportOutcome, ExportError> {
         self.prepare_read(&options.reference, fresh).await?;
-        options.reference = self.readable_reference(&options.reference).await;
+        options.reference = self.past().readable_reference(&options.reference).await;
         let synced = self.shared.synced.get().into_iter().flat_map(|folders| folders());
         options.synced = synced.map(|folder| (folder.path, folder.exclude)).collect();
         // Both look the name up at once, so that they find the same version.
@@ -226,13 +242,13 @@ impl Fs {
         Ok(self.deps.store.lookup(&cid.hash)?.is_some())
     }
 
-    /// Finds up to `limit` entries whose names contain `text` in a resolved directory.
+    /// Finds up to `limit` entries by the words of `text` in a resolved directory, which is at the path `top`.
     #[boxed]
-    pub async fn find_in(&self, directory: &ResolvedNode, text: &str, limit: usize) -> TreeMatches {
-        self.shared.search.find_in(directory, text, limit).await
+    pub async fn find_in(&self, directory: &ResolvedNode, top: &str, text: &str, limit: usize) -> TreeMatches {
+        self.shared.search.find_in(directory, top, text, limit).await
     }
 
-    /// Finds up to `limit` entries whose names contain `text` in the current versions of all names, or `only` of some.
+    /// Finds up to `limit` entries by the words of `text` in the current versions of all names, or `only` of some.
     /// Fails if the store does.
     #[boxed]
     pub async fn find(

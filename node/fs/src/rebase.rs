@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     CopyWait, FsError, FsNotice, Receipt, Result,
     commit::{CommitTarget, EditSource, NewVersion, VersionCommit},
+    past::rules::periods::RetentionRule,
     records::KeyedByName as _,
-    retention::RetentionRule,
     tree::{PathChange, Placed, TreeEdit, TreePath, apply_groups, diff},
     volume::{Publisher, Volume},
 };

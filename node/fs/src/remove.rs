@@ -55,7 +55,7 @@ impl Fs {
         }
         match self.find_after_catch_up(reference, find).await {
             // An archive's versions outlast the trash.
-            Err(ReadError::UnknownName(_)) if now && !self.held(Some(reference))?.is_empty() => {
+            Err(ReadError::UnknownName(_)) if now && !self.past().held(Some(reference))?.is_empty() => {
                 let shared = self.writable(reference);
                 Ok(RemovalTarget::Whole(shared.timelines().iter().map(|line| line.current().clone()).collect()))
             }
@@ -72,7 +72,7 @@ impl Fs {
     pub async fn remove(&self, current: Publication, now: bool) -> Result<Receipt> {
         self.check_limited_top(&current)?;
         if now {
-            self.release_held(&current.subject(), &|_| true).await?;
+            self.past().release_held(&current.subject(), &|_| true).await?;
         }
         let Some(name) = current.name.clone() else { return self.withdraw(current, now).await };
         let volume = self.volume(&name);
@@ -80,7 +80,7 @@ impl Fs {
         // A journal that cannot be published must not keep a name from being removed. Its files are saved elsewhere.
         let _stuck = volume.publish_earlier_writes(&mut publisher).await;
         let withdraw = self.withdraw(current, now);
-        let receipt = if now { self.with_way_back(&name, withdraw).await? } else { withdraw.await? };
+        let receipt = if now { self.past().with_way_back(&name, withdraw).await? } else { withdraw.await? };
         self.deps.store.remove_records(&name_key(RecordKind::Date, &name, &[])).await?;
         self.deps.store.remove_records(&name_key(RecordKind::Rewrites, &name, &[])).await?;
         Ok(receipt)
@@ -116,7 +116,7 @@ impl Fs {
         self.refresh_whole(reference).await;
         let found = self.find_after_catch_up(reference, || self.deps.inspect.entries_to_restore(reference)).await;
         if matches!(found, Err(ReadError::NoVersion { .. }))
-            && let Some((dropped, _)) = self.find_dropped(reference)?
+            && let Some((dropped, _)) = self.past().find_dropped(reference)?
         {
             return Ok(vec![dropped]);
         }
@@ -128,7 +128,7 @@ impl Fs {
                         && !line.is_active()
                         && line.current() == version
                     {
-                        *version = self.content_in_trash(line).await;
+                        *version = self.past().content_in_trash(line).await;
                     }
                 }
                 return Ok(versions);

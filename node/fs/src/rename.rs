@@ -50,14 +50,14 @@ impl Fs {
         let moved = self.open_version(line.current().clone())?;
         self.check_movable(&moved)?;
         self.end_copy_settings(&target).await?;
-        let current = catalogue.publish_history(line, &name, self.policy_of(line)).await?;
-        self.begin_retention(&name).await?;
+        let current = catalogue.publish_history(line, &name, self.past().policy_of(line)).await?;
+        self.past().begin_retention(&name).await?;
         if let Some(renamed) = catalogue.writable(&name).timeline_of(&current)
             && catalogue.copy_setting(line).is_some()
         {
             catalogue.set_copies(renamed, Some(current.replicas)).await?;
         }
-        if let Err(error) = self.carry_trash(line.current(), &current).await {
+        if let Err(error) = self.past().carry_trash(line.current(), &current).await {
             tracing::warn!(%error, "cannot move the deleted files along, so they stay with the former name");
         }
         drop(publisher);
@@ -107,7 +107,7 @@ impl Fs {
         }
         let shared = self.writable(&tree.name);
         let Some(line) = shared.timeline_of(&tree.head) else { return Ok(()) };
-        let is_count_chosen = self.policy_of(line).keep.is_some();
+        let is_count_chosen = self.past().policy_of(line).keep.is_some();
         let lasting = line.versions().iter().filter(|old| is_count_chosen || !old.terms().is_edit);
         let (periodic, _) = self.deps.catalogue.snapshots_by_purpose(line);
         if lasting.chain(&periodic).any(|old| old.is_content() && old.size > 0 && old.root != tree.head.root) {

@@ -162,7 +162,7 @@ impl RewriteWatch<'_> {
         if device.is_none() {
             return Ok(());
         }
-        let mut deleted = fs.count_deleted(&old.head, &new.head).await?;
+        let mut deleted = fs.past().count_deleted(&old.head, &new.head).await?;
         deleted.retain(|(path, count)| is_own(path) && !is_scratch(path, *count > 1) && !is_side_effect(path));
         let each_file = |(path, count): &(TreePath, u64)| {
             let hash = path_hash(path);
@@ -260,7 +260,7 @@ impl RewriteWatch<'_> {
         if let Some(version) = version {
             let volume = fs.volume(self.name);
             let _publisher = volume.publisher.lock().await;
-            if let Err(error) = fs.keep_for_trash_period(self.name, &version).await {
+            if let Err(error) = fs.past().keep_for_trash_period(self.name, &version).await {
                 tracing::warn!(%error, "the version from before many files were rewritten may stay for only a day");
             }
         }

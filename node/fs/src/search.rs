@@ -1,4 +1,4 @@
-//! Finds files and folders by a part of their name.
+//! Finds files and folders by words of their path.
 //!
 //! A search walks each tree through the [`index`], and reads only the directories that it lacks. The index is keyed by
 //! CID, so a new version costs its changed directories. It is in memory only, and so can hold encrypted names.
@@ -58,12 +58,12 @@ impl SearchService {
         Self { catalogue, fetch, keyring, blocking, index, searches }
     }
 
-    /// Returns up to `limit` entries below `folder` whose names contain each word of `text`. Cancel-safe.
+    /// Returns up to `limit` entries below `folder`, which is at the path `top`, that [match](is_match). Cancel-safe.
     #[boxed]
-    pub async fn find_in(&self, folder: &ResolvedNode, text: &str, limit: usize) -> TreeMatches {
+    pub async fn find_in(&self, folder: &ResolvedNode, top: &str, text: &str, limit: usize) -> TreeMatches {
         let _permit = self.searches.acquire().await;
         self.index.begin_search();
-        search_tree(&self.index, &folder.source, *folder.chunk.cid(), &fold(text), limit).await
+        search_tree(&self.index, &folder.source, *folder.chunk.cid(), top, &fold(text), limit).await
     }
 
     /// Searches the names of all current versions, or `only` of some, and inside those that this node can open.
@@ -110,18 +110,19 @@ impl SearchService {
 
     async fn search_version(&self, version: &Publication, text: &str, limit: usize) -> TreeMatches {
         let Publication { root, kind, size, .. } = *version;
+        // Content without a file name has its CID as its label.
+        let top = if shown_name(version) == root.to_string() { "" } else { shown_name(version) };
         let source = self.fetch.begin(root, vec![version.publisher], version.replicas);
         let mut matches = match version.wrapped_key.and_then(|key| self.keyring.as_ref()?.current().unwrap(&key)) {
             Some(key) => {
                 let source = source.with_key(key.key, self.blocking.clone());
-                search_tree(&self.index, &source, Cid { codec: key.codec, ..root }, text, limit).await
+                search_tree(&self.index, &source, Cid { codec: key.codec, ..root }, top, text, limit).await
             }
-            None if kind == ContentKind::Directory => search_tree(&self.index, &source, root, text, limit).await,
+            None if kind == ContentKind::Directory => search_tree(&self.index, &source, root, top, text, limit).await,
             None => TreeMatches::default(),
         };
-        let name = shown_name(version).to_owned();
-        // Content without a file name has its CID as its label.
-        if has_words(&fold(&name), text) && name != root.to_string() {
+        if has_words(&fold(top), text) {
+            let name = top.to_owned();
             matches.found.insert(0, (String::new(), DirectoryItem { name, cid: root, kind, size }));
         }
         matches
@@ -147,4 +148,14 @@ pub fn fold(text: &str) -> String {
 /// Returns whether `name` contains each word of `text`, in any order. Both are [folded](fold).
 pub fn has_words(name: &str, text: &str) -> bool {
     text.split_whitespace().all(|word| name.contains(word))
+}
+
+/// Returns whether each word of `text` is in an entry's `name` or in the path of its `folder`, and at least one in the
+/// name. So a folder that matches stands for what is in it. All three are [folded](fold).
+pub fn is_match(folder: &str, name: &str, text: &str) -> bool {
+    has_any_word(name, text) && text.split_whitespace().all(|word| name.contains(word) || folder.contains(word))
+}
+
+fn has_any_word(name: &str, text: &str) -> bool {
+    text.split_whitespace().any(|word| name.contains(word))
 }

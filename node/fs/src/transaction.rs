@@ -126,7 +126,7 @@ impl Transaction {
             TransactionBase::Head(tree) => {
                 let shared = self.fs.writable(&tree.name);
                 !self.omits_attributes
-                    && shared.timeline_of(&tree.head).is_some_and(|of| self.fs.policy_of(of).preserve)
+                    && shared.timeline_of(&tree.head).is_some_and(|of| self.fs.past().policy_of(of).preserve)
             }
             TransactionBase::Whole(whole) => whole.preserve,
         }

@@ -4,6 +4,7 @@ pub mod accounts;
 pub mod backups;
 mod devices;
 pub mod error;
+pub mod first_run;
 pub mod https;
 pub mod identity;
 pub mod messages;

@@ -12,6 +12,7 @@ mod cards;
 mod census;
 mod dates;
 mod delivery;
+mod dismissals;
 mod drill;
 mod exchange;
 mod heartbeat;
@@ -124,6 +125,8 @@ pub struct Monitor {
     queues_changed: watch::Sender<()>,
     /// Signals that the verdict may have changed.
     news: watch::Sender<()>,
+    /// Signals that a notice may have been dismissed on another machine.
+    dismissals_due: watch::Sender<()>,
     census: watch::Sender<CensusState>,
     reviewed: watch::Sender<ReviewOutcome>,
 }
@@ -154,6 +157,7 @@ impl Monitor {
             unsaved: Notify::new(),
             card_changed: watch::Sender::default(),
             queues_changed: watch::Sender::default(),
+            dismissals_due: watch::Sender::new(()),
             news: watch::Sender::default(),
             census: watch::Sender::default(),
             reviewed: watch::Sender::default(),
@@ -193,6 +197,17 @@ impl Monitor {
         Some(origins.min()?.1.parse::<HttpOrigin>().ok()?.to_string())
     }
 
+    /// Returns where a connected machine serves links to its local network. One that stays on comes first.
+    pub(crate) fn nearby_origin(&self, node: &LocalNode) -> Option<String> {
+        let cards = node.status().peers().into_iter().filter_map(|peer| self.card(&peer.peer_id));
+        let (_, origin) = cards.filter_map(|card| Some((card.sleeps, card.nearby_origin.clone()?))).min()?;
+        Some(origin.parse::<HttpOrigin>().ok()?.to_string())
+    }
+
+    pub(crate) fn review_soon(&self) {
+        self.news.send_replace(());
+    }
+
     pub(crate) fn sleeps(&self) -> bool {
         self.record().own.sleeps
     }
@@ -230,10 +245,12 @@ impl LocalNode {
     /// Fails if the store does.
     #[boxed]
     pub async fn dismiss(&self) -> crate::error::Result<Vec<NoticeLine>> {
+        let facts = self.status().facts(None);
+        dismissals::tell(self, &facts);
         let mut lines: Vec<_> = self.fs().dismiss_notices().await?.iter().map(NoticeLine::from).collect();
         lines.extend(self.dismiss_lock_outs().await?);
         let monitor = self.monitor();
-        for machine in self.status().facts(None).status.machines.iter().filter(|machine| !machine.connected) {
+        for machine in facts.status.machines.iter().filter(|machine| !machine.connected) {
             for Alert { kind, label, message } in monitor.record().alerts.dismiss(&machine.peer_id) {
                 lines.push(NoticeLine { kind, name: label, message });
             }
@@ -249,6 +266,7 @@ impl LocalNode {
 pub(crate) async fn start(node: &LocalNode) -> Result<(), NetError> {
     review::start(node);
     saver::start(node);
+    dismissals::start(node);
     drill::start_weekly(node);
     exchange::start(node).await
 }

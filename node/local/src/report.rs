@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 // Version 0.1.0 used this name in the signatures of the library.
 #[doc(hidden)]
 pub use self::ConfirmedCopies as Copies;
-pub(crate) use self::time::{rfc3339_ago, timestamp_now};
+pub(crate) use self::time::rfc3339_ago;
 pub use self::{
-    access::{CertificateReport, DevicePassword, LoginCode, LoginKind, LoginLine, MountReport, ShareLine},
+    access::{CertificateReport, DevicePassword, LinkReach, LoginCode, LoginKind, LoginLine, MountReport, ShareLine},
     backups::{
         BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupState,
         BackupVerifyReport,
@@ -45,7 +45,7 @@ pub use self::{
         TransferTotals, UnreadableLine,
     },
     sync::{ConflictCopyLine, ConflictLine, ConflictResolution, SyncLine, SyncState, WaitingLine, WaitingReason},
-    time::{rfc3339, rfc3339_in},
+    time::{rfc3339, rfc3339_in, timestamp_now},
     writes::{NoticeLine, UnpublishedReport},
 };
 

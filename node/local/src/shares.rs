@@ -24,7 +24,7 @@ use crate::{
     identity::{io_error, scope::LoginScope, web},
     monitor::{self, DAY},
     node::{LocalNode, WeakNode},
-    report::{ShareLine, rfc3339},
+    report::{LinkReach, ShareLine, rfc3339},
     settings::{NodeOptions, Settings},
 };
 
@@ -54,6 +54,7 @@ pub(crate) struct Shares {
     /// As [`Settings::share_origin`], or else the outside address.
     origin: Option<String>,
     listener: OnceLock<SocketAddr>,
+    dashboard: OnceLock<SocketAddr>,
     /// The digest of the table on the disk.
     saved: Mutex<String>,
     /// When a peer was last asked for a visitor, in Unix seconds.
@@ -75,6 +76,7 @@ impl Shares {
             table: watch::Sender::new(table),
             origin: settings.share_origin.as_ref().or(options.outside_address.as_ref()).map(ToString::to_string),
             listener: OnceLock::new(),
+            dashboard: OnceLock::new(),
             asked: tokio::sync::Mutex::default(),
         }
     }
@@ -89,6 +91,22 @@ impl LocalNode {
     /// Notes the address of the listener that serves links alone.
     pub fn serve_shares_at(&self, address: SocketAddr) {
         let _earlier = self.shares().listener.set(address);
+        self.monitor().review_soon();
+    }
+
+    /// Notes the address of the dashboard, which serves links too.
+    pub fn serve_dashboard_at(&self, address: SocketAddr) {
+        let _earlier = self.shares().dashboard.set(address);
+        self.monitor().review_soon();
+    }
+
+    /// Returns where other machines of the local network reach this one's links, if they do.
+    pub(crate) fn nearby_origin(&self) -> Option<String> {
+        let listener = self.shares().listener.get();
+        let reached = web::address_for_others(*listener.or(self.shares().dashboard.get())?)?;
+        // No friend's browser trusts this machine's own certificate, so the listener for links does without it.
+        let may_use_tls = listener.is_none() || self.https().is_some_and(|https| !https.is_own());
+        Some(if may_use_tls { self.origin_at(reached) } else { format!("http://{reached}") })
     }
 
     /// Makes a link, and tells the machines that are connected.
@@ -100,7 +118,7 @@ impl LocalNode {
         if !(1..=MAX_DAYS * DAY).contains(&lifetime.as_secs()) {
             return Err(Error::usage(format!("A link lasts from 1 second to {MAX_DAYS} days")));
         }
-        let (origin, warning) = self.share_origin().ok_or_else(|| {
+        let (origin, reach) = self.share_origin().ok_or_else(|| {
             Error::refused("This machine serves no links")
                 .hint("start the daemon with --share-listen, or without `--http off`")
         })?;
@@ -113,7 +131,8 @@ impl LocalNode {
         let link = ShareLink { secret, reference, anchor, key_version: self.key_version() };
         let until = unix_seconds() + lifetime.as_secs();
         let mut line = share_line(&origin, &link, until);
-        line.warnings.extend(warning);
+        line.reach = reach;
+        line.warnings.extend(reach.map(reach_warning));
         if !self.fs().shares_names() {
             line.warnings.push("In an open network only this machine serves the link.".to_owned());
         }
@@ -214,27 +233,19 @@ impl LocalNode {
         }
     }
 
-    /// Returns the address that friends most likely reach, with a warning unless it was configured.
-    fn share_origin(&self) -> Option<(String, Option<String>)> {
+    /// Returns the address that friends most likely reach, and how far it reaches unless it was configured.
+    fn share_origin(&self) -> Option<(String, Option<LinkReach>)> {
         let dashboard = web::load(self.data_dir()).ok().flatten().filter(|web| web.served);
         let listener = self.shares().listener.get().copied();
         let proxy = || dashboard.as_ref().filter(|_| listener.is_none())?.origins.first().cloned();
         if let Some(origin) = self.shares().origin().or_else(|| self.monitor().share_origin(self)).or_else(proxy) {
             return Some((origin, None));
         }
+        if let Some(origin) = self.nearby_origin().or_else(|| self.monitor().nearby_origin(self)) {
+            return Some((origin, Some(LinkReach::Network)));
+        }
         let address = listener.or_else(|| dashboard?.address)?;
-        let reached = web::address_for_others(address);
-        let reach = if reached.is_some() { "where this machine's address is reachable" } else { "on this machine" };
-        let warning =
-            format!("The link works only {reach}. For more, give one daemon --share-listen and --share-origin.");
-        // No friend's browser trusts this machine's own certificate, so the listener for links does without it.
-        let origin = match reached {
-            Some(reached) if listener.is_none() || self.https().is_some_and(|https| !https.is_own()) => {
-                self.origin_at(reached)
-            }
-            _ => format!("http://{}", reached.unwrap_or(web::local_address(address))),
-        };
-        Some((origin, Some(warning)))
+        Some((format!("http://{}", web::local_address(address)), Some(LinkReach::Machine)))
     }
 }
 
@@ -245,7 +256,16 @@ fn share_line(origin: &str, link: &ShareLink, until: u64) -> ShareLine {
         reference: link.reference.clone(),
         until: rfc3339(until.saturating_mul(1000)),
         warnings: Vec::new(),
+        reach: None,
     }
+}
+
+fn reach_warning(reach: LinkReach) -> String {
+    let place = match reach {
+        LinkReach::Machine => "on this machine",
+        LinkReach::Network => "where its address is reachable, such as in your home",
+    };
+    format!("The link works only {place}. For more, give one daemon --share-listen and --share-origin.")
 }
 
 /// Ends the links to a name that is gone for good, so that they do not open what gets that name later.

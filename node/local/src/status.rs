@@ -142,10 +142,20 @@ impl NodeStatus<'_> {
 
     /// Returns the status with the machines and the verdict.
     pub async fn checked_report(self) -> StatusReport {
+        self.judged_report().await.status
+    }
+
+    /// Like [`checked_report`](Self::checked_report), with what the dashboard needs besides.
+    pub async fn judged_report(self) -> JudgedStatus {
         let facts = self.all_facts().await;
-        let mut safety = judge(&facts, Voice::ThisMachine).summary();
+        let verdict = judge(&facts, Voice::ThisMachine);
+        let mut safety = verdict.summary();
         safety.notes.extend(upgrade_notes(self.services));
-        StatusReport { safety: Some(safety), offers_archive: facts.offers_archive(), ..facts.status }
+        JudgedStatus {
+            status: StatusReport { safety: Some(safety), offers_archive: facts.offers_archive(), ..facts.status },
+            for_devices: verdict.summary_for_devices(),
+            findings: verdict.findings().cloned().collect(),
+        }
     }
 
     /// Returns the findings that [`checked_report`](Self::checked_report) sums up, with their kinds and remedies.
@@ -196,6 +206,16 @@ impl NodeStatus<'_> {
             free_bytes: usage.capacity_bytes.saturating_sub(usage.disk_bytes),
         })
     }
+}
+
+/// A status with the findings behind its verdict.
+pub struct JudgedStatus {
+    /// The status.
+    pub status: StatusReport,
+    /// Its verdict for a phone or a guest.
+    pub for_devices: SafetyReport,
+    /// The findings.
+    pub findings: Vec<Finding>,
 }
 
 /// Names the machines that need a newer program, and those that cannot be asked for theirs.

@@ -40,7 +40,10 @@ pub use self::{
     kind::FindingKind,
     remedy::{Act, Remedy},
 };
-pub(crate) use self::{finding::Patience, own::Voice};
+pub(crate) use self::{
+    finding::{Patience, SharedNotice},
+    own::Voice,
+};
 use crate::{
     monitor::WEEK,
     report::{MachineReport, MachineState, SafetyLevel, SafetyReport, StatusReport, SyncState},
@@ -278,12 +281,21 @@ impl Verdict {
 
     /// Returns the most serious finding, with the others as its notes.
     pub(crate) fn summary(&self) -> SafetyReport {
+        self.summary_of(self.findings())
+    }
+
+    /// Leaves out the notices about what an owner has done. They are no danger to current files, and no device's business.
+    pub(crate) fn summary_for_devices(&self) -> SafetyReport {
+        self.summary_of(self.findings().filter(|finding| finding.shared_notice().is_none()))
+    }
+
+    fn summary_of<'a>(&self, findings: impl Iterator<Item = &'a Finding>) -> SafetyReport {
         let has_all_copies = self.summary_of_copies().level == SafetyLevel::Safe;
         let mut reports = Vec::new();
         if has_all_copies {
             reports.push(self.copies[0].report.clone());
         }
-        for finding in self.findings() {
+        for finding in findings {
             // A machine without room is no danger while all copies exist.
             let is_harmless = has_all_copies && finding.is_about("disk", "full");
             let level = if is_harmless { SafetyLevel::Safe } else { finding.report.level };

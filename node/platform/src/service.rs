@@ -7,8 +7,10 @@ mod unix;
 mod windows;
 
 use std::{
+    fs::{self, File},
+    io,
     path::{Path, PathBuf},
-    process::Child,
+    process::{Child, Command},
     time::Duration,
 };
 
@@ -22,7 +24,7 @@ use crate::error::{PlatformError, Result};
 const NAME: &str = "p2p-node";
 /// The folder of the mount markers. On macOS, [`NAME`] in the same place is the data directory.
 const MARKERS: &str = "p2p-node-service";
-/// In the data directory, on the systems without a journal.
+/// In the data directory, for a daemon whose output goes to no journal.
 const LOG_FILE: &str = "daemon.log";
 const OLD_LOG_FILE: &str = "daemon.old.log";
 /// A longer log becomes the old one.
@@ -45,6 +47,14 @@ pub enum ServiceState<'a> {
 pub struct StartedService(Option<(Child, PathBuf)>);
 
 impl StartedService {
+    /// Starts a `program` that outlasts this one, and logs into `data_dir`.
+    pub fn detach(program: Command, data_dir: &Path) -> Result<Self> {
+        let started = open_log(data_dir).and_then(|log| start_detached(program, log));
+        started.map(|child| Self(Some((child, data_dir.join(LOG_FILE))))).map_err(|why| {
+            PlatformError::failed(format!("The daemon of {} cannot be started: {why}", data_dir.display()))
+        })
+    }
+
     /// Waits until a daemon without a manager has ended, and says why. Cancel-safe.
     pub async fn failure(self) -> PlatformError {
         const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -52,8 +62,12 @@ impl StartedService {
         while matches!(daemon.try_wait(), Ok(None)) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        PlatformError::failed("The service is installed, but its daemon did not start")
-            .hint(format!("the end of {} shows the cause", log.display()))
+        let text = fs::read(&log).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let cause = text.lines().next_back().and_then(|line| line.strip_prefix("error: "));
+        let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+        PlatformError::failed(format!("The daemon did not start{cause}"))
+            .hint(format!("the end of {} says more", log.display()))
     }
 }
 
@@ -67,11 +81,20 @@ impl ServiceManager {
 
     /// Lets a later service begin on an empty directory.
     fn remove_markers(&self) {
-        let _absent = std::fs::remove_dir_all(&self.markers);
+        let _absent = fs::remove_dir_all(&self.markers);
     }
 }
 
-fn this_program() -> Result<PathBuf> {
+fn open_log(data_dir: &Path) -> io::Result<File> {
+    let path = data_dir.join(LOG_FILE);
+    if path.metadata().is_ok_and(|log| log.len() > MAX_LOG_BYTES) {
+        let _in_use = fs::rename(&path, data_dir.join(OLD_LOG_FILE));
+    }
+    File::options().create(true).append(true).open(path)
+}
+
+/// Returns the path of this program.
+pub fn this_program() -> Result<PathBuf> {
     std::env::current_exe().map_err(|why| PlatformError::failed(format!("This program cannot be found: {why}")))
 }
 

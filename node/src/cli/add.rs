@@ -1,6 +1,9 @@
 //! `add PATH…`.
 
+mod photo_dates;
+
 use std::collections::HashSet;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, builder::RangedI64ValueParser};
@@ -39,6 +42,9 @@ pub(super) const SKIPPED_SHOWN: usize = 20;
 const MAX_PATTERN_BYTES: usize = 16 * 1024;
 /// Allowed range of a fixed chunk size, in bytes.
 const CHUNK_SIZES: std::ops::RangeInclusive<u64> = 1024..=p2p_protocol::MAX_CHUNK_BYTES as u64;
+
+/// Leaves room for comments and UTF-16. The path may be that of a device without an end.
+const MAX_PATTERN_FILE_BYTES: u64 = 1 << 20;
 
 /// Arguments of `add`.
 #[derive(Args, Clone, Debug)]
@@ -129,7 +135,12 @@ pub(super) fn exclude_patterns(given: &[String], files: &[PathBuf]) -> Result<Ve
     let mut exclude = Vec::new();
     for file in files {
         let cannot = |why: &str| Error::usage(format!("The patterns in {} cannot be used: {why}", text::path(file)));
-        let bytes = std::fs::read(file).map_err(|why| cannot(&reason(&why)))?;
+        let mut bytes = Vec::new();
+        let read =
+            std::fs::File::open(file).and_then(|file| file.take(MAX_PATTERN_FILE_BYTES + 1).read_to_end(&mut bytes));
+        if read.map_err(|why| cannot(&reason(&why)))? as u64 > MAX_PATTERN_FILE_BYTES {
+            return Err(cannot("it has more than 1 MiB"));
+        }
         let text = plain_text::decode(&bytes).ok_or_else(|| cannot("it is not UTF-8 or UTF-16 text"))?;
         exclude.extend(scanner::PatternList::lines(&text).map(str::to_owned));
     }
@@ -294,6 +305,12 @@ pub(super) async fn run(
             output.print_error(&error)?;
             first_error.get_or_insert(error.kind);
         }
+    }
+    if let Some(client) = &client
+        && first_error.is_none()
+        && global.quiet == 0
+    {
+        photo_dates::mention(&args, client).await;
     }
     warn_of_left_logs(&args.paths);
     warn_unmatched(&args.exclude, |pattern| is_in_all(&unmatched, pattern));

@@ -24,6 +24,7 @@ use super::{
     ls::LsArgs,
     mount::MountArgs,
     network::NetworkArgs,
+    open::OpenArgs,
     peers::PeersArgs,
     pin::{PinArgs, UnpinArgs},
     rm::{RestoreArgs, RmArgs},
@@ -88,6 +89,9 @@ pub struct Cli {
 /// The subcommands.
 #[derive(Subcommand, Debug)]
 pub enum CliCommand {
+    /// Open your files in the browser; on a new machine, set it up there
+    #[command(after_help = exit_codes(), after_long_help = OPEN)]
+    Open(OpenArgs),
     /// Keep this machine in the network; runs until Ctrl-C or SIGTERM
     #[command(after_help = exit_codes(), after_long_help = DAEMON)]
     Daemon(Box<DaemonArgs>),
@@ -115,7 +119,7 @@ pub enum CliCommand {
     /// List the stored files and folders, or the files in a folder
     #[command(after_help = exit_codes(), after_long_help = LS, aliases = ["list", "dir"])]
     Ls(LsArgs),
-    /// Find files and folders by a part of their name
+    /// Find files and folders by words of their path
     #[command(after_help = exit_codes(), after_long_help = FIND, alias = "search")]
     Find(FindArgs),
     /// Show the size of a file or folder and where its copies are
@@ -258,6 +262,14 @@ Exit codes: 0 done; 1 failed (also: the backup is damaged); 2 usage; 3 no daemon
 plugged in; 5 the run left files out; 6 wrong password, or the target is full or refuses; 7 some names were not \
 restored in full.";
 
+const OPEN: &str = "\
+Starts the daemon in the background if none runs, and opens the dashboard. Without a display it prints the link, which \
+is a secret. On a new machine the page first asks whether to start a network or to join one, and nothing is founded \
+before the answer. `p2p-node stop` ends what this has started. Its log is daemon.log in the data directory.
+
+Exit codes: 0 done; 1 failed (also: the daemon did not start); 2 usage (also: invalid setting); 3 the system's service \
+is stopped; 6 the node belongs to another user.";
+
 const SERVICE: &str = "\
 Installs a service of your own user, and needs no root or administrator rights. It replaces a daemon that you started \
 by hand, and saves that one's options in config.toml in the data directory. The service reads no others. \
@@ -280,7 +292,6 @@ The same address serves WebDAV at /dav/ and restic at /restic/NAME, for any user
 opens nothing else. Nextcloud's apps take the address itself, with a password from --new-password.
 
 Examples:
-  p2p-node web --open
   p2p-node web --phone
   p2p-node web --phone --label Tablet --only Photos --read-only
   p2p-node web --new-password Phone --only Photos --warn-after 7d
@@ -599,11 +610,12 @@ it is too deep, or has too many chunks to \
 list each (--no-placement leaves them out).";
 
 const FIND: &str = "\
+Each word must be in the path, and one of them in the name itself. \
 Prints a REF for each match; that of a folder ends in a slash. Searches the current version of everything that is \
 stored, including encrypted names. The first search reads all folders, and later ones only those that have changed.
 
 Examples:
-  p2p-node find tax
+  p2p-node find \"taxes 2025\"
   p2p-node find .pdf documents/2026
   p2p-node find --removed letter             among deleted files
   p2p-node find letter documents@3           in an earlier version

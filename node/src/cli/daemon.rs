@@ -436,7 +436,8 @@ async fn serve_node(
     stop: &ServerShutdown,
 ) -> Result<StopReason, CliFailure> {
     let data_dir = &settings.data_dir;
-    let starting = super::starting::StartMark::set(data_dir);
+    let starting = super::starting::ProcessMark::of_start(data_dir);
+    super::open::question::end(data_dir).await;
     let node = tokio::select! {
         node = start(settings, options) => node.map_err(|error| with_ownership_hint(error.into(), data_dir))?,
         // Nothing has been acknowledged yet, so exiting loses nothing.

@@ -49,7 +49,7 @@ fn commands(page: &str) -> Vec<(String, bool)> {
 #[test]
 fn every_command_in_the_docs_parses() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let parts = ["start", "every-day", "trouble", "reference"].map(|part| root.join("docs").join(part));
+    let parts = ["start", "every-day", "fleet", "trouble", "reference"].map(|part| root.join("docs").join(part));
     let entries = parts.iter().flat_map(|part| fs::read_dir(part).expect("read dir"));
     let is_generated = |path: &Path| ["commands.md", "exit-codes.md", "json.md"].iter().any(|of| path.ends_with(of));
     let in_docs = entries.map(|entry| entry.expect("an entry").path()).filter(|path| !is_generated(path));

@@ -19,7 +19,7 @@ use super::{
 /// Arguments of `find`.
 #[derive(Args, Clone, Debug)]
 pub struct FindArgs {
-    /// Words in the name of a file or folder, in any order and case, with or without accents; no wildcards
+    /// Words in the path of a file or folder, in any order and case, with or without accents; no wildcards
     #[arg(value_name = "TEXT")]
     pub text: String,
     /// Folder to search [default: everything that is stored]

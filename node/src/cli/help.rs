@@ -1,22 +1,66 @@
-//! Help texts that several commands share.
+//! The two helps: `-h` has what a household needs, and `--help` everything, under headings.
 
-use clap::{Command, Subcommand as _, builder::Styles};
+mod options;
+
+use std::ffi::OsString;
+
+use clap::{
+    Command, CommandFactory as _, FromArgMatches as _, Subcommand as _,
+    builder::Styles,
+    error::{ContextKind, ContextValue},
+};
 use p2p_node_local::error::Kind;
 
-use super::args::CliCommand;
+use super::args::{Cli, CliCommand};
 
-/// The headings of the top-level help with their commands. All others come last, as advanced.
-const GROUPS: [(&str, &[&str]); 3] = [
-    (
-        "Every day",
-        &[
-            "status", "sync", "mount", "add", "get", "ls", "find", "cat", "mkdir", "mv", "rm", "pin", "unpin", "web",
-            "share",
-        ],
-    ),
-    ("Versions", &["history", "diff", "restore", "conflicts", "du", "forget", "backup"]),
+/// The headings of the top-level help with their commands. All others come last, as advanced. `-h` has the first.
+const GROUPS: [(&str, &[&str]); 5] = [
+    ("Every day", &["open", "status", "sync", "find", "restore"]),
+    ("Files", &["add", "get", "ls", "cat", "mkdir", "mv", "rm", "pin", "unpin"]),
+    ("Access", &["mount", "share", "web"]),
+    ("Versions", &["history", "diff", "conflicts", "du", "forget", "backup"]),
     ("Machines", &["daemon", "service", "stop", "network", "peers", "copies", "what-if", "verify", "drain"]),
 ];
+
+/// What people mean by words that are no command. Clap would suggest one with similar letters.
+const MEANT: [(&[&str], &str); 9] = [
+    (&["join"], "network join"),
+    (&["code", "invite"], "network code"),
+    (&["rotate", "exclude", "lock-out"], "network rotate --without MACHINE"),
+    (&["trash", "deleted"], "ls --removed"),
+    (&["undo", "undelete"], "restore"),
+    (&["log", "versions"], "history"),
+    (&["start", "init", "setup", "dashboard", "gui"], "open"),
+    (&["install"], "service install"),
+    (&["pause"], "sync DIR --pause"),
+];
+
+const SHORT_FOOTER: &str = "\
+Begin with `p2p-node open`, or on a server with `p2p-node daemon`.
+`p2p-node --help` has all commands, and `p2p-node COMMAND --help` all options, examples and exit codes.";
+
+/// Parses a command line.
+///
+/// # Errors
+/// Fails with the help, the version or a usage error.
+pub(super) fn parse(args: Vec<OsString>) -> Result<Cli, clap::Error> {
+    let mut program = options::arrange(Cli::command());
+    // Clap has one layout for both helps.
+    if !args.iter().any(|word| word == "--help") {
+        let short = template(&program, &GROUPS[..1]) + "\n" + SHORT_FOOTER;
+        program = program.help_template(short);
+    }
+    Cli::from_arg_matches(&program.try_get_matches_from(args).map_err(with_meant_command)?)
+}
+
+fn with_meant_command(mut error: clap::Error) -> clap::Error {
+    if let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand)
+        && let Some((_, meant)) = MEANT.iter().find(|(words, _)| words.contains(&typed.as_str()))
+    {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(format!("p2p-node {meant}")));
+    }
+    error
+}
 
 /// Help of `--fresh`.
 pub(super) const FRESH: &str = "Ask a majority of the machines (for PEER/NAME, that machine) for the newest version; \
@@ -44,14 +88,20 @@ pub(super) fn grouped_template() -> String {
     let program = CliCommand::augment_subcommands(Command::new(""));
     let shown = program.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name);
     let advanced: Vec<_> = shown.filter(|name| GROUPS.iter().all(|(_, names)| !names.contains(name))).collect();
+    let header = *Styles::default().get_header();
+    let groups = [&GROUPS[..], &[("Advanced", &advanced[..])]].concat();
+    template(&program, &groups) + &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}")
+}
+
+fn template(program: &Command, groups: &[(&str, &[&str])]) -> String {
     let styles = Styles::default();
     let [header, literal] = [styles.get_header(), styles.get_literal()];
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
-    for (heading, names) in GROUPS.into_iter().chain([("Advanced", &advanced[..])]) {
+    for (heading, names) in groups {
         template += &format!("\n{header}{heading}:{header:#}\n");
         let row =
             |name| Some(format!("  {literal}{name:<11}{literal:#}  {}\n", program.find_subcommand(name)?.get_about()?));
         template.extend(names.iter().filter_map(row));
     }
-    template + &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}")
+    template
 }

@@ -249,7 +249,7 @@ async fn create(
     output::note("the first line is the join code for other machines: p2p-node daemon --join CODE");
     output::note(
         "the second is the recovery code, which is not shown again: keep it away from these machines; you need it \
-         to exclude a lost machine",
+         to lock a lost machine out",
     );
     Ok(())
 }
@@ -306,7 +306,7 @@ fn rotation_line(rotated: &RotatedKey) -> String {
 /// Returns the reminder to move the recovery code off this machine.
 pub(super) fn recovery_note(path: &str) -> String {
     format!(
-        "the network's recovery code is in {} on this machine: you need it to exclude a lost machine, so keep it \
+        "the network's recovery code is in {} on this machine: you need it to lock a lost machine out, so keep it \
          elsewhere, and remove the file",
         text::escape(path)
     )

@@ -65,8 +65,7 @@ struct ServiceLine {
 }
 
 pub(super) async fn run(args: ServiceArgs, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
-    let user = directories::BaseDirs::new().ok_or_else(|| Error::failed("This user has no home directory"))?;
-    let manager = ServiceManager::new(user.home_dir(), user.config_dir());
+    let manager = user_manager()?;
     let directory = data_dir(global)?;
     let (installed, sentence) = match args.action {
         ServiceAction::Install { .. } if daemon_dir(global)? != directory => {
@@ -84,6 +83,11 @@ pub(super) async fn run(args: ServiceArgs, global: &GlobalOptions, output: &mut 
     };
     let line = ServiceLine { installed, file: manager.location() };
     if output.is_json() { output.json(&line) } else { output.line(&sentence) }
+}
+
+pub(super) fn user_manager() -> Result<ServiceManager> {
+    let user = directories::BaseDirs::new().ok_or_else(|| Error::failed("This user has no home directory"))?;
+    Ok(ServiceManager::new(user.home_dir(), user.config_dir()))
 }
 
 async fn install(

@@ -23,19 +23,22 @@ const MAX_WAIT: Duration = Duration::from_secs(300);
 const NOTE_AFTER: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Says that a daemon is starting, until it is dropped.
-pub(super) struct StartMark {
+/// A file that says what a process is doing, until it is dropped or the process ends.
+pub(super) struct ProcessMark {
     path: PathBuf,
     _locked: File,
 }
 
-impl StartMark {
-    /// Returns `None` if the disk takes no new file, or another daemon is starting. Neither is this one's to report.
-    pub(super) fn set(data_dir: &Path) -> Option<Self> {
-        if is_starting(data_dir) {
+impl ProcessMark {
+    pub(super) fn of_start(data_dir: &Path) -> Option<Self> {
+        Self::set(data_dir.join(MARK_FILE))
+    }
+
+    /// Returns `None` if the disk takes no new file, or another process has set it. Neither is this one's to report.
+    pub(super) fn set(path: PathBuf) -> Option<Self> {
+        if is_marked(&path) {
             return None;
         }
-        let path = data_dir.join(MARK_FILE);
         let file = File::create(&path).ok()?;
         // A command holds the lock only while it looks.
         file.lock().ok()?;
@@ -43,15 +46,18 @@ impl StartMark {
     }
 }
 
-impl Drop for StartMark {
+impl Drop for ProcessMark {
     fn drop(&mut self) {
         let _harmless_if_it_stays = fs::remove_file(&self.path);
     }
 }
 
-fn is_starting(data_dir: &Path) -> bool {
-    File::open(data_dir.join(MARK_FILE))
-        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+pub(super) fn is_starting(data_dir: &Path) -> bool {
+    is_marked(&data_dir.join(MARK_FILE))
+}
+
+pub(super) fn is_marked(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// Returns once a daemon answers, or none is starting. The command then finds out which.

@@ -10,6 +10,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Stops the daemon, and returns once another could start on its data directory.
 pub(super) async fn run(client: &ApiClient) -> Result<()> {
+    if super::open::question::end(client.data_dir()).await {
+        return Ok(());
+    }
     if client.is_remote().await? {
         return Err(Error::refused("The daemon belongs to another user, or to the system")
             .hint("stop the system's service with `sudo systemctl stop p2p-node`"));

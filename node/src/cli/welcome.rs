@@ -31,7 +31,7 @@ pub(super) fn print_network_notes(node: &LocalNode, ready: &ReadyInfo) {
         ));
     }
     let Some(code) = node.join_code().filter(|_| ready.founded) else { return };
-    output::note(&format!("Your private network \"{name}\" is ready. Open it: p2p-node web --open"));
+    output::note(&format!("Your private network \"{name}\" is ready. Open it: p2p-node open"));
     // Output that is not a terminal is probably a log, which must not contain the join code.
     if std::io::stderr().is_terminal() {
         output::note(&format!("To add another machine, run there: p2p-node daemon --join {}", *code.to_text()));

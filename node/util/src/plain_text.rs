@@ -39,6 +39,25 @@ pub fn without_accents(text: &str) -> Cow<'_, str> {
     composed(&decomposed.replace(|letter| ('\u{300}'..='\u{36f}').contains(&letter), "")).into_owned().into()
 }
 
+/// Returns a generated password of so many `groups` as it was made, from what a person has copied from paper: in
+/// capitals, with spaces or nothing for its hyphens, or with O for 0 and I or L for 1. None has these three letters.
+pub fn retyped_password(typed: &str, groups: usize, group_length: usize) -> Option<String> {
+    let mut letters = Vec::new();
+    for letter in typed.chars() {
+        match letter.to_ascii_lowercase() {
+            'o' => letters.push('0'),
+            'i' | 'l' => letters.push('1'),
+            letter if letter.is_ascii_alphanumeric() => letters.push(letter),
+            // Keyboards and word processors replace a hyphen with a dash.
+            '-' | '\u{2010}'..='\u{2015}' => {}
+            letter if letter.is_whitespace() => {}
+            _ => return None,
+        }
+    }
+    let fits = letters.len() == groups * group_length;
+    fits.then(|| Vec::from_iter(letters.chunks(group_length).map(String::from_iter)).join("-"))
+}
+
 /// Returns `text`, followed by its NFC and NFD forms if they differ from it.
 pub fn unicode_forms(text: &str) -> Vec<String> {
     let mut forms = vec![text.to_owned()];
@@ -52,6 +71,16 @@ pub fn unicode_forms(text: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn password_from_paper_is_read_as_it_was_made() {
+        for typed in ["a0c-d1f", "A0C D1F", " aOcdlf\n", "a0c – dIf"] {
+            assert_eq!(retyped_password(typed, 2, 3).as_deref(), Some("a0c-d1f"), "{typed}");
+        }
+        for typed in ["", "a0c-d1", "a0c-d1fg", "a0c+d1f"] {
+            assert_eq!(retyped_password(typed, 2, 3), None, "{typed}");
+        }
+    }
 
     #[test]
     fn text_is_read_however_it_was_saved() {

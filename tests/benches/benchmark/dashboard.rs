@@ -32,6 +32,9 @@ pub struct DashboardOptions {
     /// HEIC photos of 12 megapixels, or 0 to leave them out. They need libheif's programs
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(..=40_000))]
     heics: u32,
+    /// Tiny photos of 25 years to search among, or 0 to leave them out
+    #[arg(long, default_value_t = 100_000)]
+    library: u32,
     /// Files in the large folder, or 0 to leave it out
     #[arg(long, default_value_t = 100_000)]
     files: u64,
@@ -78,6 +81,11 @@ pub fn run(setup: Setup, options: &DashboardOptions) {
         println!("{} HEIC photos of 12 megapixels and {megabytes:.1} MB", options.heics);
         report_heics(&browser, &mut network);
     }
+    if options.library > 0 {
+        make_library(&browser, &folder, options.library);
+        println!("{} tiny photos, in a folder for each month of 25 years", options.library);
+        report_finding(&browser, &store(setup, &folder));
+    }
     if options.files > 0 {
         make_files(&folder, "file", options.files, FILE_BYTES);
         let network = store(setup, &folder);
@@ -98,6 +106,46 @@ fn make_photos(browser: &Browser, folder: &Path, count: u32) -> f64 {
         fs::write(folder.join(format!("IMG_{minute:05}.jpg")), photo).expect("a writable directory");
     }
     bytes as f64 / f64::from(count)
+}
+
+fn make_library(browser: &Browser, folder: &Path, count: u32) {
+    let drawing = Landscape::new(0, 64, 48).draw(browser);
+    for number in 0..count {
+        let month = format!("{}:{:02}", 2000 + number % 300 / 12, 1 + number % 12);
+        let photo = with_exif(&drawing, 1, &exif_time(number / 300).replace("2026:05", &month));
+        let album = folder.join(month.replace(':', "/Trip "));
+        fs::create_dir_all(&album).expect("a writable directory");
+        fs::write(album.join(format!("IMG_{number:06}.jpg")), photo).expect("a writable directory");
+    }
+}
+
+fn report_finding(browser: &Browser, network: &Network) {
+    wait_until("the photos are prepared", Duration::from_secs(3600), || {
+        check(network[0].log().contains("the newest photos are prepared"), "not yet")
+    });
+    row("  opening Photos", open_folder(browser, network, Arrival::PhotosTab).seconds());
+    browser.open(&text(&network[0].json(["web"])["url"]));
+    browser.open_view("Photos");
+    browser.wait_for_text("#photos .tile", "IMG_");
+    for (act, field, event, value) in [
+        ("a jump to", "select", "change", "2003"),
+        ("a search for", "[type=search]", "input", "july 2011"),
+        ("a search for", "[type=search]", "input", "img_0007"),
+        ("a search for", "[type=search]", "input", "trip"),
+    ] {
+        let screen = browser.run(&format!(
+            "{}
+            const field = document.querySelector('#photos {field}');
+            const screen = timeFirstScreen(performance.now());
+            field.value = '{value}';
+            field.dispatchEvent(new Event('{event}'));
+            return screen;",
+            include_str!("dashboard.js")
+        ));
+        let screen: FirstScreen = serde_json::from_value(screen).expect("a measurement");
+        row_with_goal(&format!("  {act} {value}, with {} thumbnails", screen.items), screen.seconds(), "0.3 s");
+    }
+    browser.open("about:blank");
 }
 
 fn exif_time(minute: u32) -> String {

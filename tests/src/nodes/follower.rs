@@ -11,6 +11,7 @@ use futures::{FutureExt as _, future::LocalBoxFuture};
 use p2p_node::{
     Settings,
     api::{
+        routes::ApiState,
         server::{ServerShutdown, serve},
         socket::ApiSocket,
     },
@@ -18,6 +19,7 @@ use p2p_node::{
     local::verdict::{Act, AdvisedCommand, Finding, FindingKind, NamedMachine, Remedy, RunOn},
     node::LocalNode,
     report::{SafetyLevel, rfc3339_in},
+    web::remedies::RemedyStep,
 };
 use tokio::time::{Instant, sleep};
 
@@ -157,21 +159,12 @@ impl<'a> Follower<'a> {
             let stdout = tempfile::NamedTempFile::new().expect("a temporary file");
             let command = p2p_node::cli::run_in_process(line, stdout.reopen().expect("it exists"));
             let socket = ApiSocket::bind(node.data_dir()).await.expect("a socket");
-            let tick = async {
-                for _ in 0..TIMEOUT.as_millis() / TICK.as_millis() {
-                    sleep(TICK).await;
-                    // A backup has a thread of its own, which a paused clock would leave far behind.
-                    if arguments.first() == Some(&"backup") {
-                        std::thread::sleep(TICK / 4);
-                    }
-                }
-            };
             let outcome = tokio::select! {
                 outcome = command => outcome,
                 () = serve(socket, node, Router::new(), ServerShutdown::default(), Duration::ZERO) => {
                     unreachable!("nothing stops the server")
                 }
-                () = tick => return Err(Failure::undecided(format!("{arguments:?} does not return"))),
+                () = tick(arguments[0]) => return Err(Failure::undecided(format!("{arguments:?} does not return"))),
             };
             let printed = fs::read_to_string(stdout.path()).expect("JSON");
             match outcome {
@@ -221,6 +214,7 @@ impl<'a> Follower<'a> {
 
     async fn perform(&mut self, act: &Act) -> Answer {
         match act {
+            Act::Run(command) if command.blanks.is_empty() => self.press_or_enter(command).await?,
             Act::Run(command) => self.enter(command).await?,
             Act::Inspect(command, _) => match self.enter(command).await {
                 Err(why) if why.message.contains("Usage:") => return Err(why),
@@ -261,12 +255,36 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    async fn enter(&mut self, command: &AdvisedCommand) -> Answer {
-        let machine = match &command.on {
+    fn place_of(&self, command: &AdvisedCommand) -> Answer<Machine> {
+        match &command.on {
             // The test reads the advice on a machine that fits the description.
-            RunOn::Any | RunOn::Described(_) => self.at,
-            RunOn::Machine(machine) => self.find(machine)?,
-        };
+            RunOn::Any | RunOn::Described(_) => Ok(self.at),
+            RunOn::Machine(machine) => self.find(machine),
+        }
+    }
+
+    /// Each command without a blank must have a button on the dashboard. With `P2P_TEST_BUTTONS`, that is pressed.
+    async fn press_or_enter(&mut self, command: &AdvisedCommand) -> Answer {
+        let machine = self.place_of(command)?;
+        if !self.machines.is_running(machine) {
+            return self.enter(command).await;
+        }
+        let node = LocalNode::clone(&self.machines.client(machine).library);
+        let step =
+            RemedyStep::of(command, &node).ok_or_else(|| Failure::undecided(format!("{command} has no button")))?;
+        if std::env::var_os("P2P_TEST_BUTTONS").is_none() {
+            drop(node);
+            return self.enter(command).await;
+        }
+        let code = fs::read_to_string(self.machines.recovery_file()).unwrap_or_default();
+        tokio::select! {
+            outcome = step.run(ApiState { node, stop: ServerShutdown::default() }, code) => Ok(outcome.map(drop)?),
+            () = tick(&command.arguments[0]) => Err(Failure::undecided(format!("{command} does not return"))),
+        }
+    }
+
+    async fn enter(&mut self, command: &AdvisedCommand) -> Answer {
+        let machine = self.place_of(command)?;
         let mut arguments = command.arguments.clone();
         for blank in &command.blanks {
             let value = self.blanks.iter().find(|(name, _)| name == blank);
@@ -314,6 +332,17 @@ impl<'a> Follower<'a> {
         self.machines.try_start(machine).await.map_err(Failure::undecided)?;
         self.machines.set_full(machine, was_full);
         Ok(())
+    }
+}
+
+/// Moves the clock in small steps while a command runs, and returns when that has taken too long.
+async fn tick(command: &str) {
+    for _ in 0..TIMEOUT.as_millis() / TICK.as_millis() {
+        sleep(TICK).await;
+        // A backup has a thread of its own, which a paused clock would leave far behind.
+        if command == "backup" {
+            std::thread::sleep(TICK / 4);
+        }
     }
 }
 

@@ -32,6 +32,7 @@ mod messages;
 mod metrics;
 mod migration;
 mod no_daemon;
+mod open;
 mod passwords;
 mod past;
 mod pins;

@@ -44,13 +44,26 @@ fn usage_errors_exit_2_and_are_also_reported_as_json() {
 
 #[test]
 fn help_and_version_go_to_standard_output() {
-    for case in [&["--help"][..], &["-h"], &["add", "--help"], &["--json", "daemon", "--help"]] {
+    for case in [&["--help"][..], &["add", "--help"], &["--json", "daemon", "--help"]] {
         let text = NODE.run(case).ok().text();
         assert!(text.contains("Exit codes:") && text.contains("Usage: p2p-node"), "{text}");
     }
     assert!(NODE.run(["--version"]).ok().text().starts_with("p2p-node "));
     let bare = NODE.run::<&str>([]).expect_code(2);
     assert!(bare.stdout.is_empty() && bare.stderr.contains("daemon"), "{bare}");
+}
+
+#[test]
+fn short_help_is_for_a_household_and_a_wrong_word_leads_to_what_it_means() {
+    let short = NODE.run(["-h"]).ok().text();
+    assert!(short.lines().count() < 20 && short.contains("  open ") && !short.contains("drain"), "{short}");
+    let [short, long] = ["-h", "--help"].map(|option| NODE.run(["daemon", option]).ok().text());
+    assert!(short.contains("--join ") && !short.contains("--gateway"), "{short}");
+    assert!(long.contains("Servers and fleets:") && long.contains("--gateway"), "{long}");
+    for (typed, meant) in [("join", "network join"), ("trash", "ls --removed")] {
+        let refused = NODE.run([typed]).expect_code(2);
+        assert!(refused.stderr.contains(meant), "{refused}");
+    }
 }
 
 #[test]

@@ -109,6 +109,8 @@ fn household_follows_the_manual_and_replaces_a_lost_laptop() {
     reader.follow(include_str!("../../../docs/trouble/new-laptop.md"));
     for machine in ["new", "nas", "laptop"] {
         reader.enter(machine, "p2p-node status", &format!("… lock-out of air, {machine} has a new dashboard link …"));
+    }
+    for machine in ["new", "nas", "laptop"] {
         reader.enter(machine, "p2p-node status --dismiss", "…");
     }
     reader.enter("new", "p2p-node status --exit-code", "Safe on 2 machines … air excluded …");

@@ -3,9 +3,12 @@
 mod devices;
 mod editing;
 mod engines;
+mod finding;
+mod first_run;
 mod household;
 mod past;
 mod photos;
+mod remedies;
 mod uploads;
 
 use std::{env, fs};
@@ -44,6 +47,9 @@ pub fn trials() -> Vec<Trial> {
     let modules = [
         devices::trials(),
         editing::trials(),
+        finding::trials(),
+        first_run::trials(),
+        remedies::trials(),
         household::trials(),
         past::trials(),
         photos::trials(),

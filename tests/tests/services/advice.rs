@@ -2,6 +2,7 @@
 
 mod backup_years;
 mod backups;
+mod buttons;
 mod copies;
 mod devices;
 mod disks;

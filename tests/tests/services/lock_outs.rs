@@ -73,7 +73,12 @@ async fn every_machine_replaces_its_token_once_and_says_so_until_dismissed() {
         let new = saved(&home.on(machine));
         home.restart_with(machine, |_| ()).await;
         assert!(notice(&home.on(machine)).await.unwrap().contains("lock-out of laptop"));
-        Follower::new(&mut home.machines, machine).cure(FindingKind::TokenReplaced).await;
+        assert_eq!(accepted(&home.on(machine), &new).await, [true; 3]);
+    }
+    Follower::new(&mut home.machines, DESK).cure(FindingKind::TokenReplaced).await;
+    for machine in [NAS, DESK, PI] {
+        let new = saved(&home.on(machine));
+        until("one dismissal holds for all", async || notice(&home.on(machine)).await.is_none()).await;
         home.restart_with(machine, |_| ()).await;
         assert_eq!(notice(&home.on(machine)).await, None);
         assert_eq!(accepted(&home.on(machine), &new).await, [true; 3]);

@@ -30,6 +30,7 @@ mod mounts;
 mod nextcloud;
 mod office;
 mod renames;
+mod requests;
 mod rescue;
 mod retention;
 mod retention_days;

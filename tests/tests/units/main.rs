@@ -8,6 +8,7 @@ mod gateway;
 mod guard;
 mod listen;
 mod mount;
+mod past;
 mod records;
 mod root_types;
 mod search;

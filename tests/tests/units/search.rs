@@ -1,6 +1,6 @@
 //! Compares searches with a plain list of paths, and counts their reads.
 
-use p2p_node::fs::search::{INDEX_BYTES, TreeMatches, fold, has_words, index::NameIndex, walk::search_tree};
+use p2p_node::fs::search::{INDEX_BYTES, TreeMatches, fold, has_words, index::NameIndex, is_match, walk::search_tree};
 use p2p_node_content::memory_source::MemorySource;
 use p2p_protocol::{
     Chunk, Codec,
@@ -42,12 +42,15 @@ async fn finds_what_a_list_has_whatever_fits_in_the_index() {
         let (source, index, mut all) = (MemorySource::default(), NameIndex::new(max_bytes), Vec::new());
         let root = generate(&source, &mut SeededRng::new(seed), "", &mut all).cid;
         all.sort_by(|a, b| a.0.cmp(&b.0));
-        for text in ["tax", "urich-1", "-7", "7 tax", "0n", "absent"] {
+        for text in ["tax", "urich-1", "-7", "7 tax", "note zurich", "0n", "absent"] {
             index.begin_search();
             source.take_requested();
-            let TreeMatches { found, gaps } = search_tree(&index, &source, root, text, usize::MAX).await;
-            let expected =
-                all.iter().filter(|(path, _)| has_words(&fold(path.rsplit('/').next().expect("a name")), text));
+            let TreeMatches { found, gaps } = search_tree(&index, &source, root, "", text, usize::MAX).await;
+            let expected = all.iter().filter(|(path, _)| {
+                let path = fold(path);
+                let (folder, name) = path.rsplit_once('/').expect("a name");
+                is_match(folder, name, text)
+            });
             let expected: Vec<_> = expected.map(|(path, link)| (path, link.cid, link.size)).collect();
             assert_eq!(found.iter().map(|(path, item)| (path, item.cid, item.size)).collect::<Vec<_>>(), expected);
             assert_eq!(gaps, []);
@@ -57,7 +60,7 @@ async fn finds_what_a_list_has_whatever_fits_in_the_index() {
             max_bytes == INDEX_BYTES,
             "the bound decides what is read again"
         );
-        assert_eq!(search_tree(&index, &source, root, "tax", 5).await.found.len(), 5);
+        assert_eq!(search_tree(&index, &source, root, "", "tax", 5).await.found.len(), 5);
     }
 }
 
@@ -69,15 +72,15 @@ async fn a_gap_is_named_until_it_closes_and_a_new_version_costs_its_changes() {
         all.iter().find(|(path, _)| path.ends_with("-7") && path.matches('/').count() == 2).expect("one");
     source.lose(lost.cid);
     for _ in 0..2 {
-        let gaps = search_tree(&index, &source, root.cid, "absent", 9).await.gaps;
+        let gaps = search_tree(&index, &source, root.cid, "", "absent", 9).await.gaps;
         assert_eq!(gaps.iter().map(|(path, _)| path).collect::<Vec<_>>(), [path]);
     }
     source.clear_faults();
-    assert_eq!(search_tree(&index, &source, root.cid, "-", usize::MAX).await.found.len(), all.len());
+    assert_eq!(search_tree(&index, &source, root.cid, "", "-", usize::MAX).await.found.len(), all.len());
 
     let next = directory(&source, vec![("old".into(), root), ("file".into(), all[0].1)]).cid;
     source.take_requested();
-    search_tree(&index, &source, next, "absent", 9).await;
+    search_tree(&index, &source, next, "", "absent", 9).await;
     assert_eq!(source.take_requested(), [next]);
     index.drop_unused_since(index.begin_search());
     assert!(index.get(&source, next).is_none());
@@ -91,5 +94,19 @@ fn case_accents_and_the_order_of_words_do_not_count() {
     for (a, b) in [("ZU\u{308}RICH", "zürich"), ("Straße", "STRASSE"), ("ΟΔΟΣ", "οδοσ"), ("İzmir", "izmir")]
     {
         assert_eq!(fold(a), fold(b));
+    }
+}
+
+#[test]
+fn words_match_the_whole_path_and_a_folder_stands_for_its_files() {
+    for (folder, name, text, expected) in [
+        ("taxes", "2025", "taxes 2025", true),
+        ("docs/taxes/2025", "receipt.pdf", "receipt 2025 tax", true),
+        ("taxes/2025", "receipt.pdf", "taxes 2025", false),
+        ("taxes/2025", "taxes.ods", "taxes 2025", true),
+        ("taxes", "2024", "taxes 2025", false),
+        ("photos", "2025", "taxes 2025", false),
+    ] {
+        assert_eq!(is_match(folder, name, text), expected, "{text} in {folder}/{name}");
     }
 }

@@ -4,7 +4,6 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use p2p_node_platform::create_private_directory;
 use p2p_node_util::{boxed, lock, plain_text::composed};
-use rand::seq::IndexedRandom as _;
 use rustic_core::repofile::MasterKey;
 use zeroize::Zeroizing;
 
@@ -12,6 +11,7 @@ use super::{BackupService, OwnBackup};
 use crate::{
     BackupDeps, BackupError, BackupTarget, Result,
     bridge::{RuntimeBridge, run_job},
+    keys::make_password,
     now,
     record::{BackupLedger, BackupSettings, CACHE_DIRECTORY, SETTINGS_FILE, STATE_FILE, record_error},
     spares::SPARES_DIRECTORY,
@@ -23,9 +23,6 @@ const MAX_BACKUPS: usize = 16;
 const MAX_NAME_BYTES: usize = 64;
 const DEFAULT_EVERY: u64 = 3600;
 const DEFAULT_WARN_AFTER: u64 = 3 * 24 * 3600;
-/// Without the characters that are mistaken for others on paper. Seven groups of four have 137 bits.
-const PASSWORD_ALPHABET: &[u8] = b"23456789abcdefghjkmnpqrstvwxyz";
-const PASSWORD_GROUPS: usize = 7;
 
 /// What a user asks of a backup. What is left out stays as it is in a backup that is added again.
 #[derive(Clone)]
@@ -165,7 +162,8 @@ fn open(
         (None, None) if is_new => (make_password(), true),
         (None, None) => return Err(BackupError::NeedsPassword(target.to_string())),
     };
-    let key = if is_new { connection.create(&password)? } else { connection.unlock(&password)? };
+    let (key, password) =
+        if is_new { (connection.create(&password)?, password) } else { connection.unlock_typed(&password)? };
     deps.check_server(&connection)?;
     let seconds = |time: Duration| time.as_secs().max(1);
     let every = every.map(seconds).or(before.as_ref().map(|before| before.every)).unwrap_or(DEFAULT_EVERY);
@@ -211,12 +209,6 @@ fn valid_name(typed: &str) -> Result<String> {
         && name.len() <= MAX_NAME_BYTES
         && name.chars().all(|it| it.is_alphanumeric() || " ._-".contains(it));
     if is_valid { Ok(name.into_owned()) } else { Err(BackupError::BadName(typed.chars().take(80).collect())) }
-}
-
-fn make_password() -> Zeroizing<String> {
-    let character = |_| PASSWORD_ALPHABET.choose(&mut rand::rng()).copied().map(char::from);
-    let group = |_| String::from_iter((0..4).filter_map(character));
-    Zeroizing::new(Vec::from_iter((0..PASSWORD_GROUPS).map(group)).join("-"))
 }
 
 #[cfg(test)]

@@ -111,7 +111,7 @@ impl DavCall {
         }
 
         // A client that waits for this answer then sends nothing in vain.
-        self.fs().claim_room().grow(self.number("content-length").unwrap_or(0))?;
+        self.fs().check_announced(self.number("content-length").unwrap_or(0))?;
 
         let given_time = self.header("x-oc-mtime").and_then(|time| time.split('.').next()?.parse().ok());
         let seconds = given_time.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed());

@@ -15,14 +15,14 @@ use axum::{
 };
 use futures::{StreamExt as _, stream};
 use p2p_node_api::{
-    commands::{CommandContext, peers::PeersRequest, status::StatusRequest, watch::WatchRequest},
+    commands::{CommandContext, peers::PeersRequest, watch::WatchRequest},
     routes::{ApiState, start_command},
 };
 use p2p_node_local::{
     error::Result,
-    identity::scope::LoginScope,
     node::LocalNode,
     report::{PeerLine, ProgressReport, StatusReport},
+    status::JudgedStatus,
 };
 use p2p_protocol::{Key, PeerId, placement::KeyedPeer, ranking::Ranking};
 use serde::Serialize;
@@ -31,7 +31,13 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::{answer::collect_results, limited::sees_line, upload::UploadJobs};
+use super::{
+    answer::collect_results,
+    limited::sees_line,
+    remedies::{AdviceLine, advice_lines},
+    session::Visitor,
+    upload::UploadJobs,
+};
 
 /// Interval between status snapshots.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,6 +54,7 @@ pub(super) fn routes(api: ApiState<LocalNode>, jobs: UploadJobs) -> Router {
 #[derive(Serialize)]
 struct LiveSnapshot {
     status: StatusReport,
+    remedies: Vec<AdviceLine>,
     peers: Vec<PeerLine>,
     /// The storing peers, including this node, with their keyspace position and share, both from 0 to 1.
     ring: Vec<KeyspaceShare>,
@@ -65,8 +72,9 @@ pub struct KeyspaceShare {
 
 async fn live(
     State((api, jobs)): State<(ApiState<LocalNode>, UploadJobs)>,
-    Extension(scope): Extension<LoginScope>,
+    Extension(visitor): Extension<Visitor>,
 ) -> Response {
+    let scope = visitor.scope();
     let call = CommandContext { progress: watch::channel(Default::default()).0, content: None };
     let mut updates = start_command(&api, WatchRequest::default(), call).fuse();
     let (events, mut receiver) = mpsc::channel::<io::Result<Bytes>>(QUEUE_CAPACITY);
@@ -78,7 +86,7 @@ async fn live(
             let event = tokio::select! {
                 () = events.closed() => return,
                 () = api.stop.stopping.cancelled() => return,
-                _ = ticks.tick() => match take_snapshot(&api, &jobs, &mut ring).await {
+                _ = ticks.tick() => match take_snapshot(&api, &visitor, &jobs, &mut ring).await {
                     Ok(snapshot) if scope.sees_all() => event("glance", &snapshot),
                     // Any of its texts may name another folder.
                     Ok(snapshot) => event("level", &snapshot.status.safety.map(|safety| safety.level)),
@@ -108,14 +116,21 @@ pub fn event(name: &str, data: &impl Serialize) -> Bytes {
 
 async fn take_snapshot(
     api: &ApiState<LocalNode>,
+    visitor: &Visitor,
     jobs: &UploadJobs,
     ring: &mut KeyspaceShareCache,
 ) -> Result<LiveSnapshot> {
-    let status = collect_results(api, StatusRequest { check: true }).await?.remove(0);
+    let JudgedStatus { mut status, for_devices, findings } = Box::pin(api.node.status().judged_report()).await;
+    if visitor.login.is_some() {
+        status.safety = Some(for_devices);
+    }
+    let advice = status.safety.as_ref().map_or(&[][..], |safety| &safety.advice);
+    let remedies = advice_lines(advice, &findings, &api.node, visitor.credential);
     let peers = collect_results(api, PeersRequest {}).await?;
     Ok(LiveSnapshot {
         ring: ring.get(api.node.status().storing_peers(), status.replication.factor),
         status,
+        remedies,
         peers,
         uploads: jobs.progress(),
         questions: jobs.questions(),

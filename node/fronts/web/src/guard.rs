@@ -36,7 +36,7 @@ use p2p_node_local::{
     identity::{
         logins::{DeviceLogins, LOGIN_SECONDS},
         scope::LoginScope,
-        web::{DashboardAccess, ReplacedAccess, machine_hosts},
+        web::{DashboardAccess, ReplacedAccess, machine_hosts, password_as_made},
     },
     node::LocalNode,
     report::LoginKind,
@@ -121,6 +121,11 @@ impl DashboardGuard {
             https: None,
             outside: None,
         }
+    }
+
+    /// Guards the page of a machine that has no node yet, and whose token only its user can read.
+    pub(super) fn before_first_start(access: DashboardAccess, address: SocketAddr) -> Self {
+        Self { has_guests: false, ..Self::new(access, ReplacedAccess::new(None), address, DashboardNames::default()) }
     }
 
     pub(super) fn serving(self, node: &LocalNode, has_guests: bool) -> Self {
@@ -304,7 +309,8 @@ fn sent_secret(headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Vec<
         return None;
     }
     let pair = BASE64_STANDARD.decode(value.trim()).ok()?;
-    Some(pair.rsplit(|byte| *byte == b':').next()?.to_vec())
+    let password = pair.rsplit(|byte| *byte == b':').next()?;
+    Some(password_as_made(password).map_or_else(|| password.to_vec(), String::into_bytes))
 }
 
 /// Rejects unauthorised requests and adds security headers to every response.
@@ -393,7 +399,7 @@ async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next
     let cookie = if request.uri().path() == "/" { guard.cookie(request.headers()) } else { None };
     let renewal = cookie.map(|secret| guard.set_cookie(secret, request.headers(), request.extensions()));
     // A lock-out ends the token that has asked for it. That takes the recovery code, and its answer has no secret.
-    let outlasts_token = request.uri().path() == "/api/v1/network/rotate";
+    let outlasts_token = matches!(request.uri().path(), "/api/v1/network/rotate" | "/api/v1/remedy");
     let token_changes = (visitor.login.is_none() && !outlasts_token).then(|| replaced.clone());
     let revoked = async move {
         match (visitor.login, &guard.logins) {

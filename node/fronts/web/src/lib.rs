@@ -17,6 +17,8 @@ mod entry;
 #[doc(hidden)]
 pub mod events;
 mod file_parts;
+pub mod first_network;
+mod first_run;
 mod folders;
 #[doc(hidden)]
 pub mod gateway;
@@ -36,6 +38,8 @@ mod photos;
 #[doc(hidden)]
 pub mod preview_cache;
 mod qr_code;
+#[doc(hidden)]
+pub mod remedies;
 pub mod rights;
 mod session;
 mod settings;
@@ -131,6 +135,7 @@ pub fn router(
     machine: MachineInfo,
     stop: &ServerShutdown,
 ) -> Router {
+    node.serve_dashboard_at(address);
     let proxied = names.origins.clone();
     let certificate = node.https().cloned();
     let apps = Arc::new(NextcloudState::new(&node));
@@ -143,7 +148,9 @@ pub fn router(
         .route("/health/ready", get(async move || readiness(&probed.status().disk())))
         .route("/login", get(login::follow_link))
         .with_state(guard.clone())
-        .merge(page::routes())
+        .merge(page::routes(page::DASHBOARD))
+        .merge(first_run::routes(api.node.clone()))
+        .merge(remedies::routes(api.clone()))
         .merge(p2p_node_dav::routes(api.clone(), apps.clone()))
         .merge(nextcloud::routes(api.node.clone(), guard.clone(), apps))
         .merge(https::routes(certificate.clone()))

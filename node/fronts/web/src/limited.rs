@@ -27,7 +27,7 @@ use p2p_node_api::{
         share::{ShareRequest, ShareStopRequest},
         watch::WatchRequest,
     },
-    http::commands::{read_command, run_command, stream_response},
+    http::commands::{read_command, read_ls, run_command, stream_response},
     routes::{ApiState, start_command},
 };
 use p2p_node_fs::Fs;
@@ -143,8 +143,16 @@ impl LimitedLogin {
             "find" => self.find(read_command(request).await?).await,
             "conflicts" => self.conflicts(read_command(request).await?).await,
             "ls-removed" => self.trash(read_command(request).await?).await,
-            "ls" => self.catalogue::<LsRequest>(request, |line| (&line.name, &line.cid)).await,
-            "watch" => self.catalogue::<WatchRequest>(request, |line| (&line.name, &line.cid)).await,
+            "ls" => match read_ls(request).await? {
+                Some(inside) => {
+                    self.check(vec![&inside.reference]).await?;
+                    Ok(run_command(self.api, inside).await)
+                }
+                None => self.catalogue(LsRequest {}, |line| (&line.name, &line.cid)).await,
+            },
+            "watch" => {
+                self.catalogue::<WatchRequest>(read_command(request).await?, |line| (&line.name, &line.cid)).await
+            }
             "shares" => Ok(lines(self.links().await)),
             "share-stop" => self.stop_link(read_command(request).await?).await,
             _ => Err(self.scope.refusal()),
@@ -203,11 +211,11 @@ impl LimitedLogin {
 
     async fn catalogue<V: ApiCommand>(
         self,
-        request: Request,
+        command: V,
         name_and_cid: fn(&V::Answer) -> (&String, &String),
     ) -> Result<Response> {
         let api = self.api.clone();
-        let seen = self.list::<V>(read_command(request).await?).try_filter(move |line| {
+        let seen = self.list(command).try_filter(move |line| {
             let (name, cid) = name_and_cid(line);
             ready(sees_line(&self.scope, self.fs(), name, cid))
         });

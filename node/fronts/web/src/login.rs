@@ -80,7 +80,7 @@ pub(super) fn logged_out() -> Response {
     let advice = "<p>Ask the person who looks after these files to open their dashboard, and to choose <b>Machines</b>, \
          <b>Log in a phone</b>. Then point this device's camera at the code.</p>\
          <p><a class=\"button primary\" href=\"/\">Try again</a></p>\
-         <p class=muted>On the machine itself, <code>p2p-node web --open</code> logs you in.</p>";
+         <p class=muted>On the machine itself, open p2p-node from the menu, or run <code>p2p-node open</code>.</p>";
     ([(header::WWW_AUTHENTICATE, "Bearer")], page(StatusCode::UNAUTHORIZED, "You are not logged in", advice))
         .into_response()
 }

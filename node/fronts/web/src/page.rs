@@ -14,7 +14,8 @@ use super::guard::POLICY;
 
 /// The name and the content of each file.
 pub const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/page_files.rs"));
-const HTML: &str = include_str!("page/index.html");
+pub const DASHBOARD: &str = include_str!("page/index.html");
+pub(crate) const FIRST_NETWORK: &str = include_str!("page/first-network.html");
 pub const ICON: &str = include_str!("page/icon.svg");
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
@@ -24,10 +25,10 @@ pub(super) fn is_file(route: &str) -> bool {
     (folder.is_empty() || folder.starts_with("/scripts/")) && FILES.iter().any(|(name, _)| *name == file)
 }
 
-/// Returns the page and its content security policy. Its style sheets and icon are inlined, which saves a fifth of the
+/// Returns a page and its content security policy. Its style sheets and icon are inlined, which saves a fifth of the
 /// time to first paint, and its scripts are those in the folder `scripts`.
-pub fn html(scripts: &str) -> (String, String) {
-    let mut page = HTML.replace("<img src=\"/icon.svg\" alt=\"\">", ICON);
+pub fn html(source: &str, scripts: &str) -> (String, String) {
+    let mut page = source.replace("<img src=\"/icon.svg\" alt=\"\">", ICON);
     let mut styles = "style-src 'self'".to_owned();
     for (name, content) in FILES {
         if name.ends_with(".css") {
@@ -43,12 +44,12 @@ pub fn html(scripts: &str) -> (String, String) {
     (page, POLICY.replace("style-src 'self'", &styles))
 }
 
-pub(super) fn routes() -> Router {
+pub(super) fn routes(source: &str) -> Router {
     // The folder changes with any file, so that a browser need not ask again for each of the many modules.
     let mut hasher = blake3::Hasher::new();
     FILES.iter().for_each(|(_, content)| _ = hasher.update(content));
     let scripts = format!("/scripts/{}", &hasher.finalize().to_hex()[..16]);
-    let (page, policy) = html(&scripts);
+    let (page, policy) = html(source, &scripts);
     let mut router = Router::new().route("/", static_route("text/html; charset=utf-8", page.into(), Some(policy)));
     for &(name, content) in FILES {
         let kind = match name.rsplit('.').next() {

@@ -5,6 +5,7 @@
 
 mod prepare;
 mod scan;
+mod selection;
 
 use std::{
     cmp::Reverse,
@@ -53,11 +54,15 @@ struct PhotosQuery {
     limit: usize,
     /// The reference of a photo whose position is wanted.
     find: Option<String>,
+    search: String,
+    month_names: String,
+    /// Whether equal files are one entry.
+    distinct: bool,
 }
 
 impl Default for PhotosQuery {
     fn default() -> Self {
-        Self { offset: 0, limit: 200, find: None }
+        Self { offset: 0, limit: 200, find: None, search: String::new(), month_names: String::new(), distinct: false }
     }
 }
 
@@ -100,6 +105,12 @@ struct PhotoSource {
     albums: Vec<Arc<Album>>,
 }
 
+impl PhotoSource {
+    fn name(&self) -> &str {
+        self.version.name.as_ref().unwrap_or(&self.version.label)
+    }
+}
+
 struct PlacedPhoto<'a> {
     source: &'a PhotoSource,
     album: &'a Album,
@@ -120,7 +131,7 @@ impl<'a> PlacedPhoto<'a> {
         let version = &self.source.version;
         PhotoLine {
             reference: self.reference(),
-            path: self.path_from(version.name.as_ref().unwrap_or(&version.label)),
+            path: self.path_from(self.source.name()),
             publisher: version.publisher.to_string(),
             cid: &self.photo.cid,
             size: self.photo.size,
@@ -229,7 +240,12 @@ impl PhotoLibrary {
             incomplete |= found.has_gaps;
             source.albums.clone_from(&found.albums);
         }
-        let all = newest_first(&sources);
+        let mut all = newest_first(&sources);
+        // The search comes first, so that a photo is found by any of its folders.
+        selection::keep_matches(&mut all, &asked.search, &asked.month_names);
+        if asked.distinct {
+            selection::keep_distinct(&mut all);
+        }
         let position = |sought: String| {
             all.iter().position(|placed| sought.ends_with(&placed.photo.name) && placed.reference() == sought)
         };

@@ -149,6 +149,8 @@ const GRANTS: &[Grant] = &[
         ],
     },
     Grant { to: WRITERS, routes: &["/api/v1/drill", "/api/v1/test-alert"] },
+    // Each remedy needs the rights of its commands too (`RemedyStep::credentials`).
+    Grant { to: WRITERS, routes: &["/api/v1/remedy"] },
     // A phone ends only its own login.
     Grant { to: BROWSERS, routes: &["/api/v1/login-end", "/api/v1/logins", "/api/v1/session"] },
     // These destroy copies or history, silence alerts, or reveal secrets that would outlast a phone's login.
@@ -187,6 +189,11 @@ const GRANTS: &[Grant] = &[
     Grant {
         to: &[LocalToken],
         routes: &["/api/v1/folder-pause", "/api/v1/folder-start", "/api/v1/folder-stop", "/api/v1/local-folders"],
+    },
+    // These choose the machine's network, and show its recovery code.
+    Grant {
+        to: &[LocalToken],
+        routes: &["/api/v1/first-network", "/api/v1/first-run", "/api/v1/first-run/finish", "/api/v1/first-run/join"],
     },
 ];
 

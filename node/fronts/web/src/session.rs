@@ -69,9 +69,11 @@ pub(crate) fn routes(api: ApiState<LocalNode>) -> Router {
         .with_state(api)
 }
 
-async fn describe(Extension(visitor): Extension<Visitor>) -> Response {
+async fn describe(State(api): State<ApiState<LocalNode>>, Extension(visitor): Extension<Visitor>) -> Response {
+    let is_local = visitor.credential == Credential::LocalToken;
     lines([serde_json::json!({
-        "local": visitor.credential == Credential::LocalToken,
+        "local": is_local,
+        "first_run": is_local && api.node.first_run().is_some(),
         "on_machine": matches!(visitor.credential, Credential::LocalToken | Credential::GroupToken),
         "owner": visitor.login.is_none(),
         "login": visitor.login,

@@ -280,7 +280,7 @@ impl Volume {
         let is_command = matches!(source, EditSource::Command(_));
         let changes = if is_command || !is_fresh { Some(diff(&nodes, tree.root(), root).await?) } else { None };
         if is_command {
-            fs.keep_before_deletion(&tree, &deleted(changes.as_deref().unwrap_or_default())).await?;
+            fs.past().keep_before_deletion(&tree, &deleted(changes.as_deref().unwrap_or_default())).await?;
         }
         let publication = self.publish_edit(publisher, &tree.head, new, changes).await?;
         if is_late && let Some(late) = &mut publisher.late {

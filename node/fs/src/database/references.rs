@@ -29,7 +29,7 @@ impl Fs {
     #[boxed]
     pub async fn database_logs(&self, reference: &str) -> Result<Option<ReferencedLogs>, ReadError> {
         let inspect = &self.deps.inspect;
-        let reference = self.with_fixed_version(&self.readable_reference(reference).await);
+        let reference = self.with_fixed_version(&self.past().readable_reference(reference).await);
         let (path, key) = split_key(&reference);
         if !matches!(inspect.reference_form(path), Ok(ContentPathForm::Inside)) {
             return Ok(None);

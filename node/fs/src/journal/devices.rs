@@ -67,6 +67,6 @@ impl Fs {
                 }
             }
         }
-        self.keep_before_deletion(tree, &replaced).await
+        self.past().keep_before_deletion(tree, &replaced).await
     }
 }

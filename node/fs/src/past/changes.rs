@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::CONCURRENT_VERSIONS;
 use crate::{
-    Fs, FsError, Result,
+    FsError, Past, Result,
     tree::{DraftNodes, TreeComparer, TreePath, roots, take_moves},
 };
 
@@ -69,7 +69,7 @@ async fn file_changes(comparer: &mut TreeComparer<'_, FetchJob>, starts: Vec<Pat
     Ok(changes)
 }
 
-impl Fs {
+impl Past<'_> {
     /// Compares two references. Without `new`, `old` is compared with the same path in the current version of its name.
     /// One of the two paths need not exist. Returns the name of what was compared, and the changes. Cancel-safe.
     ///
@@ -78,7 +78,7 @@ impl Fs {
     #[boxed]
     pub async fn diff(&self, old: &str, new: Option<String>) -> Result<(String, Vec<FileChange>)> {
         let new = match new {
-            Some(new) => match (self.find_version(old), self.find_version(&new)) {
+            Some(new) => match (self.fs.find_version(old), self.fs.find_version(&new)) {
                 // A path also applies to another version of the same name.
                 (Ok((before, path)), Ok((after, own))) if own.is_empty() && before.subject() == after.subject() => {
                     crate::tree::join_path(&new, &path)
@@ -91,11 +91,11 @@ impl Fs {
                     why => why,
                 })?;
                 let current = versions.first().ok_or_else(|| FsError::NotFound(old.to_owned()))?;
-                crate::tree::join_path(&self.exact_reference(current), &path)
+                crate::tree::join_path(&self.fs.exact_reference(current), &path)
             }
         };
         let is_absent = |why: &ReadError| matches!(why, ReadError::NoEntry { .. } | ReadError::InFile { .. });
-        let (before, after) = match (self.resolve(old, false).await, self.resolve(&new, false).await) {
+        let (before, after) = match (self.fs.resolve(old, false).await, self.fs.resolve(&new, false).await) {
             (Ok(before), Ok(after)) => (Some(before), Some(after)),
             (Err(why), Ok(after)) if is_absent(&why) => (None, Some(after)),
             (Ok(before), Err(why)) if is_absent(&why) => (Some(before), None),
@@ -132,12 +132,12 @@ impl Fs {
     }
 
     async fn count_between(&self, old: &Publication, new: &Publication) -> Result<Option<ChangeCounts>> {
-        let (old, new) = (self.open_version(old.clone())?, self.open_version(new.clone())?);
+        let (old, new) = (self.fs.open_version(old.clone())?, self.fs.open_version(new.clone())?);
         // With another key every file has another address.
         if !new.head.is_content() || old.content_key() != new.content_key() {
             return Ok(None);
         }
-        let (before, after) = (self.nodes(&old), self.nodes(&new));
+        let (before, after) = (self.fs.nodes(&old), self.fs.nodes(&new));
         let (mut comparer, mut counts) = (TreeComparer::new(&before, &after), ChangeCounts::default());
         comparer.budget = MAX_COUNTING_READS;
         for change in file_changes(&mut comparer, roots(old.root(), new.root())).await? {

@@ -5,14 +5,13 @@ use std::collections::{HashMap, HashSet};
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    catalogue::{Publication, Timeline, WriterKind},
+    catalogue::{Publication, Timeline},
     dag::{ChildLink, DiffDepth, PathChange},
 };
 
 use super::short_id;
 use crate::{
-    Fs, Result,
-    retention::is_timed,
+    Past, Result,
     tree::{TreeComparer, TreePath, roots, take_moves},
 };
 
@@ -20,41 +19,12 @@ use crate::{
 /// Deletions with a longer pause between them are separate acts.
 const MAX_PAUSE_MILLISECONDS: u64 = 60_000;
 
-/// How the names of editors' lock and temporary files begin and end.
-const SCRATCH_NAMES: [(&str, &str); 12] = [
-    ("~$", ""),
-    (".~lock.", "#"),
-    (".#", ""),
-    ("#", "#"),
-    (".", ".swp"),
-    (".", ".swo"),
-    (".", ".swx"),
-    (".", ".kate-swp"),
-    (".goutputstream-", ""),
-    ("", "___jb_tmp___"),
-    ("", ".tmp"),
-    ("", "~"),
-];
-
 /// A file or a whole folder that a version lacks.
 pub(super) struct Deletion {
     pub(super) path: TreePath,
     pub(super) link: ChildLink,
     /// The files in it that have not just moved.
     pub(super) files: u64,
-}
-
-/// Returns whether the trash leaves out a deleted entry, because programs make and delete such ones all day.
-pub(crate) fn is_scratch(path: &[String], is_directory: bool) -> bool {
-    let Some((name, above)) = path.split_last() else { return false };
-    let is_temporary = SCRATCH_NAMES.iter().any(|(start, end)| name.starts_with(start) && name.ends_with(end));
-    above.iter().any(|folder| folder == ".git") || is_temporary && !is_directory
-}
-
-/// Returns whether the trash keeps what `version` deletes. restic's `prune` and an add with `--keep` mean to free it.
-pub(super) fn deletes_into_trash(version: &Publication) -> bool {
-    let has_count = version.terms().policy.keep.is_some_and(|keep| keep > 0);
-    version.writer_kind() != Some(WriterKind::Restic) && (is_timed(version) || !has_count)
 }
 
 /// Takes out of the topmost `changes` what has only moved: also a file that is now in a new folder, or has replaced
@@ -84,13 +54,13 @@ pub(super) async fn leave_out_moves(comparer: &mut TreeComparer<'_, FetchJob>, c
     });
 }
 
-impl Fs {
+impl Past<'_> {
     /// Returns what `new` lacks of `old`, sorted by path.
     #[boxed]
     pub(super) async fn deletions(&self, old: &Publication, new: &Publication) -> Result<Vec<Deletion>> {
-        let old = self.open_version(old.clone())?;
-        let new = self.open_version(new.clone())?;
-        let [before, after] = [&old, &new].map(|tree| self.nodes(tree));
+        let old = self.fs.open_version(old.clone())?;
+        let new = self.fs.open_version(new.clone())?;
+        let [before, after] = [&old, &new].map(|tree| self.fs.nodes(tree));
         let mut comparer = TreeComparer::new(&before, &after);
         let mut changes = comparer.list(roots(old.root(), new.root()), DiffDepth::Topmost).await?;
         if changes.first().is_some_and(|change| change.path.is_empty()) {
@@ -161,10 +131,10 @@ impl Fs {
     /// Returns whether `new` lacks something of the folder `path` in `old`, and has changed nothing else in it.
     #[boxed]
     async fn only_deletes(&self, old: &Publication, new: &Publication, path: &[String]) -> Result<bool> {
-        let before = self.view_of(old)?;
-        let after = self.view_of(new)?;
+        let before = self.fs.view_of(old)?;
+        let after = self.fs.view_of(new)?;
         let start = PathChange { path: path.to_vec(), old: before.link(path).await?, new: after.link(path).await? };
-        let [old_nodes, new_nodes] = [&before, &after].map(|view| self.nodes(view.tree()));
+        let [old_nodes, new_nodes] = [&before, &after].map(|view| self.fs.nodes(view.tree()));
         let changes = TreeComparer::new(&old_nodes, &new_nodes).list(vec![start], DiffDepth::Topmost).await?;
         Ok(!changes.is_empty() && changes.iter().all(|change| change.new.is_none()))
     }

@@ -22,7 +22,7 @@ use p2p_node_util::{
 use p2p_protocol::catalogue::{EntrySubject, Lineage, Publication};
 use serde::{Deserialize, Serialize};
 
-use crate::{Fs, FsNotice, Result, records::KeyedByName as _};
+use crate::{Fs, FsNotice, Past, Result, records::KeyedByName as _};
 
 const DROPPED: RecordTable<DropRecord> = RecordTable::json(RecordKind::Dropped).decoded_by(|_, value| {
     let record: DropRecord = serde_json::from_slice(value).ok()?;
@@ -72,7 +72,7 @@ impl Worker for DropWatcher {
     async fn round(&mut self) -> RoundOutcome {
         let mut worst = WorstSetback::default();
         for name in Vec::from_iter(self.unlisted.keys().cloned()) {
-            let listed = self.fs.note_foreign_drop(&name, &self.unlisted[&name]).await;
+            let listed = self.fs.past().note_foreign_drop(&name, &self.unlisted[&name]).await;
             if listed.is_ok() {
                 self.unlisted.remove(&name);
             }
@@ -89,11 +89,11 @@ impl Worker for DropWatcher {
     }
 }
 
-impl Fs {
+impl Past<'_> {
     /// Runs a user's `command`, which drops versions of `name`. What goes is listed here and announced to the other
     /// machines, also if the command fails halfway. The caller holds the name's lock.
     pub(crate) async fn with_way_back<T>(&self, name: &str, command: impl Future<Output = Result<T>>) -> Result<T> {
-        let before = self.deps.catalogue.kept_for(name);
+        let before = self.fs.deps.catalogue.kept_for(name);
         let outcome = command.await;
         // The command may be what empties a full disk.
         if let Err(error) = self.note_own_drop(name, before).await {
@@ -104,16 +104,16 @@ impl Fs {
 
     #[boxed]
     async fn note_own_drop(&self, name: &str, mut dropped: Vec<Publication>) -> Result<()> {
-        let catalogue = &self.deps.catalogue;
+        let catalogue = &self.fs.deps.catalogue;
         let staying: BTreeSet<_> = catalogue.kept_for(name).iter().map(Publication::version_key).collect();
         dropped.retain(|old| !staying.contains(&old.version_key()));
         // Another machine may have thinned its own meanwhile.
-        dropped.retain(|old| old.publisher == self.local() || catalogue.is_excluded(&old.publisher));
+        dropped.retain(|old| old.publisher == self.fs.local() || catalogue.is_excluded(&old.publisher));
         if dropped.is_empty() {
             return Ok(());
         }
         let listed = self.list_as_dropped(name, &dropped).await;
-        if self.shares_names() && self.has_snapshots().await {
+        if self.fs.shares_names() && self.fs.has_snapshots().await {
             catalogue.announce_drop(name, &dropped).await?;
         }
         Ok(listed?)
@@ -125,7 +125,7 @@ impl Fs {
         subject: &EntrySubject,
         chosen: &(dyn Fn(&Publication) -> bool + Sync),
     ) -> Result<()> {
-        let Some(archive) = &self.deps.archive else { return Ok(()) };
+        let Some(archive) = &self.fs.deps.archive else { return Ok(()) };
         if let EntrySubject::Name(name) = subject {
             let held = archive.held(Some(name))?.into_iter().map(|held| held.publication);
             if let Err(error) = self.list_as_dropped(name, &Vec::from_iter(held.filter(chosen))).await {
@@ -137,25 +137,28 @@ impl Fs {
 
     /// Returns what an archive holds of one name or of all content.
     pub(crate) fn held(&self, name: Option<&str>) -> Result<Vec<HeldVersion>> {
-        Ok(self.deps.archive.as_ref().map(|archive| archive.held(name)).transpose()?.unwrap_or_default())
+        Ok(self.fs.deps.archive.as_ref().map(|archive| archive.held(name)).transpose()?.unwrap_or_default())
     }
 
     /// Lists and reports what the users of other machines drop, until the node stops.
     pub(crate) fn watch_drops(&self) {
-        self.deps.tasks.drive(WorkerPlan::new("drops"), DropWatcher { fs: self.clone(), unlisted: BTreeMap::new() });
+        self.fs
+            .deps
+            .tasks
+            .drive(WorkerPlan::new("drops"), DropWatcher { fs: self.fs.clone(), unlisted: BTreeMap::new() });
     }
 
     async fn note_foreign_drop(&self, name: &str, dropped: &[Publication]) -> Result<(), StoreError> {
         self.list_as_dropped(name, dropped).await?;
         for publisher in dropped.iter().map(|old| old.publisher).collect::<BTreeSet<_>>() {
-            let machine = self.machine_name(&publisher);
-            self.notice_board().give(FsNotice::Dropped { name: name.to_owned(), machine }).await?;
+            let machine = self.fs.machine_name(&publisher);
+            self.fs.notice_board().give(FsNotice::Dropped { name: name.to_owned(), machine }).await?;
         }
         Ok(())
     }
 
     async fn list_as_dropped(&self, name: &str, dropped: &[Publication]) -> Result<(), StoreError> {
-        let since = self.now();
+        let since = self.fs.now();
         let dropped_milliseconds = now_milliseconds();
         let mut changes = Vec::new();
         // What was signed can be encoded.
@@ -164,26 +167,26 @@ impl Fs {
             let record = DropRecord { name: name.to_owned(), since, dropped_milliseconds, publication };
             changes.push((key, Some(DROPPED.encode(&record))));
         }
-        self.deps.store.change_records(changes).await
+        self.fs.deps.store.change_records(changes).await
     }
 
     /// Returns the seconds that are left of a record's grace period.
     fn grace_left(&self, record: &DropRecord) -> Option<u64> {
-        self.deps.grace_period.as_secs().checked_sub(self.now().saturating_sub(record.since))
+        self.fs.deps.grace_period.as_secs().checked_sub(self.fs.now().saturating_sub(record.since))
     }
 
     /// Removes the records whose grace period is over.
     pub(crate) async fn expire_dropped(&self) -> Result<(), StoreError> {
         let mut changes = Vec::new();
-        for (key, record) in DROPPED.readable_of(&self.deps.store, None)? {
+        for (key, record) in DROPPED.readable_of(&self.fs.deps.store, None)? {
             if self.grace_left(&record).is_none() {
                 changes.push((key, None));
-            } else if record.since > self.now() {
+            } else if record.since > self.fs.now() {
                 // The clock goes back if the index is rebuilt.
-                changes.push((key, Some(DROPPED.encode(&DropRecord { since: self.now(), ..record }))));
+                changes.push((key, Some(DROPPED.encode(&DropRecord { since: self.fs.now(), ..record }))));
             }
         }
-        if changes.is_empty() { Ok(()) } else { self.deps.store.change_records(changes).await }
+        if changes.is_empty() { Ok(()) } else { self.fs.deps.store.change_records(changes).await }
     }
 
     /// Returns the listed publications of one name or of all, by name.
@@ -198,7 +201,7 @@ impl Fs {
                 until_milliseconds: now_milliseconds().saturating_add(left.as_secs().saturating_mul(1000)),
             });
         }
-        for (_, record) in DROPPED.readable_of(&self.deps.store, name)? {
+        for (_, record) in DROPPED.readable_of(&self.fs.deps.store, name)? {
             if let Some(left) = self.grace_left(&record)
                 && let Ok(version) = Publication::from_unsigned_bytes(&record.publication)
             {
@@ -228,7 +231,7 @@ impl Fs {
         let mut found = Vec::new();
         for listed in self.all_dropped(name)?.chunk_by(|a, b| a.version.name == b.version.name) {
             // A snapshot can outlast its version, and the reverse.
-            let kept = self.deps.catalogue.kept_for(listed[0].version.name.as_deref().unwrap_or_default());
+            let kept = self.fs.deps.catalogue.kept_for(listed[0].version.name.as_deref().unwrap_or_default());
             let mut seen: HashSet<_> = kept.iter().map(|kept| (number(kept), kept.root)).collect();
             found.extend(listed.iter().filter(|of| seen.insert((of.version.version, of.version.root))).cloned());
         }
@@ -241,7 +244,7 @@ impl Fs {
         for (name, mut listed) in self.load_dropped(name)? {
             listed.sort_by_key(|of| (Reverse(number(&of.version)), of.version.lineage.snapshot_of));
             listed.retain(|of| number(&of.version) > 0);
-            let shared = self.writable(&name);
+            let shared = self.fs.writable(&name);
             for dropped in listed {
                 let old = dropped.version;
                 let own_line = if old.lineage.snapshot_of.is_none() { shared.timeline_of(&old) } else { None };
@@ -260,12 +263,12 @@ impl Fs {
 
     /// Returns the dropped version in `NAME@VERSION/path`, and the path, which may be empty.
     pub(crate) fn find_dropped(&self, reference: &str) -> Result<Option<(Publication, Vec<String>)>> {
-        let Some(asked) = self.deps.inspect.numbered_path(reference) else { return Ok(None) };
+        let Some(asked) = self.fs.deps.inspect.numbered_path(reference) else { return Ok(None) };
         let mut found: Vec<_> = self.all_dropped(Some(&asked.name))?.into_iter().map(|of| of.version).collect();
         found.retain(|old| old.version == asked.version && asked.machine.is_none_or(|peer| old.publisher == peer));
         found.dedup_by_key(|old| old.root);
         if found.len() > 1 {
-            let choices = found.iter().map(|old| self.exact_reference(old)).collect();
+            let choices = found.iter().map(|old| self.fs.exact_reference(old)).collect();
             return Err(ReadError::Ambiguous { name: asked.name, choices }.into());
         }
         Ok(found.pop().map(|version| (version, asked.path)))
@@ -273,24 +276,24 @@ impl Fs {
 
     /// Returns how many versions this machine would drop at once if the name of `current` were removed past the trash.
     pub fn count_dropped_by_removal(&self, current: &Publication) -> u64 {
-        let Some(name) = &current.name else { return u64::from(current.publisher == self.local()) };
-        let catalogue = &self.deps.catalogue;
-        let goes = |old: &&Publication| old.publisher == self.local() || catalogue.is_excluded(&old.publisher);
+        let Some(name) = &current.name else { return u64::from(current.publisher == self.fs.local()) };
+        let catalogue = &self.fs.deps.catalogue;
+        let goes = |old: &&Publication| old.publisher == self.fs.local() || catalogue.is_excluded(&old.publisher);
         let held = self.held(Some(name)).unwrap_or_default();
         count_versions(catalogue.kept_for(name).iter().filter(goes).chain(held.iter().map(|held| &held.publication)))
     }
 
     /// Returns how many versions an add under `name` would drop by changing their count to `keep`.
     pub fn count_dropped_by_keep(&self, name: &str, keep: u64) -> u64 {
-        let name = self.published_form(name);
-        let shared = self.writable(&name);
-        let Some(line) = shared.timeline_by(&self.local()) else { return 0 };
+        let name = self.fs.published_form(name);
+        let shared = self.fs.writable(&name);
+        let Some(line) = shared.timeline_by(&self.fs.local()) else { return 0 };
         if keep == 0 || self.policy_of(line).keep == Some(keep) {
             return 0;
         }
         let staying = line.versions().iter().filter(|old| old.is_content()).zip(1..keep);
         let lowest = staying.last().map_or(u64::MAX, |(old, _)| old.version);
-        let goes = |old: &&Publication| old.publisher == self.local() && number(old) < lowest;
-        count_versions(self.deps.catalogue.kept_for(&name).iter().filter(goes))
+        let goes = |old: &&Publication| old.publisher == self.fs.local() && number(old) < lowest;
+        count_versions(self.fs.deps.catalogue.kept_for(&name).iter().filter(goes))
     }
 }

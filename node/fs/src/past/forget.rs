@@ -7,8 +7,11 @@ use p2p_node_content::inspect::{ContentPathForm, ReadError};
 use p2p_node_util::boxed;
 use p2p_protocol::{PeerId, catalogue::Publication};
 
-use super::{trash_tree::BatchName, usage::ChunkTally};
-use crate::{CopyWait, Fs, FsError, Receipt, Result};
+use super::{
+    rules::{batches::BatchName, forgetting::ForgetBounds},
+    usage::ChunkTally,
+};
+use crate::{CopyWait, FsError, Past, Receipt, Result};
 
 /// Whether `forget` changes anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +39,7 @@ pub struct Forgotten {
     pub receipt: Option<Receipt>,
 }
 
-impl Fs {
+impl Past<'_> {
     /// Drops the versions and snapshots of a name that were made before the Unix time `milliseconds`, and the paths
     /// that were deleted before it. Heads stay.
     ///
@@ -44,7 +47,7 @@ impl Fs {
     /// Fails if the reference is no whole name that this machine may change, or if a machine's program is too old.
     #[boxed]
     pub async fn forget(&self, reference: &str, milliseconds: u64, mode: ForgetMode) -> Result<Forgotten> {
-        self.refresh(&[reference.to_owned()]).await;
+        self.fs.refresh(&[reference.to_owned()]).await;
         let (asked, path, _) = self.find_past(reference).await.map_err(|why| match why {
             FsError::Read(ReadError::FreshRoot(cid)) => FsError::Unnamed(cid),
             why => why,
@@ -53,37 +56,37 @@ impl Fs {
         if !path.is_empty() {
             return Err(ReadError::PathNotAllowed(reference.to_owned()).into());
         }
-        if !matches!(self.deps.inspect.reference_form(reference), Ok(ContentPathForm::Name(_, text)) if text == name) {
+        if !matches!(self.fs.deps.inspect.reference_form(reference), Ok(ContentPathForm::Name(_, text)) if text == name)
+        {
             return Err(FsError::ForgetsOneVersion(reference.to_owned()));
         }
-        if !self.may_change(&asked) {
-            self.check_claim(&asked, None)?;
+        if !self.fs.may_change(&asked) {
+            self.fs.check_claim(&asked, None)?;
         }
-        if !self.has_snapshots().await {
+        if !self.fs.has_snapshots().await {
             return Err(FsError::NotUpgraded(name));
         }
-        let (catalogue, volume) = (&self.deps.catalogue, self.volume(&name));
+        let (catalogue, volume) = (&self.fs.deps.catalogue, self.fs.volume(&name));
         let publisher = volume.publisher.lock().await;
         let shared = catalogue.writable(&name);
         let line = shared.timeline_of(&asked).filter(|line| line.is_active()).ok_or(FsError::Changed(name.clone()))?;
         let (periodic, deletions) = catalogue.snapshots_by_purpose(line);
         let versions = [line.versions(), &periodic].concat();
 
-        // Numbers bound the request, so that no clock decides it again. A path was deleted by the version after its last.
-        let later = versions.iter().filter(|version| version.time_milliseconds >= milliseconds);
-        let first_later = later.map(|version| version.version).fold(line.versions()[0].version + 1, u64::min);
-        let mut below = line.heads().map(|head| head.version).fold(first_later, u64::min);
-        let earlier = versions.iter().filter(|version| version.is_content() && version.version < below);
+        let dated = versions.iter().map(|version| (version.version, version.time_milliseconds));
+        let lowest_head = line.heads().map(|head| head.version).min().unwrap_or(u64::MAX);
+        let mut bounds = ForgetBounds::before(milliseconds, dated, line.versions()[0].version, lowest_head);
+        let earlier = versions.iter().filter(|version| version.is_content() && version.version < bounds.below);
         if mode == ForgetMode::Drop
             && let Some(last) = earlier.map(|version| version.version).max()
             && let Err(error) = self.keep_deleted_since(line, milliseconds).await
-            && !self.is_lost(&error)
+            && !self.fs.is_lost(&error)
         {
             // That version has all that was deleted since. The others go, because this is how a full store gets room.
             tracing::warn!(%error, "cannot put the deleted files of {name} into the trash, so version {last} stays");
-            below = last;
+            bounds = bounds.sparing(last);
         }
-        let deleted_below = below.min(first_later.saturating_sub(1));
+        let ForgetBounds { below, deleted_below } = bounds;
         let (mut dropped, mut staying): (Vec<_>, Vec<_>) =
             versions.into_iter().filter(Publication::is_content).partition(|version| version.version < below);
         let (gone, kept): (Vec<_>, Vec<_>) = deletions.into_iter().partition(|version| version.version < deleted_below);
@@ -91,7 +94,7 @@ impl Fs {
         staying.extend(kept);
 
         let others: BTreeSet<_> =
-            dropped.iter().map(|version| version.publisher).filter(|peer| *peer != self.local()).collect();
+            dropped.iter().map(|version| version.publisher).filter(|peer| *peer != self.fs.local()).collect();
         let is_head = |old: &Publication| line.heads().any(|head| head.version_key() == old.version_key());
         let is_released = |old: &Publication| old.time_milliseconds < milliseconds && !is_head(old);
         let held = self.held(Some(&name))?.into_iter().filter_map(HeldVersion::into_version);
@@ -117,23 +120,24 @@ impl Fs {
 
         // The grace period keeps the lists of chunks for now.
         let mut tally = ChunkTally::default();
-        tally.add_versions(self, &staying).await;
+        tally.add_versions(self.fs, &staying).await;
         let mut emptied = Vec::new();
         for tree in trash_trees {
             // What cannot be read is not counted.
-            if tree.publisher != self.local() {
-                tally.add_versions(self, &[tree]).await;
+            if tree.publisher != self.fs.local() {
+                tally.add_versions(self.fs, &[tree]).await;
             } else if self.tally_deleted_since(&tree, milliseconds, &mut tally).await.unwrap_or(false) {
                 emptied.push(tree);
             }
         }
-        let bytes = tally.add_versions(self, &dropped).await + tally.add_versions(self, &emptied).await;
+        let bytes = tally.add_versions(self.fs, &dropped).await + tally.add_versions(self.fs, &emptied).await;
         let numbers: BTreeSet<_> = dropped.iter().map(|version| version.version).collect();
         let versions =
             numbers.iter().filter(|number| staying.iter().all(|other| other.version != **number)).count() as u64;
-        let delay = self.deps.grace_period + if others.is_empty() { Duration::ZERO } else { self.deps.trash_period };
+        let delay =
+            self.fs.deps.grace_period + if others.is_empty() { Duration::ZERO } else { self.fs.deps.trash_period };
         let receipt = match request {
-            Some(request) => Some(self.confirm(Receipt::of(request), CopyWait::default()).await),
+            Some(request) => Some(self.fs.confirm(Receipt::of(request), CopyWait::default()).await),
             None => None,
         };
         Ok(Forgotten { name, versions, bytes, delay, others, receipt })
@@ -146,7 +150,7 @@ impl Fs {
             if batch.name.removed_milliseconds < milliseconds {
                 has_earlier = true;
             } else if let Some(link) = batch.view.link(&batch.name.locate(&[])).await? {
-                tally.add_links(&self.nodes(batch.view.tree()), vec![link]).await?;
+                tally.add_links(&self.fs.nodes(batch.view.tree()), vec![link]).await?;
             }
         }
         Ok(has_earlier)

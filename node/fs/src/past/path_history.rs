@@ -9,7 +9,7 @@ use p2p_protocol::{
 
 use super::{CONCURRENT_VERSIONS, FileChangeKind, trash_tree::TrashBatch};
 use crate::{
-    Fs, FsEntry, FsError, Result,
+    FsEntry, FsError, Past, Result,
     database::DatabaseLogs,
     tree::{TreePath, join_path},
 };
@@ -35,7 +35,7 @@ struct PathState {
     batch: Option<TrashBatch>,
 }
 
-impl Fs {
+impl Past<'_> {
     /// Returns the path in a reference, and the versions in which it changed, newest first. Cancel-safe.
     ///
     /// # Errors
@@ -62,7 +62,7 @@ impl Fs {
             changed.push(async move {
                 let entry = match &described.batch {
                     Some(batch) => batch.view.lookup(&batch.name.locate(path)).await?,
-                    None => self.view_of(&described.version)?.lookup(path).await?,
+                    None => self.fs.view_of(&described.version)?.lookup(path).await?,
                 };
                 Ok::<_, FsError>(entry.map(|entry| PathVersion { version: new.version.clone(), change, entry }))
             });
@@ -76,7 +76,7 @@ impl Fs {
     }
 
     async fn path_state(&self, version: Publication, path: &[String]) -> Result<PathState> {
-        let view = self.view_of(&version)?;
+        let view = self.fs.view_of(&version)?;
         let link = view.link(path).await?;
         // A log that is out of reach must not hide the versions.
         let logs = view.logs_of(path).await.unwrap_or_default();

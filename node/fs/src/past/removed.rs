@@ -14,12 +14,13 @@ use p2p_protocol::{
 
 use super::{
     CONCURRENT_VERSIONS,
-    deletions::{deletes_into_trash, is_scratch, leave_out_moves},
+    deletions::leave_out_moves,
+    rules::trash::{deletes_into_trash, is_scratch},
     trash_tree::TrashBatch,
 };
 use crate::{
-    Fs, FsEntry, FsError, Result, View,
-    search::{fold, has_words},
+    Fs, FsEntry, FsError, Past, Result, View,
+    search::{fold, is_match},
     tree::{TreeComparer, TreePath, join_path},
 };
 
@@ -59,10 +60,10 @@ impl FormerTree {
     }
 }
 
-impl Fs {
+impl Past<'_> {
     pub(super) fn former_version(&self, version: &Publication) -> Result<FormerTree> {
-        let reference = self.numbered_reference(version);
-        Ok(FormerTree { view: self.view_of(version)?, root: Vec::new(), version: version.version, reference })
+        let reference = self.fs.numbered_reference(version);
+        Ok(FormerTree { view: self.fs.view_of(version)?, root: Vec::new(), version: version.version, reference })
     }
 
     pub(super) fn former_batch(&self, current: &Publication, batch: &TrashBatch) -> FormerTree {
@@ -71,15 +72,15 @@ impl Fs {
         let writer = batch.view.tree().head.publisher;
         let mut reference = format!("{name}@{version}");
         // Machines that were apart can have used the same number.
-        if self.deps.catalogue.current_with_name(name).iter().any(|newest| newest.publisher != writer) {
-            reference = format!("{}/{reference}", self.machine_in_reference(&writer));
+        if self.fs.deps.catalogue.current_with_name(name).iter().any(|newest| newest.publisher != writer) {
+            reference = format!("{}/{reference}", self.fs.machine_in_reference(&writer));
         }
         FormerTree { view: batch.view.clone(), root: batch.name.locate(&[]), version, reference }
     }
 
     /// Returns the deleted files and folders at or below a reference, the latest deletion first. What has only moved is
     /// not deleted. A deleted folder stands for what was in it, unless there is a `text`: then up to `limit` entries at
-    /// any depth are found whose names contain it. Also returns why some versions could not be read. Cancel-safe.
+    /// any depth are found by its words. Also returns why some versions could not be read. Cancel-safe.
     ///
     /// # Errors
     /// Fails if the name is unknown.
@@ -94,7 +95,7 @@ impl Fs {
         let Some(current) = versions.first() else { return Ok((Vec::new(), None)) };
         let text = text.as_deref().map(fold);
         let search =
-            RemovalSearch { fs: self, current: self.view_of(current)?, top: &top, text: text.as_deref(), limit };
+            RemovalSearch { fs: self.fs, current: self.fs.view_of(current)?, top: &top, text: text.as_deref(), limit };
         let (batches, mut failure) = match self.trash_batches(current).await {
             Ok(batches) => (batches, None),
             Err(why) => (Vec::new(), Some(why)),
@@ -155,11 +156,12 @@ impl RemovalSearch<'_> {
             let Some(link) = old else { continue };
             // A file or link in the place of a folder has deleted what was in that.
             if old_nodes.is_directory(link.cid).await? {
-                let full = fs.before_emptying(versions, &path, time).await;
+                let full = fs.past().before_emptying(versions, &path, time).await;
                 if *full != versions[0]
                     && let Some(link) = fs.link_in(full, &path).await?
                 {
-                    removed.extend(self.still_absent(&fs.former_version(full)?, vec![(path, link)], time).await?);
+                    removed
+                        .extend(self.still_absent(&fs.past().former_version(full)?, vec![(path, link)], time).await?);
                 } else {
                     entries.push((path, link));
                 }
@@ -168,7 +170,7 @@ impl RemovalSearch<'_> {
             }
         }
         if !entries.is_empty() {
-            removed.extend(self.still_absent(&fs.former_version(&versions[0])?, entries, time).await?);
+            removed.extend(self.still_absent(&fs.past().former_version(&versions[0])?, entries, time).await?);
         }
         for found in &mut removed {
             if !deletes_into_trash(new) || is_scratch(&found.path, found.entry.kind == ContentKind::Directory) {
@@ -179,7 +181,7 @@ impl RemovalSearch<'_> {
     }
 
     async fn in_batch(&self, batch: &TrashBatch) -> Result<Vec<RemovedPath>> {
-        let source = self.fs.former_batch(&self.current.tree().head, batch);
+        let source = self.fs.past().former_batch(&self.current.tree().head, batch);
         let entries = batch.entries(self.top).await?;
         let mut removed = self.still_absent(&source, entries, batch.name.removed_milliseconds).await?;
         for found in &mut removed {
@@ -211,7 +213,7 @@ impl RemovalSearch<'_> {
                 let first = change.path.len() + usize::from(change.new.is_some());
                 let start = vec![PathChange { new: None, ..change }];
                 let visit = |file: PathChange| {
-                    for end in (first.max(1)..=file.path.len()).filter(|end| self.matches(&file.path[end - 1])) {
+                    for end in (first.max(1)..=file.path.len()).filter(|end| self.matches(&file.path[..*end])) {
                         if paths.len() < self.limit {
                             paths.insert(file.path[..end].to_vec());
                         }
@@ -245,7 +247,9 @@ impl RemovalSearch<'_> {
         Ok(removed)
     }
 
-    fn matches(&self, name: &str) -> bool {
-        self.text.is_some_and(|text| has_words(&fold(name), text))
+    fn matches(&self, path: &[String]) -> bool {
+        let Some((name, above)) = path.split_last() else { return false };
+        let folder = join_path(&self.current.tree().name, above);
+        self.text.is_some_and(|text| is_match(&fold(&folder), &fold(name), text))
     }
 }

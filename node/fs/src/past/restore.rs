@@ -2,13 +2,13 @@
 
 use std::collections::HashSet;
 
-use p2p_node_content::{attributes::AttributePlace, inspect::ContentPathForm};
+use p2p_node_content::attributes::AttributePlace;
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::{Publication, WriterKind};
 
 use super::removed::FormerTree;
 use crate::{
-    Durability, Fs, FsError, Receipt, Result, Transaction,
+    Durability, FsError, Past, Receipt, Result, Transaction,
     database::database_of_log,
     tree::{TreePath, WhenTaken, join_path},
 };
@@ -31,15 +31,7 @@ struct Restoration {
     paths: HashSet<TreePath>,
 }
 
-impl Fs {
-    /// Returns whether a reference is a path inside a name, and not a whole name or a machine's.
-    pub fn is_path(&self, reference: &str) -> bool {
-        let inspect = &self.deps.inspect;
-        matches!(inspect.reference_form(reference), Ok(ContentPathForm::Inside))
-            && inspect.machine_reading(reference).is_none()
-            && !matches!(self.find_version(reference), Err(p2p_node_content::inspect::ReadError::FreshRoot(_)))
-    }
-
+impl Past<'_> {
     /// Makes a new version in which one path is as the version of the reference has it. A reference to the current
     /// version stands for the last one that had the path. Returns the receipt, and the reference that was restored.
     ///
@@ -47,7 +39,7 @@ impl Fs {
     /// Fails if that version lacks the path or has another key, or if the name has a writer.
     #[boxed]
     pub async fn restore_path(&self, reference: &str) -> Result<(Receipt, String)> {
-        self.refresh(&[reference.to_owned()]).await;
+        self.fs.refresh(&[reference.to_owned()]).await;
         let mut planned = Vec::new();
         let restored = self.plan_restore(self.find_path_to_restore(reference).await?, &mut planned).await?;
         Ok((planned.remove(0).transaction.commit(Durability::Copies).await?, restored))
@@ -60,7 +52,7 @@ impl Fs {
     /// If one path is refused, none is restored.
     #[boxed]
     pub async fn restore_paths(&self, references: &[String]) -> Result<Vec<Receipt>> {
-        self.refresh(references).await;
+        self.fs.refresh(references).await;
         let mut found = Vec::new();
         for reference in references {
             found.push(self.find_path_to_restore(reference).await?);
@@ -84,19 +76,19 @@ impl Fs {
         if path.is_empty() {
             return Err(FsError::NotRemoved(reference));
         }
-        let head = self.open_version(head)?;
+        let head = self.fs.open_version(head)?;
         let shown = join_path(&head.name, &path);
         let entry = then.view.lookup(&then.locate(&path)).await?;
         let entry = entry.ok_or(FsError::NotFound(reference))?;
         let source = then.view.tree();
         let restored = join_path(&then.reference, &path);
-        if head.head.writer_kind() == Some(WriterKind::Sync) && self.check_claim(&head.head, None).is_err() {
+        if head.head.writer_kind() == Some(WriterKind::Sync) && self.fs.check_claim(&head.head, None).is_err() {
             let above = path[..path.len() - 1].iter().collect::<std::path::PathBuf>();
-            let folder = self.synced_source(&head.head).map(|source| source.path.join(&above));
-            let machine = self.machine_name(&head.head.publisher);
+            let folder = self.fs.synced_source(&head.head).map(|source| source.path.join(&above));
+            let machine = self.fs.machine_name(&head.head.publisher);
             return Err(FsError::RestoreIntoFolder { name: head.name, reference: restored, folder, machine });
         }
-        let now = self.view_of(&head.head)?;
+        let now = self.fs.view_of(&head.head)?;
         if !replaces && now.link(&path).await?.is_some() {
             return Err(FsError::NotRemoved(shown));
         }
@@ -107,7 +99,7 @@ impl Fs {
         if at == planned.len() {
             planned.push(Restoration {
                 head: head.head.clone(),
-                transaction: self.begin(head)?,
+                transaction: self.fs.begin(head)?,
                 paths: HashSet::new(),
             });
         }
@@ -136,7 +128,7 @@ impl Fs {
             }
             if let Some(root) = source.head.lineage.attributes {
                 let kept_at = then.locate(&member);
-                let place = AttributePlace::find(&self.nodes(source).source, root, &kept_at, &restored).await?;
+                let place = AttributePlace::find(&self.fs.nodes(source).source, root, &kept_at, &restored).await?;
                 if let Some(link) = place.link {
                     transaction.put_attributes(&member, link);
                 }
@@ -151,11 +143,11 @@ impl Fs {
             let source = self.former_batch(&head, &batch);
             return Ok(PathToRestore { reference: reference.to_owned(), head, path, source, replaces: true });
         }
-        if self.find_version(reference).is_err()
+        if self.fs.find_version(reference).is_err()
             && let Some((dropped, path)) = self.find_dropped(reference)?
-            && let Ok(head) = self.follow(&dropped)
+            && let Ok(head) = self.fs.follow(&dropped)
             // For a one-way folder the advice is `get`, which reads no dropped version.
-            && self.check_claim(&head, None).is_ok()
+            && self.fs.check_claim(&head, None).is_ok()
         {
             return Ok(PathToRestore {
                 reference: reference.to_owned(),
@@ -166,7 +158,7 @@ impl Fs {
             });
         }
         let (asked, path, versions) = self.find_past(reference).await?;
-        let head = self.follow(&asked)?;
+        let head = self.fs.follow(&asked)?;
         let replaces = asked.version_key() != head.version_key();
         let source =
             if replaces { self.former_version(&asked)? } else { self.last_with(&head, &versions, &path).await? };
@@ -177,7 +169,7 @@ impl Fs {
     async fn last_with(&self, head: &Publication, versions: &[Publication], path: &[String]) -> Result<FormerTree> {
         let mut last = None;
         for (at, version) in versions.iter().enumerate() {
-            if self.link_in(version, path).await?.is_some() {
+            if self.fs.link_in(version, path).await?.is_some() {
                 let removed_milliseconds = versions[at.saturating_sub(1)].time_milliseconds;
                 last = Some((at, self.before_emptying(&versions[at..], path, removed_milliseconds).await));
                 break;

@@ -14,13 +14,13 @@ use p2p_protocol::{
     catalogue::{MAX_VERSIONS, Publication, SharedName, Timeline},
     dag::attribute_path,
 };
-use serde::{Deserialize, Serialize};
 
-use super::{
-    deletions::{deletes_into_trash, is_scratch},
-    trash_tree::{BatchName, TrashEntry},
+use super::rules::{
+    batches::{BatchName, TrashEntry},
+    periods::RetentionRule,
+    trash::{TrashFailure, TrashRecord, TrashSource, deletes_into_trash, is_scratch},
 };
-use crate::{CopyWait, Fs, FsError, Result, View, records::KeyedByName as _, retention::RetentionRule};
+use crate::{CopyWait, FsError, Past, Result, View, records::KeyedByName as _};
 
 const DELETED: RecordTable<TrashRecord> = RecordTable::json(RecordKind::Deleted);
 pub(crate) const FORMATS: StoredFormats = &[&DELETED];
@@ -30,78 +30,42 @@ const CROWDED_VERSIONS: u64 = MAX_VERSIONS as u64 * 3 / 4;
 /// The longest pause after a failure. Without one, each write would wait for a machine that is away.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 
-/// How far this machine has come with the deleted files of a name. Times are seconds of its running time. Losing the
-/// record only repeats work.
-#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-#[serde(default)]
-struct TrashRecord {
-    name: String,
-    /// This machine's versions up to this number may go.
-    examined: u64,
-    /// When the period of the oldest batch began.
-    oldest: Option<u64>,
-    failure: Option<TrashFailure>,
-}
-
-/// Versions that stay whole, because their deleted files cannot be linked.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct TrashFailure {
-    first_try: u64,
-    last_try: u64,
-    /// The highest version that had been replaced at the first try.
-    version: u64,
-}
-
 /// Returns the versions with content, newest first.
 fn contents(line: &Timeline) -> impl DoubleEndedIterator<Item = &Publication> {
     line.versions().iter().filter(|version| version.is_content())
 }
 
-impl Fs {
+impl Past<'_> {
     /// Prepares for dropping all but `keep` versions of `line`, and returns how many must stay. That is more if deleted
     /// files cannot be linked now. The caller holds the name's lock.
     #[boxed]
     pub(crate) async fn keep_deleted(&self, line: &Timeline, keep: u64, wait: CopyWait) -> Result<u64> {
-        let trash_seconds = self.deps.trash_period.as_secs();
+        let trash_seconds = self.fs.deps.trash_period.as_secs();
         let safe = keep.min(CROWDED_VERSIONS);
         if trash_seconds == 0 || line.versions().len() as u64 <= safe {
             return Ok(keep);
         }
         let mut record = self.trash_record(line.current())?;
-        if self.versions_needed(line, record.examined) <= safe {
+        let sources = Vec::from_iter(contents(line).map(|version| TrashSource {
+            number: version.version,
+            is_own: version.publisher == self.fs.local(),
+            deletes_into_trash: deletes_into_trash(version),
+        }));
+        if record.versions_needed(&sources) <= safe {
             return Ok(keep);
         }
-        let now = self.now();
+        let now = self.fs.now();
         let retry_delay = self.check_interval().min(MAX_RETRY_DELAY.as_secs());
-        if record.failure.is_none_or(|failure| now.abs_diff(failure.last_try) >= retry_delay) {
-            // These versions have served as the trash themselves.
-            if let Some(served) = record.failure.take_if(|of| now.saturating_sub(of.first_try) > trash_seconds) {
-                record.examined = record.examined.max(served.version);
-            }
+        if record.begin_try(now, retry_delay, trash_seconds) {
             if let Err(error) = self.link_deleted(line, &mut record, 0, wait).await {
                 if record.failure.is_none() {
                     tracing::info!(%error, "cannot put deleted files into the trash, so their versions stay");
                 }
-                let version = line.heads().map(|head| head.version - 1).min().unwrap_or(0);
-                let first = record.failure.unwrap_or(TrashFailure { first_try: now, last_try: now, version });
-                record.failure = Some(TrashFailure { first_try: first.first_try.min(now), last_try: now, ..first });
+                record.note_failure(now, line.heads().map(|head| head.version - 1).min().unwrap_or(0));
             }
             self.save_trash_record(&record).await?;
         }
-        Ok(keep.max(self.versions_needed(line, record.examined)))
-    }
-
-    /// Returns how many versions reach back to this machine's oldest one that may have files for the trash.
-    fn versions_needed(&self, line: &Timeline, examined: u64) -> u64 {
-        let mut needed = 0;
-        let mut is_protected = false;
-        for (count, version) in (1..).zip(contents(line)) {
-            if is_protected && version.publisher == self.local() && version.version > examined {
-                needed = count;
-            }
-            is_protected |= deletes_into_trash(version);
-        }
-        needed
+        Ok(keep.max(record.versions_needed(&sources)))
     }
 
     /// Links what was deleted from this machine's unexamined versions, from the Unix time `from_milliseconds` on.
@@ -117,7 +81,7 @@ impl Fs {
         let mut examined = record.examined;
         let mut entries = Vec::new();
         for (at, old) in versions.iter().enumerate().rev() {
-            if old.publisher != self.local() || old.version <= examined {
+            if old.publisher != self.fs.local() || old.version <= examined {
                 continue;
             }
             // No floor passes a head, so the versions above it can wait too.
@@ -128,7 +92,7 @@ impl Fs {
             examined = old.version;
         }
         if !entries.is_empty() {
-            if !self.has_snapshots().await {
+            if !self.fs.has_snapshots().await {
                 return Err(FsError::NotUpgraded(record.name.clone()));
             }
             record.oldest = self.change_trash(line.current(), entries, &|_| false, wait).await?;
@@ -140,11 +104,11 @@ impl Fs {
 
     /// Returns what `next` has deleted of the first of `versions`, which the earlier ones follow.
     async fn entries_for_trash(&self, versions: &[Publication], next: &Publication) -> Result<Vec<TrashEntry>> {
-        let last = self.open_version(versions[0].clone())?;
-        let nodes = self.nodes(&last);
-        let last_attributes = View::of_attributes(self, last);
+        let last = self.fs.open_version(versions[0].clone())?;
+        let nodes = self.fs.nodes(&last);
+        let last_attributes = View::of_attributes(self.fs, last);
         let removed_milliseconds = next.time_milliseconds;
-        let since = self.now();
+        let since = self.fs.now();
         let mut entries = Vec::new();
         for deletion in self.deletions(&versions[0], next).await? {
             let path = deletion.path;
@@ -159,8 +123,8 @@ impl Fs {
             let mut link = deletion.link;
             let mut attribute_view = last_attributes.clone();
             if *source != versions[0] {
-                link = self.link_in(source, &path).await?.unwrap_or(link);
-                attribute_view = View::of_attributes(self, self.open_version(source.clone())?);
+                link = self.fs.link_in(source, &path).await?.unwrap_or(link);
+                attribute_view = View::of_attributes(self.fs, self.fs.open_version(source.clone())?);
             } else if deletion.files == 0 {
                 continue;
             }
@@ -177,7 +141,7 @@ impl Fs {
     /// Links what was deleted from the Unix time `milliseconds` on, because a user is about to drop the versions from
     /// before it. The caller holds the name's lock.
     pub(super) async fn keep_deleted_since(&self, line: &Timeline, milliseconds: u64) -> Result<()> {
-        if self.deps.trash_period.is_zero() || contents(line).all(|of| of.time_milliseconds < milliseconds) {
+        if self.fs.deps.trash_period.is_zero() || contents(line).all(|of| of.time_milliseconds < milliseconds) {
             return Ok(());
         }
         let mut record = self.trash_record(line.current())?;
@@ -189,10 +153,10 @@ impl Fs {
     /// holds the lock of the new name.
     #[boxed]
     pub(crate) async fn carry_trash(&self, old: &Publication, renamed: &Publication) -> Result<()> {
-        let now = self.now();
+        let now = self.fs.now();
         let mut entries = Vec::new();
         for tree in self.trash_trees_of(old) {
-            let attribute_view = View::of_attributes(self, self.open_version(tree.clone())?);
+            let attribute_view = View::of_attributes(self.fs, self.fs.open_version(tree.clone())?);
             for batch in self.batches_in(&tree).await? {
                 let directory = batch.name.locate(&[]);
                 let Some(link) = batch.view.link(&directory).await? else { continue };
@@ -201,7 +165,7 @@ impl Fs {
                     None => None,
                 };
                 // Another machine's running time means nothing here.
-                let since = if tree.publisher == self.local() { batch.name.since } else { now };
+                let since = if tree.publisher == self.fs.local() { batch.name.since } else { now };
                 let batch = BatchName { since, ..batch.name };
                 entries.push(TrashEntry { batch, path: Vec::new(), link, attributes, wrapped_key: tree.wrapped_key });
             }
@@ -217,14 +181,14 @@ impl Fs {
     /// Makes sure that the periods in this machine's trash trees of a name are watched, even if its record was lost.
     pub(crate) async fn watch_trash(&self, current: &Publication) -> Result<()> {
         let name = current.name.as_deref().unwrap_or_default();
-        if self.deps.catalogue.trash_trees(name).iter().all(|tree| tree.publisher != self.local()) {
+        if self.fs.deps.catalogue.trash_trees(name).iter().all(|tree| tree.publisher != self.fs.local()) {
             return Ok(());
         }
-        let volume = self.volume(name);
+        let volume = self.fs.volume(name);
         let _publisher = volume.publisher.lock().await;
         let record = self.trash_record(current)?;
         if record.oldest.is_none() {
-            self.expire_batches(current, record, self.now()).await?;
+            self.expire_batches(current, record, self.fs.now()).await?;
         }
         Ok(())
     }
@@ -233,15 +197,15 @@ impl Fs {
     #[boxed]
     pub(crate) async fn expire_deleted(&self) -> Result<(), Setback> {
         let mut worst = WorstSetback::default();
-        for (_, record) in DELETED.readable_of(&self.deps.store, None)? {
+        for (_, record) in DELETED.readable_of(&self.fs.deps.store, None)? {
             worst.note(self.expire_if_due(&record).await);
             if let Some(failure) = record.failure
-                && self.now().abs_diff(failure.last_try) > self.deps.trash_period.as_secs()
-                && self.last_add(&self.writable(&record.name)).is_some()
+                && self.fs.now().abs_diff(failure.last_try) > self.fs.deps.trash_period.as_secs()
+                && self.last_add(&self.fs.writable(&record.name)).is_some()
             {
-                let due = failure.last_try.saturating_add(self.deps.trash_period.as_secs());
-                worst.note(match self.informed_until(&record.name, due).await {
-                    Ok(_) => self.thin_after(&record.name, failure).await.map_err(|error| self.setback(error)),
+                let due = failure.last_try.saturating_add(self.fs.deps.trash_period.as_secs());
+                worst.note(match self.fs.informed_until(&record.name, due).await {
+                    Ok(_) => self.thin_after(&record.name, failure).await.map_err(|error| self.fs.setback(error)),
                     Err(setback) => Err(setback),
                 });
             }
@@ -251,8 +215,8 @@ impl Fs {
 
     /// Returns this machine's newest version, if it is retained by count. Timed ones are thinned when a period ends.
     fn last_add<'a>(&self, shared: &'a SharedName) -> Option<(&'a Timeline, &'a Publication)> {
-        let line = shared.timeline_by(&self.local())?;
-        let newest = line.newest_by(&self.local())?;
+        let line = shared.timeline_by(&self.fs.local())?;
+        let newest = line.newest_by(&self.fs.local())?;
         let rule = RetentionRule::of(newest.writer_kind(), newest.terms().is_edit);
         (rule == RetentionRule::Counted).then_some((line, newest))
     }
@@ -260,11 +224,11 @@ impl Fs {
     /// Drops the versions that an add has kept because of a `failure`. Otherwise only the next add would, if one came.
     #[boxed]
     async fn thin_after(&self, name: &str, failure: TrashFailure) -> Result<()> {
-        let volume = self.volume(name);
+        let volume = self.fs.volume(name);
         let _publisher = volume.publisher.lock().await;
-        let shared = self.writable(name);
+        let shared = self.fs.writable(name);
         let Some((line, newest)) = self.last_add(&shared) else { return Ok(()) };
-        if !self.has_snapshots().await {
+        if !self.fs.has_snapshots().await {
             return Err(FsError::NotUpgraded(name.to_owned()));
         }
         let policy = newest.terms().policy.stronger(self.policy_of(line));
@@ -273,7 +237,7 @@ impl Fs {
             .retain(name, Some(line), RetentionRule::Counted, policy, newest.time_milliseconds, CopyWait::default())
             .await?;
         if keep > 0 {
-            self.deps.catalogue.thin(name, keep).await?;
+            self.fs.deps.catalogue.thin(name, keep).await?;
         }
         // It is still there if no version was left to examine.
         let record = self.trash_record(newest)?;
@@ -285,34 +249,26 @@ impl Fs {
 
     async fn expire_if_due(&self, seen: &TrashRecord) -> Result<(), Setback> {
         let name = &seen.name;
-        let Some(start) = seen.oldest else {
-            if self.deps.catalogue.current_with_name(name).iter().all(|newest| newest.removed) {
-                self.deps.store.remove_record(DELETED.key(name, &[])).await?;
-            }
-            return Ok(());
-        };
-        let is_running = self.now().checked_sub(start).is_some_and(|age| age <= self.deps.trash_period.as_secs());
-        if is_running {
-            return Ok(());
+        if seen.oldest.is_none() && self.fs.deps.catalogue.current_with_name(name).iter().all(|newest| newest.removed) {
+            self.fs.deps.store.remove_record(DELETED.key(name, &[])).await?;
         }
-        // A start in the future, after the index was rebuilt, is only set back.
-        let due = if start > self.now() { 0 } else { start + self.deps.trash_period.as_secs() + 1 };
-        let time = self.informed_until(name, due).await?;
-        self.expire_deleted_of(name, time).await.map_err(|error| self.setback(error))
+        let Some(due) = seen.due_since(self.fs.now(), self.fs.deps.trash_period.as_secs()) else { return Ok(()) };
+        let time = self.fs.informed_until(name, due).await?;
+        self.expire_deleted_of(name, time).await.map_err(|error| self.fs.setback(error))
     }
 
     async fn expire_deleted_of(&self, name: &str, time: u64) -> Result<()> {
-        let volume = self.volume(name);
+        let volume = self.fs.volume(name);
         let _publisher = volume.publisher.lock().await;
-        let shared = self.writable(name);
-        match shared.timeline_by(&self.local()).or(shared.timelines().first()).map(Timeline::current) {
+        let shared = self.fs.writable(name);
+        match shared.timeline_by(&self.fs.local()).or(shared.timelines().first()).map(Timeline::current) {
             Some(current) => self.expire_batches(current, self.trash_record(current)?, time).await,
             None => Ok(()),
         }
     }
 
     async fn expire_batches(&self, current: &Publication, mut record: TrashRecord, time: u64) -> Result<()> {
-        let ended_before = time.saturating_sub(self.deps.trash_period.as_secs());
+        let ended_before = time.saturating_sub(self.fs.deps.trash_period.as_secs());
         let is_over = move |batch: &BatchName| batch.since < ended_before;
         record.oldest = self.change_trash(current, Vec::new(), &is_over, CopyWait::default()).await?;
         Ok(self.save_trash_record(&record).await?)
@@ -320,11 +276,11 @@ impl Fs {
 
     fn trash_record(&self, version: &Publication) -> Result<TrashRecord, StoreError> {
         let name = version.name.clone().unwrap_or_default();
-        let saved = DELETED.readable_of(&self.deps.store, Some(&name))?.pop();
+        let saved = DELETED.readable_of(&self.fs.deps.store, Some(&name))?.pop();
         Ok(saved.map_or_else(|| TrashRecord { name, ..TrashRecord::default() }, |(_, record)| record))
     }
 
     async fn save_trash_record(&self, record: &TrashRecord) -> Result<(), StoreError> {
-        self.deps.store.put_record(DELETED.key(&record.name, &[]), DELETED.encode(record)).await
+        self.fs.deps.store.put_record(DELETED.key(&record.name, &[]), DELETED.encode(record)).await
     }
 }

@@ -8,7 +8,7 @@
 //! 86400. Its deleted entries lie at depth 2. So `taxes` only leads to them, and must never pass for that version's
 //! whole folder.
 
-use std::{cmp::Reverse, collections::HashSet, fmt};
+use std::cmp::Reverse;
 
 use p2p_node_cluster::names::catalogue::{PublicationDraft, trash_tree_name};
 use p2p_node_util::boxed;
@@ -18,41 +18,11 @@ use p2p_protocol::{
     seal::WrappedKey,
 };
 
+use super::rules::batches::{BatchName, TrashEntry, plan_edits};
 use crate::{
-    CopyWait, Fs, Result, View,
-    tree::{Placed, StoredTree, TreeEdit, TreePath, TreeRoots, WhenTaken, apply_groups, join_path},
+    CopyWait, Past, Result, View,
+    tree::{Placed, StoredTree, TreeEdit, TreePath, TreeRoots, apply_groups, join_path},
 };
-
-/// What the name of a batch's directory says.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct BatchName {
-    /// The last version that had the entries.
-    pub(super) version: u64,
-    pub(super) removed_milliseconds: u64,
-    /// When the trash period began, in seconds of the publisher's running time.
-    pub(super) since: u64,
-    /// The number of components in the path of each entry.
-    pub(super) depth: usize,
-}
-
-impl BatchName {
-    fn parse(text: &str) -> Option<Self> {
-        let numbers: Vec<u64> = text.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
-        let [version, removed_milliseconds, since, depth] = numbers[..] else { return None };
-        Some(Self { version, removed_milliseconds, since, depth: depth.try_into().ok()? })
-    }
-
-    /// Returns the path in the trash tree for a path in the name.
-    pub(super) fn locate(&self, path: &[String]) -> TreePath {
-        [&[self.to_string()], path].concat()
-    }
-}
-
-impl fmt::Display for BatchName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}-{}", self.version, self.removed_milliseconds, self.since, self.depth)
-    }
-}
 
 /// Entries that were deleted together.
 #[derive(Clone)]
@@ -87,19 +57,9 @@ impl TrashBatch {
     }
 }
 
-/// An entry that is about to be linked into a trash tree.
-pub(super) struct TrashEntry {
-    pub(super) batch: BatchName,
-    pub(super) path: TreePath,
-    pub(super) link: ChildLink,
-    pub(super) attributes: Option<ChildLink>,
-    /// That of the version that has it.
-    pub(super) wrapped_key: Option<WrappedKey>,
-}
-
-impl Fs {
+impl Past<'_> {
     pub(super) async fn batches_in(&self, tree: &Publication) -> Result<Vec<TrashBatch>> {
-        let view = self.view_of(tree)?;
+        let view = self.fs.view_of(tree)?;
         let names = view.links(&[]).await?.into_iter().filter_map(|(name, _)| BatchName::parse(&name));
         Ok(names.map(|name| TrashBatch { name, view: view.clone(), dropped_until: None }).collect())
     }
@@ -107,14 +67,14 @@ impl Fs {
     /// Returns the trash trees that may have files of the timeline of `version`.
     pub(super) fn trash_trees_of(&self, version: &Publication) -> Vec<Publication> {
         let Some(name) = &version.name else { return Vec::new() };
-        let mut trees = self.deps.catalogue.trash_trees(name);
+        let mut trees = self.fs.deps.catalogue.trash_trees(name);
         if trees.is_empty() {
             return trees;
         }
-        let shared = self.named(name);
+        let shared = self.fs.named(name);
         trees.retain(|tree| match shared.timeline_by(&tree.publisher) {
             Some(line) => line.includes(version),
-            None => self.shares_names(),
+            None => self.fs.shares_names(),
         });
         trees
     }
@@ -140,14 +100,14 @@ impl Fs {
     /// path.
     #[boxed]
     pub(crate) async fn find_in_trash(&self, reference: &str) -> Option<(Publication, TrashBatch, TreePath)> {
-        let asked = self.deps.inspect.numbered_path(reference).filter(|asked| !asked.path.is_empty())?;
+        let asked = self.fs.deps.inspect.numbered_path(reference).filter(|asked| !asked.path.is_empty())?;
         // After a rename, another version can have got that number.
-        if let Ok((retained, path)) = self.find_version(reference)
-            && (self.trash_trees_of(&retained).is_empty() || self.link_in(&retained, &path).await.ok()?.is_some())
+        if let Ok((retained, path)) = self.fs.find_version(reference)
+            && (self.trash_trees_of(&retained).is_empty() || self.fs.link_in(&retained, &path).await.ok()?.is_some())
         {
             return None;
         }
-        for line in self.named(&asked.name).active() {
+        for line in self.fs.named(&asked.name).active() {
             if asked.machine.is_some_and(|machine| line.by(machine).next().is_none()) {
                 continue;
             }
@@ -172,7 +132,7 @@ impl Fs {
     fn batch_reference(&self, batch: &TrashBatch) -> String {
         let tree = &batch.view.tree().head;
         // A dropped tree is not in the catalogue.
-        let root = if batch.dropped_until.is_some() { tree.root.to_string() } else { self.exact_reference(tree) };
+        let root = if batch.dropped_until.is_some() { tree.root.to_string() } else { self.fs.exact_reference(tree) };
         format!("{root}/{}", batch.name)
     }
 
@@ -187,8 +147,8 @@ impl Fs {
         wait: CopyWait,
     ) -> Result<Option<u64>> {
         let name = current.name.as_deref().unwrap_or_default();
-        let mut trees = self.deps.catalogue.trash_trees(name);
-        trees.retain(|tree| tree.publisher == self.local());
+        let mut trees = self.fs.deps.catalogue.trash_trees(name);
+        trees.retain(|tree| tree.publisher == self.fs.local());
         let mut keys: Vec<_> = trees.iter().map(|tree| tree.wrapped_key).collect();
         for entry in &entries {
             if !keys.contains(&entry.wrapped_key) {
@@ -206,14 +166,15 @@ impl Fs {
             };
             let (old, batches) = match batches {
                 // Nothing can be had from a tree without its root, and it must not keep later files out.
-                Err(why) if self.is_lost(&why) => {
+                Err(why) if self.fs.is_lost(&why) => {
                     is_changed = true;
                     (None, Vec::new())
                 }
                 batches => (old, batches?),
             };
             let new = entries.iter().filter(|entry| entry.wrapped_key == key).collect();
-            let (edits, oldest) = plan_edits(&batches, new, over, self.now());
+            let names = Vec::from_iter(batches.iter().map(|batch| batch.name));
+            let (edits, oldest) = plan_edits(&names, new, over, self.fs.now());
             is_changed |= !edits.is_empty();
             let Some(oldest) = oldest else { continue };
             starts.push(oldest);
@@ -223,7 +184,7 @@ impl Fs {
             });
         }
         if is_changed {
-            self.deps.catalogue.set_trash_trees(name, drafts).await?;
+            self.fs.deps.catalogue.set_trash_trees(name, drafts).await?;
         }
         Ok(starts.into_iter().min())
     }
@@ -237,9 +198,9 @@ impl Fs {
         wait: CopyWait,
     ) -> Result<PublicationDraft> {
         let name = trash_tree_name(current.name.as_deref().unwrap_or_default());
-        let old = old.map(|old| self.open_version(old.clone())).transpose()?;
-        let key = wrapped_key.and_then(|wrapped| self.unwrap_key(&wrapped)).map(|root| root.key);
-        let mut nodes = self.new_nodes(&name, current.replicas, key);
+        let old = old.map(|old| self.fs.open_version(old.clone())).transpose()?;
+        let key = wrapped_key.and_then(|wrapped| self.fs.unwrap_key(&wrapped)).map(|root| root.key);
+        let mut nodes = self.fs.new_nodes(&name, current.replicas, key);
         let start = match &old {
             Some(old) => old.roots(),
             None => nodes.write(DirectoryEditor::default()).await?.cid.into(),
@@ -248,13 +209,13 @@ impl Fs {
         let (nodes, content, placed) =
             apply_groups(&nodes, start.content, &groups, vec![Ok(Placed::default())]).await?;
         placed[0].clone()?;
-        let (nodes, attributes) = self.edit_attributes(nodes, start.attributes, &groups, &placed).await?;
-        let job = self.begin_job(wait.replication(current.replicas)).await?;
+        let (nodes, attributes) = self.fs.edit_attributes(nodes, start.attributes, &groups, &placed).await?;
+        let job = self.fs.begin_job(wait.replication(current.replicas)).await?;
         // No version is dropped without this tree, so a full store could otherwise never be emptied.
         job.allow_reserve();
         // The files are still in live versions, so only the new directories need copies.
         let StoredTree { listing, chunks, size } =
-            self.store_tree(&nodes, old.as_ref(), TreeRoots { content, attributes }, (&job, true)).await?;
+            self.fs.store_tree(&nodes, old.as_ref(), TreeRoots { content, attributes }, (&job, true)).await?;
         job.finish().await?;
         Ok(PublicationDraft {
             root: nodes.stored(content, 0).0,
@@ -268,42 +229,4 @@ impl Fs {
             ..PublicationDraft::repeating(current, 0)
         })
     }
-}
-
-/// Returns the edits of a tree with these `batches`, and the start of its oldest period unless it is empty then.
-fn plan_edits(
-    batches: &[TrashBatch],
-    new: Vec<&TrashEntry>,
-    over: &dyn Fn(&BatchName) -> bool,
-    now: u64,
-) -> (Vec<TreeEdit>, Option<u64>) {
-    let mut edits = Vec::new();
-    let mut starts = Vec::new();
-    for TrashBatch { name, .. } in batches {
-        if over(name) {
-            edits.push(TreeEdit::Remove { path: name.locate(&[]) });
-            continue;
-        }
-        // The clock goes back if the index is rebuilt.
-        if name.since > now {
-            let to = BatchName { since: now, ..*name }.locate(&[]);
-            edits.push(TreeEdit::Move { from: name.locate(&[]), to, replace: false });
-        }
-        starts.push(name.since.min(now));
-    }
-    // After a crash, versions are examined again.
-    let linked: HashSet<_> = batches.iter().map(|batch| BatchName { since: 0, ..batch.name }).collect();
-    for entry in new {
-        if over(&entry.batch) || linked.contains(&BatchName { since: 0, ..entry.batch }) {
-            continue;
-        }
-        let path = entry.batch.locate(&entry.path);
-        edits.push(TreeEdit::MakeDirectory { path: path[..path.len() - 1].to_vec(), parents: true });
-        edits.push(TreeEdit::Put { path: path.clone(), link: entry.link, taken: WhenTaken::KeepBoth });
-        if let Some(link) = entry.attributes {
-            edits.push(TreeEdit::Attributes { path, link });
-        }
-        starts.push(entry.batch.since);
-    }
-    (edits, starts.into_iter().min())
 }

@@ -15,7 +15,7 @@ use p2p_protocol::{
 };
 
 use crate::{
-    Fs, Result,
+    Fs, Past, Result,
     tree::{DraftNodes, TreeComparer, roots, take_moves},
 };
 
@@ -140,7 +140,7 @@ impl ChunkTally {
     }
 }
 
-impl Fs {
+impl Past<'_> {
     /// Returns the current version of everything that takes space, or of what a reference names. What is in the trash
     /// has its mark.
     ///
@@ -149,12 +149,13 @@ impl Fs {
     #[boxed]
     pub async fn space_takers(&self, reference: Option<String>) -> Result<Vec<Publication>> {
         if let Some(reference) = reference {
-            let newest = self.history(&reference).await?.into_iter().next().ok_or(ReadError::UnknownName(reference))?;
-            let shared = self.deps.catalogue.shared(&newest.subject());
+            let newest =
+                self.fs.history(&reference).await?.into_iter().next().ok_or(ReadError::UnknownName(reference))?;
+            let shared = self.fs.deps.catalogue.shared(&newest.subject());
             return Ok(Vec::from_iter(shared.timeline_of(&newest).map(|line| line.current().clone())));
         }
-        let mut all: Vec<_> = futures::TryStreamExt::try_collect(self.names().await).await?;
-        all.extend(self.trashed().await.iter().map(|line| line.current().clone()));
+        let mut all: Vec<_> = futures::TryStreamExt::try_collect(self.fs.names().await).await?;
+        all.extend(self.fs.trashed().await.iter().map(|line| line.current().clone()));
         Ok(all)
     }
 
@@ -166,9 +167,9 @@ impl Fs {
     pub async fn unshared_bytes(&self) -> Result<u64> {
         let mut bytes = 0_u64;
         for current in self.space_takers(None).await? {
-            let shared = self.deps.catalogue.shared(&current.subject());
+            let shared = self.fs.deps.catalogue.shared(&current.subject());
             let Some(line) = shared.timeline_of(&current) else { continue };
-            let (periodic, deletions) = self.deps.catalogue.snapshots_by_purpose(line);
+            let (periodic, deletions) = self.fs.deps.catalogue.snapshots_by_purpose(line);
             let trash_trees = self.trash_trees_of(&current);
             let mut roots = HashSet::new();
             for version in [line.versions(), &periodic, &deletions, &trash_trees].into_iter().flatten() {
@@ -184,22 +185,23 @@ impl Fs {
     /// Returns what the timeline of `version` takes. Cancel-safe.
     #[boxed]
     pub async fn usage(&self, version: Publication) -> NameUsage {
-        let shared = self.deps.catalogue.shared(&version.subject());
+        let shared = self.fs.deps.catalogue.shared(&version.subject());
         let (mut tally, line) = (ChunkTally::default(), shared.timeline_of(&version));
-        let (periodic, deletions) = line.map(|line| self.deps.catalogue.snapshots_by_purpose(line)).unwrap_or_default();
+        let (periodic, deletions) =
+            line.map(|line| self.fs.deps.catalogue.snapshots_by_purpose(line)).unwrap_or_default();
         let earlier = [line.map_or(&[][..], Timeline::versions), &periodic].concat();
         let mut usage = NameUsage { version, current: 0, trash: 0, versions: 0, is_incomplete: false };
         let trash_trees = self.trash_trees_of(&usage.version);
         if usage.version.is_content() {
-            usage.current = tally.add_versions(self, std::slice::from_ref(&usage.version)).await;
-            usage.trash = tally.add_versions(self, &trash_trees).await;
+            usage.current = tally.add_versions(self.fs, std::slice::from_ref(&usage.version)).await;
+            usage.trash = tally.add_versions(self.fs, &trash_trees).await;
             for snapshot in &deletions {
                 // What cannot be told apart counts with the versions.
-                usage.trash += tally.add_deleted(self, snapshot, &usage.version).await.unwrap_or(0);
+                usage.trash += tally.add_deleted(self.fs, snapshot, &usage.version).await.unwrap_or(0);
             }
-            usage.versions = tally.add_versions(self, &[earlier, deletions].concat()).await;
+            usage.versions = tally.add_versions(self.fs, &[earlier, deletions].concat()).await;
         } else {
-            usage.trash = tally.add_versions(self, &[earlier, deletions, trash_trees].concat()).await;
+            usage.trash = tally.add_versions(self.fs, &[earlier, deletions, trash_trees].concat()).await;
         }
         NameUsage { is_incomplete: tally.is_incomplete, ..usage }
     }

@@ -12,8 +12,9 @@ use p2p_protocol::{
 };
 
 use super::{
-    TreeMatches, has_words,
+    TreeMatches, fold, has_any_word,
     index::{IndexedNode, NameIndex, entries_of, read_node},
+    is_match,
 };
 
 /// Concurrent reads of directories, which hide the latency of a slow link.
@@ -42,21 +43,25 @@ struct NodePlace {
     depth: usize,
 }
 
-/// Returns up to `limit` entries below `root` whose folded names contain each word of `text`.
+/// Returns up to `limit` entries below `root`, which is at the path `top`, that [match](is_match) the folded `text`.
 pub async fn search_tree<S: ChunkSource>(
     index: &NameIndex,
     source: &S,
     root: Cid,
+    top: &str,
     text: &str,
     limit: usize,
 ) -> TreeMatches {
     let (mut hits, mut left) = (Vec::new(), limit);
     let mut matches = walk(index, source, root, |place, node| {
-        if has_words(&node.names, text) {
-            let matching = node.names.split('/').enumerate().filter(|(_, name)| has_words(name, text));
+        if has_any_word(&node.names, text) {
+            let folder = fold(&[top, &place.path].concat());
+            let matching = node.names.split('/').enumerate().filter(|(_, name)| is_match(&folder, name, text));
             let positions: Vec<_> = matching.map(|(at, _)| at).take(left).collect();
             left -= positions.len();
-            hits.push((place.path.clone(), place.cid, positions));
+            if !positions.is_empty() {
+                hits.push((place.path.clone(), place.cid, positions));
+            }
         }
         left > 0
     })

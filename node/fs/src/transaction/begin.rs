@@ -154,7 +154,8 @@ impl Fs {
                 sent: None,
             }
         };
-        let copied = self.deps.catalogue.writable(&source.name).timeline_of(&source.head).map(|of| self.policy_of(of));
+        let copied =
+            self.deps.catalogue.writable(&source.name).timeline_of(&source.head).map(|of| self.past().policy_of(of));
         transaction.change_whole(|whole| {
             whole.root = root;
             whole.copied = copied;

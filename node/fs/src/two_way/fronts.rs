@@ -57,7 +57,7 @@ impl Volume {
         match source {
             EditSource::Command(_) => {
                 let changes = diff(&commit.nodes, seen.root(), root).await?;
-                self.fs.keep_before_deletion(tree, &deleted(&changes)).await?;
+                self.fs.past().keep_before_deletion(tree, &deleted(&changes)).await?;
             }
             EditSource::Journal(writer, _) => {
                 commit.sequence = commit.sequence.max(writer.sequence);

@@ -33,7 +33,7 @@ impl Fs {
     #[boxed]
     pub async fn view_entry(&self, reference: &str) -> Result<ViewedEntry> {
         self.prepare_read(reference, false).await?;
-        let reference = &self.deps.inspect.disambiguate(&self.readable_reference(reference).await).await?;
+        let reference = &self.deps.inspect.disambiguate(&self.past().readable_reference(reference).await).await?;
         let (version, path) = match self.find_after_catch_up(reference, || self.find_version(reference)).await {
             Err(ReadError::FreshRoot(_) | ReadError::OnlyLabel { .. }) => {
                 let found = self.deps.inspect.resolve(reference).await?;

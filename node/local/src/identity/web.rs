@@ -10,7 +10,7 @@ use std::{
 
 use p2p_node_net::address::own_ip;
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats};
-use p2p_node_util::lock;
+use p2p_node_util::{lock, plain_text::retyped_password};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -89,6 +89,11 @@ pub(super) fn typeable_password(secret: [u8; 32]) -> Zeroizing<String> {
     const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
     let character = |at: usize| if at % 6 == 5 { '-' } else { ALPHABET[usize::from(secret[at] % 32)].into() };
     Zeroizing::new((0..29).map(character).collect())
+}
+
+/// Returns such a password as it was made, from what a person has copied from paper.
+pub fn password_as_made(typed: &[u8]) -> Option<String> {
+    retyped_password(str::from_utf8(typed).ok()?, 5, 5)
 }
 
 impl fmt::Debug for DashboardAccess {

@@ -90,6 +90,10 @@ impl AlertLedger {
         outages.into_iter().filter_map(|start| self.outage_alert(start)).chain(single).collect()
     }
 
+    pub(super) fn is_open(&self, key: &str) -> bool {
+        self.open.contains_key(key)
+    }
+
     /// Returns the alert about the machines of an outage that are still away.
     fn outage_alert(&self, start: u64) -> Option<Alert> {
         let parts = Vec::from_iter(self.open.values().filter(|open| open.outage == Some(start)));

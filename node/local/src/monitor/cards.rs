@@ -51,6 +51,12 @@ pub(crate) struct MachineCard {
     /// Its trash period. Only a release that knows the roster's notes says it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) trash_seconds: Option<u64>,
+    /// Where it serves links to its local network.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) nearby_origin: Option<String>,
+    /// The marks of its user's [dismissals](super::dismissals), the latest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) seen: Vec<String>,
 }
 
 impl MachineCard {
@@ -159,13 +165,16 @@ impl CardBoard {
             if let Some(known) = self.0.get(&peer).filter(|_| card.dates.is_none() && peer != sender) {
                 Arc::make_mut(&mut card).inherit(known);
             }
-            // Release 0.3 passes a card on without this field.
+            // Release 0.3 passes a card on without these fields.
             if let Some(known) = self.0.get(&peer)
                 && card.trash_seconds.is_none()
                 && card.version == known.card.version
                 && peer != sender
             {
-                Arc::make_mut(&mut card).trash_seconds = known.card.trash_seconds;
+                let card = Arc::make_mut(&mut card);
+                card.trash_seconds = known.card.trash_seconds;
+                card.nearby_origin.clone_from(&known.card.nearby_origin);
+                card.seen.clone_from(&known.card.seen);
             }
             let is_new = match self.0.get(&peer) {
                 Some(known) if peer == sender => card != known.card,

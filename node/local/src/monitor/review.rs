@@ -278,6 +278,7 @@ impl Reviewer {
         let mut is_unsaved = self.update_dates(node, &facts);
         is_unsaved |= self.update_card(node, &facts, &verdict);
         is_unsaved |= self.update_alerts(monitor, &facts, &verdict);
+        monitor.dismissals_due.send_replace(());
         let levels: BTreeMap<_, _> =
             verdict.findings().map(|of| (of.report.summary.clone(), of.report.level)).collect();
         let is_critical = levels.values().any(|level| *level == SafetyLevel::Critical);
@@ -325,6 +326,7 @@ impl Reviewer {
         let status = &facts.status;
 
         let backups = own_cards(node);
+        let nearby_origin = node.nearby_origin();
         let is_pressing = node.services().archive.is_some() || !backups.is_empty();
         let mut record = monitor.record();
         let mut card = MachineCard {
@@ -344,6 +346,8 @@ impl Reviewer {
             computer: self.computer.clone(),
             trash_seconds: Some(node.services().trash_period.as_secs()),
             share_origin: node.shares().origin(),
+            nearby_origin,
+            seen: record.own.seen.clone(),
         };
         card.shorten();
         if !differs(&record.own, &card) {

@@ -14,13 +14,18 @@ impl LocalNode {
         if self.services().store.takes_copies() { MachineRole::Full } else { MachineRole::Light }
     }
 
+    /// Counts the other machines that keep copies, whether or not they are on.
+    pub(crate) fn other_keepers(&self) -> usize {
+        let mut others = self.status().facts(None).status.machines;
+        others.retain(|machine| !machine.this && !matches!(machine.state, Draining | Excluded | NotStoring));
+        others.len()
+    }
+
     /// Says what a role for this machine does to the number of copies.
     pub async fn role_effect(&self, role: MachineRole) -> String {
         self.status().discovered().await;
-        let mut others = self.status().facts(None).status.machines;
-        others.retain(|machine| !machine.this && !matches!(machine.state, Draining | Excluded | NotStoring));
         let wanted = usize::from(self.services().replicas);
-        let copies = match others.len() + usize::from(role == MachineRole::Full) {
+        let copies = match self.other_keepers() + usize::from(role == MachineRole::Full) {
             0 => "No other machine stores copies yet, so files stay here until one does.".to_owned(),
             holders if holders < wanted => {
                 format!("Files are then on only {}, and {wanted} copies are wanted.", machines(holders))

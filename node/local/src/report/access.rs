@@ -19,6 +19,19 @@ pub struct ShareLine {
     /// Warnings, such as that the address works only on this machine. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Of a new link without a public address: where it works. The first warning then says that in words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reach: Option<LinkReach>,
+}
+
+/// Where a link works.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LinkReach {
+    /// On this machine.
+    Machine,
+    /// In the local network.
+    Network,
 }
 
 /// Output of `web --phone --json`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 /// Returns the node's date.
-pub(crate) fn timestamp_now() -> Timestamp {
+pub fn timestamp_now() -> Timestamp {
     Timestamp::UNIX_EPOCH.checked_add(p2p_node_cluster::date::since_epoch()).unwrap_or(Timestamp::MAX)
 }
 

@@ -62,6 +62,7 @@ pub(crate) fn task_title(name: &str) -> Option<&'static str> {
         "journal" => "logging changes",
         "known publishers" => "tracking machines that add files",
         "links" => "ending the links to removed files",
+        "dismissals" => "ending the notices that were dismissed elsewhere",
         "lock-outs" => "replacing its token after lock-outs",
         "merger" => "merging changes",
         "monitor" => "watching for trouble",

@@ -45,6 +45,10 @@ pub struct AdvisedCommand {
     pub arguments: Vec<String>,
     /// The ends of arguments that stand for what only the user knows, such as `PATH`.
     pub blanks: Vec<&'static str>,
+    /// Which command it is, such as `forget {} --before now`.
+    pub pattern: &'static str,
+    /// What it acts on.
+    pub values: Vec<String>,
 }
 
 impl AdvisedCommand {
@@ -52,11 +56,11 @@ impl AdvisedCommand {
     /// last. Capitals in it are blanks.
     pub(super) fn new(on: RunOn, pattern: &'static str, values: &[&str]) -> Self {
         debug_assert_eq!(pattern.matches("{}").count(), values.len(), "{pattern}");
-        let mut values = values.iter().copied();
+        let mut unused = values.iter().copied();
         let mut arguments = Vec::new();
         let mut options: Vec<String> = Vec::new();
         for word in pattern.split(' ') {
-            let value = if word.contains("{}") { values.next().unwrap_or_default() } else { "" };
+            let value = if word.contains("{}") { unused.next().unwrap_or_default() } else { "" };
             let filled = word.replace("{}", value);
             match options.last_mut() {
                 Some(option) if value.starts_with('-') => *option = format!("{option}={filled}"),
@@ -71,7 +75,7 @@ impl AdvisedCommand {
         }
         arguments.extend(options);
         let blanks = pattern.split(|c: char| !c.is_ascii_uppercase()).filter(|blank| !blank.is_empty()).collect();
-        Self { on, arguments, blanks }
+        Self { on, arguments, blanks, pattern, values: values.iter().map(ToString::to_string).collect() }
     }
 }
 

@@ -16,6 +16,9 @@ pub struct Finding {
     /// The ways to end it, of which one is enough.
     #[serde(skip)]
     pub remedies: Vec<Remedy>,
+    /// The label of the other machine on whose card it was read.
+    #[serde(skip)]
+    pub reporter: Option<String>,
     /// Its words. The advice has a sentence for each remedy.
     pub report: SafetyReport,
     /// A finding without one passes by itself, or is the user's own doing. It is not told to other machines.
@@ -45,6 +48,14 @@ pub(crate) enum Patience {
     Endless,
 }
 
+/// A notice of an event that all machines learn of.
+pub(crate) enum SharedNotice {
+    /// A user has dropped versions of this name.
+    Dropped { name: String },
+    /// A lock-out has replaced the token of this machine.
+    NewToken { peer: String },
+}
+
 pub(super) fn report(level: SafetyLevel, summary: impl Into<String>) -> SafetyReport {
     SafetyReport { level, summary: summary.into(), notes: Vec::new(), advice: Vec::new() }
 }
@@ -55,7 +66,7 @@ impl Finding {
     }
 
     pub(super) fn reported(report: SafetyReport) -> Self {
-        Self { kind: FindingKind::Reported, remedies: Vec::new(), report, alarm: None }
+        Self { kind: FindingKind::Reported, remedies: Vec::new(), reporter: None, report, alarm: None }
     }
 
     pub(crate) fn note(mut self, note: impl Into<String>) -> Self {
@@ -97,6 +108,15 @@ impl Finding {
     /// Returns whether it is about chunks that the network lacks, which any machine can find or mend.
     pub(crate) fn is_about_chunks(&self) -> bool {
         self.alarm.as_ref().is_some_and(|alarm| matches!(&*alarm.kind, "lost" | "copies"))
+    }
+
+    pub(crate) fn shared_notice(&self) -> Option<SharedNotice> {
+        let Alarm { peer, kind, subject, .. } = self.alarm.as_ref()?;
+        match &**kind {
+            "dropped" => Some(SharedNotice::Dropped { name: subject.clone() }),
+            "setup" if subject.starts_with("token/") => Some(SharedNotice::NewToken { peer: peer.clone() }),
+            _ => None,
+        }
     }
 
     pub(crate) fn is_about(&self, kind: &str, subject: &str) -> bool {

@@ -22,7 +22,8 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
             let reported = facts.reported.get(&machine.peer_id).into_iter().flatten();
             // What it said about the network may have changed since it left, or since it counted.
             let is_witness = machine.connected && !has_counted;
-            found.extend(reported.filter(|problem| is_witness || !problem.is_about_chunks()).cloned());
+            let believed = reported.filter(|problem| is_witness || !problem.is_about_chunks());
+            found.extend(believed.map(|problem| Finding { reporter: Some(machine.name()), ..problem.clone() }));
         }
         // A greeting also says "full" for a disk that cannot be written, which the machine reports itself.
         let has_sound_disk = machine.disk.as_ref().is_none_or(|disk| disk.state == DiskState::Ok);

@@ -328,7 +328,7 @@ impl FaultList<'_> {
                 continue;
             }
             if notice.kind == "dropped" {
-                // Every machine notices the same drop, which is one alert until each has dismissed it.
+                // Every machine notices the same drop, which is one alert.
                 let mut dropped = Finding::new(FindingKind::VersionsDropped, Warning, &notice.message).remedy(dismiss);
                 if let Some(archive) = self.status.archives.first() {
                     dropped = dropped.note(format!("On the archive {} they stay longer.", archive.label));

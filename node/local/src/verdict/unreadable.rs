@@ -26,6 +26,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         true => vec![format!("--give-up={name}")],
         false => vec!["--give-up".to_owned(), name.clone()],
     }));
+    command.values.extend(names.iter().cloned());
     let give_up = Remedy::when("If the rest of it is gone for good", [Act::Run(command)])
         .losing(format!("deletes the files that {label} has only for the unreadable versions"));
     vec![finding.remedy(give_up).alarm(Some(this), "unreadable", patience)]

@@ -14,6 +14,17 @@ pub fn open_browser(url: &str) -> io::Result<()> {
     started.map(drop).map_err(|why| io::Error::new(why.kind(), format!("{opener}: {why}")))
 }
 
+/// Whether a browser would appear before the user. Without a display, `xdg-open` starts one for the terminal.
+pub fn has_display() -> bool {
+    let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
+    if cfg!(target_os = "macos") { !is_set("SSH_CONNECTION") } else { is_set("WAYLAND_DISPLAY") || is_set("DISPLAY") }
+}
+
+/// Whether the program was started by a double click. Here a menu entry gives it its arguments instead.
+pub fn is_double_clicked() -> bool {
+    false
+}
+
 /// Whether there is a desktop to notify.
 ///
 /// A service starts before the screen does, and then has only the session's bus.

@@ -3,13 +3,14 @@
 #![allow(unsafe_code)]
 
 use std::{
-    io,
+    io::{self, IsTerminal as _},
     ptr::{null, null_mut},
     thread,
     time::Duration,
 };
 
 use windows_sys::{
+    Win32::System::Console::GetConsoleProcessList,
     Win32::UI::{
         Shell::{NIF_ICON, NIF_INFO, NIM_ADD, NIM_DELETE, NOTIFYICONDATAW, Shell_NotifyIconW, ShellExecuteW},
         WindowsAndMessaging::{
@@ -31,6 +32,19 @@ pub fn open_browser(url: &str) -> io::Result<()> {
     let result = unsafe { ShellExecuteW(null_mut(), w!("open"), wide(url).as_ptr(), null(), null(), SW_SHOWNORMAL) };
     // Results up to 32 are errors.
     if result.addr() > 32 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Whether a browser would appear before the user.
+pub fn has_display() -> bool {
+    can_notify()
+}
+
+/// Whether the program was started by a double click. It then has a console of its own, which no shell shares.
+pub fn is_double_clicked() -> bool {
+    let mut processes = [0; 2];
+    // SAFETY: the buffer has the length that is given.
+    let count = unsafe { GetConsoleProcessList(processes.as_mut_ptr(), 2) };
+    count == 1 && io::stdout().is_terminal()
 }
 
 /// Whether there is a desktop to notify.

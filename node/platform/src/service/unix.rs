@@ -3,9 +3,11 @@
 //! Both restart a daemon that fails, and leave one alone that `stop` has ended.
 
 use std::{
-    fs,
+    fs::{self, File},
+    io,
+    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Child, Command, Stdio},
 };
 
 use sd_notify::NotifyState;
@@ -65,6 +67,19 @@ impl ServiceManager {
         None
     }
 
+    /// Whether there is a manager to ask.
+    pub fn is_available(&self) -> bool {
+        IS_LAUNCHD || systemctl(&["show-environment"]).is_ok()
+    }
+
+    /// Whether it is defined for `data_dir`.
+    pub fn serves(&self, data_dir: &Path) -> bool {
+        // The marker's name stands for the directory, and needs no escaping in either format.
+        let marker = self.mount_marker(data_dir);
+        let name = marker.file_name().unwrap_or_default().to_string_lossy();
+        fs::read_to_string(&self.file).is_ok_and(|definition| definition.contains(&*name))
+    }
+
     /// Has this program started on `data_dir` at each login.
     pub fn register(&self, data_dir: &Path) -> Result<()> {
         let program = this_program()?;
@@ -106,6 +121,14 @@ impl ServiceManager {
             .map_err(|why| PlatformError::failed(format!("{} cannot be removed: {why}", self.file.display())))?;
         if IS_LAUNCHD { Ok(()) } else { systemctl(&["daemon-reload"]) }
     }
+}
+
+#[allow(unsafe_code)] // `CommandExt::setsid` is not stable.
+pub(super) fn start_detached(mut daemon: Command, log: File) -> io::Result<Child> {
+    // In a session of its own, it outlasts the terminal.
+    // SAFETY: setsid(2) is async-signal-safe, and the closure allocates nothing.
+    unsafe { daemon.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
+    daemon.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
 }
 
 fn login_domain() -> String {

@@ -7,7 +7,7 @@
 
 use std::{
     env,
-    fs::{self, File},
+    fs::File,
     io,
     os::windows::{io::AsRawHandle as _, process::CommandExt as _},
     path::{Path, PathBuf},
@@ -20,9 +20,7 @@ use windows_sys::Win32::{
     System::Threading::{CREATE_BREAKAWAY_FROM_JOB, DETACHED_PROCESS},
 };
 
-use super::{
-    LOG_FILE, MARKERS, MAX_LOG_BYTES, NAME, OLD_LOG_FILE, ServiceState, StartedService, as_text, this_program,
-};
+use super::{MARKERS, NAME, ServiceState, StartedService, as_text, this_program};
 use crate::error::{PlatformError, Result};
 
 const RUN_KEY: &str = r"Software\Microsoft\Windows\CurrentVersion\Run";
@@ -62,6 +60,16 @@ impl ServiceManager {
         read_value(OWN_KEY, DATA_DIR_VALUE).map(PathBuf::from)
     }
 
+    /// Whether there is a manager to ask.
+    pub fn is_available(&self) -> bool {
+        true
+    }
+
+    /// Whether it is defined for `data_dir`.
+    pub fn serves(&self, data_dir: &Path) -> bool {
+        self.is_installed() && self.unsupervised_dir().is_some_and(|own| own == data_dir)
+    }
+
     /// Has this program started on `data_dir` at each login.
     pub fn register(&self, data_dir: &Path) -> Result<()> {
         let command = format!("\"{}\" service launch", as_text(&this_program()?)?);
@@ -85,10 +93,7 @@ impl ServiceManager {
                 daemon.env_remove(name);
             }
         }
-        let started = open_log(&data_dir).and_then(|log| start_detached(daemon, log));
-        started.map(|child| StartedService(Some((child, data_dir.join(LOG_FILE))))).map_err(|why| {
-            PlatformError::failed(format!("The daemon of {} cannot be started: {why}", data_dir.display()))
-        })
+        StartedService::detach(daemon, &data_dir)
     }
 
     /// Removes the service.
@@ -110,15 +115,7 @@ fn write_value(key: &str, name: &str, value: &str) -> Result<()> {
     written.map_err(|why| PlatformError::failed(format!(r"HKEY_CURRENT_USER\{key} cannot be written: {why}")))
 }
 
-fn open_log(data_dir: &Path) -> io::Result<File> {
-    let path = data_dir.join(LOG_FILE);
-    if path.metadata().is_ok_and(|log| log.len() > MAX_LOG_BYTES) {
-        let _in_use = fs::rename(&path, data_dir.join(OLD_LOG_FILE));
-    }
-    File::options().create(true).append(true).open(path)
-}
-
-fn start_detached(mut daemon: Command, log: File) -> io::Result<Child> {
+pub(super) fn start_detached(mut daemon: Command, log: File) -> io::Result<Child> {
     // The daemon would inherit these besides its own, and a script that reads this command's output would wait for it.
     for handle in [io::stdin().as_raw_handle(), io::stdout().as_raw_handle(), io::stderr().as_raw_handle()] {
         // SAFETY: the call changes only a flag, and fails if the stream is missing.

@@ -15,8 +15,8 @@ use p2p_protocol::catalogue::{CatalogueMap, EntryKey, EntrySubject, Lineage, MAX
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
-    Catalogue, CataloguePublisher, LiveChange, PublishError, ledger::PublishDecision, now_milliseconds,
-    snapshots::hidden_name,
+    Catalogue, CataloguePublisher, LiveChange, PublishError, ledger::PublishDecision, notes::NoteKind,
+    now_milliseconds, snapshots::hidden_name,
 };
 
 const ANNOUNCEMENT: &str = "dropped";
@@ -101,6 +101,15 @@ impl Catalogue {
         }
         kept.retain(Publication::is_content);
         kept
+    }
+
+    /// Returns each machine's last announcement about a name, and its requests to forget versions of it.
+    pub fn notes_of_drops(&self, name: &str) -> Vec<Publication> {
+        let mut notes = self.current_with_name(&hidden_name(name, ANNOUNCEMENT));
+        for origin in self.writable(name).timelines().iter().flat_map(|line| line.current().origins()) {
+            notes.extend(self.current_with_name(&NoteKind::Forget.entry_name(name, &origin)));
+        }
+        notes
     }
 
     /// Returns the entries of all machines that have had content of a subject.

@@ -14,6 +14,7 @@ pub struct CatRequest {
     /// Reference to the file.
     pub reference: String,
     /// Offset of the first byte.
+    #[serde(default)]
     pub offset: u64,
     /// Number of bytes; `None` reads to the end.
     pub length: Option<u64>,

@@ -2,7 +2,7 @@
 
 use futures::FutureExt as _;
 use p2p_node_content::{inspect::NameFilter, scanner::is_unlisted};
-use p2p_node_fs::{FsError, search::TreeMatches};
+use p2p_node_fs::{FsError, search::TreeMatches, tree::join_path};
 use p2p_node_local::{
     error::{Error, Result},
     node::LocalNode,
@@ -52,9 +52,10 @@ impl FindRequest {
     #[boxed]
     pub async fn search(self, node: LocalNode, only: Option<&dyn NameFilter>) -> Result<ResponseStream<FoundLine>> {
         let fs = node.fs();
-        let text = self.text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}".contains(c));
-        if text.is_empty() || text.contains('/') {
-            return Err(Error::usage("The text to find must be a part of a file name, without a slash"));
+        let words = self.text.replace('/', " ");
+        let text = words.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}".contains(c));
+        if text.is_empty() {
+            return Err(Error::usage("The text to find is empty: give words of a name or path"));
         }
         let limit = self.limit.unwrap_or(DEFAULT_MATCHES).min(MAX_MATCHES) as usize;
         if self.removed {
@@ -66,7 +67,12 @@ impl FindRequest {
                 return Err(FsError::NotFolder(reference).into());
             }
             let root = reference.trim().trim_end_matches('/').to_owned();
-            return Ok(item_stream(lines(root.clone(), root, fs.find_in(&folder, text, limit).await)));
+            // The reference may have a CID or a peer id, in which short words would be found.
+            let top = match fs.find_version(&reference) {
+                Ok((version, path)) => join_path(version.name.as_deref().unwrap_or_default(), &path),
+                Err(_) => String::new(),
+            };
+            return Ok(item_stream(lines(root.clone(), root, fs.find_in(&folder, &top, text, limit).await)));
         }
 
         let trees = fs.find(text, limit, only).await?;

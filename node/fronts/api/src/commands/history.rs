@@ -37,7 +37,7 @@ impl ApiCommand for HistoryRequest {
             }
             let versions = fs.history(&self.reference).await?;
             let current = versions.first().and_then(|newest| fs.current_of(newest));
-            let counts = if self.brief { vec![None; versions.len()] } else { fs.count_changes(&versions).await };
+            let counts = if self.brief { vec![None; versions.len()] } else { fs.past().count_changes(&versions).await };
             let devices = if self.brief { vec![None; versions.len()] } else { fs.authoring_devices(&versions).await };
             let lines = versions.iter().zip(counts).zip(devices).map(|((version, counts), device)| VersionLine {
                 device,
@@ -57,7 +57,7 @@ impl ApiCommand for HistoryRequest {
 }
 
 async fn path_lines(fs: &Fs, reference: &str) -> Result<Vec<VersionLine>, FsError> {
-    let (path, versions) = fs.path_history(reference).await?;
+    let (path, versions) = fs.past().path_history(reference).await?;
     let devices = fs.authoring_devices(&Vec::from_iter(versions.iter().map(|it| it.version.clone()))).await;
     let line = |(at, (PathVersion { version, change, entry }, device))| VersionLine {
         device,

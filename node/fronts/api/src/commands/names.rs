@@ -37,11 +37,11 @@ impl ApiCommand for LsRemovedRequest {
             let fs = node.fs();
             let mut lines = Vec::new();
             for line in fs.trashed().await {
-                let content = fs.content_in_trash(&line).await;
+                let content = fs.past().content_in_trash(&line).await;
                 lines.push((line.current().time_milliseconds, removed_line(fs, &line, &content)));
             }
             if self.versions {
-                for dropped in fs.dropped_versions(None)? {
+                for dropped in fs.past().dropped_versions(None)? {
                     lines.push((dropped.dropped_milliseconds, dropped_line(fs, &dropped)));
                 }
             }
@@ -63,7 +63,7 @@ async fn add_deleted_paths(fs: &Fs, lines: &mut Vec<(u64, RemovedLine)>) -> Resu
         if current.name.is_none() || current.version == 1 || !is_folder || !fs.may_change(&current) {
             continue;
         }
-        let (paths, failure) = match fs.removed_paths(&fs.exact_reference(&current), None, usize::MAX).await {
+        let (paths, failure) = match fs.past().removed_paths(&fs.exact_reference(&current), None, usize::MAX).await {
             Ok(found) => found,
             Err(FsError::NoKey(_)) => continue,
             Err(why) => (Vec::new(), Some(why)),

@@ -109,7 +109,7 @@ pub(super) async fn removal_note(fs: &Fs, receipt: &Receipt) -> Option<String> {
     }
     let old = old.filter(|old| old.root != new.root && old.kind != ContentKind::File)?;
     // The add has succeeded, even if the earlier version cannot be read.
-    let deleted = fs.count_deleted(old, new).await.ok()?;
+    let deleted = fs.past().count_deleted(old, new).await.ok()?;
     let files = match deleted.iter().map(|(_, files)| files).sum::<u64>() {
         0 => return None,
         1 => "1 file".to_owned(),

@@ -27,7 +27,7 @@ impl ApiCommand for LsRemovedInsideRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RemovedPathLine> {
         async move {
-            let (removed, failure) = node.fs().removed_paths(&self.reference, None, usize::MAX).await?;
+            let (removed, failure) = node.fs().past().removed_paths(&self.reference, None, usize::MAX).await?;
             let lines: Vec<_> = removed.iter().map(|removed| Ok(removed_line(removed))).collect();
             Ok(stream::iter(lines).chain(stream::iter(failure.map(|why| Err(why.into())))).boxed())
         }
@@ -71,7 +71,7 @@ pub(super) async fn find(
     }
     let (mut lines, mut left) = (Vec::new(), limit);
     for reference in references {
-        let (removed, failure) = match fs.removed_paths(&reference, Some(text.to_owned()), left).await {
+        let (removed, failure) = match fs.past().removed_paths(&reference, Some(text.to_owned()), left).await {
             Err(why) if !is_asked => (Vec::new(), Some(why)),
             found => found?,
         };

@@ -25,7 +25,7 @@ impl ApiCommand for RestoreRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
         async move {
             if node.fs().is_path(&self.reference) {
-                let (receipt, restored) = node.fs().restore_path(&self.reference).await?;
+                let (receipt, restored) = node.fs().past().restore_path(&self.reference).await?;
                 let changed = Changed { restored: Some(restored), ..receipt::plain(node.fs(), &receipt) };
                 return Ok(super::single_item(changed));
             }
@@ -49,7 +49,7 @@ impl ApiCommand for RestorePathsRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
         async move {
-            let receipts = node.fs().restore_paths(&self.references).await?;
+            let receipts = node.fs().past().restore_paths(&self.references).await?;
             Ok(super::item_stream(receipts.into_iter().map(move |made| receipt::plain(node.fs(), &made))))
         }
         .boxed()

@@ -25,10 +25,10 @@ impl ApiCommand for UsageRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<UsageLine> {
         async move {
-            let lines = stream::iter(node.fs().space_takers(self.reference).await?).then(move |version| {
+            let lines = stream::iter(node.fs().past().space_takers(self.reference).await?).then(move |version| {
                 let fs = node.fs().clone();
                 async move {
-                    let NameUsage { version, current, trash, versions, is_incomplete } = fs.usage(version).await;
+                    let NameUsage { version, current, trash, versions, is_incomplete } = fs.past().usage(version).await;
                     let (name, replicas) = (display_name(&version), version.replicas);
                     Ok(UsageLine { name, current, versions, trash, replicas, incomplete: is_incomplete })
                 }
@@ -77,7 +77,7 @@ impl ForgetRequest {
             let fs = node.fs();
             let before = self.before.try_into().unwrap_or(0);
             let Forgotten { name, versions, bytes, delay, others, receipt } =
-                fs.forget(&self.reference, before, mode).await?;
+                fs.past().forget(&self.reference, before, mode).await?;
             let waits_for = others.iter().map(|peer| LabelledPeer { peer_id: peer.to_base58(), label: fs.label(peer) });
             Ok(single_item(ForgetReport {
                 name,
@@ -142,9 +142,11 @@ impl ApiCommand for DropPreviewRequest {
         async move {
             let fs = node.fs();
             let versions = match self.keep {
-                Some(keep) => fs.count_dropped_by_keep(&self.reference, keep),
+                Some(keep) => fs.past().count_dropped_by_keep(&self.reference, keep),
                 None => match fs.find_to_remove(&self.reference, true).await? {
-                    RemovalTarget::Whole(all) => all.iter().map(|current| fs.count_dropped_by_removal(current)).sum(),
+                    RemovalTarget::Whole(all) => {
+                        all.iter().map(|current| fs.past().count_dropped_by_removal(current)).sum()
+                    }
                     RemovalTarget::Path(..) => 0,
                 },
             };

@@ -20,12 +20,15 @@ use p2p_node_local::{
     node::LocalNode,
 };
 use p2p_node_util::progress::JobProgress;
-use serde::Serialize;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::{mpsc, watch};
 
 use crate::{
     commands,
-    commands::{ApiCommand, CommandContext, CommandRegistry, ResponseStream},
+    commands::{
+        ApiCommand, CommandContext, CommandRegistry, ResponseStream,
+        ls::{LsInsideRequest, LsRequest},
+    },
     encoding::ResponseItem,
     http::files::OwnerRights,
     routes::{ApiState, MAX_REQUEST_BYTES, start_command},
@@ -44,7 +47,11 @@ impl CommandRegistry for HttpRoutes {
             return;
         }
         let path = ["/api/v1/", V::PATH].concat();
-        let methods = if V::READ_ONLY { post(handle::<V>).get(handle::<V>) } else { post(handle::<V>) };
+        let methods = match V::PATH {
+            LsRequest::PATH => post(list).get(list),
+            _ if V::READ_ONLY => post(handle::<V>).get(handle::<V>),
+            _ => post(handle::<V>),
+        };
         self.0 = std::mem::take(&mut self.0).route(&path, methods);
     }
 }
@@ -63,13 +70,42 @@ async fn handle<V: ApiCommand>(State(api): State<ApiState<LocalNode>>, request: 
     }
 }
 
+async fn list(State(api): State<ApiState<LocalNode>>, request: Request) -> Response {
+    match read_ls(request).await {
+        Ok(Some(inside)) => run_command(api, inside).await,
+        Ok(None) => run_command(api, LsRequest {}).await,
+        Err(why) => error_response(&why),
+    }
+}
+
+#[derive(Deserialize)]
+struct LsArguments {
+    reference: Option<String>,
+    #[serde(default)]
+    fresh: bool,
+}
+
+/// Reads a request for `ls`. With a reference it is one for `ls-inside`, as on the command line.
+///
+/// # Errors
+/// Fails if it is malformed.
+pub async fn read_ls(request: Request) -> Result<Option<LsInsideRequest>, Error> {
+    let LsArguments { reference, fresh } = read_arguments::<LsRequest, _>(request).await?;
+    Ok(reference.filter(|reference| !reference.is_empty()).map(|reference| LsInsideRequest { reference, fresh }))
+}
+
 /// Reads a command from the body of a `POST`, or one that changes nothing from the query of a `GET`.
 ///
 /// # Errors
 /// Fails if it is malformed, or needs the token and the request lacks that.
-pub async fn read_command<V: ApiCommand>(mut request: Request) -> Result<V, Error> {
+pub async fn read_command<V: ApiCommand>(request: Request) -> Result<V, Error> {
     let is_owner = request.extensions().get::<OwnerRights>().is_some();
-    let command: V = match *request.method() {
+    let command = read_arguments::<V, V>(request).await?;
+    if command.needs_owner() && !is_owner { Err(owner_only()) } else { Ok(command) }
+}
+
+async fn read_arguments<V: ApiCommand, T: DeserializeOwned>(mut request: Request) -> Result<T, Error> {
+    Ok(match *request.method() {
         Method::POST => {
             let limit =
                 if matches!(V::PATH, "rm" | "mv" | "restore-paths") { MAX_SELECTION_BYTES } else { MAX_REQUEST_BYTES };
@@ -81,8 +117,7 @@ pub async fn read_command<V: ApiCommand>(mut request: Request) -> Result<V, Erro
             Query::try_from_uri(request.uri()).map_err(|why| Error::usage(why.body_text()))?.0
         }
         _ => return Err(Error::usage("This command needs a POST")),
-    };
-    if command.needs_owner() && !is_owner { Err(owner_only()) } else { Ok(command) }
+    })
 }
 
 /// Returns the refusal of what only the token may do.

@@ -133,7 +133,7 @@ impl PartedUploads {
         if open.contains_key(&key) {
             return Err(failure(StatusCode::METHOD_NOT_ALLOWED, "it exists"));
         }
-        call.fs().claim_room().grow(announced_bytes.unwrap_or(0))?;
+        call.fs().check_announced(announced_bytes.unwrap_or(0))?;
         let own = || open.iter().filter(|((login, _), _)| *login == key.0);
         if own().count() >= MAX_UPLOADS
             && let Some(idlest) = own().min_by_key(|(_, upload)| upload.used).map(|(key, _)| key.clone())

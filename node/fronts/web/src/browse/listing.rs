@@ -11,7 +11,8 @@ use jiff::{Timestamp, tz::TimeZone};
 use p2p_node_content::scanner::is_unlisted;
 use p2p_node_fs::{
     FsEntry, FsError, ViewedEntry,
-    search::{fold, has_words},
+    search::{fold, is_match},
+    tree::join_path,
 };
 use p2p_node_local::node::LocalNode;
 use p2p_node_util::{
@@ -52,7 +53,7 @@ pub(crate) enum RowOrder {
 pub(crate) struct PageRequest {
     pub(crate) sort: RowOrder,
     pub(crate) descending: bool,
-    /// Words that a name must contain.
+    /// Words that the path must contain.
     pub(crate) search: String,
     pub(crate) offset: usize,
     pub(crate) limit: usize,
@@ -97,6 +98,8 @@ pub(crate) struct FolderPage {
 pub(crate) struct FolderRow {
     pub(crate) name: String,
     pub(crate) link: ChildLink,
+    /// Its bytes without its time and mode.
+    pub(crate) content: Cid,
     pub(crate) kind: ContentKind,
     pub(crate) size: u64,
     /// Unix seconds, once its root is read.
@@ -109,13 +112,23 @@ pub(crate) struct FolderRow {
 impl FolderRow {
     pub(crate) fn of(FsEntry { name, kind, link, content, modified, .. }: FsEntry) -> Self {
         let size = if kind == ContentKind::Directory { link.tsize } else { content.size };
-        Self { name, link, kind, size, modified: Some(modified), facts: RowFacts::default(), motion: None }
+        Self {
+            name,
+            link,
+            content: content.cid,
+            kind,
+            size,
+            modified: Some(modified),
+            facts: RowFacts::default(),
+            motion: None,
+        }
     }
 
     fn unread((name, link): (String, ChildLink)) -> Self {
         Self {
             name,
             link,
+            content: link.cid,
             kind: ContentKind::File,
             size: link.tsize,
             modified: None,
@@ -173,7 +186,7 @@ impl OpenFolders {
         let open = self.open(node, folder);
         let FolderRows { rows, taken } = &mut *open.lock().await;
         if rows.is_empty() {
-            *rows = visible_rows(folder).await?;
+            *rows = visible_rows(folder.links().await?);
         }
         let mut order: Vec<_> = (0..rows.len()).collect();
         let reads_all = request.sort != RowOrder::Name || rows.len() <= MAX_GROUPED;
@@ -184,8 +197,9 @@ impl OpenFolders {
         if request.sort == RowOrder::Taken || request.live {
             undated = taken.get_or_insert_with(|| TimesTaken::start(node, folder, rows)).fill(rows).await;
         }
-        let search = fold(&request.search);
-        order.retain(|at| search.is_empty() || has_words(&fold(&rows[*at].name), &search));
+        let search = fold(&request.search).replace('/', " ");
+        let above = fold(&join_path(&folder.view.tree().name, &folder.path));
+        order.retain(|at| search.is_empty() || is_match(&above, &fold(&rows[*at].name), &search));
         let motions = if request.live { fold_live_photos(rows, &mut order) } else { HashMap::new() };
         let zone = TimeZone::system();
         match request.sort {
@@ -241,11 +255,11 @@ impl OpenFolders {
 }
 
 /// Returns the rows of a folder by name, with their roots unread.
-pub(crate) async fn visible_rows(folder: &ViewedEntry) -> Result<Vec<FolderRow>, FsError> {
-    let mut rows: Vec<_> = folder.links().await?.into_iter().map(FolderRow::unread).collect();
+pub(crate) fn visible_rows(links: impl IntoIterator<Item = (String, ChildLink)>) -> Vec<FolderRow> {
+    let mut rows: Vec<_> = links.into_iter().map(FolderRow::unread).collect();
     rows.retain(|row| !is_unlisted(&row.name));
     rows.sort_by_cached_key(|row| natural_key(&row.name));
-    Ok(rows)
+    rows
 }
 
 /// Reads the unread roots of the `wanted` rows. One that no reachable machine has is left out, and hides no other.

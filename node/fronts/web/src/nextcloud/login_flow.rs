@@ -15,6 +15,7 @@ use axum::{
     routing::{get, post},
 };
 use p2p_node_api::commands::logins::ANY_USER;
+use p2p_node_local::identity::web::password_as_made;
 use p2p_node_util::lock;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -93,7 +94,8 @@ async fn ask(State(flow): State<LoginFlow>, Path(id): Path<String>) -> Response 
 
 async fn answer(State(flow): State<LoginFlow>, Path(id): Path<String>, form: Bytes) -> Response {
     flow.on_page(&id, |login| {
-        login.password = field(&form, "password").filter(|password| flow.guard.is_drive_password(password));
+        let typed = field(&form, "password").and_then(|typed| password_as_made(typed.as_bytes()));
+        login.password = typed.filter(|password| flow.guard.is_drive_password(password));
         match login.password {
             Some(_) => notice(StatusCode::OK, "The app is logged in", "<p>You can close this page.</p>"),
             None => notice(StatusCode::FORBIDDEN, "That is not the password of a device", FORM),

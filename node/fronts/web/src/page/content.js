@@ -5,6 +5,7 @@ import { actionButton } from './dialog.js';
 import { newFolder } from './edits.js';
 import { showEntry } from './entry.js';
 import { downloadAction, downloadZip, editActions, pinAction, shareAction } from './file-actions.js';
+import { photosAction } from './hide-photos.js';
 import { Items, PAGE_ITEMS } from './items.js';
 import { Listing } from './listing.js';
 import { byId, formatSize, get, machineName, plural, publisherName } from './node.js';
@@ -210,7 +211,7 @@ async function menuActions(row) {
   const item = await browse(entry.source, { limit: 0 }).catch(() => entry);
   const stored = { entry, inside: [], item, refusal: refusalOf(entry, item.refusal) };
   const edits = editActions([stored], () => listing.selection.clear());
-  return [downloadAction(stored), shareAction(stored), pinAction(stored), ...edits];
+  return [downloadAction(stored), shareAction(stored), pinAction(stored), await photosAction(stored), ...edits];
 }
 
 listing.search.id = 'search';

@@ -25,7 +25,7 @@ export function fold(text) {
  * @returns {(folded: string) => boolean}
  */
 export function wordsTest(search) {
-  const words = fold(search).split(/\s+/);
+  const words = fold(search).split(/[\s/]+/);
   return (folded) => words.every((word) => folded.includes(word));
 }
 

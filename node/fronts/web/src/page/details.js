@@ -57,9 +57,10 @@ export function detailsSection(stored) {
   const facts = Object.entries({
     Size: `${sizeText(item, stored.inside.length > 0)}${entry.kind === 'encrypted' ? ', encrypted' : ''}`,
     Modified: item.modified && formatTime(item.modified),
-    Saved: `${formatTime(entry.time)} on ${publisherName(entry)}`,
+    // Its own versions say when an item inside was saved.
+    Saved: !stored.inside.length && `${formatTime(entry.time)} on ${publisherName(entry)}`,
     'Read-only': refusal,
-    CID: h('code', {}, item.cid),
+    CID: session.owner && h('code', {}, item.cid),
   }).flatMap(([term, value]) => (value ? [h('dt', {}, term), h('dd', {}, value)] : []));
   return h('div', { class: 'particulars' }, h('h3', {}, 'Details'), h('dl', {}, facts),
     seesAll ? copiesSection(stored) : null);

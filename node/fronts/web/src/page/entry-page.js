@@ -6,6 +6,7 @@ import { detailsSection } from './details.js';
 import { newFolder } from './edits.js';
 import { downloadAction, editActions, pinAction, shareAction } from './file-actions.js';
 import { FolderView } from './folder-view.js';
+import { photosAction } from './hide-photos.js';
 import { historySection } from './history.js';
 import { errorText, h } from './node.js';
 import { seesPast } from './permissions.js';
@@ -148,8 +149,8 @@ export class EntryPage {
     const latest = () => this.#stored ?? stored;
     const isFolder = stored.item.kind === 'directory';
     const leave = () => this.#closed.signal.aborted || history.back();
-    const more = menuButton('More actions', () => [
-      downloadAction(latest()), pinAction(latest()), ...editActions([latest()], leave),
+    const more = menuButton('More actions', async () => [
+      downloadAction(latest()), pinAction(latest()), await photosAction(latest()), ...editActions([latest()], leave),
     ]);
     more.id = 'more';
     const download = isFolder ? null : downloadAction(stored);

@@ -3,6 +3,7 @@ import { TYPING_PAUSE_MS, searchDeep } from './deep-search.js';
 import { actionButton } from './dialog.js';
 import { downloadAction, downloadZip, editActions, shareAction } from './file-actions.js';
 import { sizeText, typeIcon, typeOf } from './file-types.js';
+import { photosAction } from './hide-photos.js';
 import { Items, PAGE_ITEMS } from './items.js';
 import { Listing } from './listing.js';
 import { filesOf } from './live-photo.js';
@@ -234,13 +235,14 @@ export class FolderView {
 
   /**
    * @param {Item} item
-   * @returns {import('./controls.js').Actions}
+   * @returns {Promise<import('./controls.js').Actions>}
    */
-  #menuActions(item) {
+  async #menuActions(item) {
     const stored = childOf(this.folder, item);
     return [
       downloadAction(stored),
       shareAction(stored),
+      await photosAction(stored),
       item.kind === 'file' && h('a', { href: this.addressOf(item.name) }, 'Versions and details'),
       ...editActions([stored], () => this.#listing.selection.clear()),
     ];

@@ -10,7 +10,7 @@ function forget({ peer_id: id, label }) {
   const input = h('input', { required: true, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
   const content = [
     h('p', {}, `The others stop waiting for ${name}, and replace its copies. If it comes back, it counts again.`),
-    h('p', {}, 'It keeps its key. If it was stolen, choose Exclude instead.'),
+    h('p', {}, 'It keeps its key. If it was stolen, choose Lock out instead.'),
     h('label', { class: 'labelled' }, 'Recovery code', input),
   ];
   openDialog(`Forget ${name}?`, content, 'Forget', async () => {

@@ -1,10 +1,13 @@
 // Switches between the views, receives live updates and shows the daemon's verdict.
-import { byId, formatTime, get, h, machineName, update } from './node.js';
+import { byId, formatTime, get, machineName, update } from './node.js';
 import { showNetwork } from './network.js';
 import { scheduleLoad, load, showContent } from './content.js';
 import { invalidateEntry } from './entry.js';
+import { askFirstRun } from './first-run.js';
 import { showMachine, showRole } from './machine.js';
+import { withCode } from './parts.js';
 import { session } from './permissions.js';
+import { showRemedies } from './remedies.js';
 import { currentRoute, recordParents } from './route.js';
 import { showOtherView, updateOtherViews } from './views.js';
 
@@ -43,12 +46,12 @@ function showView(event) {
   showMachine(view === 'machine').catch(() => {});
 }
 
-function showVerdict(level, summary, sentences = []) {
+function showVerdict(level, summary, sentences = [], remedies = []) {
   document.body.dataset.level = level;
-  update(byId('state'), [summary]);
-  const withCode = (text) => text.split('`').map((part, index) => (index % 2 ? h('code', {}, part) : part));
+  update(byId('state'), withCode(summary));
   update(byId('advice'), sentences.flatMap((sentence) => [...withCode(sentence), ' ']));
   byId('advice').hidden = !sentences.length;
+  showRemedies(remedies);
 }
 
 function absenceText(machine) {
@@ -58,16 +61,21 @@ function absenceText(machine) {
 
 function onSnapshot(snapshot) {
   const { status } = snapshot;
-  const { level, summary, notes, advice } = status.safety;
+  const { level, summary, notes } = status.safety;
   update(byId('name'), [`${status.network} · ${machineName(status.peer_id, status.label)}`]);
   const absences = status.machines.filter(({ state }) => state === 'away').slice(0, MAX_ABSENCES).map(absenceText);
   const alerts = (status.alerts ?? []).map(({ message }) => message);
-  const explanation = level === 'safe' || level === 'empty' ? alerts : [...notes, ...absences, ...advice];
+  const isWell = level === 'safe' || level === 'empty';
+  const explanation = isWell ? alerts : [...notes, ...absences];
   const causes = [status.alone, status.wrong_clock].filter(Boolean).map((text) => `${text[0].toUpperCase()}${text.slice(1)}.`);
   const sentences = [...explanation, ...causes];
-  // The advice has commands, which a phone cannot run. It sees them only under Machines.
-  const isSpared = session.login && sentences.length && byId('network').hidden;
-  showVerdict(level, summary, isSpared ? [ASK_OWNER] : sentences);
+  const remedies = isWell && byId('network').hidden ? [] : snapshot.remedies;
+  // A phone sees the details only under Machines.
+  if (session.login && byId('network').hidden) {
+    showVerdict(level, summary, isWell ? [] : [ASK_OWNER], remedies.filter(({ way }) => way === 'button'));
+  } else {
+    showVerdict(level, summary, sentences, remedies);
+  }
   document.body.dataset.network = status.private ? 'private' : 'open';
   showNetwork(snapshot);
   showRole(status.role);
@@ -125,5 +133,6 @@ document.querySelector('nav').addEventListener('click', () => {
   if (byId('notice').querySelectorAll('button').length < 2) byId('notice').replaceChildren();
 });
 addEventListener('pagehide', disconnect);
+if (session.first_run) askFirstRun();
 showView();
 onVisibilityChange();

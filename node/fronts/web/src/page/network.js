@@ -4,6 +4,7 @@ import { showBackups } from './backups.js';
 import { actionButton, notify, openDialog } from './dialog.js';
 import { whatIfButton } from './drill.js';
 import { forgetButton } from './forget-machine.js';
+import { copyField } from './links.js';
 import { byId, formatDuration, formatSize, formatTime, get, h, machineName, plural, post, tableRow, update } from './node.js';
 import { redraw } from './parts.js';
 import { session } from './permissions.js';
@@ -59,7 +60,7 @@ function machineRow(machine, isPrivate) {
     machine.connected ? 'now' : formatTime(machine.last_seen),
     h('div', { class: 'record-actions' },
       canExclude ? forgetButton(machine) : null,
-      canExclude ? actionButton('Exclude', () => exclude(machine), { class: 'quiet' }) : null, whatIfButton(machine)));
+      canExclude ? actionButton('Lock out', () => exclude(machine), { class: 'quiet' }) : null, whatIfButton(machine)));
 }
 
 function exclude({ peer_id: id, label }) {
@@ -68,20 +69,21 @@ function exclude({ peer_id: id, label }) {
   const content = [
     h('p', {}, `Every machine except ${name} gets a new network key. This cannot be undone.`),
     h('p', {}, 'Each also gets new passwords for the drive and restic, and logs its browsers out, this one too. ',
-      h('code', {}, 'p2p-node web'), ' prints the new link. Phones stay logged in.'),
+      'Open p2p-node again to log in. Phones stay logged in.'),
     h('label', { class: 'labelled' }, 'Recovery code', input),
   ];
-  openDialog(`Exclude ${name}?`, content, 'Exclude', async () => {
+  openDialog(`Lock ${name} out?`, content, 'Lock out', async () => {
     notify(`${name} is locked out.`, await post('network/rotate', { recovery: input.value.trim(), without: [id] }));
   });
 }
 
 async function joinInstructions() {
   const [network] = await get('network/show');
-  const command = (option) => [h('p', {}, 'Install p2p-node on the other machine and run:'), h('code', {}, `p2p-node daemon ${option}`)];
+  const command = (option) => [h('p', {}, network.private ? 'Or run there:' : 'Install p2p-node on the other machine and run:'), h('code', {}, `p2p-node daemon ${option}`)];
   if (!network.private) return [h('div', {}, command(`--network ${network.name}`), h('p', { class: 'muted' }, 'This network is open: any machine that can reach it can join.'))];
   const [{ code }] = await get('network/code');
-  return [h('div', {}, command(`--join ${code}`), h('p', { class: 'muted' }, 'The code gives access to all files. Treat it like a password.')),
+  const paste = h('p', {}, 'Install p2p-node on the other machine, open it, choose “Join with a code”, and paste this:');
+  return [h('div', {}, paste, copyField(code, 'Code'), command(`--join ${code}`), h('p', { class: 'muted' }, 'The code gives access to all files. Treat it like a password.')),
     h('img', { src: '/join.svg', alt: 'The join code as a QR code' })];
 }
 

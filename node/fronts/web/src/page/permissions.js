@@ -12,7 +12,7 @@ import { get } from './node.js';
 /** @typedef {{ created: string, last_seen: string, last_sent?: string }} LoginTimes */
 /** @typedef {Scope & LoginTimes & { id: string, label: string, kind: string }} Login */
 
-/** @type {{ local?: boolean, on_machine?: boolean, owner?: boolean, login?: Login }} */
+/** @type {{ local?: boolean, on_machine?: boolean, owner?: boolean, first_run?: boolean, login?: Login }} */
 export const session = await get('session').then(([line]) => line, () => ({}));
 
 /** Whether it sees earlier versions and the trash. */

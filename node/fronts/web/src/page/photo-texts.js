@@ -1,5 +1,6 @@
 // What a folder and the Photos view say about their pictures and videos.
 import { h, plural } from './node.js';
+import { capitalized } from './parts.js';
 
 /** @type {Record<string, {formats: string, debian: string}>} */
 const PROGRAMS = {
@@ -27,4 +28,17 @@ export function installAdvice(missing) {
   return [h('p', { class: 'photo-advice' },
     `For thumbnails of ${formats}, install ${missing.join(' and ')} on the machine that serves this page, and reload. `,
     'On Debian or Ubuntu: ', h('code', {}, `sudo apt install ${packages}`))];
+}
+
+/**
+ * Asks why a thumbnail has not loaded, which its element does not tell.
+ * @param {string} url
+ */
+export async function thumbnailRefusal(url) {
+  try {
+    const response = await fetch(url);
+    return response.ok ? 'Reload the page to try again.' : `${capitalized((await response.text()).trim())}.`;
+  } catch {
+    return 'This machine does not answer.';
+  }
 }

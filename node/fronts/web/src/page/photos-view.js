@@ -5,6 +5,7 @@ import { actionButton } from './dialog.js';
 import { typeIcon } from './file-types.js';
 import { Items, PAGE_ITEMS } from './items.js';
 import { contentUrl, errorText, get, h, update } from './node.js';
+import { PhotoFinder } from './photo-finder.js';
 import { installAdvice, photoCount } from './photo-texts.js';
 import { placeAt } from './places.js';
 import { address, currentRoute } from './route.js';
@@ -87,13 +88,17 @@ class PhotosView {
   #blank = h('div', { class: 'blank', hidden: true }, typeIcon({ name: '.jpg', kind: 'file' }),
     h('strong', {}, 'There are no photos yet.'),
     'Pictures and videos appear here when you add them to a folder in Files.');
+  #place = placeAt('#photos', { layout: 'grid' });
+  #finder = new PhotoFinder(this.#place, () => this.reload(), (index) => this.list.scrollTo(index));
+  /** That of the list on the screen. */
+  #query = this.#finder.query();
   #isShown = false;
   #isLoading = false;
   #isStale = false;
   #element;
 
   constructor() {
-    this.list = new VirtualList(placeAt('#photos', { layout: 'grid' }), {
+    this.list = new VirtualList(this.#place, {
       create: tile,
       refresh: () => {},
       onDrawn: (items) => update(this.#period, [periodOf(items)]),
@@ -101,7 +106,7 @@ class PhotosView {
     this.list.element.ariaLabel = 'Pictures and videos';
     const sheet = h('div', { class: 'sheet', 'data-layout': 'grid' }, this.list.element);
     this.#element = h('div', {}, this.#count, this.#advice, sheet, this.#blank);
-    section.querySelector('.title')?.after(this.#period);
+    section.querySelector('.title')?.after(this.#finder.element, this.#period);
     section.append(this.#element);
   }
 
@@ -109,6 +114,7 @@ class PhotosView {
     this.#closed.abort();
     showViewer();
     this.#period.remove();
+    this.#finder.element.remove();
     discard(this.#element);
   }
 
@@ -134,15 +140,20 @@ class PhotosView {
 
   async #load() {
     const { signal } = this.#closed;
-    const page = await fetchPage({ limit: PAGE_ITEMS }, signal);
+    const query = this.#finder.query();
+    const page = await fetchPage({ ...query, limit: PAGE_ITEMS }, signal);
+    const isNewSearch = query.search !== this.#query.search;
     // A new version is scanned from its start. The list must not shrink under the reader meanwhile.
-    if (!page.reading || page.total >= this.list.items.count) {
-      const items = new Items(page.total,
-        async (offset, limit) => (await fetchPage({ offset, limit })).entries.map(itemOf), page.entries.map(itemOf));
+    if (isNewSearch || !page.reading || page.total >= this.list.items.count) {
+      /** @type {(offset: number, limit: number) => Promise<Item[]>} */
+      const more = async (offset, limit) => (await fetchPage({ ...query, offset, limit })).entries.map(itemOf);
+      const items = new Items(page.total, more, page.entries.map(itemOf));
       items.months = page.months;
-      await items.load(this.list.range.start, this.list.range.end, signal);
+      if (!isNewSearch) await items.load(this.list.range.start, this.list.range.end, signal);
       signal.throwIfAborted();
+      this.#query = query;
       this.#render(items, page);
+      if (isNewSearch) this.list.scrollTo(0);
     }
     if (page.reading) {
       await new Promise((resolve) => { setTimeout(resolve, READING_PAUSE_MS); });
@@ -155,12 +166,15 @@ class PhotosView {
    * @param {PhotosPage} page
    */
   #render(items, { total, videos, reading, incomplete, install }) {
-    const summary = [photoCount(total - videos, videos), reading && 'looking through the folders …'];
+    const { search } = this.#query;
+    const found = total || !search ? photoCount(total - videos, videos) : `No photo matches “${search}”`;
+    const summary = [found, reading && 'looking through the folders …'];
     update(this.#count, [summary.filter(Boolean).join(', ')]);
     const advice = installAdvice(install);
     if (incomplete) advice.push(h('p', { class: 'photo-advice' }, INCOMPLETE));
     update(this.#advice, advice);
-    this.#blank.hidden = total > 0 || reading;
+    this.#blank.hidden = total > 0 || reading || Boolean(search);
+    this.#finder.showYears(items.months);
     this.list.show(items);
     if (!this.#isShown) this.list.resume();
     this.#isShown = true;
@@ -171,7 +185,7 @@ class PhotosView {
   async indexOf(key) {
     const known = this.list.items.indexOf(key);
     if (known >= 0) return known;
-    return (await fetchPage({ find: key, limit: 0 })).index ?? -1;
+    return (await fetchPage({ ...this.#query, find: key, limit: 0 })).index ?? -1;
   }
 
   /** @param {Item} item */

@@ -1,6 +1,7 @@
 // Shows a file in the page: a picture, a video, audio, a PDF or text.
 import { typeIcon } from './file-types.js';
 import { contentUrl, formatSize, h } from './node.js';
+import { thumbnailRefusal } from './photo-texts.js';
 import { contentReference, nameOf, thumbnailUrl } from './stored.js';
 
 /** @import { Stored } from './stored.js' */
@@ -32,7 +33,9 @@ export function picturePreview(item) {
       image.src = original;
     } else {
       const link = h('a', { href: original, target: '_blank' }, 'Open the original');
-      image.replaceWith(noPreview({ item }, 'This picture cannot be shown here.', link));
+      const reason = h('span');
+      image.replaceWith(noPreview({ item }, 'This picture cannot be shown here.', reason, link));
+      thumbnailRefusal(large).then((text) => reason.append(text));
     }
   });
   // A thumbnail does not move.

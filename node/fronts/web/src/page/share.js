@@ -3,22 +3,27 @@ import { actionButton, openDialog } from './dialog.js';
 import { copyField } from './links.js';
 import { formatTime, get, h, plural, post } from './node.js';
 import { awaited, note, showDialog, withCode } from './parts.js';
+import { session } from './permissions.js';
 
 const HOUR = 3600;
 const DAY = 24 * HOUR;
 const DURATIONS = { '1 hour': HOUR, '1 day': DAY, '7 days': 7 * DAY, '30 days': 30 * DAY, '1 year': 365 * DAY };
+const REACH = { machine: 'The link works only on the machine itself.', network: 'The link works only in your home.' };
+const ASK_OWNER = ' For friends elsewhere, ask the person who looks after these files.';
 
 /**
- * @param {import('./links.js').Link} link
+ * @param {import('./links.js').Link & { reach?: keyof REACH }} link
  * @param {string} name
  */
-function showLink({ url, until, warnings = [] }, name) {
+function showLink({ url, until, warnings = [], reach }, name) {
+  // The first warning then names options of the daemon, which a phone cannot set.
+  const shown = reach && session.login ? [REACH[reach] + ASK_OWNER, ...warnings.slice(1)] : warnings;
   // Closing the system's sheet counts as a failure.
   const send = () => navigator.share({ title: name, url }).catch(() => {});
   showDialog(`Link to ${name}`,
     copyField(url),
     h('p', {}, `It works until ${formatTime(until)}. You can stop it under `, h('a', { href: '#links' }, 'Links'), '.'),
-    ...warnings.map((warning) => h('p', { class: 'warning' }, withCode(warning))),
+    ...shown.map((warning) => h('p', { class: 'warning' }, withCode(warning))),
     'share' in navigator ? actionButton('Send …', send) : null);
 }
 

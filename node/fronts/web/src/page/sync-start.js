@@ -17,7 +17,9 @@ const separatorOf = (path) => (path.startsWith('/') ? '/' : '\\');
  * @param {string} folder
  * @param {string} name
  */
-const childPath = (folder, name) => folder + (folder.endsWith(separatorOf(folder)) ? '' : separatorOf(folder)) + name;
+export function childPath(folder, name) {
+  return folder + (folder.endsWith(separatorOf(folder)) ? '' : separatorOf(folder)) + name;
+}
 
 /**
  * Returns a list that walks the disk, and writes its place into `input`.
@@ -69,12 +71,12 @@ async function runFirstSync(request) {
       h('p', {}, `${capitalized(message.slice(0, message.lastIndexOf(MERGE_HINT)))}.`),
       h('p', {}, 'Merging deletes nothing. Where a file differs, both sides are listed under Conflicts.'),
     ];
-    openDialog('Merge the two folders?', content, 'Merge', () => start({ ...request, yes: true }));
+    openDialog('Merge the two folders?', content, 'Merge', () => startSync({ ...request, yes: true }));
   }
 }
 
 /** @param {SyncRequest} request */
-async function start(request) {
+export async function startSync(request) {
   const finished = runFirstSync(request);
   const slow = new Promise((resolve) => { setTimeout(resolve, REFUSAL_WAIT_MS, 'slow'); });
   if (await Promise.race([finished, slow]) !== 'slow') return;
@@ -103,5 +105,5 @@ export function askFolderToSync(allowsTwoWay, name) {
     name ? null : h('label', { class: 'labelled' }, 'Stored as', storedName),
   ];
   openDialog(`Sync ${name ?? 'a folder'}`, content, 'Start syncing', () => (
-    start({ path: path.value, name: storedName.value.trim() || undefined, two_way: twoWay.checked })));
+    startSync({ path: path.value, name: storedName.value.trim() || undefined, two_way: twoWay.checked })));
 }

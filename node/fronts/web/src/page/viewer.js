@@ -3,6 +3,7 @@ import { discard } from './cells.js';
 import { glyphButton, menuButton } from './controls.js';
 import { notifyError } from './dialog.js';
 import { editActions, shareAction } from './file-actions.js';
+import { hideFolderAction } from './hide-photos.js';
 import { downloadBothAction, filesOf, motionUrl } from './live-photo.js';
 import { errorText, formatSize, formatTime, h } from './node.js';
 import { picturePreview, player } from './preview.js';
@@ -241,6 +242,7 @@ class Viewer {
       downloadBothAction(stored),
       shareAction(stored),
       folder && h('button', { onclick: () => location.replace(folder) }, 'Open its folder'),
+      folder && hideFolderAction(stored, () => this.#dialog.close()),
       h('button', { onclick: () => location.replace(page) }, 'Versions and details'),
       ...editActions(filesOf(stored), () => (successor ? this.#show(successor) : this.#dialog.close())),
     ];

@@ -82,6 +82,18 @@ export class VirtualList {
     if (document.activeElement === scroller) this.#focusActive('a');
   }
 
+  /**
+   * Brings the line of an item to the top, below its heading and the toolbar.
+   * @param {number} index
+   */
+  scrollTo(index) {
+    const heading = parseFloat(this.element.style.getPropertyValue('--heading-height'));
+    const toolbar = this.element.closest('section')?.querySelector('.toolbar')?.clientHeight ?? 0;
+    const start = this.element.getBoundingClientRect().top - scroller.getBoundingClientRect().top + scroller.scrollTop;
+    scroller.scrollTop = index ? start + this.#layout.placeOf(index).top - heading - toolbar : 0;
+    this.draw();
+  }
+
   #measure() {
     const { style, clientWidth } = this.element;
     const isGrid = this.#place.layout === 'grid';

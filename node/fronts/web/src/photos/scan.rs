@@ -27,7 +27,10 @@ use crate::{
 /// A light machine fetches 1 MiB for each date. Beyond these, a file's own date counts until the next scan.
 const MAX_LIGHT_DATES: usize = 200;
 
-/// Photos and directories of all scans in memory, at about 250 bytes each.
+/// As on Android, a file of this name hides its folder and all below it.
+const HIDING_MARK: &str = ".nomedia";
+
+/// Photos and directories of all scans in memory, at about 280 bytes each.
 static ROOM: Semaphore = Semaphore::const_new(400_000);
 static SCANS: Semaphore = Semaphore::const_new(4);
 
@@ -35,6 +38,8 @@ static SCANS: Semaphore = Semaphore::const_new(4);
 pub(super) struct AlbumPhoto {
     pub(super) name: String,
     pub(super) cid: String,
+    /// Stands for its bytes, without its time and mode.
+    pub(super) content: [u8; 32],
     pub(super) size: u64,
     /// As from [`FolderRow::time`].
     pub(super) time: Option<i64>,
@@ -64,6 +69,7 @@ impl Album {
         let photo = |at: usize| AlbumPhoto {
             name: rows[at].name.clone(),
             cid: rows[at].link.cid.to_string(),
+            content: blake3::hash(&rows[at].content.to_bytes()).into(),
             size: rows[at].size,
             time: rows[at].time(&zone),
             is_video: rows[at].is_video(),
@@ -96,7 +102,7 @@ pub(super) async fn find_albums(node: LocalNode, version: Publication, found: wa
         return;
     };
     if top.entry.kind == ContentKind::Directory {
-        let id = format!("albums {}", node.fs().short_reference(&version));
+        let id = format!("albums 2 {}", node.fs().short_reference(&version));
         let slot = PreviewSlot::new(&node, top.view.tree().content_key(), &id);
         let dates_left = if node.role() == MachineRole::Light { MAX_LIGHT_DATES } else { usize::MAX };
         AlbumScan { node, top, found, dates_left }.run(slot).await;
@@ -184,7 +190,11 @@ impl AlbumScan {
 
 /// Returns the photos and the directories in a folder, and the entries that could not be read.
 async fn photos_and_folders(folder: &ViewedEntry) -> Option<Vec<FolderRow>> {
-    let mut rows = visible_rows(folder).await.ok()?;
+    let links = folder.links().await.ok()?;
+    if links.iter().any(|(name, _)| name.eq_ignore_ascii_case(HIDING_MARK)) {
+        return Some(Vec::new());
+    }
+    let mut rows = visible_rows(links);
     let (photos, others): (Vec<_>, Vec<_>) = (0..rows.len()).partition(|at| rows[*at].has_thumbnail());
     describe(folder, &mut rows, &photos).await;
     // Only its root tells whether another entry is a directory. It needs no date, which would have to be recorded.

@@ -176,6 +176,7 @@ async fn stage_archive(
         if is_directory {
             stage.add_directory(inside)?;
         } else {
+            fs.check_announced(entry.effective_size())?;
             stage_file(stage, inside, &mut entry, job).await?;
         }
     }

@@ -1,0 +1,36 @@
+// The first screen of a new machine: a new network, or a code? No daemon runs yet.
+import { byId, get, h, post } from './node.js';
+import { note } from './parts.js';
+import { answer, question, screenOf, textField, untilStarted } from './questions.js';
+
+/** @type {{ can_start_at_login: boolean }[]} */
+const [{ can_start_at_login: canStart }] = await get('first-network');
+
+const code = textField({ name: 'code' });
+const codeField = h('div', { hidden: true }, h('label', { class: 'labelled' }, 'Code', code),
+  note('The other machine shows it under Machines, Add another machine.'));
+const onchange = () => {
+  codeField.hidden = !join.checked;
+  code.required = join.checked;
+};
+// Neither is the default: two networks cannot be merged with a click.
+const found = h('input', { type: 'radio', name: 'network', value: 'new', required: true, onchange });
+const join = h('input', { type: 'radio', name: 'network', value: 'join', onchange });
+const atLogin = h('input', { type: 'checkbox', name: 'login', checked: canStart, disabled: !canStart });
+
+const content = [
+  h('p', {}, 'Your machines form a private network, which keeps the same files on all of them, with their history.'),
+  question('Is this your first machine?',
+    answer(found, 'Start a new network', 'None of my machines has p2p-node yet.'),
+    answer(join, 'Join with a code', 'Another of my machines has it already.'), codeField),
+  answer(atLogin, 'Start at login', canStart
+    ? 'Files are synced only while p2p-node runs.'
+    : 'That cannot be set up from here. Open p2p-node after each login: files are synced only while it runs.'),
+];
+
+byId('main')?.append(screenOf('Welcome', content, 'Continue', async () => {
+  const network = join.checked ? 'join' : 'new';
+  await post('first-network', { network, code: code.value, start_at_login: atLogin.checked });
+  await untilStarted(async () => (await fetch('/api/v1/session')).ok);
+  location.reload();
+}));

@@ -1,0 +1,82 @@
+// The verdict's advice: a button where this login may follow it, and otherwise whom to ask.
+import { actionButton, notify, openDialog } from './dialog.js';
+import { h, post } from './node.js';
+import { capitalized, note, record, redraw, withCode } from './parts.js';
+import { textField } from './questions.js';
+
+/**
+ * @typedef {object} RemedyButton
+ * @property {'button'} way
+ * @property {string} label
+ * @property {string} trouble
+ * @property {string | null} condition
+ * @property {string[]} first
+ * @property {string[]} then
+ * @property {string | null} loss
+ * @property {boolean} needs_recovery_code
+ * @property {boolean} is_dismissal
+ */
+
+/** @typedef {{ way: 'add_machine' | 'by_hand' | 'owner' | 'this_machine' | 'terminal' }} OtherWay */
+/** @typedef {{ advice: string } & (RemedyButton | OtherWay | { way: 'other_machine', machine: string })} Advice */
+
+const list = /** @type {HTMLElement} */ (document.getElementById('remedies'));
+
+/**
+ * @param {Advice & RemedyButton} remedy
+ * @param {string} recovery
+ */
+async function press({ advice, label, then, is_dismissal: isDismissal }, recovery = '') {
+  const lines = await post('remedy', { advice, recovery });
+  const next = then.length ? `Now ${then.join(', then ')}.` : 'The line at the top shows whether that has helped.';
+  notify(isDismissal ? 'Dismissed.' : `“${label}” has run. ${next}`, lines);
+}
+
+/** @param {Advice & RemedyButton} remedy */
+function confirm(remedy) {
+  const { label, trouble, condition, first, loss } = remedy;
+  const code = textField({ required: true });
+  const content = [
+    h('p', {}, withCode(trouble)),
+    condition && note(`${condition}.`),
+    first.length ? h('p', {}, withCode(`First ${first.join(', then ')}.`)) : null,
+    loss && h('p', { class: 'warning' }, `This is a step which ${loss}.`),
+    remedy.needs_recovery_code ? h('label', { class: 'labelled' }, 'Recovery code', code) : null,
+  ];
+  openDialog(`${label}?`, content, 'Go ahead', () => press(remedy, code.value.trim()));
+}
+
+function showJoinCode() {
+  location.hash = '#network';
+  const button = document.querySelector('#network .add-machine');
+  if (button instanceof HTMLElement && button.ariaExpanded !== 'true') button.click();
+}
+
+/** @param {Advice} line */
+function row(line) {
+  const key = line.advice;
+  /** @param {string} whom */
+  const told = (whom) => record({ key, text: [...withCode(key), whom && note(whom)] });
+  switch (line.way) {
+    case 'button': {
+      const lead = [line.condition, ...line.first].filter(Boolean).join(', ') || line.trouble;
+      const action = () => (line.is_dismissal ? press(line) : confirm(line));
+      const button = actionButton(line.label, action, { class: line.loss && 'danger' });
+      return record({ key, text: withCode(`${capitalized(lead)}:`), actions: [button] });
+    }
+    case 'add_machine':
+      return record({ key, text: ['For one more copy:'], actions: [actionButton('Add a machine', showJoinCode)] });
+    case 'other_machine': return told(`Open p2p-node on ${line.machine}, or ask the person who uses it.`);
+    case 'this_machine': return told('Ask the person who runs p2p-node on this machine to do that there.');
+    case 'terminal': return told('That takes a terminal. Ask the person who looks after these files.');
+    case 'by_hand': return told('');
+    default: return null;
+  }
+}
+
+/** @param {Advice[]} lines */
+export function showRemedies(lines) {
+  const ask = record({ text: ['Ask the person who looks after these files to open their dashboard.'] });
+  redraw(list, [...lines.map(row), lines.some(({ way }) => way === 'owner') ? ask : null]);
+  list.hidden = !lines.length;
+}

@@ -1,0 +1,289 @@
+//! Laws 6 and 7: a name's policy travels with it, and what leaves the current version can be had back.
+//!
+//! Edits, drives and synced folders keep every version for a day, then daily and monthly snapshots. A whole add keeps
+//! a count of versions. This carries out what [`periods`](super::rules::periods) decides.
+
+use futures::TryStreamExt as _;
+use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
+use p2p_node_util::worker::{Setback, WorstSetback};
+use p2p_protocol::{
+    Cid,
+    catalogue::{DEFAULT_KEEP, NamePolicy, Publication, Timeline},
+};
+
+use super::rules::periods::{ComingVersion, HOUR, RetentionRecord, RetentionRule, is_timed};
+use crate::{
+    CopyWait, FsNotice, Past, Result, View,
+    records::KeyedByName as _,
+    tree::{EditableTree, TreePath},
+};
+
+const RETENTION: RecordTable<RetentionRecord> = RecordTable::json(RecordKind::Retention);
+/// The last `--keep` of an earlier release, which is only read.
+const EARLIER_KEEP: RecordTable<u64> = RecordTable::number(RecordKind::EarlierKeep);
+pub(crate) const FORMATS: StoredFormats = &[&RETENTION, &EARLIER_KEEP];
+
+/// Periods are checked this often per trash period, but at least hourly and at most once a second.
+const CHECKS_PER_PERIOD: u64 = 24;
+
+fn content_numbers(line: &Timeline) -> Vec<u64> {
+    line.versions().iter().filter(|version| version.is_content()).map(|version| version.version).collect()
+}
+
+impl Past<'_> {
+    /// Returns the policy that the next version of `line` inherits.
+    pub(crate) fn policy_of(&self, line: &Timeline) -> NamePolicy {
+        line.policy().unwrap_or_else(|| {
+            // An earlier release noted the count on the adding machine alone. Elsewhere the versions show it.
+            let key = EARLIER_KEEP.key(line.current().name.as_deref().unwrap_or_default(), &[]);
+            // A count that cannot be read may have been 0, which keeps all versions.
+            let noted = EARLIER_KEEP.get(&self.fs.deps.store, &key).unwrap_or(Some(0));
+            let added = line.versions().iter().filter(|old| old.is_content() && old.writer_kind().is_none()).count();
+            let shown = Some(added as u64).filter(|added| *added > DEFAULT_KEEP);
+            NamePolicy { keep: noted.or(shown), preserve: false }
+        })
+    }
+
+    /// Takes the snapshots that are due before a new version of `line` at the time `time`, and returns how many
+    /// versions stay with it (0: all). The caller holds the name's lock.
+    pub(crate) async fn retain(
+        &self,
+        name: &str,
+        line: Option<&Timeline>,
+        rule: RetentionRule,
+        policy: NamePolicy,
+        time: u64,
+        wait: CopyWait,
+    ) -> Result<u64> {
+        let line = match (rule, line) {
+            (RetentionRule::Exactly(keep), _) => return Ok(keep),
+            (RetentionRule::Repository, _) => return Ok(policy.keep.unwrap_or(1)),
+            (_, None) => return Ok(policy.keep.unwrap_or(DEFAULT_KEEP)),
+            (_, Some(line)) => line,
+        };
+        let own: Vec<_> = line.by(self.fs.local()).rev().filter(|own| own.is_content()).collect();
+        let timed: Vec<_> = own.iter().copied().filter(|own| rule == RetentionRule::Timed || is_timed(own)).collect();
+        let saved = match self.retention_record(name) {
+            // Any period may still run, so all versions stay. The write itself goes ahead.
+            Err(StoreError::Unreadable(_)) => {
+                return self.keep_versions(name, line, &timed, u64::MAX, time, wait).await;
+            }
+            read => read?,
+        };
+        let next = ComingVersion {
+            rule,
+            count: policy.versions(),
+            own_count: own.last().and_then(|last| last.lineage.terms).map_or(0, |terms| terms.policy.versions()),
+            highest: line.versions()[0].version,
+            contents: content_numbers(line),
+            timed: timed.iter().map(|own| own.version).collect(),
+        };
+        let (record, keep) =
+            RetentionRecord::admit(saved.as_ref(), &next, self.fs.now(), self.fs.deps.trash_period.as_secs());
+        debug_assert!(keep >= policy.versions(), "a new version drops more than the name's policy allows");
+        if record != saved.unwrap_or_default() {
+            self.save_retention(name, record).await?;
+        }
+        self.keep_versions(name, line, &timed, keep, time, wait).await
+    }
+
+    /// Does the rest of [`retain`](Self::retain), once `keep` versions are to stay. `timed` are those that get snapshots.
+    async fn keep_versions(
+        &self,
+        name: &str,
+        line: &Timeline,
+        timed: &[&Publication],
+        keep: u64,
+        time: u64,
+        wait: CopyWait,
+    ) -> Result<u64> {
+        // A name that keeps all versions needs snapshots only for the day when it has more than an entry can hold.
+        let first = if keep == u64::MAX { timed.len().saturating_sub(1) } else { 0 };
+        if self.fs.has_snapshots().await {
+            self.fs.deps.catalogue.take_snapshots(name, &timed[first..], time).await?;
+        }
+        // The new version is one of them.
+        let keep = self.keep_deleted(line, keep - 1, wait).await? + 1;
+        Ok(if keep == u64::MAX { 0 } else { keep })
+    }
+
+    /// Starts all periods anew for a name that has got the history of another. The caller holds the name's lock.
+    pub(crate) async fn begin_retention(&self, name: &str) -> Result<()> {
+        let mut record = match self.retention_record(name) {
+            // Nothing is thinned meanwhile.
+            Err(StoreError::Unreadable(_)) => return Ok(()),
+            read => read?.unwrap_or_default(),
+        };
+        let last = self.fs.deps.catalogue.snapshot_before_deletion(name);
+        record.restart(self.fs.now(), last.map(|snapshot| snapshot.version));
+        Ok(self.save_retention(name, record).await?)
+    }
+
+    /// Ends all periods of a name, whose user has chosen a count of versions. The caller holds the name's lock.
+    pub(crate) async fn end_retention(&self, name: &str) -> Result<()> {
+        self.fs.deps.catalogue.drop_own_snapshots(name).await?;
+        if RETENTION.get_readable(&self.fs.deps.store, &RETENTION.key(name, &[]))?.is_some() {
+            self.fs.deps.store.remove_record(RETENTION.key(name, &[])).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps `tree` for the trash period, because a command is about to delete or replace these entries of it. The last
+    /// such snapshot serves if it has them all. The caller holds the name's lock.
+    pub(crate) async fn keep_before_deletion(&self, tree: &EditableTree, gone: &[(TreePath, Cid)]) -> Result<()> {
+        if gone.is_empty() || self.fs.deps.trash_period.is_zero() || !self.fs.has_snapshots().await {
+            return Ok(());
+        }
+        let mut snapshot = self.fs.deps.catalogue.snapshot_before_deletion(&tree.name);
+        if !self.has_all(snapshot.clone(), gone).await {
+            snapshot = self.fs.deps.catalogue.keep_before_deletion(&tree.name, &tree.head).await?;
+        }
+        self.begin_trash_period(&tree.name, snapshot).await
+    }
+
+    /// Keeps `version` under its own number for the trash period. The caller holds the name's lock.
+    pub(crate) async fn keep_for_trash_period(&self, name: &str, version: &Publication) -> Result<()> {
+        if self.fs.deps.trash_period.is_zero() || !self.fs.has_snapshots().await {
+            return Ok(());
+        }
+        let snapshot = self.fs.deps.catalogue.keep_before_deletion(name, version).await?;
+        self.begin_trash_period(name, snapshot).await
+    }
+
+    async fn begin_trash_period(&self, name: &str, snapshot: Option<Publication>) -> Result<()> {
+        let Some(snapshot) = snapshot else { return Ok(()) };
+        let saved = match self.retention_record(name) {
+            // The snapshot then stays until the period of a later one ends.
+            Err(StoreError::Unreadable(_)) => return Ok(()),
+            read => read?,
+        };
+        let mut record = saved.unwrap_or_else(|| RetentionRecord::of_unknown_ages(self.fs.now()));
+        record.note_deletion(self.fs.now(), self.check_interval(), snapshot.version);
+        Ok(self.save_retention(name, record).await?)
+    }
+
+    async fn has_all(&self, version: Option<Publication>, entries: &[(TreePath, Cid)]) -> bool {
+        let Some(tree) = version.and_then(|version| self.fs.open_version(version).ok()) else { return false };
+        let view = View::of(self.fs, tree);
+        for (path, cid) in entries {
+            if !view.link(path).await.is_ok_and(|link| link.is_some_and(|link| link.cid == *cid)) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Thins the versions and snapshots of each name in which a period has ended.
+    pub(crate) async fn thin_all(&self) -> Result<(), Setback> {
+        let mut worst = WorstSetback::default();
+        for (_, mut record) in RETENTION.readable_of(&self.fs.deps.store, None)? {
+            let due = if record.rewind(self.fs.now()) {
+                Some(0)
+            } else {
+                record.first_end(self.fs.deps.trash_period.as_secs())
+            };
+            if let Some(due) = due.filter(|due| *due <= self.fs.now()) {
+                worst.note(match self.fs.informed_until(&record.name, due).await {
+                    Ok(time) => self.thin(&record.name, time).await.map_err(|error| self.fs.setback(error)),
+                    Err(setback) => Err(setback),
+                });
+            }
+        }
+        worst.into_result()
+    }
+
+    /// Starts the trash period of each request to forget versions that this machine has, and of its trash trees.
+    pub(crate) async fn start_periods(&self) -> Result<(), Setback> {
+        let mut worst = WorstSetback::default();
+        let catalogue = &self.fs.deps.catalogue;
+        let mut names = catalogue.list();
+        while let Some(current) = names.try_next().await? {
+            worst.note(self.watch_trash(&current).await.map_err(|error| self.fs.setback(error)));
+            let Some(name) = current.name.as_ref().filter(|_| catalogue.has_request_to_forget(&current)) else {
+                continue;
+            };
+            let shared = catalogue.writable(name);
+            let Some(line) = shared.timeline_of(&current) else { continue };
+            let (below, periodic) = (catalogue.forgotten_below(line), catalogue.snapshots_by_purpose(line).0);
+            let is_asked = |own: &Publication| own.publisher == self.fs.local() && !own.removed && own.version < below;
+            if line.versions().iter().chain(&periodic).any(is_asked) {
+                let volume = self.fs.volume(name);
+                let _publisher = volume.publisher.lock().await;
+                let mut record = match self.retention_record(name) {
+                    // The other names go on, and this one is tried again.
+                    Err(error) => {
+                        worst.note(Err::<(), _>(self.fs.setback(error.into())));
+                        continue;
+                    }
+                    Ok(saved) => saved.unwrap_or_else(|| RetentionRecord::of_unknown_ages(self.fs.now())),
+                };
+                if record.note_request(self.fs.now(), below) {
+                    let machine = self.fs.machine_name(&self.fs.local());
+                    self.fs.notice_board().give(FsNotice::Forgetting { name: name.clone(), machine }).await?;
+                    self.save_retention(name, record).await?;
+                }
+            }
+        }
+        worst.into_result()
+    }
+
+    /// Ends the periods of a name that were over at `time`.
+    async fn thin(&self, name: &str, time: u64) -> Result<()> {
+        let trash_seconds = self.fs.deps.trash_period.as_secs();
+        let volume = self.fs.volume(name);
+        let _publisher = volume.publisher.lock().await;
+        let Some(mut record) = self.retention_record(name)? else { return Ok(()) };
+        record.rewind(self.fs.now());
+        if let Some(last) = record.expire(time, trash_seconds) {
+            self.fs.deps.catalogue.drop_before_deletion(name, last).await?;
+        }
+        if let Some(asked) = record.expire_requests(time, trash_seconds) {
+            // The name may have been removed and added anew since.
+            for line in self.fs.deps.catalogue.writable(name).active() {
+                let below = asked.min(self.fs.deps.catalogue.forgotten_below(line));
+                // Snapshots from before deletions end with their own period.
+                self.with_way_back(name, async { Ok(self.fs.deps.catalogue.forget(line, below, 0).await?) }).await?;
+            }
+        }
+        let shared = self.fs.deps.catalogue.writable(name);
+        if let Some(line) = shared.timeline_by(&self.fs.local())
+            && let Some(newest) = line.newest_by(&self.fs.local()).filter(|newest| is_timed(newest))
+            && self.fs.has_snapshots().await
+        {
+            let older: Vec<_> =
+                line.by(self.fs.local()).rev().filter(|own| own.is_content() && *own != newest).collect();
+            let count = newest.terms().policy.stronger(self.policy_of(line)).versions().max(DEFAULT_KEEP);
+            let keep = record.keeps(&content_numbers(line), count);
+            if keep < u64::MAX {
+                self.fs.deps.catalogue.take_snapshots(name, &older, newest.time_milliseconds).await?;
+                let needed = self.keep_deleted(line, keep, CopyWait::default()).await?;
+                debug_assert!(needed >= count, "thinning drops more than the name's policy allows");
+                self.fs.deps.catalogue.thin(name, needed).await?;
+                if needed > keep {
+                    record.retry_later(self.fs.now(), newest.version);
+                }
+            }
+        }
+        Ok(self.save_retention(name, record).await?)
+    }
+
+    /// Returns the seconds between two checks of the periods.
+    pub(crate) fn check_interval(&self) -> u64 {
+        let trash_seconds = self.fs.deps.trash_period.as_secs();
+        if trash_seconds == 0 { HOUR } else { (trash_seconds / CHECKS_PER_PERIOD).clamp(1, HOUR) }
+    }
+
+    fn retention_record(&self, name: &str) -> Result<Option<RetentionRecord>, StoreError> {
+        RETENTION.get(&self.fs.deps.store, &RETENTION.key(name, &[]))
+    }
+
+    async fn save_retention(&self, name: &str, mut record: RetentionRecord) -> Result<(), StoreError> {
+        name.clone_into(&mut record.name);
+        let is_over = record.first_end(0).is_none();
+        self.fs
+            .deps
+            .store
+            .change_records(vec![(RETENTION.key(name, &[]), (!is_over).then(|| RETENTION.encode(&record)))])
+            .await
+    }
+}

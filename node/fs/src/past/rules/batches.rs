@@ -1,0 +1,86 @@
+//! Which batches of deleted files enter and leave a trash tree.
+
+use std::{collections::HashSet, fmt};
+
+use p2p_protocol::{dag::ChildLink, seal::WrappedKey};
+
+use crate::tree::{TreeEdit, TreePath, WhenTaken};
+
+/// What the name of a batch's directory says.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct BatchName {
+    /// The last version that had the entries.
+    pub version: u64,
+    pub removed_milliseconds: u64,
+    /// When the trash period began, in seconds of the publisher's running time.
+    pub since: u64,
+    /// The number of components in the path of each entry.
+    pub depth: usize,
+}
+
+impl BatchName {
+    pub fn parse(text: &str) -> Option<Self> {
+        let numbers: Vec<u64> = text.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+        let [version, removed_milliseconds, since, depth] = numbers[..] else { return None };
+        Some(Self { version, removed_milliseconds, since, depth: depth.try_into().ok()? })
+    }
+
+    /// Returns the path in the trash tree for a path in the name.
+    pub fn locate(&self, path: &[String]) -> TreePath {
+        [&[self.to_string()], path].concat()
+    }
+}
+
+impl fmt::Display for BatchName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}-{}-{}", self.version, self.removed_milliseconds, self.since, self.depth)
+    }
+}
+
+/// An entry that is about to be linked into a trash tree.
+pub struct TrashEntry {
+    pub batch: BatchName,
+    pub path: TreePath,
+    pub link: ChildLink,
+    pub attributes: Option<ChildLink>,
+    /// That of the version that has it.
+    pub wrapped_key: Option<WrappedKey>,
+}
+
+/// Returns the edits of a tree with these `batches`, and the start of its oldest period unless it is empty then.
+pub fn plan_edits(
+    batches: &[BatchName],
+    new: Vec<&TrashEntry>,
+    over: &dyn Fn(&BatchName) -> bool,
+    now: u64,
+) -> (Vec<TreeEdit>, Option<u64>) {
+    let mut edits = Vec::new();
+    let mut starts = Vec::new();
+    for name in batches {
+        if over(name) {
+            edits.push(TreeEdit::Remove { path: name.locate(&[]) });
+            continue;
+        }
+        // The clock goes back if the index is rebuilt.
+        if name.since > now {
+            let to = BatchName { since: now, ..*name }.locate(&[]);
+            edits.push(TreeEdit::Move { from: name.locate(&[]), to, replace: false });
+        }
+        starts.push(name.since.min(now));
+    }
+    // After a crash, versions are examined again.
+    let linked: HashSet<_> = batches.iter().map(|batch| BatchName { since: 0, ..*batch }).collect();
+    for entry in new {
+        if over(&entry.batch) || linked.contains(&BatchName { since: 0, ..entry.batch }) {
+            continue;
+        }
+        let path = entry.batch.locate(&entry.path);
+        edits.push(TreeEdit::MakeDirectory { path: path[..path.len() - 1].to_vec(), parents: true });
+        edits.push(TreeEdit::Put { path: path.clone(), link: entry.link, taken: WhenTaken::KeepBoth });
+        if let Some(link) = entry.attributes {
+            edits.push(TreeEdit::Attributes { path, link });
+        }
+        starts.push(entry.batch.since);
+    }
+    (edits, starts.into_iter().min())
+}

@@ -1,0 +1,81 @@
+//! Sorts the options of the commands that have many.
+
+use clap::{Arg, Command};
+
+/// By command, the headings with their options. `-h` leaves those out, and shows the rest.
+const HEADINGS: &[(&str, &[(&str, &str)])] = &[
+    (
+        "daemon",
+        &[
+            ("Network", "listen bootstrap no-mdns relay join-file network upload-rate download-rate"),
+            ("Copies and history", "archive replicas trash-period keep-going append-only"),
+            ("Alerts and monitoring", "on-alert heartbeat-url desktop-alerts metrics log-format"),
+            ("HTTPS and links", "http-origin https https-cert https-key outside-address share-listen share-origin"),
+            ("Repair and upkeep", "repair-delay repair-rate audit-interval gc-grace scrub-period"),
+            ("Servers and fleets", "ephemeral catalogue-entries gateway gateway-timeout group mount-check config"),
+        ],
+    ),
+    (
+        "add",
+        &[
+            ("Versions", "keep yes replace keep-both allow-empty"),
+            ("What is read", "exclude-from one-file-system reread no-dereference keep-going no-preserve"),
+            ("How it is stored", "replicas local wait chunker only-hash encrypt"),
+        ],
+    ),
+    (
+        "sync",
+        &[
+            ("Answers to a folder's questions", "yes undo confirm replace allow-empty"),
+            ("How it is stored", "exclude-from preserve encrypt replicas"),
+        ],
+    ),
+    (
+        "web",
+        &[
+            ("Limits of a new login", "label read-only current-only quota warn-after"),
+            ("Token and certificate", "open new-token certificate new-certificate"),
+        ],
+    ),
+    ("get", &[("Special cases", "keep-going parents fresh")]),
+    ("status", &[("Monitoring and repair", "check exit-code test-alert set-aside")]),
+];
+
+/// Gives the options their headings, and makes each `-h` short.
+pub(super) fn arrange(program: Command) -> Command {
+    let program = program.mut_args(|global| global.hide_short_help(true));
+    program.mut_subcommands(|command| {
+        let name = command.get_name().to_owned();
+        let long_footer = command.get_after_long_help().or(command.get_after_help()).cloned().unwrap_or_default();
+        let short_footer = format!("`p2p-node {name} --help` has all options, and the exit codes.");
+        command.after_long_help(long_footer).after_help(short_footer).mut_args(|option| match heading(&name, &option) {
+            Some(heading) => option.help_heading(heading).hide_short_help(true),
+            None => option,
+        })
+    })
+}
+
+fn heading(command: &str, option: &Arg) -> Option<&'static str> {
+    let (_, headings) = HEADINGS.iter().find(|(name, _)| *name == command)?;
+    let long = option.get_long()?;
+    Some(headings.iter().find(|(_, options)| options.split(' ').any(|name| name == long))?.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+    use crate::cli::args::Cli;
+
+    #[test]
+    fn short_helps_have_few_options_and_the_headings_name_none_that_is_gone() {
+        let program = arrange(Cli::command());
+        for command in program.get_subcommands() {
+            let (hidden, shown): (Vec<_>, Vec<_>) = command.get_arguments().partition(|of| of.is_hide_short_help_set());
+            assert!(shown.len() <= 8, "{command} shows {}", shown.len());
+            let headings = HEADINGS.iter().filter(|(name, _)| *name == command.get_name()).flat_map(|(_, all)| *all);
+            assert_eq!(hidden.len(), headings.flat_map(|(_, options)| options.split(' ')).count(), "{command}");
+        }
+    }
+}
