@@ -9,18 +9,26 @@ use std::{
     time::Duration,
 };
 
-use image::metadata::Orientation;
 use p2p_node_platform::{create_new_private_directory, disk_space, is_writable, process::helper_command};
 use p2p_node_util::boxed;
 use tempfile::TempDir;
-use tokio::{process::Command, task::spawn_blocking, time::timeout};
+use tokio::{
+    io::AsyncReadExt as _,
+    process::{ChildStderr, Command},
+    task::spawn_blocking,
+    time::timeout,
+};
 
-use crate::{MediaFormat, PictureError, ThumbnailSize, metadata::orientation, thumbnail::MAX_PIXELS};
+use crate::{
+    ConverterFailure, MediaFormat, PictureError, ThumbnailSize, heif::keep_only_primary, thumbnail::MAX_PIXELS,
+};
 
 /// Leaves background work a tenth of a busy processor.
 pub const BACKGROUND_NICENESS: u8 = 10;
 /// A JPEG of 50 megapixels has about half of this.
 pub(crate) const MAX_OUTPUT_BYTES: u64 = 32 << 20;
+/// The first lines that a program prints have the cause.
+const MAX_COMPLAINT_BYTES: u64 = 4096;
 /// Linux keeps it in memory, so no plaintext of an encrypted file reaches a disk.
 const MEMORY_DIRECTORY: &str = "/dev/shm";
 /// Homebrew's and MacPorts' programs are not in the `PATH` of a service.
@@ -37,7 +45,7 @@ const PNG_OUTPUT: &str = "output.png";
 pub enum Converter {
     /// For HEIC and AVIF.
     Libheif,
-    /// For videos and TIFF.
+    /// For videos and most kinds of TIFF.
     Ffmpeg,
 }
 
@@ -109,8 +117,7 @@ impl Conversion {
         Ok(Self { format, converter, program, scratch })
     }
 
-    /// Returns a picture that is large enough for `size`, and how it must still be turned. Dropping the future ends the
-    /// program.
+    /// Returns a picture that is large enough for `size`. Dropping the future ends the program.
     ///
     /// # Errors
     /// Fails if the program does, or exceeds a limit.
@@ -120,36 +127,45 @@ impl Conversion {
         file: Vec<u8>,
         size: ThumbnailSize,
         urgency: ThumbnailUrgency,
-    ) -> Result<(Vec<u8>, Orientation), PictureError> {
+    ) -> Result<Vec<u8>, PictureError> {
         let outcome = self.convert(file, size, urgency).await;
-        outcome.map_err(|why| PictureError::NotConverted(self.converter, why.to_string()))
+        outcome.map_err(|why| PictureError::NotConverted(self.converter, why))
     }
 
     async fn convert(
         &self,
-        file: Vec<u8>,
+        mut file: Vec<u8>,
         size: ThumbnailSize,
         urgency: ThumbnailUrgency,
-    ) -> io::Result<(Vec<u8>, Orientation)> {
-        // Both programs turn the other formats. libheif may still copy an Exif orientation, which no longer applies.
-        let turn = if self.format == MediaFormat::Tiff { orientation(&file) } else { Orientation::NoTransforms };
+    ) -> Result<Vec<u8>, ConverterFailure> {
+        let format = self.format;
         let scratch = self.scratch.clone();
-        let directory = spawn_blocking(move || stage(&scratch, &file)).await??;
+        let staging = spawn_blocking(move || {
+            if format == MediaFormat::Heif {
+                keep_only_primary(&mut file);
+            }
+            stage(&scratch, &file)
+        });
+        let directory = staging.await.map_err(io::Error::from)??;
         let work = directory.path().join(WORK);
         let mut command = self.command(size);
-        command.current_dir(&work).stdin(Stdio::null()).stderr(Stdio::null());
+        command.current_dir(&work).stdin(Stdio::null()).stderr(Stdio::piped());
         #[cfg(target_os = "linux")]
         crate::sandbox::confine(&mut command, &self.program, &work, urgency)?;
         let mut child = command.spawn()?;
-        let Ok(status) = timeout(urgency.time_limit(), child.wait()).await else {
+        let printed = child.stderr.take();
+        let ending = async { tokio::join!(child.wait(), read_complaint(printed)) };
+        let Ok((status, complaint)) = timeout(urgency.time_limit(), ending).await else {
             child.kill().await?;
-            return Err(io::ErrorKind::TimedOut.into());
+            return Err(ConverterFailure::TooSlow);
         };
-        let status = status?;
-        if !status.success() {
-            return Err(io::Error::other(status.to_string()));
+        let complaint = complaint?;
+        match status?.code() {
+            Some(0) if format == MediaFormat::Tiff && has_lost_strips(&complaint) => Err(ConverterFailure::Unreadable),
+            Some(0) => spawn_blocking(move || take_output(directory)).await.map_err(io::Error::from)?,
+            Some(_) => Err(ConverterFailure::from_complaint(&complaint)),
+            None => Err(ConverterFailure::Stopped),
         }
-        Ok((spawn_blocking(move || take_output(directory)).await??, turn))
     }
 
     fn command(&self, size: ThumbnailSize) -> Command {
@@ -159,8 +175,9 @@ impl Conversion {
             return command;
         };
         command.args(["-nostdin", "-filter_threads", "1", "-threads", "1", "-max_pixels", &MAX_PIXELS.to_string()]);
-        // Only some versions turn a TIFF.
+        command.args(["-loglevel", "error"]);
         if self.format == MediaFormat::Tiff {
+            // Only some versions turn a TIFF.
             command.arg("-noautorotate");
         }
         // Left to guess the format, ffmpeg would follow a playlist to other files.
@@ -172,6 +189,23 @@ impl Conversion {
         command.args(["-frames:v", "1", "-threads", "1", "-pix_fmt", "rgba", "-compression_level", "1", PNG_OUTPUT]);
         command
     }
+}
+
+/// ffmpeg leaves a strip that it cannot unpack black, and reports success. `-err_detect explode` is no remedy: with it,
+/// ffmpeg refuses each TIFF that has a field which it does not know.
+fn has_lost_strips(complaint: &[u8]) -> bool {
+    let complaint = String::from_utf8_lossy(complaint);
+    ["Decoded only", "Uncompressing failed"].iter().any(|part| complaint.contains(part))
+}
+
+async fn read_complaint(printed: Option<ChildStderr>) -> io::Result<Vec<u8>> {
+    let mut complaint = Vec::new();
+    if let Some(mut printed) = printed {
+        (&mut printed).take(MAX_COMPLAINT_BYTES).read_to_end(&mut complaint).await?;
+        // A full pipe would halt the program.
+        tokio::io::copy(&mut printed, &mut tokio::io::sink()).await?;
+    }
+    Ok(complaint)
 }
 
 fn stage(scratch: &Path, file: &[u8]) -> io::Result<TempDir> {
@@ -186,12 +220,12 @@ fn stage(scratch: &Path, file: &[u8]) -> io::Result<TempDir> {
     Ok(directory)
 }
 
-fn take_output(directory: TempDir) -> io::Result<Vec<u8>> {
+fn take_output(directory: TempDir) -> Result<Vec<u8>, ConverterFailure> {
     for name in [PNG_OUTPUT, JPEG_OUTPUT, FIRST_JPEG_OUTPUT] {
         let path = directory.path().join(WORK).join(name);
         if path.symlink_metadata().is_ok_and(|found| found.is_file() && found.len() <= MAX_OUTPUT_BYTES) {
-            return fs::read(path);
+            return Ok(fs::read(path)?);
         }
     }
-    Err(io::Error::other("it found no picture"))
+    Err(ConverterFailure::NoPicture)
 }

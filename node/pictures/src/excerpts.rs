@@ -7,6 +7,9 @@ use std::{
 
 /// The size of a part. A JPEG's Exif block comes first or second, and has 64 KiB at most, so the first part has it.
 pub const EXCERPT_BYTES: u64 = 128 * 1024;
+/// Where a caller gives up. A photo needs one or two parts, a long video one more for each track, and a RAW file up to
+/// three for each of its directories.
+pub const MAX_EXCERPTS: usize = 32;
 
 /// The bytes that a parser needs next: [`EXCERPT_BYTES`] at most, all within the file.
 #[derive(Debug, PartialEq, Eq)]

@@ -3,11 +3,16 @@
 use crate::{
     Converter,
     excerpts::{FileExcerpts, MissingExcerpt, big_endian},
+    tiff_fields::is_tiff,
 };
 
 const BUILT_IN: &[&str] = &["jpg", "jpeg", "jpe", "jfif", "png", "gif", "webp", "bmp"];
 const HEIF: &[&str] = &["heic", "heif", "hif", "avif"];
 const TIFF: &[&str] = &["tif", "tiff"];
+const RAW: &[&str] = &[
+    "dng", "cr2", "cr3", "crw", "nef", "nrw", "arw", "sr2", "raf", "orf", "rw2", "rwl", "pef", "srw", "3fr", "erf",
+    "dcr", "kdc", "mef",
+];
 const VIDEO: &[&str] = &["mp4", "m4v", "mov", "3gp", "webm", "mkv", "avi", "ogv", "mts", "m2ts"];
 const HEIF_BRANDS: [&[u8]; 6] = [b"mif1", b"heic", b"heix", b"avif", b"avis", b"mif2"];
 
@@ -21,7 +26,7 @@ fn has_extension(name: &str, known: &[&str]) -> bool {
 
 /// Returns whether a file's name is that of a picture.
 pub fn is_picture(name: &str) -> bool {
-    [BUILT_IN, HEIF, TIFF].into_iter().any(|known| has_extension(name, known))
+    [BUILT_IN, HEIF, TIFF, RAW].into_iter().any(|known| has_extension(name, known))
 }
 
 /// Returns whether a file's name is that of a video.
@@ -59,21 +64,21 @@ pub enum MediaFormat {
 }
 
 impl MediaFormat {
-    /// Finds the format from the first bytes, or asks for them.
-    pub fn of(file: &FileExcerpts) -> Result<Option<Self>, MissingExcerpt> {
+    /// Finds the format from the first bytes, or asks for them. A RAW file may pass for TIFF or MP4.
+    pub(crate) fn of(file: &FileExcerpts) -> Result<Option<Self>, MissingExcerpt> {
         let head = file.head()?;
         let has = |offset: usize, magic: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
         let has_packets = |first: usize, length: usize| (0..8).all(|packet| has(first + packet * length, b"G"));
         let format = if has(4, b"ftyp") {
             let mut brands = head.chunks(4).take(big_endian(&head[..4]) as usize / 4);
-            // A burst is a track, which ffmpeg reads and libheif before 1.20 does not.
-            let is_still = !has(8, b"msf1") && brands.any(|brand| HEIF_BRANDS.contains(&brand));
+            // A burst or an animation is a track, which ffmpeg reads and libheif before 1.20 does not.
+            let is_still = !has(8, b"msf1") && !has(8, b"avis") && brands.any(|brand| HEIF_BRANDS.contains(&brand));
             if is_still { Self::Heif } else { Self::Mp4 }
         } else if image::guess_format(head).is_ok_and(|format| format.reading_enabled()) {
             return Ok(None);
         } else if [b"moov", b"mdat", b"wide", b"free", b"skip", b"pnot"].iter().any(|kind| has(4, *kind)) {
             Self::Mp4
-        } else if has(0, b"II*\0") || has(0, b"MM\0*") {
+        } else if is_tiff(head) {
             Self::Tiff
         } else if has(0, b"\x1a\x45\xdf\xa3") {
             Self::Matroska
@@ -87,11 +92,6 @@ impl MediaFormat {
             return Ok(None);
         };
         Ok(Some(format))
-    }
-
-    /// Returns whether a thumbnail needs only the file's [opening](crate::opening_clip).
-    pub fn is_video(self) -> bool {
-        !matches!(self, Self::Heif | Self::Tiff)
     }
 
     /// Returns ffmpeg's name for it, unless libheif decodes it.

@@ -1,25 +1,33 @@
 //! Thumbnails and dates of photos and videos.
 //!
-//! A [`ThumbnailPlan`] reads only headers, so a caller knows what a picture costs before it is decoded. A format that
-//! has no decoder here goes through a [`Conversion`] first. Dates and the start of a video are read from
-//! [`FileExcerpts`], so that no large file is needed whole.
+//! A [`ThumbnailSource`] says which bytes of a file are needed. Like dates, it is read from [`FileExcerpts`], so no
+//! video or RAW file is needed whole. A format that has no decoder here then goes through a [`Conversion`]. A
+//! [`ThumbnailPlan`] reads only headers, so a caller knows what a picture costs before it is decoded.
 
+mod boxes;
 mod convert;
 mod excerpts;
 mod format;
+mod heif;
 mod metadata;
 mod movie;
+mod raw;
+mod refusal;
 #[cfg(target_os = "linux")]
 mod sandbox;
+mod source;
 #[cfg(test)]
 mod tests;
 mod thumbnail;
+mod tiff_fields;
+mod tiff_pixels;
 
 pub use self::{
     convert::{BACKGROUND_NICENESS, Conversion, Converter, ThumbnailUrgency},
-    excerpts::{EXCERPT_BYTES, FileExcerpts, MissingExcerpt},
+    excerpts::{EXCERPT_BYTES, FileExcerpts, MAX_EXCERPTS, MissingExcerpt},
     format::{MediaFormat, is_picture, is_video},
     metadata::CaptureFacts,
-    movie::{ClipPiece, opening_clip},
-    thumbnail::{MAX_DECODED_BYTES, PictureError, ThumbnailPlan, ThumbnailSize},
+    refusal::{ConverterFailure, PictureError},
+    source::{ClipPiece, ThumbnailSource},
+    thumbnail::{MAX_DECODED_BYTES, ThumbnailPlan, ThumbnailSize},
 };

@@ -11,8 +11,10 @@ use jiff::{civil::DateTime, tz::TimeZone};
 
 use crate::{
     MediaFormat,
-    excerpts::{EXCERPT_BYTES, FileExcerpts, MissingExcerpt, Parsed, after_each, big_endian},
+    excerpts::{EXCERPT_BYTES, FileExcerpts, MissingExcerpt, Parsed, after_each},
     movie,
+    raw::RawLayout,
+    tiff_fields::{EXIF_DIRECTORY, TiffDirectory},
 };
 
 /// The times that a picture may have, the best first. The last is that of an edit.
@@ -20,10 +22,9 @@ const TIME_TAGS: [Tag; 3] = [Tag::DateTimeOriginal, Tag::DateTimeDigitized, Tag:
 const XMP_TIMES: [&[u8]; 3] = [b":DateTimeOriginal", b"photoshop:DateCreated", b":CreateDate"];
 /// As in `2026:05:03 09:00:01`.
 const TIME_BYTES: usize = 19;
-const TIFF_FIELD_BYTES: usize = 12;
 
 /// In the order of [`TIME_TAGS`].
-type ExifTimes = [Option<DateTime>; 3];
+pub(crate) type ExifTimes = [Option<DateTime>; 3];
 
 /// What a photo or video says about itself.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -37,18 +38,21 @@ pub struct CaptureFacts {
 impl CaptureFacts {
     /// Reads them, or asks for more of the file. A video that has its time in UTC counts as taken in `zone`.
     pub fn of(file: &FileExcerpts, zone: &TimeZone) -> Result<Self, MissingExcerpt> {
+        if let Some(layout) = RawLayout::of(file)? {
+            return Ok(Self { taken: layout.time_taken(file)?, length: None });
+        }
         let taken = match MediaFormat::of(file)? {
             Some(MediaFormat::Mp4) => return movie::mp4_facts(file, zone),
             Some(MediaFormat::Matroska) => movie::matroska_time(file, zone)?,
             Some(MediaFormat::Avi | MediaFormat::Ogg | MediaFormat::TransportStream) => None,
-            Some(MediaFormat::Tiff) => best_time(file, tiff_times(file)?)?,
+            Some(MediaFormat::Tiff) => best_time(file, tiff_times(TiffDirectory::first(file, 0)?)?)?,
             Some(MediaFormat::Heif) | None => best_time(file, exif_times(file)?)?,
         };
         Ok(Self { taken, length: None })
     }
 }
 
-fn best_time(file: &FileExcerpts, [original, digitized, edited]: ExifTimes) -> Parsed<Option<DateTime>> {
+pub(crate) fn best_time(file: &FileExcerpts, [original, digitized, edited]: ExifTimes) -> Parsed<Option<DateTime>> {
     let head = file.head()?;
     let mut time = original.or(digitized).or_else(|| xmp_time(head));
     // A JPEG has all its metadata before its pixels.
@@ -79,10 +83,18 @@ fn exif_times(file: &FileExcerpts) -> Parsed<ExifTimes> {
     } else {
         None
     };
-    Ok(TIME_TAGS.map(|tag| match &exif.as_ref()?.get_field(tag, In::PRIMARY)?.value {
+    Ok(times_in(exif))
+}
+
+pub(crate) fn jpeg_times(start: &[u8]) -> ExifTimes {
+    times_in(read_exif(Cursor::new(start)))
+}
+
+fn times_in(exif: Option<Exif>) -> ExifTimes {
+    TIME_TAGS.map(|tag| match &exif.as_ref()?.get_field(tag, In::PRIMARY)?.value {
         Value::Ascii(texts) => parse_time(texts.first()?),
         _ => None,
-    }))
+    })
 }
 
 /// Has the library find the block, but prefers the first that comes into view. The library refuses one of over 128 KiB,
@@ -97,23 +109,14 @@ fn heif_exif(file: &FileExcerpts) -> Parsed<Option<Exif>> {
     }
 }
 
-/// Follows the offsets in a TIFF, for which the library would need the whole file.
-fn tiff_times(file: &FileExcerpts) -> Parsed<ExifTimes> {
-    let is_little_endian = file.head()?.starts_with(b"II");
-    let number = |bytes: &[u8]| if is_little_endian { big_endian(bytes.iter().rev()) } else { big_endian(bytes) };
-    let offset_of = |directory: u64, tag: Tag| -> Parsed<Option<u64>> {
-        let count = number(file.get(directory, 2)?);
-        let fields = file.get(directory + 2, count * TIFF_FIELD_BYTES as u64)?.as_chunks::<TIFF_FIELD_BYTES>().0;
-        let field = fields.iter().find(|field| number(&field[..2]) == u64::from(tag.number()));
-        Ok(field.map(|field| number(&field[8..])))
-    };
-    let first = number(file.get(4, 4)?);
-    let camera = offset_of(first, Tag::ExifIFDPointer)?.unwrap_or(first);
+/// TIFF/EP, and so Android's DNG, has all times in the first directory, and not in that of Exif.
+pub(crate) fn tiff_times(first: TiffDirectory) -> Parsed<ExifTimes> {
     let mut times = ExifTimes::default();
-    for (time, tag) in times.iter_mut().zip(TIME_TAGS) {
-        let directory = if tag == Tag::DateTime { first } else { camera };
-        if let Some(offset) = offset_of(directory, tag)? {
-            *time = parse_time(file.get(offset, TIME_BYTES as u64)?);
+    for directory in [first.child(EXIF_DIRECTORY)?, first] {
+        for (time, tag) in times.iter_mut().zip(TIME_TAGS) {
+            if time.is_none() {
+                *time = parse_time(directory.bytes(tag.number(), TIME_BYTES as u64)?);
+            }
         }
     }
     Ok(times)
@@ -132,7 +135,10 @@ pub(crate) fn parse_time(text: &[u8]) -> Option<DateTime> {
     let text = str::from_utf8(text.get(..TIME_BYTES)?).ok()?;
     let year = text.get(..4)?.parse().ok().filter(|year| *year > 0)?;
     let field = |at: usize| text.get(at..at + 2)?.parse().ok();
-    DateTime::new(year, field(5)?, field(8)?, field(11)?, field(14)?, field(17)?, 0).ok()
+    // XMP may leave out the seconds, and go on with the zone, as in `09:00+02:00`.
+    let has_seconds = text.get(16..17) == text.get(13..14);
+    let seconds = if has_seconds { field(17)? } else { 0 };
+    DateTime::new(year, field(5)?, field(8)?, field(11)?, field(14)?, seconds, 0).ok()
 }
 
 pub(crate) fn orientation(file: &[u8]) -> Orientation {

@@ -3,20 +3,19 @@
 //! An MP4 or MOV file is a tree of boxes (ISO/IEC 14496-12). `mdat` has the frames and `moov` their index, which a
 //! camera can write only last.
 
-use std::{ops::Range, time::Duration};
+use std::time::Duration;
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 
 use crate::{
-    CaptureFacts, MediaFormat,
-    excerpts::{FileExcerpts, MissingExcerpt, Parsed, after_each, big_endian},
+    CaptureFacts, ClipPiece, MediaFormat,
+    boxes::{MediaBox, find_box},
+    excerpts::{FileExcerpts, Parsed, after_each, big_endian},
     metadata::parse_time,
 };
 
 /// The first frame of 4K ProRes has 4 MiB, and sound may come before it.
 const OPENING_BYTES: u64 = 8 << 20;
-/// Boxes that are passed in search of one.
-const MAX_SIBLINGS: usize = 64;
 /// 1904 and 2001 in Unix seconds.
 const MP4_EPOCH: i64 = -2_082_844_800;
 const MATROSKA_EPOCH: i64 = 978_307_200;
@@ -24,39 +23,10 @@ const MATROSKA_EPOCH: i64 = 978_307_200;
 const MATROSKA_DATE: &[u8] = b"\x44\x61\x88";
 const MATROSKA_HEADER_BYTES: u64 = 8192;
 
-struct MovieBox {
-    start: u64,
-    content: Range<u64>,
-}
-
-fn find_box(file: &FileExcerpts, within: &Range<u64>, kind: &[u8]) -> Parsed<Option<MovieBox>> {
-    let mut start = within.start;
-    for _ in 0..MAX_SIBLINGS {
-        let left = within.end - start;
-        let header = file.get(start, left.min(16))?;
-        let (header_bytes, size) = match header.get(..4).map(big_endian) {
-            None => break,
-            Some(0) => (8, left),
-            Some(1) => (16, big_endian(header.iter().skip(8))),
-            Some(size) => (8, size),
-        };
-        // A recording that was cut off announces more than it has.
-        let size = size.min(left);
-        if size < header_bytes {
-            break;
-        }
-        if &header[4..8] == kind {
-            return Ok(Some(MovieBox { start, content: start + header_bytes..start + size }));
-        }
-        start += size;
-    }
-    Ok(None)
-}
-
 /// Returns the start of a box's content, which is empty if there is no such box.
-fn read_box<'a>(file: &'a FileExcerpts, parent: &MovieBox, kind: &[u8]) -> Parsed<&'a [u8]> {
+fn read_box<'a>(file: &'a FileExcerpts, parent: &MediaBox, kind: &[u8]) -> Parsed<&'a [u8]> {
     match find_box(file, &parent.content, kind)? {
-        Some(MovieBox { content, .. }) => file.get(content.start, content.end - content.start),
+        Some(MediaBox { content, .. }) => file.get(content.start, content.end - content.start),
         None => Ok(&[]),
     }
 }
@@ -95,7 +65,7 @@ pub(crate) fn matroska_time(file: &FileExcerpts, zone: &TimeZone) -> Parsed<Opti
     Ok(local_time(MATROSKA_EPOCH + nanoseconds / 1_000_000_000, zone))
 }
 
-fn local_time(seconds: i64, zone: &TimeZone) -> Option<DateTime> {
+pub(crate) fn local_time(seconds: i64, zone: &TimeZone) -> Option<DateTime> {
     // Programs write zero for no time.
     if seconds <= 0 {
         return None;
@@ -103,27 +73,8 @@ fn local_time(seconds: i64, zone: &TimeZone) -> Option<DateTime> {
     Some(zone.to_datetime(Timestamp::from_second(seconds).ok()?))
 }
 
-/// A part of a shortened file.
-#[derive(Debug, PartialEq, Eq)]
-pub enum ClipPiece {
-    /// These bytes of the original.
-    Copied(Range<u64>),
-    /// The header of a box.
-    Header([u8; 8]),
-}
-
-impl ClipPiece {
-    /// Returns its length.
-    pub fn bytes(&self) -> u64 {
-        match self {
-            Self::Copied(range) => range.end - range.start,
-            Self::Header(header) => header.len() as u64,
-        }
-    }
-}
-
 /// Returns the pieces of a short video that has the same first frame, or asks for more of the file.
-pub fn opening_clip(file: &FileExcerpts) -> Result<Vec<ClipPiece>, MissingExcerpt> {
+pub(crate) fn opening_clip(file: &FileExcerpts) -> Parsed<Vec<ClipPiece>> {
     let whole = 0..file.size;
     let frames = match MediaFormat::of(file)? {
         Some(MediaFormat::Mp4) => find_box(file, &whole, b"mdat")?,
@@ -140,7 +91,7 @@ pub fn opening_clip(file: &FileExcerpts) -> Result<Vec<ClipPiece>, MissingExcerp
     header[..4].copy_from_slice(&((cut - frames.start) as u32).to_be_bytes());
     Ok(vec![
         ClipPiece::Copied(0..frames.start),
-        ClipPiece::Header(header),
+        ClipPiece::Written(header.to_vec()),
         ClipPiece::Copied(frames.start + 8..cut),
         ClipPiece::Copied(index.start..index.content.end),
     ])

@@ -1,5 +1,10 @@
 //! Pictures as cameras and programs save them.
 
+mod damage;
+mod heif;
+mod raw;
+mod tiff;
+
 use std::io::Cursor;
 
 use exif::{Field, In, Tag, Value, experimental::Writer};
@@ -7,6 +12,7 @@ use image::{DynamicImage, ImageFormat, Rgb, RgbImage, RgbaImage};
 use jiff::tz;
 
 use super::*;
+use crate::{boxes::new_box, movie::opening_clip};
 
 /// Returns a black picture whose upper left quarter is white.
 fn marked(width: u32, height: u32) -> DynamicImage {
@@ -61,7 +67,7 @@ fn each_format_is_scaled_down() {
 fn damaged_huge_and_unknown_pictures_are_refused() {
     for format in [ImageFormat::Jpeg, ImageFormat::Png] {
         let file = encode(&marked(640, 640), format);
-        assert!(matches!(small(&file[..file.len() / 2]), Err(PictureError::Damaged(_))), "{format:?}");
+        assert!(small(&file[..file.len() / 2]) == Err(PictureError::Damaged), "{format:?}");
     }
     let mut huge = encode(&marked(8, 8), ImageFormat::Jpeg);
     let frame = huge.windows(2).position(|marker| marker == b"\xff\xc0").expect("a frame");
@@ -91,13 +97,65 @@ fn dated(time: &str) -> Vec<u8> {
 
 /// Runs a parser that may ask for three parts.
 fn parse<T>(file: &[u8], parser: impl Fn(&FileExcerpts) -> Result<T, MissingExcerpt>) -> T {
+    parse_within(3, file, parser)
+}
+
+fn parse_within<T>(parts: usize, file: &[u8], parser: impl Fn(&FileExcerpts) -> Result<T, MissingExcerpt>) -> T {
     let mut excerpts = FileExcerpts::new(file.len() as u64);
-    for _ in 0..3 {
-        if let Err(MissingExcerpt(range)) = parser(&excerpts) {
-            excerpts.insert(range.start, file[range.start as usize..range.end as usize].to_vec());
+    for _ in 0..parts {
+        match parser(&excerpts) {
+            Ok(parsed) => return parsed,
+            Err(MissingExcerpt(range)) => {
+                excerpts.insert(range.start, file[range.start as usize..range.end as usize].to_vec())
+            }
         }
     }
     parser(&excerpts).expect("no further part is needed")
+}
+
+/// Goes the daemon's way, for a file that needs no other program.
+fn shown(file: &[u8], size: ThumbnailSize) -> Result<RgbImage, PictureError> {
+    let source = parse_within(MAX_EXCERPTS, file, |file| ThumbnailSource::of(file, size))?;
+    if source.converted_from.is_some() {
+        return Err(PictureError::NotInstalled(Converter::Ffmpeg));
+    }
+    let mut bytes = Vec::new();
+    for piece in source.pieces {
+        match piece {
+            ClipPiece::Copied(range) => bytes.extend_from_slice(&file[range.start as usize..range.end as usize]),
+            ClipPiece::Written(written) => bytes.extend(written),
+        }
+    }
+    let jpeg = ThumbnailPlan::new(&bytes, size)?.turned(source.turn).render(&bytes)?;
+    Ok(image::load_from_memory(&jpeg).expect("a JPEG").into_rgb8())
+}
+
+/// Checks that a file shows a [`marked`] picture of 48 × 32 pixels, turned to the right.
+fn assert_turned_right(name: &str, file: &[u8]) {
+    let picture = shown(file, ThumbnailSize::Small).unwrap_or_else(|why| panic!("{name}: {why}"));
+    assert_eq!(picture.dimensions(), (32, 48), "{name}");
+    assert!(picture[(28, 4)].0.iter().all(|value| *value > 220), "{name}");
+    for dark in [(4, 4), (4, 44), (28, 44)] {
+        assert!(picture[dark].0.iter().all(|value| *value < 30), "{name}");
+    }
+}
+
+#[test]
+fn complaint_of_a_program_becomes_a_reason() {
+    let complaints = [
+        ("Could not decode image: 0: Unsupported feature: Unsupported codec", ConverterFailure::NoDecoder),
+        ("Output file #0 does not contain any stream", ConverterFailure::NoPicture),
+        ("Memory allocation error: Security limit exceeded", ConverterFailure::Stopped),
+        ("moov atom not found", ConverterFailure::Unreadable),
+    ];
+    for (printed, failure) in complaints {
+        assert_eq!(ConverterFailure::from_complaint(printed.as_bytes()), failure);
+    }
+}
+
+#[test]
+fn zone_is_not_taken_for_seconds() {
+    assert_eq!(time_taken(b"GIF89a xmp:CreateDate='2026-05-03T09:00+05:00'").expect("a time"), "2026-05-03T09:00:00");
 }
 
 /// Returns the time on a machine that is two hours ahead of UTC.
@@ -106,17 +164,13 @@ fn time_taken(file: &[u8]) -> Option<String> {
     Some(facts.taken?.to_string())
 }
 
-fn movie_box(kind: &[u8; 4], content: &[u8]) -> Vec<u8> {
-    [&(8 + content.len() as u32).to_be_bytes(), kind, content].concat()
-}
-
 /// 2019-07-14 12:00 UTC, counted from 1904.
 const NOON: u32 = 3_645_950_400;
 
 fn movie(frame_bytes: usize, created: u32, notes: &[u8]) -> Vec<u8> {
     let header = [0, created, created, 600, 1800].map(u32::to_be_bytes);
-    let index = [movie_box(b"mvhd", header.as_flattened()), movie_box(b"meta", notes)].concat();
-    [movie_box(b"ftyp", b"qt  "), movie_box(b"mdat", &vec![0; frame_bytes]), movie_box(b"moov", &index)].concat()
+    let index = [new_box(b"mvhd", header.as_flattened()), new_box(b"meta", notes)].concat();
+    [new_box(b"ftyp", b"qt  "), new_box(b"mdat", &vec![0; frame_bytes]), new_box(b"moov", &index)].concat()
 }
 
 #[test]
@@ -124,12 +178,12 @@ fn time_is_found_behind_the_pixels() {
     let jpeg = dated("2026:05:03 09:00:01");
     let block = &jpeg[12..4 + usize::from(u16::from_be_bytes([jpeg[4], jpeg[5]]))];
     let pixels = vec![0; 1 << 20];
-    let png = [b"\x89PNG\r\n\x1a\n\0\x10\0\0IDAT", &pixels[..], b"sum.", &movie_box(b"eXIf", block)].concat();
+    let png = [b"\x89PNG\r\n\x1a\n\0\x10\0\0IDAT", &pixels[..], b"sum.", &new_box(b"eXIf", block)].concat();
     let webp = [b"RIFFsizeWEBPVP8 \0\0\x10\0", &pixels[..], b"EXIFsize", block].concat();
     let xmp = [b"GIF89a", &pixels[..], b"<x xmp:CreateDate='2026-05-03T09:00:01+05:00'/>"].concat();
     let directory = b"\0\x01\x01\x32\0\x02\0\0\0\x14\0\x10\0\x1a\0\0\0\0";
     let tiff = [b"MM\0*\0\x10\0\x08", &pixels[..], directory, b"2026:05:03 09:00:01\0"].concat();
-    let heic = [&movie_box(b"ftyp", b"heic"), &pixels[..130_000], b"Exif\0\0", block, &pixels].concat();
+    let heic = [&new_box(b"ftyp", b"heic"), &pixels[..130_000], b"Exif\0\0", block, &pixels].concat();
     for file in [png, webp, xmp, tiff, heic] {
         assert_eq!(time_taken(&file).as_deref(), Some("2026-05-03T09:00:01"), "{:?}", &file[..4]);
     }

@@ -8,11 +8,10 @@ use image::{
 };
 use zune_jpeg::{
     JpegDecoder, JpegScale, SampleRatios,
-    errors::DecodeErrors,
     zune_core::{bytestream::ZCursor, colorspace::ColorSpace, options::DecoderOptions},
 };
 
-use crate::{Converter, metadata::orientation};
+use crate::{PictureError, metadata::orientation, tiff_fields::is_tiff, tiff_pixels::TiffPage};
 
 /// Covers phones with 108 megapixels.
 pub(crate) const MAX_PIXELS: u64 = 120_000_000;
@@ -22,44 +21,10 @@ const MAX_SIDE_PIXELS: u32 = 65_535;
 pub const MAX_DECODED_BYTES: u32 = 128 << 20;
 /// The profiles of phones and screens have under 4 KiB.
 const MAX_PROFILE_BYTES: usize = 8 * 1024;
-const JPEG_START: [u8; 3] = [0xff, 0xd8, 0xff];
+/// A thumbnail may be this much smaller than asked for. That can save three quarters of the pixels, and the resizing.
+pub(crate) const TOLERATED_SCALE: f64 = 0.75;
+pub(crate) const JPEG_START: [u8; 3] = [0xff, 0xd8, 0xff];
 const QUALITY: u8 = 80;
-
-/// Why a picture has no thumbnail.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum PictureError {
-    /// It has too many pixels, or its decoding would take too much memory.
-    #[error("it has too many pixels")]
-    TooLarge,
-    /// No decoder knows it.
-    #[error("its format cannot be shown")]
-    UnknownFormat,
-    /// The decoder gave this reason.
-    #[error("it is damaged: {0}")]
-    Damaged(String),
-    /// Its format needs this program.
-    #[error("{} is not installed", .0.name())]
-    NotInstalled(Converter),
-    /// The program failed for this reason.
-    #[error("{name} could not read it ({1})", name = .0.name())]
-    NotConverted(Converter, String),
-}
-
-impl From<DecodeErrors> for PictureError {
-    fn from(error: DecodeErrors) -> Self {
-        Self::Damaged(error.to_string().trim().to_owned())
-    }
-}
-
-impl From<ImageError> for PictureError {
-    fn from(error: ImageError) -> Self {
-        match error {
-            ImageError::Limits(_) => Self::TooLarge,
-            ImageError::Unsupported(_) => Self::UnknownFormat,
-            error => Self::Damaged(error.to_string()),
-        }
-    }
-}
 
 type Result<T> = std::result::Result<T, PictureError>;
 
@@ -82,10 +47,15 @@ impl ThumbnailSize {
     }
 
     /// Returns the greatest scale at which a picture fits.
-    fn scale(self, width: u32, height: u32) -> f64 {
+    pub(crate) fn fit(self, width: u32, height: u32) -> f64 {
         let (max_short_side, max_long_side) = self.max_sides();
         let by_short_side = max_short_side / f64::from(width.min(height));
-        by_short_side.min(max_long_side / f64::from(width.max(height))).min(1.0)
+        by_short_side.min(max_long_side / f64::from(width.max(height)))
+    }
+
+    /// No picture is enlarged.
+    fn scale(self, width: u32, height: u32) -> f64 {
+        self.fit(width, height).min(1.0)
     }
 }
 
@@ -109,6 +79,12 @@ impl ThumbnailPlan {
         if file.starts_with(&JPEG_START) {
             return Self::of_jpeg(file, size);
         }
+        if is_tiff(file) {
+            let page = TiffPage::open(file)?;
+            let memory = check_limits((page.width, page.height), page.memory())?;
+            // The source knows the orientation. The library for Exif would copy the whole file to find it.
+            return Ok(Self { size, jpeg_scale: None, turn: Orientation::NoTransforms, memory });
+        }
         let decoder = other_decoder(file)?;
         // Only PNG is decoded without a second copy of its pixels.
         let copies = if file.starts_with(b"\x89PNG") { 1 } else { 2 };
@@ -121,8 +97,7 @@ impl ThumbnailPlan {
         decoder.decode_headers()?;
         let info = decoder.info().ok_or(PictureError::UnknownFormat)?;
         let (width, height) = (info.width.into(), info.height.into());
-        // A thumbnail that is a little smaller saves three quarters of the pixels, and the resizing.
-        let least = size.scale(width, height) * 0.75;
+        let least = size.scale(width, height) * TOLERATED_SCALE;
         let scales = [(8, JpegScale::Eighth), (4, JpegScale::Quarter), (2, JpegScale::Half)];
         let scale = scales.into_iter().find(|(divisor, _)| 1.0 / f64::from(*divisor) >= least);
         let pixels = u64::from(width) * u64::from(height);
@@ -138,10 +113,10 @@ impl ThumbnailPlan {
         Ok(Self { size, jpeg_scale: scale.map(|(_, scale)| scale), turn: orientation(file), memory })
     }
 
-    /// Replaces the orientation that the file states.
+    /// Replaces the orientation that the file states, if another is given.
     #[must_use]
-    pub fn turned(self, turn: Orientation) -> Self {
-        Self { turn, ..self }
+    pub fn turned(self, turn: Option<Orientation>) -> Self {
+        Self { turn: turn.unwrap_or(self.turn), ..self }
     }
 
     /// Makes the thumbnail of the file that was planned.
@@ -170,6 +145,10 @@ impl ThumbnailPlan {
 
     /// Returns the pixels and their colour profile.
     fn decode(self, file: &[u8]) -> Result<(DynamicImage, Option<Vec<u8>>)> {
+        if is_tiff(file) {
+            let mut page = TiffPage::open(file)?;
+            return Ok((page.decode()?.into(), page.profile()));
+        }
         if !file.starts_with(&JPEG_START) {
             let mut decoder = other_decoder(file)?;
             let profile = decoder.icc_profile().unwrap_or_default();
@@ -188,7 +167,7 @@ impl ThumbnailPlan {
 
 fn check_limits((width, height): (u32, u32), memory: u64) -> Result<u32> {
     match u64::from(width) * u64::from(height) {
-        0 => Err(PictureError::Damaged("it has no pixels".to_owned())),
+        0 => Err(PictureError::Damaged),
         _ if width.max(height) > MAX_SIDE_PIXELS => Err(PictureError::TooLarge),
         1..=MAX_PIXELS if memory <= MAX_DECODED_BYTES.into() => Ok(memory as u32),
         _ => Err(PictureError::TooLarge),

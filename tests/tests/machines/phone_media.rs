@@ -274,6 +274,7 @@ fn confinement() -> Result<(), String> {
         true <>/dev/tcp/127.0.0.1/{port} && exit 4
         [[ $(ulimit -Hd) == 1048576 && $(ulimit -Ht) == 60 ]] || exit 5
         [[ $OF_THE_DAEMON ]] && exit 6
+        echo 'Unsupported codec' >&2
         exit 42\n"
     );
     fs::write(work.join("ffmpeg"), script).expect("write file");
@@ -282,7 +283,8 @@ fn confinement() -> Result<(), String> {
     node.json(["add", "--encrypt", "--name", "a.mp4", utf8(&work.join("a.mp4"))]);
     let client = MediaClient::new(&node);
     let refusal = client.get("/thumbnail/a.mp4").text();
-    assert!(refusal.contains("exit status: 42"), "{refusal}");
+    // Only a script that has passed all its checks gives this reason.
+    assert!(refusal.contains("ffmpeg has no decoder"), "{refusal}");
 
     fs::remove_file(work.join("ffmpeg")).expect("remove file");
     install_converters(work.path());

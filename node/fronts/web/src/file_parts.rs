@@ -5,10 +5,7 @@ use std::ops::Range;
 use futures::TryStreamExt as _;
 use p2p_node_api::http::files::HttpResult;
 use p2p_node_fs::{Fs, FsEntry};
-use p2p_node_pictures::{EXCERPT_BYTES, FileExcerpts, MissingExcerpt};
-
-/// A photo needs one or two, and a long video one more for each track.
-const MAX_EXCERPTS: usize = 16;
+use p2p_node_pictures::{EXCERPT_BYTES, FileExcerpts, MAX_EXCERPTS, MissingExcerpt};
 
 /// Appends a range within a file to `bytes`.
 pub(crate) async fn read_into(bytes: &mut Vec<u8>, fs: &Fs, file: &FsEntry, range: Range<u64>) -> HttpResult<()> {

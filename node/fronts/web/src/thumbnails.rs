@@ -83,7 +83,8 @@ pub(crate) async fn thumbnail(
     if file.kind != ContentKind::File {
         return Err(refusal("it is no file"));
     }
-    let slot = PreviewSlot::new(node, key, &format!("{size:?} {}", file.content.cid));
+    // The number rises when cached results may be wrong. Those without one include black pictures of TIFF files.
+    let slot = PreviewSlot::new(node, key, &format!("thumbnail-2 {size:?} {}", file.content.cid));
     let item = match slot.read().await {
         Some(item) => item,
         None => {

@@ -67,7 +67,8 @@ pub(crate) struct FactsReader {
 impl FactsReader {
     pub(crate) async fn open(node: LocalNode, folder: ViewedEntry, photos: Vec<FolderRow>) -> Self {
         let tree = folder.view.tree();
-        let id = format!("facts {}", join_path(&tree.name, &folder.path));
+        // The number rises when files get other facts than before, so that the cached ones are not used.
+        let id = format!("facts-2 {}", join_path(&tree.name, &folder.path));
         let slot = PreviewSlot::new(&node, tree.content_key(), &id);
         let saved: FolderFacts = slot.load().await.unwrap_or_default();
         let mut known = FolderFacts::default();

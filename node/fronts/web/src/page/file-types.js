@@ -2,7 +2,8 @@
 import { formatSize, h } from './node.js';
 
 const EXTENSIONS = {
-  picture: 'jpg jpeg jpe jfif png gif webp bmp tif tiff heic heif hif avif svg dng cr2 cr3 nef arw raf orf',
+  picture: 'jpg jpeg jpe jfif png gif webp bmp tif tiff heic heif hif avif svg ' +
+    'dng cr2 cr3 crw nef nrw arw sr2 raf orf rw2 rwl pef srw 3fr erf dcr kdc mef',
   video: 'mp4 m4v mov webm mkv avi ogv mts m2ts 3gp',
   audio: 'mp3 m4a aac flac wav ogg oga opus aiff',
   PDF: 'pdf',

@@ -7,8 +7,8 @@ use p2p_node_api::http::files::{HttpResult, failure};
 use p2p_node_fs::{Fs, FsEntry};
 use p2p_node_local::node::LocalNode;
 use p2p_node_pictures::{
-    BACKGROUND_NICENESS, ClipPiece, Conversion, MAX_DECODED_BYTES, MediaFormat, PictureError, ThumbnailPlan,
-    ThumbnailSize, ThumbnailUrgency, opening_clip,
+    BACKGROUND_NICENESS, ClipPiece, Conversion, MAX_DECODED_BYTES, PictureError, ThumbnailPlan, ThumbnailSize,
+    ThumbnailSource, ThumbnailUrgency,
 };
 use p2p_node_platform::network::lower_thread_priority;
 use tokio::{
@@ -40,19 +40,17 @@ pub(super) async fn make(
     urgency: ThumbnailUrgency,
 ) -> HttpResult<Result<Vec<u8>, PictureError>> {
     let fs = node.fs();
-    let format = in_time(parse_headers(fs, file, MediaFormat::of)).await?.flatten();
-    let conversion = match format {
+    let source = in_time(parse_headers(fs, file, move |file| ThumbnailSource::of(file, size))).await?;
+    // The headers may be unverified, so a refusal that follows from them is not cached.
+    let ThumbnailSource { pieces, converted_from, turn } =
+        source.unwrap_or(Err(PictureError::UnknownFormat)).map_err(refusal)?;
+    let conversion = match converted_from {
         Some(format) => Some(Conversion::new(format, node.data_dir().join(SCRATCH)).map_err(refusal)?),
         None => None,
     };
-    let pieces = if format.is_some_and(MediaFormat::is_video) {
-        in_time(parse_headers(fs, file, opening_clip)).await?.ok_or_else(|| refusal(PictureError::UnknownFormat))?
-    } else {
-        vec![ClipPiece::Copied(0..file.content.size)]
-    };
     let length: u64 = pieces.iter().map(ClipPiece::bytes).sum();
     if length > MAX_FILE_BYTES.into() {
-        return Err(refusal(format!("it has over {} MiB", MAX_FILE_BYTES >> 20)));
+        return Err(refusal(format!("it is larger than {} MiB", MAX_FILE_BYTES >> 20)));
     }
     let mut permits = Vec::from_iter(FILE_BYTES.acquire_many(length as u32).await);
     let bytes = in_time(read_pieces(fs, file, pieces, length)).await?;
@@ -60,11 +58,11 @@ pub(super) async fn make(
     if urgency == ThumbnailUrgency::Awaited {
         permits.extend(DECODERS.acquire().await);
     }
+    let plan = move |picture: &[u8]| ThumbnailPlan::new(picture, size).map(|plan| plan.turned(turn));
     let Some(conversion) = conversion else {
-        return Ok(render(bytes, move |bytes| ThumbnailPlan::new(bytes, size), permits, urgency).await);
+        return Ok(render(bytes, plan, permits, urgency).await);
     };
-    let (picture, turn) = conversion.run(bytes, size, urgency).await.map_err(refusal)?;
-    let plan = move |picture: &[u8]| Ok(ThumbnailPlan::new(picture, size)?.turned(turn));
+    let picture = conversion.run(bytes, size, urgency).await.map_err(refusal)?;
     let jpeg = render(picture, plan, permits, urgency).await.map_err(refusal)?;
     Ok(Ok(jpeg))
 }
@@ -79,7 +77,7 @@ async fn read_pieces(fs: &Fs, file: &FsEntry, pieces: Vec<ClipPiece>, length: u6
     for piece in pieces {
         match piece {
             ClipPiece::Copied(range) => read_into(&mut bytes, fs, file, range).await?,
-            ClipPiece::Header(header) => bytes.extend(header),
+            ClipPiece::Written(written) => bytes.extend(written),
         }
     }
     Ok(bytes)
@@ -113,5 +111,5 @@ async fn on_thread<T: Send + 'static>(
         }
         let _nobody_waits = sender.send(work());
     });
-    outcome.await.map_err(|_| PictureError::Damaged("the decoder failed".to_owned()))?
+    outcome.await.map_err(|_| PictureError::Damaged)?
 }
