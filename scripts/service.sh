@@ -229,6 +229,19 @@ start_user_service() {
 own_data='/home/cy/my "node" 5%h $HOME'
 own() { as cy env XDG_RUNTIME_DIR="/run/user/$cy" P2P_NODE_DATA_DIR="$own_data" p2p-node "$@"; }
 log_in_again() { nas systemctl restart "user@$cy"; }
+first_run() {
+    local own_data=/home/cy/opened link
+    check "the menu has an entry" nas grep -qx 'Exec=p2p-node open' /usr/share/applications/p2p-node.desktop
+    link=$(own open --quiet)
+    check "open asks a new machine for its network" nsenter --net --target "$leader" \
+        curl -fsS --noproxy '*' -H "Authorization: Bearer ${link#*token=}" -H 'Content-Type: application/json' \
+        -d '{"network":"new","start_at_login":true}' "${link%/login*}/api/v1/first-network"
+    check "the service takes that address over" test "$(own open --quiet)" = "$link"
+    check "stop ends it" own stop
+    log_in_again
+    eventually "and the next login starts it" own status
+    check "until it is uninstalled" own service uninstall
+}
 login_service() {
     nas adduser --quiet --disabled-password --gecos '' cy
     cy=$(nas id -u cy)
@@ -250,6 +263,7 @@ login_service() {
     check "service uninstall ends that" own service uninstall
     log_in_again
     check "for good" exits_with 3 '' own status
+    first_run
     nas loginctl disable-linger cy
     check "the system's service is not stopped by a user" exits_with 6 'systemctl stop' as ann p2p-node stop
 }

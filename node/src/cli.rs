@@ -241,7 +241,14 @@ fn dispatch(
         };
         // Results are flushed before any error is printed, and a failed flush fails the command.
         let written = output.flush();
-        let outcome = outcome.and(written);
+        let mut outcome = outcome.and(written);
+        // The usual advice would found a network.
+        if let Err(CliFailure::Error(error)) = &mut outcome
+            && error.kind == Kind::NoDaemon
+            && open::question::is_open(client()?.data_dir())
+        {
+            error.hint = Some("answer the question on the page of `p2p-node open`".to_owned());
+        }
         let may_be_outdated = match &outcome {
             Ok(()) => shows_network && global.quiet == 0,
             Err(failure) => matches!(failure, CliFailure::Error(error) if error.kind == Kind::NotFound),

@@ -36,6 +36,10 @@ pub struct FirstRunFacts {
     pub has_met: bool,
     /// The stored folders that can be synced both ways, with their bytes.
     pub folders: BTreeMap<String, u64>,
+    /// The names that one other machine writes, so that no folder here can have them.
+    pub backups: Vec<String>,
+    /// Why no other machine is connected, if that is known.
+    pub alone: Option<String>,
     /// The role in effect.
     pub role: MachineRole,
     /// The role that suits this machine.
@@ -122,6 +126,7 @@ impl FirstRun<'_> {
         let keepers = node.other_keepers();
         let holders = keepers as u64 + 1;
         let mut folders = BTreeMap::new();
+        let mut backups = Vec::new();
         let mut share_bytes = 0_u64;
         let mut versions = node.fs().names().await;
         while let Some(version) = versions.try_next().await? {
@@ -131,6 +136,8 @@ impl FirstRun<'_> {
             let can_sync = version.lineage.has_state || version.kind == ContentKind::Directory && !has_one_writer;
             if can_sync && folders.len() < MAX_OFFERED {
                 folders.extend(version.name.map(|name| (name, version.size)));
+            } else if has_one_writer && backups.len() < MAX_OFFERED {
+                backups.extend(version.name);
             }
         }
         let free_bytes = node.status().disk().free_bytes;
@@ -143,6 +150,8 @@ impl FirstRun<'_> {
             recovery_code: RecoveryCode::parse(&recovery).ok().map(|code| code.to_text().to_string()),
             has_met,
             folders,
+            backups,
+            alone: node.status().report().alone,
             role: node.role(),
             suggested_role: if suits { MachineRole::Full } else { MachineRole::Light },
             keepers,

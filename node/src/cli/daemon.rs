@@ -109,7 +109,7 @@ pub struct DaemonArgs {
     /// Run this program, without a shell, when trouble begins or ends; it gets one line of JSON on standard input
     #[arg(long, value_name = "COMMAND")]
     pub on_alert: Option<AlertCommand>,
-    /// Post that JSON to this address, such as a topic of ntfy or a webhook of Slack or Discord
+    /// Post alerts as JSON to this address, such as a topic of ntfy or a webhook of Slack or Discord
     #[arg(long, value_name = "URL")]
     pub alert_url: Option<AlertUrl>,
     /// Request this address every five minutes while all is well, so that a service outside notices silence
@@ -163,7 +163,7 @@ pub struct DaemonArgs {
     /// this machine's addresses and names]
     #[arg(long, value_name = "URL")]
     pub http_origin: Vec<HttpOrigin>,
-    /// Speak HTTPS at that address too, and nothing else to other machines; without --https-cert, this machine makes a
+    /// Speak HTTPS at --http too, and nothing else to other machines; without --https-cert, this machine makes a
     /// certificate, which `p2p-node web --certificate` shows
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub https: Option<bool>,

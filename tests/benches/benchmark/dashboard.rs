@@ -144,6 +144,10 @@ fn report_finding(browser: &Browser, network: &Network) {
         ));
         let screen: FirstScreen = serde_json::from_value(screen).expect("a measurement");
         row_with_goal(&format!("  {act} {value}, with {} thumbnails", screen.items), screen.seconds(), "0.3 s");
+        let requests = "performance.getEntriesByType('resource').filter(({ name }) => name.includes('/v1/photos'))";
+        let answer = browser.run(&format!("return Math.round({requests}.at(-1).duration)"));
+        row("    of which the daemon's list", format!("{answer} ms"));
+        browser.run("performance.clearResourceTimings()");
     }
     browser.open("about:blank");
 }

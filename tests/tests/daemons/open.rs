@@ -51,7 +51,7 @@ fn question_is_served_once_behind_the_guard_until_it_is_stopped() {
     from_menu.env("DISPLAY", ":99");
     assert!(CommandOutput::run(from_menu).ok().stdout.is_empty(), "the link is not logged");
     wait_until("a browser has it", TIMEOUT, || check(machine.read(".opened").trim() == link, "not yet"));
-    machine.run("status").expect_code(3);
+    assert!(machine.run("status").expect_code(3).stderr.contains("answer the question"));
     machine.run("stop").ok();
     wait_for_processes(&mut machine, 0);
     assert!(!machine.path(".data/network.toml").exists());

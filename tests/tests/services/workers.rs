@@ -55,7 +55,7 @@ const WORKERS: &[(&str, Machine, &str)] = &[
     ("drill", NAS, "running the weekly drill"),
     ("saving alerts", DESK, "saving its alerts"),
     ("alerts", DESK, "sending alerts"),
-    ("dismissals", NAS, "ending the notices that were dismissed elsewhere"),
+    ("dismissals", DESK, "ending the notices that were dismissed elsewhere"),
     ("lock-outs", NAS, "replacing its token after lock-outs"),
     ("heartbeat", NAS, "sending its heartbeat"),
 ];

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::{Router, extract::State, middleware, routing::get};
+use axum::{Extension, Router, extract::State, middleware, routing::get};
 use p2p_node_api::server::{ServerShutdown, accept_loop};
 use p2p_node_local::{
     error::{Error, Result},
@@ -39,6 +39,8 @@ pub struct NetworkChoice {
 pub struct NetworkQuestion {
     /// Whether a service can be installed.
     pub can_start_at_login: bool,
+    /// Why the daemon has not started after the answer.
+    pub failure: Option<Error>,
     /// Takes the answers.
     pub choices: mpsc::Sender<NetworkChoice>,
 }
@@ -58,7 +60,7 @@ struct SentChoice {
     start_at_login: bool,
 }
 
-/// Serves the page until `stop.stopping`.
+/// Serves the page until `stop.stopping`, or until it has been told of a failure.
 #[boxed]
 pub async fn serve(
     listener: BoundHttpListener,
@@ -69,14 +71,18 @@ pub async fn serve(
     let guard = Arc::new(DashboardGuard::before_first_start(access, listener.address()));
     let router = Router::new()
         .route("/login", get(login::follow_link).with_state(guard.clone()))
-        .route("/api/v1/first-network", get(describe).post(choose).with_state(question))
+        .route("/api/v1/first-network", get(describe).post(choose).layer(Extension(stop.clone())).with_state(question))
         .merge(page::routes(page::FIRST_NETWORK))
         .layer(middleware::from_fn_with_state(guard, guard::check));
     accept_loop(listener, router, stop, GRACE).await;
 }
 
-async fn describe(State(question): State<NetworkQuestion>) -> JsonAnswer {
-    Ok(lines([serde_json::json!({ "can_start_at_login": question.can_start_at_login })]))
+async fn describe(State(question): State<NetworkQuestion>, Extension(stop): Extension<ServerShutdown>) -> JsonAnswer {
+    if question.failure.is_some() {
+        stop.stopping.cancel();
+    }
+    let failure = question.failure.as_ref().map(Error::to_string);
+    Ok(lines([serde_json::json!({ "can_start_at_login": question.can_start_at_login, "failure": failure })]))
 }
 
 async fn choose(State(question): State<NetworkQuestion>, sent: SentJson<SentChoice>) -> JsonAnswer {

@@ -1,5 +1,11 @@
 //! The dashboard's questions on a [new machine](p2p_node_local::first_run). Role and folders have their usual routes.
 
+use std::{
+    fs,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
 use axum::{
     Router,
     extract::State,
@@ -10,9 +16,27 @@ use p2p_node_local::{
     first_run::FirstRun,
     node::LocalNode,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-use crate::answer::{JsonAnswer, SentJson, json, lines};
+use crate::{
+    answer::{JsonAnswer, SentJson, SentQuery, json, lines, query},
+    folders::absolute,
+};
+
+/// A person waits for the size of a folder.
+const MEASURING_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Deserialize)]
+struct MeasuredFolder {
+    path: String,
+}
+
+#[derive(Serialize)]
+struct FolderBytes {
+    bytes: u64,
+    /// Otherwise the folder has more.
+    is_whole: bool,
+}
 
 #[derive(Deserialize)]
 struct OtherCode {
@@ -30,6 +54,7 @@ pub(crate) fn routes(node: LocalNode) -> Router {
         .route("/api/v1/first-run", get(describe))
         .route("/api/v1/first-run/join", post(join))
         .route("/api/v1/first-run/finish", post(finish))
+        .route("/api/v1/first-run/size", get(size))
         .with_state(node)
 }
 
@@ -53,4 +78,29 @@ async fn finish(State(node): State<LocalNode>, sent: SentJson<LastAnswer>) -> Js
     }
     first_run.finish()?;
     Ok(lines([serde_json::json!({})]))
+}
+
+async fn size(State(node): State<LocalNode>, sent: SentQuery<MeasuredFolder>) -> JsonAnswer {
+    open(&node)?;
+    let path = absolute(&query(sent)?.path)?;
+    let measured = tokio::task::spawn_blocking(|| measure(path)).await;
+    Ok(lines([measured.map_err(|why| Error::failed(format!("The folder cannot be measured: {why}")))?]))
+}
+
+/// Follows no link. What cannot be read would not be stored either.
+fn measure(top: PathBuf) -> FolderBytes {
+    let began = Instant::now();
+    let mut bytes = 0_u64;
+    let mut folders = vec![top];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                _ if began.elapsed() > MEASURING_TIME => return FolderBytes { bytes, is_whole: false },
+                Ok(found) if found.is_dir() => folders.push(entry.path()),
+                Ok(found) => bytes = bytes.saturating_add(found.len()),
+                Err(_) => {}
+            }
+        }
+    }
+    FolderBytes { bytes, is_whole: true }
 }

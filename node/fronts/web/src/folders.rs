@@ -56,7 +56,7 @@ pub(crate) fn routes(api: ApiState<LocalNode>) -> Router {
 }
 
 /// Reads a path as it is typed or pasted, where no shell expands `~` or takes quotes off.
-fn absolute(typed: &str) -> Result<PathBuf> {
+pub(crate) fn absolute(typed: &str) -> Result<PathBuf> {
     let typed = typed.trim();
     let unquoted = ['"', '\''].into_iter().find_map(|quote| typed.strip_prefix(quote)?.strip_suffix(quote));
     let path = PathBuf::from(unquoted.unwrap_or(typed));

@@ -58,6 +58,7 @@ struct RemedyButton {
     /// What a person does after it.
     then: Vec<String>,
     loss: Option<String>,
+    effect: Option<&'static str>,
     needs_recovery_code: bool,
     is_dismissal: bool,
 }
@@ -65,6 +66,8 @@ struct RemedyButton {
 #[derive(Deserialize)]
 struct PressedRemedy {
     advice: String,
+    /// The summary that the person has read. It may have a number of files, which they agree to.
+    trouble: Option<String>,
     #[serde(default)]
     recovery: String,
 }
@@ -100,13 +103,19 @@ fn steps(remedy: &Remedy, node: &LocalNode, credential: Credential) -> Result<Ve
 fn button(finding: &Finding, remedy: &Remedy, steps: &[RemedyStep]) -> RemedyButton {
     let by_hand = |acts: &[Act]| acts.iter().filter(|act| !matches!(act, Act::Run(_))).map(Act::to_string).collect();
     let last_command = remedy.acts.iter().rposition(|act| matches!(act, Act::Run(_))).unwrap_or(0);
+    let (label, condition) = match &remedy.answer {
+        // Its condition only names this button.
+        Some(answer) => (answer.clone(), None),
+        None => (Vec::from_iter(steps.iter().map(|step| step.label.as_str())).join(" · "), remedy.condition.clone()),
+    };
     RemedyButton {
-        label: Vec::from_iter(steps.iter().map(|step| step.label.as_str())).join(" · "),
+        label,
         trouble: finding.report.summary.clone(),
-        condition: remedy.condition.clone(),
+        condition,
         first: by_hand(&remedy.acts[..last_command]),
         then: by_hand(&remedy.acts[last_command..]),
         loss: remedy.loss.clone(),
+        effect: steps.iter().find_map(|step| step.effect),
         needs_recovery_code: steps.iter().any(|step| step.needs_recovery_code),
         is_dismissal: matches!(&remedy.acts[..], [Act::Run(command)] if command.pattern == "status --dismiss"),
     }
@@ -151,10 +160,13 @@ async fn press(
     Extension(visitor): Extension<Visitor>,
     sent: SentJson<PressedRemedy>,
 ) -> JsonAnswer {
-    let PressedRemedy { advice, recovery } = json(sent)?;
+    let PressedRemedy { advice, trouble, recovery } = json(sent)?;
     let findings = api.node.status().findings().await;
     let outdated = || Error::not_found("This is no longer advised, so nothing was done");
-    let (_, remedy) = find_remedy(&findings, &advice).ok_or_else(outdated)?;
+    let (finding, remedy) = find_remedy(&findings, &advice).ok_or_else(outdated)?;
+    if trouble.is_some_and(|read| read != finding.report.summary) {
+        return Err(Error::refused("This has changed meanwhile, so nothing was done").hint("look at it again").into());
+    }
     let steps =
         steps(remedy, &api.node, visitor.credential).map_err(|_| Error::refused("This login cannot do that here"))?;
     // A closed tab must not leave half of a remedy.

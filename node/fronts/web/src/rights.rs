@@ -193,7 +193,13 @@ const GRANTS: &[Grant] = &[
     // These choose the machine's network, and show its recovery code.
     Grant {
         to: &[LocalToken],
-        routes: &["/api/v1/first-network", "/api/v1/first-run", "/api/v1/first-run/finish", "/api/v1/first-run/join"],
+        routes: &[
+            "/api/v1/first-network",
+            "/api/v1/first-run",
+            "/api/v1/first-run/finish",
+            "/api/v1/first-run/join",
+            "/api/v1/first-run/size",
+        ],
     },
 ];
 

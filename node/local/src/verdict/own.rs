@@ -201,7 +201,9 @@ impl FaultList<'_> {
             // To start over is a first sync, which refuses to merge without --yes.
             let confirm =
                 if folder.state == SyncState::Failed { "sync {} --confirm --yes" } else { "sync {} --confirm" };
-            asks.remedy(Remedy::when(format!("To agree (\"{answer}\" on the dashboard)"), [run(confirm)]))
+            asks.remedy(
+                Remedy::when(format!("To agree (\"{answer}\" on the dashboard)"), [run(confirm)]).answering(answer),
+            )
         } else if folder.state == SyncState::Paused {
             finding(FindingKind::FolderPaused).remedy(run("sync {} --resume"))
         } else if folder.lacks_room {

@@ -126,17 +126,23 @@ pub struct Remedy {
     pub acts: Vec<Act>,
     /// What it destroys, such as "drops all earlier versions". Without this, it destroys nothing.
     pub loss: Option<String>,
+    /// If it agrees to a folder's question: the words for that, such as "Remove them".
+    pub answer: Option<String>,
 }
 
 impl Remedy {
     pub(crate) fn new(acts: impl IntoIterator<Item = Act>) -> Self {
         let acts = Vec::from_iter(acts);
         debug_assert!(!acts.is_empty());
-        Self { condition: None, acts, loss: None }
+        Self { condition: None, acts, loss: None, answer: None }
     }
 
     pub(crate) fn when(condition: impl Into<String>, acts: impl IntoIterator<Item = Act>) -> Self {
         Self { condition: Some(condition.into()), ..Self::new(acts) }
+    }
+
+    pub(crate) fn answering(self, answer: impl Into<String>) -> Self {
+        Self { answer: Some(answer.into()), ..self }
     }
 
     pub(crate) fn losing(self, loss: impl Into<String>) -> Self {

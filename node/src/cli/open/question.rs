@@ -29,8 +29,12 @@ use tokio::{
 use super::{POLL_INTERVAL, launch::DaemonLauncher};
 use crate::cli::starting::{ProcessMark, is_marked};
 
-/// In the data directory. It is set once the page is served, and deleting it ends the process.
+/// In the data directory. It is set once the page is served.
 const MARK_FILE: &str = "asking";
+/// Asks the process to end. Windows would neither delete nor change the mark while that is locked.
+const END_FILE: &str = "asking.end";
+/// How long the page has to ask why the daemon has not started.
+const FAILURE_TIME: Duration = Duration::from_secs(20);
 /// For the process to start, or to end.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How often the process looks whether it is still needed.
@@ -61,11 +65,16 @@ pub(super) async fn link(launcher: &DaemonLauncher) -> Result<String> {
 pub(in crate::cli) async fn end(directory: &Path) -> bool {
     let mark = directory.join(MARK_FILE);
     let Ok(file) = File::open(&mark) else { return false };
-    if !is_marked(&mark) || fs::remove_file(&mark).is_err() {
+    if !is_marked(&mark) || fs::write(directory.join(END_FILE), "").is_err() {
         return false;
     }
     let _may_hang = timeout(PATIENCE, tokio::task::spawn_blocking(move || file.lock_shared())).await;
+    let _harmless_if_it_stays = fs::remove_file(directory.join(END_FILE));
     true
+}
+
+pub(in crate::cli) fn is_open(directory: &Path) -> bool {
+    is_marked(&directory.join(MARK_FILE))
 }
 
 /// Serves the question, and starts the daemon once it is answered.
@@ -77,7 +86,12 @@ pub(super) async fn serve(settings: &Settings) -> Result<()> {
     // A user has one service, and that of another data directory is not replaced.
     let is_free = !launcher.manager.is_installed() || launcher.manager.serves(&settings.data_dir);
     let (sender, choices) = mpsc::channel(1);
-    let question = NetworkQuestion { can_start_at_login: is_free && launcher.manager.is_available(), choices: sender };
+    let question = NetworkQuestion {
+        can_start_at_login: is_free && launcher.manager.is_available(),
+        choices: sender,
+        failure: None,
+    };
+    let _absent = fs::remove_file(settings.data_dir.join(END_FILE));
     let mark = ProcessMark::set(settings.data_dir.join(MARK_FILE));
     let stop = ServerShutdown::default();
     let asking = async {
@@ -85,12 +99,19 @@ pub(super) async fn serve(settings: &Settings) -> Result<()> {
         stop.stopping.cancel();
         turn
     };
-    let ((), turn) = tokio::join!(first_network::serve(listener, access, question, stop.clone()), asking);
+    let ((), turn) =
+        tokio::join!(first_network::serve(listener, access.clone(), question.clone(), stop.clone()), asking);
     drop(mark);
     let Some(_turn) = turn else { return Ok(()) };
     // The browser waits at this port, and a setting for any free one would move it.
     let is_any_port = matches!(settings.http, Some(ListenSetting::At(wanted)) if wanted.port() == 0);
-    launcher.start_daemon(is_any_port.then_some(address)).await
+    let Err(failure) = launcher.start_daemon(is_any_port.then_some(address)).await else { return Ok(()) };
+    if let Ok(HttpBinding::Bound(listener)) = p2p_node_web::listen_at(address, "http", true).await {
+        let question = NetworkQuestion { failure: Some(failure.clone()), ..question };
+        let telling = first_network::serve(listener, access, question, ServerShutdown::default());
+        let _tab_is_closed = timeout(FAILURE_TIME, telling).await;
+    }
+    Err(failure)
 }
 
 /// The questions need the rights of the daemon's own user in a browser on this machine, which some settings rule out.
@@ -113,7 +134,8 @@ async fn wait_for_answer(
     launcher: &DaemonLauncher,
     mut choices: mpsc::Receiver<NetworkChoice>,
 ) -> Option<File> {
-    while settings.data_dir.join(MARK_FILE).exists() && first_run::is_new(settings) {
+    let has = |file| settings.data_dir.join(file).exists();
+    while has(MARK_FILE) && !has(END_FILE) && first_run::is_new(settings) {
         let Ok(choice) = timeout(WATCH_INTERVAL, choices.recv()).await else { continue };
         let NetworkChoice { joined, start_at_login, outcome } = choice?;
         let saved = save_answer(settings, launcher, joined, start_at_login).await;

@@ -49,6 +49,7 @@ fn photos() {
     browser.paste("#search", "");
     browser.open_view("Photos");
     wait_for_count(&browser, "121 pictures");
+    assert_eq!(browser.run("return photos.querySelector('select').value"), "");
     browser.run(
         "const years = photos.querySelector('select'); years.value = 2012; years.dispatchEvent(new Event('change'))",
     );

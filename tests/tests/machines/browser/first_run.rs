@@ -12,6 +12,7 @@ pub(super) fn trials() -> Vec<(&'static str, fn())> {
     vec![
         ("two_new_machines_share_a_folder_after_wrong_codes_and_closed_tabs", two_machines),
         ("network_that_was_started_by_mistake_is_left_for_a_code", mistake),
+        ("first_screen_says_why_the_daemon_has_not_started", failed_start),
     ]
 }
 
@@ -35,9 +36,10 @@ fn found(browser: &Browser, desk: &mut Newcomer) -> (String, String) {
     let recovery = text(&browser.run("return document.querySelector('.recovery code').textContent"));
     let printed = RecoveryCode::parse(&recovery).expect("it can be typed as it is printed").to_text();
     assert!(desk.read(".data/recovery.txt").starts_with(printed.as_str()));
-    browser.assert_accessible("first run of a founder");
     browser.click("label", "I have it on paper");
     browser.click(".first-run label", "Documents");
+    browser.wait_for_text(".first-run", "These answers take about 13 B of");
+    browser.assert_accessible("first run of a founder");
     browser.paste("[name=path]", "no/full/path");
     browser.click("button", "Done");
     browser.wait_for_text(".first-run [role=alert]", "is no full path");
@@ -99,7 +101,6 @@ fn two_machines() {
 
 fn mistake() {
     let nas = NODE.daemon().start();
-    nas.json(["mkdir", "Recipes"]);
     let mut laptop = Newcomer::new(NODE, "laptop");
     let work = ScratchDir::new("mistake");
     let browser = Browser::start(&work.join("profile"), 1100, 800);
@@ -110,10 +111,32 @@ fn mistake() {
     laptop.count_processes();
     browser.paste("dialog input", &text(&nas.json(["network", "code"])["code"]));
     browser.click("dialog button", "Join");
-    browser.click(".first-run:not(:has(.recovery)) label", "Recipes");
+    browser.wait_for_text(".first-run:not(:has(.recovery))", "Which folders");
+    nas.json(["mkdir", "Recipes"]);
+    browser.click(".first-run label", "Recipes");
     browser.click("label", "No, only the folders");
     browser.click("button", "Done");
     browser.wait_for_text(".row", "Recipes");
     wait_until("the folder is there", TIMEOUT, || check(laptop.path("Recipes").is_dir(), "not yet"));
     assert!(laptop.read(".data/config.toml").contains("light"));
+}
+
+fn failed_start() {
+    let mut desk = Newcomer::new(NODE, "desk");
+    let work = ScratchDir::new("failed-start");
+    let browser = Browser::start(&work.join("profile"), 1100, 800);
+    browser.open(&desk.open());
+    browser.click("label", "Start a new network");
+    browser.click("label", "Start at login");
+    let settings = desk.read(".data/config.toml");
+    desk.write(".data/config.toml", "replicas = 99");
+    browser.click("button", "Continue");
+    browser.wait_for_text("[role=alert]", "replicas");
+
+    // The tab stays open while a command answers.
+    desk.write(".data/config.toml", &settings);
+    desk.run("network create home").ok();
+    desk.open();
+    browser.click("button", "Continue");
+    browser.wait_for_text("h2", "Set up this machine");
 }

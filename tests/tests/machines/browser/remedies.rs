@@ -59,10 +59,10 @@ fn remedies() {
     browser.assert_accessible("remedies");
     browser.click("#remedies button", "Forget laptop");
     browser.paste("dialog input", "wrong");
-    browser.click("dialog button", "Go ahead");
+    browser.click("dialog button", "Forget laptop");
     browser.wait_for_text("dialog [role=alert]", "code");
     browser.assert_accessible("remedy with a code");
     browser.paste("dialog input", &fs::read_to_string(nas.data_dir().join("recovery.txt")).expect("it has founded"));
-    browser.click("dialog button", "Go ahead");
+    browser.click("dialog button", "Forget laptop");
     browser.wait_for_text("#state", "Only on 1 machine");
 }

@@ -43,6 +43,8 @@ async fn button_needs_the_rights_of_its_command_and_a_finding_that_still_advises
     let advice = |machine| format!("Once you have seen to that, run `p2p-node status --dismiss` on {machine}.");
     let desk = home.on(DESK);
     let [phone, guest] = [&[][..], &["docs"]].map(|only| desk.new_device(only, false).0);
+    let unread = json!({ "advice": advice("desk"), "trouble": "what it said a while ago" }).to_string();
+    assert!(desk.http(Login::Dashboard, "POST /api/v1/remedy", unread).await.unwrap_err().is_refusal);
     for (login, machine, status) in [
         (Login::Phone(&phone), "desk", Some(403)),
         (Login::Phone(&guest), "desk", Some(403)),

@@ -194,3 +194,13 @@ async fn an_unchanged_directory_is_not_read_by_a_run() {
     run(&mut home, NAS, "backup run usb").await;
     assert!(restore(&home, NAS).await[0].mended);
 }
+
+#[tokio::test(start_paused = true)]
+async fn generated_password_restores_as_it_is_copied_from_paper() {
+    let mut home = with_docs(1).await;
+    let added = try_run(&mut home, NAS, "backup add usb ~/usb").await.expect("it is added");
+    let added: serde_json::Value = serde_json::from_str(added.lines().next().expect("a line")).expect("JSON");
+    run(&mut home, NAS, "backup run usb").await;
+    home.write(NAS, "paper", &added["password"].as_str().expect("it is generated").to_uppercase().replace('-', " "));
+    assert!(try_run(&mut home, NAS, "backup restore ~/usb --password-file ~/paper").await.unwrap().contains("docs"));
+}

@@ -1,7 +1,10 @@
 //! `find`: searches the names of files and folders.
 
 use futures::FutureExt as _;
-use p2p_node_content::{inspect::NameFilter, scanner::is_unlisted};
+use p2p_node_content::{
+    inspect::{NameFilter, ReadError},
+    scanner::is_unlisted,
+};
 use p2p_node_fs::{FsError, search::TreeMatches, tree::join_path};
 use p2p_node_local::{
     error::{Error, Result},
@@ -62,7 +65,11 @@ impl FindRequest {
             return Ok(item_stream(super::removed::find(fs, text, self.reference, limit, only).await?));
         }
         if let Some(reference) = self.reference {
-            let folder = fs.resolve(&reference, false).await?;
+            let folder = fs.resolve(&reference, false).await.map_err(|why| match why {
+                ReadError::UnknownName(_) => Error::from(why)
+                    .hint("to find several words, put quotes around them; `p2p-node ls` lists the names"),
+                why => why.into(),
+            })?;
             if !folder.node().is_directory() {
                 return Err(FsError::NotFolder(reference).into());
             }

@@ -4,39 +4,104 @@ import { note } from './parts.js';
 import { answer, question, textField } from './questions.js';
 import { childPath, startSync } from './sync-start.js';
 
+/** @import { FirstRunFacts } from './first-run.js' */
+/** @typedef {{ path: string, folders: string[] }} Home */
+/** @typedef {'sent' | 'fetched' | 'merged' | 'taken'} Course What becomes of a folder that is ticked. */
+
 /**
- * @param {Record<string, number>} stored The network's folders, with their bytes.
- * @returns {Promise<{ element: HTMLElement, start: () => Promise<void> }>}
+ * @typedef {object} Offer
+ * @property {Course} course
+ * @property {HTMLInputElement} box
+ * @property {HTMLElement} element
+ * @property {number} storedBytes
+ * @property {{ bytes: number, is_whole: boolean }} [local] Measured once it is ticked.
  */
-export async function folderQuestion(stored) {
-  /** @type {{ path: string, folders: string[] }[]} */
-  const [home] = await get('local-folders').catch(() => []);
-  /** @param {string} name */
-  const explain = (name) => {
-    const path = childPath(home.path, name);
-    if (!Object.hasOwn(stored, name)) return `${path} goes to your other machines.`;
-    const size = `${formatSize(stored[name])} from your other machines`;
-    if (!home.folders.includes(name)) return `${size} arrive in ${path}.`;
-    return `${size} are merged with ${path}. Nothing is deleted, and all your machines get its files.`;
-  };
-  // Such a name would lead out of the home folder, or to the settings of programs.
-  const plainNames = Object.keys(stored).filter((name) => !/^\.|[/\\]/.test(name));
-  const names = home ? [...new Set([...plainNames, ...home.folders])] : [];
-  const boxes = names.map((value) => h('input', { type: 'checkbox', name: 'folder', value }));
-  const other = textField({ name: 'path', placeholder: '~/Work/Notes' });
-  const element = question('Which folders should be the same on your machines?',
-    h('div', { class: 'choices flush' }, boxes.map((box) => answer(box, box.value, explain(box.value)))),
-    h('label', { class: 'labelled' }, 'Another folder', other),
+
+/** These have the settings of programs, or would lead out of the home folder. */
+const NOT_OFFERED = /^\.|[/\\]|^(AppData|Library|snap)$/;
+
+export class FolderQuestion {
+  /** @type {Map<string, Offer>} */
+  #offers = new Map();
+  #list = h('div', { class: 'choices flush' });
+  #other = textField({ name: 'path', placeholder: '~/Work/Notes' });
+  element = question('Which folders should be the same on your machines?', this.#list,
+    h('label', { class: 'labelled' }, 'Another folder', this.#other),
     note('You can add more later, under This machine.'));
-  const start = async () => {
-    for (const box of boxes.filter(({ checked, disabled }) => checked && !disabled)) {
-      const name = box.value;
-      const isMergeAgreed = Object.hasOwn(stored, name) && home.folders.includes(name);
-      await startSync({ path: childPath(home.path, name), name, two_way: true, yes: isMergeAgreed });
-      // If a later one is refused, taking this tick away would stop nothing.
-      box.disabled = true;
+  #home;
+
+  /** @param {Home} home */
+  constructor(home) {
+    this.#home = home;
+  }
+
+  /**
+   * Follows the network, whose first machine may still be saving its folders.
+   * @param {FirstRunFacts} facts
+   */
+  show({ folders, backups }) {
+    for (const name of [...Object.keys(folders), ...this.#home.folders].filter((of) => !NOT_OFFERED.test(of))) {
+      /** @type {Course} */
+      let course = backups.includes(name) ? 'taken' : 'sent';
+      if (Object.hasOwn(folders, name)) course = this.#home.folders.includes(name) ? 'merged' : 'fetched';
+      const known = this.#offers.get(name);
+      if (known?.course === course || known?.box.disabled) continue;
+      // A tick was for the words beside it, so a new course has none.
+      const offer = this.#offer(name, course, Number(folders[name]) || 0);
+      if (known) known.element.replaceWith(offer.element);
+      else this.#list.append(offer.element);
+      this.#offers.set(name, offer);
     }
-    if (other.value.trim()) await startSync({ path: other.value, two_way: true });
-  };
-  return { element, start };
+  }
+
+  /**
+   * @param {string} name
+   * @param {Course} course
+   * @param {number} storedBytes
+   */
+  #offer(name, course, storedBytes) {
+    const path = childPath(this.#home.path, name);
+    const size = `${formatSize(storedBytes)} from your other machines`;
+    const explanation = {
+      sent: `${path} goes to your other machines.`,
+      fetched: `${size} arrive in ${path}.`,
+      merged: `${size} are merged with ${path}. Nothing is deleted, and all your machines get its files.`,
+      taken: 'Another machine has a backup of this name. Sync this folder later, and store it under another.',
+    }[course];
+    const box = h('input', { type: 'checkbox', name: 'folder', value: name, disabled: course === 'taken' });
+    /** @type {Offer} */
+    const offer = { course, box, storedBytes, element: answer(box, name, explanation) };
+    box.addEventListener('change', async () => {
+      [offer.local] = await get('first-run/size', { path }).catch(() => []);
+    }, { once: true });
+    return offer;
+  }
+
+  /** Adds up what the ticked folders bring to this disk, and what they have on it. */
+  ticked() {
+    const offers = [...this.#offers.values()].filter(({ box }) => box.checked);
+    return {
+      arriving: offers.reduce((sum, { storedBytes }) => sum + storedBytes, 0),
+      local: offers.reduce((sum, { local }) => sum + (local?.bytes ?? 0), 0),
+      isWhole: offers.every(({ local }) => local?.is_whole),
+    };
+  }
+
+  async start() {
+    const other = this.#other.value.trim();
+    if (other && ['~', this.#home.path].includes(other.replace(/[/\\]$/, ''))) {
+      throw new Error('Your whole home folder has keys and the settings of programs. Choose folders in it.');
+    }
+    for (const [name, { box, course }] of this.#offers) {
+      if (!box.checked || box.disabled) continue;
+      const request = { path: childPath(this.#home.path, name), name, two_way: true, yes: course === 'merged' };
+      // From here on, taking its tick away would stop nothing.
+      box.disabled = true;
+      await startSync(request).catch((error) => {
+        box.disabled = false;
+        throw new Error(`${name}: ${error.message}`);
+      });
+    }
+    if (other) await startSync({ path: other, two_way: true });
+  }
 }

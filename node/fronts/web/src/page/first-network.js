@@ -3,8 +3,9 @@ import { byId, get, h, post } from './node.js';
 import { note } from './parts.js';
 import { answer, question, screenOf, textField, untilStarted } from './questions.js';
 
-/** @type {{ can_start_at_login: boolean }[]} */
-const [{ can_start_at_login: canStart }] = await get('first-network');
+/** @returns {Promise<{ can_start_at_login: boolean, failure: string | null }>} */
+const loadQuestion = async () => (await get('first-network'))[0];
+const { can_start_at_login: canStart } = await loadQuestion();
 
 const code = textField({ name: 'code' });
 const codeField = h('div', { hidden: true }, h('label', { class: 'labelled' }, 'Code', code),
@@ -28,9 +29,22 @@ const content = [
     : 'That cannot be set up from here. Open p2p-node after each login: files are synced only while it runs.'),
 ];
 
-byId('main')?.append(screenOf('Welcome', content, 'Continue', async () => {
+const isRunning = async () => (await fetch('/api/v1/session')).ok;
+
+async function choose() {
   const network = join.checked ? 'join' : 'new';
   await post('first-network', { network, code: code.value, start_at_login: atLogin.checked });
-  await untilStarted(async () => (await fetch('/api/v1/session')).ok);
+  let failure = '';
+  await untilStarted(async () => {
+    if (await isRunning()) return true;
+    failure = (await loadQuestion()).failure ?? '';
+    return Boolean(failure);
+  });
+  if (failure) throw new Error(`${failure}. Then open p2p-node again.`);
+}
+
+byId('main')?.append(screenOf('Welcome', content, 'Continue', async () => {
+  // Another tab, or a command, may have answered already.
+  if (!await isRunning()) await choose();
   location.reload();
 }));

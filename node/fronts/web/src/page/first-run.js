@@ -1,8 +1,8 @@
 // The second screen of a new machine: its recovery code, its copies and its folders. It covers the dashboard.
 import { actionButton, openDialog } from './dialog.js';
-import { folderQuestion } from './first-folders.js';
-import { byId, formatSize, get, h, plural, post } from './node.js';
-import { note } from './parts.js';
+import { FolderQuestion } from './first-folders.js';
+import { byId, formatSize, get, h, plural, post, update } from './node.js';
+import { capitalized, note, withCode } from './parts.js';
 import { answer, pause, question, screenOf, textField, untilStarted } from './questions.js';
 
 /**
@@ -11,6 +11,8 @@ import { answer, pause, question, screenOf, textField, untilStarted } from './qu
  * @property {string | null} recovery_code
  * @property {boolean} has_met
  * @property {Record<string, number>} folders
+ * @property {string[]} backups
+ * @property {string | null} alone
  * @property {'full' | 'light'} role
  * @property {'full' | 'light'} suggested_role
  * @property {number} keepers
@@ -32,13 +34,17 @@ function show(screen) {
   byId('main')?.scrollTo(0, 0);
 }
 
-/** @param {() => void} skip */
-function unansweredScreen(skip) {
+/**
+ * @param {HTMLElement} cause
+ * @param {() => void} skip
+ */
+function unansweredScreen(cause, skip) {
   const code = textField({ name: 'code', required: true });
   const content = [
     h('p', {}, 'See that the other machine is on, runs p2p-node, and is in the same Wi-Fi or VPN. ',
       'This page goes on as soon as it answers.'),
-    actionButton('Go on without it', skip),
+    cause,
+    actionButton('Ask me next time', skip),
     question('Is the code an old one, or that of another network?', h('label', { class: 'labelled' }, 'Code', code)),
   ];
   return screenOf('No other machine has answered yet', content, 'Use this code', async () => {
@@ -47,16 +53,19 @@ function unansweredScreen(skip) {
   });
 }
 
-/** Returns the facts once the network's folders are known, or nothing if another tab has finished. */
+/** Returns the facts once the network's folders are known, or nothing if the questions are finished or put off. */
 async function meetOthers() {
   let isSkipped = false;
+  const cause = h('p', { class: 'warning' });
   show(h('div', { class: 'first-run', role: 'status' }, h('h2', {}, 'Looking for your other machines …')));
-  const timer = setTimeout(() => show(unansweredScreen(() => { isSkipped = true; })), MEETING_MS);
+  const timer = setTimeout(() => show(unansweredScreen(cause, () => { isSkipped = true; })), MEETING_MS);
   try {
     for (;;) {
       // Another code restarts the daemon.
       const facts = await loadFacts().catch((error) => (error.kind === 'not_found' ? null : undefined));
-      if (facts === null || (facts && (facts.founded || facts.has_met || isSkipped))) return facts;
+      if (facts === null || isSkipped) return null;
+      if (facts?.founded || facts?.has_met) return facts;
+      update(cause, withCode(capitalized(facts?.alone ?? '')));
       await pause();
     }
   } finally {
@@ -112,19 +121,34 @@ function joinInstead() {
   });
 }
 
+/**
+ * Says what the present answers take on this disk.
+ * @param {FirstRunFacts} facts
+ * @param {ReturnType<FolderQuestion['ticked']>} ticked
+ * @param {boolean} keepsCopies
+ */
+function roomNote({ share_bytes: share, free_bytes: free }, { arriving, local, isWhole }, keepsCopies) {
+  const bytes = arriving + (keepsCopies ? share + local : 0);
+  const size = `${isWhole ? 'about' : 'at least'} ${formatSize(bytes)}`;
+  const text = `These answers take ${size} of the ${formatSize(free)} that are free on this disk.`;
+  if (bytes > free) return h('span', { class: 'bad' }, text, ' Not all of that will fit.');
+  return bytes ? text : '';
+}
+
 export async function askFirstRun() {
-  const facts = await meetOthers();
+  let facts = await meetOthers();
   if (!facts) {
     show();
     return;
   }
   const isSaved = h('input', { type: 'checkbox', name: 'printed' });
   const keeps = h('input', { type: 'radio', name: 'role', value: 'full', checked: facts.suggested_role === 'full' });
-  const folders = await folderQuestion(facts.folders);
+  const [home] = await get('local-folders').catch(() => [{ path: '~', folders: [] }]);
+  const folders = new FolderQuestion(home);
+  const room = h('p', { role: 'status' });
   const recovery = facts.recovery_code && recoveryQuestion(facts.recovery_code, isSaved);
-  const wayBack = facts.founded && !facts.has_met
-    ? h('p', {}, 'Does another machine have p2p-node already? ', actionButton('Join it instead', joinInstead)) : null;
-  const content = [wayBack, recovery, copiesQuestion(facts, keeps), folders.element];
+  const wayBack = h('p', {}, 'Does another machine have p2p-node? ', actionButton('Join it instead', joinInstead));
+  const content = [wayBack, recovery, copiesQuestion(facts, keeps), folders.element, room];
   show(screenOf('Set up this machine', content, 'Done', async () => {
     // The role comes first, because its restart would interrupt a first sync.
     await takeRole(keeps.checked ? 'full' : 'light');
@@ -132,4 +156,11 @@ export async function askFirstRun() {
     await post('first-run/finish', { remove_recovery_code: isSaved.checked });
     show();
   }));
+  while (room.isConnected) {
+    folders.show(facts);
+    wayBack.hidden = !facts.founded || facts.has_met || Object.keys(facts.folders).length > 0;
+    update(room, [roomNote(facts, folders.ticked(), keeps.checked)]);
+    await pause();
+    facts = await loadFacts().catch(() => null) ?? facts;
+  }
 }

@@ -14,7 +14,8 @@ const targetOf = ({ entry, inside }) => [entry.target, ...inside].join('/');
 
 /** @param {Stored} folder */
 async function reveal(folder) {
-  notify(`Photos shows ${nameOf(folder)} again.`, await post('rm', { references: [`${targetOf(folder)}/${MARK}`] }));
+  await post('rm', { references: [`${targetOf(folder)}/${MARK}`] });
+  notify(`Photos shows ${nameOf(folder)} again.`, []);
 }
 
 /** @param {Stored} folder */
@@ -32,7 +33,7 @@ async function hide(folder) {
   /** @type {{ outcome: string, message?: string }[]} */
   const [line] = await post('uploads', { into, ids: [id] });
   if (['failed', 'unknown'].includes(line.outcome)) throw new Error(line.message ?? 'That has failed. Try again.');
-  notify(`${nameOf(folder)} is hidden from Photos. Its files stay.`, [line], () => reveal(folder));
+  notify(`${nameOf(folder)} is hidden from Photos. Its files stay.`, [], () => reveal(folder));
 }
 
 /**

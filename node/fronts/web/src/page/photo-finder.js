@@ -50,7 +50,10 @@ export class PhotoFinder {
       start += count;
     }
     const years = [...this.#starts.keys()].map((year) => h('option', {}, year));
+    const chosen = this.#years.value;
     update(this.#years, [h('option', { value: '' }, 'Year'), ...years]);
+    // Moving options selects the last one.
+    this.#years.value = this.#starts.has(chosen) ? chosen : '';
     this.#years.hidden = years.length < 2;
   }
 }

@@ -13,6 +13,7 @@ import { textField } from './questions.js';
  * @property {string[]} first
  * @property {string[]} then
  * @property {string | null} loss
+ * @property {string | null} effect
  * @property {boolean} needs_recovery_code
  * @property {boolean} is_dismissal
  */
@@ -26,8 +27,8 @@ const list = /** @type {HTMLElement} */ (document.getElementById('remedies'));
  * @param {Advice & RemedyButton} remedy
  * @param {string} recovery
  */
-async function press({ advice, label, then, is_dismissal: isDismissal }, recovery = '') {
-  const lines = await post('remedy', { advice, recovery });
+async function press({ advice, trouble, label, then, is_dismissal: isDismissal }, recovery = '') {
+  const lines = await post('remedy', { advice, trouble, recovery });
   const next = then.length ? `Now ${then.join(', then ')}.` : 'The line at the top shows whether that has helped.';
   notify(isDismissal ? 'Dismissed.' : `“${label}” has run. ${next}`, lines);
 }
@@ -38,12 +39,13 @@ function confirm(remedy) {
   const code = textField({ required: true });
   const content = [
     h('p', {}, withCode(trouble)),
-    condition && note(`${condition}.`),
+    condition && h('p', {}, `${condition}, go ahead.`),
     first.length ? h('p', {}, withCode(`First ${first.join(', then ')}.`)) : null,
     loss && h('p', { class: 'warning' }, `This is a step which ${loss}.`),
+    remedy.effect && h('p', { class: 'warning' }, remedy.effect),
     remedy.needs_recovery_code ? h('label', { class: 'labelled' }, 'Recovery code', code) : null,
   ];
-  openDialog(`${label}?`, content, 'Go ahead', () => press(remedy, code.value.trim()));
+  openDialog(`${label}?`, content, label, () => press(remedy, code.value.trim()));
 }
 
 function showJoinCode() {
@@ -59,10 +61,11 @@ function row(line) {
   const told = (whom) => record({ key, text: [...withCode(key), whom && note(whom)] });
   switch (line.way) {
     case 'button': {
-      const lead = [line.condition, ...line.first].filter(Boolean).join(', ') || line.trouble;
+      const lead = [line.condition, ...line.first].filter(Boolean).join(', ');
+      const text = withCode(lead ? `${capitalized(lead)}:` : line.trouble);
       const action = () => (line.is_dismissal ? press(line) : confirm(line));
       const button = actionButton(line.label, action, { class: line.loss && 'danger' });
-      return record({ key, text: withCode(`${capitalized(lead)}:`), actions: [button] });
+      return record({ key: key + line.trouble, text, actions: [button] });
     }
     case 'add_machine':
       return record({ key, text: ['For one more copy:'], actions: [actionButton('Add a machine', showJoinCode)] });

@@ -30,7 +30,7 @@ const MAX_LIGHT_DATES: usize = 200;
 /// As on Android, a file of this name hides its folder and all below it.
 const HIDING_MARK: &str = ".nomedia";
 
-/// Photos and directories of all scans in memory, at about 280 bytes each.
+/// Photos and directories of all scans in memory, at about 270 bytes each.
 static ROOM: Semaphore = Semaphore::const_new(400_000);
 static SCANS: Semaphore = Semaphore::const_new(4);
 
@@ -39,7 +39,7 @@ pub(super) struct AlbumPhoto {
     pub(super) name: String,
     pub(super) cid: String,
     /// Stands for its bytes, without its time and mode.
-    pub(super) content: [u8; 32],
+    pub(super) content: u128,
     pub(super) size: u64,
     /// As from [`FolderRow::time`].
     pub(super) time: Option<i64>,
@@ -61,6 +61,12 @@ pub(super) struct Album {
     pub(super) photos: Vec<AlbumPhoto>,
 }
 
+fn content_id(row: &FolderRow) -> u128 {
+    let mut id = [0; 16];
+    id.copy_from_slice(&blake3::hash(&row.content.to_bytes()).as_bytes()[..16]);
+    u128::from_le_bytes(id)
+}
+
 impl Album {
     fn of(path: TreePath, cid: Option<String>, rows: &[FolderRow]) -> Self {
         let zone = TimeZone::system();
@@ -69,7 +75,7 @@ impl Album {
         let photo = |at: usize| AlbumPhoto {
             name: rows[at].name.clone(),
             cid: rows[at].link.cid.to_string(),
-            content: blake3::hash(&rows[at].content.to_bytes()).into(),
+            content: content_id(&rows[at]),
             size: rows[at].size,
             time: rows[at].time(&zone),
             is_video: rows[at].is_video(),

@@ -45,6 +45,10 @@ pub(super) fn keep_distinct(all: &mut Vec<PlacedPhoto<'_>>) {
         let best = chosen.entry(placed.photo.content).or_insert(rank);
         *best = rank.max(*best);
     }
-    let mut positions = 0..;
-    all.retain(|placed| positions.next() == Some(chosen[&placed.photo.content].1));
+    let mut is_chosen = vec![false; all.len()];
+    for (_, at) in chosen.into_values() {
+        is_chosen[at] = true;
+    }
+    let mut is_chosen = is_chosen.into_iter();
+    all.retain(|_| is_chosen.next() == Some(true));
 }

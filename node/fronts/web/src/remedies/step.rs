@@ -31,6 +31,9 @@ use crate::{
     rights::{Credential, OWNERS, credentials_for},
 };
 
+const LOCK_OUT_EFFECT: &str = "This cannot be undone. Each machine gets new passwords for the drive and restic, and \
+    logs its browsers out, this one too. Open p2p-node again to log in.";
+
 /// Takes the recovery code, and returns the lines of the command.
 type StepRunner = Box<dyn FnOnce(ApiState<LocalNode>, String) -> BoxFuture<'static, Result<Vec<Value>>> + Send>;
 
@@ -40,6 +43,8 @@ pub struct RemedyStep {
     /// Those that may run it.
     pub(super) credentials: &'static [Credential],
     pub(super) needs_recovery_code: bool,
+    /// What a person would not expect of it.
+    pub(super) effect: Option<&'static str>,
     runner: StepRunner,
 }
 
@@ -63,7 +68,8 @@ impl RemedyStep {
                 Self::with_code(format!("Forget {name}"), |recovery| ForgetMachinesRequest { recovery, machines: all })
             }
             "network rotate --without {}" => {
-                Self::with_code(format!("Lock {name} out"), |recovery| RotateRequest { recovery, without: all })
+                let request = |recovery| RotateRequest { recovery, without: all };
+                Self { effect: Some(LOCK_OUT_EFFECT), ..Self::with_code(format!("Lock {name} out"), request) }
             }
             "restore {}" => Self::new(format!("Restore {name}"), RestoreRequest { reference }),
             "unpin {}" => Self::new(format!("Unpin {name}"), UnpinRequest { reference }),
@@ -91,7 +97,7 @@ impl RemedyStep {
             }
             "sync {} --confirm" | "sync {} --confirm --yes" => {
                 let request = SyncStartRequest { confirm: true, yes: command.pattern.ends_with("--yes"), ..folder()? };
-                Self::new(format!("Go on with {name}"), request).only(credentials_for("/api/v1/sync-confirm"))
+                Self::new(format!("Sync {name} again"), request).only(credentials_for("/api/v1/sync-confirm"))
             }
             "backup run {}" => Self::new(format!("Back up to {name}"), BackupRunRequest { name }).only(OWNERS),
             "backup verify {}" => Self::new(format!("Check {name}"), BackupVerifyRequest { name }).only(OWNERS),
@@ -120,7 +126,13 @@ impl RemedyStep {
                 Ok(answers.iter().map(|answer| serde_json::json!(answer)).collect())
             })
         });
-        Self { label, credentials: credentials_for(&["/api/v1/", V::PATH].concat()), needs_recovery_code: true, runner }
+        Self {
+            label,
+            credentials: credentials_for(&["/api/v1/", V::PATH].concat()),
+            needs_recovery_code: true,
+            effect: None,
+            runner,
+        }
     }
 
     fn only(self, credentials: &'static [Credential]) -> Self {
