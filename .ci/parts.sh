@@ -91,7 +91,7 @@ part_suites() {
   # `cargo test` runs the model's stories.
   P2P_NODE_BEFORE=$before cargo nextest run --locked --profile gate --run-ignored all "${slow_targets[@]}" \
     --filterset 'not (binary(model) & test(/^stories::/))'
-  P2P_TEST_BUTTONS=1 cargo nextest run --locked --profile gate "${slow_targets[@]}" \
+  P2P_TEST_BUTTONS=1 cargo nextest run --locked --profile gate --status-level fail "${slow_targets[@]}" \
     --filterset 'binary(services) & test(/^advice::/)'
 }
 

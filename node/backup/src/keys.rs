@@ -35,8 +35,8 @@ pub(crate) fn make_password() -> Zeroizing<String> {
 }
 
 impl TargetConnection {
-    /// Like [`unlock`](Self::unlock), for a password that may have been copied from paper. Also returns the spelling that
-    /// has worked, which is the only one that restic takes.
+    /// Like [`unlock`](Self::unlock), for a password that may have been copied from paper. Also returns the spelling
+    /// that has worked, which is the only one that restic takes.
     pub(crate) fn unlock_typed(&self, typed: &str) -> Result<(MasterKey, Zeroizing<String>)> {
         let made = retyped_password(typed, PASSWORD_GROUPS, GROUP_LENGTH).map(Zeroizing::new);
         match (self.unlock(typed), made) {

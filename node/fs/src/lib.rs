@@ -1,11 +1,11 @@
 //! The file system: the only maker of versions, and the one way to read them (`docs/dev/file-system.md`).
 //!
 //! A front reads a [`View`] or a [reference](read), and writes a [`Transaction`]. Every version goes through
-//! [`commit`], which checks the name's [`claim`], applies its [retention](past::retention) and has the peers confirm the result.
-//! Writes that are acknowledged earlier wait in the [`journal`]. Edits of an outdated head get a [`rebase`]. The
-//! [`past`] of a name is read from its versions. A [`two_way`] name has no claim and needs no rebase, because its
-//! versions are merged. The [`drive`] offers all names with the operations of POSIX. A [`database`] stays with its
-//! logs.
+//! [`commit`], which checks the name's [`claim`], applies its [retention](past::retention) and has the peers confirm
+//! the result. Writes that are acknowledged earlier wait in the [`journal`]. Edits of an outdated head get a
+//! [`rebase`]. The [`past`] of a name is read from its versions. A [`two_way`] name has no claim and needs no rebase,
+//! because its versions are merged. The [`drive`] offers all names with the operations of POSIX. A [`database`] stays
+//! with its logs.
 
 mod anchor;
 mod census;

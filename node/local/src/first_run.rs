@@ -1,5 +1,6 @@
 //! What `open` asks on a new machine. The network is chosen before any node runs, and the rest on the dashboard, where
-//! the network's folders are known. A file says that this rest is still open, so it outlasts a closed tab and a restart.
+//! the network's folders are known. A file says that this rest is still open, so it outlasts a closed tab and a
+//! restart.
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 

@@ -284,7 +284,8 @@ impl Verdict {
         self.summary_of(self.findings())
     }
 
-    /// Leaves out the notices about what an owner has done. They are no danger to current files, and no device's business.
+    /// Leaves out the notices about what an owner has done. They are no danger to current files, and no device's
+    /// business.
     pub(crate) fn summary_for_devices(&self) -> SafetyReport {
         self.summary_of(self.findings().filter(|finding| finding.shared_notice().is_none()))
     }

@@ -343,8 +343,8 @@ impl CatalogueMap {
         (current.into_iter().copied().collect(), earlier.concat())
     }
 
-    /// Returns the storage key of the highest version of some entries, and the position of the next page. A page has all
-    /// entries of a subject, so the pages have each subject once, whatever is merged between them.
+    /// Returns the storage key of the highest version of some entries, and the position of the next page. A page has
+    /// all entries of a subject, so the pages have each subject once, whatever is merged between them.
     pub fn highest_keys(&self, from: SubjectCursor, rows: usize) -> (Vec<VersionKey>, Option<SubjectCursor>) {
         let (mut keys, next) = self.table.subjects_from(from, rows);
         keys.sort_unstable_by(|a, b| b.cmp(a));

@@ -156,8 +156,8 @@ impl VersionTable {
         self.by_name.iter_from(at).take_while(move |handle| self.get(*handle).is_some_and(|row| row.name == hash))
     }
 
-    /// Returns the keys of the rows of whole subjects from a position on, and the position after them. It looks at about
-    /// `rows` rows.
+    /// Returns the keys of the rows of whole subjects from a position on, and the position after them. It looks at
+    /// about `rows` rows.
     pub(super) fn subjects_from(&self, from: SubjectCursor, rows: usize) -> (Vec<VersionKey>, Option<SubjectCursor>) {
         let index = if from.unnamed { &self.by_root } else { &self.by_name };
         let hash_of = |row: &VersionRow| if from.unnamed { row.root } else { row.name };

@@ -28,7 +28,8 @@ fn finds_names_in_named_unnamed_and_encrypted_folders() {
     assert_eq!(find(node, &["doc"]), ["docs/"]);
     assert_eq!(find(node, &["tax", "docs/Taxes/"]), ["docs/Taxes/tax.pdf"]);
     assert_eq!(find(node, &["tax", "--limit", "3"]).len(), 3);
-    node.run(["find", "a/b"]).failure(2, "usage");
+    assert_eq!(find(node, &["docs/taxes/pdf"]), ["docs/Taxes/tax.pdf"]);
+    node.run(["find", "/"]).failure(2, "usage");
     let leaks = Command::new("grep").args(["-rl", "hideaway"]).arg(node.data_dir()).output().expect("run grep");
     assert_eq!(leaks.stdout, b"");
 

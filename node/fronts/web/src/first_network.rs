@@ -1,5 +1,5 @@
-//! The page of a machine that has no network yet. It is served at the dashboard's address, behind the same guard and with
-//! the same token, so the browser stays logged in when the daemon takes over.
+//! The page of a machine that has no network yet. It is served at the dashboard's address, behind the same guard and
+//! with the same token, so the browser stays logged in when the daemon takes over.
 
 use std::{sync::Arc, time::Duration};
 

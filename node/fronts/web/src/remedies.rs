@@ -1,7 +1,7 @@
 //! Law 21 on the dashboard: a remedy is a button where the login may run it, and otherwise says whom to ask.
 //!
-//! A browser only names a remedy. Its commands come from this machine's present findings, so a button that is out of date
-//! does nothing, and no request can choose their arguments.
+//! A browser only names a remedy. Its commands come from this machine's present findings, so a button that is out of
+//! date does nothing, and no request can choose their arguments.
 
 mod step;
 

@@ -87,7 +87,8 @@ impl Past<'_> {
         self.keep_versions(name, line, &timed, keep, time, wait).await
     }
 
-    /// Does the rest of [`retain`](Self::retain), once `keep` versions are to stay. `timed` are those that get snapshots.
+    /// Does the rest of [`retain`](Self::retain), once `keep` versions are to stay. `timed` are those that get
+    /// snapshots.
     async fn keep_versions(
         &self,
         name: &str,

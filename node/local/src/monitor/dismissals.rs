@@ -1,8 +1,8 @@
 //! Lets one dismissal end a notice that every machine has (`protocol/SPEC.md`, "Status cards").
 //!
-//! A card lists a mark for each event that its user has dismissed. The mark names that very event, so a later one in the
-//! same words is a new notice. A drop is meant to be seen, so two rules keep its author from hiding it: its own mark does
-//! not count, and no notice ends before it has raised its alert.
+//! A card lists a mark for each event that its user has dismissed. The mark names that very event, so a later one in
+//! the same words is a new notice. A drop is meant to be seen, so two rules keep its author from hiding it: its own
+//! mark does not count, and no notice ends before it has raised its alert.
 
 use std::collections::BTreeSet;
 

@@ -79,11 +79,13 @@ function exclude({ peer_id: id, label }) {
 
 async function joinInstructions() {
   const [network] = await get('network/show');
-  const command = (option) => [h('p', {}, network.private ? 'Or run there:' : 'Install p2p-node on the other machine and run:'), h('code', {}, `p2p-node daemon ${option}`)];
+  const lead = network.private ? 'Or run there:' : 'Install p2p-node on the other machine and run:';
+  const command = (option) => [h('p', {}, lead), h('code', {}, `p2p-node daemon ${option}`)];
   if (!network.private) return [h('div', {}, command(`--network ${network.name}`), h('p', { class: 'muted' }, 'This network is open: any machine that can reach it can join.'))];
   const [{ code }] = await get('network/code');
-  const paste = h('p', {}, 'Install p2p-node on the other machine, open it, choose “Join with a code”, and paste this:');
-  return [h('div', {}, paste, copyField(code, 'Code'), command(`--join ${code}`), h('p', { class: 'muted' }, 'The code gives access to all files. Treat it like a password.')),
+  const paste = h('p', {}, 'On the other machine, open p2p-node, choose “Join with a code”, and paste this:');
+  return [h('div', {}, paste, copyField(code, 'Code'), command(`--join ${code}`),
+    h('p', { class: 'muted' }, 'The code gives access to all files. Treat it like a password.')),
     h('img', { src: '/join.svg', alt: 'The join code as a QR code' })];
 }
 

@@ -11,8 +11,8 @@ use crate::browse::calendar::month_of;
 /// Each word is compared with each photo. More find nothing that these do not.
 const MAX_WORDS: usize = 16;
 
-/// Keeps the photos that have each word of `search` in their path or their month. That reads `2019-07 July`, followed by
-/// its name among the browser's twelve `month_names`, which commas separate.
+/// Keeps the photos that have each word of `search` in their path or their month. That reads `2019-07 July`, followed
+/// by its name among the browser's twelve `month_names`, which commas separate.
 pub(super) fn keep_matches(all: &mut Vec<PlacedPhoto<'_>>, search: &str, month_names: &str) {
     let search = fold(search).replace(['/', ','], " ");
     let words = Vec::from_iter(search.split_whitespace().take(MAX_WORDS));

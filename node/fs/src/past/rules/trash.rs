@@ -66,7 +66,8 @@ pub struct TrashFailure {
 }
 
 impl TrashRecord {
-    /// Returns how many `versions`, newest first, reach back to this machine's oldest that may have files for the trash.
+    /// Returns how many `versions`, newest first, reach back to this machine's oldest that may have files for the
+    /// trash.
     pub fn versions_needed(&self, versions: &[TrashSource]) -> u64 {
         let mut needed = 0;
         let mut is_protected = false;
