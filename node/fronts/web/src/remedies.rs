@@ -1,4 +1,4 @@
-//! Law 21 on the dashboard: a remedy is a button where the login may run it, and otherwise says whom to ask.
+//! Law 21 on the dashboard: a remedy is a button where the login may run it, or else names a person or machine.
 //!
 //! A browser only names a remedy. Its commands come from this machine's present findings, so a button that is out of
 //! date does nothing, and no request can choose their arguments.

@@ -132,12 +132,14 @@ impl Past<'_> {
     }
 
     async fn count_between(&self, old: &Publication, new: &Publication) -> Result<Option<ChangeCounts>> {
-        let (old, new) = (self.fs.open_version(old.clone())?, self.fs.open_version(new.clone())?);
+        let old = self.fs.open_version(old.clone())?;
+        let new = self.fs.open_version(new.clone())?;
         // With another key every file has another address.
         if !new.head.is_content() || old.content_key() != new.content_key() {
             return Ok(None);
         }
-        let (before, after) = (self.fs.nodes(&old), self.fs.nodes(&new));
+        let before = self.fs.nodes(&old);
+        let after = self.fs.nodes(&new);
         let (mut comparer, mut counts) = (TreeComparer::new(&before, &after), ChangeCounts::default());
         comparer.budget = MAX_COUNTING_READS;
         for change in file_changes(&mut comparer, roots(old.root(), new.root())).await? {

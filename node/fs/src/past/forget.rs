@@ -66,7 +66,8 @@ impl Past<'_> {
         if !self.fs.has_snapshots().await {
             return Err(FsError::NotUpgraded(name));
         }
-        let (catalogue, volume) = (&self.fs.deps.catalogue, self.fs.volume(&name));
+        let catalogue = &self.fs.deps.catalogue;
+        let volume = self.fs.volume(&name);
         let publisher = volume.publisher.lock().await;
         let shared = catalogue.writable(&name);
         let line = shared.timeline_of(&asked).filter(|line| line.is_active()).ok_or(FsError::Changed(name.clone()))?;

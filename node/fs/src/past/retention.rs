@@ -200,12 +200,14 @@ impl Past<'_> {
         let mut names = catalogue.list();
         while let Some(current) = names.try_next().await? {
             worst.note(self.watch_trash(&current).await.map_err(|error| self.fs.setback(error)));
-            let Some(name) = current.name.as_ref().filter(|_| catalogue.has_request_to_forget(&current)) else {
+            let Some(name) = &current.name else { continue };
+            if !catalogue.has_request_to_forget(&current) {
                 continue;
-            };
+            }
             let shared = catalogue.writable(name);
             let Some(line) = shared.timeline_of(&current) else { continue };
-            let (below, periodic) = (catalogue.forgotten_below(line), catalogue.snapshots_by_purpose(line).0);
+            let below = catalogue.forgotten_below(line);
+            let (periodic, _) = catalogue.snapshots_by_purpose(line);
             let is_asked = |own: &Publication| own.publisher == self.fs.local() && !own.removed && own.version < below;
             if line.versions().iter().chain(&periodic).any(is_asked) {
                 let volume = self.fs.volume(name);

@@ -160,7 +160,7 @@ async fn save_answer(
     }
     let chosen = first_run::choose_network(settings, joined).await;
     if chosen.is_err() && start_at_login {
-        // At the next login it would found a network that nobody has asked for.
+        // At the next login it would found a network that its user has not asked for.
         launcher.manager.uninstall()?;
     }
     chosen.map(|()| turn)

@@ -1,4 +1,4 @@
-// The verdict's advice: a button where this login may follow it, and otherwise whom to ask.
+// The verdict's advice: a button where this login may follow it, and otherwise the person or machine to ask.
 import { actionButton, notify, openDialog } from './dialog.js';
 import { h, post } from './node.js';
 import { capitalized, note, record, redraw, withCode } from './parts.js';
@@ -57,8 +57,8 @@ function showJoinCode() {
 /** @param {Advice} line */
 function row(line) {
   const key = line.advice;
-  /** @param {string} whom */
-  const told = (whom) => record({ key, text: [...withCode(key), whom && note(whom)] });
+  /** @param {string} referral */
+  const told = (referral) => record({ key, text: [...withCode(key), referral && note(referral)] });
   switch (line.way) {
     case 'button': {
       const lead = [line.condition, ...line.first].filter(Boolean).join(', ');

@@ -59,7 +59,7 @@ pub struct RetentionRecord {
     pub(crate) name: String,
     /// The start of each of the last 25 hours with a version, and the version that was current then.
     hours: Vec<(u64, u64)>,
-    /// Since when another machine has lowered the count of versions, and the count before that.
+    /// Since when another machine has lowered the count of versions, and the higher count that holds meanwhile.
     lowered: Option<(u64, u64)>,
     /// When snapshots were taken before deletions, and the last one's number in its series.
     deletions: Vec<(u64, u64)>,
