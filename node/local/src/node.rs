@@ -297,6 +297,7 @@ impl LocalNode {
         network: &net::simulated::SimulatedNetwork,
         seed: u64,
     ) -> Result<Self> {
+        network_move::finish(&settings.data_dir, &store).await?;
         let connect = |config: net::NetConfig| {
             std::future::ready(Ok(network.start(config.keypair.public().into(), config.keyring)))
         };

@@ -222,3 +222,74 @@ fn a_light_laptop_brings_its_folder_and_no_unreadable_versions() {
         assert_eq!(names(&new, &["ls"]), ["docs"]);
     }
 }
+
+#[test]
+fn folder_of_several_writers_moves_whole() {
+    let (laptop, mut nas) = pair();
+    let work = ScratchDir::new("shared-move");
+    let put = |node: &Daemon, file: &str, content: &str| {
+        fs::write(work.join(file), content).expect("a writable directory");
+        node.run(["add", utf8(&work.join(file)), "--into", "docs"]).ok();
+    };
+    laptop.run(["mkdir", "docs"]).ok();
+    put(&laptop, "letter", "first");
+    put(&nas, "letter", "second");
+    put(&laptop, "draft", "deleted");
+    nas.run(["rm", "docs/draft"]).ok();
+    nas.run(["copies", "docs", "5"]).ok();
+    add(&laptop, &["--name", "old"], "in the trash");
+    nas.run(["rm", "old"]).ok();
+    settled([&laptop, &nas]);
+    let history = |node: &Daemon| {
+        let lines = node.json_lines(["history", "docs"]);
+        Vec::from_iter(lines.iter().map(|line| ["version", "cid", "replicas"].map(|field| line[field].to_string())))
+    };
+    let before = history(&laptop);
+
+    laptop.json(["network", "create", "lab", "--keep-content"]);
+    assert_eq!(names(&laptop, &["ls"]), ["docs"]);
+    wait_until("the history is the same", TIMEOUT, || {
+        check(history(&laptop) == before, format!("{:?}", history(&laptop)))
+    });
+    wait_for_content(&laptop, "docs/letter", "second");
+    for (reference, content) in [("docs/draft", "deleted"), ("old", "in the trash")] {
+        laptop.run(["restore", reference]).ok();
+        wait_for_content(&laptop, reference, content);
+    }
+
+    *nas.options() = machine("nas");
+    nas.restart();
+    nas.json(["network", "join", &code(&laptop), "--keep-content=own"]);
+    wait_for_content(&nas, "docs/draft", "deleted");
+    put(&nas, "letter", "third");
+    wait_for_content(&laptop, "docs/letter", "third");
+    assert_eq!(names(&nas, &["ls"]), ["docs", "old"]);
+    assert_eq!(nas.json_lines(["conflicts"]).len(), 0);
+}
+
+#[test]
+fn trash_of_another_writer_moves_along() {
+    let (laptop, nas) = pair();
+    let work = ScratchDir::new("trash-move");
+    for (node, file) in [(&laptop, "of-laptop"), (&nas, "of-nas")] {
+        fs::write(work.join(file), file).expect("a writable directory");
+        for round in 0..12 {
+            fs::write(work.join("counter"), round.to_string()).expect("a writable directory");
+            node.run(["add", utf8(work.path()), "--name", "docs", "--replace"]).ok();
+            let _gone_already = fs::remove_file(work.join(file));
+        }
+    }
+    settled([&laptop, &nas]);
+    laptop.json(["network", "create", "lab", "--keep-content"]);
+    // These adds merge the adopted tree into the own one.
+    fs::write(work.join("later"), "later").expect("a writable directory");
+    for round in 0..12 {
+        fs::write(work.join("counter"), round.to_string()).expect("a writable directory");
+        laptop.run(["add", utf8(work.path()), "--name", "docs", "--replace"]).ok();
+        let _gone_already = fs::remove_file(work.join("later"));
+    }
+    for file in ["of-laptop", "of-nas", "later"] {
+        laptop.run(["restore", &format!("docs/{file}")]).ok();
+        wait_for_content(&laptop, &format!("docs/{file}"), file);
+    }
+}

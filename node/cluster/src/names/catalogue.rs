@@ -4,6 +4,7 @@
 //! persists every change in the store's log. Memory holds only the data needed for merging and comparing; the signed
 //! bytes are read from the log ([`lookup`], [`list`]).
 
+pub mod adoption;
 mod buried;
 mod changes;
 mod conflicts;
@@ -37,7 +38,7 @@ use std::{
     cmp::Reverse,
     ops::Deref,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -72,7 +73,7 @@ pub use self::{
     snapshots::{local_date, local_offset_minutes},
     trash_trees::trash_tree_name,
 };
-use crate::peers::roster::SharedRoster;
+use crate::{names::trash::OverdueTrash, peers::roster::SharedRoster};
 
 /// Capacity of the gossip queue. A message is under a kilobyte and takes about 50 µs to verify. Catch-up recovers any
 /// that overflow.
@@ -103,6 +104,7 @@ pub struct Catalogue {
     workers: TaskGroup,
     gossip_counts: Arc<GossipCounts>,
     unnamed_skips_trash: Arc<AtomicBool>,
+    overdue_trash: Arc<Mutex<OverdueTrash>>,
 }
 
 /// The catalogue, with the right to make and drop versions. Law 1: only [`Catalogue::start`] hands one out, and the node
@@ -157,7 +159,13 @@ impl Catalogue {
         let (gossip_ledger, gossip_counts) = (ledger.clone(), Arc::<GossipCounts>::default());
         let task_counts = gossip_counts.clone();
         workers.spawn("gossip", |work| receive_gossip(gossip_ledger, task_counts, messages, work));
-        Ok(CataloguePublisher(Self { ledger, workers, gossip_counts, unnamed_skips_trash: Arc::default() }))
+        Ok(CataloguePublisher(Self {
+            ledger,
+            workers,
+            gossip_counts,
+            unnamed_skips_trash: Arc::default(),
+            overdue_trash: Arc::default(),
+        }))
     }
 
     fn publisher(&self) -> CataloguePublisher {

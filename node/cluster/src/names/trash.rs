@@ -4,13 +4,17 @@
 //! The period begins when this node finds the mark, and the mark's own time is ignored. Neither a wrong date on the
 //! remover nor a long absence can therefore undo a restoration that this node has yet to hear of.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, TaskGroup, Worker, WorkerPlan, WorstSetback};
 use p2p_protocol::{
-    catalogue::{EntrySubject, Publication},
+    PeerId,
+    catalogue::{EntrySubject, Publication, Timeline},
     reconcile::Fingerprint,
 };
 use serde::{Deserialize, Serialize};
@@ -41,6 +45,9 @@ pub(super) const DAY: Duration = Duration::from_secs(25 * 3600);
 const CHECKS_PER_PERIOD: u32 = 24;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// For each other writer, the names whose trash period is over here, and which only it can withdraw.
+pub type OverdueTrash = BTreeMap<PeerId, BTreeSet<String>>;
 
 /// A moment on both of this node's clocks, in seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -109,6 +116,8 @@ struct TrashEmptier {
     surplus: ExcludedSurplus,
     starts: SavedTimers,
     ends: SavedTimers,
+    /// The periods of what other machines keep in the trash. They free nothing.
+    watched: SavedTimers,
 }
 
 /// Empties the trash until the node stops.
@@ -116,7 +125,9 @@ pub fn start(repair: RepairService, rollout: ManifestRollout, period: Duration, 
     let plan = WorkerPlan::periodic("trash", check_interval(period));
     let starts = SavedTimers::new(&repair, "");
     let ends = SavedTimers::new(&repair, "due/");
-    tasks.drive(plan, TrashEmptier { repair, rollout, period, surplus: ExcludedSurplus::default(), starts, ends });
+    let watched = SavedTimers::new(&repair, "watched/");
+    let surplus = ExcludedSurplus::default();
+    tasks.drive(plan, TrashEmptier { repair, rollout, period, surplus, starts, ends, watched });
 }
 
 impl Worker for TrashEmptier {
@@ -134,6 +145,10 @@ impl TrashEmptier {
         let catalogue = self.repair.deps().catalogue.clone();
         let local = catalogue.ledger().local();
         let mut trashed = catalogue.trashed().await;
+        // A disk that cannot note these periods must still empty its own trash.
+        if let Ok(overdue) = self.find_overdue(&trashed).await {
+            catalogue.set_overdue_trash(overdue);
+        }
         trashed.retain(|line| line.keepers().iter().any(|keeper| *keeper == local || catalogue.is_excluded(keeper)));
         self.surplus.update(&catalogue).await?;
 
@@ -169,6 +184,24 @@ impl TrashEmptier {
             worst.note(catalogue.empty_trash(subject, marks).await);
         }
         worst.into_result()
+    }
+
+    async fn find_overdue(&self, trashed: &[Timeline]) -> Result<OverdueTrash, StoreError> {
+        let catalogue = &self.repair.deps().catalogue;
+        let is_other = |keeper: &PeerId| *keeper != catalogue.ledger().local() && !catalogue.is_excluded(keeper);
+        let lines = Vec::from_iter(trashed.iter().filter(|line| line.keepers().iter().any(is_other)));
+        let now = TrashClock::now(&self.repair);
+        let starts = self.watched.keep(lines.iter().map(|line| self.mark_key(line.current())).collect(), now).await?;
+        let mut overdue = OverdueTrash::new();
+        for line in lines {
+            let mark = line.current();
+            if starts[&self.mark_key(mark)].has_passed(self.period, now) {
+                for keeper in line.keepers().into_iter().filter(is_other) {
+                    overdue.entry(keeper).or_default().insert(mark.name.as_ref().unwrap_or(&mark.label).clone());
+                }
+            }
+        }
+        Ok(overdue)
     }
 
     fn mark_key(&self, mark: &Publication) -> Bytes {

@@ -4,23 +4,27 @@
 //! [`stage`] writes the new records beside the old ones, and finally a marker. Until then the move can be abandoned.
 //! [`apply`] then replaces the old records, with the same result however often it is interrupted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use libp2p::identity::Keypair;
 use p2p_node_cluster::{
     copies::repair::{pins, pins::PinTarget},
-    names::catalogue::migrate::{
-        NETWORK_RECORDS, RecordSigner, StoredNetwork, entry_prefix, is_removal, stored_displaced, stored_entries,
+    names::catalogue::{
+        adoption::{AdoptedFolder, name_of_setting, series_names},
+        migrate::{
+            NETWORK_RECORDS, RecordSigner, StoredNetwork, entry_prefix, is_removal, stored_displaced, stored_entries,
+            stored_entry,
+        },
     },
     peers::peer_cache,
 };
-use p2p_node_store::{Store, StoreError};
+use p2p_node_store::{RecordKind, Store, StoreError};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     PeerId,
     admission::Membership,
-    catalogue::{DisplacedPublication, EntryKey, Lineage, Publication},
+    catalogue::{DisplacedPublication, EntryKey, Lineage, Publication, SharedName},
 };
 
 use super::{
@@ -60,86 +64,210 @@ pub async fn stage(
     let stored = StoredNetwork::find(store, from.id())?;
     let filter = EntryFilter::new(store, stored, local, keep, load_left(store)?)?;
     let known = peer_cache::load(store, from.id())?;
-    let labels: BTreeMap<_, _> = known.into_iter().filter_map(|known| Some((known.peer, known.label?))).collect();
-    let rewrapped = |publication: Publication| Publication {
-        wrapped_key: publication.wrapped_key.and_then(|wrapped| to.wrap(&from.unwrap(&wrapped)?)),
-        ..publication
+    let mut staging = CatalogueStaging {
+        store,
+        stored,
+        local,
+        from,
+        to,
+        labels: known.into_iter().filter_map(|known| Some((known.peer, known.label?))).collect(),
+        adopted: BTreeMap::new(),
+        pins: pins::load_pins(store)?,
+        signer: RecordSigner::new(store, keypair, to.id())?,
+        batch: RecordBatch::new(store, STAGED),
     };
-    let (names, mut pinned): (Vec<_>, Vec<_>) =
-        pins::load_pins(store)?.into_iter().partition(|pin| pin.name().is_some());
-    let mut pinned_names: BTreeMap<EntryKey, PinTarget> =
-        names.into_iter().map(|pin| (pin.pinned().key(), pin)).collect();
-    let mut signer = RecordSigner::new(store, keypair, to.id())?;
-    let mut batch = RecordBatch::new(store, STAGED);
-    // This node's own entries are staged first, so that they keep their names.
-    for own in [true, false] {
-        for versions in stored_entries(store, stored) {
-            let versions = versions?;
-            let Some(current) = versions.last() else { continue };
-            if (current.publisher == local) != own || !filter.includes(current) {
-                continue;
-            }
-            let Some(name) = choose_name(&batch, current, local, labels.get(&current.publisher))? else { continue };
-            for old in &versions {
-                let mut new = rewrapped(Publication { publisher: local, name: name.clone(), ..old.clone() });
-                if !own {
-                    new.lineage = Lineage {
-                        trash: old.lineage.trash,
-                        snapshot_of: old.lineage.snapshot_of,
-                        terms: old.lineage.terms,
-                        attributes: old.lineage.attributes,
-                        has_state: old.lineage.has_state,
-                        ..Lineage::default()
-                    };
-                }
-                let is_current = old.version == current.version;
-                batch.push(signer.publication(&new, is_current)?).await?;
-                if is_current && pinned_names.remove(&old.key()).is_some() && !new.removed {
-                    pinned.push(PinTarget::Name(Box::new(new)));
-                }
-            }
-        }
+    let shared = staging.find_adopted(&filter)?;
+    staging.stage_own(&filter, &shared).await?;
+    // Namesakes and unnamed content come last, so that they take no name that is in use.
+    for name in &shared {
+        staging.stage_shared(name).await?;
     }
-    for displaced in stored_displaced(store, stored) {
-        let DisplacedPublication { publication, order } = displaced?;
-        if let Some(record) = signer.displaced(&DisplacedPublication { publication: rewrapped(publication), order }) {
-            batch.push(record).await?;
-        }
+    for name in &shared {
+        staging.stage_namesakes(name).await?;
     }
-    // A pin whose name is not in the catalogue keeps its last content.
-    pinned.extend(pinned_names.into_values());
-    for pin in pinned {
-        if let Some(value) = pin.value() {
-            batch.push((pin.key(), value)).await?;
-        }
-    }
-    for record in signer.finish() {
-        batch.push(record).await?;
-    }
-    batch.flush().await?;
+    staging.stage_unnamed(&filter).await?;
+    staging.finish().await?;
     Ok(store.put_record(COMPLETE.into(), Bytes::new()).await?)
 }
 
-/// Chooses an unused name under which `local` publishes an entry. Returns `None` for an unnamed root that is already
-/// staged.
-fn choose_name(
-    staged: &RecordBatch<'_>,
-    current: &Publication,
+/// The state of one run of [`stage`].
+struct CatalogueStaging<'a> {
+    store: &'a Store,
+    stored: StoredNetwork,
     local: PeerId,
-    label: Option<&String>,
-) -> Result<Option<Option<String>>, StoreError> {
-    let mut new = Publication { publisher: local, ..current.clone() };
-    let mut tries = 0;
-    while let Some(taken) = staged.last_under(&entry_prefix(&new.key()))? {
-        if new.name.is_none() && !is_removal(&taken) {
-            return Ok(None);
+    from: &'a Membership,
+    to: &'a Membership,
+    labels: BTreeMap<PeerId, String>,
+    /// For each name, the other machines whose entries go along.
+    adopted: BTreeMap<String, Vec<PeerId>>,
+    /// A pin whose name is not staged keeps its last content.
+    pins: Vec<PinTarget>,
+    signer: RecordSigner<'a>,
+    batch: RecordBatch<'a>,
+}
+
+impl CatalogueStaging<'_> {
+    /// Notes the named entries of other machines. Returns the names that users see among them.
+    fn find_adopted(&mut self, filter: &EntryFilter) -> Result<BTreeSet<String>, StoreError> {
+        let mut shared = BTreeSet::new();
+        for versions in stored_entries(self.store, self.stored) {
+            if let Some(current) = versions?.last()
+                && let Some(name) = &current.name
+                && current.publisher != self.local
+                && filter.includes(current)
+            {
+                self.adopted.entry(name.clone()).or_default().push(current.publisher);
+                if current.lineage.snapshot_of.is_none() {
+                    shared.insert(name.clone());
+                } else if let Some(name) = name_of_setting(current) {
+                    shared.insert(name);
+                }
+            }
         }
-        tries += 1;
-        let machine = label.cloned().unwrap_or_else(|| short_id(&current.publisher));
-        let machine = if tries == 1 { machine } else { format!("{machine}-{tries}") };
-        new.name = Some(name_with_origin(current.name.as_ref().unwrap_or(&current.label), &machine));
+        shared.retain(|name| !filter.is_left_name(name));
+        Ok(shared)
     }
-    Ok(Some(new.name))
+
+    /// Stages this node's entries as they are, but for those of the `shared` names.
+    async fn stage_own(&mut self, filter: &EntryFilter, shared: &BTreeSet<String>) -> Result<(), MigrateError> {
+        let series = BTreeSet::from_iter(shared.iter().flat_map(|name| series_names(name)));
+        for versions in stored_entries(self.store, self.stored) {
+            let versions = versions?;
+            let Some(current) = versions.last() else { continue };
+            let name = name_of_setting(current).or_else(|| current.name.clone());
+            let is_shared = name.is_some_and(|name| shared.contains(&name) || series.contains(&name));
+            if current.publisher == self.local && filter.includes(current) && !is_shared {
+                self.move_pin(current, current);
+                self.push(versions).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn stage_shared(&mut self, name: &str) -> Result<(), MigrateError> {
+        match AdoptedFolder::split(&self.read_shared(name)?, self.local).first() {
+            Some(folder) => self.stage_folder(folder, name, name).await,
+            // An own removal can still be undone.
+            None => self.push(stored_entry(self.store, self.stored, &EntryKey::named(&self.local, name))?).await,
+        }
+    }
+
+    async fn stage_namesakes(&mut self, name: &str) -> Result<(), MigrateError> {
+        for folder in AdoptedFolder::split(&self.read_shared(name)?, self.local).iter().skip(1) {
+            let unused = self.unused_name(name, &folder.current().publisher)?;
+            self.stage_folder(folder, name, &unused).await?;
+        }
+        Ok(())
+    }
+
+    async fn stage_folder(&mut self, folder: &AdoptedFolder<'_>, old: &str, new: &str) -> Result<(), MigrateError> {
+        let [days, months, deleted, trash] = series_names(old).map(|series| self.read(&series));
+        let mut entries = folder.entries(new, [days?, months?, deleted?, trash?]);
+        if let Some(current) = entries[0].last() {
+            self.move_pin(folder.current(), current);
+        }
+        let mut notes = Vec::new();
+        for entry in folder.copy_note_names() {
+            notes.extend(self.read(&entry)?.into_iter().filter(|note| !self.from.is_excluded(&note.publisher)));
+        }
+        entries.push(Vec::from_iter(folder.copy_note(new, notes)));
+        for versions in entries {
+            self.push(versions).await?;
+        }
+        Ok(())
+    }
+
+    /// Stages the unnamed content of other machines, unless this node has it too.
+    async fn stage_unnamed(&mut self, filter: &EntryFilter) -> Result<(), MigrateError> {
+        for versions in stored_entries(self.store, self.stored) {
+            let versions = versions?;
+            let Some(current) = versions.last() else { continue };
+            if current.publisher == self.local || current.name.is_some() || current.removed || !filter.includes(current)
+            {
+                continue;
+            }
+            let name = match self.batch.last_under(&entry_prefix(&EntryKey::unnamed(&self.local, &current.root)))? {
+                None => None,
+                Some(taken) if is_removal(&taken) => Some(self.unused_name(&current.label, &current.publisher)?),
+                Some(_) => continue,
+            };
+            let adopt = |old: Publication| {
+                let lineage = Lineage { trash: old.lineage.trash, ..old.lineage.own_part() };
+                Publication { publisher: self.local, name: name.clone(), lineage, ..old }
+            };
+            self.push(versions.into_iter().map(adopt).collect()).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish(mut self) -> Result<(), MigrateError> {
+        for displaced in stored_displaced(self.store, self.stored) {
+            let DisplacedPublication { publication, order } = displaced?;
+            let publication = self.rewrapped(publication);
+            if let Some(record) = self.signer.displaced(&DisplacedPublication { publication, order }) {
+                self.batch.push(record).await?;
+            }
+        }
+        for pin in self.pins {
+            if let Some(value) = pin.value() {
+                self.batch.push((pin.key(), value)).await?;
+            }
+        }
+        for record in self.signer.finish() {
+            self.batch.push(record).await?;
+        }
+        Ok(self.batch.flush().await?)
+    }
+
+    /// Reads the versions of a name that go along, from all publishers.
+    fn read(&self, name: &str) -> Result<Vec<Publication>, StoreError> {
+        let mut versions = Vec::new();
+        for publisher in self.adopted.get(name).into_iter().flatten().chain([&self.local]) {
+            versions.extend(stored_entry(self.store, self.stored, &EntryKey::named(publisher, name))?);
+        }
+        Ok(versions)
+    }
+
+    fn read_shared(&self, name: &str) -> Result<SharedName, StoreError> {
+        Ok(SharedName::new(self.read(name)?, |peer| self.from.is_excluded(peer)))
+    }
+
+    /// Returns `NAME-from-MACHINE`, with a number if that is staged already.
+    fn unused_name(&self, name: &str, publisher: &PeerId) -> Result<String, StoreError> {
+        let machine = self.labels.get(publisher).cloned().unwrap_or_else(|| short_id(publisher));
+        let mut unused = name_with_origin(name, &machine);
+        let mut tries = 1;
+        while self.batch.last_under(&entry_prefix(&EntryKey::named(&self.local, &unused)))?.is_some() {
+            tries += 1;
+            unused = name_with_origin(name, &format!("{machine}-{tries}"));
+        }
+        Ok(unused)
+    }
+
+    /// Points the pin of the folder of `old` at `new`, or ends it if that is a removal.
+    fn move_pin(&mut self, old: &Publication, new: &Publication) {
+        let is_of_folder = |pin: &mut PinTarget| {
+            pin.name().is_some() && pin.pinned().name == old.name && !pin.pinned().origins().is_disjoint(&old.origins())
+        };
+        if self.pins.extract_if(.., is_of_folder).count() > 0 && !new.removed {
+            self.pins.push(PinTarget::Name(Box::new(self.rewrapped(new.clone()))));
+        }
+    }
+
+    fn rewrapped(&self, publication: Publication) -> Publication {
+        let wrapped_key = publication.wrapped_key.and_then(|wrapped| self.to.wrap(&self.from.unwrap(&wrapped)?));
+        Publication { wrapped_key, ..publication }
+    }
+
+    /// Stages the versions of one entry, given oldest first.
+    async fn push(&mut self, versions: Vec<Publication>) -> Result<(), MigrateError> {
+        let count = versions.len();
+        for (number, version) in (1..).zip(versions) {
+            let record = self.signer.publication(&self.rewrapped(version), number == count)?;
+            self.batch.push(record).await?;
+        }
+        Ok(())
+    }
 }
 
 /// Replaces the catalogue and the pins with the staged records.
@@ -152,6 +280,9 @@ pub async fn apply(store: &Store) -> Result<(), StoreError> {
         store.remove_records(prefix).await?;
     }
     store.remove_records(pins::PIN_PREFIX).await?;
+    store.remove_records(RecordKind::Draining.prefix().as_bytes()).await?;
+    // The adopted versions have yet to be examined for deleted files.
+    store.remove_records(RecordKind::Deleted.prefix().as_bytes()).await?;
     let mut batch = RecordBatch::new(store, b"");
     for record in store.each_record(STAGED) {
         let (key, value) = record?;

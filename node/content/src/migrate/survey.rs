@@ -1,7 +1,7 @@
 //! Selects the content to migrate to another network and checks that its chunks are local, because the old network's
 //! machines are unreachable afterwards.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use p2p_node_cluster::{
     copies::repair::pins,
@@ -12,7 +12,7 @@ use p2p_node_store::{Store, StoreError};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     ChunkRef, PeerId,
-    catalogue::{EntryKey, Publication},
+    catalogue::{EntrySubject, Publication, TimelineOrigin},
     manifest::{ChunkListing, ManifestDiff, ManifestReader, ManifestRef, ManifestStep},
     replication::KeyRangeSet,
 };
@@ -59,8 +59,8 @@ pub(super) struct EntryFilter {
     /// Earlier identities of this machine, whose entries may exist on no peer.
     former: BTreeSet<PeerId>,
     keep: KeepContent,
-    /// Pinned entries, at most [`pins::MAX_PINS`].
-    pinned: BTreeSet<EntryKey>,
+    /// The timelines of at most [`pins::MAX_PINS`] pins.
+    pinned: HashSet<(EntrySubject, TimelineOrigin)>,
     left_folders: Vec<String>,
 }
 
@@ -81,24 +81,33 @@ impl EntryFilter {
             former,
             keep,
             left_folders,
-            pinned: pins::load_pins(store)?.iter().map(|pin| pin.pinned().key()).collect(),
+            pinned: pins::load_pins(store)?.iter().flat_map(|pin| timelines_of(pin.pinned())).collect(),
         })
     }
 
     fn is_left_folder(&self, current: &Publication) -> bool {
-        current.name.as_ref().is_some_and(|entry| self.left_folders.iter().any(|name| belongs_to(entry, name)))
+        current.name.as_ref().is_some_and(|entry| self.is_left_name(entry))
     }
 
-    /// Returns whether to migrate the entry with this current version. Own removals are included, so they can still be
-    /// undone.
+    pub(super) fn is_left_name(&self, entry: &str) -> bool {
+        self.left_folders.iter().any(|name| belongs_to(entry, name))
+    }
+
+    /// Returns whether to migrate the entry with this current version. Removals count, because they end the
+    /// versions of other machines too.
     pub(super) fn includes(&self, current: &Publication) -> bool {
         if self.is_left_folder(current) {
             return false;
         }
         current.publisher == self.local
             || self.former.contains(&current.publisher)
-            || (!current.removed && (self.keep == KeepContent::All || self.pinned.contains(&current.key())))
+            || self.keep == KeepContent::All
+            || timelines_of(current).any(|timeline| self.pinned.contains(&timeline))
     }
+}
+
+fn timelines_of(version: &Publication) -> impl Iterator<Item = (EntrySubject, TimelineOrigin)> {
+    version.origins().into_iter().map(|origin| (version.subject(), origin))
 }
 
 /// Counts the content that the node `local` would migrate out of `network`. Changes nothing.

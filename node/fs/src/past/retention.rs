@@ -163,6 +163,21 @@ impl Past<'_> {
         Ok(self.save_retention(name, record).await?)
     }
 
+    /// Starts the period of snapshots from before deletions that have none, as after a change of the network.
+    async fn watch_deletions(&self, name: &str) -> Result<()> {
+        let unwatched = || {
+            let snapshot = self.fs.deps.catalogue.snapshot_before_deletion(name)?;
+            let record = self.retention_record(name).ok()?.unwrap_or_default();
+            (!record.covers_deletion(snapshot.version)).then_some(snapshot)
+        };
+        if unwatched().is_none() {
+            return Ok(());
+        }
+        let volume = self.fs.volume(name);
+        let _publisher = volume.publisher.lock().await;
+        self.begin_trash_period(name, unwatched()).await
+    }
+
     async fn has_all(&self, version: Option<Publication>, entries: &[(TreePath, Cid)]) -> bool {
         let Some(tree) = version.and_then(|version| self.fs.open_version(version).ok()) else { return false };
         let view = View::of(self.fs, tree);
@@ -201,6 +216,7 @@ impl Past<'_> {
         while let Some(current) = names.try_next().await? {
             worst.note(self.watch_trash(&current).await.map_err(|error| self.fs.setback(error)));
             let Some(name) = &current.name else { continue };
+            worst.note(self.watch_deletions(name).await.map_err(|error| self.fs.setback(error)));
             if !catalogue.has_request_to_forget(&current) {
                 continue;
             }

@@ -153,22 +153,9 @@ impl Past<'_> {
     /// holds the lock of the new name.
     #[boxed]
     pub(crate) async fn carry_trash(&self, old: &Publication, renamed: &Publication) -> Result<()> {
-        let now = self.fs.now();
         let mut entries = Vec::new();
         for tree in self.trash_trees_of(old) {
-            let attribute_view = View::of_attributes(self.fs, self.fs.open_version(tree.clone())?);
-            for batch in self.batches_in(&tree).await? {
-                let directory = batch.name.locate(&[]);
-                let Some(link) = batch.view.link(&directory).await? else { continue };
-                let attributes = match &attribute_view {
-                    Some(view) => view.link(&attribute_path(&directory)).await?,
-                    None => None,
-                };
-                // Another machine's running time means nothing here.
-                let since = if tree.publisher == self.fs.local() { batch.name.since } else { now };
-                let batch = BatchName { since, ..batch.name };
-                entries.push(TrashEntry { batch, path: Vec::new(), link, attributes, wrapped_key: tree.wrapped_key });
-            }
+            entries.extend(self.batches_as_entries(&tree).await?);
         }
         if entries.is_empty() {
             return Ok(());

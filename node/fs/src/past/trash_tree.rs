@@ -14,7 +14,7 @@ use p2p_node_cluster::names::catalogue::{PublicationDraft, trash_tree_name};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     catalogue::{ContentKind, Publication},
-    dag::{ChildLink, DirectoryEditor},
+    dag::{ChildLink, DirectoryEditor, attribute_path},
     seal::WrappedKey,
 };
 
@@ -62,6 +62,25 @@ impl Past<'_> {
         let view = self.fs.view_of(tree)?;
         let names = view.links(&[]).await?.into_iter().filter_map(|(name, _)| BatchName::parse(&name));
         Ok(names.map(|name| TrashBatch { name, view: view.clone(), dropped_until: None }).collect())
+    }
+
+    /// Returns the batches of a tree, to be linked whole into another.
+    pub(super) async fn batches_as_entries(&self, tree: &Publication) -> Result<Vec<TrashEntry>> {
+        let attribute_view = View::of_attributes(self.fs, self.fs.open_version(tree.clone())?);
+        let mut entries = Vec::new();
+        for batch in self.batches_in(tree).await? {
+            let directory = batch.name.locate(&[]);
+            let Some(link) = batch.view.link(&directory).await? else { continue };
+            let attributes = match &attribute_view {
+                Some(view) => view.link(&attribute_path(&directory)).await?,
+                None => None,
+            };
+            // Another machine's running time means nothing here.
+            let since = if self.fs.deps.catalogue.is_own_trash_tree(tree) { batch.name.since } else { self.fs.now() };
+            let batch = BatchName { since, ..batch.name };
+            entries.push(TrashEntry { batch, path: Vec::new(), link, attributes, wrapped_key: tree.wrapped_key });
+        }
+        Ok(entries)
     }
 
     /// Returns the trash trees that may have files of the timeline of `version`.
@@ -142,13 +161,20 @@ impl Past<'_> {
     pub(super) async fn change_trash(
         &self,
         current: &Publication,
-        entries: Vec<TrashEntry>,
+        mut entries: Vec<TrashEntry>,
         over: &(dyn Fn(&BatchName) -> bool + Sync),
         wait: CopyWait,
     ) -> Result<Option<u64>> {
         let name = current.name.as_deref().unwrap_or_default();
         let mut trees = self.fs.deps.catalogue.trash_trees(name);
         trees.retain(|tree| tree.publisher == self.fs.local());
+        let adopted = Vec::from_iter(trees.extract_if(.., |tree| !self.fs.deps.catalogue.is_own_trash_tree(tree)));
+        for tree in &adopted {
+            match self.batches_as_entries(tree).await {
+                Err(why) if self.fs.is_lost(&why) => {}
+                batches => entries.extend(batches?),
+            }
+        }
         let mut keys: Vec<_> = trees.iter().map(|tree| tree.wrapped_key).collect();
         for entry in &entries {
             if !keys.contains(&entry.wrapped_key) {
@@ -157,7 +183,7 @@ impl Past<'_> {
         }
         let mut drafts = Vec::new();
         let mut starts = Vec::new();
-        let mut is_changed = false;
+        let mut is_changed = !adopted.is_empty();
         for key in keys {
             let old = trees.iter().find(|tree| tree.wrapped_key == key);
             let batches = match old {

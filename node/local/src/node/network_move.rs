@@ -131,7 +131,7 @@ async fn prepare(
 }
 
 /// Applies the pending move, if any. Every step is idempotent.
-async fn finish(directory: &Path, store: &Store) -> Result<()> {
+pub(super) async fn finish(directory: &Path, store: &Store) -> Result<()> {
     if let Some((next, only_own)) = network::load_next(directory)? {
         let keypair = identity::load_or_create(directory)?;
         if !migrate::network::is_staged(store)? {

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Returns the name that a publication may be a setting for.
-pub(super) fn name_of_setting(note: &Publication) -> Option<String> {
+pub fn name_of_setting(note: &Publication) -> Option<String> {
     let is_setting = note.removed && note.lineage.snapshot_of.is_some() && note.name.as_ref()?.contains("@copies-");
     is_setting.then(|| note.label.clone())
 }

@@ -78,14 +78,30 @@ impl StoredNetwork {
 }
 
 /// Reads the stored entries of `network`, each as its retained versions, oldest first. Blocks.
-pub fn stored_entries<'a>(
+pub fn stored_entries(
+    store: &Store,
+    network: StoredNetwork,
+) -> impl Iterator<Item = Result<Vec<Publication>, StoreError>> {
+    entries_under(store, network, records::PREFIX)
+}
+
+/// Reads the retained versions of one entry, oldest first. Blocks.
+///
+/// # Errors
+/// Fails if the store fails.
+pub fn stored_entry(store: &Store, network: StoredNetwork, key: &EntryKey) -> Result<Vec<Publication>, StoreError> {
+    entries_under(store, network, &entry_prefix(key)).next().unwrap_or(Ok(Vec::new()))
+}
+
+fn entries_under<'a>(
     store: &'a Store,
     StoredNetwork(network): StoredNetwork,
-) -> impl Iterator<Item = Result<Vec<Publication>, StoreError>> + use<'a> {
+    prefix: &'a [u8],
+) -> impl Iterator<Item = Result<Vec<Publication>, StoreError>> {
     let of_network = move |(_, (value, signed)): (Bytes, (PublicationRecord, SignedPublication))| {
         (value.network == network).then(|| signed.into_parts().0)
     };
-    let all = records::PUBLICATIONS.each_readable(store, records::PREFIX);
+    let all = records::PUBLICATIONS.each_readable(store, prefix);
     let mut all = all.filter_map(move |record| record.map(of_network).transpose()).peekable();
     std::iter::from_fn(move || {
         Some(all.next()?.map(|first| {

@@ -4,7 +4,7 @@
 use std::{collections::HashSet, sync::atomic::Ordering};
 
 use futures::TryStreamExt as _;
-use p2p_node_util::boxed;
+use p2p_node_util::{boxed, lock};
 use p2p_protocol::{
     PeerId,
     catalogue::{EntrySubject, Publication, SharedName, Timeline},
@@ -15,6 +15,7 @@ use super::{
     ledger::{Ledger, PublishDecision},
     publish::now_milliseconds,
 };
+use crate::names::trash::OverdueTrash;
 
 type Result<T> = std::result::Result<T, PublishError>;
 
@@ -92,6 +93,15 @@ impl Catalogue {
             tokio::task::coop::consume_budget().await;
         }
         trashed
+    }
+
+    /// Returns what the last check of the trash has left to other machines.
+    pub fn overdue_trash(&self) -> OverdueTrash {
+        lock(&self.overdue_trash).clone()
+    }
+
+    pub(crate) fn set_overdue_trash(&self, overdue: OverdueTrash) {
+        *lock(&self.overdue_trash) = overdue;
     }
 
     /// Makes [`move_to_trash`](CataloguePublisher::move_to_trash) remove this node's unnamed content at once.

@@ -12,18 +12,28 @@ pub fn trash_tree_name(name: &str) -> String {
     hidden_name(name, "trash")
 }
 
+/// Returns the trees that count among these `versions`, given newest first.
+pub(super) fn newest_trees<'a>(versions: impl Iterator<Item = &'a Publication>) -> Vec<Publication> {
+    let slot = |tree: &Publication| (tree.publisher, tree.wrapped_key, tree.lineage.snapshot_of);
+    let mut trees: Vec<Publication> = Vec::new();
+    for tree in versions.filter(|tree| tree.is_content() && tree.lineage.snapshot_of.is_some()) {
+        // A crash can leave a tree beside its successor.
+        if trees.iter().all(|newer| slot(newer) != slot(tree)) {
+            trees.push(tree.clone());
+        }
+    }
+    trees
+}
+
 impl Catalogue {
     /// Returns the trash trees of a name from all publishers.
     pub fn trash_trees(&self, name: &str) -> Vec<Publication> {
-        let mut trees: Vec<Publication> = Vec::new();
-        for tree in self.named(&trash_tree_name(name)).versions() {
-            // A crash can leave a tree beside its successor, which comes first.
-            let replaces = |new: &Publication| new.publisher == tree.publisher && new.wrapped_key == tree.wrapped_key;
-            if tree.is_content() && tree.lineage.snapshot_of.is_some() && !trees.iter().any(replaces) {
-                trees.push(tree.clone());
-            }
-        }
-        trees
+        newest_trees(self.named(&trash_tree_name(name)).versions())
+    }
+
+    /// Returns whether this node has written a tree, as opposed to [adopted](super::adoption) or received it.
+    pub fn is_own_trash_tree(&self, tree: &Publication) -> bool {
+        tree.publisher == self.ledger.local() && tree.lineage.snapshot_of == Some(0)
     }
 }
 

@@ -161,6 +161,11 @@ impl RetentionRecord {
         self.deletions.push((start, snapshot));
     }
 
+    /// Returns whether a period runs that ends this snapshot from before a deletion.
+    pub fn covers_deletion(&self, snapshot: u64) -> bool {
+        self.deletions.iter().any(|(_, number)| *number >= snapshot)
+    }
+
     /// Starts the period of a request to forget the versions `below` a number. Returns whether it asks for more.
     pub fn note_request(&mut self, now: u64, below: u64) -> bool {
         let is_new = self.requests.iter().all(|(_, known)| *known < below);

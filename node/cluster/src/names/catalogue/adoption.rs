@@ -1,0 +1,200 @@
+//! Law 16: a folder moves into another network whole, whichever machines have written it.
+//!
+//! A node signs only as itself, so the versions and snapshots of all writers become one entry and one set of series.
+//! They keep their origins and what they continue, so a writer that follows with its own entries joins the same folder.
+
+use std::collections::{BTreeSet, HashMap};
+
+use p2p_protocol::{
+    Cid, PeerId,
+    catalogue::{Lineage, MAX_VERSIONS, Publication, SharedName, ShortPublisher, Timeline},
+};
+
+pub use super::copy_settings::name_of_setting;
+use super::{notes::NoteKind, snapshots::SnapshotSeries, trash_trees::newest_trees};
+
+/// Timelines that get one name in the new network.
+#[derive(Debug)]
+pub struct AdoptedFolder<'a> {
+    /// Those in the trash come first, because the floor that empties it passes the lowest numbers. Never empty.
+    lines: Vec<&'a Timeline>,
+    local: PeerId,
+}
+
+/// The new numbers of versions, by their old number and their root. Two machines may have used one number.
+type AdoptedNumbers = HashMap<(u64, Cid), u64>;
+
+/// Returns the names of the entries that hold the snapshots and trash trees of `name`.
+pub fn series_names(name: &str) -> [String; 4] {
+    SnapshotSeries::ALL.map(|series| series.name(name))
+}
+
+impl<'a> AdoptedFolder<'a> {
+    /// Splits a name into folders. The first keeps the name, and each other one is a namesake from other machines.
+    pub fn split(shared: &'a SharedName, local: PeerId) -> Vec<Self> {
+        let (mut first, mut namesakes): (Vec<_>, Vec<_>) =
+            shared.active().partition(|line| line.newest_by(&local).is_some());
+        if first.is_empty() && !namesakes.is_empty() {
+            first.push(namesakes.remove(0));
+        }
+        first.extend(shared.timelines().iter().filter(|line| line.is_in_trash()));
+        first.reverse();
+        let groups = std::iter::once(first).chain(namesakes.into_iter().map(|line| vec![line]));
+        groups.filter(|lines| !lines.is_empty()).map(|lines| Self { lines, local }).collect()
+    }
+
+    /// Returns the version that the folder's name stood for.
+    pub fn current(&self) -> &Publication {
+        self.last_line().current()
+    }
+
+    fn last_line(&self) -> &Timeline {
+        self.lines[self.lines.len() - 1]
+    }
+
+    /// Returns the names of the notes that may set the folder's number of copies.
+    pub fn copy_note_names(&self) -> Vec<String> {
+        NoteKind::Copies.entry_names(self.last_line())
+    }
+
+    /// Returns the latest of these `notes` as this node's own, for the folder under `name`.
+    pub fn copy_note(&self, name: &str, notes: Vec<Publication>) -> Option<Publication> {
+        let latest = notes.into_iter().max_by_key(|note| (note.version, note.lineage.snapshot_of))?;
+        let entry = NoteKind::Copies.entry_name(name, self.current().origins().first()?);
+        Some(Publication { publisher: self.local, name: Some(entry), label: name.to_owned(), ..latest })
+    }
+
+    /// Returns the folder's entries under `name`, each oldest first: its versions, and then its series. `series` has
+    /// the versions of all publishers for each of [`series_names`].
+    pub fn entries(&self, name: &str, mut series: [Vec<Publication>; 4]) -> Vec<Vec<Publication>> {
+        // This node's records of running periods name numbers in its series, which must not mean other snapshots now.
+        let last_used = series.iter().flatten().map(|snapshot| snapshot.version).max().unwrap_or(0);
+        let writers = BTreeSet::from_iter(self.lines.iter().flat_map(|line| line.keepers()));
+        for snapshots in &mut series {
+            snapshots
+                .retain(|of| of.is_content() && of.lineage.snapshot_of.is_some() && writers.contains(&of.publisher));
+        }
+        let [mut days, mut months, mut deleted, trees] = series;
+        let snapshots = Vec::from_iter(days.iter().chain(&months).chain(&deleted));
+        let (mut versions, numbers) = self.renumber(name, &snapshots);
+        for snapshot in days.iter_mut().chain(&mut months).chain(&mut deleted) {
+            let old = snapshot.lineage.snapshot_of;
+            snapshot.lineage.snapshot_of = old.and_then(|old| numbers.get(&(old, snapshot.root)).copied()).or(old);
+        }
+        // Several machines together can retain more versions than one entry holds.
+        for mut excess in versions.drain(..versions.len().saturating_sub(MAX_VERSIONS)) {
+            excess.lineage.snapshot_of = Some(excess.version);
+            months.push(excess);
+        }
+        let series = series_names(name).into_iter().zip([days, months, deleted, self.trash_trees(trees)]);
+        let series = series.map(|(entry, snapshots)| self.series_entry(&entry, snapshots, last_used + 1));
+        std::iter::once(versions).chain(series).collect()
+    }
+
+    /// Returns the versions of all timelines as one entry. Each keeps its number unless a lower one has taken it.
+    fn renumber(&self, name: &str, snapshots: &[&Publication]) -> (Vec<Publication>, AdoptedNumbers) {
+        let mut versions = Vec::new();
+        let mut numbers = AdoptedNumbers::new();
+        let mut next = 1;
+        for line in &self.lines {
+            let last = last_version(line);
+            let mut spares = BTreeSet::new();
+            for (old, version) in past_of(line, snapshots).into_iter().chain([((last.version, last.root), Some(&last))])
+            {
+                if version.is_none() && numbers.contains_key(&old) {
+                    continue;
+                }
+                // An excluded machine may have used the highest numbers up.
+                let number = old.0.min(last.version).max(next);
+                next = number + 1;
+                numbers.entry(old).or_insert(number);
+                let Some(version) = version else { continue };
+                versions.push(self.adopt(version, name, number, &spares));
+                if line.others().any(|head| head == version) {
+                    spares.insert((ShortPublisher::from(&self.local), number));
+                }
+            }
+        }
+        (versions, numbers)
+    }
+
+    /// Returns `old` as this node's version `number`, which leaves the heads in `spares` standing.
+    fn adopt(
+        &self,
+        old: &Publication,
+        name: &str,
+        number: u64,
+        spares: &BTreeSet<(ShortPublisher, u64)>,
+    ) -> Publication {
+        let mut lineage = Lineage { origins: old.origins(), spares: spares.clone(), ..old.lineage.clone() };
+        if old.publisher != self.local {
+            lineage.continues.insert((&old.publisher).into(), old.version);
+            lineage.continues.remove(&(&self.local).into());
+            // No claim moves along. The versions of a sole writer are thinned as edits are.
+            if let (Some(_), Some(terms)) = (lineage.writer.take(), &mut lineage.terms) {
+                terms.is_edit = true;
+            }
+        }
+        let name = Some(name.to_owned());
+        let mut new = Publication { publisher: self.local, name, version: number, floor: 1, lineage, ..old.clone() };
+        // A full lineage has no room for the additions.
+        while new.to_unsigned_bytes().is_err() && new.lineage.continues.pop_first().is_some() {}
+        new
+    }
+
+    /// Numbers the trees of other machines apart from this node's own, into which its next change merges them.
+    fn trash_trees(&self, mut trees: Vec<Publication>) -> Vec<Publication> {
+        trees.sort_by_key(|tree| tree.version);
+        let mut trees = newest_trees(trees.iter().rev());
+        for (number, tree) in (1..).zip(&mut trees) {
+            if tree.publisher != self.local || tree.lineage.snapshot_of != Some(0) {
+                tree.lineage.snapshot_of = Some(number);
+            }
+        }
+        trees
+    }
+
+    fn series_entry(&self, entry: &str, mut snapshots: Vec<Publication>, first: u64) -> Vec<Publication> {
+        snapshots.sort_by_key(|snapshot| snapshot.lineage.snapshot_of);
+        let adopt = |(snapshot, version): (Publication, u64)| Publication {
+            publisher: self.local,
+            name: Some(entry.to_owned()),
+            version,
+            floor: first,
+            lineage: Lineage { writer: None, ..snapshot.lineage.own_part() },
+            ..snapshot
+        };
+        snapshots.into_iter().zip(first..).map(adopt).collect()
+    }
+}
+
+/// Returns the current version of a timeline, or a mark for one in the trash.
+fn last_version(line: &Timeline) -> Publication {
+    let current = line.current();
+    if line.is_active() {
+        return current.clone();
+    }
+    // The machine that removed it may have emptied its trash, and freed what its mark describes.
+    let mut mark = line.versions().iter().find(|version| !version.removed).unwrap_or(current).clone();
+    mark.version = current.version;
+    mark.time_milliseconds = current.time_milliseconds;
+    mark.lineage.trash = true;
+    mark
+}
+
+/// Returns the numbers and roots of what precedes [`last_version`], oldest first, each with its version unless only
+/// one of the `snapshots` keeps it.
+fn past_of<'a>(line: &'a Timeline, snapshots: &[&Publication]) -> Vec<((u64, Cid), Option<&'a Publication>)> {
+    let is_past = |old: &&Publication| old.is_content() && (!line.is_active() || *old != line.current());
+    let versions = line.versions().iter().rev().filter(is_past);
+    let mut past = Vec::from_iter(versions.map(|old| ((old.version, old.root), Some(old))));
+    for snapshot in snapshots {
+        if let Some(number) = snapshot.lineage.snapshot_of
+            && line.newest_by(&snapshot.publisher).is_some_and(|newest| number < newest.version)
+        {
+            past.push(((number, snapshot.root), None));
+        }
+    }
+    past.sort_by_key(|((number, _), _)| *number);
+    past
+}
