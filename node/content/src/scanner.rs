@@ -12,6 +12,7 @@ mod litter;
 mod memory;
 mod patterns;
 mod search;
+mod work_trees;
 
 use std::{
     ffi::{OsStr, OsString},
@@ -36,6 +37,7 @@ pub use self::{
         MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_two_way_directory,
         syncthing::SYNCTHING_FILE,
     },
+    search::{SearchStep, search},
 };
 use crate::record::{GUEST_SCANS, MARKER};
 

@@ -88,6 +88,17 @@ impl PatternMemory {
         self.syncthing.get_or_insert_default();
     }
 
+    /// Holds the `text` that another machine has replaced in the directory at `path`.
+    pub fn hold_replaced(&mut self, path: &[String], text: String) {
+        let mut present = self.directories.iter().filter(|(_, directory)| directory.missed.is_none());
+        let known = present.find(|(_, directory)| directory.path == path).map(|(identity, _)| *identity);
+        // A scan finds a directory by its path if it does not know its identity.
+        let identity = known.or_else(|| (0..).find(|unused| !self.directories.contains_key(unused)));
+        let directory = self.directories.entry(identity.unwrap_or_default()).or_default();
+        directory.path = path.to_vec();
+        directory.hold(text, HoldCause::Arrived);
+    }
+
     /// Returns whether there is nothing to remember.
     pub fn is_empty(&self) -> bool {
         self.directories.is_empty() && self.syncthing.is_none()
@@ -116,6 +127,8 @@ pub(super) struct ActiveMemory {
     listed: HashSet<u64>,
     pub(super) withheld: WithheldPaths,
     has_changed: bool,
+    /// Whether an earlier scan has found patterns, so that a pattern file that it lacks is new.
+    has_scanned: bool,
     /// Whether only a whole scan can tell what the holds hide.
     pub(super) is_unsettled: bool,
 }
@@ -124,7 +137,7 @@ impl ActiveMemory {
     pub(super) fn new(memory: PatternMemory) -> Self {
         let present = memory.directories.iter().filter(|(_, directory)| directory.missed.is_none());
         let by_path = present.map(|(identity, directory)| (directory.path.clone(), *identity)).collect();
-        Self { memory, by_path, ..Self::default() }
+        Self { has_scanned: !memory.directories.is_empty(), memory, by_path, ..Self::default() }
     }
 
     pub(super) fn take_changed(&mut self) -> Option<PatternMemory> {
@@ -157,6 +170,12 @@ impl ActiveMemory {
             Some(text) if new.own.as_ref() != Some(&text) => {
                 if let Some(cause) = change_cause() {
                     new.hold(text, cause);
+                }
+            }
+            None if self.has_scanned && new.own.as_ref().is_some_and(|text| text.contains('!')) => {
+                // A version without patterns keeps a new `!` from overriding the files above.
+                if let Some(cause) = change_cause() {
+                    new.hold("\n".to_owned(), cause);
                 }
             }
             _ => {}
@@ -242,6 +261,7 @@ impl ActiveMemory {
         self.by_path.retain(|_, identity| self.listed.contains(identity));
         self.has_changed |= self.memory != before;
         self.is_unsettled = false;
+        self.has_scanned = true;
         has_ended
     }
 

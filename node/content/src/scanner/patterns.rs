@@ -50,7 +50,7 @@ struct PatternLine {
 impl PatternLine {
     fn new(text: &str, pattern: &str) -> Self {
         let pattern = composed(trim_blanks(pattern));
-        let readings = std::iter::once(pattern.to_string()).chain(alternatives(&pattern));
+        let readings = std::iter::once(pattern.to_string()).chain(alternatives(&pattern).unwrap_or_default());
         let readings = readings.flat_map(|reading| BTreeSet::from([with_slashes(&reading), reading]));
         let readings = readings.filter_map(|reading| Pattern::from_bytes(reading.as_bytes())).collect();
         Self {
@@ -265,8 +265,8 @@ fn trim_blanks(line: &str) -> &str {
     &line[..line.len().min(trimmed.len() + usize::from(is_escaped))]
 }
 
-/// Returns what a shell would make of braces with commas, or nothing if there are none.
-fn alternatives(pattern: &str) -> Vec<String> {
+/// Returns what a shell would make of braces with commas, if there are any. Returns `None` for too many.
+fn alternatives(pattern: &str) -> Option<Vec<String>> {
     /// Splits at the first innermost braces with a comma.
     fn split(pattern: &str) -> Option<(&str, &str, &str)> {
         let mut open = None;
@@ -293,10 +293,10 @@ fn alternatives(pattern: &str) -> Vec<String> {
             None => done.push(pattern),
         }
         if unsplit.len() + done.len() > MAX_ALTERNATIVES {
-            return Vec::new();
+            return None;
         }
     }
-    done
+    Some(done)
 }
 
 /// Returns the rest of a pattern that starts with `./`, or with the path of the folder `top` or an end of that path. An
@@ -389,6 +389,6 @@ mod tests {
             assert_eq!((is_excluded(excluded), is_excluded(included)), (true, false), "{pattern}");
         }
         assert!(check("[z-a]").expect_err("the range is invalid").contains("[z-a]"));
-        assert!(alternatives(&"{a,b}".repeat(40)).is_empty());
+        assert!(alternatives(&"{a,b}".repeat(40)).is_none());
     }
 }

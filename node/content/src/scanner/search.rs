@@ -8,15 +8,18 @@ use super::is_two_way_directory;
 
 /// How a search goes on after an entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SearchStep {
+pub enum SearchStep {
+    /// Into it, if it is a directory.
     Enter,
+    /// With the next entry.
     Pass,
+    /// Not at all.
     Found,
 }
 
 /// Shows `visit` each path below `start` in the folder at `top`, and whether it is a directory. Returns whether it has
 /// found one. What cannot be listed is passed over, as no scan could send it. Blocks.
-pub(super) fn search(top: &Path, start: &[String], mut visit: impl FnMut(&[String], bool) -> SearchStep) -> bool {
+pub fn search(top: &Path, start: &[String], mut visit: impl FnMut(&[String], bool) -> SearchStep) -> bool {
     let mut open = vec![start.to_vec()];
     while let Some(mut path) = open.pop() {
         let Ok(directory) = Dir::open(&top.join(path.join("/"))) else { continue };

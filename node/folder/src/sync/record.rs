@@ -16,7 +16,7 @@ const ONE_WAY: RecordTable<SyncRecord> = RecordTable::json(RecordKind::OneWayFol
 const TWO_WAY: RecordTable<SyncRecord> = RecordTable::json(RecordKind::TwoWayFolder).decoded_by(SyncRecord::decode);
 /// The note that the user has been told of `preserve`.
 const TOLD: RecordTable<()> = RecordTable::new(RecordKind::Told, |()| Bytes::from_static(b"preserve"), |_, _| Some(()));
-/// The patterns of a folder that was stopped.
+/// The patterns of a folder that was stopped. Also by the hash of its name, for a folder that is then moved.
 const STOPPED: RecordTable<Vec<String>> = RecordTable::json(RecordKind::StoppedFolder);
 pub(crate) const FORMATS: StoredFormats = &[&ONE_WAY, &TWO_WAY, &TOLD, &STOPPED];
 
@@ -105,7 +105,10 @@ impl SyncRecord {
         for table in [&ONE_WAY, &TWO_WAY] {
             table.get(store, &record.key_in(table))?;
         }
-        record.options.exclude = STOPPED.get(store, &record.key_in(&STOPPED))?.unwrap_or_default();
+        record.options.exclude = match STOPPED.get(store, &record.key_in(&STOPPED))? {
+            Some(patterns) => patterns,
+            None => STOPPED.get(store, &record.stopped_name_key())?.unwrap_or_default(),
+        };
         record.options.preserve = true;
         Ok(record)
     }
@@ -136,9 +139,29 @@ impl SyncRecord {
         let mut changes = vec![(self.key(), None), (self.key_in(&TOLD), None)];
         if self.has_begun() {
             let patterns = (!self.options.exclude.is_empty()).then(|| STOPPED.encode(&self.options.exclude));
-            changes.push((self.key_in(&STOPPED), patterns));
+            let movable = patterns.is_some().then(|| STOPPED.encode(&self.movable_patterns()));
+            changes.extend([(self.key_in(&STOPPED), patterns), (self.stopped_name_key(), movable)]);
         }
         store.change_records(changes).await
+    }
+
+    fn stopped_name_key(&self) -> Bytes {
+        [STOPPED.prefix(), &blake3::hash(self.name.as_bytes()).as_bytes()[..16]].concat().into()
+    }
+
+    /// Returns the given patterns. One that may start with the folder's path comes again without it: only the disk could
+    /// tell which is meant, and that may be gone.
+    fn movable_patterns(&self) -> Vec<String> {
+        let top = self.path();
+        let mut patterns = Vec::new();
+        for pattern in &self.options.exclude {
+            patterns.push(pattern.clone());
+            let relative = pattern.trim_start_matches("./").trim_start_matches("../");
+            let mut ends = relative.rmatch_indices(std::path::is_separator).map(|(at, _)| relative.split_at(at));
+            let own = ends.find(|(start, rest)| !start.is_empty() && rest.len() > 1 && top.ends_with(start));
+            patterns.extend(own.map(|(_, rest)| rest.to_owned()).filter(|rest| !self.options.exclude.contains(rest)));
+        }
+        patterns
     }
 
     pub(super) fn load_all(store: &Store) -> Result<Vec<Self>, StoreError> {

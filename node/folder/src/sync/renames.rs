@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use p2p_node_content::scanner::{SearchStep, search};
 use p2p_node_fs::tree::TreePath;
 use p2p_node_util::lock;
 
@@ -29,6 +30,24 @@ impl ReportedRenames {
         if self.0.len() < MAX_FILES {
             self.0.insert(to.to_vec(), first);
         }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds the files in renamed directories that were changed from the Unix time `since` on. Blocks.
+    pub(super) fn with_changed_files(mut self, top: &Path, since: Duration) -> Self {
+        for (to, from) in self.0.clone() {
+            search(top, &to, |path, is_directory| {
+                let status = p2p_node_platform::link_status(&top.join(path.join("/")));
+                if !is_directory && status.is_ok_and(|status| status.changed.0 >= since.as_secs().cast_signed()) {
+                    self.0.entry(path.to_vec()).or_insert_with(|| [&from, &path[to.len()..]].concat());
+                }
+                if self.0.len() < MAX_FILES { SearchStep::Enter } else { SearchStep::Found }
+            });
+        }
+        self
     }
 
     pub(super) fn old_paths(&self) -> impl Iterator<Item = TreePath> {

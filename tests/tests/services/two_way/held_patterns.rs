@@ -5,7 +5,7 @@ use std::{fs::File, io::Write as _};
 use p2p_node::report::{SyncLine, SyncState};
 use serde_json::{Value, json};
 
-use crate::household::{DESK, Household, PI};
+use crate::household::{DESK, Household, NAS, PI};
 
 /// The desk's folder `docs`, synced one way or both ways.
 pub(super) struct DeskFolder {
@@ -82,15 +82,61 @@ async fn a_checkout_ends_no_pattern_and_an_edit_does() {
     let git = "git -c user.name=a -c user.email=a@example.org";
     let setup = format!(
         "git init -q -b old; put .p2pignore other; git add .p2pignore; {git} commit -qm one; {git} checkout -qb new; \
-         put .p2pignore key; {git} commit -qam two; put key secret"
+         put .p2pignore key; {git} commit -qam two; git checkout -qb nested; put d/.p2pignore '!key'; git add d; \
+         {git} commit -qm three; git checkout -q new; put key secret; put d/key secret"
     );
     for is_two_way in [false, true] {
         let (folder, _) = DeskFolder::begin(is_two_way, &setup, &[".git"]).await;
         let line = folder.change(&format!("{git} checkout -q old")).await;
         assert!(line.summary.starts_with("git has changed") && !folder.has_leaked().await, "{line:?}");
         assert_eq!(folder.change(&format!("{git} checkout -q new")).await.state, SyncState::InStep);
-        let line = folder.change(&format!("put .p2pignore none; {git} commit -qam three")).await;
+        for way in [
+            "git checkout -q old -- .".to_owned(),
+            format!("git checkout -q old; {git} commit -q --allow-empty -m more"),
+            "git checkout -q nested".to_owned(),
+        ] {
+            let line = folder.change(&way).await;
+            assert!(line.confirm.is_some() && !folder.has_leaked().await, "{way}: {line:?}");
+            assert_eq!(folder.change("git checkout -qf new").await.state, SyncState::InStep, "{way}");
+        }
+        let line = folder.change("sleep 0.1; put .p2pignore none").await;
         assert!(line.state == SyncState::InStep && folder.has_leaked().await, "{line:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_private_file_that_git_does_not_ignore_gets_a_warning() {
+    for is_two_way in [false, true] {
+        let setup = "git init -q app; put app/.gitignore out/; put app/out/key 1; put app/etc/key 1; put key 1";
+        let (folder, line) = DeskFolder::begin(is_two_way, setup, &["key"]).await;
+        assert!(line.warnings.concat().contains("app/etc/key is left out, but `git stash -u`"), "{line:?}");
+        let line = folder.change("put app/.git/info/exclude etc/key").await;
+        assert!(!line.warnings.concat().contains("stash"), "{line:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_patterns_outlast_the_folders_record() {
+    let setup = "put k 0; put firm/private secret; put app/.p2pignore key; put app/key secret";
+    let (folder, _) = DeskFolder::begin(true, setup, &["/firm/private"]).await;
+    folder.home.rm(NAS, "docs/app/.p2pignore").await;
+    folder.change("mv firm job").await;
+    folder.home.sh(DESK, "rm -r .p2p-sync");
+    folder.home.sync_with(DESK, json!({})).await.expect_err("its record is missing");
+    let line = folder.sync(json!({ "confirm": true, "yes": true })).await;
+    assert!(line.summary.contains("app/key and 1 more") && !folder.has_leaked().await, "{line:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_moved_folder_keeps_its_given_patterns() {
+    for is_two_way in [false, true] {
+        let setup = "put k 0; put key secret; put tax secret";
+        let (mut folder, _) = DeskFolder::begin(is_two_way, setup, &["key", "docs/tax"]).await;
+        folder.home.stop_docs(DESK).await;
+        folder.home.sh(DESK, "rm -rf .p2p-sync; mv ../docs ../moved");
+        folder.restart().await;
+        folder.sync(json!({ "path": folder.home.machines.home(DESK, "moved"), "name": "docs", "yes": true })).await;
+        assert_eq!(folder.home.stored_docs().await, "k=0");
     }
 }
 

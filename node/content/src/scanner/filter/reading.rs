@@ -18,6 +18,7 @@ use crate::scanner::{
     memory::{ActiveMemory, HeldPatterns, ListedDirectory},
     patterns::{slips::find_slips, syncthing},
     search::{SearchStep, search},
+    work_trees::{GitRules, WorkTrees},
 };
 
 /// Warnings for one folder.
@@ -34,6 +35,9 @@ pub(super) struct ReadPatternFiles {
     warnings: BTreeMap<Vec<String>, Vec<String>>,
     /// The lists of `.stignore` by their texts. Making one may take a look at the whole folder.
     syncthing: HashMap<String, PatternList>,
+    work_trees: WorkTrees,
+    /// For each work tree, an entry that is left out, and that git does not ignore.
+    open_to_git: BTreeMap<Vec<String>, String>,
 }
 
 /// Returns a number that a directory keeps when it is moved. Without a time of birth, a new directory may get that of
@@ -71,6 +75,18 @@ impl FilterRules {
         texts.dedup();
         texts
     }
+
+    /// Notes an entry that a pattern leaves out, if git could copy it into a repository that is synced.
+    fn note_if_open_to_git(&mut self, query: FilterQuery<'_>) {
+        if let Some(top) = self.read.work_trees.taking(query.directory, query.name, query.is_directory)
+            && !self.read.open_to_git.contains_key(top)
+            && self.verdict(query, None) == Some(true)
+            && !self.excludes(FilterQuery::new(top, ".git", true))
+            && !self.excludes(FilterQuery::new(&[top, &[".git".to_owned()]].concat(), "HEAD", false))
+        {
+            self.read.open_to_git.insert(top.to_vec(), query.path().join("/"));
+        }
+    }
 }
 
 impl FolderFilter {
@@ -103,6 +119,17 @@ impl FolderFilter {
                 warnings.push(format!("{SYNCTHING_FILE} leaves everything out until it can be read: {why}"));
                 "*\n".to_owned()
             }));
+        }
+        let is_synced = lock(&self.0).memory.is_some();
+        if is_synced && !path.is_empty() && listing.has(SYNCTHING_FILE) && !listing.has(PATTERN_FILE) {
+            let file = place.join(SYNCTHING_FILE);
+            warnings.push(format!("{} is not obeyed; copy its lines into a {PATTERN_FILE} beside it", file.display()));
+        }
+        if is_synced {
+            let git_rules = GitRules::read(&place, listing);
+            let read = &mut lock(&self.0).read;
+            read.work_trees.set(path, git_rules);
+            read.open_to_git.remove(path);
         }
         let listed = ListedDirectory { path, own: text, syncthing, ..ListedDirectory::default() };
         for HeldPatterns { text, cause, .. } in self.remember(directory, listed, &place)? {
@@ -200,6 +227,7 @@ impl FolderFilter {
     /// Notes an entry that a scan leaves out, in case only held patterns do so.
     pub fn note_left_out(&self, directory: &[String], name: &str, is_directory: bool) {
         let rules = &mut *lock(&self.0);
+        rules.note_if_open_to_git(FilterQuery::new(directory, name, is_directory));
         if rules.memory.is_some()
             && let Some(cause) = rules.hold_on(FilterQuery::new(directory, name, is_directory))
             && let Some(memory) = &mut rules.memory
@@ -223,7 +251,7 @@ impl FolderFilter {
         self.with_memory(|memory| memory.syncthing().is_some_and(|text| !text.is_empty()))
     }
 
-    /// Returns a sentence for each line of a pattern file that is probably a slip.
+    /// Returns a sentence for each pattern that may not do what its author meant.
     pub fn warnings(&self) -> Vec<String> {
         let rules = lock(&self.0);
         let mut all = rules.read.warnings.values().flatten();
@@ -231,6 +259,12 @@ impl FolderFilter {
         if all.next().is_some() {
             warnings.push(format!("further lines of {PATTERN_FILE} files are doubtful too"));
         }
+        warnings.extend(rules.read.open_to_git.values().take(MAX_WARNINGS).map(|entry| {
+            format!(
+                "{entry} is left out, but `git stash -u` or `git add` would copy it into its repository, which is \
+                 synced; put it into .gitignore or .git/info/exclude too"
+            )
+        }));
         warnings
     }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use p2p_node_platform as platform;
 
-use super::{PatternLine, PatternList, below_place, check, trim_blanks};
+use super::{MAX_ALTERNATIVES, PatternLine, PatternList, alternatives, below_place, check, trim_blanks};
 
 /// Characters of a line that a warning shows.
 const MAX_SHOWN: usize = 120;
@@ -76,6 +76,9 @@ fn advice_on(line: &str, place: &Path) -> Option<String> {
     }
     if pattern.contains("//") || pattern.contains("/./") {
         return write("no path has such a part", &pattern.replace("//", "/").replace("/./", "/"));
+    }
+    if alternatives(pattern).is_none() {
+        return Some(format!("its braces stand for over {MAX_ALTERNATIVES} names; split it into several lines"));
     }
     check(pattern).err().map(|_| "a range in it ends before it starts; write it as in `[a-z]`".to_owned())
 }

@@ -18,7 +18,8 @@ const PURPOSE: RecordPurpose =
 const FILES: LocalStateFile<PatternMemory> = LocalStateFile::json("left-out", PURPOSE);
 pub(crate) const FORMATS: StoredFormats = &[&FILES];
 
-/// The files of one folder. Every method blocks.
+/// The files of one folder. A two-way folder has them as a copy. Every method blocks.
+#[derive(Debug)]
 pub(in crate::sync) struct PatternMemoryFile {
     /// The first that exists counts. A node that lives in memory has none.
     paths: Vec<PathBuf>,
@@ -43,7 +44,7 @@ impl PatternMemoryFile {
         Ok(PatternMemory::default())
     }
 
-    fn save(&self, memory: &PatternMemory) -> io::Result<()> {
+    pub(in crate::sync) fn save(&self, memory: &PatternMemory) -> io::Result<()> {
         for path in &self.paths {
             if !memory.is_empty() || path.try_exists()? {
                 path.parent().map(fs::create_dir_all).transpose()?;

@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeSet, HashSet},
     path::Path,
     sync::Arc,
+    time::Duration,
 };
 
 use futures::FutureExt as _;
@@ -325,6 +326,13 @@ impl FolderWorker<OneWayRounds> {
     /// Tells the tracker of the files of the `previous` version that the watches have seen renamed.
     async fn track_renames(&self, previous: &EditableTree) -> std::io::Result<()> {
         let reported = std::mem::take(&mut *lock(&self.inbox.renames));
+        if reported.is_empty() {
+            return Ok(());
+        }
+        let top = self.watcher.root.clone();
+        // The mark is the time at which the last round began. Disks round their times.
+        let since = Duration::from_millis(self.record.base_sequence).saturating_sub(Duration::from_secs(2));
+        let reported = tokio::task::spawn_blocking(move || reported.with_changed_files(&top, since)).await?;
         let old_paths = ChangedPaths::exactly(reported.old_paths());
         let sizes = self.saved_sizes(&old_paths, previous).await;
         if !sizes.is_empty() {

@@ -36,7 +36,8 @@ impl TwoWayWorker {
             takes_over: self.direction.takes_over,
         };
         let was_stranger = self.record.is_stranger;
-        let one_way = self.record.base.is_some().then(|| PatternMemoryFile::of(&self.deps, &self.record));
+        let was_one_way = self.record.base.is_some() && !is_resumed;
+        let copy = PatternMemoryFile::of(&self.deps, &self.record);
         let loaded = self.direction.loaded.take();
         let access = self.view.borrow().record_access.clone();
         let mut watcher = self.watcher.clone();
@@ -77,12 +78,13 @@ impl TwoWayWorker {
                 watcher = FolderWatcher::new(&p2p_node_platform::canonicalize(&path)?, inbox).into();
             }
             settings.set_options(&options, &path);
-            if record.is_new() && !is_resumed {
-                match one_way {
-                    Some(file) => settings.now.remembered = file.load()?,
-                    None => settings.now.remembered.begin_folder(),
-                }
+            if record.is_new() && (was_one_way || settings.now.remembered.is_empty()) {
+                settings.now.remembered = copy.load()?;
             }
+            if record.is_new() && !is_resumed && !was_one_way {
+                settings.now.remembered.begin_folder();
+            }
+            settings.copy = Some(copy);
             filter.set_memory(settings.now.remembered.clone());
             let is_own = settings.now.network.as_ref() == Some(&claim.own);
             let is_stranger = !record.is_new() && (was_stranger || !is_own && (!is_resumed || claim.takes_over));

@@ -12,7 +12,7 @@ use std::{
 
 use futures::TryStreamExt as _;
 use p2p_node_content::scanner::{
-    HoldCause, MAX_PATTERN_BYTES, OtherPatterns, PATTERN_FILE, PatternList, WithheldPaths,
+    HoldCause, MAX_PATTERN_BYTES, OtherPatterns, PATTERN_FILE, PatternList, PatternMemory, WithheldPaths,
 };
 use p2p_node_fs::{
     tree::{TreePath, composed_path},
@@ -76,6 +76,14 @@ pub(super) struct AbsentPatterns {
 }
 
 impl AbsentPatterns {
+    /// Adds it to a `memory`, unless the store has it.
+    pub(super) fn hold_in(&self, memory: &mut PatternMemory) {
+        if self.is_replaced() {
+            // An empty text holds too, against a new `!`.
+            memory.hold_replaced(&self.path, format!("{}\n", self.text));
+        }
+    }
+
     fn is_replaced(&self) -> bool {
         matches!(self.standing, PatternStanding::Replaced | PatternStanding::Asked)
     }

@@ -10,7 +10,7 @@ use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats};
 use serde::{Deserialize, Serialize};
 
 use super::pattern_files::AbsentPatterns;
-use crate::sync::SyncOptions;
+use crate::sync::{SyncOptions, one_way::patterns::PatternMemoryFile};
 
 const PURPOSE: RecordPurpose =
     RecordPurpose { what: "what a folder leaves out", loss: "may send files that it left out" };
@@ -41,6 +41,8 @@ pub(in crate::sync) fn network_of(folder: &Path) -> Option<String> {
 pub(super) struct FolderSettingsFile {
     pub(super) now: FolderSettings,
     saved: FolderSettings,
+    /// Keeps the held patterns through the loss of the folder's record, as by `git clean -x`.
+    pub(super) copy: Option<PatternMemoryFile>,
 }
 
 impl FolderSettingsFile {
@@ -53,7 +55,7 @@ impl FolderSettingsFile {
             }
             loaded => loaded?.unwrap_or_default(),
         };
-        Ok(Self { now: saved.clone(), saved })
+        Ok(Self { now: saved.clone(), saved, copy: None })
     }
 
     /// Returns the settings of a folder that need not exist yet.
@@ -78,6 +80,14 @@ impl FolderSettingsFile {
             return Ok(());
         }
         FILE.save_in(private, &self.now)?;
+        if let Some(copy) = &self.copy {
+            let mut memory = self.now.remembered.clone();
+            self.now.patterns.iter().for_each(|absent| absent.hold_in(&mut memory));
+            // A full data directory must not keep the folder from receiving.
+            if let Err(error) = copy.save(&memory) {
+                tracing::warn!(%error, "cannot keep a copy of what a folder leaves out");
+            }
+        }
         self.saved.clone_from(&self.now);
         Ok(())
     }
