@@ -231,7 +231,7 @@ fn rclone() {
         &format!(
             r#"rclone sync :webdav: guest; cp film guest/docs; for name in {ODD_NAMES}; do echo 1 >"guest/docs/$name"; done
         rclone sync guest/docs :webdav:docs; rclone moveto :webdav:docs/{{sub,moved}}; mv guest/docs/{{sub,moved}}
-        refused 507 copy second :webdav:docs"#
+        refused 507 copy second :webdav:docs; RCLONE_WEBDAV_VENDOR=owncloud refused 507 copyto second :webdav:docs/a.txt"#
         ),
     );
     bench.restart();

@@ -8,6 +8,7 @@
 mod address;
 #[doc(hidden)]
 pub mod conditions;
+mod failed_uploads;
 #[doc(hidden)]
 pub mod locks;
 mod names;
@@ -40,7 +41,7 @@ use p2p_node_fs::{Fs, FsEntry, View};
 use p2p_node_local::{identity::scope::LoginScope, node::LocalNode, report::LoginLine};
 use p2p_protocol::catalogue::ContentKind;
 
-use self::{address::DriveAddress, locks::DavLocks, nextcloud::NextcloudState};
+use self::{address::DriveAddress, failed_uploads::FailedUploads, locks::DavLocks, nextcloud::NextcloudState};
 
 const METHODS: &str = "OPTIONS, GET, HEAD, PUT, DELETE, MKCOL, COPY, MOVE, PROPFIND, PROPPATCH, LOCK, UNLOCK";
 /// The start of the year 1, before which HTTP has no dates.
@@ -50,6 +51,7 @@ const MIN_SECONDS: i64 = -62_135_596_800;
 struct DavCall {
     api: ApiState<LocalNode>,
     locks: DavLocks,
+    failed_uploads: FailedUploads,
     request: Parts,
     body: IncomingBody,
     address: DriveAddress,
@@ -64,6 +66,7 @@ struct DavCall {
 struct DavServer {
     api: ApiState<LocalNode>,
     locks: DavLocks,
+    failed_uploads: FailedUploads,
     nextcloud: Arc<NextcloudState>,
 }
 
@@ -74,6 +77,7 @@ pub fn routes(api: ApiState<LocalNode>, nextcloud: Arc<NextcloudState>) -> Route
     router.route("/remote.php/{*path}", any(nextcloud::serve)).with_state(DavServer {
         api,
         locks: DavLocks::default(),
+        failed_uploads: FailedUploads::default(),
         nextcloud,
     })
 }
@@ -98,7 +102,17 @@ impl DavServer {
         let address = DriveAddress::of(&request, &path)?;
         let api = ApiState { node: self.api.node.for_login(request.extensions.get()), ..self.api.clone() };
         let body = IncomingBody::new(body);
-        Ok(DavCall { api, locks: self.locks.clone(), request, body, address, scope, path, nextcloud: None })
+        Ok(DavCall {
+            api,
+            locks: self.locks.clone(),
+            failed_uploads: self.failed_uploads.clone(),
+            request,
+            body,
+            address,
+            scope,
+            path,
+            nextcloud: None,
+        })
     }
 }
 
@@ -157,7 +171,16 @@ impl DavCall {
         if matches!(method, "PROPPATCH" | "PUT" | "MKCOL" | "DELETE" | "MOVE" | "LOCK") {
             self.check_may_change(&self.path).await?;
         }
+        let is_rclone = self.header("user-agent").is_some_and(|agent| agent.starts_with("rclone"));
         match method {
+            "PUT" if is_rclone => {
+                let upload = self.failed_uploads.watch(&self.path);
+                self.put().await.inspect(|_| upload.succeed())
+            }
+            "DELETE" if is_rclone && self.failed_uploads.take(&self.path) => Err(failure(
+                StatusCode::CONFLICT,
+                "the failed upload has left nothing behind; to delete the file, ask again",
+            )),
             "OPTIONS" => Ok(capabilities()),
             "GET" | "HEAD" => self.get().await,
             "PROPFIND" => self.find_properties().await,
