@@ -28,6 +28,8 @@ pub const EPHEMERAL_SILENCE: u64 = 3600;
 const DIAL_SECONDS: u64 = 30;
 /// A longer gap between two looks at the connections was a sleep, during which they say nothing.
 const MAX_LOOK_GAP: u64 = 60;
+/// How long after its note a machine must be seen to count as back. Others notice a death that much later.
+const RETURN_MARGIN: u64 = 10;
 
 /// What a machine's status card means for the roster.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -36,6 +38,8 @@ pub struct CardSummary {
     pub stores: bool,
     /// Whether it has folders, pins, backups or problems.
     pub has_duties: bool,
+    /// Whether it writes a backup.
+    pub has_backups: bool,
     /// Its trash period. `None` for a release that knows no notes.
     pub trash_seconds: Option<u64>,
 }
@@ -127,9 +131,18 @@ impl Roster {
         self.notes.get(peer).map(SignedRosterNote::note)
     }
 
-    /// Returns what that note says.
+    /// Returns what that note says. A release that knows no notes cannot cancel one, so being seen again does that.
+    /// Such a machine stays [retired](Self::retired), because it does not know what it has missed.
     pub fn departure(&self, peer: &PeerId) -> Option<Departure> {
-        self.note(peer).map(|note| note.departure)
+        let note = self.note(peer)?;
+        let is_back = |entry: &RosterEntry| {
+            let knows_no_notes = entry.card.is_some_and(|card| card.trash_seconds.is_none());
+            knows_no_notes && entry.last_seen > note.time.saturating_add(RETURN_MARGIN)
+        };
+        match note.departure {
+            Departure::Forgotten if self.entries.get(peer).is_some_and(is_back) => Some(Departure::Cancelled),
+            departure => Some(departure),
+        }
     }
 
     /// Yields all notes.
@@ -256,10 +269,12 @@ impl Roster {
         let mut absent = Vec::new();
         for (peer, entry) in self.entries.iter().filter(|(_, entry)| !entry.is_connected) {
             let has_ended = self.departure(peer).is_some_and(Departure::is_ephemeral) && self.is_gone(now, peer);
+            // The alert that its backup has stopped must not end by age.
+            let has_backups = self.is_private && entry.card.is_some_and(|card| card.has_backups);
             if self.is_watched(peer) {
                 // The newest gives way, so that a flood of identities ends no alert.
                 absent.push((true, self.stores(peer), u64::MAX - entry.heard_at, *peer));
-            } else if has_ended || now.saturating_sub(entry.last_seen) >= RETENTION {
+            } else if has_ended || !has_backups && now.saturating_sub(entry.last_seen) >= RETENTION {
                 going.push(*peer);
             } else {
                 absent.push((false, self.stores(peer), entry.last_seen, *peer));

@@ -32,7 +32,8 @@ const DAYS_PER_REPLACEMENT: u32 = 9;
 /// One machine goes off and one comes back in so many days, so each is off for longer than the barrier waits.
 const DAYS_PER_SWITCH: u32 = 3;
 const BUILD_DAYS: usize = 30;
-const CONTAINER: CardSummary = CardSummary { stores: false, has_duties: true, trash_seconds: Some(0) };
+const CONTAINER: CardSummary =
+    CardSummary { stores: false, has_duties: true, has_backups: false, trash_seconds: Some(0) };
 const SERVER: CardSummary = CardSummary { stores: true, has_duties: false, ..CONTAINER };
 
 /// The greatest sizes on any running machine, at the end of one day.

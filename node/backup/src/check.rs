@@ -1,6 +1,6 @@
 //! Reads a backup as a person would after a fire: with the password alone, and with nothing that is cached here.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -25,6 +25,7 @@ use crate::{
     selection::SelectedVersion,
     session::{IndexedRepository, RepositorySession},
     snapshot::{STATE_DIRECTORY, SnapshotList},
+    spares::SpareFiles,
     storage::RepositoryPart,
 };
 
@@ -41,6 +42,8 @@ pub struct CheckOutcome {
     pub bytes: u64,
     /// The files that were restored, and are equal to the stored ones.
     pub compared_files: u64,
+    /// The spare copies of the snapshots that have vanished from the target.
+    pub vanished: Vec<PathBuf>,
 }
 
 /// The fields are dropped in this order.
@@ -160,6 +163,7 @@ impl<'a> BackupCheck<'a> {
             return Err(BackupError::Damaged(what));
         }
         self.outcome.snapshots = snapshots.all.len() as u64;
+        self.outcome.vanished = SpareFiles { job: self.job, session: &self.session }.vanished()?;
         let repository = self.session.indexed()?;
         check_trees(&self.session, &repository, snapshots.trees())?;
         let selection = self.job.selection(&snapshots)?;

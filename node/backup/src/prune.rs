@@ -19,6 +19,7 @@ use crate::{
     retention::{AgedSnapshot, DAY_SECONDS, local_day, retained},
     session::RepositorySession,
     snapshot::{SnapshotList, shown},
+    spares::SpareFiles,
     storage::RepositoryPart,
     update::update,
 };
@@ -85,8 +86,9 @@ fn thin_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &Snapsho
     freed.retain(|(at, _)| now.saturating_sub(*at) < BUDGET_SECONDS);
     let earlier: u64 = freed.iter().map(|(_, bytes)| bytes).sum();
     let sizes = plan.stats.size_sum();
+    let has_vanished = !SpareFiles { job, session }.vanished()?.is_empty();
     // What stays in partly used packs is out of reach too once its snapshots are gone.
-    let is_within_budget = earlier + sizes.unused <= (earlier + sizes.total()) / BUDGET_DIVISOR;
+    let is_within_budget = !has_vanished && earlier + sizes.unused <= (earlier + sizes.total()) / BUDGET_DIVISOR;
     if is_within_budget {
         freed.push((now, sizes.remove + sizes.repackrm));
     }
@@ -142,6 +144,10 @@ fn try_prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
             }
         }
     }
+    match (SpareFiles { job, session: &session }).vanished()?.len() {
+        0 => {}
+        count => lost.push(format!("the snapshots that are missing from the target ({count})")),
+    }
     let pruned = prune_in(job, &session, mode, &moved);
     if mode == PruneMode::Remove {
         session.try_to_keep_reserve();
@@ -185,6 +191,7 @@ fn prune_in(
     if mode == PruneMode::Remove
         && let Some(lock) = &lock
     {
+        SpareFiles { job, session }.give_up_vanished()?;
         remove(job, session, lock, &doomed, plan)?;
         job.note(|ledger| {
             ledger.freed.clear();
@@ -265,7 +272,7 @@ fn remove(
     let staying = Vec::from_iter(staying.into_values().map(|(tree, _)| tree));
     job.note(|ledger| ledger.whole_trees = &ledger.whole_trees & &BTreeSet::from_iter(staying.iter().copied()));
     lock.confirm()?;
-    snapshots.iter().try_for_each(|id| session.storage().remove(RepositoryPart::Snapshots.file(*id)))?;
+    snapshots.iter().try_for_each(|id| SpareFiles { job, session }.remove(RepositoryPart::Snapshots.file(*id)))?;
     // Repacking fills what room there is, so it never gets the reserve.
     let storage = session.storage();
     let free_anew = |repacking| {

@@ -21,6 +21,7 @@ use crate::{
     retention::local_day,
     session::RepositorySession,
     snapshot::{MAX_LISTED, STATE_DIRECTORY, SnapshotList},
+    spares::SpareFiles,
     storage::{RepositoryFile, RepositoryPart},
 };
 
@@ -94,7 +95,7 @@ fn delete_set_aside(job: &BackupJob, session: &RepositorySession, parts: &[Repos
     let mut aside = job.ledger().set_aside;
     let due = Vec::from_iter(parts.iter().flat_map(|part| aside.iter().filter(|file| file.part == *part)).copied());
     for file in due {
-        match session.storage().remove(file) {
+        match (SpareFiles { job, session }).remove(file) {
             Ok(()) => drop(aside.remove(&file)),
             Err(BackupError::Refused { .. }) => break,
             Err(why) => return Err(why),
@@ -168,7 +169,7 @@ pub(crate) fn drop_unmendable(job: &BackupJob, session: &RepositorySession) -> R
         }
         job.forget_known_faults();
         lock.confirm()?;
-        session.storage().remove(file)?;
+        SpareFiles { job, session }.remove(file)?;
     }
     drop(lock);
     conclude(job, session)

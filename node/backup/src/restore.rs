@@ -88,6 +88,8 @@ pub enum RestoralKind {
     Mended,
     /// It has published the snapshot under this other name, because a synced folder has its own.
     Beside(String),
+    /// All files are there, and may be newer than the snapshot. Their attributes or their two-way state stay lost.
+    LacksRecords,
     /// Files stay lost.
     StillLost {
         /// The other name that has what the backup has at their paths, if it has anything.
@@ -181,9 +183,16 @@ impl BackupRestore<'_> {
         let snapshot = chosen.snapshot;
         let occupant = self.current_at(&snapshot.path)?;
         if let Some(current) = chosen.heir.as_ref().or(occupant.as_ref()) {
-            let MendOutcome { has_mended, lost } = self.mend(current, chosen.folder)?;
+            let MendOutcome { has_mended, lost, lacks_records } = self.mend(current, chosen.folder)?;
             if !lost.is_empty() {
                 return self.restore_aside(chosen, current, lost);
+            }
+            if lacks_records {
+                return Ok(NameRestoral {
+                    kind: RestoralKind::LacksRecords,
+                    is_complete: false,
+                    ..NameRestoral::of(current)
+                });
             }
             if snapshot.tags.traits.describes(current) || has_mended && self.options.at.is_none() {
                 let kind = if has_mended { RestoralKind::Mended } else { RestoralKind::Found };

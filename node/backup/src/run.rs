@@ -13,6 +13,7 @@ mod source;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -39,7 +40,7 @@ use crate::{
     packs::survey,
     selection::{BackupSelection, SelectedVersion},
     session::{IndexedRepository, RepositorySession},
-    snapshot::{STATE_DIRECTORY, SnapshotList, SnapshotTags, VersionSnapshot},
+    snapshot::{STATE_DIRECTORY, SnapshotList, SnapshotTags, TAKEN_TAG, VersionSnapshot},
     storage::RepositoryPart,
 };
 
@@ -69,6 +70,8 @@ pub struct RunOutcome {
     pub lacking: BTreeMap<String, u64>,
     /// The paths of the first of them.
     pub lacking_paths: Vec<String>,
+    /// The spare copies of the snapshots that have vanished from the target.
+    pub vanished: Vec<PathBuf>,
 }
 
 /// An index, and how long reading it took.
@@ -366,20 +369,25 @@ impl BackupRun<'_> {
         });
         if has_top && !is_repeated {
             lock.confirm()?;
-            self.save(snapshot, &tags, &findings.lacking)?;
+            self.save(&path, snapshot, &tags, &findings.lacking)?;
         }
         Ok(None)
     }
 
-    fn save(&mut self, made: SnapshotFile, tags: &SnapshotTags, lacking: &[String]) -> Result<()> {
+    fn save(&mut self, path: &str, made: SnapshotFile, tags: &SnapshotTags, lacking: &[String]) -> Result<()> {
         let began = Timestamp::from_second(self.job.began.cast_signed()).unwrap_or_default();
-        // restic takes the latest by its time, and two runs can begin in one second.
-        let time = Timestamp::new(began.as_second(), (tags.number % 1_000_000_000) as i32).unwrap_or(began);
+        // restic takes the latest by its time. Two runs can begin in one second, and a clock may have been ahead.
+        let second = self.snapshots.latest_time(path).unwrap_or(0).max(began.as_second());
+        let mut encoded = tags.encode();
+        if second != began.as_second() {
+            encoded.add(format!("{TAKEN_TAG}{}", began.as_second()));
+        }
+        let time = Timestamp::new(second, (tags.number % 1_000_000_000) as i32).unwrap_or(began);
         let snapshot = SnapshotFile {
             time: time.to_zoned(TimeZone::system()),
             program_version: concat!("p2p-node ", env!("CARGO_PKG_VERSION")).to_owned(),
             hostname: self.job.fs().machine_name(&self.job.fs().local()),
-            tags: tags.encode(),
+            tags: encoded,
             description: if lacking.is_empty() { None } else { serde_json::to_string(lacking).ok() },
             tree: made.tree,
             paths: made.paths,

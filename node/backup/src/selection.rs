@@ -112,6 +112,11 @@ impl BackupSelection {
                 _ => selection.versions.push(selected),
             }
         }
+        // It may have been moved into a folder that `--only` leaves out.
+        selection.removed.retain(|folder| {
+            let mut names = snapshots.of_folder(folder).iter().map(|it| &it.path).chain(chosen.get(folder));
+            !names.any(|name| unknown.contains(name))
+        });
         if chosen != job.ledger().chosen {
             job.note(|ledger| ledger.chosen = chosen);
         }

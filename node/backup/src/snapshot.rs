@@ -136,6 +136,9 @@ impl SnapshotTags {
     }
 }
 
+/// Precedes the Unix time of a snapshot whose own time was raised, to put it after one from the future.
+pub(crate) const TAKEN_TAG: &str = "taken=";
+
 /// Returns the id of the first folder that a network has had at a path. The snapshots of release 0.3 belong to it.
 pub(crate) fn first_folder_at(network: &str, path: &str) -> String {
     short_hash(&format!("{network}/{path}"))
@@ -175,6 +178,7 @@ impl SnapshotList {
         if let Some(path) = path
             && let Some(tags) = SnapshotTags::decode(&file.tags, path)
         {
+            let time = file.tags.iter().find_map(|tag| tag.strip_prefix(TAKEN_TAG)?.parse().ok()).unwrap_or(time);
             let lacking = file.description.and_then(|list| serde_json::from_str(&list).ok()).unwrap_or_default();
             let size = file.summary.map_or(0, |summary| summary.total_bytes_processed);
             let snapshot = VersionSnapshot { id, path: path.to_owned(), tree: file.tree, time, size, tags, lacking };
@@ -190,6 +194,11 @@ impl SnapshotList {
     /// Returns the snapshots of each folder of a network.
     pub(crate) fn folders_of(&self, network: String) -> impl Iterator<Item = &[VersionSnapshot]> {
         self.folders.values().filter(move |all| all.iter().all(|it| it.tags.network == network)).map(Vec::as_slice)
+    }
+
+    /// Returns the latest time that restic sees at a path.
+    pub(crate) fn latest_time(&self, path: &str) -> Option<i64> {
+        self.at_path(path).iter().filter_map(|snapshot| Some(self.all.get(&snapshot.id)?.1)).max()
     }
 
     pub(crate) fn of_folder(&self, folder: &str) -> &[VersionSnapshot] {

@@ -1,6 +1,7 @@
 //! Copies of a repository's small files on its writer: the configuration, the keys, and this network's snapshots.
 //!
-//! They follow the target's listing, so a key that `restic key passwd` has removed is never written again.
+//! The keys follow the target's listing, so one that `restic key passwd` has removed is never written again. The copy of
+//! a snapshot that has vanished stays until a prune: only a person can tell a lost file from a `restic forget`.
 
 use std::{collections::BTreeMap, fs, path::PathBuf};
 
@@ -62,6 +63,27 @@ impl SpareFiles<'_> {
         gone.filter(|id| fs::remove_file(self.path(part.file(*id))).is_ok()).count() > 0
     }
 
+    /// Deletes a file from the target, with its copy. The next run makes that again if the target refuses.
+    pub(crate) fn remove(&self, file: RepositoryFile) -> Result<()> {
+        let _may_have_none = fs::remove_file(self.path(file));
+        self.session.storage().remove(file)
+    }
+
+    /// Returns the copies of the snapshots that the target lacks, although this machine has not removed them.
+    pub(crate) fn vanished(&self) -> Result<Vec<PathBuf>> {
+        let part = RepositoryPart::Snapshots;
+        let listed = BTreeMap::from_iter(self.session.storage().list(part)?);
+        let gone = self.kept(part).into_iter().filter(|id| !listed.contains_key(id)).map(|id| part.file(id));
+        let is_of_repository = |bytes: Bytes| self.session.cipher.open(&bytes).is_some();
+        Ok(gone.filter(|file| self.load(*file).is_some_and(is_of_repository)).map(|file| self.path(file)).collect())
+    }
+
+    pub(crate) fn give_up_vanished(&self) -> Result<()> {
+        let part = RepositoryPart::Snapshots;
+        self.follow(part, &BTreeMap::from_iter(self.session.storage().list(part)?));
+        Ok(())
+    }
+
     /// Writes those of these files again that the target has spoilt.
     pub(crate) fn mend(&self) -> Result<()> {
         let config = RepositoryFile::config();
@@ -71,9 +93,9 @@ impl SpareFiles<'_> {
         self.keep(config)?;
         self.mend_keys()?;
         let listed = BTreeMap::from_iter(self.session.storage().list(RepositoryPart::Snapshots)?);
-        self.follow(RepositoryPart::Snapshots, &listed);
         for file in self.job.ledger().all_suspects() {
             if file.part == RepositoryPart::Snapshots
+                && listed.contains_key(&file.id)
                 && let Some(spare) = self.load(file)
                 && self.session.connection.fetch_whole(file)?.is_none()
             {

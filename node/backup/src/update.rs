@@ -63,6 +63,7 @@ fn attempt(job: &BackupJob) -> Result<RunOutcome> {
     }
     let mut outcome = run::run(job, session, &selection, &mut snapshots)?;
     outcome.added_bytes += mended_bytes;
+    outcome.vanished = SpareFiles { job, session }.vanished()?;
     note_ages(job, &snapshots);
     for own in snapshots.folders_of(job.deps.network()).flatten() {
         SpareFiles { job, session }.keep(RepositoryPart::Snapshots.file(own.id))?;

@@ -2,7 +2,10 @@
 
 use p2p_node_content::inspect::ReadError;
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{Publication, Timeline};
+use p2p_protocol::{
+    Cid,
+    catalogue::{Publication, Timeline},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -21,6 +24,38 @@ pub struct PathAnchor {
     /// The CID of the version, unless the anchor follows the current one.
     root: Option<String>,
     path: TreePath,
+}
+
+/// What has been at an anchor's path, as far as [`Fs::follow_anchor`] has read.
+#[derive(Clone, Default, Debug)]
+pub struct AnchorTrail {
+    /// The highest number that was read.
+    examined: u64,
+    /// The last version that had the path, and what it had there.
+    last: Option<(Publication, Cid)>,
+    is_absent: bool,
+    is_taken_over: bool,
+}
+
+impl AnchorTrail {
+    /// Returns whether the entry has left its path, and something else has come there.
+    pub fn is_taken_over(&self) -> bool {
+        self.is_taken_over
+    }
+
+    fn note(&mut self, version: Publication, found: Option<Cid>, since: u64) {
+        // A machine that was behind has deleted nothing.
+        if self.last.as_ref().is_some_and(|(last, _)| !version.continues(last)) {
+            return;
+        }
+        let Some(found) = found else {
+            self.is_absent |= version.version > since;
+            return;
+        };
+        self.is_taken_over |= self.is_absent && self.last.as_ref().is_none_or(|(_, before)| *before != found);
+        self.is_absent = false;
+        self.last = Some((version, found));
+    }
 }
 
 pub(crate) fn origins(version: &Publication) -> impl Iterator<Item = String> {
@@ -80,6 +115,23 @@ impl Fs {
         }
         let unknown = || ReadError::UnknownName(anchor.name.clone().unwrap_or_default());
         self.view_in(self.anchored_version(anchor).ok_or_else(unknown)?, anchor.path.clone()).await
+    }
+
+    /// Extends the `trail` of an anchor that follows the current version. Unreadable versions are passed over.
+    #[boxed]
+    pub async fn follow_anchor(&self, anchor: &PathAnchor, mut trail: AnchorTrail) -> AnchorTrail {
+        let PathAnchor { name: Some(name), root: None, path, since, .. } = anchor else { return trail };
+        let shared = self.named(name);
+        let Some(line) = shared.active().find(|line| !path.is_empty() && anchor.is_in(line)) else { return trail };
+        let first = (trail.examined + 1).max(*since);
+        let is_new = |version: &&Publication| version.is_content() && version.version >= first;
+        for version in Vec::from_iter(line.versions().iter().rev().filter(is_new).cloned()) {
+            if let Ok(found) = self.link_in(&version, path).await {
+                trail.examined = version.version;
+                trail.note(version, found.map(|link| link.cid), *since);
+            }
+        }
+        trail
     }
 
     /// Returns whether an anchor's name was removed and has left the trash. Unrelated content may then get its origin.

@@ -141,6 +141,14 @@ impl Fs {
         })
     }
 
+    /// Returns the kind and the machine of the writer whose claim keeps this machine's drive out of a name.
+    pub fn claim_against_drive(&self, name: &str) -> Option<(WriterKind, String)> {
+        let shared = self.named(name);
+        let head = shared.timeline_by(&self.local()).or(shared.active().next())?.current();
+        self.check_claim(head, Some(WriterKind::Drive)).err()?;
+        Some((head.writer_kind()?, self.machine_name(&head.publisher)))
+    }
+
     /// Returns whether this machine's drive may write to `tree`, as far as claims and keys go.
     pub fn takes_drive_writes(&self, tree: &EditableTree) -> bool {
         self.check_claim(&tree.head, Some(WriterKind::Drive)).is_ok()

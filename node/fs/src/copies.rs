@@ -49,6 +49,30 @@ impl Fs {
         Ok(true)
     }
 
+    /// Returns whether a part of a name's current version is only in this machine's outbox, even after an attempt to
+    /// hand it over.
+    #[boxed]
+    pub async fn is_only_in_outbox(&self, name: &str) -> bool {
+        let store = &self.deps.store;
+        if store.takes_copies() || store.usage().chunks == 0 {
+            return false;
+        }
+        let shared = self.writable(name);
+        let Some(line) = shared.timeline_by(&self.local()) else { return false };
+        matches!(self.hand_over(line.current()).await, Ok(false))
+    }
+
+    /// Sends what this machine, which takes no copies, has of a version to the holders. Returns whether each of those
+    /// chunks is on one of them now.
+    ///
+    /// # Errors
+    /// Fails if the version's list of chunks cannot be read, or if there is no room.
+    #[boxed]
+    pub async fn hand_over(&self, version: &Publication) -> Result<bool> {
+        let is_here = |chunk: &ChunkRef| self.deps.references.holds(chunk).unwrap_or(false);
+        Ok(self.renew(version, is_here).await? > 0)
+    }
+
     /// Has the holders keep the `wanted` chunks of `version`, and returns their fewest copies. A chunk that no holder
     /// has is fetched from any peer. Fails at the first that is nowhere.
     pub(crate) async fn renew(&self, version: &Publication, wanted: impl Fn(&ChunkRef) -> bool) -> Result<u8> {

@@ -87,7 +87,7 @@ pub use p2p_node_content::scanner::is_log_header;
 #[doc(hidden)]
 pub use self::past::rules as past_rules;
 pub use self::{
-    anchor::PathAnchor,
+    anchor::{AnchorTrail, PathAnchor},
     census::{AilingName, CensusOutcome, CopyCensus, NameHealth},
     claim::{Author, StandInNames, SyncedSource},
     commit::{CopyWait, Receipt, VersionRemark},

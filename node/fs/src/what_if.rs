@@ -31,6 +31,8 @@ pub struct LossForecast {
     pub lost: Vec<String>,
     /// The other names that have some of them, in earlier versions or in the trash.
     pub lost_history: Vec<String>,
+    /// The versions in which those chunks were found.
+    pub endangered: Vec<Publication>,
     /// The bytes that each of the other machines would fetch.
     pub copied: BTreeMap<PeerId, u64>,
     /// The other machines that store copies and did not answer. They count as lost too.
@@ -104,6 +106,9 @@ impl SurvivorCensus {
             }
             let bytes: u64 = chunks.iter().map(|chunk| u64::from(chunk.length)).sum();
             self.progress.send_modify(|now| now.bytes += bytes);
+        }
+        if fate == VersionFate::LosesChunks {
+            self.forecast.endangered.push(version.clone());
         }
         *base = listed.as_base();
         if listed.is_unreadable { VersionFate::Unlisted } else { fate }

@@ -110,8 +110,9 @@ impl NodeBackups<'_> {
     /// Brings a backup up to date. The run goes on if the future is dropped.
     #[boxed]
     pub async fn run(&self, name: &str, progress: &Sender<JobProgress>) -> Result<BackupRunReport> {
-        self.own(name)?;
+        let mut warnings = self.scan_folders(&self.own(name)?.name).await;
         let outcome = self.service.run(name, progress).await?;
+        warnings.extend(vanished_warning(&outcome.vanished));
         let backup = self.own(name)?;
         Ok(BackupRunReport {
             is_disk: backup.target.as_ref().is_some_and(|target| std::path::Path::new(target).is_absolute()),
@@ -122,7 +123,23 @@ impl NodeBackups<'_> {
             read_bytes: outcome.read_bytes,
             added_bytes: outcome.added_bytes,
             lacking: outcome.lacking_paths,
+            warnings,
         })
+    }
+
+    /// Saves this machine's synced folders, as far as a backup takes them. Returns a warning for each with changes left.
+    async fn scan_folders(&self, backup: &str) -> Vec<String> {
+        let standing = self.service.standings().into_iter().find(|standing| standing.name == backup);
+        let only = standing.map(|standing| standing.only).unwrap_or_default();
+        let mut warnings = Vec::new();
+        for folder in self.node.folders().list() {
+            let name = folder.name.clone();
+            let is_chosen = only.is_empty() || only.iter().any(|chosen| composed(chosen) == composed(&name));
+            if is_chosen && let Err(why) = self.node.status().scan_folder(folder).await {
+                warnings.push(format!("the backup may lack the last changes in {name}: {why}"));
+            }
+        }
+        warnings
     }
 
     /// Reads all of a backup back, and fails unless it is whole.
@@ -130,8 +147,9 @@ impl NodeBackups<'_> {
     pub async fn verify(&self, name: &str, progress: &Sender<JobProgress>) -> Result<BackupVerifyReport> {
         let name = self.own(name)?.name;
         let verified = self.service.verify(&name, progress).await.map_err(|why| advise(why, &name));
-        let CheckOutcome { snapshots, bytes, compared_files } = verified?;
-        Ok(BackupVerifyReport { name, snapshots, bytes, compared_files })
+        let CheckOutcome { snapshots, bytes, compared_files, vanished } = verified?;
+        let warnings = Vec::from_iter(vanished_warning(&vanished));
+        Ok(BackupVerifyReport { name, snapshots, bytes, compared_files, warnings })
     }
 
     /// Frees the space of old snapshots and of what is no longer stored, or only says what would go.
@@ -198,6 +216,15 @@ fn advise(why: BackupError, name: &str) -> Error {
     Error::from(why).hint(hint)
 }
 
+fn vanished_warning(spares: &[PathBuf]) -> Option<String> {
+    let directory = spares.first()?.parent()?.display();
+    Some(format!(
+        "{} of the backup's snapshots went missing. Unless restic has removed them, copy the files in {directory} into \
+         its folder `snapshots`. `p2p-node backup prune` gives them up",
+        spares.len()
+    ))
+}
+
 /// `ls` prints a slash after a folder.
 fn as_names(typed: &[String]) -> Vec<String> {
     typed.iter().map(|name| name.trim_end_matches('/').to_owned()).collect()
@@ -217,6 +244,9 @@ fn restore_line(RestoredName { name, time, namesakes, outcome }: RestoredName) -
                 RestoralKind::Found => BackupRestoreLine { existed: true, ..line },
                 RestoralKind::Mended => BackupRestoreLine { existed: true, mended: true, ..line },
                 RestoralKind::Beside(other) => BackupRestoreLine { restored_as: Some(other), ..line },
+                RestoralKind::LacksRecords => {
+                    BackupRestoreLine { existed: true, still_lost: true, has_all_files: true, ..line }
+                }
                 RestoralKind::StillLost { aside, unread } => {
                     BackupRestoreLine { existed: true, still_lost: true, restored_as: aside, unread, ..line }
                 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
 use p2p_node_fs::{FsError, LoginAccount, LoginMark};
+use p2p_protocol::catalogue::WriterKind;
 
 use crate::{
     identity::meter::LoginMeter,
@@ -12,7 +13,7 @@ use crate::{
     report::{LoginKind, LoginLine},
     settings::units::{human_duration, human_size},
     status::StoreSpace,
-    verdict::devices::{DeviceFacts, DeviceShortage},
+    verdict::devices::{ClaimedName, DeviceFacts, DeviceShortage},
 };
 
 /// A limited login leaves one part in so many of the room to the members, and so many bytes at most.
@@ -71,6 +72,20 @@ impl DeviceAccount {
             return None;
         }
         self.login.scope.only.iter().find(|name| self.node.fs().is_in_trash(name)).cloned()
+    }
+
+    /// An app may be meant only to read a one-way folder. So that counts only for one that uploads, and has no other.
+    fn claimed_name(&self) -> Option<ClaimedName> {
+        let LoginLine { kind, scope, last_sent, .. } = &self.login;
+        if *kind == LoginKind::Browser || scope.read_only {
+            return None;
+        }
+        let claimed = Vec::from_iter(scope.only.iter().filter_map(|name| {
+            let (kind, machine) = self.node.fs().claim_against_drive(name)?;
+            Some(ClaimedName { name: name.clone(), machine, is_by_drive: kind == WriterKind::Drive })
+        }));
+        let is_stranded = claimed.len() == scope.only.len() && (last_sent.is_some() || scope.warn_after.is_some());
+        claimed.into_iter().find(|claimed| claimed.is_by_drive || is_stranded)
     }
 
     /// Returns why its writes have been refused for a day, if the last one would still be.
@@ -140,6 +155,7 @@ impl LocalNode {
         accounts
             .map(|account| DeviceFacts {
                 shortage: account.shortage(),
+                claimed: account.claimed_name(),
                 removed: account.removed_name(),
                 login: account.login,
             })

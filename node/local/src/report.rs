@@ -592,7 +592,13 @@ pub struct DrainReport {
     /// The names of the folders that it still syncs. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub folders: Vec<String>,
-    /// A line for each of them that could not be saved, with the cause. The exit code is then 1. Omitted if empty.
+    /// The names of the backups that it writes. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<String>,
+    /// The first files that the other machines cannot read. The exit code is then 7. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
+    /// A line for each folder or name that could not be saved, with the cause. The exit code is then 1. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<String>,
     /// Number of local chunks that now have copies on other machines.

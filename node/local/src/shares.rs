@@ -5,13 +5,14 @@
 mod table;
 
 use std::{
+    collections::HashMap,
     net::SocketAddr,
     sync::{Mutex, OnceLock},
     time::Duration,
 };
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
-use p2p_node_fs::PathAnchor;
+use p2p_node_fs::{AnchorTrail, PathAnchor};
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
 use p2p_node_util::{boxed, lock};
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,8 @@ pub(crate) struct Shares {
     saved: Mutex<String>,
     /// When a peer was last asked for a visitor, in Unix seconds.
     asked: tokio::sync::Mutex<u64>,
+    /// By the ids of open links.
+    trails: Mutex<HashMap<String, AnchorTrail>>,
 }
 
 impl Shares {
@@ -78,6 +81,7 @@ impl Shares {
             listener: OnceLock::new(),
             dashboard: OnceLock::new(),
             asked: tokio::sync::Mutex::default(),
+            trails: Mutex::default(),
         }
     }
 
@@ -192,8 +196,30 @@ impl LocalNode {
     #[boxed]
     pub async fn shared(&self, secret: &str) -> Option<(PathAnchor, u64)> {
         self.refresh_shares().await;
-        let table = self.shares().table.borrow();
-        table.find(secret, unix_seconds(), self.key_version()).map(|(link, until)| (link.anchor.clone(), until))
+        let (link, until) = {
+            let table = self.shares().table.borrow();
+            table.find(secret, unix_seconds(), self.key_version()).map(|(link, until)| (link.clone(), until))?
+        };
+        // The view publishes the drive's last writes, which the trail must see.
+        let _viewed_again_by_the_caller = self.fs().view_anchor(&link.anchor).await;
+        if self.end_if_taken_over(&link).await {
+            return None;
+        }
+        Some((link.anchor, until))
+    }
+
+    /// Ends a link whose file or folder has gone and given its path to another. Returns whether it has.
+    async fn end_if_taken_over(&self, link: &ShareLink) -> bool {
+        let id = id_of(&link.secret);
+        let trail = lock(&self.shares().trails).get(&id).cloned().unwrap_or_default();
+        let trail = self.fs().follow_anchor(&link.anchor, trail).await;
+        if !trail.is_taken_over() {
+            lock(&self.shares().trails).insert(id, trail);
+            return false;
+        }
+        let stopped = self.shares().table.borrow().stopping(|other| other == link);
+        let _kept_by_the_peers = self.take_shares(stopped).await;
+        true
     }
 
     /// Resolves within a second after the link with this secret has ended.
@@ -268,7 +294,7 @@ fn reach_warning(reach: LinkReach) -> String {
     format!("The link works only {place}. For more, give one daemon --share-listen and --share-origin.")
 }
 
-/// Ends the links to a name that is gone for good, so that they do not open what gets that name later.
+/// Ends the links that would open a namesake of what they were made for, before thinning removes the evidence.
 pub(crate) async fn end_abandoned(node: WeakNode) -> Option<()> {
     let mut table = node.upgrade()?.shares().table.subscribe();
     let fs = node.upgrade()?.fs().clone();
@@ -278,6 +304,21 @@ pub(crate) async fn end_abandoned(node: WeakNode) -> Option<()> {
         let mut changes = fs.watch(None).await.ok()?;
         let abandoned = table.borrow().stopping(|link| fs.is_abandoned(&link.anchor));
         let _kept_by_the_peers = node.upgrade()?.take_shares(abandoned).await;
-        while changes.next().await?.is_ok_and(|change| !change.publication.removed) {}
+        let open = Vec::from_iter(table.borrow().open(unix_seconds(), 0).map(|(link, _)| link.clone()));
+        let ids = Vec::from_iter(open.iter().map(|link| id_of(&link.secret)));
+        lock(&node.upgrade()?.shares().trails).retain(|id, _| ids.contains(id));
+        for link in &open {
+            node.upgrade()?.end_if_taken_over(link).await;
+        }
+        while let Ok(change) = changes.next().await?
+            && !change.publication.removed
+        {
+            let name = change.publication.name.as_deref();
+            let mut links = Vec::from_iter(table.borrow().open(unix_seconds(), 0).map(|(link, _)| link.clone()));
+            links.retain(|link| link.anchor.name() == name);
+            for link in &links {
+                node.upgrade()?.end_if_taken_over(link).await;
+            }
+        }
     }
 }

@@ -19,6 +19,7 @@ mod records;
 mod remedy;
 #[cfg(test)]
 mod tests;
+pub(crate) mod trash;
 mod unreadable;
 mod what_if;
 pub(crate) mod workers;
@@ -75,6 +76,7 @@ pub(crate) struct Facts {
     pub(crate) overruled: Vec<OverruledVersion>,
     pub(crate) devices: Vec<devices::DeviceFacts>,
     pub(crate) certificate: Option<crate::https::CertificateFault>,
+    pub(crate) awaited_writers: Vec<trash::AwaitedWriter>,
     pub(crate) roster: limits::RosterFacts,
     /// For each name with a notice of a conflict, the exact references of its sides, the current one first.
     pub(crate) sides: BTreeMap<String, Vec<String>>,
@@ -129,7 +131,8 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
             unreadable::findings(facts),
         ]
         .concat(),
-        others: [machines::findings(facts), backups::others(facts), limits::findings(facts)].concat(),
+        others: [machines::findings(facts), backups::others(facts), limits::findings(facts), trash::findings(facts)]
+            .concat(),
         merged: Vec::new(),
         undecided: undecided(facts),
     };

@@ -545,7 +545,8 @@ Examples:
   p2p-node drain
   p2p-node drain --cancel                    stop draining
 
-Exit codes: 0 done; 1 failed (also: there is no other machine); 2 usage; 3 no daemon.";
+Exit codes: 0 done; 1 failed (also: there is no other machine); 2 usage; 3 no daemon; 7 some files are lost, and \
+standard error names them.";
 
 const CAT: &str = "\
 Examples:

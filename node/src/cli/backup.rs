@@ -149,6 +149,7 @@ pub(super) async fn run(
         Some(BackupCommand::Run { name }) => backups.run(name).await,
         Some(BackupCommand::Verify { name }) => {
             let verified = backups.call(&BackupVerifyRequest { name: name.clone() }, &name).await?;
+            verified.warnings.iter().for_each(|warning| output::warn(warning));
             backups.print(&verified, words::verified)
         }
         Some(BackupCommand::Prune { name, dry_run, yes }) => {
@@ -223,6 +224,7 @@ impl BackupClient<'_> {
     async fn run(&mut self, name: String) -> Result<(), CliFailure> {
         let report = self.call(&BackupRunRequest { name: name.clone() }, &name).await?;
         self.print(&report, words::ran)?;
+        report.warnings.iter().for_each(|warning| output::warn(warning));
         if !report.backup.lost.is_empty() {
             let lost = text::escape(&report.backup.lost.join(", ")).to_string();
             output::warn(&format!("the backup has lost {lost}. `p2p-node backup prune` gives that up"));
@@ -246,9 +248,10 @@ impl BackupClient<'_> {
             return Ok(());
         }
         let mut failure = Error::new(Kind::Incomplete, format!("{count} of {} were not restored in full", lines.len()));
-        if lines.iter().any(|line| line.still_lost) {
-            failure =
-                failure.hint("a machine that syncs the folder sends newer files with `p2p-node sync NAME --resume`");
+        if let Some(lost) = lines.iter().find(|line| line.still_lost) {
+            let name = p2p_node_platform::shell::quote(lost.name.as_ref());
+            let resume = format!("`p2p-node sync {name} --resume`");
+            failure = failure.hint(format!("a machine that syncs the folder sends newer files with {resume}"));
         } else if lines.iter().any(|line| !line.lacking.is_empty()) {
             failure = failure.hint("the backup may be damaged; another one, or an earlier --at, may have these files");
         }

@@ -8,6 +8,7 @@ use p2p_node_api::{
     commands::{drain::DrainRequest, network::ShowRequest, status::StatusRequest},
 };
 use p2p_node_local::{
+    error::{Error, Kind},
     report::{ConfirmedCopies, DrainReport, MachineState},
     status::check_saved,
 };
@@ -48,7 +49,7 @@ pub(super) async fn run(
         let names = Vec::from_iter(drained.awaited.iter().map(|of| text::machine(&of.peer_id, of.label.as_deref())));
         warn(&format!(
             "This machine still counts for --fresh, because too few others answered. Run `p2p-node drain` again with \
-             {} on, or `p2p-node network forget` for this machine once it is off.",
+             {} on and caught up, or `p2p-node network forget` for this machine once it is off.",
             names.join(", ")
         ));
     }
@@ -61,6 +62,16 @@ pub(super) async fn run(
             "This machine still syncs {}, so the others will miss it. `p2p-node sync --stop DIR` ends that.",
             drained.folders.join(", ")
         ));
+    }
+    if !drained.backups.is_empty() {
+        let names = drained.backups.join(", ");
+        warn(&format!("This machine writes the backup {names}. Add that on another machine, and remove it here."));
+    }
+    if !drained.lost.is_empty() {
+        let lost = format!("The other machines have all that could be read, but lack {}", drained.lost.join(", "));
+        return Err(Error::new(Kind::Incomplete, lost)
+            .hint("`p2p-node status` says how to get lost files back")
+            .into());
     }
     if output.is_json() {
         return Ok(());

@@ -10,7 +10,8 @@ use crate::{
 
 const DAY: u64 = 86_400;
 const NOW: u64 = 20_000 * DAY;
-const IDLE: CardSummary = CardSummary { stores: false, has_duties: false, trash_seconds: Some(DAY) };
+const IDLE: CardSummary =
+    CardSummary { stores: false, has_duties: false, has_backups: false, trash_seconds: Some(DAY) };
 const SERVER: CardSummary = CardSummary { stores: true, ..IDLE };
 const LAPTOP: CardSummary = CardSummary { has_duties: true, ..IDLE };
 
@@ -157,4 +158,25 @@ fn thinning_waits_for_the_longest_period_and_for_older_programs() {
     assert_eq!(roster.longest_trash_seconds(), Err(vec![peer(2)]));
     roster.merge_note(signed(2, Forgotten, NOW));
     assert_eq!(roster.longest_trash_seconds(), Ok(90 * DAY));
+}
+
+#[test]
+fn a_forgotten_machine_that_knows_no_notes_is_watched_once_it_is_back() {
+    let mut roster = roster_of(&[CardSummary { trash_seconds: None, ..SERVER }, SERVER]);
+    for number in 0..2 {
+        roster.merge_note(signed(number, Forgotten, NOW));
+        assert!(!roster.is_watched(&peer(number)));
+        roster.on_greeting(NOW + DAY, peer(number), NOW + DAY, true);
+    }
+    assert_eq!([0, 1].map(|number| roster.is_watched(&peer(number))), [true, false]);
+    roster.merge_note(signed(0, Forgotten, NOW + 2 * DAY));
+    assert!(roster.is_gone(NOW + 2 * DAY, &peer(0)));
+}
+
+#[test]
+fn the_card_of_a_forgotten_backup_writer_stays() {
+    let mut roster = roster_of(&[CardSummary { has_backups: true, ..LAPTOP }, LAPTOP]);
+    (0..2).for_each(|number| roster.merge_note(signed(number, Forgotten, NOW)));
+    roster.expire(NOW + 400 * DAY);
+    assert_eq!([0, 1].map(|number| roster.get(&peer(number)).is_some()), [true, false]);
 }

@@ -53,6 +53,7 @@ pub fn trials() -> Vec<Trial> {
         trial("only_changed_files_are_read", changes),
         trial("targets_and_names_that_cannot_work_are_refused", refusals),
         trial("every_machine_knows_it_also_when_its_writer_is_dead", verdict),
+        trial_with("backup::latest_is_right_after_a_clock_was_ahead", &["restic", "python3", "faketime"], wrong_clock),
     ];
     let modules = [
         fault_table::trials(),
@@ -276,5 +277,26 @@ fn verdict() -> Result<(), String> {
     nas.node.keep_addresses();
     nas.node.restart();
     wait_for_state(&laptop, "ok");
+    Ok(())
+}
+
+fn wrong_clock() -> Result<(), String> {
+    let mut home = UserHome::new(founder().start(), "mkdir files; echo old >files/letter");
+    *home.node.options() = founder()
+        .environment("LD_PRELOAD", &home.shell("faketime -m now printenv LD_PRELOAD"))
+        .environment("FAKETIME", "+365d")
+        .environment("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    home.node.restart();
+    home.run("add --preserve --name files files").ok();
+    quick_repository(&home, "usb");
+    back_up(&home, "usb");
+    home.run("backup verify usb").ok();
+    *home.node.options() = founder();
+    home.node.restart();
+    home.shell("echo newest >files/letter");
+    home.run("add --name files files").ok();
+    home.run("backup run usb").ok();
+    judge(&home, "usb");
+    assert_eq!(home.fields("backup restore usb --password-file password --at now", &["existed"]), ["true"]);
     Ok(())
 }

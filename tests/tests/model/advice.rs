@@ -26,7 +26,7 @@ use crate::{
     machines::{GRACE, LABELS, Machine},
 };
 
-pub const ADVICE_LEADS_TO_SAFE: &str = "law 21, the advice leads to \"Safe\"";
+const ADVICE_LEADS_TO_SAFE: &str = "law 21, the advice leads to \"Safe\"";
 const ADVICE_LOSES_NOTHING: &str = "law 21, the advice loses no file";
 const ADVICE_FREES_SPACE: &str = "law 21, expired files are freed after the advice";
 
@@ -253,7 +253,7 @@ async fn tick_off(client: &Client, root: String, read: &mut BTreeSet<String>, lo
 }
 
 fn expired_is_freed(world: &World) -> Verdict {
-    // A story has the stall of the others.
+    // The advice about the others comes only when their trash is due. A story waits for it.
     for file in world.neglect.discarded.iter().filter(|file| !world.neglect.unmissed.contains(&file.writer)) {
         for holder in world.running() {
             require!(

@@ -99,6 +99,21 @@ pub async fn remove_pattern_file(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
+/// Deletes `.p2p-sync`, as `git clean -x` does, and starts over as the folder then advises.
+pub async fn remove_record(world: &mut World, step: &Step) -> Verdict {
+    if has_read_patterns(world, step).await {
+        let path = world.machines.home(user(step), NAME);
+        fs::rename(path.join(".p2p-sync"), path.with_file_name(format!("cleaned-{}", world.record.next_number())))
+            .unwrap();
+        for confirm in [false, true] {
+            let request = json!({ "path": path, "options": {}, "confirm": confirm, "yes": true, "replace": false });
+            let answer = world.machines.client(user(step)).command::<SyncStartRequest>(request).await;
+            assert_eq!(answer.is_ok(), confirm, "{answer:?}");
+        }
+    }
+    Ok(())
+}
+
 /// Checks that the private files are on their disks alone. Without them, the folders must end their questions.
 pub async fn check_and_delete(world: &World) -> Verdict {
     let stored = world.machines.client(0).tree(NAME).await;

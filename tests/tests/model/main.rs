@@ -29,7 +29,6 @@ mod mishaps;
 mod neglect;
 mod progress;
 mod record;
-mod stalls;
 mod steps;
 mod stories;
 mod truth;

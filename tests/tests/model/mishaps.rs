@@ -12,7 +12,9 @@ use p2p_node::{
         pin::{PinRequest, UnpinRequest},
         restore::RestoreRequest,
     },
-    report::VersionLine,
+    identity::network::SavedNetwork,
+    node::MoveOptions,
+    report::{KeepContent, VersionLine},
     store::StoreUsage,
 };
 use p2p_protocol::admission::Admission;
@@ -251,6 +253,52 @@ pub async fn drained(world: &mut World, step: &Step) -> Verdict {
         world.machines.kill(step.machine).await;
         events::reunite(world).await;
     }
+    Ok(())
+}
+
+/// The machine's disk spoils the files of the name unnoticed, and all other machines are drained and switched off.
+pub async fn others_drain_onto_a_bad_disk(world: &mut World, step: &Step) -> Verdict {
+    let Some(files) = undisturbed(world, step).await else { return Ok(()) };
+    let others = Vec::from_iter((0..LABELS.len()).filter(|other| *other != step.machine));
+    for (number, other) in (1..).zip(&others) {
+        if number == others.len() {
+            files.values().for_each(|content| world.machines.store(step.machine).damage(content.as_bytes()));
+        }
+        world.machines.client(*other).command::<DrainRequest>(json!({})).await.expect("it is drained");
+        world.machines.kill(*other).await;
+    }
+    let read = world.machines.client(step.machine).tree(step.name).await;
+    require!(SURVIVORS_CAN_BE_READ, read.as_ref().ok() == Some(&files), "{read:?} instead of {files:?}");
+    for other in others {
+        world.machines.start(other).await;
+        world.machines.client(other).command::<DrainRequest>(json!({ "cancel": true })).await.expect("it stays");
+    }
+    events::reunite(world).await;
+    Ok(())
+}
+
+/// The machine founds a network with all content, and must list the same there. The others follow with their own.
+pub async fn new_network(world: &mut World, step: &Step) -> Verdict {
+    events::reunite(world).await;
+    let listed = async |world: &World| {
+        let lines = world.machines.client(step.machine).ls().await;
+        BTreeSet::from_iter(lines.into_iter().map(|line| (line.name, line.cid)))
+    };
+    let before = listed(world).await;
+    let (founded, _) = SavedNetwork::create("next").expect("a valid name");
+    for machine in 0..LABELS.len() {
+        let is_founder = machine == step.machine;
+        let keep = if is_founder { KeepContent::All } else { KeepContent::Own };
+        let network = SavedNetwork { founded: is_founder, ..founded.clone() };
+        let node = world.machines.client(machine).library;
+        node.request_move(&network, MoveOptions { keep, allow_incomplete: true }).await.expect("it is recorded");
+        world.machines.kill(machine).await;
+        world.machines.settings(machine).network = None;
+    }
+    world.machines.start(step.machine).await;
+    let after = listed(world).await;
+    require!(HISTORY_BELONGS_TO_THE_NAME, after == before, "{after:?} instead of {before:?}");
+    events::reunite(world).await;
     Ok(())
 }
 

@@ -22,7 +22,7 @@ use super::{
 use crate::machines::{GRACE, LABELS, Machine, TRASH_PERIOD};
 
 const SAVES_ARE_STORED: &str = "law 20, a save is stored, or a finding says why not";
-pub const EXPIRED_IS_FREED: &str = "law 20, an expired file is freed, or a finding says why not";
+const EXPIRED_IS_FREED: &str = "law 20, an expired file is freed, or a finding says why not";
 const TIME_IS_NO_KNOWLEDGE: &str = "law 22, a time-out is no knowledge";
 
 /// The trash, an archive's own period, two waits for absent machines, and the hour before a wait is reported.
@@ -199,6 +199,17 @@ pub async fn expect_freeing(world: &mut World, step: &Step) -> Verdict {
     let check = async |world: &World| {
         for file in &world.neglect.discarded {
             freed_or_explained(world, file, step.machine).await?;
+        }
+        Ok(())
+    };
+    within(world, FREEING_TIME, check).await
+}
+
+/// Accepts no finding as an excuse.
+pub async fn expect_freed(world: &mut World, step: &Step) -> Verdict {
+    let check = async |world: &World| {
+        for file in &world.neglect.discarded {
+            require!(EXPIRED_IS_FREED, !world.has_chunk(step.machine, &file.chunk), "the file of {} stays", file.name);
         }
         Ok(())
     };

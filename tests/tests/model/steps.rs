@@ -179,7 +179,11 @@ static UNHEALED: &[Row] = table![
     "lose-index"      Machine     0  neglect::lose_index,
     "neglect"         Machine     0  progress::neglect,
     "expect-freeing"  Machine     0  progress::expect_freeing,
+    "expect-freed"    Machine     0  progress::expect_freed,
     "follow-advice"   Machine     0  advice::follow,
+    "drain-others"    Folder      0  mishaps::others_drain_onto_a_bad_disk,
+    "git-clean"       TwoWay      0  ignored::remove_record,
+    "new-network"     Machine     0  mishaps::new_network,
 ];
 
 /// The rows of which every odd two-way seed gets a few, between its other steps.

@@ -125,6 +125,23 @@ stories! {
         "laptop no-capacity; nas add docs/a x3; nas unforget docs; laptop gone; nas neglect; nas follow-advice",
     no_film_and_no_full_store_holds_a_two_way_folder_up:
         "desk save shared/sub/d; pi join shared; desk overtake shared/a; pi never-quiet shared; pi does-not-fit shared",
+    folders_of_several_writers_move_to_a_new_network:
+        "nas add docs/a; desk add-into docs/b; pi rm docs/a; desk add photos/a; pi rm-name photos; nas new-network;
+         pi add-into docs/c; desk restore photos",
+    two_way_folder_goes_on_in_a_new_network:
+        "desk save shared/a; pi join shared; pi save shared/b; desk new-network; desk join shared; pi join shared;
+         pi edit shared/a; desk delete shared/b",
+    advice_parts_two_one_way_folders_of_one_name:
+        "nas add docs/a; nas offline; nas sync docs/b; desk sync docs/c; desk follow-advice",
+    trash_that_waits_for_an_absent_writer_is_reported:
+        "desk discard; desk kill; nas expect-freeing",
+    advice_frees_the_trash_of_a_light_machine_that_is_gone:
+        "laptop light; nas add docs/a; laptop discard; laptop gone; nas expect-freeing; nas follow-advice;
+         nas expect-freed",
+    drain_leaves_no_file_on_a_bad_sector_alone:
+        "nas add docs/a; desk add-into docs/b; nas drain-others docs",
+    ignored_file_outlasts_the_record_of_its_folder:
+        "desk save shared/a; pi join shared; pi ignore shared; pi ignore shared; desk unignore shared; pi git-clean shared",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }

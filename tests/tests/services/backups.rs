@@ -1,8 +1,9 @@
-//! A backup's thinning, over days of a paused clock.
+//! What a backup's runs take in, and what its thinning and pruning leave, on a paused clock.
 
 use std::{fs, path::Path, time::Duration};
 
 use p2p_node::api::commands::backup::{BackupAddRequest, BackupPruneRequest, BackupRunRequest, BackupVerifyRequest};
+use p2p_node::api::commands::edit::MvRequest;
 use p2p_node::local::verdict::FindingKind;
 use p2p_tests::{nodes::follower::Follower, process::tree};
 use serde_json::{Value, json};
@@ -97,4 +98,63 @@ async fn thinning_waits_for_a_stale_lock_and_a_prune_deletes_it() {
     assert_eq!(files_below(&locks).len(), 0);
     assert!((1..=2).contains(&snapshots(&home)));
     assert_eq!(client.status().await.backups[0].stale_lock, None);
+}
+
+async fn add_backup(home: &Household, only: &[&str]) {
+    let location = json!({ "target": home.machines.home(NAS, "usb"), "directory": "/" });
+    let request = json!({ "name": "usb", "location": location, "choices": { "every": 30 * DAY, "only": only } });
+    home.on(NAS).command::<BackupAddRequest>(request).await.expect("it is added");
+    home.on(NAS).command::<BackupRunRequest>(usb()).await.expect("it runs");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_vanished_snapshot_is_reported_and_outlasts_thinning() {
+    let home = Household::found(1).await;
+    let client = home.on(NAS);
+    tree::write_random(&home.write(NAS, "docs/film", ""), 1, MIB);
+    add_backup(&home, &[]).await;
+    back_up(&home, 2, 1000).await;
+    let first = files_below(&home.machines.home(NAS, "usb/snapshots")).remove(0);
+    for seed in 3..6 {
+        back_up(&home, seed, 1000).await;
+    }
+    fs::remove_file(&first).unwrap();
+    assert_eq!(snapshots_tomorrow(&home).await, 3);
+    let warnings = async || client.command::<BackupVerifyRequest>(usb()).await.unwrap().remove(0).warnings.concat();
+    let warning = warnings().await;
+    let (_, rest) = warning.split_once("copy the files in ").expect(&warning);
+    fs::copy(Path::new(rest.split_once(" into ").unwrap().0).join(first.file_name().unwrap()), &first).unwrap();
+    assert_eq!(warnings().await, "");
+
+    fs::remove_file(&first).unwrap();
+    let pruned = client.command::<BackupPruneRequest>(json!({ "name": "usb", "dry_run": false })).await.unwrap();
+    assert_eq!(pruned[0].lost.len(), 1);
+    assert_eq!(warnings().await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prune_keeps_a_chosen_folder_that_was_moved_into_another() {
+    let home = Household::found(1).await;
+    home.save(NAS, "taxes", "2026").await;
+    home.save(NAS, "papers", "letter").await;
+    add_backup(&home, &["taxes"]).await;
+    home.on(NAS).command::<MvRequest>(json!({ "sources": ["taxes"], "destination": "papers/taxes" })).await.unwrap();
+    home.on(NAS).command::<BackupPruneRequest>(json!({ "name": "usb", "dry_run": false })).await.unwrap();
+    assert_eq!(snapshots(&home), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_saves_the_synced_folders_first_or_names_them() {
+    for two_way in [false, true] {
+        let home = Household::found(1).await;
+        home.sh(NAS, "put a 0");
+        home.sync_with(NAS, json!({ "two_way": two_way })).await.unwrap();
+        add_backup(&home, &[]).await;
+        let run = async || home.on(NAS).command::<BackupRunRequest>(usb()).await.unwrap().remove(0);
+        home.sh(NAS, "put holiday/photo 1");
+        let report = run().await;
+        assert!(report.snapshots == 1 && report.warnings.is_empty(), "{report:?}");
+        home.sync_with(NAS, json!({ "two_way": two_way, "paused": true })).await.unwrap();
+        assert!(run().await.warnings.concat().contains("docs: paused"));
+    }
 }

@@ -13,11 +13,13 @@ use p2p_node::{
         drain::DrainRequest,
         machine::StopRequest,
         network::{ForgetMachinesRequest, RotateRequest},
+        pin::PinRequest,
         sync::SyncStartRequest,
     },
     local::monitor::AlertSender,
     net::{protocol_name, simulated::keypair},
     report::{AlertEvent, ForgottenMachines},
+    settings::MachineRole,
 };
 use p2p_protocol::{
     catalogue::{Publication, SignedPublication},
@@ -386,4 +388,54 @@ async fn last_eight_changes_of_the_key_are_kept_for_lock_outs() {
         let warns = answer.ok().map(|rotated| rotated[0].warnings.iter().any(|warning| warning.contains("of 64")));
         assert_eq!(warns, (number <= 64).then_some(number >= 48));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_replaces_a_damaged_last_copy_and_names_what_is_lost() {
+    let mut home = Household::found(2).await;
+    home.save(NAS, "docs", "first").await;
+    home.put(NAS, "docs/mended", "on a bad sector of one disk").await;
+    home.put(NAS, "docs/lost", "on bad sectors of both").await;
+    home.machines.store(DESK).damage(b"bad sector");
+    home.machines.store(NAS).damage(b"of both");
+    let report = home.on(NAS).command::<DrainRequest>(json!({})).await.unwrap().remove(0);
+    assert_eq!(report.lost, ["docs/lost"]);
+    home.machines.kill(NAS).await;
+    assert_eq!(home.on(DESK).cat("docs/mended").await.unwrap(), "on a bad sector of one disk");
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_of_a_light_machine_hands_over_what_only_its_pin_has() {
+    let mut home = Household::found(2).await;
+    home.restart_with(DESK, |settings| settings.role = MachineRole::Light).await;
+    for number in 0..20 {
+        p2p_tests::process::tree::write_random(&home.write(NAS, &format!("docs/{number}"), ""), number, 300_000);
+    }
+    home.add(NAS, "docs", json!({ "name": "docs" })).await;
+    home.settled().await;
+    home.on(DESK).command::<PinRequest>(json!({ "reference": "docs" })).await.unwrap();
+    home.machines.kill(NAS).await;
+    forget(&home, DESK, NAS).await.unwrap();
+    home.machines.add(Some(DESK), |settings| settings.duty.repair_bytes_per_second = 16 << 10).await;
+    sleep(Duration::from_secs(20)).await;
+    let report = home.on(DESK).command::<DrainRequest>(json!({})).await.unwrap().remove(0);
+    assert!(report.lost.is_empty() && report.unsaved.is_empty(), "{report:?}");
+    assert!(home.machines.store(PI).usage().bytes >= 20 * 300_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_of_a_drained_machine_names_what_it_has_written_alone() {
+    let mut home = Household::found(2).await;
+    home.save(NAS, "docs", "first").await;
+    drain(&home, DESK).await;
+    home.machines.move_to(DESK, 1);
+    let options = json!({ "name": "late", "local": true });
+    let request = json!({ "path": home.write(DESK, "late", "late"), "shown": "late", "options": options });
+    home.on(DESK).command::<AddRequest>(request).await.unwrap();
+    let failure = home.on(DESK).command::<StopRequest>(json!({})).await.unwrap_err();
+    assert!(format!("{failure:?}").contains("late"), "{failure:?}");
+    home.machines.move_to(DESK, 0);
+    until("it may stop", async || home.on(DESK).command::<StopRequest>(json!({})).await.is_ok()).await;
+    home.machines.kill(DESK).await;
+    assert_eq!(home.on(NAS).cat("late").await.unwrap(), "late");
 }

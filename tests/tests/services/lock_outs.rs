@@ -122,6 +122,13 @@ async fn plain_rotation_and_a_lock_out_before_the_upgrade_replace_no_token() {
     assert_eq!(rotate(&home, &[]).await, [""; 0]);
     assert_eq!(accepted(&home.on(NAS), &old).await, [true; 3]);
     assert_eq!(notice(&home.on(NAS)).await, None);
+    let is_advised = async |home: &Household| json!(home.on(NAS).status().await).to_string().contains("--new-token");
+    home.restart_with(NAS, |_| ()).await;
+    assert!(is_advised(&home).await);
+    home.on(NAS).command::<NewTokenRequest>(json!({})).await.unwrap();
+    assert!(!is_advised(&home).await);
+    home.restart_with(NAS, |_| ()).await;
+    assert!(!is_advised(&home).await);
 }
 
 #[tokio::test(start_paused = true)]

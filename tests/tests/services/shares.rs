@@ -76,3 +76,18 @@ async fn link_follows_its_name_and_never_a_namesake() {
         assert_eq!([home.visit(NAS, &link).await, home.visit(PI, &link).await], [Err(404), Err(404)], "{name}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn link_of_a_deleted_file_comes_back_with_it_and_opens_no_other() {
+    let home = Household::found(2).await;
+    home.save(NAS, "scans", "first").await;
+    home.put(NAS, "scans/scan", "a recipe").await;
+    let link = home.link("scans/scan").await;
+    home.rm(DESK, "scans/scan").await;
+    home.restore(NAS, "scans/scan").await;
+    assert_eq!(home.visit(DESK, &link).await.as_deref(), Ok("a recipe"));
+    home.rm(NAS, "scans/scan").await;
+    home.on(NAS).http(Login::Drive, "PUT /dav/scans/scan", "a passport").await.expect("it is saved");
+    assert_eq!([home.visit(NAS, &link).await, home.visit(DESK, &link).await], [Err(404), Err(404)]);
+    until("it has ended", async || home.on(DESK).library.list_shares().await.is_empty()).await;
+}

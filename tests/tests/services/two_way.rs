@@ -64,7 +64,7 @@ impl Household {
     }
 
     /// Runs a script in a machine's folder. `put d/f 1` writes a file.
-    fn sh(&self, machine: Machine, script: &str) -> String {
+    pub fn sh(&self, machine: Machine, script: &str) -> String {
         std::fs::create_dir_all(self.docs(machine)).expect("a writable directory");
         let mut shell = local_command("sh", &self.docs(machine));
         shell.args([
@@ -78,7 +78,7 @@ impl Household {
         summary(&files_in(&self.docs(machine)))
     }
 
-    async fn sync_with(&self, machine: Machine, fields: Value) -> Answer<SyncLine> {
+    pub async fn sync_with(&self, machine: Machine, fields: Value) -> Answer<SyncLine> {
         let mut request =
             json!({ "path": self.docs(machine), "options": {}, "confirm": false, "replace": false, "two_way": true });
         fields.as_object().into_iter().flatten().for_each(|(name, value)| request[name] = value.clone());

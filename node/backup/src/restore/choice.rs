@@ -65,7 +65,8 @@ impl BackupRestore<'_> {
         let mut wanted = Vec::new();
         for name in only.iter().map(|name| composed(name)) {
             let best = chosen.iter().filter_map(|it| it.fit(&name)).min();
-            wanted.push((best.ok_or_else(|| BackupError::NoSnapshot(format!(" of {name}{date}")))?, name));
+            let whole = if name.contains('/') { " (only whole stored folders can be chosen)" } else { "" };
+            wanted.push((best.ok_or_else(|| BackupError::NoSnapshot(format!(" of {name}{date}{whole}")))?, name));
         }
         chosen.retain(|it| only.is_empty() || wanted.iter().any(|(best, name)| it.fit(name) == Some(*best)));
         if chosen.is_empty() { Err(BackupError::NoSnapshot(date.to_owned())) } else { Ok(chosen) }

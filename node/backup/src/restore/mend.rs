@@ -23,6 +23,8 @@ pub(super) struct MendOutcome {
     pub(super) has_mended: bool,
     /// What the current version still lacks. The empty path stands for all of it.
     pub(super) lost: BTreeSet<String>,
+    /// Whether it has all files, and still lacks their attributes, its two-way state or its list of chunks.
+    pub(super) lacks_records: bool,
 }
 
 struct OpenGap {
@@ -116,15 +118,13 @@ impl BackupRestore<'_> {
 
         let (gaps, batches) = self.find_gaps(version)?;
         batches.finish()?;
-        let mut lost = BTreeSet::from_iter(gaps.content.keys().map(|path| path.join("/")));
+        let lost = BTreeSet::from_iter(gaps.content.keys().map(|path| path.join("/")));
         if gaps.content.values().chain(gaps.second.values()).all(|gap| gap.nodes.is_empty()) {
             let version = version.clone();
             self.ask(|fs| async move { fs.mend_manifest(&version).await })?;
         }
-        if lost.is_empty() && !self.is_whole(version)? {
-            lost.insert(String::new());
-        }
-        Ok(MendOutcome { has_mended: lost.is_empty(), lost })
+        let lacks_records = lost.is_empty() && !self.is_whole(version)?;
+        Ok(MendOutcome { has_mended: lost.is_empty() && !lacks_records, lost, lacks_records })
     }
 
     fn fill_all(

@@ -140,6 +140,8 @@ fn gc_and_drain() {
     );
     golden(
         &DrainReport {
+            backups: Vec::new(),
+            lost: Vec::new(),
             folders: Vec::new(),
             unsaved: Vec::new(),
             awaited: Vec::new(),

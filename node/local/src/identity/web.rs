@@ -59,6 +59,9 @@ pub struct LockOutRecord {
     pub(crate) excluded: BTreeSet<String>,
     /// The labels of those whose notice no person has dismissed.
     pub(crate) unseen: Vec<String>,
+    /// Whether an earlier release has kept the token through a lock-out, and no person has seen to that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_old_token: bool,
 }
 
 impl DashboardAccess {
@@ -171,7 +174,8 @@ pub fn save(directory: &Path, served: Option<SocketAddr>, origins: Vec<String>) 
 pub fn replace_token(directory: &Path, running: &ReplacedAccess) -> Result<DashboardAccess> {
     let _held = lock(&UPDATE_LOCK);
     let before = load(directory)?.unwrap_or_else(DashboardAccess::generate);
-    let web = DashboardAccess { token: new_token(), salt: None, ..before };
+    let lock_outs = before.lock_outs.clone().map(|record| LockOutRecord { has_old_token: false, ..record });
+    let web = DashboardAccess { token: new_token(), salt: None, lock_outs, ..before };
     write(directory, &web)?;
     running.send_replace(Some(web.clone()));
     Ok(web)

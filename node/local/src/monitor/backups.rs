@@ -94,9 +94,11 @@ pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
     }
     others.sort_by_key(|(peer, ..)| node.services().catalogue.roster().is_given_up(peer));
     for (peer, name, backup) in others {
-        // Another machine has taken it over.
-        let is_replaced =
-            node.services().catalogue.roster().is_given_up(&peer) && lines.iter().any(|line| line.name == name);
+        let roster = node.services().catalogue.roster();
+        let last_seen = roster.lock().get(&peer).map_or(0, |entry| entry.last_seen);
+        // Another machine has taken it over. After a month, a backup of any name counts as that.
+        let is_old = roster.now().saturating_sub(last_seen) >= p2p_protocol::fresh::MEMBER_TTL.as_secs();
+        let is_replaced = roster.is_given_up(&peer) && lines.iter().any(|line| is_old || line.name == name);
         if !is_replaced {
             lines.push(backup.line(node, &peer, &name));
         }

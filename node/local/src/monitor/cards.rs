@@ -77,9 +77,10 @@ impl MachineCard {
     }
 
     fn summary(&self) -> CardSummary {
-        let has_dates = self.dates.as_ref().is_some_and(|dates| !dates.pins.is_empty() || !dates.backups.is_empty());
-        let has_duties = has_dates || !self.folders.is_empty() || !self.problems.is_empty();
-        CardSummary { stores: self.stores, has_duties, trash_seconds: self.trash_seconds }
+        let has_pins = self.dates.as_ref().is_some_and(|dates| !dates.pins.is_empty());
+        let has_backups = self.dates.as_ref().is_some_and(|dates| !dates.backups.is_empty());
+        let has_duties = has_pins || has_backups || !self.folders.is_empty() || !self.problems.is_empty();
+        CardSummary { stores: self.stores, has_duties, has_backups, trash_seconds: self.trash_seconds }
     }
 
     /// Fills in what an older program has left out, from the card before.

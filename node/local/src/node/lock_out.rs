@@ -46,12 +46,14 @@ fn excluded_ids(membership: &Membership) -> BTreeSet<String> {
 }
 
 /// Begins the record. Lock-outs from before an upgrade, or before this machine has joined, replace no token. Blocks.
-fn first_record(directory: &Path, membership: &Membership) -> Option<LockOutRecord> {
+fn first_record(directory: &Path, membership: &Membership, is_upgrade: bool) -> Option<LockOutRecord> {
     if !membership.is_private() || membership.lacks_rotations() {
         return None;
     }
     let network = membership.id().to_owned();
-    let record = LockOutRecord { network, excluded: excluded_ids(membership), unseen: Vec::new() };
+    let excluded = excluded_ids(membership);
+    let has_old_token = is_upgrade && !excluded.is_empty();
+    let record = LockOutRecord { network, excluded, unseen: Vec::new(), has_old_token };
     if let Err(error) = web::save_lock_outs(directory, record.clone()) {
         tracing::warn!(%error, "cannot save which machines are locked out");
     }
@@ -65,8 +67,10 @@ impl LockOutState {
         let membership = membership.clone();
         let record = spawn_blocking(move || {
             // A file that cannot be read is not written either, and no dashboard starts with it.
-            let saved = web::load(&directory).ok().flatten().and_then(|web| web.lock_outs);
-            saved.filter(|saved| saved.network == membership.id()).or_else(|| first_record(&directory, &membership))
+            let saved = web::load(&directory).ok().flatten().map(|web| web.lock_outs);
+            let is_upgrade = saved == Some(None);
+            let saved = saved.flatten().filter(|saved| saved.network == membership.id());
+            saved.or_else(|| first_record(&directory, &membership, is_upgrade))
         });
         Self { record: Mutex::new(record.await.ok().flatten()), ..Self::default() }
     }
@@ -96,7 +100,7 @@ impl LocalNode {
             return;
         }
         let Some(mut record) = lock(&state.record).clone() else {
-            let first = first_record(self.data_dir(), membership);
+            let first = first_record(self.data_dir(), membership, false);
             *lock(&state.record) = first;
             return;
         };
@@ -105,6 +109,7 @@ impl LocalNode {
                 record.unseen.push(self.services().locate.display_name(&peer));
             }
         }
+        record.has_old_token = false;
         let saved = web::end_token(self.data_dir(), self.replaced_access(), record.clone());
         // The old token may have asked for a code, which no list shows.
         self.logins().end_codes();
@@ -113,6 +118,12 @@ impl LocalNode {
             *lock(&state.record) = Some(record);
         }
         *lock(&state.failure) = saved.err().map(|why| why.to_string());
+    }
+
+    /// Returns whether a machine that was locked out before the upgrade may know the token.
+    pub(crate) fn has_old_token(&self) -> bool {
+        let is_replaced = self.replaced_access().borrow().is_some();
+        !is_replaced && lock(&self.inner.lock_outs.record).as_ref().is_some_and(|record| record.has_old_token)
     }
 
     /// Returns what a person is to know of the last lock-outs.

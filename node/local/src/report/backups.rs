@@ -125,6 +125,9 @@ pub struct BackupRunReport {
     pub lacking: Vec<String>,
     /// True if the target is a directory.
     pub is_disk: bool,
+    /// What the user should know beside that. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Output of `backup verify --json`.
@@ -138,6 +141,9 @@ pub struct BackupVerifyReport {
     pub bytes: u64,
     /// The random files that were restored, and are equal to the stored ones.
     pub compared_files: u64,
+    /// What the user should know beside that. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Output of `backup prune --json`.
@@ -181,6 +187,9 @@ pub struct BackupRestoreLine {
     /// True if the stored name still lacks the paths in `lacking`, or more if that is empty. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub still_lost: bool,
+    /// With `still_lost`, true if only attributes or the two-way state are lost. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_all_files: bool,
     /// The other name that has the backup's files, or those at the lost paths. Omitted if none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_as: Option<String>,

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::{NodeStatus, machines};
 use crate::{
     monitor::{DAY, take_census},
-    verdict::{Facts, OverruledVersion, limits::RosterFacts},
+    verdict::{Facts, NamedMachine, OverruledVersion, limits::RosterFacts, trash::AwaitedWriter},
 };
 
 impl NodeStatus<'_> {
@@ -26,6 +26,7 @@ impl NodeStatus<'_> {
         facts.devices = self.node.device_facts();
         facts.certificate = self.node.https().and_then(|https| https.fault());
         facts.roster = self.roster_facts();
+        facts.awaited_writers = self.awaited_writers();
         facts.lowered = self.services.catalogue.awaited_copy_settings();
         facts.lowered.retain(|name, asked| {
             self.services.fs.writable(name).versions().any(|version| version.is_content() && version.replicas > *asked)
@@ -70,11 +71,27 @@ impl NodeStatus<'_> {
             forgotten: forgotten.map(|note| self.services.locate.display_name(&note.machine)).collect(),
             is_drained: self.is_drained(),
             key_version: self.node.key_version(),
+            has_old_token: self.node.has_old_token(),
             watched,
             former_labels: departed.iter().map(|note| note.label.to_string()).collect(),
             just_left: recent.map(|note| self.services.locate.display_name(&note.machine)).collect(),
             outdated: outdated.iter().map(|peer| self.services.locate.display_name(peer)).collect(),
         }
+    }
+
+    fn awaited_writers(self) -> Vec<AwaitedWriter> {
+        let catalogue = &self.services.catalogue;
+        let connected = self.services.locate.connected();
+        let mut overdue = catalogue.overdue_trash();
+        overdue.retain(|peer, _| {
+            !connected.contains(peer) && !catalogue.is_excluded(peer) && catalogue.roster().departure(peer).is_none()
+        });
+        let mut writers = Vec::new();
+        for (peer, names) in overdue {
+            let machine = NamedMachine { label: self.services.locate.display_name(&peer), peer_id: peer.to_string() };
+            writers.push(AwaitedWriter { machine, names: names.into_iter().collect() });
+        }
+        writers
     }
 
     fn sides(self, name: &str) -> Vec<String> {

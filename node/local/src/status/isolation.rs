@@ -21,6 +21,12 @@ pub(super) fn isolation_reason(node: &LocalNode) -> Option<String> {
     if table.ever_connected || table.peers.values().any(|peer| peer.connected) {
         return None;
     }
+    let departed = node.departed();
+    let mut awaited = expected.remembered.clone();
+    awaited.retain(|peer| departed.iter().all(|note| note.machine != *peer));
+    if awaited.is_empty() && !expected.remembered.is_empty() && table.refused_by.is_none() {
+        return None;
+    }
     let check = format!(
         "check that a machine of the network runs and that {NO_NETWORK_BLOCK} blocks it, or give its address to \
          `p2p-node connect`"
@@ -36,8 +42,8 @@ pub(super) fn isolation_reason(node: &LocalNode) -> Option<String> {
         None if node.wrong_clock().borrow().is_some() => {
             "this machine's clock is wrong, which can make every connection fail".to_owned()
         }
-        None if !expected.remembered.is_empty() => {
-            let names = expected.remembered.iter().map(|peer| services.locate.display_name(peer));
+        None if !awaited.is_empty() => {
+            let names = awaited.iter().map(|peer| services.locate.display_name(peer));
             format!("no answer from {}; {check}", format_list(names))
         }
         None if table.foreign_peers > 0 && node.membership().is_private() => {

@@ -83,11 +83,7 @@ impl NodeStatus<'_> {
                 continue;
             }
             let name = machine.name();
-            if !machine.version.as_deref().is_some_and(replaces_its_token) {
-                warnings.push(format!(
-                    "{name} may be too old to replace its dashboard link and passwords: run `p2p-node web --new-token` there."
-                ));
-            }
+            warnings.extend(limits::old_release_warning(&machine));
             if !machine.connected {
                 warnings
                     .push(format!("{name} is away: its old link and passwords work until it meets another machine."));
@@ -95,11 +91,6 @@ impl NodeStatus<'_> {
         }
         warnings
     }
-}
-
-/// Returns whether this version of the program replaces its token after a lock-out.
-fn replaces_its_token(version: &str) -> bool {
-    Vec::from_iter(version.split('.').map_while(|number| number.parse::<u32>().ok()))[..] >= [0, 4][..]
 }
 
 /// Resolves ids and labels to peers. Naming this node is an error unless it `may_be_local`.
@@ -153,15 +144,4 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
 pub(super) fn with_labels(node: &LocalNode, peers: &BTreeSet<PeerId>) -> Vec<LabelledPeer> {
     let locate = &node.services().locate;
     peers.iter().map(|peer| LabelledPeer { peer_id: peer.to_string(), label: peer_label(locate, peer) }).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn machines_before_version_0_4_keep_their_token() {
-        let versions = ["", "0.3.9", "0.4.0-rc1", "0.10.0", "1.0.0"];
-        assert_eq!(versions.map(replaces_its_token), [false, false, true, true, true]);
-    }
 }

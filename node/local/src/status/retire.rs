@@ -1,8 +1,11 @@
 //! What a machine does before its disk is given up: `drain`, and the last save at its stop.
 
+use futures::TryStreamExt as _;
+use p2p_node_cluster::copies::holders::HolderFinder;
 use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncCommand, SyncedFolder};
+use p2p_node_fs::LossForecast;
 use p2p_node_util::progress::JobProgress;
-use p2p_protocol::{placement::EXTRA_CANDIDATES, roster::Departure};
+use p2p_protocol::{catalogue::Publication, placement::EXTRA_CANDIDATES, roster::Departure};
 use tokio::{sync::watch::Sender, time::Instant};
 
 use super::{NodeStatus, members::with_labels, sync_line};
@@ -35,6 +38,13 @@ impl NodeStatus<'_> {
                 report.unsaved = self.save_folders().await;
                 handed = repair.hand_over(progress).await?;
             }
+            if self.node.membership().is_private() {
+                self.hand_over_last_copies(&mut report, progress).await?;
+            }
+            report.unsaved.extend(self.stuck_writes());
+            let local = self.services.locate.local().to_string();
+            let backups = self.node.backups().list().into_iter().filter(|backup| backup.peer_id == local);
+            report.backups = backups.map(|backup| backup.name).collect();
             report.chunks = handed.chunks;
             report.bytes = handed.bytes;
             report.replicas =
@@ -49,6 +59,61 @@ impl NodeStatus<'_> {
         Ok(report)
     }
 
+    /// Sends what only a pin or the outbox has, and names what the other machines cannot read after that.
+    async fn hand_over_last_copies(self, report: &mut DrainReport, progress: &Sender<JobProgress>) -> Result<()> {
+        let fs = &self.services.fs;
+        let mut forecast = self.forecast_leaving(progress).await?;
+        if !forecast.endangered.is_empty() {
+            for version in &forecast.endangered {
+                match fs.hand_over(version).await {
+                    Ok(true) => {}
+                    Err(why) if !why.is_out_of_space() => tracing::debug!(%why, "cannot hand a version over"),
+                    _ => report.unsaved.push(format!("{}: no other machine takes it", fs.exact_reference(version))),
+                }
+            }
+            forecast = self.forecast_leaving(progress).await?;
+        }
+        // Otherwise they may be on the machines that are off.
+        if forecast.silent.is_empty() {
+            report.lost = forecast.lost_paths;
+        }
+        Ok(())
+    }
+
+    async fn forecast_leaving(self, progress: &Sender<JobProgress>) -> Result<LossForecast> {
+        let services = self.services;
+        let finder = HolderFinder::new(services.transfer.clone(), services.locate.clone());
+        Ok(services.fs.what_if([services.locate.local()].into(), finder, progress).await?)
+    }
+
+    fn stuck_writes(self) -> Vec<String> {
+        self.report().unpublished.stuck.iter().map(|(name, why)| format!("{name}: {why}")).collect()
+    }
+
+    /// Returns a line for each name that this machine has written since its drain, unless another machine has it.
+    async fn unsent_since_drain(self) -> Result<Vec<String>> {
+        let fs = &self.services.fs;
+        let drained = self.services.catalogue.roster().lock().note(&fs.local()).map_or(0, |note| note.time);
+        let mut currents = fs.names().await;
+        let mut unsent = self.stuck_writes();
+        if unsent.is_empty() && self.report().unpublished.writes > 0 {
+            unsent.push("the last writes through a drive, a mount or restic".to_owned());
+        }
+        while let Some(current) = currents.try_next().await? {
+            // The terms tell it also if the clock was set back.
+            let terms = current.terms();
+            let may_be_unsent =
+                terms.is_uncopied || terms.is_provisional || current.time_milliseconds / 1000 >= drained;
+            if current.publisher == fs.local()
+                && may_be_unsent
+                && !(self.is_confirmed(&current).await && fs.hand_over(&current).await.unwrap_or(false))
+            {
+                unsent.push(format!("{}: no other machine confirms it", fs.short_reference(&current)));
+            }
+        }
+        Ok(unsent)
+    }
+
     /// Saves the synced folders of an ephemeral or drained machine. Any other saves them after its next start.
     ///
     /// # Errors
@@ -57,8 +122,9 @@ impl NodeStatus<'_> {
         if !self.services.store.is_ephemeral() && !self.is_drained() {
             return Ok(());
         }
-        let unsaved = self.save_folders().await;
+        let mut unsaved = self.save_folders().await;
         if self.is_drained() {
+            unsaved.extend(self.unsent_since_drain().await?);
             tell_folders(self.node).await;
         }
         check_saved(&unsaved)
@@ -80,7 +146,14 @@ impl NodeStatus<'_> {
         unsaved
     }
 
-    async fn save_folder(self, mut folder: SyncedFolder) -> Result<(), String> {
+    async fn save_folder(self, folder: SyncedFolder) -> Result<(), String> {
+        let name = folder.name.clone();
+        self.scan_folder(folder).await?;
+        if self.is_known_elsewhere(&name).await { Ok(()) } else { Err(FolderSyncError::Offline.to_string()) }
+    }
+
+    /// Scans a synced folder, and says why if its version lacks a change after that.
+    pub(crate) async fn scan_folder(self, mut folder: SyncedFolder) -> Result<(), String> {
         // A worker that hangs would never answer.
         if !matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Stalled)) {
             let scan = self.node.folders().keep((&folder.path, folder.name), SyncCommand::default(), Sender::default());
@@ -93,7 +166,6 @@ impl NodeStatus<'_> {
             None if line.pending > 0 => Err(line.summary),
             // A change that is reported after a whole scan is one that the scan has seen, or a later one.
             None if !matches!(line.state, SyncState::InStep | SyncState::Saving) => Err(line.summary),
-            None if !self.is_known_elsewhere(&line.name).await => Err(FolderSyncError::Offline.to_string()),
             None => Ok(()),
         }
     }
@@ -104,9 +176,13 @@ impl NodeStatus<'_> {
         let shared = fs.writable(name);
         let own = shared.versions().filter(|version| version.publisher == fs.local());
         let Some(last) = own.max_by_key(|version| version.version) else { return true };
-        let mut peers = self.services.locate.ranked(&last.key().address(), 1 + EXTRA_CANDIDATES).await;
-        peers.retain(|peer| *peer != fs.local());
-        self.services.catch_up.confirm(last, peers, 1).await.copies > 0
+        self.is_confirmed(last).await
+    }
+
+    async fn is_confirmed(self, version: &Publication) -> bool {
+        let mut peers = self.services.locate.ranked(&version.key().address(), 1 + EXTRA_CANDIDATES).await;
+        peers.retain(|peer| *peer != self.services.fs.local());
+        self.services.catch_up.confirm(version, peers, 1).await.copies > 0
     }
 }
 
@@ -118,6 +194,8 @@ pub fn check_saved(unsaved: &[String]) -> Result<()> {
     if unsaved.is_empty() {
         return Ok(());
     }
-    Err(Error::failed(format!("Some changes may be only on this machine ({})", unsaved.join("; ")))
-        .hint("`p2p-node sync --resume DIR` tries again and says what is needed, and `--stop` gives them up"))
+    Err(Error::failed(format!("Some changes may be only on this machine ({})", unsaved.join("; "))).hint(
+        "keep this machine until another one with room is on. For a folder, `p2p-node sync --resume DIR` tries again \
+         and says what is needed, and `--stop` gives them up",
+    ))
 }

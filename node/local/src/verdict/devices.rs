@@ -13,6 +13,14 @@ pub(crate) struct DeviceFacts {
     pub(crate) shortage: Option<DeviceShortage>,
     /// One of its names that is in the trash.
     pub(crate) removed: Option<String>,
+    pub(crate) claimed: Option<ClaimedName>,
+}
+
+/// A name of a device that another writer has.
+pub(crate) struct ClaimedName {
+    pub(crate) name: String,
+    pub(crate) machine: String,
+    pub(crate) is_by_drive: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -22,10 +30,9 @@ pub(crate) enum DeviceShortage {
 }
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
-    let of_devices = facts
-        .devices
-        .iter()
-        .flat_map(|device| [silence(facts, &device.login), refusals(facts, device), removal(facts, device)]);
+    let of_devices = facts.devices.iter().flat_map(|device| {
+        [silence(facts, &device.login), refusals(facts, device), removal(facts, device), claim(facts, device)]
+    });
     of_devices.chain([certificate(facts)]).flatten().collect()
 }
 
@@ -68,6 +75,20 @@ fn removal(facts: &Facts, DeviceFacts { login, removed, .. }: &DeviceFacts) -> O
         .remedy(Remedy::when("If that was a mistake", [Act::run(facts.this(), "restore {}", &[name])]))
         .remedy(end_login(facts, login, "Once it has a new password for the folders that it needs"));
     Some(finding.alarm(Some(facts.this()), &format!("{}/name", login.id), Patience::RepairDelay))
+}
+
+fn claim(facts: &Facts, DeviceFacts { login, claimed, .. }: &DeviceFacts) -> Option<Finding> {
+    let ClaimedName { name, machine, is_by_drive } = claimed.as_ref()?;
+    let summary = format!("{} cannot send files to {name}, because only {machine} writes that", login.label);
+    let mut finding = Finding::new(FindingKind::DeviceRefused, Warning, summary)
+        .note("All machines and devices can write a two-way folder.");
+    if *is_by_drive {
+        let release = Act::run(facts.this(), "release {}", &[name]);
+        finding = finding.remedy(Remedy::when(format!("If the drive of {machine} is done with it"), [release]));
+    }
+    let finding =
+        finding.remedy(end_login(facts, login, "Once it has a new password, for another folder or --read-only"));
+    Some(finding.alarm(Some(facts.this()), &format!("{}/claim", login.id), Patience::Day))
 }
 
 fn certificate(facts: &Facts) -> Option<Finding> {

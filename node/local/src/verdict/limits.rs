@@ -3,19 +3,21 @@
 use p2p_protocol::{admission::MAX_ROTATIONS, roster::MAX_MACHINES};
 
 use super::{Facts, Finding, FindingKind, listed};
-use crate::report::SafetyLevel::Safe;
+use crate::report::{MachineReport, SafetyLevel::Safe};
 
 /// The last rotations, which must each lock a machine out.
 pub(crate) const RESERVED_ROTATIONS: usize = 8;
 const FIRST_WARNED_ROTATION: usize = 48;
 pub(crate) const NEW_NETWORK: &str = "a dead machine needs only `p2p-node network forget`. For a new network, pin \
     everything on one machine and run `p2p-node network create --keep-content` there, then \
-    `p2p-node network join CODE --keep-content` on the others";
+    `p2p-node network join CODE --keep-content=own` on the others";
 
 /// What the roster adds to the list of machines.
 #[derive(Default)]
 pub(crate) struct RosterFacts {
     pub(crate) key_version: usize,
+    /// Whether this machine's token is older than a lock-out.
+    pub(crate) has_old_token: bool,
     pub(crate) watched: usize,
     /// The labels of all machines that have left.
     pub(crate) former_labels: Vec<String>,
@@ -43,9 +45,30 @@ pub(crate) fn rotation_warning(key_version: usize) -> Option<String> {
     })
 }
 
+fn replaces_its_token(version: &str) -> bool {
+    Vec::from_iter(version.split('.').map_while(|number| number.parse::<u32>().ok()))[..] >= [0, 4][..]
+}
+
+/// Returns the advice for a machine whose release keeps its token through a lock-out.
+pub(crate) fn old_release_warning(machine: &MachineReport) -> Option<String> {
+    (!machine.version.as_deref().is_some_and(replaces_its_token)).then(|| {
+        let name = machine.name();
+        format!(
+            "{name} may be too old to replace its dashboard link and passwords: run `p2p-node web --new-token` there."
+        )
+    })
+}
+
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let RosterFacts { key_version, watched, just_left, outdated, .. } = &facts.roster;
     let mut remarks = Vec::from_iter(rotation_warning(*key_version));
+    if facts.roster.has_old_token {
+        remarks.push(format!(
+            "A machine that was locked out may know the dashboard link and the passwords of {}: run `p2p-node web \
+             --new-token` there, and then `p2p-node network rotate`",
+            facts.this().name()
+        ));
+    }
     if *watched >= MAX_MACHINES * 3 / 4 {
         remarks.push(format!("{watched} of at most {MAX_MACHINES} machines are watched: forget those that are gone"));
     }
@@ -59,4 +82,15 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         ));
     }
     remarks.into_iter().map(|summary| Finding::new(FindingKind::Roster, Safe, summary)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machines_before_version_0_4_keep_their_token() {
+        let versions = ["", "0.3.9", "0.4.0-rc1", "0.10.0", "1.0.0"];
+        assert_eq!(versions.map(replaces_its_token), [false, false, true, true, true]);
+    }
 }

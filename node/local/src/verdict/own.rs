@@ -8,6 +8,7 @@ use super::{
     Patience::{self, Brief, Endless, RepairDelay},
     Remedy, RunOn,
     copies::UNTIL_COPIED,
+    limits::old_release_warning,
     obstacles::make_room,
 };
 use crate::{
@@ -81,7 +82,9 @@ impl FaultList<'_> {
             let is_drained = self.facts.roster.is_drained;
             let verb = if is_drained { "has handed" } else { "is handing" };
             let summary = format!("{} {verb} its copies to the others", self.subject);
-            let finish = (!is_drained).then(|| Act::run(this, "drain", &[]));
+            // What was written since may be only here.
+            let is_done = is_drained && status.unpublished.writes == 0 && status.peers > 0;
+            let finish = (!is_done).then(|| Act::run(this, "drain", &[]));
             let draining = Finding::new(FindingKind::Draining, Warning, summary)
                 .remedy(Remedy::new(finish.into_iter().chain([Act::SwitchOff(this.into())])))
                 .remedy(Remedy::when("To go on using it", [Act::run(this, "drain --cancel", &[])]));
@@ -186,6 +189,15 @@ impl FaultList<'_> {
         }
     }
 
+    /// Returns another machine that syncs a folder under the name that this one-way folder has lost.
+    fn rival_of(&self, folder: &SyncLine) -> Option<&MachineReport> {
+        if folder.two_way || folder.state != SyncState::Apart {
+            return None;
+        }
+        let mut others = self.facts.status.machines.iter().filter(|machine| !machine.this);
+        others.find(|machine| machine.folders.iter().any(|other| other.name == folder.name))
+    }
+
     /// Returns a finding with the kind and the remedies for what holds a folder up.
     fn unsaved_folder(&self, folder: &SyncLine, summary: String) -> Finding {
         let Self { facts, this, .. } = *self;
@@ -197,6 +209,13 @@ impl FaultList<'_> {
                 asks = asks.remedy(Act::Connect(this.into()));
             } else if folder.state == SyncState::DeletionsWait && folder.two_way {
                 asks = asks.remedy(Remedy::when("To get the files back", [run("sync {} --undo")]));
+            } else if let Some(rival) = self.rival_of(folder) {
+                // A confirmation would only pass the question to that machine.
+                let condition = format!("If {} is to keep the name for its own folder", rival.name());
+                asks = asks.remedy(Remedy::when(condition, [run("sync {} --stop")]));
+                asks = asks.note(
+                    "Only one one-way folder can have a name. Sync the other with --name, or both with --two-way.",
+                );
             }
             // To start over is a first sync, which refuses to merge without --yes.
             let confirm =
@@ -320,6 +339,10 @@ impl FaultList<'_> {
                 let replaced = Finding::new(FindingKind::TokenReplaced, Warning, &notice.message).note(
                     "`p2p-node web` prints the link, with --password the drive's, and with --logins all devices.",
                 );
+                // The dashboard is logged out before its user can read the answer of the lock-out.
+                let others =
+                    self.status.machines.iter().filter(|other| !other.this && other.state != MachineState::Excluded);
+                let replaced = others.filter_map(old_release_warning).fold(replaced, Finding::note);
                 self.raise(replaced.remedy(dismiss), &format!("token/{}", notice.name), Brief);
                 continue;
             }

@@ -97,10 +97,11 @@ pub(super) fn ran(report: &BackupRunReport) -> Vec<String> {
 }
 
 pub(super) fn verified(
-    BackupVerifyReport { name, snapshots, bytes, compared_files }: &BackupVerifyReport,
+    BackupVerifyReport { name, snapshots, bytes, compared_files, warnings }: &BackupVerifyReport,
 ) -> Vec<String> {
+    let state = if warnings.is_empty() { "is whole" } else { "is whole but for its missing snapshots" };
     vec![format!(
-        "The backup {name} is whole: {} and {} read, {} compared with the stored ones.",
+        "The backup {name} {state}: {} and {} read, {} compared with the stored ones.",
         counted(*snapshots, "snapshot"),
         human_size(*bytes),
         counted(*compared_files, "file")
@@ -138,7 +139,12 @@ pub(super) fn removed(BackupAccess { name, target, password, .. }: &BackupAccess
 pub(super) fn restored(line: &BackupRestoreLine) -> Vec<String> {
     let mut lines = vec![restoral(line)];
     lines.extend(line.lacking.iter().take(MAX_PATHS).map(|path| format!("  {path}")));
-    if line.still_lost {
+    if line.has_all_files {
+        let name = p2p_node_platform::shell::quote(line.name.as_ref());
+        lines.push(format!(
+            "  If no machine syncs it any more: `p2p-node get {name} DIR`, `p2p-node rm {name}`, and sync or add DIR anew."
+        ));
+    } else if line.still_lost {
         lines.push(match &line.restored_as {
             Some(other) => format!("  What the backup has as of {} is in \"{other}\".", local_time::format(&line.time)),
             None => "  This backup cannot give any of it.".to_owned(),
@@ -162,6 +168,9 @@ fn restoral(line: &BackupRestoreLine) -> String {
     }
     if line.mended {
         return format!("{name} ({size}) is mended, and whole again.");
+    }
+    if line.has_all_files {
+        return format!("{name} ({size}) has all its files, but has lost its record of their changes or owners.");
     }
     if line.still_lost {
         let ending = if lacking.is_empty() { "." } else { ". These stay lost:" };

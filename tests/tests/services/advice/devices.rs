@@ -106,3 +106,14 @@ async fn files_are_read_every_minute_and_taken_when_they_match() {
     let finding = user(&mut home, NAS).by_hand(finish).within(8 * MOMENT).cure(FindingKind::CertificateUnfit).await;
     assert!(finding.report.summary.contains("does not match") && https.names("new.example"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn device_whose_folder_another_drive_has_claimed_is_reported() {
+    let mut home = with_docs(2).await;
+    let (_, app) = home.on(NAS).new_device(&["docs"], false);
+    home.on(DESK).http(Login::Drive, "PUT /dav/docs/note", "note").await.expect("it is saved");
+    home.wait_for_file("docs/note", "note").await;
+    assert_eq!(send(&home.on(NAS), &app, "docs/photo", 10).await, 403);
+    user(&mut home, NAS).choosing("is done with it").cure(FindingKind::DeviceRefused).await;
+    assert_eq!(send(&home.on(NAS), &app, "docs/photo", 10).await, 200);
+}

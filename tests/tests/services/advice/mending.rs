@@ -204,3 +204,22 @@ async fn generated_password_restores_as_it_is_copied_from_paper() {
     home.write(NAS, "paper", &added["password"].as_str().expect("it is generated").to_uppercase().replace('-', " "));
     assert!(try_run(&mut home, NAS, "backup restore ~/usb --password-file ~/paper").await.unwrap().contains("docs"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_folder_that_has_lost_only_its_state_is_not_replaced_by_an_older_one() {
+    let mut home = with_one_copy().await;
+    home.restart_with(NAS, |settings| settings.label = p2p_protocol::Label::new("in-the-state")).await;
+    run(&mut home, NAS, "sync ~/films --two-way").await;
+    add_backup(&mut home, NAS).await;
+    home.write(NAS, "films/new", "after the backup");
+    for line in ["backup rm usb", "sync ~/films", "sync ~/films --stop"] {
+        run(&mut home, NAS, line).await;
+    }
+    home.machines.store(NAS).damage(b"in-the-state");
+    let line = restore(&home, NAS).await.remove(0);
+    assert!(line.has_all_files && !line.complete && line.restored_as.is_none(), "{line:?}");
+    for line in ["get films ~/again", "rm films", "sync ~/again --two-way --name films", "verify films"] {
+        run(&mut home, NAS, line).await;
+    }
+    home.wait_for_file("films/new", "after the backup").await;
+}

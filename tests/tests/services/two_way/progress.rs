@@ -313,3 +313,36 @@ async fn a_half_written_file_waits_also_if_it_is_renamed_at_once_or_over_another
         folder.until_stored("short", "1234").await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_outgrows_the_store_keeps_its_saved_version_in_a_renamed_directory() {
+    for two_way in [true, false] {
+        let folder = EitherFolder::begin(cramped().await, two_way, "put a 0; put d/e/film old").await;
+        // No round runs between these two, since the test does not yield.
+        folder.write_film("d/e/film", 24);
+        folder.home.sh(DESK, "mv d moved");
+        until_watched("the rename is saved", async || folder.stored("d/e/film").await.is_none()).await;
+        assert_eq!(folder.stored("moved/e/film").await.as_deref(), Some("old"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_sync_says_so_while_a_file_is_only_in_the_outbox() {
+    for two_way in [true, false] {
+        let mut home = cramped().await;
+        home.restart_with(DESK, |settings| {
+            settings.role = p2p_node::settings::MachineRole::Light;
+            settings.capacity_bytes = Some(256 * MIB);
+        })
+        .await;
+        let mut folder = EitherFolder::begin(home, two_way, "put a 0").await;
+        folder.write_film("film", 24);
+        for _ in 0..2 {
+            let line = folder.command(json!({})).await;
+            assert!(line.short.is_some() || line.lacks_room, "{line:?}");
+        }
+        set_capacity(&mut folder.home, NAS, 64 * MIB).await;
+        until("it is handed over", async || folder.command(json!({})).await.short.is_none()).await;
+        assert_eq!(folder.stored_size("film").await, Some(24 * MIB));
+    }
+}

@@ -14,7 +14,7 @@ use futures::{StreamExt as _, stream};
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::{boxed, progress::JobProgress};
 use p2p_protocol::{
-    Key, Multihash, PeerId,
+    ChunkRef, Key, Multihash, PeerId,
     replication::{KeyRange, ReferenceRow, ScannedRow},
 };
 use tokio::{
@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::{RepairError, RepairService};
-use crate::copies::references::RowPage;
+use crate::copies::{references::RowPage, transfer::OfferReply};
 
 /// The record that marks this node as draining.
 const DRAINING: RecordTable<()> =
@@ -37,6 +37,8 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(8);
 const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of peers queried concurrently.
 const MAX_CONCURRENT_QUERIES: usize = 8;
+/// Chunks that peers read back at once.
+const MAX_CONCURRENT_READS: usize = 32;
 
 /// Summary of the copies that peers hold of this node's chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -232,7 +234,25 @@ impl RepairService {
             });
             Some((scanned.key, copies?))
         };
-        rows.iter().filter_map(copies).collect()
+        let mut confirmed: BTreeMap<Key, u8> = rows.iter().filter_map(copies).collect();
+        let mut last_copies = Vec::new();
+        for ScannedRow { key, row, .. } in rows.iter().filter(|scanned| confirmed.get(&scanned.key) == Some(&1)) {
+            let holder = members[key].iter().find(|peer| has.contains(&(*key, **peer)));
+            last_copies.extend(holder.map(|holder| (*holder, row.entry)));
+        }
+        for key in self.unreadable_of(last_copies).await {
+            confirmed.remove(&key);
+        }
+        confirmed
+    }
+
+    /// Has each holder read its copy, which an offer does. One that finds it damaged fetches it again.
+    async fn unreadable_of(&self, copies: Vec<(PeerId, ChunkRef)>) -> Vec<Key> {
+        let reads = stream::iter(copies).map(|(holder, entry)| async move {
+            let reply = self.deps.transfer.offer(holder, entry.cid, entry.length).await;
+            (!matches!(reply, Ok(OfferReply::Kept))).then(|| entry.key())
+        });
+        reads.buffer_unordered(MAX_CONCURRENT_READS).flat_map(stream::iter).collect().await
     }
 }
 
@@ -262,7 +282,7 @@ fn confirmed_copies(
 #[cfg(test)]
 mod tests {
     use p2p_protocol::{
-        ChunkRef, Cid, Codec,
+        Cid, Codec,
         replication::{LocalTime, Referrer},
     };
 

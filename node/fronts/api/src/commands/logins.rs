@@ -63,6 +63,11 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
         if fs.named(&name).offered().len() > 1 {
             warnings.push(format!("Several unrelated folders are called {name}, and the login sees all of them."));
         }
+        if !typed.read_only
+            && let Some((_, machine)) = fs.claim_against_drive(&name)
+        {
+            warnings.push(format!("The login cannot change {name} while only {machine} writes that."));
+        }
         only.push(name);
     }
     Ok((LoginScope { only, ..typed }, warnings))
@@ -136,7 +141,9 @@ impl ApiCommand for NewPasswordRequest {
             let origin = match node.origin_for_others(&web) {
                 Some(origin) => origin,
                 None => {
-                    warnings.push("Only this machine reaches the drive until Phone access is on.".to_owned());
+                    let is_on = web.address.is_some_and(|address| address.ip().is_unspecified());
+                    let until = if is_on { "it has an address on a local network" } else { "Phone access is on" };
+                    warnings.push(format!("Only this machine reaches the drive until {until}."));
                     node.origin_at(web::local_address(web.address.ok_or_else(not_served)?))
                 }
             };

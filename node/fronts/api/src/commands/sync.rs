@@ -156,14 +156,20 @@ async fn keep(
     let mut line = SyncLine { unmatched, ..sync_line(fs, folder, usize::MAX) };
     line.notes.extend(notes);
     line.warnings.extend(warnings);
+    // An earlier round may have left files in the outbox.
+    if line.state == SyncState::InStep && fs.is_only_in_outbox(&line.name).await {
+        line.short =
+            Some(format!("Some files of {} are on no other machine yet; `p2p-node status` says why", line.name));
+    }
     let Some(mut receipt) = receipt else { return Ok(line) };
     // The folder's state says that in its own words.
     receipt.remarks.retain(|remark| !matches!(remark, VersionRemark::Yields(_)));
     let changed = receipt::plain(fs, &receipt);
     line.warnings.extend(changed.warnings);
     // Machines of a two-way folder are often off, and repair makes their copies.
-    line.short =
-        changed.short.filter(|_| !line.two_way || receipt.report.as_ref().is_some_and(|report| report.min < 2));
+    if !line.two_way || receipt.report.as_ref().is_some_and(|report| report.min < 2) {
+        line.short = changed.short.or(line.short);
+    }
     if fs.named(&line.name).offered().iter().any(|other| !other.includes(&receipt.publication)) {
         let own = fs.machine_in_reference(&receipt.publication.publisher);
         line.warnings

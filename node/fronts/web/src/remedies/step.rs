@@ -11,11 +11,12 @@ use p2p_node_api::{
         logins::LoginEndRequest,
         network::{ForgetMachinesRequest, NewIdentityRequest, RotateRequest},
         pin::UnpinRequest,
+        release::ReleaseRequest,
         restore::RestoreRequest,
         rm::RmRequest,
         space::ForgetRequest,
         status::{DismissRequest, SetAsideRequest},
-        sync::SyncStartRequest,
+        sync::{SyncStartRequest, SyncStopRequest},
         verify::{DrillRequest, VerifyRequest},
         web::CertificateRequest,
     },
@@ -90,6 +91,10 @@ impl RemedyStep {
                 let request = SyncStartRequest { paused: Some(false), ..folder()? };
                 Self::new(format!("Sync {name} now"), request).only(credentials_for("/api/v1/folder-pause"))
             }
+            "sync {} --stop" => {
+                let request = SyncStopRequest { path: folder()?.path, typed: None };
+                Self::new(format!("Stop syncing {name}"), request).only(OWNERS)
+            }
             // A login that may answer a folder's question with yes may answer it with no.
             "sync {} --undo" => {
                 let request = SyncStartRequest { undo: true, ..folder()? };
@@ -104,7 +109,11 @@ impl RemedyStep {
             // A backup must outlast a stolen token.
             "backup prune {}" => Self::new(format!("Prune {name}"), BackupPruneRequest { name, dry_run: false })
                 .only(&[Credential::LocalToken]),
-            "web --end-login {}" => Self::new("End its login", LoginEndRequest { id: name }).only(OWNERS),
+            "release {}" => Self::new(format!("Release {name}"), ReleaseRequest { reference }),
+            "web --end-login {}" => {
+                let label = node.logins().list().into_iter().find(|login| login.id == name)?.label;
+                Self::new(format!("End the login of {label}"), LoginEndRequest { id: name }).only(OWNERS)
+            }
             "web --new-certificate" => Self::new("Make a new certificate", CertificateRequest { replace: true })
                 .only(credentials_for("/api/v1/setting")),
             _ => return None,
