@@ -230,3 +230,23 @@ async fn machine_without_capacity_makes_a_name_offline_and_at_once() {
     home.wait_for_file("new/text", "text").await;
     until("the empty name has its copies", async || home.stat(NAS, "empty").await.1 == 2).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn open_database_takes_no_log_after_another_machine_has_changed_it() {
+    for log in ["docs/app.db-wal", "docs/app.db-journal"] {
+        let home = Household::found(2).await;
+        home.write(NAS, "docs/app.db", &lines(1024));
+        sync_both_ways(&home, false).await;
+        let mounted = Mounted::on(&home.on(DESK)).await;
+        let database = mounted.open("docs/app.db", OpenMode::Write).await.unwrap();
+        home.write(NAS, "docs/app.db", &lines(2048));
+        sync_both_ways(&home, false).await;
+        home.wait_for_file("docs/app.db", &lines(2048)).await;
+        let file = mounted.open(log, OpenMode::Write).await.unwrap();
+        let fault = mounted.tree.write(file, 0, "pages".into()).await.unwrap_err();
+        assert!(fault.explanation().unwrap().contains("app.db was changed elsewhere"), "{fault:?}");
+        mounted.tree.close_file(database, true).await.unwrap();
+        mounted.open("docs/app.db", OpenMode::Write).await.unwrap();
+        mounted.tree.write(file, 0, "pages".into()).await.unwrap();
+    }
+}

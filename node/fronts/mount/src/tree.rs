@@ -3,6 +3,7 @@
 //! [`entries`] finds and changes entries, [`files`] reads and writes them, and [`listings`] lists them. Each call takes
 //! [`turns`] with those that change its [`paths`].
 
+mod databases;
 mod entries;
 mod files;
 mod listings;

@@ -168,6 +168,12 @@ impl MountedTree {
     /// Removes an empty directory, or else a file or link. An open file stays readable and writable.
     #[boxed]
     pub async fn remove(&self, parent: InodeId, name: &str, is_directory: bool) -> Result<()> {
+        let known = self.state().inodes.child(parent, name);
+        if let Some(id) = known
+            && name.ends_with("-wal")
+        {
+            self.check_database(id).await?;
+        }
         let _turn = self.turn_alone(&[Entry(parent, name)]).await;
         self.state().check_no_new_files(parent, name)?;
         let id = self.state().inodes.child(parent, name).ok_or(MountFaultKind::Stale)?;

@@ -60,6 +60,7 @@ pub(super) struct RefusedOpen {
 pub(super) struct MountedFile {
     handles: usize,
     writers: usize,
+    was_written: bool,
     pub(super) opened: FileTime,
     unsaved_since: Option<Instant>,
     status: DriveStatus,
@@ -73,6 +74,7 @@ impl MountedFile {
         Self {
             handles: 0,
             writers: 0,
+            was_written: false,
             opened: file_time_now(),
             unsaved_since: content.is_none().then(Instant::now),
             status,
@@ -94,7 +96,16 @@ impl MountedFile {
         self.seen.is_none()
     }
 
+    pub(super) fn has_writers(&self) -> bool {
+        self.writers > 0
+    }
+
+    pub(super) fn was_written(&self) -> bool {
+        self.was_written
+    }
+
     fn edit(&mut self) -> &mut FilePatch {
+        self.was_written = true;
         self.unsaved_since.get_or_insert_with(Instant::now);
         self.status.modified = file_time_now();
         &mut self.patch
@@ -213,6 +224,10 @@ impl MountedTree {
     #[boxed]
     pub async fn write(&self, id: InodeId, offset: u64, bytes: Bytes) -> Result<()> {
         check_size(offset.saturating_add(bytes.len() as u64))?;
+        // Once for each save.
+        if self.state().file(id).map(|file| !file.was_written || !file.is_unsaved())? {
+            self.check_database(id).await?;
+        }
         let _turn = self.turn_alone(&[Inode(id)]).await;
         if self.state().is_over_budget(id) {
             let draft = self.state().file(id)?.draft();
