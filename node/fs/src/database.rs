@@ -13,14 +13,14 @@ mod references;
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::{
     ingest::DATABASE_MAGIC,
-    scanner::{self, is_log_header},
+    scanner::{self, is_database_size, is_log_header},
 };
 use p2p_node_util::boxed;
 use p2p_protocol::{Cid, catalogue::ContentKind, dag::ChildLink, two_way::DatabaseLog};
 
 pub(crate) use self::{arrivals::DatabaseArrivals, edits::keep_databases_whole};
 use crate::{
-    Fs, Result, View,
+    Fs, FsEntry, Result, View,
     tree::{DraftNodes, TreePath},
 };
 
@@ -97,6 +97,25 @@ impl View {
         let files = Vec::from_iter([database.cid].into_iter().chain(logs.iter().map(|(_, link)| link.cid)));
         let is_database = self.fs().are_database(&self.fs().nodes(self.tree()), &files).await?;
         Ok(if is_database { DatabaseLogs(logs) } else { DatabaseLogs::default() })
+    }
+
+    /// Gives those `entries` of the directory `above` that are databases their logs, as far as these can be read.
+    #[boxed]
+    pub async fn note_logs(&self, above: &[String], entries: &mut [FsEntry]) {
+        for entry in entries {
+            if entry.kind != ContentKind::File || entry.content.size == 0 || !is_database_size(entry.content.size) {
+                continue;
+            }
+            let path = [above, std::slice::from_ref(&entry.name)].concat();
+            let logs = Vec::from_iter(self.logs_of(&path).await.unwrap_or_default().beside(&path));
+            for (path, _) in logs {
+                if let Ok(Some(log)) = self.lookup(&path).await
+                    && log.content.size > 0
+                {
+                    entry.log = Some(log.content.cid);
+                }
+            }
+        }
     }
 
     /// Returns the link at `path`, unless that is known to be no file.

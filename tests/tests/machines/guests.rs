@@ -15,7 +15,7 @@ use crate::{NODE, trial_with};
 
 pub fn trials() -> Vec<Trial> {
     let trial = |name: &str, test: fn()| {
-        trial_with(name, &["nextcloudcmd", "rclone", "rsync"], move || {
+        trial_with(name, &["nextcloudcmd", "rclone", "rsync", "sqlite3"], move || {
             test();
             Ok(())
         })
@@ -209,7 +209,23 @@ fn database() {
     bench.sync();
     assert_eq!(bench.home.text("cat docs/travel-journal"), "Lisbon");
     assert!(!bench.home.text("ls docs").contains("notes"));
-    bench.home.shell("test -s guest/docs/notes.db-wal");
+    bench.home.shell("test -s guest/docs/notes.db-wal; rm guest/docs/notes.db-wal");
+
+    let write_in_log = "sqlite3 docs/a.db '.dbconfig no_ckpt_on_close on' \"insert into t values ('owner')\"";
+    bench.home.shell("sqlite3 docs/a.db 'pragma journal_mode=wal; create table t(x)'; touch -d 2020-01-01 docs/a.db");
+    bench.converge();
+    bench.home.shell(&format!("{write_in_log}; sqlite3 guest/docs/a.db \"insert into t values ('guest')\""));
+    bench.home.shell("touch -d 2021-01-01 guest/docs/a.db");
+    bench.wait_until_stored();
+    bench.sync();
+    let rows = "for file in *.db; do sqlite3 \"$file\" 'select * from t'; done | sort | xargs";
+    assert_eq!(bench.home.shell(&format!("cp -r guest/docs seen; cd seen; {rows}")), "guest owner");
+
+    let source = format!("--webdav-url {}/dav/ --webdav-bearer-token {} :webdav:docs", bench.server, bench.password);
+    bench
+        .home
+        .shell(&format!("rclone move --transfers 1 --order-by name --check-first --include 'a.db*' {source} moved"));
+    assert_eq!(bench.home.shell(&format!("cd moved; {rows}")), "owner");
 }
 
 fn rclone() {

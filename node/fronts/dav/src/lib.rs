@@ -125,6 +125,7 @@ async fn dated_entry(view: &View, inside: &[String]) -> HttpResult<Option<FsEntr
     let mut found = view.lookup(inside).await?;
     if let Some((_, above)) = inside.split_last() {
         view.date(above, found.as_mut_slice(), false).await;
+        view.note_logs(above, found.as_mut_slice()).await;
     }
     Ok(found)
 }
@@ -134,9 +135,14 @@ fn not_found(path: &[String]) -> HttpFailure {
 }
 
 /// Returns the entity tag of a file. It depends on the bytes alone, so that new properties break no conditional write.
+/// A database's covers its log, which a write replaces too.
 fn entity_tag(entry: &FsEntry) -> Option<String> {
-    let cid = if entry.content.size == 0 { "empty".to_owned() } else { entry.content.cid.to_string() };
-    // Some clients have little space for a condition. These characters hold over 120 bits of the hash.
+    let cid = match entry.log {
+        _ if entry.content.size == 0 => "empty".to_owned(),
+        Some(log) => blake3::hash(format!("{} {log}", entry.content.cid).as_bytes()).to_string(),
+        None => entry.content.cid.to_string(),
+    };
+    // Some clients have little space for a condition. These characters hold over 100 bits of the hash.
     (entry.kind == ContentKind::File).then(|| format!("\"{}\"", &cid[cid.len().saturating_sub(26)..]))
 }
 
@@ -171,13 +177,12 @@ impl DavCall {
         if matches!(method, "PROPPATCH" | "PUT" | "MKCOL" | "DELETE" | "MOVE" | "LOCK") {
             self.check_may_change(&self.path).await?;
         }
-        let is_rclone = self.header("user-agent").is_some_and(|agent| agent.starts_with("rclone"));
         match method {
-            "PUT" if is_rclone => {
+            "PUT" if self.is_rclone() => {
                 let upload = self.failed_uploads.watch(&self.path);
                 self.put().await.inspect(|_| upload.succeed())
             }
-            "DELETE" if is_rclone && self.failed_uploads.take(&self.path) => Err(failure(
+            "DELETE" if self.is_rclone() && self.failed_uploads.take(&self.path) => Err(failure(
                 StatusCode::CONFLICT,
                 "the failed upload has left nothing behind; to delete the file, ask again",
             )),
@@ -225,6 +230,10 @@ impl DavCall {
 
     fn header(&self, name: &str) -> Option<&str> {
         header_text(&self.request.headers, name)
+    }
+
+    fn is_rclone(&self) -> bool {
+        self.header("user-agent").is_some_and(|agent| agent.starts_with("rclone"))
     }
 
     fn number(&self, header: &str) -> Option<u64> {

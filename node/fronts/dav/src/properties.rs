@@ -297,6 +297,7 @@ impl DavCall {
             let view = self.fs().view(name).await?;
             members = view.list(inside).await?;
             view.date(inside, &mut members, true).await;
+            view.note_logs(inside, &mut members).await;
         }
         let above = self.path.clone();
         let members = members.into_iter().filter(|member| member.kind != ContentKind::Symlink);

@@ -208,6 +208,13 @@ impl DavCall {
         self.check_validators(Some(&entry))?;
         self.locks.check(&self.path, true, &tokens)?;
         self.check_visible(&self.path, &entry).await?;
+        // `rclone move` deletes each file when it has that one. Its next pass finds the log gone.
+        if entry.log.is_some() && self.is_rclone() {
+            return Err(failure(StatusCode::CONFLICT, "this database has a log, which must be moved or deleted first"));
+        }
+        if self.is_log_of_sync_client().await? {
+            return created_or_replaced(true);
+        }
         if inside.is_empty() {
             self.fs().remove(self.fs().published(name).await?.head, false).await?;
         } else {
@@ -220,6 +227,16 @@ impl DavCall {
         }
         self.locks.forget(&self.path);
         created_or_replaced(true)
+    }
+
+    /// Returns whether a sync client names a log that has rows. That goes with the upload of its database, and no sooner.
+    async fn is_log_of_sync_client(&self) -> HttpResult<bool> {
+        match database_of(&self.path) {
+            Some(database) if self.nextcloud.is_some() && !self.is_rclone() => {
+                Ok(self.entry(&database).await?.is_some_and(|database| database.log.is_some()))
+            }
+            _ => Ok(false),
+        }
     }
 
     /// Answers a request to delete what is not there, or to move it `to` another path. A log has gone with its

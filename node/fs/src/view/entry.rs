@@ -44,6 +44,8 @@ pub struct FsEntry {
     pub target: Option<Bytes>,
     /// The size of the first part of a file whose root has several.
     pub first_part_bytes: Option<u64>,
+    /// The content of a database's log, unless that is empty. Only [`View::note_logs`] sets it.
+    pub log: Option<p2p_protocol::Cid>,
     source: FetchJob,
 }
 
@@ -165,7 +167,7 @@ impl FsEntry {
             }
         }
         let modified = annotation.metadata.mtime.map_or(published, |(seconds, _)| seconds);
-        Ok(FsEntry { name, kind, link, content, annotation, modified, target, first_part_bytes, source })
+        Ok(FsEntry { name, kind, link, content, annotation, modified, target, first_part_bytes, log: None, source })
     }
 }
 

@@ -135,6 +135,7 @@ impl NextcloudState {
         if with_members && own.kind == ContentKind::Directory {
             entries = view.list(inside).await?;
             view.date(inside, &mut entries, true).await;
+            view.note_logs(inside, &mut entries).await;
             entries.retain(is_shown);
         }
         if inside.is_empty() {
