@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// Directories that are remembered although no scan finds them. One may come back with its disk, or out of the trash.
 const MAX_MISSING: usize = 1024;
+/// Stands for a `.stignore` that cannot be used, since what it was meant to hide is unknown.
+pub(super) const UNREADABLE_SYNCTHING: &str = "*";
 
 /// Why patterns hold that the folder no longer has. An entry that several holds hide counts for the first cause.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -21,7 +23,7 @@ pub enum HoldCause {
     Arrived,
     /// Their file has vanished from the disk, or is being written anew.
     Vanished,
-    /// git has replaced their file.
+    /// Their file was replaced in a git work tree.
     CheckedOut,
     /// A directory on their path has another name.
     Moved,
@@ -52,6 +54,9 @@ struct RememberedDirectory {
     /// The text of its pattern file.
     #[serde(skip_serializing_if = "Option::is_none")]
     own: Option<String>,
+    /// A number that changes when that file is replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file: Option<u64>,
     /// See [`ListedDirectory::inherited`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     inherited: Vec<String>,
@@ -111,6 +116,7 @@ pub(super) struct ListedDirectory<'a> {
     pub(super) identity: u64,
     pub(super) path: &'a [String],
     pub(super) own: Option<String>,
+    pub(super) file: Option<u64>,
     /// For each list above that names paths through it, a pattern file that would do the same inside it.
     pub(super) inherited: Vec<String>,
     /// The text of `.stignore`, if this is the top of a folder that obeys one.
@@ -153,28 +159,28 @@ impl ActiveMemory {
     }
 
     /// Notes a directory, and returns the patterns that are held in it. `change_cause` says why a new text of its pattern
-    /// file is no edit, if it is none.
+    /// file is no edit, if it is none. It is told whether that may be another file.
     pub(super) fn note(
         &mut self,
         listed: ListedDirectory<'_>,
-        change_cause: impl Fn() -> Option<HoldCause>,
+        change_cause: impl Fn(bool) -> Option<HoldCause>,
     ) -> Vec<HeldPatterns> {
-        let ListedDirectory { identity, path, own, inherited, syncthing } = listed;
+        let ListedDirectory { identity, path, own, file, inherited, syncthing } = listed;
         let directories = &self.memory.directories;
         let known = directories.get(&identity);
         // One that had this path stays as it is, because the scan may still come to its new place.
         let old = known.or_else(|| directories.get(self.by_path.get(path)?)).cloned().unwrap_or_default();
-        let mut new = RememberedDirectory { path: path.to_vec(), own, inherited, held: old.held, missed: None };
+        let mut new = RememberedDirectory { path: path.to_vec(), own, file, inherited, held: old.held, missed: None };
         match old.own {
             Some(text) if new.own.is_none() => new.hold(text, HoldCause::Vanished),
             Some(text) if new.own.as_ref() != Some(&text) => {
-                if let Some(cause) = change_cause() {
+                if let Some(cause) = change_cause(file.is_none() || file != old.file) {
                     new.hold(text, cause);
                 }
             }
             None if self.has_scanned && new.own.as_ref().is_some_and(|text| text.contains('!')) => {
                 // A version without patterns keeps a new `!` from overriding the files above.
-                if let Some(cause) = change_cause() {
+                if let Some(cause) = change_cause(true) {
                     new.hold("\n".to_owned(), cause);
                 }
             }
@@ -195,7 +201,9 @@ impl ActiveMemory {
             // Only the user's answer ends it. A new text may be that of another machine, and so only adds to the old.
             let now = syncthing.or_else(|| Some(before.clone()).filter(|text| !text.is_empty()));
             if now.as_ref() != Some(&before) {
-                new.hold(before, HoldCause::Syncthing);
+                if before != UNREADABLE_SYNCTHING {
+                    new.hold(before, HoldCause::Syncthing);
+                }
                 self.memory.syncthing = now;
                 has_changed = true;
             }
@@ -286,7 +294,7 @@ mod tests {
         let path = [name.to_owned()];
         let inherited = inherited.iter().map(|&text| text.to_owned()).collect();
         let listed = ListedDirectory { identity, path: &path, inherited, ..ListedDirectory::default() };
-        memory.note(listed, || None).into_iter().map(|hold| hold.text).collect()
+        memory.note(listed, |_| None).into_iter().map(|hold| hold.text).collect()
     }
 
     #[test]

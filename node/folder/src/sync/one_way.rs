@@ -31,6 +31,7 @@ use self::round::RoundOrder;
 use super::{
     FolderCondition, FolderSyncError, Result, RoundReport, SyncCommand, SyncDecision, WithheldEntries,
     changes::ChangedPaths,
+    renames::ReportedRenames,
     schedule::{RoundPace, VERSION_INTERVAL, WorkLeft},
     worker::{FolderWorker, RoundCause, RoundEnd, SyncDirection},
 };
@@ -53,6 +54,8 @@ pub(super) struct OneWayRounds {
     /// What the last whole walk found that only held patterns leave out.
     withheld: Option<WithheldEntries>,
     must_walk_again: bool,
+    /// Those that no version has yet. What cannot be read takes its saved version along.
+    renames: ReportedRenames,
 }
 
 impl SyncDirection for OneWayRounds {

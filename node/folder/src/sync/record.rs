@@ -105,10 +105,13 @@ impl SyncRecord {
         for table in [&ONE_WAY, &TWO_WAY] {
             table.get(store, &record.key_in(table))?;
         }
-        record.options.exclude = match STOPPED.get(store, &record.key_in(&STOPPED))? {
-            Some(patterns) => patterns,
-            None => STOPPED.get(store, &record.stopped_name_key())?.unwrap_or_default(),
-        };
+        // Either may be the later one.
+        let by_name = STOPPED.get(store, &record.stopped_name_key())?.unwrap_or_default();
+        record.options.exclude = STOPPED.get(store, &record.key_in(&STOPPED))?.unwrap_or_default();
+        if by_name != record.movable_patterns() {
+            record.options.exclude.retain(|pattern| !by_name.contains(pattern));
+            record.options.exclude.extend(by_name);
+        }
         record.options.preserve = true;
         Ok(record)
     }

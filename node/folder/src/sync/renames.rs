@@ -21,7 +21,7 @@ const MAX_PATHS: usize = 4;
 
 /// The old paths by the new ones, as far as the watches have told since a round last looked. They show the files that
 /// were changed and renamed before any round saw them wait.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub(super) struct ReportedRenames(HashMap<TreePath, TreePath>);
 
 impl ReportedRenames {
@@ -30,6 +30,15 @@ impl ReportedRenames {
         if self.0.len() < MAX_FILES {
             self.0.insert(to.to_vec(), first);
         }
+    }
+
+    pub(super) fn extend(&mut self, later: &Self) {
+        later.0.iter().for_each(|(to, from)| self.add(from, to));
+    }
+
+    /// Returns where an entry was before it or a directory above it was renamed.
+    pub(super) fn former_path(&self, path: &[String]) -> Option<TreePath> {
+        (1..=path.len()).rev().find_map(|end| Some([self.0.get(&path[..end])?, &path[end..]].concat()))
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -11,6 +11,7 @@ use std::{
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_cluster::names::catalogue::LiveChange;
 use p2p_node_fs::{Receipt, tree::TreePath};
+use p2p_node_platform::{self as platform, FileId};
 use p2p_node_util::{lock, plain_text::composed, progress::JobProgress};
 use tokio::{
     sync::{broadcast, oneshot, watch},
@@ -24,6 +25,7 @@ use super::{
     intake::FileIntake,
     interrupt::{RequestQueue, RoundInterrupter},
     loss_watch::LossSigns,
+    one_way::patterns::PatternMemoryFile,
     plan::DeletionGuard,
     record::SyncRecord,
     save_watch::{RoundAccount, SaveWatch},
@@ -33,6 +35,8 @@ use super::{
 
 /// How often a folder whose path is a symbolic link is checked for another target, which raises no event.
 const LINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The same for any other folder, whose parent may be renamed or replaced.
+const PLACE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A command's wish for a whole scan.
 #[derive(Debug)]
@@ -116,6 +120,8 @@ pub(super) struct FolderWorker<D> {
     pub(super) view: watch::Sender<WorkerView>,
     pub(super) inbox: Arc<ChangeInbox>,
     pub(super) watcher: Arc<FolderWatcher>,
+    /// The directory that the path led to at the last look.
+    place: Option<FileId>,
     versions: broadcast::Receiver<LiveChange>,
     pub(super) schedule: RoundSchedule,
     /// What the next round looks at again.
@@ -157,6 +163,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         let inbox = Arc::<ChangeInbox>::default();
         Self {
             watcher: Arc::new(FolderWatcher::new(&record.path(), inbox.clone())),
+            place: None,
             versions: deps.catalogue.subscribe_live(),
             schedule: RoundSchedule::new(D::PACE, first_scan),
             revisit: ChangedPaths::default(),
@@ -177,6 +184,9 @@ impl<D: SyncDirection> FolderWorker<D> {
 
     async fn run(mut self, requests: &mut RequestQueue) {
         lock(&self.save_watch).begin_work();
+        if self.record.is_paused {
+            self.learn_patterns().await;
+        }
         self.deps.locate.discovered().await;
         self.deps.catalogue.caught_up().await;
         let mut peers = self.deps.locate.changes();
@@ -185,6 +195,7 @@ impl<D: SyncDirection> FolderWorker<D> {
             // A new folder has no options until its command arrives.
             let is_active = self.record.is_saved() && !self.record.is_paused;
             let is_linked = self.watcher.root != self.record.path();
+            let check_interval = if is_linked { LINK_CHECK_INTERVAL } else { PLACE_CHECK_INTERVAL };
             tokio::select! {
                 biased;
                 request = requests.next() => self.serve(request, requests).await,
@@ -198,11 +209,21 @@ impl<D: SyncDirection> FolderWorker<D> {
                     }
                 }
                 Ok(()) = peers.changed(), if self.schedule.has_retry() => self.schedule.hasten_retry(Instant::now()),
-                () = sleep(LINK_CHECK_INTERVAL), if is_active && is_linked => {
+                () = sleep(check_interval), if is_active => {
                     lock(&self.save_watch).begin_work();
                     self.follow_link().await;
                 }
             }
+        }
+    }
+
+    /// Fills the memory of a folder that was paused by release 0.3, which kept none.
+    async fn learn_patterns(&self) {
+        let file = PatternMemoryFile::of(&self.deps, &self.record);
+        let record = self.record.clone();
+        let learning = tokio::task::spawn_blocking(move || file.learn(&record.path(), &record.options.exclude));
+        if let Ok(Err(error)) = learning.await {
+            tracing::debug!(%error, "cannot note the patterns of a paused folder");
         }
     }
 
@@ -260,9 +281,13 @@ impl<D: SyncDirection> FolderWorker<D> {
 
     /// Watches the folder that the path leads to now, if that is another.
     async fn follow_link(&mut self) {
-        if let Ok(target) = super::resolve_links(&self.record.path()).await
-            && target != self.watcher.root
-        {
+        let path = self.record.path();
+        let look = move || Some((platform::canonicalize(&path).ok()?, platform::status(&path).ok()?.id));
+        let (target, place) = tokio::task::spawn_blocking(look).await.ok().flatten().unzip();
+        let target = target.unwrap_or_else(|| self.watcher.root.clone());
+        let is_replaced = self.place.is_some() && place != self.place;
+        self.place = place;
+        if is_replaced || target != self.watcher.root {
             self.watcher = Arc::new(FolderWatcher::new(&target, self.inbox.clone()));
             self.inbox.report([Vec::new()]);
         }

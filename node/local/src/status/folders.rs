@@ -40,7 +40,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
                 }
                 HoldCause::Vanished => ("a .p2pignore has vanished, and no longer leaves out", "put it back"),
                 HoldCause::CheckedOut => {
-                    ("git has changed a .p2pignore, which no longer leaves out", "add the pattern again")
+                    ("git or an editor has replaced a .p2pignore, which no longer leaves out", "add the pattern again")
                 }
                 HoldCause::Moved => {
                     ("a folder was renamed, so that its pattern no longer leaves out", "exclude the new path")

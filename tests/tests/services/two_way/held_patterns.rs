@@ -5,6 +5,7 @@ use std::{fs::File, io::Write as _};
 use p2p_node::report::{SyncLine, SyncState};
 use serde_json::{Value, json};
 
+use super::progress::until_watched;
 use crate::household::{DESK, Household, NAS, PI};
 
 /// The desk's folder `docs`, synced one way or both ways.
@@ -88,18 +89,20 @@ async fn a_checkout_ends_no_pattern_and_an_edit_does() {
     for is_two_way in [false, true] {
         let (folder, _) = DeskFolder::begin(is_two_way, &setup, &[".git"]).await;
         let line = folder.change(&format!("{git} checkout -q old")).await;
-        assert!(line.summary.starts_with("git has changed") && !folder.has_leaked().await, "{line:?}");
+        assert!(line.summary.starts_with("git or an editor") && !folder.has_leaked().await, "{line:?}");
         assert_eq!(folder.change(&format!("{git} checkout -q new")).await.state, SyncState::InStep);
         for way in [
             "git checkout -q old -- .".to_owned(),
             format!("git checkout -q old; {git} commit -q --allow-empty -m more"),
+            "git restore --source old .".to_owned(),
+            "git diff new old | git apply".to_owned(),
             "git checkout -q nested".to_owned(),
         ] {
             let line = folder.change(&way).await;
             assert!(line.confirm.is_some() && !folder.has_leaked().await, "{way}: {line:?}");
             assert_eq!(folder.change("git checkout -qf new").await.state, SyncState::InStep, "{way}");
         }
-        let line = folder.change("sleep 0.1; put .p2pignore none").await;
+        let line = folder.change(&format!("put .p2pignore none; {git} commit -qam three")).await;
         assert!(line.state == SyncState::InStep && folder.has_leaked().await, "{line:?}");
     }
 }
@@ -109,7 +112,7 @@ async fn a_private_file_that_git_does_not_ignore_gets_a_warning() {
     for is_two_way in [false, true] {
         let setup = "git init -q app; put app/.gitignore out/; put app/out/key 1; put app/etc/key 1; put key 1";
         let (folder, line) = DeskFolder::begin(is_two_way, setup, &["key"]).await;
-        assert!(line.warnings.concat().contains("app/etc/key is left out, but `git stash -u`"), "{line:?}");
+        assert!(line.warnings.concat().contains("app/etc/key is left out, but git would stash"), "{line:?}");
         let line = folder.change("put app/.git/info/exclude etc/key").await;
         assert!(!line.warnings.concat().contains("stash"), "{line:?}");
     }
@@ -136,6 +139,13 @@ async fn a_moved_folder_keeps_its_given_patterns() {
         folder.home.sh(DESK, "rm -rf .p2p-sync; mv ../docs ../moved");
         folder.restart().await;
         folder.sync(json!({ "path": folder.home.machines.home(DESK, "moved"), "name": "docs", "yes": true })).await;
+        assert_eq!(folder.home.stored_docs().await, "k=0");
+
+        let moved = folder.home.machines.home(DESK, "moved");
+        folder.sync(json!({ "path": moved, "options": { "exclude": ["key", "tax", "diary"] } })).await;
+        folder.home.on(DESK).library.folders().stop(&moved).await.unwrap();
+        folder.home.sh(DESK, "mv ../moved/* .; put diary secret");
+        folder.sync(json!({ "yes": true })).await;
         assert_eq!(folder.home.stored_docs().await, "k=0");
     }
 }
@@ -261,4 +271,52 @@ async fn the_answer_about_a_vanished_file_leaves_stignore_alone() {
         assert!(folder.confirm().await.summary.contains("leaves out diary:"));
         assert_eq!(folder.home.stored_docs().await, ".stignore=diary key=1");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_versions_of_syncthing_stay_out_and_a_mended_stignore_hides_no_more_than_it_says() {
+    for is_two_way in [false, true] {
+        let setup = "put .stignore '#include .more'; put .stversions/key~1 secret; put key secret; put k 0";
+        let (folder, _) = DeskFolder::begin(is_two_way, setup, &[".stignore", ".more"]).await;
+        folder.change("put .more key").await;
+        assert_eq!(folder.home.stored_docs().await, "k=0");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_folder_that_was_paused_without_a_memory_learns_its_patterns() {
+    for is_two_way in [false, true] {
+        let setup = "put .p2pignore private/tax; put private/tax secret; put private/k 0";
+        let (mut folder, _) = DeskFolder::begin(is_two_way, setup, &[]).await;
+        folder.sync(json!({ "paused": true })).await;
+        folder.home.sh(DESK, "rm -rf .p2p-sync/settings; rm -r ../../data/left-out");
+        folder.restart().await;
+        assert!(folder.change("mv private mine").await.confirm.is_some() && !folder.has_leaked().await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_to_a_replaced_file_stays_here_once_that_is_excluded() {
+    let home = Household::two_way("put k 0; put chat 1").await;
+    let mut file = File::options().append(true).open(home.docs(PI).join("chat")).unwrap();
+    home.change(DESK, "put chat 22").await;
+    home.sync(PI).await;
+    home.sync_with(PI, json!({ "options": { "exclude": ["chat"] } })).await.unwrap();
+    file.write_all(b"secret").unwrap();
+    drop(file);
+    for _ in 0..2 {
+        home.sync(PI).await;
+    }
+    assert_eq!(home.stored_docs().await, "chat=22 k=0");
+    assert_eq!(home.sh(PI, "cat chat.~*~"), "1\nsecret");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unreadable_directory_keeps_its_saved_files_when_its_parent_is_renamed() {
+    let (folder, _) = DeskFolder::begin(false, "put k 0; put old/k 0; put old/bad/photo 1", &[]).await;
+    folder.home.sh(DESK, "truncate -s 2M old/bad/.p2pignore");
+    assert_eq!(folder.sync(json!({})).await.skipped.len(), 1);
+    folder.home.sh(DESK, "mv old new");
+    until_watched("it is renamed", async || !folder.home.stored_docs().await.contains("old/")).await;
+    assert_eq!(folder.home.stored_docs().await, "k=0 new/bad/photo=1 new/k=0");
 }

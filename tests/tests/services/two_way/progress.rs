@@ -19,7 +19,7 @@ use crate::{
 const MIB: u64 = 1 << 20;
 
 /// Lets the watcher's thread, which reports in real time, keep up with the paused clock.
-async fn until_watched(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+pub(super) async fn until_watched(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     std::thread::sleep(Duration::from_millis(300));
     until(what, async || {
         std::thread::sleep(Duration::from_millis(5));
@@ -344,5 +344,35 @@ async fn each_sync_says_so_while_a_file_is_only_in_the_outbox() {
         set_capacity(&mut folder.home, NAS, 64 * MIB).await;
         until("it is handed over", async || folder.command(json!({})).await.short.is_none()).await;
         assert_eq!(folder.stored_size("film").await, Some(24 * MIB));
+    }
+}
+
+#[test]
+fn sync_says_so_if_no_other_machine_was_on_since_the_last_save() {
+    crate::advice::with_date(async |_| {
+        for two_way in [true, false] {
+            let mut folder = EitherFolder::begin(Household::found(2).await, two_way, "put a 0").await;
+            folder.home.machines.kill(NAS).await;
+            sleep(Duration::from_secs(120)).await;
+            assert_eq!(folder.command(json!({})).await.short, None);
+            folder.home.sh(DESK, "put thesis 1");
+            for _ in 0..2 {
+                assert!(folder.command(json!({})).await.short.is_some());
+            }
+        }
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_folder_is_watched_again_after_its_parent_was_replaced() {
+    for two_way in [true, false] {
+        let folder = EitherFolder::begin(Household::found(2).await, two_way, "put a 0").await;
+        sleep(Duration::from_secs(60)).await;
+        // Reading the folder raises no event.
+        folder
+            .home
+            .sh(DESK, "cd ../..; mv home old; cp -a old home; put home/docs/a 11; touch -d 2020-01-01 home/docs/a");
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(folder.stored("a").await.as_deref(), Some("11"));
     }
 }

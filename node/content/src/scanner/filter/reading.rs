@@ -14,8 +14,8 @@ use p2p_node_util::lock;
 use super::{DirectoryRules, FilterQuery, FilterRules, FolderFilter, OtherPatterns};
 use crate::scanner::{
     DirectoryListing, HoldCause, PATTERN_FILE, PatternList, PatternMemory, SYNCTHING_FILE, WithheldPaths,
-    checkout::is_checked_out,
-    memory::{ActiveMemory, HeldPatterns, ListedDirectory},
+    checkout::{is_in_work_tree, pattern_file_identity},
+    memory::{ActiveMemory, HeldPatterns, ListedDirectory, UNREADABLE_SYNCTHING},
     patterns::{slips::find_slips, syncthing},
     search::{SearchStep, search},
     work_trees::{GitRules, WorkTrees},
@@ -114,10 +114,9 @@ impl FolderFilter {
         let mut syncthing = None;
         let obeys_syncthing = lock(&self.0).memory.as_ref().is_some_and(|memory| memory.syncthing().is_some());
         if path.is_empty() && obeys_syncthing && listing.has(SYNCTHING_FILE) {
-            // What a file that cannot be used was meant to hide is unknown.
             syncthing = Some(syncthing::read_text(top).unwrap_or_else(|why| {
                 warnings.push(format!("{SYNCTHING_FILE} leaves everything out until it can be read: {why}"));
-                "*\n".to_owned()
+                UNREADABLE_SYNCTHING.to_owned()
             }));
         }
         let is_synced = lock(&self.0).memory.is_some();
@@ -177,8 +176,13 @@ impl FolderFilter {
         }
         listed.identity = identity_of(directory)?;
         let text = listed.own.clone();
-        let change_cause = || {
-            let checked_out = is_checked_out(place).then_some(HoldCause::CheckedOut);
+        if text.is_some() {
+            // A file that is replaced just now must not lend its number to the old text.
+            let file = pattern_file_identity(place);
+            listed.file = if PatternList::read_text(directory).ok() == text { file } else { None };
+        }
+        let change_cause = |is_replaced: bool| {
+            let checked_out = (is_replaced && is_in_work_tree(place)).then_some(HoldCause::CheckedOut);
             checked_out.or_else(|| is_half_written(directory, place, text.as_deref()).then_some(HoldCause::Vanished))
         };
         Ok(self.with_memory(|memory| memory.note(listed, change_cause)))
@@ -200,6 +204,24 @@ impl FolderFilter {
     /// Makes it the filter of a synced folder, whose patterns end only on purpose.
     pub fn set_memory(&self, memory: PatternMemory) {
         lock(&self.0).memory = Some(ActiveMemory::new(memory));
+    }
+
+    /// Returns what a scan would remember of the folder at `top` with these `given` patterns. Blocks.
+    pub fn learn(top: &Path, given: &[String]) -> PatternMemory {
+        let filter = Self::default();
+        filter.set_given(given, top);
+        filter.set_memory(PatternMemory::default());
+        let read = |path: &[String]| {
+            let directory = Dir::open(&top.join(path.join("/")))?;
+            filter.read_directory(&directory, path, &DirectoryListing::read(&directory)?, top, Vec::new())
+        };
+        if read(&[]).is_ok() {
+            search(top, &[], |path, is_directory| {
+                let is_read = is_directory && !filter.hides(path) && read(path).is_ok();
+                if is_read { SearchStep::Enter } else { SearchStep::Pass }
+            });
+        }
+        filter.take_changed_memory().unwrap_or_default()
     }
 
     /// Returns the memory if it has changed since the last call. The caller saves it.
@@ -261,10 +283,13 @@ impl FolderFilter {
         }
         warnings.extend(rules.read.open_to_git.values().take(MAX_WARNINGS).map(|entry| {
             format!(
-                "{entry} is left out, but `git stash -u` or `git add` would copy it into its repository, which is \
+                "{entry} is left out, but git would stash or commit it into its repository, which is \
                  synced; put it into .gitignore or .git/info/exclude too"
             )
         }));
+        if rules.read.open_to_git.len() > MAX_WARNINGS {
+            warnings.push("further repositories have such entries too".to_owned());
+        }
         warnings
     }
 

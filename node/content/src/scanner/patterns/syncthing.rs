@@ -17,6 +17,8 @@ use crate::scanner::search::{SearchStep, search};
 
 /// Name of Syncthing's pattern file, which counts only at the top of a folder.
 pub const SYNCTHING_FILE: &str = ".stignore";
+/// Syncthing never sends these, which may have the content of files that it ignores.
+const OWN_FILES: &str = "/.stversions\n.syncthing.*.tmp\n~syncthing~*.tmp";
 /// Syncthing ignores case on these systems, whatever a line says.
 const FOLDS_CASE: bool = cfg!(any(windows, target_os = "macos"));
 
@@ -89,7 +91,8 @@ fn across_slashes(part: &str) -> String {
 impl PatternList {
     /// Reads the result of [`read_text`] for the folder at `top`. Blocks.
     pub(in crate::scanner) fn of_syncthing(text: &str, top: &Path) -> Self {
-        let mut list = Self::new(text.lines().rev().map(PatternLine::of_syncthing).collect());
+        let own_files = if text.is_empty() { "" } else { OWN_FILES };
+        let mut list = Self::new(own_files.lines().chain(text.lines()).rev().map(PatternLine::of_syncthing).collect());
         // A `!` also takes a file out of an ignored directory, which a scan enters only if it is not left out itself.
         if list.lines.iter().skip_while(|line| line.is_negated).any(|line| line.is_negated) {
             let holders = list.holders_of_included(top);

@@ -1,8 +1,11 @@
 //! Saves a one-way folder's memory of its patterns, in the data directory: nothing is written into such a folder.
 
-use std::{fs, io, mem, path::PathBuf};
+use std::{
+    fs, io, mem,
+    path::{Path, PathBuf},
+};
 
-use p2p_node_content::scanner::{PatternMemory, SYNCTHING_FILE};
+use p2p_node_content::scanner::{FolderFilter, PatternMemory, SYNCTHING_FILE};
 use p2p_node_fs::Receipt;
 use p2p_node_store::{LocalStateFile, RecordPurpose, Store, StoredFormats};
 
@@ -42,6 +45,11 @@ impl PatternMemoryFile {
             }
         }
         Ok(PatternMemory::default())
+    }
+
+    /// Reads the patterns of the folder at `top`, unless some are remembered.
+    pub(in crate::sync) fn learn(&self, top: &Path, given: &[String]) -> io::Result<()> {
+        if self.load()?.is_empty() { self.save(&FolderFilter::learn(top, given)) } else { Ok(()) }
     }
 
     pub(in crate::sync) fn save(&self, memory: &PatternMemory) -> io::Result<()> {

@@ -23,6 +23,7 @@ use p2p_protocol::{
 };
 
 use super::guide::RoundGuide;
+use crate::sync::renames::ReportedRenames;
 
 /// Looks up links in the previous version. Their sizes and kinds are not set, because directories store neither.
 pub(super) struct PreviousLinks {
@@ -69,12 +70,17 @@ fn uncrowded(view: &Mutex<View>, open: impl FnOnce(EditableTree) -> Option<View>
 pub(super) struct PreviousOfWalk {
     pub(super) links: PreviousLinks,
     pub(super) guide: Arc<RoundGuide>,
+    pub(super) renames: ReportedRenames,
 }
 
 impl PreviousOfWalk {
-    /// Returns where the file at `path` was saved, if it was renamed while its change waited.
+    /// Returns where the file at `path` was saved, if it was renamed and is not read now.
     async fn former_path(&self, path: TreePath) -> Result<Option<TreePath>, FsError> {
-        let Some(former) = lock(&self.guide.found).former_paths.get(&path).cloned() else { return Ok(None) };
+        let mut former = lock(&self.guide.found).former_paths.get(&path).cloned().unwrap_or_default();
+        former.extend(self.renames.former_path(&path));
+        if former.is_empty() {
+            return Ok(None);
+        }
         for path in std::iter::once(path).chain(former) {
             if self.links.link(&path).await?.is_some() {
                 return Ok(Some(path));

@@ -283,6 +283,9 @@ impl FolderWorker<OneWayRounds> {
                 self.inbox.report(found.later.paths().cloned());
             }
         } else {
+            if found.later.is_empty() {
+                self.direction.renames = Default::default();
+            }
             lock(&self.intake).succeed(!found.later.is_empty());
             watch.keep_unsaved(|path| found.unsaved.contains(path) || self.busy.has(path));
         }
@@ -324,11 +327,12 @@ impl FolderWorker<OneWayRounds> {
     }
 
     /// Tells the tracker of the files of the `previous` version that the watches have seen renamed.
-    async fn track_renames(&self, previous: &EditableTree) -> std::io::Result<()> {
+    async fn track_renames(&mut self, previous: &EditableTree) -> std::io::Result<()> {
         let reported = std::mem::take(&mut *lock(&self.inbox.renames));
         if reported.is_empty() {
             return Ok(());
         }
+        self.direction.renames.extend(&reported);
         let top = self.watcher.root.clone();
         // The mark is the time at which the last round began. Disks round their times.
         let since = Duration::from_millis(self.record.base_sequence).saturating_sub(Duration::from_secs(2));
@@ -381,9 +385,11 @@ impl FolderWorker<OneWayRounds> {
             found: Default::default(),
         });
         let links: Arc<dyn PreviousVersion> = match previous {
-            Some(previous) => {
-                Arc::new(PreviousOfWalk { links: PreviousLinks::new(&self.deps.fs, previous), guide: guide.clone() })
-            }
+            Some(previous) => Arc::new(PreviousOfWalk {
+                links: PreviousLinks::new(&self.deps.fs, previous),
+                guide: guide.clone(),
+                renames: self.direction.renames.clone(),
+            }),
             None => Arc::new(NoPreviousVersion),
         };
         let (key, preserve, wanted) = (transaction.key(), transaction.preserves(), transaction.replicas());

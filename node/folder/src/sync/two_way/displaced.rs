@@ -4,8 +4,15 @@ use std::{io, time::Duration};
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_platform::OpenFiles;
+use p2p_protocol::two_way::StateKind;
 
-use super::{OpenFolder, disk::remove_all, entry::DiskEntry, record::RecordChange, swap::displaced_name};
+use super::{
+    OpenFolder, child_path,
+    disk::remove_all,
+    entry::DiskEntry,
+    record::{RecordChange, TOP},
+    swap::displaced_name,
+};
 
 /// How long a displaced file stays at least, since a program may have been in the middle of opening it; and how long
 /// where the system cannot tell whether it is open.
@@ -46,6 +53,24 @@ impl OpenFolder {
         changed
     }
 
+    /// Keeps a changed file from being sent if its path is excluded by now. It goes back as `NAME.~SLOT~`, an editor's
+    /// backup, which is left out with `NAME`.
+    fn withhold(&self, slot: u64, entry: &DiskEntry) -> io::Result<DisplacedFate> {
+        let file = &self.record.displaced[&slot];
+        let key = file.heads.first().map_or(Some(TOP), |head| self.record.by_id().get(&head.id).copied());
+        let above = key.map(|key| self.record.path(key)).unwrap_or_default();
+        if !self.filter.hides(&child_path(&above, &file.name)) {
+            return Ok(DisplacedFate::Changed);
+        }
+        if entry.kind != StateKind::File || entry.companions().next().is_some() {
+            return Ok(DisplacedFate::Stays);
+        }
+        let directory = self.open(key.unwrap_or(TOP))?;
+        self.disk.private.move_new(&displaced_name(slot), &directory, &format!("{}.~{slot}~", file.name))?;
+        directory.sync()?;
+        Ok(DisplacedFate::Removed)
+    }
+
     fn examine(&mut self, slot: u64, blind_stay: Duration, open_files: &OpenFiles) -> io::Result<DisplacedFate> {
         let private = &self.disk.private;
         let name = displaced_name(slot);
@@ -57,7 +82,7 @@ impl OpenFolder {
         let stamp = entry.settled_stamp(&self.disk);
         let must_read = is_final || stamp.is_none() || stamp != file.note.stamp;
         if must_read && !entry.has_digest(private, &name, file.note.digest)? {
-            return Ok(DisplacedFate::Changed);
+            return self.withhold(slot, &entry);
         }
         file.note.stamp = stamp;
         if !is_final {

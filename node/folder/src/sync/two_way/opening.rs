@@ -78,7 +78,7 @@ impl TwoWayWorker {
                 watcher = FolderWatcher::new(&p2p_node_platform::canonicalize(&path)?, inbox).into();
             }
             settings.set_options(&options, &path);
-            if record.is_new() && (was_one_way || settings.now.remembered.is_empty()) {
+            if record.is_new() && was_one_way || must_scan && settings.now.remembered.is_empty() {
                 settings.now.remembered = copy.load()?;
             }
             if record.is_new() && !is_resumed && !was_one_way {

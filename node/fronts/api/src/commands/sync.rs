@@ -156,8 +156,8 @@ async fn keep(
     let mut line = SyncLine { unmatched, ..sync_line(fs, folder, usize::MAX) };
     line.notes.extend(notes);
     line.warnings.extend(warnings);
-    // An earlier round may have left files in the outbox.
-    if line.state == SyncState::InStep && fs.is_only_in_outbox(&line.name).await {
+    // An earlier round may have reached no other machine.
+    if line.state == SyncState::InStep && fs.is_only_here(&line.name).await {
         line.short =
             Some(format!("Some files of {} are on no other machine yet; `p2p-node status` says why", line.name));
     }
