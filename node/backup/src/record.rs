@@ -83,6 +83,12 @@ pub(crate) struct BackupLedger {
     pub(crate) unrestored: Vec<String>,
     /// By folder, the name under which `--only` has chosen it. Thinning may remove the last snapshot with that name.
     pub(crate) chosen: BTreeMap<String, String>,
+    /// What those folders were called at the last run.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) chosen_names: BTreeSet<String>,
+    /// Whether the target lacks snapshots that this machine has not removed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_snapshots: bool,
     /// The files that the next run reads again, and replaces if need be.
     pub(crate) suspects: BTreeSet<RepositoryFile>,
     /// The files that a repair has replaced, and not deleted yet. No job sees them.

@@ -40,7 +40,7 @@ use crate::{
     packs::survey,
     selection::{BackupSelection, SelectedVersion},
     session::{IndexedRepository, RepositorySession},
-    snapshot::{STATE_DIRECTORY, SnapshotList, SnapshotTags, TAKEN_TAG, VersionSnapshot},
+    snapshot::{STATE_DIRECTORY, SnapshotList, SnapshotTags, TAKEN_TAG, VersionSnapshot, with_tree},
     storage::RepositoryPart,
 };
 
@@ -389,11 +389,11 @@ impl BackupRun<'_> {
             hostname: self.job.fs().machine_name(&self.job.fs().local()),
             tags: encoded,
             description: if lacking.is_empty() { None } else { serde_json::to_string(lacking).ok() },
-            tree: made.tree,
             paths: made.paths,
             summary: made.summary,
             ..SnapshotFile::default()
         };
+        let snapshot = with_tree(snapshot, made.tree);
         let id = self.session.save(RepositoryPart::Snapshots, &snapshot)?;
         self.snapshots.add(id, snapshot);
         self.outcome.snapshots += 1;

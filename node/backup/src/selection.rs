@@ -88,10 +88,13 @@ impl BackupSelection {
         let mut unknown = only.clone();
         let mut selection = Self { removed, ..Self::default() };
         let mut chosen = job.ledger().chosen;
+        let stored_paths = BTreeSet::from_iter(stored.iter().map(|selected| selected.path.clone()));
         for mut selected in stored {
             let earlier = snapshots.of_folder(&selected.folder);
             let names = selected.traits.origin.iter().map(|(name, _)| name).chain(chosen.get(&selected.folder));
-            let chosen_as = names.chain(earlier.iter().map(|it| &it.path)).find(|name| only.contains(*name)).cloned();
+            // A name that another folder has now means that one.
+            let former = earlier.iter().map(|it| &it.path).filter(|path| !stored_paths.contains(*path));
+            let chosen_as = names.chain(former).find(|name| only.contains(*name)).cloned();
             if earlier.is_empty() {
                 selected.folder = first_folder_at(&network, &selected.path);
                 while snapshots.folders.contains_key(&selected.folder) {
@@ -112,13 +115,22 @@ impl BackupSelection {
                 _ => selection.versions.push(selected),
             }
         }
-        // It may have been moved into a folder that `--only` leaves out.
+        // Its namesake may have been restored from it, or it may lie in a folder that `--only` leaves out.
         selection.removed.retain(|folder| {
             let mut names = snapshots.of_folder(folder).iter().map(|it| &it.path).chain(chosen.get(folder));
-            !names.any(|name| unknown.contains(name))
+            !names.any(|name| unknown.contains(name) || stored_paths.contains(name))
         });
-        if chosen != job.ledger().chosen {
-            job.note(|ledger| ledger.chosen = chosen);
+        let mut chosen_names = BTreeSet::new();
+        if !only.is_empty() {
+            chosen_names.extend(selection.versions.iter().filter_map(|selected| selected.version.name.clone()));
+            chosen_names.extend(unknown.iter().chain(&selection.unrestored).cloned());
+        }
+        let ledger = job.ledger();
+        if chosen != ledger.chosen || chosen_names != ledger.chosen_names {
+            job.note(|ledger| {
+                ledger.chosen = chosen;
+                ledger.chosen_names = chosen_names;
+            });
         }
         selection.unknown = unknown.into_iter().collect();
         Ok(selection)

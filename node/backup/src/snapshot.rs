@@ -139,6 +139,21 @@ impl SnapshotTags {
 /// Precedes the Unix time of a snapshot whose own time was raised, to put it after one from the future.
 pub(crate) const TAKEN_TAG: &str = "taken=";
 
+/// Precedes the start of the tree's id. `restic repair snapshots --forget` cuts files short, and keeps all tags.
+const TREE_TAG: &str = "tree=";
+
+fn tree_tag(tree: TreeId) -> String {
+    format!("{TREE_TAG}{}", &tree.to_hex()[..16])
+}
+
+/// Returns a snapshot with a `tree` for which its tags vouch.
+pub(crate) fn with_tree(file: SnapshotFile, tree: TreeId) -> SnapshotFile {
+    let mut tags = StringList::default();
+    file.tags.iter().filter(|tag| !tag.starts_with(TREE_TAG)).for_each(|tag| tags.add(tag.clone()));
+    tags.add(tree_tag(tree));
+    SnapshotFile { tree, tags, ..file }
+}
+
 /// Returns the id of the first folder that a network has had at a path. The snapshots of release 0.3 belong to it.
 pub(crate) fn first_folder_at(network: &str, path: &str) -> String {
     short_hash(&format!("{network}/{path}"))
@@ -176,8 +191,9 @@ impl SnapshotList {
         self.all.insert(id, (file.tree, time));
         let path = file.paths.iter().next().and_then(|path| path.strip_prefix('/'));
         if let Some(path) = path
-            && let Some(tags) = SnapshotTags::decode(&file.tags, path)
+            && let Some(mut tags) = SnapshotTags::decode(&file.tags, path)
         {
+            tags.is_complete &= file.tags.iter().all(|tag| !tag.starts_with(TREE_TAG) || *tag == tree_tag(file.tree));
             let time = file.tags.iter().find_map(|tag| tag.strip_prefix(TAKEN_TAG)?.parse().ok()).unwrap_or(time);
             let lacking = file.description.and_then(|list| serde_json::from_str(&list).ok()).unwrap_or_default();
             let size = file.summary.map_or(0, |summary| summary.total_bytes_processed);

@@ -70,18 +70,24 @@ impl SpareFiles<'_> {
     }
 
     /// Returns the copies of the snapshots that the target lacks, although this machine has not removed them.
+    /// Notes whether there are any.
     pub(crate) fn vanished(&self) -> Result<Vec<PathBuf>> {
         let part = RepositoryPart::Snapshots;
         let listed = BTreeMap::from_iter(self.session.storage().list(part)?);
         let gone = self.kept(part).into_iter().filter(|id| !listed.contains_key(id)).map(|id| part.file(id));
         let is_of_repository = |bytes: Bytes| self.session.cipher.open(&bytes).is_some();
-        Ok(gone.filter(|file| self.load(*file).is_some_and(is_of_repository)).map(|file| self.path(file)).collect())
+        let gone = gone.filter(|file| self.load(*file).is_some_and(is_of_repository));
+        let spares = Vec::from_iter(gone.map(|file| self.path(file)));
+        if self.job.ledger().lacks_snapshots == spares.is_empty() {
+            self.job.note(|ledger| ledger.lacks_snapshots = !spares.is_empty());
+        }
+        Ok(spares)
     }
 
     pub(crate) fn give_up_vanished(&self) -> Result<()> {
         let part = RepositoryPart::Snapshots;
         self.follow(part, &BTreeMap::from_iter(self.session.storage().list(part)?));
-        Ok(())
+        self.vanished().map(drop)
     }
 
     /// Writes those of these files again that the target has spoilt.

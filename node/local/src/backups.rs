@@ -110,8 +110,16 @@ impl NodeBackups<'_> {
     /// Brings a backup up to date. The run goes on if the future is dropped.
     #[boxed]
     pub async fn run(&self, name: &str, progress: &Sender<JobProgress>) -> Result<BackupRunReport> {
-        let mut warnings = self.scan_folders(&self.own(name)?.name).await;
+        let name = &self.own(name)?.name;
+        let unsaved = self.scan_folders().await;
         let outcome = self.service.run(name, progress).await?;
+        // Only the run finds what the chosen folders are called now.
+        let standing = self.service.standings().into_iter().find(|standing| standing.name == *name);
+        let only = standing.map(|standing| standing.only).unwrap_or_default();
+        let unsaved = unsaved.into_iter().filter(|(folder, _)| only.is_empty() || only.contains(folder));
+        let mut warnings = Vec::from_iter(
+            unsaved.map(|(folder, why)| format!("the backup may lack the last changes in {folder}: {why}")),
+        );
         warnings.extend(vanished_warning(&outcome.vanished));
         let backup = self.own(name)?;
         Ok(BackupRunReport {
@@ -127,19 +135,14 @@ impl NodeBackups<'_> {
         })
     }
 
-    /// Saves this machine's synced folders, as far as a backup takes them. Returns a warning for each with changes left.
-    async fn scan_folders(&self, backup: &str) -> Vec<String> {
-        let standing = self.service.standings().into_iter().find(|standing| standing.name == backup);
-        let only = standing.map(|standing| standing.only).unwrap_or_default();
-        let mut warnings = Vec::new();
+    /// Saves this machine's synced folders. Returns the name of each that has changes left, with the cause.
+    async fn scan_folders(&self) -> Vec<(String, String)> {
+        let mut unsaved = Vec::new();
         for folder in self.node.folders().list() {
             let name = folder.name.clone();
-            let is_chosen = only.is_empty() || only.iter().any(|chosen| composed(chosen) == composed(&name));
-            if is_chosen && let Err(why) = self.node.status().scan_folder(folder).await {
-                warnings.push(format!("the backup may lack the last changes in {name}: {why}"));
-            }
+            unsaved.extend(self.node.status().scan_folder(folder).await.err().map(|why| (name, why)));
         }
-        warnings
+        unsaved
     }
 
     /// Reads all of a backup back, and fails unless it is whole.

@@ -53,6 +53,7 @@ pub fn trials() -> Vec<Trial> {
         trial("only_changed_files_are_read", changes),
         trial("targets_and_names_that_cannot_work_are_refused", refusals),
         trial("every_machine_knows_it_also_when_its_writer_is_dead", verdict),
+        trial("files_that_restic_has_cut_short_are_stored_again", repaired_by_restic),
         trial_with("backup::latest_is_right_after_a_clock_was_ahead", &["restic", "python3", "faketime"], wrong_clock),
     ];
     let modules = [
@@ -298,5 +299,23 @@ fn wrong_clock() -> Result<(), String> {
     home.run("backup run usb").ok();
     judge(&home, "usb");
     assert_eq!(home.fields("backup restore usb --password-file password --at now", &["existed"]), ["true"]);
+    Ok(())
+}
+
+fn repaired_by_restic() -> Result<(), String> {
+    let home = UserHome::new(founder().start(), "mkdir -p files/deep");
+    tree::write_random(&home.path("files/deep/photo"), 1, MIB);
+    home.run("add --preserve --name files files").ok();
+    quick_repository(&home, "usb");
+    back_up(&home, "usb");
+    home.run("backup verify usb").ok();
+    home.shell("rm $(ls -S usb/data/*/* | head -1)");
+    restic(&home, "usb", "rebuild-index");
+    // restic has it from 0.16 on. The gate's part `clients` runs such a version.
+    if restic(&home, "usb", "help").contains("  repair ") {
+        restic(&home, "usb", "repair snapshots --forget");
+    }
+    home.run("backup run usb").ok();
+    judge(&home, "usb");
     Ok(())
 }

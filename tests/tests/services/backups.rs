@@ -109,7 +109,7 @@ async fn add_backup(home: &Household, only: &[&str]) {
 
 #[tokio::test(start_paused = true)]
 async fn a_vanished_snapshot_is_reported_and_outlasts_thinning() {
-    let home = Household::found(1).await;
+    let mut home = Household::found(1).await;
     let client = home.on(NAS);
     tree::write_random(&home.write(NAS, "docs/film", ""), 1, MIB);
     add_backup(&home, &[]).await;
@@ -127,8 +127,8 @@ async fn a_vanished_snapshot_is_reported_and_outlasts_thinning() {
     assert_eq!(warnings().await, "");
 
     fs::remove_file(&first).unwrap();
-    let pruned = client.command::<BackupPruneRequest>(json!({ "name": "usb", "dry_run": false })).await.unwrap();
-    assert_eq!(pruned[0].lost.len(), 1);
+    client.command::<BackupRunRequest>(usb()).await.unwrap();
+    Follower::new(&mut home.machines, NAS).choosing("restic has removed").cure(FindingKind::BackupDamaged).await;
     assert_eq!(warnings().await, "");
 }
 
@@ -141,6 +141,24 @@ async fn a_prune_keeps_a_chosen_folder_that_was_moved_into_another() {
     home.on(NAS).command::<MvRequest>(json!({ "sources": ["taxes"], "destination": "papers/taxes" })).await.unwrap();
     home.on(NAS).command::<BackupPruneRequest>(json!({ "name": "usb", "dry_run": false })).await.unwrap();
     assert_eq!(snapshots(&home), 1);
+    home.save(NAS, "taxes", "2027").await;
+    home.on(NAS).command::<BackupRunRequest>(usb()).await.unwrap();
+    home.on(NAS).command::<BackupPruneRequest>(json!({ "name": "usb", "dry_run": false })).await.unwrap();
+    assert_eq!(snapshots(&home), 2, "a namesake ends no history");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_choice_follows_a_rename_until_it_is_given_again() {
+    let home = Household::found(1).await;
+    home.save(NAS, "shared", "first").await;
+    add_backup(&home, &["shared"]).await;
+    home.on(NAS).command::<MvRequest>(json!({ "sources": ["shared"], "destination": "private" })).await.unwrap();
+    home.save(NAS, "shared", "second").await;
+    let run = async || home.on(NAS).command::<BackupRunRequest>(usb()).await.unwrap().remove(0);
+    assert!(json!(run().await.backup).to_string().contains("private"));
+    add_backup(&home, &["shared"]).await;
+    home.put(NAS, "private/diary", "secret").await;
+    assert_eq!(run().await.snapshots, 0);
 }
 
 #[tokio::test(start_paused = true)]

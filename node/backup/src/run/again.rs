@@ -12,7 +12,7 @@ use crate::{
     losses::LossFinder,
     selection::{BackupSelection, SelectedVersion},
     session::{IndexedRepository, RepositorySession},
-    snapshot::{SnapshotList, VersionSnapshot},
+    snapshot::{SnapshotList, VersionSnapshot, with_tree},
     storage::RepositoryPart,
 };
 
@@ -82,7 +82,7 @@ impl BackupRun<'_> {
         }
         let file: SnapshotFile = session.backend.outcome(session.repository.get_file(&broken.id.into()))?;
         lock.confirm()?;
-        session.save(RepositoryPart::Snapshots, &SnapshotFile { tree, ..file })?;
+        session.save(RepositoryPart::Snapshots, &with_tree(file, tree))?;
         job.note(|ledger| ledger.set_aside.extend([RepositoryPart::Snapshots.file(broken.id)]));
         session.backend.set_hidden(job.ledger().set_aside);
         Ok(())

@@ -99,6 +99,7 @@ impl BackupService {
         create_private_directory(&directory).map_err(|why| record_error(&directory, &why))?;
         let deps = self.deps.clone();
         let before = earlier.as_ref().map(|earlier| earlier.settings.clone());
+        let chooses_anew = !new.only.is_empty();
         let new = NewBackup { name: name.clone(), ..new };
         let opened = run_job(&self.deps.tasks, move |bridge| open(&deps, bridge, new, before)).await;
         let (settings, added) = opened.inspect_err(|_| drop(std::fs::remove_dir(&directory)))?;
@@ -116,7 +117,11 @@ impl BackupService {
             let _never_made = tokio::fs::remove_dir_all(directory.join(SPARES_DIRECTORY)).await;
         }
         let ledger = continued.map(|earlier| lock(&earlier.ledger).clone()).unwrap_or_default();
-        let ledger = BackupLedger { ran_at: None, needs_password: false, ..ledger };
+        let mut ledger = BackupLedger { ran_at: None, needs_password: false, ..ledger };
+        if chooses_anew {
+            ledger.chosen.clear();
+            ledger.chosen_names.clear();
+        }
         let saved = self.deps.save(&name, &STATE_FILE, &ledger);
         self.insert(name, settings, ledger);
         saved.map(|()| added)

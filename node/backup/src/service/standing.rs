@@ -43,7 +43,9 @@ pub struct BackupStanding {
     pub needs_password: bool,
     /// Why no check has come to its end for weeks.
     pub unchecked: Option<String>,
-    /// The names that it was given with `--only`.
+    /// Whether snapshots have vanished from its target.
+    pub lacks_snapshots: bool,
+    /// The present names of the folders that it was given with `--only`.
     pub only: Vec<String>,
     /// The items that it leaves out because they were encrypted without a name.
     pub keyless: u64,
@@ -114,7 +116,11 @@ impl OwnBackup {
             lost: ledger.lost.clone(),
             needs_password: ledger.needs_password,
             unchecked: ledger.unchecked.clone().filter(|(since, _)| is_overdue(*since)).map(|(_, why)| why),
-            only: self.settings.only.clone(),
+            lacks_snapshots: ledger.lacks_snapshots,
+            only: match ledger.chosen_names.is_empty() {
+                true => self.settings.only.clone(),
+                false => ledger.chosen_names.iter().cloned().collect(),
+            },
             keyless: ledger.keyless,
             unrestored: ledger.unrestored.clone(),
         }

@@ -119,6 +119,7 @@ fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
         lost,
         needs_password,
         unchecked,
+        lacks_snapshots,
         ..
     } = standing;
     let lacks = (!lacking.is_empty()).then(|| format!("it lacks files of {}", crate::verdict::listed(lacking)));
@@ -137,6 +138,7 @@ fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
         lost,
         needs_password,
         unchecked,
+        lacks_snapshots,
         ..line
     }
 }

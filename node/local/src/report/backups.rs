@@ -60,6 +60,9 @@ pub struct BackupLine {
     /// The host whose stale restic lock keeps old snapshots from being removed. Only on its writer; omitted if none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale_lock: Option<String>,
+    /// True if snapshots have vanished from its target. Only on its writer; omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_snapshots: bool,
     /// The first things that it has lost for good, which `backup prune` gives up. Omitted if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,

@@ -56,6 +56,15 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
             }
             _ => {}
         }
+        if backup.lacks_snapshots {
+            let summary = format!("Snapshots have vanished from the backup {name} on {label}");
+            let give_up = Remedy::when("If restic has removed them", [Act::run(this, "backup prune {}", &[name])])
+                .losing("gives them up, and drops the old snapshots and those of removed folders");
+            let vanished = Finding::new(FindingKind::BackupDamaged, Warning, summary)
+                .remedy(Act::inspect(this, "backup verify {}", &[name], "how to put them back"))
+                .remedy(give_up);
+            found.push(vanished.alarm(Some(this), &format!("{name}/vanished"), Patience::Brief));
+        }
         if let Some(why) = &backup.unchecked {
             let summary = format!("The backup {name} on {label} has not been checked for weeks: {why}");
             let remedy = Remedy::new([Act::PlugInBackup(this.into(), name.clone()), verify]);
