@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Fs, Result, ViewedEntry,
+    past::is_scratch,
     tree::{TreePath, join_path},
 };
 
@@ -43,19 +44,20 @@ impl AnchorTrail {
         self.is_taken_over
     }
 
-    fn note(&mut self, version: Publication, found: Option<Cid>, since: u64) {
-        // A machine that was behind has deleted nothing.
-        if self.last.as_ref().is_some_and(|(last, _)| !version.continues(last)) {
-            return;
-        }
-        let Some(found) = found else {
-            self.is_absent |= version.version > since;
-            return;
-        };
+    fn note(&mut self, version: Publication, found: Option<Cid>, has_left: bool) {
+        self.is_absent |= has_left;
+        let Some(found) = found else { return };
         self.is_taken_over |= self.is_absent && self.last.as_ref().is_none_or(|(_, before)| *before != found);
         self.is_absent = false;
         self.last = Some((version, found));
     }
+}
+
+/// Returns whether a program that saves the file at `path` may move the old one `to` this path.
+fn is_backup_of(path: &[String], to: &[String]) -> bool {
+    let (Some((name, above)), Some((other, place))) = (path.split_last(), to.split_last()) else { return false };
+    let has_further_ending = name.contains('.') && other.starts_with(name);
+    above == place && (has_further_ending || is_scratch(to, false))
 }
 
 pub(crate) fn origins(version: &Publication) -> impl Iterator<Item = String> {
@@ -126,12 +128,29 @@ impl Fs {
         let first = (trail.examined + 1).max(*since);
         let is_new = |version: &&Publication| version.is_content() && version.version >= first;
         for version in Vec::from_iter(line.versions().iter().rev().filter(is_new).cloned()) {
-            if let Ok(found) = self.link_in(&version, path).await {
-                trail.examined = version.version;
-                trail.note(version, found.map(|link| link.cid), *since);
-            }
+            let Ok(found) = self.link_in(&version, path).await else { continue };
+            let found = found.map(|link| link.cid);
+            trail.examined = version.version;
+            let has_left = match &trail.last {
+                None => found.is_none() && version.version > *since,
+                // A machine that was behind has deleted nothing.
+                Some((last, _)) if !version.continues(last) => continue,
+                Some((_, before)) if trail.is_absent || found == Some(*before) => false,
+                Some((last, before)) => match self.new_place(*before, last, &version).await {
+                    Some(to) => !is_backup_of(path, &to),
+                    None => found.is_none(),
+                },
+            };
+            trail.note(version, found, has_left);
         }
         trail
+    }
+
+    /// Returns a path at which `new` has the entry with this `root`, and `old` has not.
+    async fn new_place(&self, root: Cid, old: &Publication, new: &Publication) -> Option<TreePath> {
+        let [old, new] = [old, new].map(|version| self.open_version(version.clone()).ok());
+        let changes = self.topmost_changes(&old?, &new?).await.ok()?;
+        changes.into_iter().find(|change| change.new.is_some_and(|link| link.cid == root)).map(|change| change.path)
     }
 
     /// Returns whether an anchor's name was removed and has left the trash. Unrelated content may then get its origin.

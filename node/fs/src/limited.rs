@@ -169,7 +169,7 @@ impl Fs {
         Ok(())
     }
 
-    async fn topmost_changes(&self, old: &EditableTree, new: &EditableTree) -> Result<Vec<PathChange>> {
+    pub(crate) async fn topmost_changes(&self, old: &EditableTree, new: &EditableTree) -> Result<Vec<PathChange>> {
         let starts = roots(old.root(), new.root());
         TreeComparer::new(&self.nodes(old), &self.nodes(new)).list(starts, DiffDepth::Topmost).await
     }

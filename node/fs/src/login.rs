@@ -39,6 +39,8 @@ pub trait LoginAccount: fmt::Debug + Send + Sync {
     fn note_write(&self, bytes: u64);
     /// Notes that a write of at least so many bytes has found no room.
     fn note_refusal(&self, bytes: u64);
+    /// Notes that a write has met the claim of another writer on a name.
+    fn note_claim(&self, name: &str);
 }
 
 /// Bytes that count against a login while they arrive. Without a login it admits everything.
@@ -160,6 +162,14 @@ impl Fs {
     pub fn check_announced(&self, bytes: u64) -> Result<()> {
         self.claim_room().grow(bytes)?;
         if bytes > MAX_FILE_BYTES { Err(FsError::HugeUpload) } else { Ok(()) }
+    }
+
+    pub(crate) fn note_if_claimed(&self, why: &FsError) {
+        if let Some(login) = &self.login
+            && let FsError::OtherWriter { name, .. } | FsError::SyncedHere { name, .. } = why
+        {
+            login.note_claim(name);
+        }
     }
 
     pub(crate) fn login_mark(&self) -> Option<LoginMark> {

@@ -5,7 +5,7 @@ mod files;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use futures::TryStreamExt as _;
-use p2p_node_cluster::copies::holders::HolderFinder;
+use p2p_node_cluster::copies::{holders::HolderFinder, repair::pins::load_pins};
 use p2p_node_content::inspect::{DRILL_FILES, DrillOutcome};
 use p2p_node_util::{boxed, progress::JobProgress};
 use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication, manifest::ManifestRef};
@@ -31,6 +31,8 @@ pub struct LossForecast {
     pub lost: Vec<String>,
     /// The other names that have some of them, in earlier versions or in the trash.
     pub lost_history: Vec<String>,
+    /// The removed content that only this machine's pins keep, if it is among the dead.
+    pub lost_pins: Vec<String>,
     /// The versions in which those chunks were found.
     pub endangered: Vec<Publication>,
     /// The bytes that each of the other machines would fetch.
@@ -86,6 +88,31 @@ impl SurvivorCensus {
         if loses_history && !is_lost {
             self.forecast.lost_history.push(live.name);
         }
+    }
+
+    /// Adds the pins of content that has left the trash. Repair keeps no copies of that.
+    async fn add_pins(&mut self) -> Result<()> {
+        let endangered = self.forecast.endangered.len();
+        for pin in load_pins(&self.fs.deps.store)? {
+            let pinned = pin.pinned();
+            let is_lost = match pin.name() {
+                Some(_) => {
+                    self.fs.deps.catalogue.shared(&pinned.subject()).follow(pinned).is_none_or(|now| now.removed)
+                }
+                None => {
+                    self.fs.version_with_root(&pinned.root).is_none()
+                        && self.fate(pinned, &mut None).await != VersionFate::Survives
+                }
+            };
+            if is_lost {
+                self.forecast
+                    .lost_pins
+                    .push(pin.name().and(pinned.name.clone()).unwrap_or_else(|| pinned.root.to_string()));
+            }
+        }
+        // The others would free them again.
+        self.forecast.endangered.truncate(endangered);
+        Ok(())
     }
 
     /// Asks for the chunks that `version` has beyond `base`, and makes it the next base.
@@ -157,6 +184,10 @@ impl Fs {
         names.sort_by_cached_key(|live| std::cmp::Reverse(live.versions().map(|version| version.replicas).max()));
         for live in names {
             census.add_name(live).await;
+        }
+        if dead.contains(&self.local()) {
+            census.add_pins().await?;
+            census.forecast.lost_history.extend(census.forecast.lost_pins.clone());
         }
 
         let connected = self.deps.locate.connected();

@@ -80,10 +80,14 @@ impl DeviceAccount {
         if *kind == LoginKind::Browser || scope.read_only {
             return None;
         }
-        let claimed = Vec::from_iter(scope.only.iter().filter_map(|name| {
+        let claim_on = |name: &String| {
             let (kind, machine) = self.node.fs().claim_against_drive(name)?;
             Some(ClaimedName { name: name.clone(), machine, is_by_drive: kind == WriterKind::Drive })
-        }));
+        };
+        if let Some(tried) = self.meter(|meter| meter.claimed(unix_seconds())).as_ref().and_then(claim_on) {
+            return Some(tried);
+        }
+        let claimed = Vec::from_iter(scope.only.iter().filter_map(claim_on));
         let is_stranded = claimed.len() == scope.only.len() && (last_sent.is_some() || scope.warn_after.is_some());
         claimed.into_iter().find(|claimed| claimed.is_by_drive || is_stranded)
     }
@@ -131,6 +135,10 @@ impl LoginAccount for DeviceAccount {
 
     fn note_write(&self, bytes: u64) {
         self.save_if(self.meter(|meter| meter.note_write(unix_seconds(), self.period(), bytes)));
+    }
+
+    fn note_claim(&self, name: &str) {
+        self.save_if(self.meter(|meter| meter.note_claim(unix_seconds(), name)));
     }
 
     fn note_refusal(&self, bytes: u64) {

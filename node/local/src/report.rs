@@ -595,6 +595,9 @@ pub struct DrainReport {
     /// The names of the backups that it writes. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<String>,
+    /// The devices that are logged in to it. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<String>,
     /// The first files that the other machines cannot read. The exit code is then 7. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,

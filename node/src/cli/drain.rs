@@ -67,8 +67,11 @@ pub(super) async fn run(
         let names = drained.backups.join(", ");
         warn(&format!("This machine writes the backup {names}. Add that on another machine, and remove it here."));
     }
+    if !drained.devices.is_empty() {
+        warn(&format!("These devices need a login on another machine: {}.", drained.devices.join(", ")));
+    }
     if !drained.lost.is_empty() {
-        let lost = format!("The other machines have all that could be read, but lack {}", drained.lost.join(", "));
+        let lost = format!("The connected machines have all that could be read, but lack {}", drained.lost.join(", "));
         return Err(Error::new(Kind::Incomplete, lost)
             .hint("`p2p-node status` says how to get lost files back")
             .into());

@@ -149,14 +149,17 @@ fn print_migrated(content: &MigratedContent) {
     output::note(&format!("took along {} with {}", entries(content.entries), versions(content.versions)));
     if content.adopted > 0 {
         output::note(&format!(
-            "this machine now publishes {} of other machines; a name that was taken became NAME-from-MACHINE",
+            "this machine now publishes {} of other machines; of two unrelated folders with one name, one is \
+             NAME-from-MACHINE",
             entries(content.adopted)
         ));
     }
     if content.left > 0 {
-        output::note(&format!(
-            "left {} of other machines in the old network; this machine frees its copies after --gc-grace",
-            entries(content.left)
+        output::warn(&format!(
+            "left {} of other machines in the old network ({}); this machine frees its copies after --gc-grace, unless \
+             another brings them along",
+            entries(content.left),
+            text::escape(&content.left_examples.join(", "))
         ));
     }
     for name in &content.left_folders {

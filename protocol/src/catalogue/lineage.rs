@@ -226,11 +226,17 @@ impl Publication {
     }
 
     /// Returns what this version replaces of other publishers. Only lower numbers count, so no claim makes a cycle or
-    /// hides a version that is published in answer to it.
+    /// hides a version that is published in answer to it. The same number names the [original](Self::original).
     pub(super) fn continued(&self) -> impl Iterator<Item = (ShortPublisher, u64)> {
         let own = ShortPublisher::from(&self.publisher);
         let others = self.lineage.continues.iter().filter(move |(publisher, _)| **publisher != own);
-        others.map(|(publisher, version)| (*publisher, self.version.saturating_sub(1).min(*version)))
+        let bounded = |number: u64| if number > self.version { self.version.saturating_sub(1) } else { number };
+        others.map(move |(publisher, version)| (*publisher, bounded(*version)))
+    }
+
+    /// Returns the version of another publisher that this one has brought into a new network.
+    pub(super) fn original(&self) -> Option<(ShortPublisher, u64)> {
+        self.continued().find(|(_, number)| *number == self.version)
     }
 
     /// Returns whether this version directly replaces `other`, a version of the same timeline.

@@ -163,6 +163,15 @@ impl Timeline {
                 later.entry(publisher).or_default().push(version);
             }
         }
+        // A copy from an earlier network gives way to its original, and to all that continues that.
+        heads.retain(|head| {
+            let copy = &versions[*head];
+            copy.original().is_none_or(|original| {
+                let is_original = |other: &Publication| other.place() == original && other.original().is_none();
+                let is_later = |other: &Publication| other.version > copy.version && other.includes(original);
+                !versions.iter().any(|other| trust.covers(other) && (is_original(other) || is_later(other)))
+            })
+        });
         if heads.iter().any(|head| trust.covers(&versions[*head])) {
             heads.retain(|head| trust.covers(&versions[*head]));
         }

@@ -248,6 +248,7 @@ fn folder_of_several_writers_moves_whole() {
 
     laptop.json(["network", "create", "lab", "--keep-content"]);
     assert_eq!(names(&laptop, &["ls"]), ["docs"]);
+    assert!(laptop.status_text().contains("--new-token"));
     wait_until("the history is the same", TIMEOUT, || {
         check(history(&laptop) == before, format!("{:?}", history(&laptop)))
     });
@@ -292,4 +293,22 @@ fn trash_of_another_writer_moves_along() {
         laptop.run(["restore", &format!("docs/{file}")]).ok();
         wait_for_content(&laptop, &format!("docs/{file}"), file);
     }
+}
+
+#[test]
+fn archive_takes_along_what_another_machine_has_erased() {
+    let nas = machine("nas").arguments(["--archive"]).start();
+    let laptop = machine("laptop").arguments(["--join", &code(&nas)]).start();
+    settled([&laptop, &nas]);
+    add(&laptop, &["--name", "diary", "--encrypt"], "erased by malware");
+    wait_until("the archive has it", TIMEOUT, || {
+        check(nas.status_text().contains("has everything"), nas.status_text())
+    });
+    settled([&laptop, &nas]);
+    laptop.run(["rm", "--now", "diary"]).ok();
+    drop(laptop);
+    nas.json(["network", "create", "lab", "--keep-content"]);
+    assert_eq!(names(&nas, &["ls"]), [""; 0]);
+    nas.run(["restore", "diary"]).ok();
+    wait_for_content(&nas, "diary", "erased by malware");
 }

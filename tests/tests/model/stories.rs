@@ -128,6 +128,8 @@ stories! {
     folders_of_several_writers_move_to_a_new_network:
         "nas add docs/a; desk add-into docs/b; pi rm docs/a; desk add photos/a; pi rm-name photos; nas new-network;
          pi add-into docs/c; desk restore photos",
+    one_way_folder_goes_on_in_a_new_network:
+        "desk sync docs/a; desk sync docs/b; nas new-network; desk sync docs/c; desk follow-advice",
     two_way_folder_goes_on_in_a_new_network:
         "desk save shared/a; pi join shared; pi save shared/b; desk new-network; desk join shared; pi join shared;
          pi edit shared/a; desk delete shared/b",

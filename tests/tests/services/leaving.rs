@@ -398,8 +398,10 @@ async fn drain_replaces_a_damaged_last_copy_and_names_what_is_lost() {
     home.put(NAS, "docs/lost", "on bad sectors of both").await;
     home.machines.store(DESK).damage(b"bad sector");
     home.machines.store(NAS).damage(b"of both");
+    home.on(NAS).new_device(&[], false);
     let report = home.on(NAS).command::<DrainRequest>(json!({})).await.unwrap().remove(0);
     assert_eq!(report.lost, ["docs/lost"]);
+    assert!(report.devices.contains(&"app".to_owned()), "{report:?}");
     home.machines.kill(NAS).await;
     assert_eq!(home.on(DESK).cat("docs/mended").await.unwrap(), "on a bad sector of one disk");
 }
@@ -438,4 +440,21 @@ async fn stop_of_a_drained_machine_names_what_it_has_written_alone() {
     until("it may stop", async || home.on(DESK).command::<StopRequest>(json!({})).await.is_ok()).await;
     home.machines.kill(DESK).await;
     assert_eq!(home.on(NAS).cat("late").await.unwrap(), "late");
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_names_a_removed_folder_that_only_a_pin_keeps_and_lost_history() {
+    let home = Household::found(2).await;
+    home.save(DESK, "thesis", "pinned").await;
+    home.on(NAS).command::<PinRequest>(json!({ "reference": "thesis" })).await.unwrap();
+    home.rm_now(DESK, "thesis").await;
+    home.save(NAS, "docs", "a rotting draft").await;
+    home.save(NAS, "docs", "current").await;
+    home.settled().await;
+    for machine in [NAS, DESK] {
+        home.machines.store(machine).damage(b"rotting");
+    }
+    let report = home.on(NAS).command::<DrainRequest>(json!({})).await.unwrap().remove(0);
+    assert!(report.unsaved.concat().starts_with("thesis: "), "{report:?}");
+    assert_eq!(report.lost, ["earlier versions of docs"]);
 }

@@ -91,3 +91,19 @@ async fn link_of_a_deleted_file_comes_back_with_it_and_opens_no_other() {
     assert_eq!([home.visit(NAS, &link).await, home.visit(DESK, &link).await], [Err(404), Err(404)]);
     until("it has ended", async || home.on(DESK).library.list_shares().await.is_empty()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn link_outlasts_a_save_by_renames_and_opens_no_successor_of_a_renamed_folder() {
+    let home = Household::found(1).await;
+    let change = async |script| {
+        home.sh(NAS, script);
+        home.add(NAS, "docs", json!({ "name": "docs" })).await;
+    };
+    change("put out/a first; put letter draft").await;
+    let letter = home.link("docs/letter").await;
+    home.link("docs/out").await;
+    change("mv letter letter~; mv out sent; put out/b private").await;
+    change("put letter final; rm letter~").await;
+    assert_eq!(home.visit(NAS, &letter).await.as_deref(), Ok("final\n"));
+    until("the other has ended", async || home.on(NAS).library.list_shares().await.len() == 1).await;
+}

@@ -32,7 +32,7 @@ use self::{
     rules::{HeldAs, held_as},
 };
 use super::{references::ReferenceTable, repair::short_hash};
-use crate::names::catalogue::{Catalogue, now_milliseconds};
+use crate::names::catalogue::{Catalogue, migrate::is_stored, now_milliseconds, trash_tree_name};
 
 /// Records that are read at a time: about a millisecond.
 const PAGE_RECORDS: usize = 128;
@@ -54,7 +54,14 @@ impl HeldVersion {
     /// Returns it under the name and number by which a user knows it. A trash tree has none.
     pub fn into_version(self) -> Option<Publication> {
         let version = self.publication.lineage.snapshot_of.unwrap_or(self.publication.version);
-        (version > 0).then_some(Publication { name: self.name, version, floor: version, ..self.publication })
+        let is_trash_tree =
+            self.name.as_deref().is_some_and(|name| self.publication.name == Some(trash_tree_name(name)));
+        (version > 0 && !is_trash_tree).then_some(Publication {
+            name: self.name,
+            version,
+            floor: version,
+            ..self.publication
+        })
     }
 }
 
@@ -105,6 +112,21 @@ pub async fn resolve_setting(store: &Store, setting: Option<bool>) -> Result<boo
         _ => {}
     }
     Ok(setting.unwrap_or(remembered))
+}
+
+/// Returns the withdrawn versions that the archive of a stopped node has records of. Blocks.
+///
+/// # Errors
+/// Fails if the store does.
+pub fn withdrawn_versions(store: &Store) -> Result<Vec<Publication>, StoreError> {
+    let mut versions = Vec::new();
+    for record in ARCHIVED.each_readable(store, PREFIX) {
+        let (_, ArchiveRecord { publication, is_released, .. }) = record?;
+        if !is_released && !is_stored(store, &publication)? {
+            versions.push(publication);
+        }
+    }
+    Ok(versions)
 }
 
 impl ArchiveRecords {

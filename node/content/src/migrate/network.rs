@@ -9,7 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use libp2p::identity::Keypair;
 use p2p_node_cluster::{
-    copies::repair::{pins, pins::PinTarget},
+    copies::{
+        archive::withdrawn_versions,
+        repair::{pins, pins::PinTarget},
+    },
     names::catalogue::{
         adoption::{AdoptedFolder, name_of_setting, series_names},
         migrate::{
@@ -72,6 +75,7 @@ pub async fn stage(
         to,
         labels: known.into_iter().filter_map(|known| Some((known.peer, known.label?))).collect(),
         adopted: BTreeMap::new(),
+        archived: BTreeMap::new(),
         pins: pins::load_pins(store)?,
         signer: RecordSigner::new(store, keypair, to.id())?,
         batch: RecordBatch::new(store, STAGED),
@@ -100,6 +104,8 @@ struct CatalogueStaging<'a> {
     labels: BTreeMap<PeerId, String>,
     /// For each name, the other machines whose entries go along.
     adopted: BTreeMap<String, Vec<PeerId>>,
+    /// By name, what only this archive still has. It goes along as history or trash, with keys for the new network.
+    archived: BTreeMap<String, Vec<Publication>>,
     /// A pin whose name is not staged keeps its last content.
     pins: Vec<PinTarget>,
     signer: RecordSigner<'a>,
@@ -122,6 +128,14 @@ impl CatalogueStaging<'_> {
                 } else if let Some(name) = name_of_setting(current) {
                     shared.insert(name);
                 }
+            }
+        }
+        for version in withdrawn_versions(self.store)? {
+            if let Some(name) = version.name.clone()
+                && filter.includes(&version)
+            {
+                shared.extend(version.lineage.snapshot_of.is_none().then(|| name.clone()));
+                self.archived.entry(name).or_default().push(version);
             }
         }
         shared.retain(|name| !filter.is_left_name(name));
@@ -221,7 +235,7 @@ impl CatalogueStaging<'_> {
 
     /// Reads the versions of a name that go along, from all publishers.
     fn read(&self, name: &str) -> Result<Vec<Publication>, StoreError> {
-        let mut versions = Vec::new();
+        let mut versions = self.archived.get(name).cloned().unwrap_or_default();
         for publisher in self.adopted.get(name).into_iter().flatten().chain([&self.local]) {
             versions.extend(stored_entry(self.store, self.stored, &EntryKey::named(publisher, name))?);
         }

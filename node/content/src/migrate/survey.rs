@@ -44,6 +44,9 @@ pub struct MigratedContent {
     pub adopted: u64,
     /// Number of other machines' entries that are left behind.
     pub left: u64,
+    /// The first ten names among those. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_examples: Vec<String>,
     /// Number of versions with chunks missing on this machine.
     pub incomplete: u64,
     /// References to the first ten incomplete versions.
@@ -129,12 +132,20 @@ pub async fn survey(
         let versions = versions?;
         tokio::task::coop::consume_budget().await;
         let Some(current) = versions.last().filter(|current| !current.removed) else { continue };
+        let is_visible = current.lineage.snapshot_of.is_none();
         if !filter.includes(current) {
-            content.left += u64::from(!filter.is_left_folder(current));
+            if is_visible && !filter.is_left_folder(current) {
+                content.left += 1;
+                let name = current.name.as_ref().unwrap_or(&current.label);
+                if content.left_examples.len() < MAX_EXAMPLES && !content.left_examples.contains(name) {
+                    content.left_examples.push(name.clone());
+                }
+            }
             continue;
         }
-        content.entries += 1;
-        content.adopted += u64::from(current.publisher != local && !filter.former.contains(&current.publisher));
+        content.entries += u64::from(is_visible);
+        content.adopted +=
+            u64::from(is_visible && current.publisher != local && !filter.former.contains(&current.publisher));
         for publication in versions.iter().filter(|publication| publication.is_content()) {
             content.versions += 1;
             if !is_complete(store, publication).await? {

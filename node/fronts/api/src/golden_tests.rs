@@ -141,6 +141,7 @@ fn gc_and_drain() {
     golden(
         &DrainReport {
             backups: Vec::new(),
+            devices: Vec::new(),
             lost: Vec::new(),
             folders: Vec::new(),
             unsaved: Vec::new(),

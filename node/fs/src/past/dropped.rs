@@ -243,7 +243,7 @@ impl Past<'_> {
         let mut found = Vec::new();
         for (name, mut listed) in self.load_dropped(name)? {
             listed.sort_by_key(|of| (Reverse(number(&of.version)), of.version.lineage.snapshot_of));
-            listed.retain(|of| number(&of.version) > 0);
+            listed.retain(|of| number(&of.version) > 0 && of.version.name != Some(trash_tree_name(&name)));
             let shared = self.fs.writable(&name);
             for dropped in listed {
                 let old = dropped.version;

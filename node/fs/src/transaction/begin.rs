@@ -115,7 +115,9 @@ impl Fs {
             return Err(FsError::OldVersion { reference: name.to_owned(), newest: tree.name });
         }
         if let Some(kind) = author.kind() {
-            volume.check_journal(&*volume.state.lock().await, &tree, kind)?;
+            volume
+                .check_journal(&*volume.state.lock().await, &tree, kind)
+                .inspect_err(|why| self.note_if_claimed(why))?;
         }
         Ok(Transaction::new(self, author, TransactionBase::Head(Box::new(tree))))
     }

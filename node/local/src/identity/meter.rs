@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::monitor::DAY;
+use crate::monitor::{DAY, WEEK};
 
 /// The most that a crash forgets of a login's writes.
 const MAX_UNSAVED_BYTES: u64 = 16 << 20;
@@ -14,6 +14,9 @@ pub(crate) struct LoginMeter {
     /// For each day with a change, the time of the last one and the bytes of all. Oldest first.
     days: Vec<(u64, u64)>,
     refused: Option<RefusedWrites>,
+    /// The last name whose writer has kept it out, with the first and the last time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    claim: Option<(String, u64, u64)>,
     /// The bytes of unfinished uploads.
     #[serde(skip)]
     pub(crate) arriving: u64,
@@ -67,5 +70,18 @@ impl LoginMeter {
         let since = self.refused(now).map(|refused| refused.since);
         self.refused = Some(RefusedWrites { since: since.unwrap_or(now), last: now, bytes: bytes.max(1) });
         since.is_none()
+    }
+
+    /// Returns whether the meter is due to be saved.
+    pub(crate) fn note_claim(&mut self, now: u64, name: &str) -> bool {
+        let earlier = self.claim.take().filter(|(known, _, last)| known == name && now.abs_diff(*last) < WEEK);
+        self.claim = Some((name.to_owned(), earlier.as_ref().map_or(now, |(_, since, _)| *since), now));
+        earlier.is_none_or(|(.., last)| now.abs_diff(last) >= MAX_UNSAVED_SECONDS)
+    }
+
+    /// Returns the name that it has tried to write for over a day, and within the last week.
+    pub(crate) fn claimed(&self, now: u64) -> Option<String> {
+        let (name, since, last) = self.claim.clone()?;
+        (last.abs_diff(since) >= DAY && now.abs_diff(last) < WEEK).then_some(name)
     }
 }

@@ -59,7 +59,7 @@ pub struct LockOutRecord {
     pub(crate) excluded: BTreeSet<String>,
     /// The labels of those whose notice no person has dismissed.
     pub(crate) unseen: Vec<String>,
-    /// Whether an earlier release has kept the token through a lock-out, and no person has seen to that.
+    /// Whether the token has outlasted a change of the network, or a lock-out under an earlier release.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_old_token: bool,
 }

@@ -52,12 +52,22 @@ fn first_record(directory: &Path, membership: &Membership, is_upgrade: bool) -> 
     }
     let network = membership.id().to_owned();
     let excluded = excluded_ids(membership);
-    let has_old_token = is_upgrade && !excluded.is_empty();
+    let earlier = web::load(directory).ok().flatten().and_then(|web| web.lock_outs);
+    let has_old_token = is_upgrade && !excluded.is_empty() || earlier.is_some_and(|earlier| earlier.has_old_token);
     let record = LockOutRecord { network, excluded, unseen: Vec::new(), has_old_token };
     if let Err(error) = web::save_lock_outs(directory, record.clone()) {
         tracing::warn!(%error, "cannot save which machines are locked out");
     }
     Some(record)
+}
+
+/// Notes that the machines of the network which a stopped node leaves may know its token. Blocks.
+pub(super) fn note_move(directory: &Path) {
+    if let Some(record) = web::load(directory).ok().flatten().and_then(|web| web.lock_outs)
+        && let Err(error) = web::save_lock_outs(directory, LockOutRecord { has_old_token: true, ..record })
+    {
+        tracing::warn!(%error, "the machines of the old network may know the dashboard's token");
+    }
 }
 
 impl LockOutState {
@@ -120,7 +130,7 @@ impl LocalNode {
         *lock(&state.failure) = saved.err().map(|why| why.to_string());
     }
 
-    /// Returns whether a machine that was locked out before the upgrade may know the token.
+    /// Returns whether a machine that is no longer in the network may know the token.
     pub(crate) fn has_old_token(&self) -> bool {
         let is_replaced = self.replaced_access().borrow().is_some();
         !is_replaced && lock(&self.inner.lock_outs.record).as_ref().is_some_and(|record| record.has_old_token)
@@ -164,7 +174,7 @@ impl LocalNode {
 
     /// Ends the notice and returns it, unless the new token is still to be saved.
     pub(crate) async fn dismiss_lock_outs(&self) -> Result<Option<NoticeLine>> {
-        if self.lock_out_notice().is_none() {
+        if self.lock_out_notice().is_none() && !self.has_old_token() {
             return Ok(None);
         }
         let node = self.clone();
@@ -175,6 +185,7 @@ impl LocalNode {
             let Some(mut record) = lock(&state.record).clone().filter(|_| !has_failed) else { return Ok(None) };
             let notice = node.lock_out_notice();
             record.unseen.clear();
+            record.has_old_token = false;
             web::save_lock_outs(node.data_dir(), record.clone())?;
             *lock(&state.record) = Some(record);
             Ok(notice)

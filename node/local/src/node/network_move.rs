@@ -136,6 +136,9 @@ pub(super) async fn finish(directory: &Path, store: &Store) -> Result<()> {
         let keypair = identity::load_or_create(directory)?;
         if !migrate::network::is_staged(store)? {
             let from = current_membership(directory, store)?;
+            if !peer_cache::load(store, from.id())?.is_empty() {
+                super::lock_out::note_move(directory);
+            }
             let keep = if only_own { KeepContent::Own } else { KeepContent::All };
             if let Err(error) =
                 migrate::network::stage(store, &keypair, (&from, &next.admission.membership()), keep).await

@@ -45,6 +45,7 @@ impl NodeStatus<'_> {
             let local = self.services.locate.local().to_string();
             let backups = self.node.backups().list().into_iter().filter(|backup| backup.peer_id == local);
             report.backups = backups.map(|backup| backup.name).collect();
+            report.devices = self.node.logins().list().into_iter().map(|login| login.label).collect();
             report.chunks = handed.chunks;
             report.bytes = handed.bytes;
             report.replicas =
@@ -73,9 +74,13 @@ impl NodeStatus<'_> {
             }
             forecast = self.forecast_leaving(progress).await?;
         }
-        // Otherwise they may be on the machines that are off.
-        if forecast.silent.is_empty() {
+        let only_pinned = |pin| format!("{pin}: it was removed, and only a pin here keeps it; get it, and unpin it");
+        report.unsaved.extend(forecast.lost_pins.iter().map(only_pinned));
+        // Otherwise they are on the machines that are off, and none was this one's to hand over.
+        if forecast.silent.is_empty() || self.report().damaged > 0 {
+            let earlier = forecast.lost_history.iter().filter(|name| !forecast.lost_pins.contains(name));
             report.lost = forecast.lost_paths;
+            report.lost.extend(earlier.map(|name| format!("earlier versions of {name}")));
         }
         Ok(())
     }

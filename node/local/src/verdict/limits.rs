@@ -16,7 +16,7 @@ pub(crate) const NEW_NETWORK: &str = "a dead machine needs only `p2p-node networ
 #[derive(Default)]
 pub(crate) struct RosterFacts {
     pub(crate) key_version: usize,
-    /// Whether this machine's token is older than a lock-out.
+    /// Whether this machine's token is older than a lock-out or a change of the network.
     pub(crate) has_old_token: bool,
     pub(crate) watched: usize,
     /// The labels of all machines that have left.
@@ -64,8 +64,9 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let mut remarks = Vec::from_iter(rotation_warning(*key_version));
     if facts.roster.has_old_token {
         remarks.push(format!(
-            "A machine that was locked out may know the dashboard link and the passwords of {}: run `p2p-node web \
-             --new-token` there, and then `p2p-node network rotate`",
+            "A machine that is no longer in the network may know the dashboard link and the passwords of {}. If it was \
+             stolen, run `p2p-node web --new-token` there, and then `p2p-node network rotate`; if not, `p2p-node status \
+             --dismiss`",
             facts.this().name()
         ));
     }

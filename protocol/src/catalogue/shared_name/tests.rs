@@ -234,3 +234,23 @@ fn lineage_has_one_encoding() {
         assert_eq!(SignedPublication::decode("net", signed.bytes()), Ok(signed), "{odd:?} is skipped");
     }
 }
+
+#[test]
+fn a_copy_from_an_earlier_network_and_its_original_are_one_version() {
+    let mut old = NameReplica::default();
+    let original = old.add(LAPTOP, 1, VersionParent::Unknown);
+    let lineage = Lineage { origins: original.origins(), continues: [original.place()].into(), ..Lineage::default() };
+    let mut new = NameReplica::default();
+    let copy = new.merge(&Publication { publisher: peer(NAS), lineage, ..original.clone() });
+    let united =
+        |old: &NameReplica, new: &NameReplica| heads(&SharedName::new([old.all(), new.all()].concat(), |_| false));
+    assert_eq!(united(&old, &new), [[1]]);
+    for (machine, version, side, other) in [(LAPTOP, &original, &old, &new), (NAS, &copy, &new, &old)] {
+        let mut edited = side.clone();
+        edited.add(machine, 2, from(version));
+        assert_eq!(united(&edited, other), [[2]]);
+        let mut removed = side.clone();
+        removed.supersede(machine, version, true);
+        assert_eq!(united(&removed, other).concat(), [0; 0]);
+    }
+}

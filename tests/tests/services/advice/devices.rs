@@ -117,3 +117,19 @@ async fn device_whose_folder_another_drive_has_claimed_is_reported() {
     user(&mut home, NAS).choosing("is done with it").cure(FindingKind::DeviceRefused).await;
     assert_eq!(send(&home.on(NAS), &app, "docs/photo", 10).await, 200);
 }
+
+#[test]
+fn device_without_limits_is_reported_after_a_day_of_refusals_by_a_claim() {
+    with_date(async |date| {
+        let mut home = with_docs(2).await;
+        let (_, app) = home.on(NAS).new_device(&[], false);
+        home.on(DESK).http(Login::Drive, "PUT /dav/docs/note", "note").await.expect("it is saved");
+        home.wait_for_file("docs/note", "note").await;
+        for _ in 0..2 {
+            assert!(findings(&home.on(NAS)).await.iter().all(|it| it.kind != FindingKind::DeviceRefused));
+            assert_eq!(send(&home.on(NAS), &app, "docs/photo", 10).await, 403);
+            date.set(date::since_epoch() + DAY);
+        }
+        user(&mut home, NAS).choosing("is done with it").cure(FindingKind::DeviceRefused).await;
+    });
+}

@@ -3,10 +3,10 @@
 //! A node signs only as itself, so the versions and snapshots of all writers become one entry and one set of series.
 //! They keep their origins and what they continue, so a writer that follows with its own entries joins the same folder.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use p2p_protocol::{
-    Cid, PeerId,
+    PeerId,
     catalogue::{Lineage, MAX_VERSIONS, Publication, SharedName, ShortPublisher, Timeline},
 };
 
@@ -20,9 +20,6 @@ pub struct AdoptedFolder<'a> {
     lines: Vec<&'a Timeline>,
     local: PeerId,
 }
-
-/// The new numbers of versions, by their old number and their root. Two machines may have used one number.
-type AdoptedNumbers = HashMap<(u64, Cid), u64>;
 
 /// Returns the names of the entries that hold the snapshots and trash trees of `name`.
 pub fn series_names(name: &str) -> [String; 4] {
@@ -74,48 +71,50 @@ impl<'a> AdoptedFolder<'a> {
             snapshots
                 .retain(|of| of.is_content() && of.lineage.snapshot_of.is_some() && writers.contains(&of.publisher));
         }
-        let [mut days, mut months, mut deleted, trees] = series;
-        let snapshots = Vec::from_iter(days.iter().chain(&months).chain(&deleted));
-        let (mut versions, numbers) = self.renumber(name, &snapshots);
-        for snapshot in days.iter_mut().chain(&mut months).chain(&mut deleted) {
-            let old = snapshot.lineage.snapshot_of;
-            snapshot.lineage.snapshot_of = old.and_then(|old| numbers.get(&(old, snapshot.root)).copied()).or(old);
-        }
+        let [days, mut months, mut deleted, trees] = series;
+        let (mut versions, mut displaced) = self.number_versions(name);
         // Several machines together can retain more versions than one entry holds.
-        for mut excess in versions.drain(..versions.len().saturating_sub(MAX_VERSIONS)) {
-            excess.lineage.snapshot_of = Some(excess.version);
-            months.push(excess);
+        displaced.extend(versions.drain(..versions.len().saturating_sub(MAX_VERSIONS)));
+        for mut version in displaced {
+            version.lineage.snapshot_of = Some(version.version);
+            // Edits would be thinned within a day.
+            let is_edit = version.terms().is_edit || version.lineage.writer.is_some();
+            if is_edit { deleted.push(version) } else { months.push(version) }
         }
         let series = series_names(name).into_iter().zip([days, months, deleted, self.trash_trees(trees)]);
         let series = series.map(|(entry, snapshots)| self.series_entry(&entry, snapshots, last_used + 1));
         std::iter::once(versions).chain(series).collect()
     }
 
-    /// Returns the versions of all timelines as one entry. Each keeps its number unless a lower one has taken it.
-    fn renumber(&self, name: &str, snapshots: &[&Publication]) -> (Vec<Publication>, AdoptedNumbers) {
+    /// Returns the versions of all timelines as one entry, and the earlier ones whose numbers are taken there. A head
+    /// gets another number only beside another head, since a writer that follows knows it by its number.
+    fn number_versions(&self, name: &str) -> (Vec<Publication>, Vec<Publication>) {
         let mut versions = Vec::new();
-        let mut numbers = AdoptedNumbers::new();
+        let mut displaced = Vec::new();
         let mut next = 1;
         for line in &self.lines {
             let last = last_version(line);
             let mut spares = BTreeSet::new();
-            for (old, version) in past_of(line, snapshots).into_iter().chain([((last.version, last.root), Some(&last))])
-            {
-                if version.is_none() && numbers.contains_key(&old) {
+            for old in line.versions().iter().rev().filter(|old| old.is_content() && **old != last) {
+                let is_head = line.others().any(|head| head == old);
+                if !is_head && !(next..last.version).contains(&old.version) {
+                    // A snapshot counts only below the newest version.
+                    let version = old.version.min(last.version - 1).max(1);
+                    displaced.push(Publication { version, ..old.clone() });
                     continue;
                 }
-                // An excluded machine may have used the highest numbers up.
-                let number = old.0.min(last.version).max(next);
+                let number = old.version.max(next);
                 next = number + 1;
-                numbers.entry(old).or_insert(number);
-                let Some(version) = version else { continue };
-                versions.push(self.adopt(version, name, number, &spares));
-                if line.others().any(|head| head == version) {
+                versions.push(self.adopt(old, name, number, &spares));
+                if is_head {
                     spares.insert((ShortPublisher::from(&self.local), number));
                 }
             }
+            let number = last.version.max(next);
+            next = number + 1;
+            versions.push(self.adopt(&last, name, number, &spares));
         }
-        (versions, numbers)
+        (versions, displaced)
     }
 
     /// Returns `old` as this node's version `number`, which leaves the heads in `spares` standing.
@@ -176,25 +175,11 @@ fn last_version(line: &Timeline) -> Publication {
     }
     // The machine that removed it may have emptied its trash, and freed what its mark describes.
     let mut mark = line.versions().iter().find(|version| !version.removed).unwrap_or(current).clone();
+    mark.publisher = current.publisher;
+    mark.lineage.origins = current.origins();
+    mark.lineage.continues.clone_from(&current.lineage.continues);
     mark.version = current.version;
     mark.time_milliseconds = current.time_milliseconds;
     mark.lineage.trash = true;
     mark
-}
-
-/// Returns the numbers and roots of what precedes [`last_version`], oldest first, each with its version unless only
-/// one of the `snapshots` keeps it.
-fn past_of<'a>(line: &'a Timeline, snapshots: &[&Publication]) -> Vec<((u64, Cid), Option<&'a Publication>)> {
-    let is_past = |old: &&Publication| old.is_content() && (!line.is_active() || *old != line.current());
-    let versions = line.versions().iter().rev().filter(is_past);
-    let mut past = Vec::from_iter(versions.map(|old| ((old.version, old.root), Some(old))));
-    for snapshot in snapshots {
-        if let Some(number) = snapshot.lineage.snapshot_of
-            && line.newest_by(&snapshot.publisher).is_some_and(|newest| number < newest.version)
-        {
-            past.push(((number, snapshot.root), None));
-        }
-    }
-    past.sort_by_key(|((number, _), _)| *number);
-    past
 }

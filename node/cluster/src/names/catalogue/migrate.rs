@@ -126,6 +126,10 @@ pub fn stored_displaced<'a>(
     all.filter_map(move |record| record.map(|(_, (of, displaced))| (of == network).then_some(displaced)).transpose())
 }
 
+pub(crate) fn is_stored(store: &Store, version: &Publication) -> Result<bool, StoreError> {
+    Ok(store.record(&records::key(&version.version_key()))?.is_some())
+}
+
 /// Returns the key prefix shared by the records of an entry's versions.
 pub fn entry_prefix(key: &EntryKey) -> Vec<u8> {
     [records::PREFIX, &key.prefix()].concat()
