@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use p2p_node_fs::{FolderFate, FolderTrace, Fs};
+use p2p_protocol::catalogue::Publication;
 
 use crate::{selection::SelectedVersion, snapshot::VersionSnapshot};
 
@@ -11,13 +12,26 @@ pub(crate) async fn fate_of(fs: &Fs, last: &VersionSnapshot) -> FolderFate {
     if let Some((root, _label)) = last.path.split_once('/') {
         return root.parse().map_or(FolderFate::Unknown, |root| fs.fate_of_content(root));
     }
-    let (name, origin) = last.tags.traits.origin.clone().unzip();
-    let name = name.unwrap_or_else(|| last.path.clone());
-    fs.fate_of(&FolderTrace { name, origin, version: last.tags.version }).await
+    fs.fate_of(&trace_of(last)).await
 }
 
-/// Gives the `versions` the folders that they continue, from the `newest` snapshot of each. Returns the folders that are
-/// known to be removed.
+fn trace_of(snapshot: &VersionSnapshot) -> FolderTrace {
+    let version = snapshot.tags.version;
+    match snapshot.tags.traits.origin.clone() {
+        Some((name, origin)) => FolderTrace { name, origin: Some(origin), version },
+        None => FolderTrace { name: snapshot.path.clone(), origin: None, version },
+    }
+}
+
+/// Returns whether a snapshot has changes that its folder has never heard of, as after the death of their machine.
+pub(crate) fn is_ahead(fs: &Fs, snapshot: &VersionSnapshot, current: &Publication) -> bool {
+    let tags = &snapshot.tags;
+    let Some(Ok(publisher)) = tags.publisher.as_deref().map(str::parse) else { return false };
+    tags.traits.origin.is_some() && !tags.traits.describes(current) && fs.has_missed(&trace_of(snapshot), &publisher)
+}
+
+/// Gives the `versions` the folders that they continue, from the `newest` snapshot of each. Returns the folders that
+/// are known to be removed.
 pub(crate) async fn assign_folders(
     fs: &Fs,
     versions: &mut [SelectedVersion],
@@ -49,8 +63,12 @@ pub(crate) async fn assign_folders(
             }
             _ => in_place,
         };
-        if let Some(at) = heir {
-            versions[*at].folder = last.tags.folder;
+        let Some(heir) = heir.map(|at| &mut versions[*at]) else { continue };
+        // It stays the last of its folder, which no thinning removes.
+        if is_ahead(fs, &last, &heir.version) {
+            heir.missed = Some(last);
+        } else {
+            heir.folder = last.tags.folder;
         }
     }
     removed

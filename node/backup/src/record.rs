@@ -81,6 +81,9 @@ pub(crate) struct BackupLedger {
     pub(crate) whole_trees: BTreeSet<TreeId>,
     /// The names that the last run left out because they are empty, and an earlier network's snapshot is not.
     pub(crate) unrestored: Vec<String>,
+    /// The names that the last run left out because their snapshots are newer.
+    #[serde(default)]
+    pub(crate) outdated: Vec<String>,
     /// By folder, the name under which `--only` has chosen it. Thinning may remove the last snapshot with that name.
     pub(crate) chosen: BTreeMap<String, String>,
     /// What those folders were called at the last run.

@@ -22,6 +22,7 @@ use crate::{
     blobs::BlobReader,
     bridge::RuntimeBridge,
     faults::leave_suspects,
+    folders::is_ahead,
     snapshot::{MAX_LISTED, SnapshotList, shown},
     storage::RepositoryPart,
 };
@@ -88,6 +89,8 @@ pub enum RestoralKind {
     Mended,
     /// It has published the snapshot under this other name, because a synced folder has its own.
     Beside(String),
+    /// It has published the snapshot under this other name, because the network has never heard of its version.
+    Ahead(String),
     /// All files are there, and may be newer than the snapshot. Their attributes or their two-way state stay lost.
     LacksRecords,
     /// Files stay lost.
@@ -103,6 +106,7 @@ struct BackupRestore<'a> {
     deps: &'a BackupDeps,
     bridge: &'a RuntimeBridge,
     options: &'a BackupRestoreOptions,
+    snapshots: &'a SnapshotList,
     blobs: BlobReader<'a>,
     progress: &'a Sender<JobProgress>,
 }
@@ -131,11 +135,12 @@ pub(crate) fn restore(
         namesakes: Vec::new(),
         outcome: Err(unreadable("this snapshot cannot be read, so one name may be missing or older".to_owned())),
     }));
-    let restore = BackupRestore { deps, bridge, options, blobs: BlobReader::open(&session)?, progress };
+    let restore =
+        BackupRestore { deps, bridge, options, snapshots: &snapshots, blobs: BlobReader::open(&session)?, progress };
     // A machine that has just joined hears of the network's names first.
     let fs = deps.fs.clone();
     bridge.run(async move { drop(fs.all_names().await) })?;
-    let all = restore.choose(&snapshots).map_err(|why| match restored.len() {
+    let all = restore.choose().map_err(|why| match restored.len() {
         0 => why,
         count => unreadable(format!("{count} of its snapshots cannot be read. {why}")),
     })?;
@@ -184,6 +189,11 @@ impl BackupRestore<'_> {
         let occupant = self.current_at(&snapshot.path)?;
         if let Some(current) = chosen.heir.as_ref().or(occupant.as_ref()) {
             let MendOutcome { has_mended, lost, lacks_records } = self.mend(current, chosen.folder)?;
+            if snapshot.tags.network == self.deps.network() && is_ahead(&self.deps.fs, snapshot, current) {
+                let (other, done) = self.publish_beside(chosen, &snapshot.path, None)?;
+                let kind = RestoralKind::Ahead(other);
+                return Ok(NameRestoral { name: current.name.clone(), kind, is_complete: false, ..done });
+            }
             if !lost.is_empty() {
                 return self.restore_aside(chosen, current, lost);
             }

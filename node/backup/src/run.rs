@@ -72,6 +72,8 @@ pub struct RunOutcome {
     pub lacking_paths: Vec<String>,
     /// The spare copies of the snapshots that have vanished from the target.
     pub vanished: Vec<PathBuf>,
+    /// The names that went on without changes which a recent snapshot has, with its time in Unix seconds.
+    pub forked: Vec<(String, i64)>,
 }
 
 /// An index, and how long reading it took.
@@ -113,7 +115,7 @@ pub(crate) fn run(
     let lacking = selection.unknown.iter().map(|name| (name.clone(), 0)).collect();
     let lacking_paths =
         selection.unknown.iter().map(|name| format!("{name} (no name is called so any more)")).collect();
-    let outcome = RunOutcome { lacking, lacking_paths, ..RunOutcome::default() };
+    let outcome = RunOutcome { lacking, lacking_paths, forked: selection.forked.clone(), ..RunOutcome::default() };
     let mut index = session.fingerprint()?;
     let ledger = job.ledger();
     let is_known = ledger.index == Some(index);
@@ -143,6 +145,7 @@ pub(crate) fn run(
         ledger.lacking.clone_from(&outcome.lacking);
         ledger.keyless = selection.keyless;
         ledger.unrestored.clone_from(&selection.unrestored);
+        ledger.outdated.clone_from(&selection.outdated);
         ledger.whole_trees = whole_trees;
         ledger.has_indexed_all = false;
         ledger.index = Some(index);
@@ -357,6 +360,7 @@ impl BackupRun<'_> {
             folder: due.selected.folder,
             number: numbers.max().unwrap_or(0) + 1,
             version: due.selected.version.version,
+            publisher: Some(due.selected.version.publisher.to_string()),
             traits,
             is_complete: findings.lacking_count == 0,
             is_plain: !findings.has_metadata,

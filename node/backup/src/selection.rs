@@ -11,9 +11,13 @@ use crate::{
     Result,
     folders::assign_folders,
     job::BackupJob,
+    retention::DAY_SECONDS,
     short_hash,
-    snapshot::{SnapshotList, VersionTraits, first_folder_at, shown},
+    snapshot::{SnapshotList, VersionSnapshot, VersionTraits, first_folder_at, shown},
 };
+
+/// For how long runs tell of a snapshot that its folder has missed.
+const FORK_NOTICE_SECONDS: u64 = 31 * DAY_SECONDS;
 
 #[derive(Clone, Debug)]
 pub(crate) struct SelectedVersion {
@@ -23,6 +27,8 @@ pub(crate) struct SelectedVersion {
     pub(crate) folder: String,
     pub(crate) version: Publication,
     pub(crate) traits: VersionTraits,
+    /// The last snapshot that [is ahead](crate::folders::is_ahead) of it.
+    pub(crate) missed: Option<VersionSnapshot>,
 }
 
 #[derive(Default, Debug)]
@@ -32,6 +38,10 @@ pub(crate) struct BackupSelection {
     pub(crate) removed: BTreeSet<String>,
     /// The empty names whose snapshots would hide those of an earlier network.
     pub(crate) unrestored: Vec<String>,
+    /// The names whose snapshots would hide newer ones.
+    pub(crate) outdated: Vec<String>,
+    /// See [`RunOutcome::forked`](crate::RunOutcome::forked).
+    pub(crate) forked: Vec<(String, i64)>,
     /// The names that were asked for, and are not stored.
     pub(crate) unknown: Vec<String>,
     /// The items that were encrypted without a name. No machine has their keys.
@@ -60,11 +70,19 @@ impl SelectedVersion {
             label: has_label.then(|| version.label.clone()).filter(|label| *label != version.root.to_string()),
             content: content.finalize().to_hex()[..16].to_owned(),
         };
-        Self { path, folder: String::new(), version, traits }
+        Self { path, folder: String::new(), version, traits, missed: None }
     }
 
     pub(crate) fn origin_of(version: &Publication) -> Option<(String, String)> {
         Some((composed(version.name.as_ref()?).into_owned(), FolderTrace::origin_of(version)))
+    }
+
+    /// Returns whether the backup has it already, before the snapshot that it has missed.
+    fn is_outdated(&self, snapshots: &SnapshotList) -> bool {
+        let Some(VersionSnapshot { tags, .. }) = &self.missed else { return false };
+        let earlier = snapshots.of_folder(&tags.folder);
+        earlier.iter().any(|it| it.tags.is_complete && it.tags.traits == self.traits)
+            && snapshots.of_folder(&self.folder).is_empty()
     }
 
     /// Returns what messages call it.
@@ -112,9 +130,13 @@ impl BackupSelection {
             match &selected.version {
                 Publication { name: None, kind: ContentKind::Sealed, .. } => selection.keyless += 1,
                 Publication { size: 0, .. } if hides => selection.unrestored.push(selected.path),
+                _ if selected.is_outdated(snapshots) => selection.outdated.push(selected.path),
                 _ => selection.versions.push(selected),
             }
         }
+        let since = job.began.saturating_sub(FORK_NOTICE_SECONDS).cast_signed();
+        let missed = selection.versions.iter().filter_map(|selected| selected.missed.as_ref());
+        selection.forked = missed.filter(|it| it.time > since).map(|it| (it.path.clone(), it.time)).collect();
         // Its namesake may have been restored from it, or it may lie in a folder that `--only` leaves out.
         selection.removed.retain(|folder| {
             let mut names = snapshots.of_folder(folder).iter().map(|it| &it.path).chain(chosen.get(folder));
@@ -123,7 +145,7 @@ impl BackupSelection {
         let mut chosen_names = BTreeSet::new();
         if !only.is_empty() {
             chosen_names.extend(selection.versions.iter().filter_map(|selected| selected.version.name.clone()));
-            chosen_names.extend(unknown.iter().chain(&selection.unrestored).cloned());
+            chosen_names.extend(unknown.iter().chain(&selection.unrestored).chain(&selection.outdated).cloned());
         }
         let ledger = job.ledger();
         if chosen != ledger.chosen || chosen_names != ledger.chosen_names {

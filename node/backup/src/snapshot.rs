@@ -48,6 +48,8 @@ pub(crate) struct SnapshotTags {
     /// Rises with each snapshot of a path and of a folder, whatever the clock does.
     pub(crate) number: u64,
     pub(crate) version: u64,
+    /// The peer id of the machine that made the version. Release 0.3 did not write it.
+    pub(crate) publisher: Option<String>,
     pub(crate) traits: VersionTraits,
     pub(crate) is_complete: bool,
     /// Whether no entry had a mode or a time of its own.
@@ -102,6 +104,9 @@ impl SnapshotTags {
         if let Some((name, origin)) = &traits.origin {
             tags.add(format!("origin={}/{origin}", utf8_percent_encode(name, ESCAPED)));
         }
+        if let Some(publisher) = &self.publisher {
+            tags.add(format!("publisher={publisher}"));
+        }
         if let Some(state) = &traits.state {
             tags.add(format!("state={state}"));
         }
@@ -121,6 +126,7 @@ impl SnapshotTags {
             network: network.to_owned(),
             number: number.parse().ok()?,
             version: value("version")?.parse().ok()?,
+            publisher: value("publisher").map(str::to_owned),
             traits: VersionTraits {
                 copies: value("copies")?.parse().ok()?,
                 is_encrypted: tags.contains("encrypted"),
@@ -247,6 +253,7 @@ mod tests {
             folder: "f0".to_owned(),
             number: 7,
             version: 40,
+            publisher: Some("12D3".to_owned()),
             traits,
             is_complete: true,
             is_plain: true,
@@ -255,7 +262,7 @@ mod tests {
         assert_eq!(
             text,
             "complete,copies=3,encrypted,folder=f0,label=a%2C 5%25.txt,origin=a%2Cb/9f/0,\
-             p2p-node=ab12-7-c0ffee,plain,version=40"
+             p2p-node=ab12-7-c0ffee,plain,publisher=12D3,version=40"
         );
         let decode = |text: &str| SnapshotTags::decode(&text.parse().expect("any text is a list"), "docs");
         assert_eq!(decode(&text), Some(tags));

@@ -1,7 +1,7 @@
 //! Copies of a repository's small files on its writer: the configuration, the keys, and this network's snapshots.
 //!
-//! The keys follow the target's listing, so one that `restic key passwd` has removed is never written again. The copy of
-//! a snapshot that has vanished stays until a prune: only a person can tell a lost file from a `restic forget`.
+//! The keys follow the target's listing, so one that `restic key passwd` has removed is never written again. The copy
+//! of a snapshot that has vanished stays until a prune: only a person can tell a lost file from a `restic forget`.
 
 use std::{collections::BTreeMap, fs, path::PathBuf};
 

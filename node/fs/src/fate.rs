@@ -2,7 +2,7 @@
 
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    Cid,
+    Cid, PeerId,
     catalogue::{EntrySubject, Publication, Timeline},
 };
 
@@ -59,6 +59,18 @@ impl Fs {
             Some(_) => FolderFate::Removed,
             None => FolderFate::Unknown,
         }
+    }
+
+    /// Returns whether a folder is stored without the version of the `trace`, or any that has replaced it.
+    pub fn has_missed(&self, trace: &FolderTrace, publisher: &PeerId) -> bool {
+        let forms = p2p_node_util::plain_text::unicode_forms(&trace.name);
+        let shared = Vec::from_iter(forms.iter().map(|name| self.writable(name)));
+        let from_start = FolderTrace { version: 0, ..trace.clone() };
+        let mut lines = shared.iter().flat_map(|shared| shared.active()).filter(|line| from_start.is_in(line));
+        lines.any(|line| {
+            !line.versions().iter().any(|version| version.contains(publisher, trace.version))
+                && self.renamed_before_reuse(line, trace.version).is_none()
+        })
     }
 
     /// Returns the timeline that a folder went to after its `version`, if `line` has only taken its place. A name that

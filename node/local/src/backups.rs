@@ -121,6 +121,12 @@ impl NodeBackups<'_> {
             unsaved.map(|(folder, why)| format!("the backup may lack the last changes in {folder}: {why}")),
         );
         warnings.extend(vanished_warning(&outcome.vanished));
+        warnings.extend(outcome.forked.iter().map(|(name, time)| {
+            format!(
+                "the backup keeps changes of {name} that have never reached this machine: restore it with --at {}",
+                snapshot_date(*time)
+            )
+        }));
         let backup = self.own(name)?;
         Ok(BackupRunReport {
             is_disk: backup.target.as_ref().is_some_and(|target| std::path::Path::new(target).is_absolute()),
@@ -233,10 +239,13 @@ fn as_names(typed: &[String]) -> Vec<String> {
     typed.iter().map(|name| name.trim_end_matches('/').to_owned()).collect()
 }
 
+fn snapshot_date(unix_seconds: i64) -> String {
+    rfc3339(u64::try_from(unix_seconds).unwrap_or(0).saturating_mul(1000))
+}
+
 fn restore_line(RestoredName { name, time, namesakes, outcome }: RestoredName) -> BackupRestoreLine {
-    let date = |time: i64| rfc3339(u64::try_from(time).unwrap_or(0).saturating_mul(1000));
-    let namesakes = namesakes.into_iter().map(date).collect();
-    let line = BackupRestoreLine { name, time: date(time), namesakes, ..BackupRestoreLine::default() };
+    let namesakes = namesakes.into_iter().map(snapshot_date).collect();
+    let line = BackupRestoreLine { name, time: snapshot_date(time), namesakes, ..BackupRestoreLine::default() };
     match outcome {
         Ok(done) => {
             let cid = Some(done.root.to_string());
@@ -247,6 +256,7 @@ fn restore_line(RestoredName { name, time, namesakes, outcome }: RestoredName) -
                 RestoralKind::Found => BackupRestoreLine { existed: true, ..line },
                 RestoralKind::Mended => BackupRestoreLine { existed: true, mended: true, ..line },
                 RestoralKind::Beside(other) => BackupRestoreLine { restored_as: Some(other), ..line },
+                RestoralKind::Ahead(other) => BackupRestoreLine { restored_as: Some(other), ahead: true, ..line },
                 RestoralKind::LacksRecords => {
                     BackupRestoreLine { existed: true, still_lost: true, has_all_files: true, ..line }
                 }
@@ -280,8 +290,11 @@ impl From<BackupError> for Error {
             BackupError::NotEmpty(_) => Self::refused(message).hint("give a new or an empty directory"),
             BackupError::NeedsPassword(_) => Self::usage(message).hint("give it with --password-file"),
             BackupError::WrongPassword(_) | BackupError::AppendOnly(_) => Self::refused(message),
+            BackupError::Refused { target, .. } if !std::path::Path::new(&target).is_absolute() => {
+                Self::refused(message).hint("check the login, and that it may write there")
+            }
             BackupError::Refused { .. } => Self::refused(message).hint(
-                "check the login, or that the daemon's user may write there; the packaged service needs \
+                "check that the daemon's user may write there; the packaged service needs \
                  ReadWritePaths= outside /media and /mnt",
             ),
             BackupError::Full { .. } => Self::refused(message).hint("free space there, or run `p2p-node backup prune`"),

@@ -11,7 +11,7 @@ use super::{BackupRestore, BackupRestoreOptions};
 use crate::{
     BackupError, Result,
     folders::fate_of,
-    snapshot::{SnapshotList, VersionSnapshot, shown},
+    snapshot::{VersionSnapshot, shown},
 };
 
 pub(super) struct ChosenSnapshot<'a> {
@@ -42,7 +42,8 @@ impl ChosenSnapshot<'_> {
 
 impl BackupRestore<'_> {
     /// Returns the wanted snapshots by path. Fails if a name has none.
-    pub(super) fn choose<'a>(&self, snapshots: &'a SnapshotList) -> Result<Vec<ChosenSnapshot<'a>>> {
+    pub(super) fn choose(&self) -> Result<Vec<ChosenSnapshot<'_>>> {
+        let snapshots = self.snapshots;
         let BackupRestoreOptions { at, only, .. } = self.options;
         let mut by_path = BTreeMap::<_, Vec<_>>::new();
         for folder in snapshots.folders.values() {

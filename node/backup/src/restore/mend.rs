@@ -160,6 +160,11 @@ impl BackupRestore<'_> {
                 }
             }
         }
+        // A file may have been moved here from another name.
+        for last in self.snapshots.folders.values().filter_map(|folder| folder.last()) {
+            self.fill_moved(Some(last.tree), &mut content, rebuilder)?;
+            content.retain(OpenGap::is_open);
+        }
         Ok(())
     }
 

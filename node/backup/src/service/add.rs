@@ -116,9 +116,13 @@ impl BackupService {
         if continued.is_none() {
             let _never_made = tokio::fs::remove_dir_all(directory.join(SPARES_DIRECTORY)).await;
         }
+        let was_limited = continued.as_ref().is_some_and(|earlier| !earlier.settings.only.is_empty());
         let ledger = continued.map(|earlier| lock(&earlier.ledger).clone()).unwrap_or_default();
         let mut ledger = BackupLedger { ran_at: None, needs_password: false, ..ledger };
         if chooses_anew {
+            if was_limited && !settings.only.iter().all(|name| ledger.chosen_names.contains(name)) {
+                ledger.complete_at = None;
+            }
             ledger.chosen.clear();
             ledger.chosen_names.clear();
         }

@@ -51,6 +51,8 @@ pub struct BackupStanding {
     pub keyless: u64,
     /// The empty names that it leaves out because an earlier network's snapshots have files.
     pub unrestored: Vec<String>,
+    /// The names that it leaves out because its snapshots of them are newer.
+    pub outdated: Vec<String>,
 }
 
 impl BackupService {
@@ -123,6 +125,7 @@ impl OwnBackup {
             },
             keyless: ledger.keyless,
             unrestored: ledger.unrestored.clone(),
+            outdated: ledger.outdated.clone(),
         }
     }
 }

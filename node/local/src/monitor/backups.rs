@@ -55,7 +55,7 @@ impl BackupCard {
     }
 }
 
-fn left_out(BackupStanding { only, keyless, unrestored, .. }: &BackupStanding) -> Vec<String> {
+fn left_out(BackupStanding { only, keyless, unrestored, outdated, .. }: &BackupStanding) -> Vec<String> {
     /// A card is small.
     const MAX_NAMED: usize = 3;
     let listed = |names: &[String]| {
@@ -74,6 +74,9 @@ fn left_out(BackupStanding { only, keyless, unrestored, .. }: &BackupStanding) -
     }
     if !unrestored.is_empty() {
         all.push(format!("the empty {}, whose earlier files wait for `p2p-node backup restore`", listed(unrestored)));
+    }
+    if !outdated.is_empty() {
+        all.push(format!("{}, whose newer files wait for `p2p-node backup restore`", listed(outdated)));
     }
     all
 }

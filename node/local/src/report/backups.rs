@@ -196,6 +196,9 @@ pub struct BackupRestoreLine {
     /// The other name that has the backup's files, or those at the lost paths. Omitted if none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_as: Option<String>,
+    /// Whether the backup has changes that the network has never heard of. Omitted if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ahead: bool,
     /// With `still_lost`, the first paths that the other name lacks too, or has from an earlier snapshot. Omitted if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unread: Vec<String>,

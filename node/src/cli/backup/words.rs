@@ -177,6 +177,7 @@ fn restoral(line: &BackupRestoreLine) -> String {
         return format!("{name} ({size}) could not be mended in full{ending}");
     }
     let verb = match &line.restored_as {
+        Some(other) if line.ahead => format!("lacks changes that the backup has, so it is restored to \"{other}\""),
         Some(other) => format!("is a synced name here, so it is restored to \"{other}\""),
         None if *existed => "is here already".to_owned(),
         None => "is restored".to_owned(),

@@ -17,6 +17,7 @@ pub fn trials() -> Vec<Trial> {
         trial("restore_bridges_a_lost_directory_and_tells_the_next_run_of_damage", damaged_restore),
         trial("synced_name_gets_the_restored_files_beside_it", beside),
         trial("one_lost_photo_is_mended_from_its_own_bytes", one_photo),
+        trial("backup_is_not_complete_before_it_has_a_newly_chosen_name", widened),
     ]
 }
 
@@ -234,5 +235,17 @@ fn beside() -> Result<(), String> {
     assert!(new.run(&restore(&old)).expect_code(7).text().contains("restored to \"Pictures (restored)\""));
     assert_eq!(new.run_words(&["cat", "Pictures (restored)/kept"]).ok().text(), "kept\n");
     assert_eq!(new.text("cat Pictures/kept"), "newer");
+    Ok(())
+}
+
+fn widened() -> Result<(), String> {
+    let home = with_pictures();
+    home.run("add --name other other").ok();
+    let server = FaultyServer::start(&home.path("usb"));
+    back_up(&home, &format!("{} --only Pictures", server.address));
+    server.faults().upload_status = Some(507);
+    server.faults().takes_locks = true;
+    home.run(&format!("backup add usb {} --only Pictures --only other", server.address)).ok();
+    assert!(!home.run("backup").text().contains("is complete"));
     Ok(())
 }

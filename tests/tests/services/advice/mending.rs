@@ -223,3 +223,42 @@ async fn a_folder_that_has_lost_only_its_state_is_not_replaced_by_an_older_one()
     }
     home.wait_for_file("films/new", "after the backup").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_survivor_that_was_off_neither_hides_nor_replaces_the_newer_snapshot() {
+    let mut home = with_one_copy().await;
+    run(&mut home, NAS, "add ~/films --name films").await;
+    add_backup(&mut home, NAS).await;
+    sleep(MOMENT).await;
+    home.machines.kill(DESK).await;
+    home.put(NAS, "films/last", "the last cut").await;
+    run(&mut home, NAS, "backup run usb").await;
+    home.machines.kill(NAS).await;
+    home.machines.start(DESK).await;
+    replace_nas(&mut home).await;
+
+    let line = restore(&home, DESK).await.remove(0);
+    assert!(line.ahead && !line.complete, "{line:?}");
+    home.wait_for_file("films (restored)/last", "the last cut").await;
+    run(&mut home, DESK, "backup add usb ~/usb --password-file ~/password").await;
+    let said = try_run(&mut home, DESK, "backup run usb").await.expect("it runs");
+    assert!(said.contains("films, whose newer files wait"), "{said}");
+
+    home.put(DESK, "films/other", "a later cut").await;
+    run(&mut home, DESK, "backup run usb").await;
+    let line = restore(&home, DESK).await.remove(0);
+    assert!(line.complete && line.namesakes.len() == 1, "{line:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_is_mended_from_the_name_that_it_was_moved_out_of() {
+    let mut home = with_one_copy().await;
+    run(&mut home, NAS, "add ~/films --name films").await;
+    run(&mut home, NAS, "mkdir archive").await;
+    add_backup(&mut home, NAS).await;
+    run(&mut home, NAS, "backup rm usb").await;
+    run(&mut home, NAS, "mv films/old archive/old").await;
+    home.machines.store(NAS).damage(b"rotting");
+    let line = restore(&home, NAS).await.remove(0);
+    assert!(line.mended && line.name == "archive", "{line:?}");
+}
