@@ -250,3 +250,26 @@ async fn open_database_takes_no_log_after_another_machine_has_changed_it() {
         mounted.tree.write(file, 0, "pages".into()).await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn unsaved_log_stays_with_the_database_that_it_was_written_for() {
+    for closes_database_first in [false, true] {
+        let home = Household::found(2).await;
+        home.write(NAS, "docs/app.db", &lines(1024));
+        sync_both_ways(&home, false).await;
+        let mounted = Mounted::on(&home.on(DESK)).await;
+        let database = mounted.open("docs/app.db", OpenMode::Write).await.unwrap();
+        let log = mounted.open("docs/app.db-wal", OpenMode::Write).await.unwrap();
+        mounted.tree.write(log, 0, "pages".into()).await.unwrap();
+        home.write(NAS, "docs/app.db", &lines(2048));
+        sync_both_ways(&home, false).await;
+        home.wait_for_file("docs/app.db", &lines(2048)).await;
+        let [first, second] = if closes_database_first { [database, log] } else { [log, database] };
+        let fault = mounted.tree.close_file(first, true).await.unwrap_err();
+        assert!(fault.explanation().unwrap().contains("app (rescued).db has"), "{fault:?}");
+        mounted.tree.close_file(second, true).await.unwrap();
+        home.wait_for_file("docs/app (rescued).db", &lines(1024)).await;
+        home.wait_for_file("docs/app (rescued).db-wal", "pages").await;
+        assert!(home.on(DESK).cat("docs/app.db-wal").await.is_err());
+    }
+}

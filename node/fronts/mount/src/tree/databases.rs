@@ -1,13 +1,17 @@
 //! Ends the writes to an open SQLite database that another machine has changed, as NFS does for a stale file.
 //!
 //! The program goes on reading the content that it has opened. Its log would lie beside the other machine's database,
-//! and SQLite would apply it to that.
+//! and SQLite would apply it to that. What the log has taken by then is saved with the opened content, as a copy.
 
 use p2p_node_content::scanner::is_database_size;
+use p2p_node_fs::drive::DriveEntry;
 use p2p_node_local::error::Error;
 
-use super::{MountState, MountedTree, turns::MountPlace::Inode};
-use crate::{InodeId, MountFault, MountFaultKind, Result, inodes::InodeStanding};
+use super::{
+    MountState, MountedTree,
+    turns::MountPlace::{Entry, Inode},
+};
+use crate::{InodeId, MountFault, MountFaultKind, Result, inodes::InodeStanding, wire::MountRequest};
 
 impl MountState {
     /// Returns the open files of this name. There are several if it was replaced while open.
@@ -41,11 +45,59 @@ impl MountState {
         }
         Ok(members)
     }
+
+    /// Returns the database that `id` belongs to and its write-ahead log, if that has unsaved transactions.
+    fn with_unsaved_log(&self, id: InodeId) -> Option<[InodeId; 2]> {
+        let inode = self.inodes.get(id).ok()?;
+        let name = inode.name.strip_suffix("-wal").unwrap_or(&inode.name);
+        let has_writes = |log: &InodeId| self.files[log].is_unsaved() && self.files[log].status().size > 0;
+        let log = self.open_named(inode.parent, &format!("{name}-wal")).into_iter().find(has_writes)?;
+        let database = self.open_named(inode.parent, name).into_iter().min_by_key(|id| self.files[id].opened)?;
+        Some([database, log])
+    }
 }
 
 impl MountedTree {
     /// Fails if `id` belongs to an open database that is no longer the stored one. The caller has no turn.
     pub(super) async fn check_database(&self, id: InodeId) -> Result<()> {
+        match self.changed_member(id).await? {
+            Some(name) => Err(changed_elsewhere(&name, "close its programs, and open it again")),
+            None => Ok(()),
+        }
+    }
+
+    /// Saves such a database under another name if its log has unsaved transactions, and then fails to say so.
+    pub(super) async fn rescue_database(&self, id: InodeId) -> Result<()> {
+        let Some(pair @ [database, log]) = self.state().with_unsaved_log(id) else { return Ok(()) };
+        let Some(changed) = self.changed_member(log).await? else { return Ok(()) };
+        let _turn = self.turn_alone(&pair.map(Inode)).await;
+        if self.state().with_unsaved_log(id) != Some(pair) {
+            return Ok(());
+        }
+        let parent = self.state().inodes.get(database)?.parent;
+        let mut name = self.state().inodes.get(database)?.name.to_string();
+        loop {
+            name.insert_str(name.rfind('.').unwrap_or(name.len()), " (rescued)");
+            if self.ask(Entry(parent, &name)).await?.is_none() {
+                break;
+            }
+        }
+        for (member, ending) in [(database, ""), (log, "-wal")] {
+            let draft = self.state().file(member)?.copy();
+            let at = self.path(Entry(parent, &format!("{name}{ending}")))?;
+            self.change::<DriveEntry>(MountRequest::Save(at, draft)).await?;
+        }
+        for member in pair {
+            let mut state = self.state();
+            state.file(member)?.give_up_writes();
+            // The kernel's pages are those of the copy.
+            state.inodes.get_mut(member)?.tag = 0;
+        }
+        Err(changed_elsewhere(&changed, &format!("{name} has what was written here")))
+    }
+
+    /// Returns the name of a file of the database of `id` that is no longer the stored one.
+    async fn changed_member(&self, id: InodeId) -> Result<Option<String>> {
         let members = self.state().database_of(id)?;
         for member in members {
             let _turn = self.turn_to_use(Inode(member)).await;
@@ -54,14 +106,14 @@ impl MountedTree {
                 continue;
             };
             if self.ask(Inode(member)).await?.is_none_or(|stored| stored.status.tag != tag) {
-                let name = self.state().inodes.get(member)?.name.clone();
-                let changed = Error::failed(format!("{name} was changed elsewhere while it was open here"));
-                return Err(MountFault::new(
-                    MountFaultKind::Io,
-                    &changed.hint("close its programs, and open it again"),
-                ));
+                return Ok(Some(self.state().inodes.get(member)?.name.to_string()));
             }
         }
-        Ok(())
+        Ok(None)
     }
+}
+
+fn changed_elsewhere(name: &str, hint: &str) -> MountFault {
+    let changed = Error::failed(format!("{name} was changed elsewhere while it was open here"));
+    MountFault::new(MountFaultKind::Io, &changed.hint(hint.to_owned()))
 }

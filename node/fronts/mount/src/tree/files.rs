@@ -111,6 +111,16 @@ impl MountedFile {
         &mut self.patch
     }
 
+    /// Returns its content as that of a new file.
+    pub(super) fn copy(&self) -> Box<FileDraft> {
+        Box::new(FileDraft { seen: None, ..*self.draft() })
+    }
+
+    /// Keeps its writes from its own path, since a copy has them.
+    pub(super) fn give_up_writes(&mut self) {
+        self.unsaved_since = None;
+    }
+
     fn draft(&self) -> Box<FileDraft> {
         let DriveStatus { mode, modified, .. } = self.status;
         let base = self.base.as_deref().cloned();
@@ -119,7 +129,7 @@ impl MountedFile {
 }
 
 impl MountState {
-    fn file(&mut self, id: InodeId) -> Result<&mut MountedFile> {
+    pub(super) fn file(&mut self, id: InodeId) -> Result<&mut MountedFile> {
         Ok(self.files.get_mut(&id).ok_or(MountFaultKind::Stale)?)
     }
 
@@ -271,6 +281,7 @@ impl MountedTree {
     /// Puts the changes of an open file on this machine's disk. After an error they stay unsaved.
     #[boxed]
     pub async fn save(&self, id: InodeId) -> Result<()> {
+        self.rescue_database(id).await?;
         let _turn = self.turn_alone(&[Inode(id)]).await;
         self.save_in_turn(id).await
     }
@@ -332,13 +343,14 @@ impl MountedTree {
     #[boxed]
     pub async fn close_file(&self, id: InodeId, writes: bool) -> Result<()> {
         loop {
+            let rescued = self.rescue_database(id).await;
             let turn = self.turn_alone(&[Inode(id)]).await;
             let is_last = self.state().file(id).map(|file| file.handles == 1 || writes && file.writers == 1)?;
             let saved = if is_last { self.save_in_turn(id).await } else { Ok(()) };
             if !saved.as_ref().is_err_and(|fault| fault.kind == MountFaultKind::NoDaemon) {
                 self.state().inodes.get_mut(id)?.has_valid_pages = saved.is_ok();
                 let name = self.state().inodes.get(id)?.name.clone();
-                return self.drop_handle(id, writes).and(saved.map_err(|fault| fault.with_loss_of(&name)));
+                return self.drop_handle(id, writes).and(saved.map_err(|fault| fault.with_loss_of(&name))).and(rescued);
             }
             drop(turn);
             sleep(DAEMON_POLL_INTERVAL).await;
