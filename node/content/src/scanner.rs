@@ -24,8 +24,8 @@ use p2p_node_platform::{Dir, FileId, FileKind};
 use p2p_protocol::dag::MAX_ENTRIES;
 
 pub(crate) use self::groups::{OBJECTS, is_database_log, is_unfinished};
-use self::{editors::UnnamedCompanion, filter::DirectoryRules, litter::file_of_cloud_stub};
 pub use self::{
+    checkout::lasting_identity,
     filter::{FolderFilter, OtherPatterns, PatternEdit},
     groups::{
         DATABASE_INDEX, REPOSITORY_ENTRIES, companion_endings, companions, database_of, is_database_size,
@@ -39,6 +39,7 @@ pub use self::{
     },
     search::{SearchStep, search},
 };
+use self::{editors::UnnamedCompanion, filter::DirectoryRules, litter::file_of_cloud_stub};
 use crate::record::{GUEST_SCANS, MARKER};
 
 pub(crate) const NOT_UTF8: &str = "its name is not UTF-8; rename it";

@@ -475,6 +475,7 @@ impl SyncService {
         name: String,
         two_way: bool,
     ) -> Result<(mpsc::Sender<RoundRequest>, watch::Receiver<WorkerView>, Option<SyncRecord>)> {
+        let identity = identity_at(path.to_owned()).await;
         let (requests, view, replaced) = {
             let mut folders = lock(&self.folders);
             for (other, folder) in folders.iter() {
@@ -487,7 +488,10 @@ impl SyncService {
                 return Err(FolderSyncError::TooMany);
             }
             let known = folders.get(path).map(|folder| folder.view.borrow().record.clone());
-            let record = known.map_or_else(|| SyncRecord::new(path, name, &self.deps.store), Ok)?;
+            let mut record = known.map_or_else(|| SyncRecord::new(path, name, identity, &self.deps.store), Ok)?;
+            if !record.is_saved() {
+                folders.values().for_each(|other| record.inherit_from(&other.view.borrow().record));
+            }
             let turns = two_way && !record.is_two_way;
             let replaced = if turns { folders.remove(path) } else { None };
             let record = if turns { record.into_two_way() } else { record };
@@ -572,4 +576,9 @@ async fn check_folder(path: &Path) -> Result<()> {
         Ok(_) => Err(FolderSyncError::NotFolder(path.to_owned())),
         Err(why) => Err(FolderSyncError::Unreadable { path: path.to_owned(), why: reason(&why) }),
     }
+}
+
+async fn identity_at(path: PathBuf) -> Option<u64> {
+    let looking = tokio::task::spawn_blocking(move || p2p_node_content::scanner::lasting_identity(&path));
+    looking.await.ok().flatten()
 }

@@ -163,3 +163,27 @@ fn mixed_unicode_an_address_of_the_drive_and_a_link_that_leads_out_are_understoo
     assert_eq!(home.text("cat docs/Z\u{fc}rich-Gen\u{e8}ve"), "x");
     assert_eq!(home.text("cat http://127.0.0.1:1/dav/docs/Z%C3%BCrich-Gen%C3%A8ve"), "x");
 }
+
+#[test]
+fn a_renamed_folder_keeps_its_patterns_and_names_those_that_are_replaced() {
+    let home = UserHome::new(alone(), DOCUMENTS);
+    home.text("sync docs --exclude key");
+    home.text("sync docs --stop");
+    for (old, new) in [("docs", "job"), ("job", "work")] {
+        home.shell(&format!("mv {old} {new}"));
+        home.text(&format!("sync {new}"));
+        assert_eq!(home.fields(&format!("ls {new}"), &["name"]), ["photo", "script"]);
+    }
+    assert!(home.run("sync work --exclude photo").ok().stderr.contains("replaced these: key"));
+}
+
+#[test]
+fn a_restored_file_brings_its_private_folder_back_private() {
+    let home = UserHome::new(alone(), "mkdir -p docs/own; cd docs; echo 1 | tee open own/a own/b; chmod 700 own");
+    for line in
+        ["add --preserve --name docs docs", "rm docs/own/a", "rm docs/own", "restore docs/own/a", "get docs copy"]
+    {
+        home.text(line);
+    }
+    assert_eq!(home.shell("stat -c %a copy/own"), "700");
+}

@@ -12,7 +12,12 @@ use super::PATTERN_FILE;
 /// Returns a number that the pattern file in `place` keeps until it is replaced, if the disk can tell. Blocks.
 pub(super) fn pattern_file_identity(place: &Path) -> Option<u64> {
     // It may be a link to `.gitignore`.
-    let file = platform::canonicalize(place.join(PATTERN_FILE)).ok()?;
+    lasting_identity(&place.join(PATTERN_FILE))
+}
+
+/// Returns a number that what `path` leads to keeps when it is moved, if the disk can tell. Blocks.
+pub fn lasting_identity(path: &Path) -> Option<u64> {
+    let file = platform::canonicalize(path).ok()?;
     // ext4 reuses an inode at once, and NTFS a time of birth.
     let born = platform::birth_time(&file).filter(|time| !time.is_zero())?;
     Some(platform::link_status(&file).ok()?.id.inode.rotate_left(32) ^ born.as_nanos() as u64)

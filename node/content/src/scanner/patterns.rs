@@ -6,6 +6,7 @@
 
 pub(super) mod slips;
 pub(super) mod syncthing;
+mod whole_paths;
 
 use std::{borrow::Cow, collections::BTreeSet, fs::File, io::Read as _, path::Path};
 
@@ -19,6 +20,8 @@ use p2p_node_util::{
     io_reason::reason,
     plain_text::{self, composed},
 };
+
+use self::whole_paths::{below_place, guesses_from_elsewhere};
 
 /// Name of a directory's pattern file.
 pub const PATTERN_FILE: &str = ".p2pignore";
@@ -76,6 +79,9 @@ impl PatternLine {
                 line.case = Case::Fold;
             }
             meant = rest;
+        }
+        for guess in guesses_from_elsewhere(meant, place).into_iter().flatten() {
+            line.readings.extend(Self::new(text, &guess).readings);
         }
         let anchored = below_place(&with_slashes(meant), place).map(|inside| format!("/{inside}"));
         let meant = anchored.as_deref().unwrap_or(meant);
@@ -237,18 +243,6 @@ impl PatternList {
     }
 }
 
-/// Returns the rest of a line that starts with `./`, or with the path of `place`. `~` is any directory above, because a
-/// daemon may have another home than the line's author.
-fn below_place<'a>(line: &'a str, place: &Path) -> Option<&'a str> {
-    let is_place = |start: &str| match start.strip_prefix("~/") {
-        Some(end) => place.ends_with(end),
-        None if start == "~" => std::env::home_dir().is_some_and(|home| home == place),
-        None => start == "." || Path::new(start).is_absolute() && Path::new(start) == place,
-    };
-    let (at, _) = line.trim_end_matches('/').rmatch_indices('/').find(|(at, _)| is_place(&line[..*at]))?;
-    Some(&line[at + 1..])
-}
-
 /// People on Windows type `build\out`, where git would read an escape.
 fn with_slashes(pattern: &str) -> String {
     pattern.replace(std::path::MAIN_SEPARATOR, "/")
@@ -347,6 +341,10 @@ mod tests {
             ("./private", "private", "a/private"),
             ("~/Documents/private/", "private", "a/private"),
             (&absolute, "private", "a/private"),
+            ("~/Dokumente/private/*", "private/a", "a"),
+            ("/mnt/old/Documents/tax/private", "tax/private", "private"),
+            (r"C:\Users\ann\Documents\private", "private", "a/private"),
+            ("/target/Documents/private", "target/Documents/private", "private"),
             ("private   # mine", "a/private", "mine"),
             ("track #1", "track #1", "track"),
             ("tax [2025-01]/", "a/tax [2025-01]", "tax"),

@@ -16,7 +16,7 @@ const ONE_WAY: RecordTable<SyncRecord> = RecordTable::json(RecordKind::OneWayFol
 const TWO_WAY: RecordTable<SyncRecord> = RecordTable::json(RecordKind::TwoWayFolder).decoded_by(SyncRecord::decode);
 /// The note that the user has been told of `preserve`.
 const TOLD: RecordTable<()> = RecordTable::new(RecordKind::Told, |()| Bytes::from_static(b"preserve"), |_, _| Some(()));
-/// The patterns of a folder that was stopped. Also by the hash of its name, for a folder that is then moved.
+/// The patterns of a folder that was stopped. Also by its name and its identity, for a folder that is then moved.
 const STOPPED: RecordTable<Vec<String>> = RecordTable::json(RecordKind::StoppedFolder);
 pub(crate) const FORMATS: StoredFormats = &[&ONE_WAY, &TWO_WAY, &TOLD, &STOPPED];
 
@@ -89,6 +89,9 @@ pub(super) struct SyncRecord {
     /// The identity of a two-way folder's private directory. A copied or restored folder has another.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) private_identity: Option<u64>,
+    /// See [`lasting_identity`](p2p_node_content::scanner::lasting_identity).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) identity: Option<u64>,
     /// The [mark](super::network_mark) that this daemon last gave a two-way folder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) network: Option<String>,
@@ -99,21 +102,26 @@ pub(super) struct SyncRecord {
 
 impl SyncRecord {
     /// Begins a folder. One that was stopped has its patterns again, so that a pause publishes nothing private.
-    pub(super) fn new(path: &Path, name: String, store: &Store) -> Result<Self, StoreError> {
-        let mut record = Self { path: path.as_os_str().as_encoded_bytes().to_vec(), name, ..Self::default() };
+    pub(super) fn new(path: &Path, name: String, identity: Option<u64>, store: &Store) -> Result<Self, StoreError> {
+        let mut record = Self { path: path.as_os_str().as_encoded_bytes().to_vec(), name, identity, ..Self::default() };
         // An unreadable record may have such patterns too, so the folder does not begin without it.
         for table in [&ONE_WAY, &TWO_WAY] {
             table.get(store, &record.key_in(table))?;
         }
-        // Either may be the later one.
-        let by_name = STOPPED.get(store, &record.stopped_name_key())?.unwrap_or_default();
         record.options.exclude = STOPPED.get(store, &record.key_in(&STOPPED))?.unwrap_or_default();
-        if by_name != record.movable_patterns() {
-            record.options.exclude.retain(|pattern| !by_name.contains(pattern));
-            record.options.exclude.extend(by_name);
+        // Any may be the latest.
+        for key in record.movable_keys() {
+            record.add_patterns(STOPPED.get(store, &key)?.unwrap_or_default());
         }
         record.options.preserve = true;
         Ok(record)
+    }
+
+    fn add_patterns(&mut self, patterns: Vec<String>) {
+        if patterns != self.movable_patterns() {
+            self.options.exclude.retain(|pattern| !patterns.contains(pattern));
+            self.options.exclude.extend(patterns);
+        }
     }
 
     fn decode(_key: &[u8], value: &Bytes) -> Option<Self> {
@@ -121,10 +129,17 @@ impl SyncRecord {
         serde_json::from_slice(value).ok().filter(|record: &Self| !record.path.is_empty())
     }
 
+    /// Takes the patterns of `other` if that is this directory, which was renamed without a stop.
+    pub(super) fn inherit_from(&mut self, other: &Self) {
+        if self.identity.is_some() && self.identity == other.identity {
+            self.add_patterns(other.movable_patterns());
+        }
+    }
+
     /// Returns the unsaved record with which the folder goes on in both directions.
     pub(super) fn into_two_way(self) -> Self {
-        let Self { path, name, options, base, .. } = self;
-        Self { path, name, options, base, is_two_way: true, ..Self::default() }
+        let Self { path, name, options, base, identity, .. } = self;
+        Self { path, name, options, base, identity, is_two_way: true, ..Self::default() }
     }
 
     /// Returns whether the folder is resumed after a restart.
@@ -143,17 +158,21 @@ impl SyncRecord {
         if self.has_begun() {
             let patterns = (!self.options.exclude.is_empty()).then(|| STOPPED.encode(&self.options.exclude));
             let movable = patterns.is_some().then(|| STOPPED.encode(&self.movable_patterns()));
-            changes.extend([(self.key_in(&STOPPED), patterns), (self.stopped_name_key(), movable)]);
+            changes.push((self.key_in(&STOPPED), patterns));
+            changes.extend(self.movable_keys().into_iter().map(|key| (key, movable.clone())));
         }
         store.change_records(changes).await
     }
 
-    fn stopped_name_key(&self) -> Bytes {
-        [STOPPED.prefix(), &blake3::hash(self.name.as_bytes()).as_bytes()[..16]].concat().into()
+    fn movable_keys(&self) -> Vec<Bytes> {
+        // No name has a slash, and no whole path starts with a digit.
+        let texts = [Some(self.name.clone()), self.identity.map(|identity| format!("{identity}/"))];
+        let key = |text: String| [STOPPED.prefix(), &blake3::hash(text.as_bytes()).as_bytes()[..16]].concat().into();
+        texts.into_iter().flatten().map(key).collect()
     }
 
-    /// Returns the given patterns. One that may start with the folder's path comes again without it: only the disk could
-    /// tell which is meant, and that may be gone.
+    /// Returns the given patterns. One that may start with the folder's path comes again without it: only the disk
+    /// could tell which is meant, and that may be gone.
     fn movable_patterns(&self) -> Vec<String> {
         let top = self.path();
         let mut patterns = Vec::new();

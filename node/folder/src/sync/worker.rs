@@ -249,6 +249,10 @@ impl<D: SyncDirection> FolderWorker<D> {
         self.forget_refusals();
         let exclude = request.command.options.exclude.clone();
         let interrupter = self.interrupter(&exclude);
+        let mut ended = self.record.options.exclude.clone();
+        ended.retain(|pattern| {
+            exclude.iter().any(|new| !new.is_empty()) && !pattern.is_empty() && !exclude.contains(pattern)
+        });
         let rounds_before = self.finished_rounds;
         let deletions_waited = self.record.deletions_wait;
         let answering = D::answer(self, request.command.clone(), request.progress.clone());
@@ -265,6 +269,9 @@ impl<D: SyncDirection> FolderWorker<D> {
             requests.pass_on(&exclude, &report.notes);
             request.notes.retain(|note| !report.notes.contains(note));
             report.notes.splice(..0, request.notes);
+            if !ended.is_empty() {
+                report.notes.push(format!("the given patterns have replaced these: {}", ended.join(", ")));
+            }
         }
         // On Windows, a watch keeps its disk from being ejected.
         if self.record.is_paused {
@@ -286,6 +293,9 @@ impl<D: SyncDirection> FolderWorker<D> {
         let (target, place) = tokio::task::spawn_blocking(look).await.ok().flatten().unzip();
         let target = target.unwrap_or_else(|| self.watcher.root.clone());
         let is_replaced = self.place.is_some() && place != self.place;
+        if place.is_some() && place != self.place {
+            self.record.identity = super::identity_at(self.record.path()).await;
+        }
         self.place = place;
         if is_replaced || target != self.watcher.root {
             self.watcher = Arc::new(FolderWatcher::new(&target, self.inbox.clone()));

@@ -4,7 +4,10 @@ use std::collections::HashSet;
 
 use p2p_node_content::attributes::AttributePlace;
 use p2p_node_util::boxed;
-use p2p_protocol::catalogue::{Publication, WriterKind};
+use p2p_protocol::{
+    catalogue::{Publication, WriterKind},
+    dag::FileMetadata,
+};
 
 use super::removed::FormerTree;
 use crate::{
@@ -117,6 +120,15 @@ impl Past<'_> {
             return Err(FsError::LogOfOther { log: restored, database: join_path(&then.reference, &database) });
         }
         transaction.mkdir(&path[..path.len() - 1], true);
+        // A private folder comes back private.
+        for above in (1..path.len()).map(|end| &path[..end]) {
+            if entry.annotation.metadata.mode.is_some()
+                && now.link(above).await?.is_none()
+                && let Some(metadata) = self.former_metadata(&now.tree().name, &then, above).await
+            {
+                transaction.set_directory(above, metadata);
+            }
+        }
         if now.link(&path).await?.is_some() {
             transaction.remove(&path);
         }
@@ -136,6 +148,16 @@ impl Past<'_> {
             paths.insert(member);
         }
         Ok(restored)
+    }
+
+    /// Returns the mode and time of a deleted folder. In the trash, one that only leads to a file has neither.
+    async fn former_metadata(&self, name: &str, then: &FormerTree, folder: &[String]) -> Option<FileMetadata> {
+        let metadata = then.view.lookup(&then.locate(folder)).await.ok()??.annotation.metadata;
+        if metadata.mode.is_some() {
+            return Some(metadata);
+        }
+        let last = self.find_path_to_restore(&join_path(name, folder)).await.ok()?.source;
+        Some(last.view.lookup(&last.locate(folder)).await.ok()??.annotation.metadata)
     }
 
     async fn find_path_to_restore(&self, reference: &str) -> Result<PathToRestore> {

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use p2p_node_platform as platform;
 
-use super::{MAX_ALTERNATIVES, PatternLine, PatternList, alternatives, below_place, check, trim_blanks};
+use super::{
+    MAX_ALTERNATIVES, PatternLine, PatternList, alternatives, below_place, check, guesses_from_elsewhere, trim_blanks,
+};
 
 /// Characters of a line that a warning shows.
 const MAX_SHOWN: usize = 120;
@@ -69,7 +71,7 @@ fn advice_on(line: &str, place: &Path) -> Option<String> {
         return Some(advice);
     }
     if is_outside(sign, pattern, place) {
-        return Some("it matches nothing here; write the path from this file's folder on, after a `/`".to_owned());
+        return Some("this folder has another path; write it from this file's folder on, after a `/`".to_owned());
     }
     if has_separating_backslash(pattern) {
         return write("a backslash separates folders only on Windows", &pattern.replace('\\', "/"));
@@ -127,12 +129,7 @@ fn is_outside(sign: &str, pattern: &str, place: &Path) -> bool {
     if below_place(&pattern, place).is_some() {
         return !sign.is_empty();
     }
-    let has_drive = pattern.as_bytes().get(1..3) == Some(b":/");
-    let is_in_home = ["/home/", "/Users/"].iter().any(|start| {
-        pattern.starts_with(start) && platform::link_status(&place.join(start.trim_matches('/'))).is_err()
-    });
-    let starts = ["~/", "../", "$HOME/", "${HOME}/", "%USERPROFILE%"];
-    has_drive || is_in_home || starts.iter().any(|start| pattern.starts_with(start))
+    pattern.starts_with("../") || guesses_from_elsewhere(&pattern, place).is_some()
 }
 
 /// Returns whether a backslash is no escape: it is at the end, or before a character that needs none.
