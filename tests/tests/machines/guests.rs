@@ -222,9 +222,14 @@ fn database() {
     assert_eq!(bench.home.shell(&format!("cp -r guest/docs seen; cd seen; {rows}")), "guest owner");
 
     let source = format!("--webdav-url {}/dav/ --webdav-bearer-token {} :webdav:docs", bench.server, bench.password);
-    bench
-        .home
-        .shell(&format!("rclone move --transfers 1 --order-by name --check-first --include 'a.db*' {source} moved"));
+    let one_by_one = "rclone move --transfers 1 --checkers 1 --order-by name --check-first --include '/a.db*'";
+    bench.home.shell(
+        "mkdir docs/old; sqlite3 docs/old/a.db '.dbconfig no_ckpt_on_close on' \
+         'pragma journal_mode=wal; create table u(x)'",
+    );
+    bench.home.run("sync docs").ok();
+    bench.home.shell(&format!("{one_by_one} --ignore-times {source} :webdav:docs/old"));
+    bench.home.shell(&format!("{one_by_one} {source}/old moved"));
     assert_eq!(bench.home.shell(&format!("cd moved; {rows}")), "owner");
 }
 

@@ -212,7 +212,8 @@ impl DavCall {
         if entry.log.is_some() && self.is_rclone() {
             return Err(failure(StatusCode::CONFLICT, "this database has a log, which must be moved or deleted first"));
         }
-        if self.is_log_of_sync_client().await? {
+        // A sync client's log goes with the upload of its database, and no sooner.
+        if self.nextcloud.is_some() && !self.is_rclone() && self.is_log_with_rows().await? {
             return created_or_replaced(true);
         }
         if inside.is_empty() {
@@ -229,14 +230,9 @@ impl DavCall {
         created_or_replaced(true)
     }
 
-    /// Returns whether a sync client names a log that has rows. That goes with the upload of its database, and no sooner.
-    async fn is_log_of_sync_client(&self) -> HttpResult<bool> {
-        match database_of(&self.path) {
-            Some(database) if self.nextcloud.is_some() && !self.is_rclone() => {
-                Ok(self.entry(&database).await?.is_some_and(|database| database.log.is_some()))
-            }
-            _ => Ok(false),
-        }
+    async fn is_log_with_rows(&self) -> HttpResult<bool> {
+        let Some(database) = database_of(&self.path) else { return Ok(false) };
+        Ok(self.entry(&database).await?.is_some_and(|database| database.log.is_some()))
     }
 
     /// Answers a request to delete what is not there, or to move it `to` another path. A log has gone with its
@@ -250,7 +246,7 @@ impl DavCall {
         {
             return Err(not_found(&self.path));
         }
-        created_or_replaced(true)
+        created_or_replaced(to.is_none() || self.nextcloud.is_none())
     }
 
     /// Copies or moves. No content is read.
@@ -269,6 +265,9 @@ impl DavCall {
         };
         self.check_validators(Some(&entry))?;
         if moves {
+            if self.is_rclone() && self.is_log_with_rows().await? {
+                return Err(failure(StatusCode::CONFLICT, "this log moves with its database"));
+            }
             self.locks.check(&self.path, true, &tokens)?;
         }
         self.locks.check(&to, true, &tokens)?;
