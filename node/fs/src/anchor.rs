@@ -1,9 +1,11 @@
 //! A reference that means the same on every machine and for a long time: no namesake can take it over.
 
+use std::collections::VecDeque;
+
 use p2p_node_content::inspect::ReadError;
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    Cid,
+    Cid, Codec,
     catalogue::{Publication, Timeline},
 };
 use serde::{Deserialize, Serialize};
@@ -55,7 +57,8 @@ impl AnchorTrail {
 
 /// Returns whether a program that saves the file at `path` may move the old one `to` this path.
 fn is_backup_of(path: &[String], to: &[String]) -> bool {
-    let (Some((name, above)), Some((other, place))) = (path.split_last(), to.split_last()) else { return false };
+    let [above @ .., name] = path else { return false };
+    let [place @ .., other] = to else { return false };
     let has_further_ending = name.contains('.') && other.starts_with(name);
     above == place && (has_further_ending || is_scratch(to, false))
 }
@@ -110,7 +113,7 @@ impl Fs {
     #[boxed]
     pub async fn view_anchor(&self, anchor: &PathAnchor) -> Result<ViewedEntry> {
         if let Some(name) = &anchor.name {
-            self.publish_for_reader(&self.volume(name)).await;
+            self.publish_writes(name).await;
         }
         if self.anchored_version(anchor).is_none() {
             self.refresh(anchor.name.as_slice()).await;
@@ -136,7 +139,7 @@ impl Fs {
                 // A machine that was behind has deleted nothing.
                 Some((last, _)) if !version.continues(last) => continue,
                 Some((_, before)) if trail.is_absent || found == Some(*before) => false,
-                Some((last, before)) => match self.new_place(*before, last, &version).await {
+                Some((last, _)) => match self.new_place(path, last, &version).await {
                     Some(to) => !is_backup_of(path, &to),
                     None => found.is_none(),
                 },
@@ -146,11 +149,35 @@ impl Fs {
         trail
     }
 
-    /// Returns a path at which `new` has the entry with this `root`, and `old` has not.
-    async fn new_place(&self, root: Cid, old: &Publication, new: &Publication) -> Option<TreePath> {
-        let [old, new] = [old, new].map(|version| self.open_version(version.clone()).ok());
-        let changes = self.topmost_changes(&old?, &new?).await.ok()?;
-        changes.into_iter().find(|change| change.new.is_some_and(|link| link.cid == root)).map(|change| change.path)
+    /// Returns a path at which `new` has what `old` had at `path`. An empty entry looks like any other.
+    async fn new_place(&self, path: &[String], old: &Publication, new: &Publication) -> Option<TreePath> {
+        let old = self.view_of(old).ok()?;
+        let new = self.view_of(new).ok()?;
+        let entry = old.lookup(path).await.ok()??;
+        if entry.content.size == 0 && old.links(path).await.unwrap_or_default().is_empty() {
+            return None;
+        }
+        let root = entry.link;
+        let changes = self.topmost_changes(old.tree(), new.tree()).await.ok()?;
+        let mut written = VecDeque::from_iter(changes.into_iter().filter_map(|it| Some((it.path, it.new?))));
+        while let Some((place, link)) = written.pop_front() {
+            if link.cid == root.cid {
+                return Some(place);
+            }
+            // Only a folder that is larger can have it.
+            if link.cid.codec != Codec::Raw && link.tsize > root.tsize && !place.starts_with(path) {
+                let inside = new.links(&place).await.unwrap_or_default();
+                written.extend(inside.into_iter().map(|(name, link)| ([&place[..], &[name]].concat(), link)));
+            }
+        }
+        None
+    }
+
+    /// Tells a person that a link to an anchor has ended, because its path [is taken over](AnchorTrail::is_taken_over).
+    pub async fn note_ended_link(&self, anchor: &PathAnchor) {
+        let name = anchor.name.clone().unwrap_or_default();
+        let notice = crate::FsNotice::LinkEnded { path: join_path(&name, &anchor.path), name };
+        let _logged_in_any_case = self.notice_board().give(notice).await;
     }
 
     /// Returns whether an anchor's name was removed and has left the trash. Unrelated content may then get its origin.

@@ -35,6 +35,8 @@ pub enum FsNotice {
     Revived { name: String },
     /// The content that was written to `path`, which starts with `name`, is on no machine.
     Lost { name: String, path: String },
+    /// The link to `path`, which starts with `name`, has ended.
+    LinkEnded { name: String, path: String },
     /// A user has made another `machine` drop versions of `name`.
     Dropped { name: String, machine: String },
     /// A user of another machine has asked to forget versions of `name`. This `machine` obeys after its trash period.
@@ -65,6 +67,7 @@ impl FsNotice {
         | Self::Unsaved { name, .. }
         | Self::Revived { name }
         | Self::Lost { name, .. }
+        | Self::LinkEnded { name, .. }
         | Self::Forgetting { name, .. }
         | Self::Rewritten { name, .. }
         | Self::Dropped { name, .. }) = self;
@@ -81,6 +84,9 @@ impl std::fmt::Display for FsNotice {
             }
             Self::Revived { name } => {
                 write!(f, "{name} was removed on another machine: it has only what was added here")
+            }
+            Self::LinkEnded { path, .. } => {
+                write!(f, "The link to {path} has ended, because something else seems to have taken that path")
             }
             Self::Lost { path, .. } => write!(f, "{path} was written, and its content is lost"),
             Self::Forgetting { name, machine } => {

@@ -104,6 +104,12 @@ impl Fs {
         names.iter().map(|name| self.volume(name)).collect()
     }
 
+    /// Publishes what the drives have written to a name, unless that takes long.
+    #[boxed]
+    pub async fn publish_writes(&self, name: &str) {
+        self.publish_for_reader(&self.volume(name)).await;
+    }
+
     pub(crate) async fn publish_for_reader(&self, volume: &Volume) {
         let has_journal = !volume.state.lock().await.journal.is_empty();
         let is_behind = || {

@@ -262,6 +262,7 @@ impl Fs {
     /// # Errors
     /// Fails if the store does.
     pub async fn adopt_heads(&self, leaving: impl Fn(&PeerId) -> bool) -> Result<()> {
+        self.deps.inspect.wait_for_catalogue().await;
         Ok(self.deps.catalogue.adopt_heads(leaving).await?)
     }
 

@@ -601,7 +601,8 @@ pub struct DrainReport {
     /// The first files that the other machines cannot read. The exit code is then 7. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
-    /// A line for each folder or name that could not be saved, with the cause. The exit code is then 1. Omitted if empty.
+    /// A line for each folder or name that could not be saved, with the cause. The exit code is then 1. Omitted if
+    /// empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsaved: Vec<String>,
     /// Number of local chunks that now have copies on other machines.

@@ -219,6 +219,7 @@ impl LocalNode {
         }
         let stopped = self.shares().table.borrow().stopping(|other| other == link);
         let _kept_by_the_peers = self.take_shares(stopped).await;
+        self.fs().note_ended_link(&link.anchor).await;
         true
     }
 

@@ -162,6 +162,13 @@ fn print_migrated(content: &MigratedContent) {
             text::escape(&content.left_examples.join(", "))
         ));
     }
+    if !content.absent.is_empty() {
+        output::warn(&format!(
+            "these machines are away and may have later saves, so let them join with --keep-content, and not with \
+             --keep-content=own: {}",
+            text::escape(&content.absent.join(", "))
+        ));
+    }
     for name in &content.left_folders {
         output::note(&format!(
             "the versions of {} stay in the old network, because this machine does not store them; its folder keeps \

@@ -143,7 +143,8 @@ stories! {
     drain_leaves_no_file_on_a_bad_sector_alone:
         "nas add docs/a; desk add-into docs/b; nas drain-others docs",
     ignored_file_outlasts_the_record_of_its_folder:
-        "desk save shared/a; pi join shared; pi ignore shared; pi ignore shared; desk unignore shared; pi git-clean shared",
+        "desk save shared/a; pi join shared; pi ignore shared; pi ignore shared; desk unignore shared; \
+         pi git-clean shared",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
 }

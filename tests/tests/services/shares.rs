@@ -1,6 +1,7 @@
 //! Links for friends on machines that are off, cut off or restored, and on names that change.
 
-use p2p_node::{api::commands::share::ShareStopRequest, settings::MachineRole};
+use p2p_node::{api::commands::share::ShareStopRequest, local::verdict::FindingKind, settings::MachineRole};
+use p2p_tests::nodes::follower::Follower;
 use serde_json::json;
 
 use crate::{
@@ -94,7 +95,7 @@ async fn link_of_a_deleted_file_comes_back_with_it_and_opens_no_other() {
 
 #[tokio::test(start_paused = true)]
 async fn link_outlasts_a_save_by_renames_and_opens_no_successor_of_a_renamed_folder() {
-    let home = Household::found(1).await;
+    let mut home = Household::found(1).await;
     let change = async |script| {
         home.sh(NAS, script);
         home.add(NAS, "docs", json!({ "name": "docs" })).await;
@@ -102,8 +103,9 @@ async fn link_outlasts_a_save_by_renames_and_opens_no_successor_of_a_renamed_fol
     change("put out/a first; put letter draft").await;
     let letter = home.link("docs/letter").await;
     home.link("docs/out").await;
-    change("mv letter letter~; mv out sent; put out/b private").await;
+    change("mv letter letter~; put sent/keep x; mv out sent/out; put out/b private").await;
     change("put letter final; rm letter~").await;
     assert_eq!(home.visit(NAS, &letter).await.as_deref(), Ok("final\n"));
     until("the other has ended", async || home.on(NAS).library.list_shares().await.len() == 1).await;
+    Follower::new(&mut home.machines, NAS).cure(FindingKind::LinkEnded).await;
 }

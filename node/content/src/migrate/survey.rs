@@ -54,6 +54,9 @@ pub struct MigratedContent {
     /// The synced folders whose versions stay behind, because this machine does not store them. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_folders: Vec<String>,
+    /// The storing machines that were away, and may have later versions. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub absent: Vec<String>,
 }
 
 /// Selects the entries to migrate.

@@ -167,7 +167,10 @@ impl Fs {
     /// Returns the versions that may be merged.
     pub(super) fn with_states<'a>(&self, versions: &'a TwoWayVersions) -> Vec<(Cid, &'a Publication)> {
         let members = versions.all().filter(|version| !self.deps.catalogue.is_excluded(&version.publisher));
-        members.filter_map(|version| Some((state_root(version)?, version))).collect()
+        let with_state = |version: &'a Publication| Some((state_root(version)?, version));
+        let found = Vec::from_iter(members.filter_map(with_state));
+        // A name that only an excluded machine has written goes on from what every reader sees.
+        if found.is_empty() { with_state(versions.current()).into_iter().collect() } else { found }
     }
 
     /// Returns the key that a two-way name gets when it is encrypted, and after each rotation.

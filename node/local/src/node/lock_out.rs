@@ -27,6 +27,8 @@ use crate::{
 
 /// The dashboard is closed until a new token is saved, so a disk that has room again is noticed soon.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Searches of the catalogue take one part in so many of the time.
+const SEARCH_FACTOR: u32 = 1000;
 /// More would not fit into an alert.
 const MAX_NAMED_LOGINS: usize = 3;
 
@@ -37,6 +39,8 @@ pub(super) struct LockOutState {
     record: Mutex<Option<LockOutRecord>>,
     /// Why the new token is not saved.
     failure: Mutex<Option<String>>,
+    /// The references of the saves that the lock-outs keep out of the current versions.
+    set_aside: Mutex<Vec<String>>,
     /// Held from reading the record to saving it.
     turn: Mutex<()>,
 }
@@ -172,6 +176,11 @@ impl LocalNode {
         format!(". These devices stay logged in: {}", named.join(", "))
     }
 
+    /// Returns the saves of locked-out machines that had not reached the machine which locked them out.
+    pub(crate) fn set_aside_saves(&self) -> Vec<String> {
+        lock(&self.inner.lock_outs.set_aside).clone()
+    }
+
     /// Ends the notice and returns it, unless the new token is still to be saved.
     pub(crate) async fn dismiss_lock_outs(&self) -> Result<Option<NoticeLine>> {
         if self.lock_out_notice().is_none() && !self.has_old_token() {
@@ -209,13 +218,27 @@ impl Worker for LockOutWorker {
     async fn round(&mut self) -> RoundOutcome {
         let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
         node.apply_lock_outs().await;
+        let next = search_set_aside(&node).await;
         match &*lock(&node.inner.lock_outs.failure) {
             Some(why) => Err(Setback::new(SetbackKind::Reported, why)),
-            None => Ok(NextRound::WhenWoken),
+            None => Ok(next),
         }
     }
 
     async fn woken(&mut self) {
         changed(&mut self.keys).await;
     }
+}
+
+/// Saves that are set aside can arrive at any time, so this goes on for as long as the notice that names them.
+async fn search_set_aside(node: &LocalNode) -> NextRound {
+    if node.lock_out_notice().is_none() {
+        return NextRound::WhenWoken;
+    }
+    let began = tokio::time::Instant::now();
+    if let Ok(found) = node.services().catalogue.set_aside_by_exclusion().await {
+        let references = found.iter().map(|version| node.fs().exact_reference(version)).collect();
+        *lock(&node.inner.lock_outs.set_aside) = references;
+    }
+    NextRound::After(RETRY_INTERVAL.max(began.elapsed() * SEARCH_FACTOR))
 }

@@ -20,6 +20,8 @@ pub struct RotationOutcome {
     pub key_version: usize,
     /// Number of members that receive the new key: at once if connected, otherwise on their return.
     pub kept: usize,
+    /// The machines that have left, and receive it too if they return.
+    pub departed: Vec<PeerId>,
     /// The excluded machines.
     pub excluded: BTreeSet<PeerId>,
 }
@@ -64,7 +66,10 @@ impl LocalNode {
         let mut members: Vec<_> = self.members().into_iter().map(|(peer, _)| peer).collect();
         let kept = members.iter().filter(|peer| !without.contains(peer)).count();
         // Leaving is no exclusion: a machine that was given up too soon can still come back.
-        members.extend(self.departed().iter().filter(|note| !note.departure.is_ephemeral()).map(|note| note.machine));
+        let lasting = self.departed().into_iter().filter(|note| !note.departure.is_ephemeral());
+        let mut departed = Vec::from_iter(lasting.map(|note| note.machine));
+        members.extend(&departed);
+        departed.retain(|peer| !without.contains(peer));
         let before = self.inner.keyring.current();
         let next = before.rotated(code, rand::random(), members, &without).map_err(NodeError::Rotation)?;
         // A failure must not keep a stolen machine in the network.
@@ -82,7 +87,7 @@ impl LocalNode {
         self.inner.keyring.merge(&next.rotations()).map_err(NodeError::Rotation)?;
         self.apply_lock_outs().await;
         let now = self.inner.keyring.current();
-        Ok(RotationOutcome { key_version: now.key_version(), kept, excluded: now.excluded_peers() })
+        Ok(RotationOutcome { key_version: now.key_version(), kept, departed, excluded: now.excluded_peers() })
     }
 }
 

@@ -31,7 +31,7 @@ impl From<UnpublishedWrites> for UnpublishedReport {
 /// Output of `status --dismiss --json`, one line for each notice that has ended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NoticeLine {
-    /// `conflict`, `unsaved`, `revived`, `lost`, `dropped`, `rewritten`, `locked_out` or `token_unsaved`.
+    /// `conflict`, `unsaved`, `revived`, `lost`, `dropped`, `rewritten`, `link_ended`, `locked_out` or `token_unsaved`.
     pub kind: String,
     /// The name that was written, or the machines that were locked out.
     pub name: String,
@@ -46,6 +46,7 @@ impl From<&FsNotice> for NoticeLine {
             FsNotice::Unsaved { .. } => "unsaved",
             FsNotice::Revived { .. } => "revived",
             FsNotice::Lost { .. } => "lost",
+            FsNotice::LinkEnded { .. } => "link_ended",
             FsNotice::Rewritten { .. } => "rewritten",
             FsNotice::Dropped { .. } | FsNotice::Forgetting { .. } => "dropped",
         };

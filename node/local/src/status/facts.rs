@@ -71,6 +71,7 @@ impl NodeStatus<'_> {
             forgotten: forgotten.map(|note| self.services.locate.display_name(&note.machine)).collect(),
             is_drained: self.is_drained(),
             key_version: self.node.key_version(),
+            set_aside: self.node.set_aside_saves(),
             has_old_token: self.node.has_old_token(),
             watched,
             former_labels: departed.iter().map(|note| note.label.to_string()).collect(),

@@ -65,6 +65,11 @@ impl NodeStatus<'_> {
         }
         let rotated = node.rotate(code, without).await?;
         let mut warnings = if locks_out { self.lock_out_warnings(&rotated.excluded) } else { Vec::new() };
+        if !rotated.departed.is_empty() {
+            let names =
+                crate::verdict::listed(rotated.departed.iter().map(|peer| node.fs().machine_name(peer)).collect());
+            warnings.push(format!("Machines that have left get the key too, unless --without names them: {names}."));
+        }
         warnings.extend(limits::rotation_warning(rotated.key_version));
         Ok(RotatedKey {
             name: node.network_name().to_owned(),

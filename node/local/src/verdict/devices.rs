@@ -56,6 +56,7 @@ fn refusals(facts: &Facts, DeviceFacts { login, shortage, .. }: &DeviceFacts) ->
     let refused = |why: &str| {
         let summary = format!("{} has refused files of {} for over a day, because {why}", this.name(), login.label);
         Finding::new(FindingKind::DeviceRefused, Warning, summary)
+            .note("A file that it has both renamed and changed is meanwhile only in the trash, under its old name.")
     };
     let finding = match (*shortage)? {
         DeviceShortage::Room => refused("the store is nearly full").remedy(Remedy::new(make_room(&[this]))),

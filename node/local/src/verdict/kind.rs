@@ -80,6 +80,8 @@ finding_kinds! {
         TokenReplaced => "setup",
         /// That token cannot be saved, so none works.
         TokenUnsaved => "setup",
+        /// A link for friends has ended before its time.
+        LinkEnded => "setup",
         /// This machine is a copy of another.
         IdentityCopied => "setup",
         /// A copy of this machine runs elsewhere.

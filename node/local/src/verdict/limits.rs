@@ -18,6 +18,8 @@ pub(crate) struct RosterFacts {
     pub(crate) key_version: usize,
     /// Whether this machine's token is older than a lock-out or a change of the network.
     pub(crate) has_old_token: bool,
+    /// The references of the saves that a lock-out keeps out of the current versions.
+    pub(crate) set_aside: Vec<String>,
     pub(crate) watched: usize,
     /// The labels of all machines that have left.
     pub(crate) former_labels: Vec<String>,

@@ -332,6 +332,19 @@ impl FaultList<'_> {
         }
     }
 
+    fn set_aside_saves(&mut self, dismiss: Remedy) {
+        let saves = &self.facts.roster.set_aside;
+        if !saves.is_empty() {
+            let summary = format!(
+                "These saves of a locked-out machine are in no current version: {}",
+                super::listed(saves.clone())
+            );
+            let astray = Finding::new(FindingKind::WriteAstray, Warning, summary)
+                .note("A thief may have made them. If they are yours, `p2p-node get` fetches their files.");
+            self.raise(astray.remedy(dismiss), "/set-aside", Brief);
+        }
+    }
+
     fn notices(&mut self) {
         for (at, notice) in self.status.notices.iter().enumerate() {
             let dismiss = Remedy::when("Once you have seen to that", [Act::run(self.this, "status --dismiss", &[])]);
@@ -343,7 +356,15 @@ impl FaultList<'_> {
                 let others =
                     self.status.machines.iter().filter(|other| !other.this && other.state != MachineState::Excluded);
                 let replaced = others.filter_map(old_release_warning).fold(replaced, Finding::note);
-                self.raise(replaced.remedy(dismiss), &format!("token/{}", notice.name), Brief);
+                self.raise(replaced.remedy(dismiss.clone()), &format!("token/{}", notice.name), Brief);
+                self.set_aside_saves(dismiss);
+                continue;
+            }
+            if notice.kind == "link_ended" {
+                self.found.push(
+                    Finding::new(FindingKind::LinkEnded, crate::report::SafetyLevel::Safe, &notice.message)
+                        .remedy(dismiss),
+                );
                 continue;
             }
             if notice.kind == "token_unsaved" {

@@ -160,8 +160,10 @@ impl SharedName {
 
     /// Returns a version that repeats `head` for `local`, so that it outlasts the exclusion of its publisher.
     pub fn adopt(&self, local: PeerId, head: &Publication) -> Option<Publication> {
-        let own_heads = self.timeline_of(head)?.heads().filter(|other| other.publisher == local);
+        let line = self.timeline_of(head)?;
+        let own_heads = line.heads().filter(|other| other.publisher == local);
         let flags = Lineage {
+            yields: line.others().any(|other| other == head),
             spares: own_heads.map(Publication::place).collect(),
             trash: head.lineage.trash,
             ..Lineage::default()

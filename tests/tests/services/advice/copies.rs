@@ -191,3 +191,41 @@ fn an_archive_that_is_off() {
         }
     });
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_save_that_the_lock_out_has_missed() {
+    let mut home = with_docs(3).await;
+    home.machines.kill(NAS).await;
+    home.put(PI, "docs/last", "the last save").await;
+    home.machines.kill(PI).await;
+    home.machines.kill(DESK).await;
+    home.machines.start(NAS).await;
+    run(&mut home, NAS, "network rotate --without pi --recovery-file ~/../data/recovery.txt").await;
+    home.machines.start(DESK).await;
+    user(&mut home, DESK).cure(FindingKind::WriteAstray).await;
+    assert_eq!(home.on(NAS).cat("pi/docs@2/last").await.expect("it is kept"), "the last save");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_out_keeps_both_sides_of_a_conflict() {
+    let mut home = with_docs(3).await;
+    home.machines.kill(NAS).await;
+    home.put(PI, "docs/last", "the last save").await;
+    home.machines.kill(PI).await;
+    home.machines.kill(DESK).await;
+    home.machines.start(NAS).await;
+    for text in ["one", "two"] {
+        home.write(NAS, "docs/own", text);
+        let _short_of_copies = try_run(&mut home, NAS, "add ~/docs --name docs").await;
+    }
+    home.machines.start(DESK).await;
+    sleep(4 * MOMENT).await;
+    let heads = |home: &Household| {
+        let shared = home.on(NAS).library.fs().named("docs");
+        Vec::from_iter(shared.active().flat_map(|line| line.heads()).map(|head| head.root))
+    };
+    let before = heads(&home);
+    assert_eq!(before.len(), 2);
+    run(&mut home, NAS, "network rotate --without pi --recovery-file ~/../data/recovery.txt").await;
+    assert_eq!(heads(&home), before);
+}

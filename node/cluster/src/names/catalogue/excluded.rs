@@ -24,8 +24,7 @@ pub(crate) struct SurplusVersion {
 }
 
 impl Catalogue {
-    /// Returns the surplus of each entry of the excluded machines, lowest version first.
-    pub(crate) async fn surplus_of_excluded(&self) -> Result<Vec<Vec<SurplusVersion>>, StoreError> {
+    async fn names_of_excluded(&self) -> Result<BTreeSet<(String, PeerId)>, StoreError> {
         let mut entries = BTreeSet::new();
         let mut pages = self.signed_live_pages();
         while let Some(page) = pages.try_next().await? {
@@ -33,8 +32,32 @@ impl Catalogue {
             let versions = theirs.filter(|version| version.lineage.snapshot_of.is_none());
             entries.extend(versions.filter_map(|version| Some((version.name?, version.publisher))));
         }
+        Ok(entries)
+    }
+
+    /// Returns the last versions of excluded machines that no member has taken over, and that are not current.
+    ///
+    /// # Errors
+    /// Fails if the store does. It reads the whole catalogue.
+    pub async fn set_aside_by_exclusion(&self) -> Result<Vec<Publication>, StoreError> {
+        let mut found = Vec::new();
+        for (name, writer) in self.names_of_excluded().await? {
+            if let Some(line) = self.named(&name).timeline_by(&writer)
+                && let Some(last) = line.newest_by(&writer)
+                && line.current().root != last.root
+                && !line.versions().iter().any(|later| later.continues(last))
+            {
+                found.push(last.clone());
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(found)
+    }
+
+    /// Returns the surplus of each entry of the excluded machines, lowest version first.
+    pub(crate) async fn surplus_of_excluded(&self) -> Result<Vec<Vec<SurplusVersion>>, StoreError> {
         let mut surplus = Vec::new();
-        for (name, writer) in entries {
+        for (name, writer) in self.names_of_excluded().await? {
             let (shared, is_whole) = self.ledger.read_shared(&EntrySubject::Name(name.clone()));
             if is_whole && let Some(line) = shared.timeline_by(&writer) {
                 surplus.extend(self.surplus_in(line, &name, writer));

@@ -224,8 +224,13 @@ impl CataloguePublisher {
     /// # Errors
     /// As [`publish`](Self::publish).
     pub async fn adopt_heads(&self, leaving: impl Fn(&PeerId) -> bool) -> Result<()> {
-        let names = self.list().try_filter(|head| std::future::ready(leaving(&head.publisher)));
-        let mut heads: Vec<_> = names.try_collect().await?;
+        let mut heads = Vec::new();
+        let mut currents = self.list();
+        while let Some(current) = currents.try_next().await? {
+            let shared = self.shared(&current.subject());
+            let others = shared.timeline_of(&current).into_iter().flat_map(Timeline::others);
+            heads.extend(others.chain([&current]).filter(|head| leaving(&head.publisher)).cloned());
+        }
         let marks = self.trashed().await.into_iter().map(|line| line.current().clone());
         heads.extend(marks.filter(|mark| leaving(&mark.publisher) && !mark.lineage.continues.is_empty()));
         for head in heads.into_iter().filter(|head| head.name.is_some() || !head.lineage.is_empty()) {

@@ -141,6 +141,10 @@ async fn keep(
 ) -> Result<SyncLine> {
     let fs = node.fs();
     let is_one_way = !command.two_way;
+    // A pause or a pattern must reach a running round at once.
+    if command.decision == SyncDecision::Scan && command.options.exclude.is_empty() {
+        fs.publish_writes(&folder.1).await;
+    }
     let (folder, RoundReport { receipt, mut notes, unmatched, warnings }) =
         match node.folders().keep(folder, command, call.progress).await {
             Err(FolderSyncError::Tree(
