@@ -281,6 +281,14 @@ mod tests {
         assert_eq!(board.card(&laptop).expect("it stays").dates, Some(dates));
         roster.set_excluded([laptop.parse().expect("an id")].into());
         board.follow(&mut roster, 1000 * DAY);
+        assert!(board.card(&laptop).is_some(), "its backup is still missed");
+
+        let mut board = CardBoard::default();
+        let card = Arc::new(MachineCard { sequence: 1, folders, ..MachineCard::default() });
+        assert!(board.merge("nas", &CardDigest::new(), [(laptop.clone(), card)].into(), DAY));
+        let mut roster = Roster::new(true);
+        roster.set_excluded([laptop.parse().expect("an id")].into());
+        board.follow(&mut roster, 1000 * DAY);
         assert_eq!(board.card(&laptop), None);
     }
 }

@@ -53,7 +53,10 @@ fn renames() -> Result<(), String> {
 
     let new = UserHome::new(founder().start(), "");
     assert_eq!(new.fields(&restore(&home), &["name"]), ["Albums"]);
-    home.run("rm Albums").ok();
+    run_all(&home, &["rm Albums", "add --name other other"]);
+    // Its files may have gone into a folder that the backup leaves out.
+    assert_eq!(home.fields("backup prune usb", &["snapshots"]), ["0"]);
+    back_up(&home, "usb --only other");
     assert_eq!(home.fields("backup prune usb", &["snapshots", "names"]), [r#"3 ["Albums"]"#]);
     Ok(())
 }
