@@ -344,6 +344,8 @@ mod tests {
             ("~/Dokumente/private/*", "private/a", "a"),
             ("/mnt/old/Documents/tax/private", "tax/private", "private"),
             (r"C:\Users\ann\Documents\private", "private", "a/private"),
+            ("/home/src", "home/src", "src"),
+            ("/home/ann/Dokumente/private", "private", "a/private"),
             ("/target/Documents/private", "target/Documents/private", "private"),
             ("private   # mine", "a/private", "mine"),
             ("track #1", "track #1", "track"),

@@ -42,7 +42,9 @@ pub(super) fn guesses_from_elsewhere(line: &str, place: &Path) -> Option<Vec<Str
     if !is_elsewhere || below_place(&line, place).is_some() {
         return None;
     }
-    let starts = own_at.map_or(2..names.len(), |at| at + 1..at + 2);
+    // `/home/src` has no room for both a folder's path and a name in it.
+    let first_inside = if line.starts_with('/') { 3 } else { 2 };
+    let starts = own_at.map_or(first_inside..names.len(), |at| at + 1..at + 2);
     let ends = starts.map(|start| format!("/{}", names[start..].join("/")));
     // A bare wildcard would leave out the whole folder.
     Some(ends.filter(|end| end.contains(char::is_alphanumeric)).collect())
