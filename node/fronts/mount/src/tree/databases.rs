@@ -66,7 +66,7 @@ impl MountedTree {
         }
     }
 
-    /// Saves such a database under another name if its log has unsaved transactions, and then fails to say so.
+    /// Saves such a database under another name if its log has unsaved transactions. The error names the copy.
     pub(super) async fn rescue_database(&self, id: InodeId) -> Result<()> {
         let Some(pair @ [database, log]) = self.state().with_unsaved_log(id) else { return Ok(()) };
         let Some(changed) = self.changed_member(log).await? else { return Ok(()) };
