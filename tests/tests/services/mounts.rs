@@ -275,6 +275,32 @@ async fn unsaved_log_stays_with_the_database_that_it_was_written_for() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn transaction_fails_if_its_database_changes_before_the_commit() {
+    for was_saved in [false, true] {
+        let home = Household::found(2).await;
+        home.write(NAS, "docs/app.db", &lines(1024));
+        sync_both_ways(&home, false).await;
+        let mounted = Mounted::on(&home.on(DESK)).await;
+        mounted.open("docs/app.db", OpenMode::Write).await.unwrap();
+        let journal = mounted.open("docs/app.db-journal", OpenMode::Write).await.unwrap();
+        mounted.tree.write(journal, 0, "head".into()).await.unwrap();
+        if was_saved {
+            mounted.tree.save(journal).await.unwrap();
+            home.wait_for_file("docs/app.db-journal", "head").await;
+            sync_both_ways(&home, false).await;
+        }
+        mounted.tree.write(journal, 4, "pages".into()).await.unwrap();
+        home.write(NAS, "docs/app.db", &lines(2048));
+        sync_both_ways(&home, false).await;
+        home.wait_for_file("docs/app.db", &lines(2048)).await;
+        let fault = mounted.tree.save(journal).await.unwrap_err();
+        assert!(fault.explanation().unwrap().contains("app.db was changed elsewhere"), "{fault:?}");
+        mounted.tree.close_file(journal, true).await.unwrap();
+        assert!(!home.on(DESK).cat("docs/app.db-journal").await.unwrap_or_default().contains("pages"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn log_that_cannot_be_rescued_joins_no_other_database() {
     let mut home = Household::found(2).await;
     home.write(NAS, "docs/app.db", &lines(1024));

@@ -13,7 +13,14 @@ use super::{
 };
 use crate::{InodeId, MountFault, MountFaultKind, Result, inodes::InodeStanding, wire::MountRequest};
 
+const REOPEN: &str = "close its programs, and open it again";
+
 impl MountState {
+    fn is_unsaved_journal(&self, id: InodeId) -> bool {
+        let has_writes = self.files.get(&id).is_some_and(|file| file.is_unsaved() && file.was_written());
+        has_writes && self.inodes.get(id).is_ok_and(|inode| inode.name.ends_with("-journal"))
+    }
+
     /// Returns the open files of this name. There are several if it was replaced while open.
     fn open_named(&self, parent: InodeId, name: &str) -> Vec<InodeId> {
         let is_named = |id: &InodeId| {
@@ -27,10 +34,10 @@ impl MountState {
     /// Returns the open files that must be the stored ones before the entry `id` changes.
     fn database_of(&self, id: InodeId) -> Result<Vec<InodeId>> {
         let inode = self.inodes.get(id)?;
-        // A transaction that has written its journal must end, or the journal would stay.
-        let is_beginning = self.files.get(&id).is_some_and(|file| !file.was_written());
+        // A journal that is emptied harms no database, and ends its transaction.
+        let is_emptied = self.files.get(&id).is_some_and(|file| file.was_written() && file.status().size == 0);
         let of_log = match inode.name.strip_suffix("-journal") {
-            Some(name) if is_beginning => Some(name),
+            Some(name) if !is_emptied => Some(name),
             _ => inode.name.strip_suffix("-wal"),
         };
         let name = of_log.unwrap_or(&inode.name);
@@ -61,7 +68,7 @@ impl MountedTree {
     /// Fails if `id` belongs to an open database that is no longer the stored one. The caller has no turn.
     pub(super) async fn check_database(&self, id: InodeId) -> Result<()> {
         match self.changed_member(id).await? {
-            Some(name) => Err(changed_elsewhere(&name, "close its programs, and open it again")),
+            Some(name) => Err(changed_elsewhere(&name, REOPEN)),
             None => Ok(()),
         }
     }
@@ -69,6 +76,7 @@ impl MountedTree {
     /// Saves such a database under another name if its log has unsaved transactions. The error names the copy.
     /// Without a copy, a file that `is_closing` loses them: saved alone, the log would spoil the stored database.
     pub(super) async fn rescue_database(&self, id: InodeId, is_closing: bool) -> Result<()> {
+        self.drop_outdated_journal(id).await?;
         let Some(pair @ [_, log]) = self.state().with_unsaved_log(id) else { return Ok(()) };
         let Some(changed) = self.changed_member(log).await? else { return Ok(()) };
         let _turn = self.turn_alone(&pair.map(Inode)).await;
@@ -87,6 +95,16 @@ impl MountedTree {
             state.inodes.get_mut(member)?.tag = 0;
         }
         Err(fault)
+    }
+
+    /// Fails instead of saving a rollback journal beside a changed database. It has only pages of the old one.
+    async fn drop_outdated_journal(&self, id: InodeId) -> Result<()> {
+        if !self.state().is_unsaved_journal(id) {
+            return Ok(());
+        }
+        let Some(changed) = self.changed_member(id).await? else { return Ok(()) };
+        self.state().file(id)?.give_up_writes();
+        Err(changed_elsewhere(&changed, REOPEN))
     }
 
     /// Returns the name of the copy.
