@@ -54,7 +54,7 @@ use tokio::{
 use self::{
     interrupt::RequestQueue,
     one_way::OneWayRounds,
-    record::SyncRecord,
+    record::{FolderEnd, SyncRecord},
     save_watch::STALL_MINUTES,
     two_way::TwoWayRounds,
     view::WorkerView,
@@ -237,8 +237,16 @@ pub enum EarlierPatterns {
     End,
     /// They go on holding.
     Keep,
-    /// The command is refused, so that its user can choose.
+    /// The command is refused, so that its user can choose. Its patterns hold meanwhile, beside them.
     Ask,
+}
+
+/// Returns a request for only the patterns and the pause of a command, which must not wait for its user's answer.
+fn holding_back(asking: SyncCommand) -> RoundRequest {
+    let options = SyncOptions { exclude: asking.options.exclude, ..SyncOptions::default() };
+    let paused = asking.paused.filter(|is_paused| *is_paused);
+    let command = SyncCommand { options, paused, ..SyncCommand::default() };
+    RoundRequest { command, progress: watch::Sender::default(), reply: oneshot::channel().0, notes: Vec::new() }
 }
 
 /// What a command asks of a folder.
@@ -421,8 +429,8 @@ impl SyncService {
     /// The work goes on if the caller is cancelled.
     ///
     /// # Errors
-    /// Fails if the path is no folder, the name is not this machine's to write, or the scan fails. A folder that was
-    /// never saved is then not kept.
+    /// Fails if the path is no folder, the name is not this machine's to write, or the scan fails. A new folder that
+    /// was not saved is then not kept.
     #[boxed]
     pub async fn keep(
         &self,
@@ -434,21 +442,26 @@ impl SyncService {
         let service = self.clone();
         let asking = self.tasks.task(async move {
             service.check_command(&path, &name, &command).await?;
+            let was_listed = lock(&service.folders).contains_key(&path);
             let (requests, view, one_way) = service.enlist(&path, name, command.two_way).await?;
+            let is_new = !was_listed || one_way.is_some();
             let ended = view.borrow().record.options.patterns_ended_by(&command.options);
+            if command.earlier_patterns != EarlierPatterns::End && !ended.is_empty() {
+                command.options.exclude = view.borrow().record.options.patterns_with(&command.options);
+            }
             let outcome = if command.earlier_patterns == EarlierPatterns::Ask && !ended.is_empty() {
+                if !is_new {
+                    requests.send(holding_back(command)).await.map_err(|_| FolderSyncError::Stopped)?;
+                }
                 Err(FolderSyncError::EndsPatterns(ended))
             } else {
-                if command.earlier_patterns == EarlierPatterns::Keep {
-                    command.options.exclude.splice(..0, ended);
-                }
                 let (reply, outcome) = oneshot::channel();
                 let request = RoundRequest { command, progress, reply, notes: Vec::new() };
                 requests.send(request).await.map_err(|_| FolderSyncError::Stopped)?;
                 outcome.await.map_err(|_| FolderSyncError::Stopped)?
             };
-            if outcome.is_err() && !view.borrow().record.has_begun() {
-                let _unknown = service.forget(&path).await;
+            if outcome.is_err() && is_new && !view.borrow().record.has_begun() {
+                let _unknown = service.forget(&path, FolderEnd::Refused).await;
                 lock(&service.folders).extend(one_way.map(|record| (path, service.spawn(record))));
             }
             let folder = view.borrow().clone().describe(&service.deps.fs);
@@ -532,18 +545,18 @@ impl SyncService {
     /// # Errors
     /// Fails if the folder is not synced, or if the store does.
     pub async fn stop(&self, path: &Path) -> Result<SyncedFolder> {
-        let folder = self.forget(&self.listed_path(path).await).await?;
+        let folder = self.forget(&self.listed_path(path).await, FolderEnd::Stopped).await?;
         self.deps.fs.release_synced(&folder.name).await?;
         Ok(folder)
     }
 
-    async fn forget(&self, path: &Path) -> Result<SyncedFolder> {
+    async fn forget(&self, path: &Path, end: FolderEnd) -> Result<SyncedFolder> {
         let folder = lock(&self.folders).remove(path).ok_or_else(|| FolderSyncError::Unknown(path.to_owned()))?;
         let mut view = folder.end().await;
         // Another machine may have asked for it.
         let stored = self.deps.fs.named(&view.record.name);
         view.record.options.encrypt |= stored.active().any(|line| line.current().wrapped_key.is_some());
-        view.record.remove(&self.deps.store).await?;
+        view.record.remove(&self.deps.store, end).await?;
         Ok(view.describe(&self.deps.fs))
     }
 

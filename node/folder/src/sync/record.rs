@@ -53,6 +53,19 @@ impl SyncOptions {
         self.exclude.iter().filter(|old| !old.is_empty() && !given.exclude.contains(old)).cloned().collect()
     }
 
+    /// Returns its patterns with the `given` ones. The last match wins, so both keep their order.
+    pub(super) fn patterns_with(&self, given: &Self) -> Vec<String> {
+        let mut all = self.exclude.clone();
+        let mut place = all.len();
+        for pattern in given.exclude.iter().rev() {
+            match all.iter().rposition(|known| known == pattern) {
+                Some(repeated) => place = repeated,
+                None => all.insert(place, pattern.clone()),
+            }
+        }
+        all
+    }
+
     /// Takes over the options that are set. A command that only asks for a scan must not end an exclusion.
     pub(super) fn update(&mut self, given: Self) {
         if !given.exclude.is_empty() {
@@ -112,6 +125,14 @@ pub(super) struct SyncRecord {
     pub(super) is_stranger: bool,
 }
 
+/// Why a folder is no longer synced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum FolderEnd {
+    /// Its first command has failed.
+    Refused,
+    Stopped,
+}
+
 impl SyncRecord {
     /// Begins a folder. One that was stopped has its patterns again, so that a pause publishes nothing private.
     pub(super) fn new(path: &Path, name: String, identity: Option<u64>, store: &Store) -> Result<Self, StoreError> {
@@ -168,10 +189,10 @@ impl SyncRecord {
         if self.is_two_way { self.is_saved() } else { self.base.is_some() }
     }
 
-    /// Deletes the record. Of a folder that was ever saved, the patterns stay.
-    pub(super) async fn remove(&self, store: &Store) -> Result<(), StoreError> {
+    /// Deletes the record. The patterns of a stopped folder stay, also during its first upload.
+    pub(super) async fn remove(&self, store: &Store, end: FolderEnd) -> Result<(), StoreError> {
         let mut changes = vec![(self.key(), None), (self.key_in(&TOLD), None)];
-        if self.has_begun() {
+        if end == FolderEnd::Stopped && self.is_saved() {
             let patterns = (!self.options.exclude.is_empty()).then(|| STOPPED.encode(&self.options.exclude));
             let movable = patterns.is_some().then(|| STOPPED.encode(&self.movable_patterns()));
             changes.push((self.key_in(&STOPPED), patterns));

@@ -131,6 +131,21 @@ async fn held_patterns_outlast_the_folders_record() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn old_and_new_patterns_hold_in_their_order_while_a_terminal_asks() {
+    for is_two_way in [false, true] {
+        let setup = "put a.key secret; put pub.key 0; put pub-old.key secret";
+        let (folder, _) = DeskFolder::begin(is_two_way, setup, &["*.key", "!pub*", "pub-old*"]).await;
+        let options = json!({ "exclude": ["!pub*", "diary"] });
+        let asking = json!({ "options": options, "earlier_patterns": "ask", "two_way": is_two_way });
+        folder.home.sync_with(DESK, asking).await.expect_err("it asks");
+        folder.change("put diary secret").await;
+        assert_eq!(folder.home.stored_docs().await, "pub.key=0");
+        folder.sync(json!({ "options": options, "earlier_patterns": "keep" })).await;
+        assert_eq!(folder.home.stored_docs().await, "pub.key=0");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_moved_folder_keeps_its_given_patterns() {
     for is_two_way in [false, true] {
         let setup = "put k 0; put key secret; put tax secret";

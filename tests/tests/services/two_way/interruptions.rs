@@ -56,6 +56,35 @@ async fn a_pattern_ends_the_round_of_a_command_although_another_waits() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn patterns_outlast_a_question_during_the_first_upload() {
+    for is_two_way in [false, true] {
+        let folder = before_first_sync(is_two_way).await;
+        let first = json!({ "options": { "exclude": ["private"] }, "two_way": is_two_way });
+        let (first, ()) = tokio::join!(folder.home.sync_with(DESK, first), async {
+            sleep(HEAD_START).await;
+            let options = json!({ "exclude": ["diary"] });
+            let asking = json!({ "options": options, "earlier_patterns": "ask", "two_way": is_two_way });
+            folder.home.sync_with(DESK, asking).await.expect_err("it asks");
+            folder.sync(json!({ "options": options, "earlier_patterns": "keep" })).await;
+        });
+        assert_only_film(&folder.home).await;
+        first.expect("it goes on");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn patterns_outlast_a_stop_during_the_first_upload() {
+    for is_two_way in [false, true] {
+        let folder = before_first_sync(is_two_way).await;
+        let first = json!({ "options": { "exclude": ["private"] }, "two_way": is_two_way });
+        tokio::time::timeout(HEAD_START, folder.home.sync_with(DESK, first)).await.expect_err("the line is slow");
+        folder.home.stop_docs(DESK).await;
+        folder.sync(json!({})).await;
+        assert_only_film(&folder.home).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pause_ends_the_round_of_a_command() {
     for is_two_way in [false, true] {
         let folder = before_first_sync(is_two_way).await;
