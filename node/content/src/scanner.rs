@@ -23,7 +23,6 @@ use std::{
 use p2p_node_platform::{Dir, FileId, FileKind};
 use p2p_protocol::dag::MAX_ENTRIES;
 
-pub(crate) use self::groups::{OBJECTS, is_database_log, is_unfinished};
 pub use self::{
     checkout::lasting_identity,
     filter::{FolderFilter, OtherPatterns, PatternEdit},
@@ -38,6 +37,10 @@ pub use self::{
         syncthing::SYNCTHING_FILE,
     },
     search::{SearchStep, search},
+};
+pub(crate) use self::{
+    checkout::put_back_time,
+    groups::{OBJECTS, is_database_log, is_unfinished},
 };
 use self::{editors::UnnamedCompanion, filter::DirectoryRules, litter::file_of_cloud_stub};
 use crate::record::{GUEST_SCANS, MARKER};

@@ -54,9 +54,10 @@ async fn refuse_two_meanings(client: &ApiClient, word: &str, as_name: &TypedRefe
     let as_path = interpret(client, &here).await?;
     let [stored, synced] = [as_name, &as_path].map(|typed| format!("{}{}", typed.base, typed.path));
     let is_synced = !synced.starts_with("./");
-    // A word that starts at the top of a synced folder means the same either way.
-    let is_same = stored == synced
-        || as_path.path.trim_matches('/') == word.trim_matches('/').split_once('/').map_or("", |(_, path)| path);
+    // A word that starts at the top of a folder which is synced under that name means the same either way.
+    let (top, inside) = word.split_once('/').unwrap_or((word, ""));
+    let has_that_name = as_path.base.rsplit('/').next() == Some(top);
+    let is_same = stored == synced || has_that_name && as_path.path.trim_matches('/') == inside.trim_matches('/');
     if !is_synced || is_same {
         return Ok(());
     }

@@ -238,14 +238,31 @@ fn a_folder_that_is_set_back_keeps_its_later_patterns() {
 }
 
 #[test]
+fn get_of_a_version_without_times_ends_no_pattern() {
+    let home = UserHome::new(alone(), "mkdir docs; echo '*.tmp' >docs/.p2pignore");
+    home.text("sync --preserve=false docs");
+    home.shell("echo key >>docs/.p2pignore; echo secret >docs/key");
+    home.text("sync docs");
+    home.text("get --force docs@1");
+    assert!(home.run("sync docs").text().contains("no longer leaves out key"));
+    home.run("cat docs/key").expect_code(4);
+}
+
+#[test]
 fn share_refuses_a_word_that_is_a_name_and_another_subfolder() {
     let home = UserHome::new(alone(), "mkdir -p work/photos photos; touch work/photos/site photos/own");
     home.text("sync work");
     home.text("sync photos");
+    home.shell("mkdir -p club/photos; touch club/photos/match");
+    home.text("sync club/photos --name matches");
     let program = format!("'{}' --data-dir '{}'", super::NODE.0, utf8(home.node.data_dir()));
-    for (place, word, is_refused) in
-        [("work", "photos/", true), ("work", "./photos", false), (".", "photos/", false), (".", "work/photos", false)]
-    {
+    for (place, word, is_refused) in [
+        ("work", "photos/", true),
+        ("club", "photos", true),
+        ("work", "./photos", false),
+        (".", "photos/", false),
+        (".", "work/photos", false),
+    ] {
         let said = home.shell(&format!("cd {place}; {program} share {word} 2>&1 || true"));
         assert_eq!(said.contains("may mean"), is_refused, "{word} in {place}: {said}");
     }

@@ -23,6 +23,13 @@ pub fn lasting_identity(path: &Path) -> Option<u64> {
     Some(platform::link_status(&file).ok()?.id.inode.rotate_left(32) ^ born.as_nanos() as u64)
 }
 
+/// Returns a time for a pattern file that is stored without one, by which [`may_be_put_back`] knows it.
+pub(crate) fn put_back_time() -> platform::FileTime {
+    /// More than any disk rounds a time by.
+    const AGE_SECONDS: i64 = 10;
+    (std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed() - AGE_SECONDS, 0)
+}
+
 /// Returns whether the new pattern file in `place` may be an earlier one. Blocks.
 pub(super) fn may_be_put_back(place: &Path) -> bool {
     // `get`, rsync, restic and tar give a file its old time. An editor's is never older than the file.

@@ -25,6 +25,7 @@ use crate::{
         wanted::{UnrestoredSet, WantedState},
     },
     record::{PathId, RecordedEntry, RecordedPiece},
+    scanner::{PATTERN_FILE, put_back_time},
 };
 
 /// Maximum directory depth. Real trees are shallower, because a path has at most 4096 bytes.
@@ -168,6 +169,9 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
                     return Ok(EntryOutcome::Kept { entry, in_partial: false });
                 }
                 FileComparison::Different(file) => replaced = file,
+            }
+            if &*self.name == PATTERN_FILE {
+                wanted.metadata.mtime.get_or_insert_with(put_back_time);
             }
         }
 
