@@ -84,7 +84,7 @@ impl DeviceAccount {
             let (kind, machine) = self.node.fs().claim_against_drive(name)?;
             Some(ClaimedName { name: name.clone(), machine, is_by_drive: kind == WriterKind::Drive })
         };
-        if let Some(tried) = self.meter(|meter| meter.claimed(unix_seconds())).as_ref().and_then(claim_on) {
+        if let Some(tried) = self.meter(|meter| meter.claimed(unix_seconds())).iter().find_map(claim_on) {
             return Some(tried);
         }
         let claimed = Vec::from_iter(scope.only.iter().filter_map(claim_on));
@@ -94,9 +94,9 @@ impl DeviceAccount {
 
     /// Returns a name beyond its limits that it keeps trying to write. A file manager's own folders do not count.
     fn outside_name(&self) -> Option<String> {
-        let tried = self.meter(|meter| meter.claimed(unix_seconds()))?;
-        let is_meant = !tried.starts_with('.') && !p2p_node_content::scanner::is_litter(&tried);
-        (is_meant && !self.login.scope.sees(&tried)).then_some(tried)
+        let tried = self.meter(|meter| meter.claimed(unix_seconds()));
+        let is_meant = |name: &str| !name.starts_with('.') && !p2p_node_content::scanner::is_litter(name);
+        tried.into_iter().find(|name| is_meant(name) && !self.login.scope.sees(name))
     }
 
     /// Returns why its writes have been refused for a day, if the last one would still be.

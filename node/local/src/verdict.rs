@@ -74,6 +74,8 @@ pub(crate) struct Facts {
     pub(crate) computers: BTreeMap<String, String>,
     pub(crate) stalled: Vec<(WorkerSnapshot, Stall)>,
     pub(crate) overruled: Vec<OverruledVersion>,
+    /// By the name of a folder that fails, the machine whose drive has claimed it.
+    pub(crate) claiming_drives: BTreeMap<String, String>,
     pub(crate) devices: Vec<devices::DeviceFacts>,
     pub(crate) certificate: Option<crate::https::CertificateFault>,
     pub(crate) awaited_writers: Vec<trash::AwaitedWriter>,

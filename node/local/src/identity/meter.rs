@@ -1,5 +1,7 @@
 //! What a login has sent, and what found no room. Times are Unix seconds.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::monitor::{DAY, WEEK};
@@ -7,6 +9,8 @@ use crate::monitor::{DAY, WEEK};
 /// The most that a crash forgets of a login's writes.
 const MAX_UNSAVED_BYTES: u64 = 16 << 20;
 const MAX_UNSAVED_SECONDS: u64 = 60;
+/// An app has a target for each album, and a file manager tries some folders of its own.
+const MAX_REFUSED_NAMES: usize = 16;
 
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
@@ -14,9 +18,9 @@ pub(crate) struct LoginMeter {
     /// For each day with a change, the time of the last one and the bytes of all. Oldest first.
     days: Vec<(u64, u64)>,
     refused: Option<RefusedWrites>,
-    /// The last name whose writer has kept it out, with the first and the last time.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    claim: Option<(String, u64, u64)>,
+    /// The last that was tried comes first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    refused_names: Vec<RefusedName>,
     /// The bytes of unfinished uploads.
     #[serde(skip)]
     pub(crate) arriving: u64,
@@ -32,6 +36,14 @@ pub(crate) struct RefusedWrites {
     last: u64,
     /// The size of the last, as far as it is known.
     pub(crate) bytes: u64,
+}
+
+/// A name whose writer, or the login's own limits, have kept it out.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct RefusedName {
+    name: String,
+    since: u64,
+    last: u64,
 }
 
 impl LoginMeter {
@@ -74,14 +86,17 @@ impl LoginMeter {
 
     /// Returns whether the meter is due to be saved.
     pub(crate) fn note_claim(&mut self, now: u64, name: &str) -> bool {
-        let earlier = self.claim.take().filter(|(known, _, last)| known == name && now.abs_diff(*last) < WEEK);
-        self.claim = Some((name.to_owned(), earlier.as_ref().map_or(now, |(_, since, _)| *since), now));
-        earlier.is_none_or(|(.., last)| now.abs_diff(last) >= MAX_UNSAVED_SECONDS)
+        self.refused_names.retain(|tried| now.abs_diff(tried.last) < WEEK);
+        let earlier = self.refused_names.extract_if(.., |tried| tried.name == name).next();
+        let since = earlier.as_ref().map_or(now, |tried| tried.since);
+        self.refused_names.insert(0, RefusedName { name: name.to_owned(), since, last: now });
+        self.refused_names.truncate(MAX_REFUSED_NAMES);
+        earlier.is_none_or(|tried| now.abs_diff(tried.last) >= MAX_UNSAVED_SECONDS)
     }
 
-    /// Returns the name that it has tried to write for over a day, and within the last week.
-    pub(crate) fn claimed(&self, now: u64) -> Option<String> {
-        let (name, since, last) = self.claim.clone()?;
-        (last.abs_diff(since) >= DAY && now.abs_diff(last) < WEEK).then_some(name)
+    /// Returns the names that it has tried to write for over a day, and within the last week.
+    pub(crate) fn claimed(&self, now: u64) -> BTreeSet<String> {
+        let lasts = |tried: &&RefusedName| tried.last.abs_diff(tried.since) >= DAY && now.abs_diff(tried.last) < WEEK;
+        self.refused_names.iter().filter(lasts).map(|tried| tried.name.clone()).collect()
     }
 }

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::{NodeStatus, machines};
 use crate::{
     monitor::{DAY, take_census},
+    report::SyncState,
     verdict::{Facts, NamedMachine, OverruledVersion, limits::RosterFacts, trash::AwaitedWriter},
 };
 
@@ -31,6 +32,11 @@ impl NodeStatus<'_> {
         facts.lowered.retain(|name, asked| {
             self.services.fs.writable(name).versions().any(|version| version.is_content() && version.replicas > *asked)
         });
+        for folder in facts.status.folders.iter().filter(|folder| folder.state == SyncState::Failed) {
+            if let Some((WriterKind::Drive, machine)) = self.services.fs.claim_against_drive(&folder.name) {
+                facts.claiming_drives.insert(folder.name.clone(), machine);
+            }
+        }
         for notice in facts.status.notices.iter().filter(|notice| notice.kind == "conflict") {
             facts.sides.insert(notice.name.clone(), self.sides(&notice.name));
         }

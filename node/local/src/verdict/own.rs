@@ -245,6 +245,10 @@ impl FaultList<'_> {
             finding(FindingKind::FolderStalled).remedy(Act::Restart(this.into()))
         } else if folder.offline {
             finding(FindingKind::FolderOffline).remedy(Act::Connect(this.into()))
+        } else if let Some(machine) = facts.claiming_drives.get(&folder.name) {
+            finding(FindingKind::FolderFails)
+                .remedy(Remedy::when(format!("If the drive of {machine} is done with it"), [run("release {}")]))
+                .remedy(Remedy::when("If that drive is to keep the name", [run("sync {} --stop")]))
         } else {
             let mend = Act::MendFolder(this.into(), folder.name.clone());
             finding(FindingKind::FolderFails).remedy(Remedy::new([mend].into_iter().chain(facts.obstacles())))

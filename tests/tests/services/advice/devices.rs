@@ -140,7 +140,9 @@ fn device_with_a_target_beyond_its_limits_is_reported() {
         let mut home = with_docs(1).await;
         let (_, app) = home.on(NAS).new_device(&["docs"], false);
         for _ in 0..2 {
-            assert_eq!(send(&home.on(NAS), &app, "InstantUpload/photo", 10).await, 403);
+            for target in ["InstantUpload/photo", "Videos/film", ".thumbnails/photo"] {
+                assert_eq!(send(&home.on(NAS), &app, target, 10).await, 403);
+            }
             date.set(date::since_epoch() + DAY);
         }
         user(&mut home, NAS).cure(FindingKind::DeviceRefused).await;

@@ -2,7 +2,10 @@
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 
+use p2p_node::net::simulated::LinkProfile;
+
 use super::*;
+use crate::{client::Login, machines::NEAR};
 
 const ONE_WAY: &str = "sync ~/mail";
 const TWO_WAY: &str = "sync ~/mail --two-way";
@@ -69,6 +72,26 @@ async fn a_folder_whose_name_was_removed() {
         home.rm(NAS, "mail").await;
         user(&mut home, DESK).cure(FindingKind::FolderAsks).await;
         saves_again(&mut home).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_first_sync_whose_name_a_drive_has_claimed() {
+    for choice in ["release", "--stop"] {
+        let mut home = Household::found(2).await;
+        home.save(DESK, "docs", "letter").await;
+        home.write(DESK, "docs/scan", &incompressible_text("scan", 1 << 20));
+        home.machines.set_link(LinkProfile { bytes_per_second: 10_000, ..NEAR });
+        let syncing = home.sync_with(DESK, json!({ "two_way": false }));
+        tokio::time::timeout(MOMENT, syncing).await.expect_err("the line is slow");
+        home.machines.kill(DESK).await;
+        home.machines.set_link(NEAR);
+        // The check for losses does not look into a stopped folder.
+        fs::rename(home.machines.home(DESK, "docs/scan"), home.machines.home(DESK, "scan")).expect("it is there");
+        home.on(NAS).http(Login::Drive, "PUT /dav/docs/fax", "fax").await.expect("it has no writer yet");
+        sleep(MOMENT).await;
+        home.machines.start(DESK).await;
+        user(&mut home, DESK).choosing(choice).cure(FindingKind::FolderFails).await;
     }
 }
 
