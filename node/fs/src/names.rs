@@ -32,6 +32,7 @@ impl Fs {
     /// Like [`names`](Self::names), for a reader that shows no CID or version number and must miss no name.
     #[boxed]
     pub async fn all_names(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
+        self.await_first_names().await;
         self.deps.inspect.wait_for_catalogue().await;
         self.deps.catalogue.list()
     }

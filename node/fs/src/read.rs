@@ -43,6 +43,9 @@ pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Least time between two versions of a journal that listings of all names ask for. A dashboard lists them again after
 /// each version.
 const LISTING_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a newcomer's reader waits for names that keep arriving: as long as a catch-up may take. One with a silent
+/// peer fails within a minute, which ends the wait.
+const FIRST_NAMES_TIMEOUT: Duration = Duration::from_secs(300);
 
 type Result<T, E = ReadError> = std::result::Result<T, E>;
 type ByteStream = BoxStream<'static, Result<Bytes, ExportError>>;
@@ -97,9 +100,9 @@ impl Fs {
     }
 
     /// A machine that has just joined would show a part of the names, or an old version, as all there is.
-    async fn await_first_names(&self) {
-        if self.shares_names() && !self.deps.catch_up.is_complete() {
-            self.has_caught_up().await;
+    pub(crate) async fn await_first_names(&self) {
+        if self.shares_names() && !self.deps.catch_up.is_complete() && !self.has_caught_up().await {
+            self.deps.catalogue.caught_up_within(FIRST_NAMES_TIMEOUT).await;
         }
     }
 

@@ -2,17 +2,29 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use p2p_node::{cluster::date, report::AlertChange};
+use p2p_node::{cluster::date, net::simulated::LinkProfile, report::AlertChange};
 use tokio::time::sleep;
 
 use crate::{
     advice::with_date,
     household::{Household, NAS, TRASH_PERIOD, until},
     leaving::{build, drain, forget, reads_fresh, receive_alerts},
-    machines::label,
+    machines::{NEAR, label},
 };
 
 const WEEK: Duration = Duration::from_secs(7 * 86_400);
+
+#[tokio::test(start_paused = true)]
+async fn container_behind_a_slow_line_lists_all_names() {
+    const NAMES: usize = 150;
+    let mut home = Household::found(1).await;
+    for number in 0..NAMES {
+        home.save(NAS, &format!("build {number}"), "text").await;
+    }
+    home.machines.set_link(LinkProfile { bytes_per_second: 2100, ..NEAR });
+    let job = home.machines.add_ephemeral(NAS).await;
+    assert_eq!(home.on(job).ls().await.len(), NAMES);
+}
 
 /// Idle machines cost processor time, so a week is a jump of the date and one trash period of running time.
 #[test]

@@ -184,8 +184,13 @@ impl Catalogue {
 
     /// Waits until this node has compared its catalogue with each peer that is connected (10 s at the most).
     pub async fn caught_up(&self) {
+        self.caught_up_within(CATCH_UP_TIMEOUT).await;
+    }
+
+    /// As [`caught_up`](Self::caught_up), with another limit.
+    pub async fn caught_up_within(&self, limit: Duration) {
         // After a timeout the caller proceeds with the catalogue as it is.
-        let _ = timeout(CATCH_UP_TIMEOUT, self.ledger.caught_up().wait_for(|caught_up| *caught_up)).await;
+        let _ = timeout(limit, self.ledger.caught_up().wait_for(|caught_up| *caught_up)).await;
     }
 
     /// Returns whether [`caught_up`](Self::caught_up) has nothing to wait for.

@@ -267,9 +267,14 @@ impl Past<'_> {
     /// Returns the newest dropped version of the timeline of `head` that can be read and has `path`.
     pub(super) async fn last_dropped_with(&self, head: &Publication, path: &[String]) -> Result<Option<Publication>> {
         for DroppedVersion { version, .. } in self.dropped_versions(Some(head.name.as_deref().unwrap_or_default()))? {
-            let is_related = !version.origins().is_disjoint(&head.origins());
-            if is_related && matches!(self.fs.link_in(&version, path).await, Ok(Some(_))) {
-                return Ok(Some(version));
+            if version.origins().is_disjoint(&head.origins()) {
+                continue;
+            }
+            match self.fs.link_in(&version, path).await {
+                Ok(Some(_)) => return Ok(Some(version)),
+                // An absent machine may have it, and an older content would pass for the last.
+                Err(why) if !self.fs.is_all_connected() => return Err(why),
+                Ok(None) | Err(_) => {}
             }
         }
         Ok(None)
