@@ -195,7 +195,7 @@ impl CarReader {
                 });
             }
         }
-        let not_a_map = self.buffer.get(digits).is_some_and(|byte| byte >> 5 != MAP);
+        let not_a_map = bytes == 0 || self.buffer.get(digits).is_some_and(|byte| byte >> 5 != MAP);
         if self.state == CarReaderState::Header && (bytes > max_bytes || not_a_map) {
             return Err(CarError::Header("it does not begin with a header"));
         }

@@ -100,3 +100,12 @@ fn truncated_or_foreign_input_is_rejected() {
     foreign.extend_from_slice(b"\x05\x01\x55\x00\x01x");
     assert!(matches!(read(&foreign, &[64]), Err(CarError::Address { why: CidError::Hash(0), .. })));
 }
+
+#[test]
+fn empty_header_is_refused_alike_whatever_has_arrived_behind_it() {
+    for arrived in [&b"\0"[..], b"\0\0", b"\0\xa2"] {
+        let mut reader = CarReader::default();
+        reader.push(arrived);
+        assert_eq!(reader.next_item(), Err(CarError::Header("it does not begin with a header")));
+    }
+}
