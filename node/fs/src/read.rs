@@ -106,6 +106,20 @@ impl Fs {
         }
     }
 
+    /// Says whether a list of the names is all there is, as far as any peer has told.
+    ///
+    /// # Errors
+    /// Fails on a machine that has just joined, if its first catch-up has broken off or is still running.
+    #[boxed]
+    pub async fn check_first_names(&self) -> Result<(), FsError> {
+        self.await_first_names().await;
+        let is_newcomer = self.shares_names() && !self.deps.catch_up.is_complete();
+        if is_newcomer && self.deps.catalogue.is_first_catch_up_unfinished().await {
+            return Err(FsError::Unanswered("the whole list of folders".to_owned()));
+        }
+        Ok(())
+    }
+
     fn pending_volumes(&self) -> Vec<Volume> {
         let mut names: Vec<_> = lock(&self.shared.journals).keys().cloned().collect();
         let open = lock(&self.shared.volumes);

@@ -131,6 +131,14 @@ pub struct GossipCounts {
     pub rejected: AtomicU64,
 }
 
+/// How far this run has come in comparing its catalogue with a peer's.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum FirstCatchUp {
+    NoPeer,
+    Begun,
+    Finished,
+}
+
 impl Catalogue {
     /// Loads the stored catalogue and joins the gossip topic.
     ///
@@ -191,6 +199,12 @@ impl Catalogue {
     pub async fn caught_up_within(&self, limit: Duration) {
         // After a timeout the caller proceeds with the catalogue as it is.
         let _ = timeout(limit, self.ledger.caught_up().wait_for(|caught_up| *caught_up)).await;
+    }
+
+    /// Returns whether this run has met a peer, and finished no comparison with any. It waits 10 s for one.
+    pub async fn is_first_catch_up_unfinished(&self) -> bool {
+        let mut stage = self.ledger.first_catch_up();
+        timeout(CATCH_UP_TIMEOUT, stage.wait_for(|stage| *stage != FirstCatchUp::Begun)).await.is_err()
     }
 
     /// Returns whether [`caught_up`](Self::caught_up) has nothing to wait for.

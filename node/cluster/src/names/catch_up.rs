@@ -40,7 +40,7 @@ use refused::RefusalCache;
 use session::{CatchUpBudget, CatchUpSummary};
 use tokio::sync::{broadcast, mpsc, watch};
 
-use super::catalogue::{Catalogue, CatalogueStartError, ledger::Ledger};
+use super::catalogue::{Catalogue, CatalogueStartError, FirstCatchUp, ledger::Ledger};
 use crate::{
     copies::references::ReferenceTable,
     sessions::{
@@ -139,6 +139,7 @@ pub async fn start(
         served,
         requests: requests.clone(),
         declined: DeclinedComparisons::default(),
+        has_asked_back: false,
         completed: completed.clone(),
     };
     workers.spawn("catch-up, served", |work| serve::run(server, inbound, work));
@@ -211,6 +212,9 @@ impl StateMachineIo<CatchUpScheduler> for CatchUpDriver {
         let (completed, timing, started) = (self.completed.clone(), self.timing.clone(), now());
         let session = async move {
             let mut outcome = run_session(&ledger, &refused, &blocking, &network, peer, &protocol).await;
+            if outcome.is_ok() {
+                ledger.advance_first_catch_up(FirstCatchUp::Finished);
+            }
             for pause in WITHHELD_RETRY_DELAYS {
                 let Some(before) = outcome.as_ref().ok().filter(|summary| summary.withheld).copied() else { break };
                 tokio::time::sleep(pause).await;
@@ -251,6 +255,9 @@ impl StateMachineIo<CatchUpScheduler> for CatchUpDriver {
 
     fn on_idle(&mut self, scheduler: &CatchUpScheduler) {
         self.ledger.set_caught_up(scheduler.is_caught_up());
+        if !scheduler.is_caught_up() {
+            self.ledger.advance_first_catch_up(FirstCatchUp::Begun);
+        }
         match scheduler.running() as u64 {
             0 => self.work.idle(),
             running => self.work.working(self.opened - running, Some(self.opened)),
@@ -329,6 +336,8 @@ struct CatchUpServer {
     /// Asks the scheduler to open a session in place of a declined one.
     requests: mpsc::Sender<PeerId>,
     declined: DeclinedComparisons,
+    /// Whether it has asked for one to confirm the first. Only once, or two failing peers would never pause.
+    has_asked_back: bool,
     completed: broadcast::Sender<CompletedCatchUp>,
 }
 
@@ -370,11 +379,19 @@ impl SessionHandler for CatchUpServer {
         }
         // A session that only pushed a publication or queried a name is not a catch-up.
         let reconciled = outcome.as_ref().is_ok_and(|summary| summary.compared);
+        // A stream that breaks ends like one that is closed, so only its opener knows whether a difference is gone.
+        let was_equal = outcome.as_ref().is_ok_and(|summary| summary.was_equal);
         handle_outcome(&self.ledger, &self.network, peer, outcome).await;
-        if reconciled {
+        if was_equal {
+            self.ledger.advance_first_catch_up(FirstCatchUp::Finished);
+        }
+        let lacks_first = *self.ledger.first_catch_up().borrow() != FirstCatchUp::Finished;
+        if reconciled && lacks_first && !self.has_asked_back {
+            self.has_asked_back = self.requests.try_send(peer).is_ok();
+        } else if reconciled {
             // A dropped report costs one redundant session.
             let _ = self.served.try_send(peer);
-            if self.ledger.conflicts_of(&peer).is_empty() {
+            if was_equal && self.ledger.conflicts_of(&peer).is_empty() {
                 let _ = self.completed.send(CompletedCatchUp { peer, started });
             }
         }

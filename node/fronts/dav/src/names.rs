@@ -14,6 +14,8 @@ impl DavCall {
     pub(super) async fn top_resources(&self, with_members: bool) -> HttpResult<Vec<DavResource>> {
         let mut names = BTreeMap::new();
         if with_members {
+            // A client that mirrors the drive would delete what is not listed.
+            self.fs().check_first_names().await?;
             let mut versions = self.fs().all_names().await;
             while let Some(version) = versions.try_next().await.map_err(FsError::from)? {
                 let Some(name) = version.name.filter(|_| version.kind != ContentKind::Symlink) else { continue };

@@ -23,7 +23,7 @@ use p2p_protocol::{
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 
 use super::{
-    CatalogueChange, ChangeKind, LiveChange, PublishError,
+    CatalogueChange, ChangeKind, FirstCatchUp, LiveChange, PublishError,
     conflicts::VersionConflicts,
     copy_rules::CopyRules,
     deferred::{DeferredRemovals, is_tombstone},
@@ -75,6 +75,7 @@ pub struct Ledger {
     new_publications: Notify,
     /// Whether catch-up has run with all connected peers.
     caught_up: watch::Sender<bool>,
+    first_catch_up: watch::Sender<FirstCatchUp>,
     /// Whether a publication with a prefix tree was retained at startup or since.
     pub(crate) prefix_trees: watch::Sender<bool>,
     /// Whether every known machine reads prefix trees, even if none was published yet.
@@ -167,6 +168,7 @@ impl Ledger {
             live: broadcast::Sender::new(CHANGE_BUFFER_LEN),
             new_publications: Notify::new(),
             caught_up: watch::Sender::new(false),
+            first_catch_up: watch::Sender::new(FirstCatchUp::NoPeer),
             prefix_trees: watch::Sender::new(prefix_trees),
             all_read_trees: watch::Sender::new(false),
         })
@@ -191,6 +193,14 @@ impl Ledger {
     /// Subscribes to whether catch-up has run with all connected peers.
     pub(crate) fn caught_up(&self) -> watch::Receiver<bool> {
         self.caught_up.subscribe()
+    }
+
+    pub(crate) fn first_catch_up(&self) -> watch::Receiver<FirstCatchUp> {
+        self.first_catch_up.subscribe()
+    }
+
+    pub(crate) fn advance_first_catch_up(&self, stage: FirstCatchUp) {
+        self.first_catch_up.send_modify(|before| *before = stage.max(*before));
     }
 
     /// See [`caught_up`](Self::caught_up).

@@ -59,6 +59,8 @@ pub(super) struct CatchUpSummary {
     pub(super) pushed: usize,
     /// Whether the session reconciled the catalogues, rather than only querying or pushing.
     pub(super) compared: bool,
+    /// Whether the peer opened the session, and described its catalogue just as this node would its own.
+    pub(super) was_equal: bool,
     /// Whether conflicting publications were returned to the peer, which will republish them.
     pub(super) returned: bool,
     /// The peer listed publications that it then did not send.
@@ -356,6 +358,7 @@ pub(super) async fn serve_session(
             }
             Ok(CatchUpFrame::Reconcile(message)) => {
                 summary.compared = true;
+                summary.was_equal = Initiator::new(ReconcileLimits::default()).initiate(ledger.map().ids()) == message;
                 let response = respond(ledger.map().ids(), &message, MAX_PAYLOAD_BYTES)?;
                 CatchUpFrame::Difference(response.into())
             }

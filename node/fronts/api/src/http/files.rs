@@ -91,6 +91,7 @@ impl From<FsError> for HttpFailure {
             // Clients take "not found" for a deletion.
             FsError::Read(ReadError::Missing { .. } | ReadError::Stopped(_))
             | FsError::Unavailable(_)
+            | FsError::Unanswered(_)
             | FsError::Changed(_)
             | FsError::Busy => StatusCode::SERVICE_UNAVAILABLE,
             _ if error.is_out_of_space() => StatusCode::INSUFFICIENT_STORAGE,
