@@ -273,7 +273,7 @@ impl Past<'_> {
             match self.fs.link_in(&version, path).await {
                 Ok(Some(_)) => return Ok(Some(version)),
                 // An absent machine may have it, and an older content would pass for the last.
-                Err(why) if !self.fs.is_all_connected() => return Err(why),
+                Err(why) if !self.fs.is_lost(&why) => return Err(why),
                 Ok(None) | Err(_) => {}
             }
         }
