@@ -7,6 +7,7 @@
 mod checkout;
 mod editors;
 mod filter;
+mod git;
 mod groups;
 mod litter;
 mod memory;
@@ -215,6 +216,9 @@ impl<'a> EntryScanner<'a> {
         }
         if name == GUEST_SCANS && self.directory.open_directory(name)?.status_of(MARKER).is_ok() {
             return Ok(EntryVerdict::Records);
+        }
+        if self.filter.withholds_repository(self.directory, self.path, name) {
+            return Ok(EntryVerdict::Excluded(FileKind::Directory));
         }
         Ok(EntryVerdict::Read(FileKind::Directory))
     }

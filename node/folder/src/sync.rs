@@ -237,7 +237,7 @@ pub enum EarlierPatterns {
     End,
     /// They go on holding.
     Keep,
-    /// The command is refused, so that its user can choose. Its patterns hold meanwhile, beside them.
+    /// The command is refused, so that its user can choose. What it leaves out stays out meanwhile.
     Ask,
 }
 
@@ -303,14 +303,25 @@ struct RunningFolder {
     requests: mpsc::Sender<RoundRequest>,
     view: watch::Receiver<WorkerView>,
     task: JoinHandle<Option<()>>,
+    /// The patterns of the last command that had any. The worker may not have come to it.
+    last_given: Vec<String>,
 }
 
 impl RunningFolder {
+    /// Returns its record, which also leaves out what a waiting command does.
+    fn record(&self) -> SyncRecord {
+        let mut record = self.view.borrow().record.clone();
+        record.options.exclude = record.options.patterns_narrowed_by(&self.last_given);
+        record
+    }
+
     /// Ends the worker, which then cannot write its record again.
-    async fn end(self) -> WorkerView {
+    async fn end(mut self) -> WorkerView {
         self.task.abort();
-        let _aborted = self.task.await;
-        self.view.borrow().clone()
+        let _aborted = (&mut self.task).await;
+        let mut view = self.view.borrow().clone();
+        view.record = self.record();
+        view
     }
 }
 
@@ -366,7 +377,7 @@ impl SyncService {
             FolderWorker::keep_running(deps, shown, receiver, OneWayRounds::default).boxed()
         };
         let task = self.tasks.task(work);
-        RunningFolder { requests, view, task }
+        RunningFolder { requests, view, task, last_given: Vec::new() }
     }
 
     /// Returns the path under which the folder at `path` is listed, or would be. Another path may lead to it.
@@ -435,45 +446,98 @@ impl SyncService {
     pub async fn keep(
         &self,
         (path, name): (&Path, String),
-        mut command: SyncCommand,
+        command: SyncCommand,
         progress: watch::Sender<JobProgress>,
     ) -> Result<(SyncedFolder, RoundReport)> {
         let path = self.listed_path(path).await;
         let service = self.clone();
+        let shown = path.to_string_lossy().into_owned();
+        PatternList::check(&command.options.exclude).map_err(|why| AddError::BadPattern { shown, why })?;
         let asking = self.tasks.task(async move {
-            service.check_command(&path, &name, &command).await?;
-            let was_listed = lock(&service.folders).contains_key(&path);
-            let (requests, view, one_way) = service.enlist(&path, name, command.two_way).await?;
-            let is_new = !was_listed || one_way.is_some();
-            let ended = view.borrow().record.options.patterns_ended_by(&command.options);
-            if command.earlier_patterns != EarlierPatterns::End && !ended.is_empty() {
-                command.options.exclude = view.borrow().record.options.patterns_with(&command.options);
+            let given = command.options.exclude.clone();
+            let outcome = service.run_command(&path, name.clone(), command, progress).await;
+            // A stop writes that record itself.
+            if outcome.as_ref().is_err_and(|why| !matches!(why, FolderSyncError::Stopped))
+                && let Err(error) = service.keep_refused(&path, name, &given).await
+            {
+                tracing::warn!(%error, "cannot note the patterns of a refused folder");
             }
-            let outcome = if command.earlier_patterns == EarlierPatterns::Ask && !ended.is_empty() {
-                if !is_new {
-                    requests.send(holding_back(command)).await.map_err(|_| FolderSyncError::Stopped)?;
-                }
-                Err(FolderSyncError::EndsPatterns(ended))
-            } else {
-                let (reply, outcome) = oneshot::channel();
-                let request = RoundRequest { command, progress, reply, notes: Vec::new() };
-                requests.send(request).await.map_err(|_| FolderSyncError::Stopped)?;
-                outcome.await.map_err(|_| FolderSyncError::Stopped)?
-            };
-            if outcome.is_err() && is_new && !view.borrow().record.has_begun() {
-                let _unknown = service.forget(&path, FolderEnd::Refused).await;
-                lock(&service.folders).extend(one_way.map(|record| (path, service.spawn(record))));
-            }
-            let folder = view.borrow().clone().describe(&service.deps.fs);
-            outcome.map(|report| (folder, report))
+            outcome
         });
         asking.await.ok().flatten().ok_or(FolderSyncError::Stopped)?
     }
 
+    async fn run_command(
+        &self,
+        path: &Path,
+        name: String,
+        mut command: SyncCommand,
+        progress: watch::Sender<JobProgress>,
+    ) -> Result<(SyncedFolder, RoundReport)> {
+        self.check_command(path, &name, &command).await?;
+        let was_listed = lock(&self.folders).contains_key(path);
+        let (requests, view, one_way) = self.enlist(path, name, command.two_way).await?;
+        let is_new = !was_listed || one_way.is_some();
+        let ended = self.give_patterns(path, &mut command)?;
+        let given = command.options.exclude.clone();
+        let outcome = if command.earlier_patterns == EarlierPatterns::Ask && !ended.is_empty() {
+            if !is_new {
+                requests.send(holding_back(command)).await.map_err(|_| FolderSyncError::Stopped)?;
+            }
+            Err(FolderSyncError::EndsPatterns(ended))
+        } else {
+            let (reply, outcome) = oneshot::channel();
+            let request = RoundRequest { command, progress, reply, notes: Vec::new() };
+            requests.send(request).await.map_err(|_| FolderSyncError::Stopped)?;
+            outcome.await.map_err(|_| FolderSyncError::Stopped)?
+        };
+        if outcome.is_err() && is_new && !view.borrow().record.has_begun() {
+            let _unknown = self.forget(path, FolderEnd::Refused).await;
+            if let Some(record) = one_way {
+                self.resume_one_way(record, &given).await?;
+            }
+        }
+        let folder = view.borrow().clone().describe(&self.deps.fs);
+        outcome.map(|report| (folder, report))
+    }
+
+    /// Gives a command the patterns that its folder has from now on. Returns the earlier ones that it did not repeat.
+    fn give_patterns(&self, path: &Path, command: &mut SyncCommand) -> Result<Vec<String>> {
+        let mut folders = lock(&self.folders);
+        let folder = folders.get_mut(path).ok_or(FolderSyncError::Stopped)?;
+        let earlier = folder.record().options;
+        let ended = earlier.patterns_ended_by(&command.options);
+        let given = &mut command.options.exclude;
+        match command.earlier_patterns {
+            EarlierPatterns::Keep if !ended.is_empty() => *given = earlier.patterns_with(given),
+            EarlierPatterns::Ask if !ended.is_empty() => *given = earlier.patterns_narrowed_by(given),
+            _ => {}
+        }
+        if !given.is_empty() {
+            folder.last_given.clone_from(given);
+        }
+        Ok(ended)
+    }
+
+    /// Lets a folder go on that has not become two-way. It leaves out what was `given` with that command too.
+    async fn resume_one_way(&self, mut record: SyncRecord, given: &[String]) -> Result<(), StoreError> {
+        record.options.exclude = record.options.patterns_narrowed_by(given);
+        let saved = if record.is_saved() { record.save(&self.deps.store).await } else { Ok(()) };
+        lock(&self.folders).insert(record.path(), self.spawn(record));
+        saved
+    }
+
+    /// See [`SyncRecord::keep_refused`].
+    async fn keep_refused(&self, path: &Path, name: String, given: &[String]) -> Result<(), StoreError> {
+        if given.iter().all(String::is_empty) || lock(&self.folders).contains_key(path) {
+            return Ok(());
+        }
+        let identity = identity_at(path.to_owned()).await;
+        SyncRecord::new(path, name, identity, &self.deps.store)?.keep_refused(given, &self.deps.store).await
+    }
+
     /// Checks that a command fits the direction of its folder, and that no other folder would write into that.
     async fn check_command(&self, path: &Path, name: &str, command: &SyncCommand) -> Result<()> {
-        let shown = path.to_string_lossy().into_owned();
-        PatternList::check(&command.options.exclude).map_err(|why| AddError::BadPattern { shown, why })?;
         let records: Vec<_> = lock(&self.folders).values().map(|folder| folder.view.borrow().record.clone()).collect();
         let (own, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.path() == path);
         let is_two_way = command.two_way || own.iter().any(|own| own.is_two_way);
@@ -525,7 +589,7 @@ impl SyncService {
             if folders.len() >= MAX_FOLDERS && !folders.contains_key(path) {
                 return Err(FolderSyncError::TooMany);
             }
-            let known = folders.get(path).map(|folder| folder.view.borrow().record.clone());
+            let known = folders.get(path).map(RunningFolder::record);
             let mut record = known.map_or_else(|| SyncRecord::new(path, name, identity, &self.deps.store), Ok)?;
             if !record.is_saved() {
                 folders.values().for_each(|other| record.inherit_from(&other.view.borrow().record));

@@ -22,6 +22,7 @@ mod advice;
 mod departures;
 mod events;
 mod fronts;
+mod given_patterns;
 mod groups;
 mod hindrances;
 mod ignored;
@@ -197,7 +198,7 @@ fn seeds_that_found_a_fault() {
 #[test]
 #[ignore = "run by .ci/run"]
 fn seeds_whose_advice_led_nowhere() {
-    for seed in [7019, 7088] {
+    for seed in [7019, 7088, 870_504] {
         if let Err(report) = check(seed, steps::draw_unhealed(seed)) {
             panic!("\n{report}");
         }

@@ -12,8 +12,8 @@ use rand::{
 };
 
 use super::{
-    World, advice, events, fronts, groups, hindrances, ignored, laws::Verdict, mishaps, neglect, progress, surprises,
-    truth, two_way,
+    World, advice, events, fronts, given_patterns, groups, hindrances, ignored, laws::Verdict, mishaps, neglect,
+    progress, surprises, truth, two_way,
 };
 use crate::machines::{LABELS, Machine};
 
@@ -198,7 +198,11 @@ static HINDRANCES: &[Row] = table![
 /// The rows of which each seed of [`draw`] gets one, after its other steps.
 static SURPRISES: &[Row] = table![
     "successor"       NewName     1  surprises::successor_takes_a_shared_path,
-    "relocate"        NewName     1  surprises::folder_moves_on_its_disk,
+    "relocate"        NewName     1  given_patterns::folder_moves_on_its_disk,
+    "interrupt-first" NewName     1  given_patterns::first_upload_is_interrupted,
+    "fail-first"      NewName     1  given_patterns::first_sync_fails,
+    "git-stash"       NewName     1  given_patterns::git_stashes_the_file,
+    "open-journal"    NewName     1  surprises::database_changes_before_a_commit,
     "open-database"   NewName     1  surprises::open_database_changes_elsewhere,
     "refused-device"  NewName     1  surprises::claim_refuses_a_device,
     "sync-alone"      NewName     1  surprises::sync_reaches_no_machine,

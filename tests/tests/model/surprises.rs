@@ -1,5 +1,5 @@
-//! What changes behind a link, a pattern, an open file, a device or a backup. Each step first ends all faults, and
-//! uses names of its own.
+//! What changes behind a link, an open file, a device or a backup. Each step first ends all faults, and uses names
+//! of its own.
 
 use std::{
     fs,
@@ -40,24 +40,23 @@ use crate::{
 
 const SAFE_IS_TRUE: &str = "law 11, \"safe\" is true";
 const WORK_IS_REPORTED: &str = "law 20, work ends, or is reported";
-const LEFT_OUT_STAYS_OUT: &str = "law 24, what was left out stays out";
 const DATABASE_IS_WHOLE: &str = "a database is whole through every front";
 
 /// A folder on one machine, and the name that it is stored under.
-struct OwnFolder {
-    client: Client,
-    name: String,
-    path: PathBuf,
+pub struct OwnFolder {
+    pub client: Client,
+    pub name: String,
+    pub path: PathBuf,
 }
 
 impl OwnFolder {
-    async fn on(world: &mut World, step: &Step, machine: Machine) -> Self {
+    pub async fn on(world: &mut World, step: &Step, machine: Machine) -> Self {
         events::reunite(world).await;
         let (name, path) = world.new_name(&Step { machine, ..*step }, "own", 1);
         Self { client: world.machines.client(machine), name, path }
     }
 
-    fn reference(&self, file: &str) -> String {
+    pub fn reference(&self, file: &str) -> String {
         format!("{}/{file}", self.name)
     }
 
@@ -66,13 +65,13 @@ impl OwnFolder {
         fronts::add_path(&self.client, &self.path, json!({ "name": self.name, "reread": true })).await.unwrap();
     }
 
-    async fn sync(&self, options: Value, two_way: bool) -> Answer<Vec<SyncLine>> {
+    pub async fn sync(&self, options: Value, two_way: bool) -> Answer<Vec<SyncLine>> {
         let request =
             json!({ "path": self.path, "options": options, "two_way": two_way, "confirm": false, "replace": false });
         self.client.command::<SyncStartRequest>(request).await
     }
 
-    async fn stop(&self) {
+    pub async fn stop(&self) {
         self.client.command::<SyncStopRequest>(json!({ "path": self.path })).await.unwrap();
     }
 
@@ -120,26 +119,6 @@ pub async fn successor_takes_a_shared_path(world: &mut World, step: &Step) -> Ve
     Ok(())
 }
 
-/// A synced folder with a given pattern is stopped, moved, and synced at its new place after a restart.
-pub async fn folder_moves_on_its_disk(world: &mut World, step: &Step) -> Verdict {
-    for two_way in [false, true] {
-        let own = OwnFolder::on(world, step, step.machine).await;
-        fs::write(own.path.join("key"), "secret").unwrap();
-        own.sync(json!({ "exclude": ["key"] }), two_way).await.unwrap();
-        own.stop().await;
-        let path = own.path.with_file_name("moved").join(&own.name);
-        fs::create_dir_all(&path).and_then(|()| fs::rename(&own.path, &path)).unwrap();
-        events::restart(world, step).await?;
-        world.wait(SETTLE).await;
-        let moved = OwnFolder { client: world.machines.client(step.machine), path, name: own.name };
-        moved.sync(json!({}), two_way).await.unwrap();
-        moved.stop().await;
-        let files = moved.client.tree(&moved.name).await.unwrap();
-        require!(LEFT_OUT_STAYS_OUT, !files.contains_key("key"), "the name has {files:?}");
-    }
-    Ok(())
-}
-
 /// Another machine replaces a database while its log has unsaved writes in this one's mount.
 pub async fn open_database_changes_elsewhere(world: &mut World, step: &Step) -> Verdict {
     let other = OwnFolder::on(world, step, neighbour(step)).await;
@@ -159,6 +138,25 @@ pub async fn open_database_changes_elsewhere(world: &mut World, step: &Step) -> 
     let logs = Vec::from_iter(files.keys().filter_map(|file| file.strip_suffix("-wal")));
     let fits = matches!(logs[..], [database] if files[database].starts_with('1'));
     require!(DATABASE_IS_WHOLE, fits, "the name has {:?}", files.keys());
+    Ok(())
+}
+
+/// The same during a transaction with a rollback journal, which would undo the commit in the conflict copy.
+pub async fn database_changes_before_a_commit(world: &mut World, step: &Step) -> Verdict {
+    let other = OwnFolder::on(world, step, neighbour(step)).await;
+    other.add("app.db", &"1".repeat(1024)).await;
+    world.wait(SETTLE).await;
+    let mounted = Mounted::on(&world.machines.client(step.machine)).await;
+    let database = mounted.open(&other.reference("app.db"), OpenMode::Write).await.unwrap();
+    let journal = mounted.open(&other.reference("app.db-journal"), OpenMode::Write).await.unwrap();
+    mounted.tree.write(journal, 0, "pages".into()).await.unwrap();
+    other.add("app.db", &"2".repeat(2048)).await;
+    world.wait(SETTLE / 10).await;
+    let saved = mounted.tree.save(journal).await;
+    for file in [journal, database] {
+        let _has_failed_before = mounted.tree.close_file(file, true).await;
+    }
+    require!(DATABASE_IS_WHOLE, saved.is_err(), "the transaction goes on");
     Ok(())
 }
 

@@ -18,6 +18,7 @@ mod progress;
 mod repositories;
 mod resolving;
 mod stalls;
+mod stashes;
 
 use std::{path::PathBuf, time::Duration};
 

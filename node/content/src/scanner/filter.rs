@@ -1,6 +1,8 @@
 //! Decides what is left out of a folder: by given patterns, by those of its directories, by `--only`, or as litter.
 
 mod reading;
+mod stashed_files;
+mod stashes;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -12,7 +14,7 @@ use p2p_node_platform::FileStatus;
 use p2p_node_util::{lock, plain_text::composed};
 
 pub use self::reading::PatternEdit;
-use self::reading::ReadPatternFiles;
+use self::{reading::ReadPatternFiles, stashes::StashSearch};
 use super::{
     HoldCause, PATTERN_FILE, PatternList, database_of,
     editors::edited_files,
@@ -56,6 +58,7 @@ struct FilterRules {
     /// Only a synced folder has one.
     memory: Option<ActiveMemory>,
     read: ReadPatternFiles,
+    stashes: StashSearch,
 }
 
 /// An entry of a directory that is not left out.
@@ -210,6 +213,7 @@ impl FolderFilter {
         let rules = &mut *lock(&self.0);
         rules.unmatched = given.clone();
         rules.given = given;
+        rules.stashes.top = top.to_owned();
     }
 
     /// Makes it the filter of a two-way folder, of which `only` these paths are synced, unless there are none.

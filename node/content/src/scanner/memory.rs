@@ -4,9 +4,14 @@
 //! vanishes, or the directory turns up under another path, the old patterns are held as a further version of its
 //! pattern file. A hold ends when the user confirms, or when a whole scan shows that it hides nothing.
 
+mod stashes;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
+
+use self::stashes::RememberedStash;
+pub(super) use self::stashes::StashedEntry;
 
 /// Directories that are remembered although no scan finds them. One may come back with its disk, or out of the trash.
 const MAX_MISSING: usize = 1024;
@@ -27,12 +32,14 @@ pub enum HoldCause {
     CheckedOut,
     /// A directory on their path has another name.
     Moved,
+    /// git has copied what they leave out into a repository.
+    Stashed,
 }
 
 impl HoldCause {
-    /// Returns whether one answer is for both. `.stignore` has a question of its own.
+    /// Returns whether one answer is for both. `.stignore` and stashes have questions of their own.
     pub fn is_asked_with(self, other: Self) -> bool {
-        (self == Self::Syncthing) == (other == Self::Syncthing)
+        [Self::Syncthing, Self::Stashed].into_iter().all(|own| (self == own) == (other == own))
     }
 }
 
@@ -85,6 +92,9 @@ pub struct PatternMemory {
     /// Set while the folder obeys `.stignore`: its last text, with those of the files that it includes.
     #[serde(skip_serializing_if = "Option::is_none")]
     syncthing: Option<String>,
+    /// The oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    stashes: Vec<RememberedStash>,
 }
 
 impl PatternMemory {
@@ -93,20 +103,20 @@ impl PatternMemory {
         self.syncthing.get_or_insert_default();
     }
 
-    /// Holds the `text` that another machine has replaced in the directory at `path`.
-    pub fn hold_replaced(&mut self, path: &[String], text: String) {
+    /// Holds the patterns in `text` in the directory at `path`.
+    pub fn hold(&mut self, path: &[String], text: String, cause: HoldCause) {
         let mut present = self.directories.iter().filter(|(_, directory)| directory.missed.is_none());
         let known = present.find(|(_, directory)| directory.path == path).map(|(identity, _)| *identity);
         // A scan finds a directory by its path if it does not know its identity.
         let identity = known.or_else(|| (0..).find(|unused| !self.directories.contains_key(unused)));
         let directory = self.directories.entry(identity.unwrap_or_default()).or_default();
         directory.path = path.to_vec();
-        directory.hold(text, HoldCause::Arrived);
+        directory.hold(text, cause);
     }
 
     /// Returns whether there is nothing to remember.
     pub fn is_empty(&self) -> bool {
-        self.directories.is_empty() && self.syncthing.is_none()
+        self.directories.is_empty() && self.syncthing.is_none() && self.stashes.is_empty()
     }
 }
 
@@ -131,6 +141,8 @@ pub(super) struct ActiveMemory {
     by_path: HashMap<Vec<String>, u64>,
     /// Those that were listed since the last whole scan began.
     listed: HashSet<u64>,
+    /// The held stashes that were found since then.
+    found_stashes: HashSet<String>,
     pub(super) withheld: WithheldPaths,
     has_changed: bool,
     /// Whether an earlier scan has found patterns, so that a pattern file that it lacks is new.
@@ -152,6 +164,10 @@ impl ActiveMemory {
 
     pub(super) fn has_directories(&self) -> bool {
         !self.memory.directories.is_empty()
+    }
+
+    pub(super) fn has_patterns_or_stashes(&self) -> bool {
+        !self.memory.is_empty()
     }
 
     pub(super) fn syncthing(&self) -> Option<&str> {
@@ -238,6 +254,7 @@ impl ActiveMemory {
 
     pub(super) fn begin_whole_scan(&mut self) {
         self.listed.clear();
+        self.found_stashes.clear();
         self.withheld.clear();
     }
 
@@ -266,6 +283,7 @@ impl ActiveMemory {
         for (_, identity) in missing.iter().rev().skip(MAX_MISSING) {
             directories.remove(identity);
         }
+        self.ask_about_found_stashes();
         self.by_path.retain(|_, identity| self.listed.contains(identity));
         self.has_changed |= self.memory != before;
         self.is_unsettled = false;
@@ -280,6 +298,9 @@ impl ActiveMemory {
         }
         if cause == HoldCause::Syncthing {
             self.memory.syncthing = None;
+        }
+        if cause == HoldCause::Stashed {
+            self.release_stashes();
         }
         self.has_changed = true;
     }

@@ -1,5 +1,5 @@
-//! Finds what is left out of a git work tree although git does not ignore it. `git stash -u` or `git add .` copies such
-//! a file into the repository, which is synced whole.
+//! Finds what is left out of a git work tree although git does not ignore it. `git add .` copies such a file into
+//! the repository, which is synced whole.
 
 use std::{collections::HashMap, fs::File, io::Read as _, path::Path};
 

@@ -24,6 +24,26 @@ fn stopped_key(text: &str) -> Bytes {
     [STOPPED.prefix(), &blake3::hash(text.as_bytes()).as_bytes()[..16]].concat().into()
 }
 
+/// Names the record with [`unplaced_patterns`]. It is written with the first that this release adds to the table.
+const UNPLACED: &str = "0/unplaced";
+
+/// Returns one text of patterns for each folder that release 0.3 has stopped. That kept them by the path's hash alone,
+/// so any of them may be those of a folder that has moved.
+pub(super) fn unplaced_patterns(store: &Store) -> Result<Vec<String>, StoreError> {
+    match STOPPED.get_readable(store, &stopped_key(UNPLACED))? {
+        Some(texts) => Ok(texts),
+        None => STOPPED.each_readable(store, STOPPED.prefix()).map(|found| Ok(found?.1.join("\n"))).collect(),
+    }
+}
+
+async fn change_stopped(store: &Store, mut changes: Vec<(Bytes, Option<Bytes>)>) -> Result<(), StoreError> {
+    let adds_record = changes.iter().any(|(_, value)| value.is_some());
+    if adds_record && matches!(STOPPED.get(store, &stopped_key(UNPLACED)), Ok(None)) {
+        changes.push((stopped_key(UNPLACED), Some(STOPPED.encode(&unplaced_patterns(store)?))));
+    }
+    store.change_records(changes).await
+}
+
 /// How a folder is read and stored.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
@@ -54,16 +74,24 @@ impl SyncOptions {
     }
 
     /// Returns its patterns with the `given` ones. The last match wins, so both keep their order.
-    pub(super) fn patterns_with(&self, given: &Self) -> Vec<String> {
+    pub(super) fn patterns_with(&self, given: &[String]) -> Vec<String> {
         let mut all = self.exclude.clone();
         let mut place = all.len();
-        for pattern in given.exclude.iter().rev() {
+        for pattern in given.iter().rev() {
             match all.iter().rposition(|known| known == pattern) {
                 Some(repeated) => place = repeated,
                 None => all.insert(place, pattern.clone()),
             }
         }
         all
+    }
+
+    /// Returns its patterns with those of the `given` ones that take nothing in.
+    pub(super) fn patterns_narrowed_by(&self, given: &[String]) -> Vec<String> {
+        let narrows = |new: &&String| !new.is_empty() && (!new.starts_with('!') || self.exclude.contains(new));
+        let narrowing = Vec::from_iter(given.iter().filter(narrows).cloned());
+        // Without earlier patterns, a `!` is an exception to the given ones.
+        if self.exclude.is_empty() && !narrowing.is_empty() { given.to_vec() } else { self.patterns_with(&narrowing) }
     }
 
     /// Takes over the options that are set. A command that only asks for a scan must not end an exclusion.
@@ -192,7 +220,7 @@ impl SyncRecord {
     /// Deletes the record. The patterns of a stopped folder stay, also during its first upload.
     pub(super) async fn remove(&self, store: &Store, end: FolderEnd) -> Result<(), StoreError> {
         let mut changes = vec![(self.key(), None), (self.key_in(&TOLD), None)];
-        if end == FolderEnd::Stopped && self.is_saved() {
+        if end == FolderEnd::Stopped && (self.is_saved() || !self.options.exclude.is_empty()) {
             let patterns = (!self.options.exclude.is_empty()).then(|| STOPPED.encode(&self.options.exclude));
             let movable = patterns.is_some().then(|| STOPPED.encode(&self.movable_patterns()));
             changes.push((self.key_in(&STOPPED), patterns));
@@ -200,13 +228,25 @@ impl SyncRecord {
             let mark = self.options.encrypt.then(|| STOPPED.encode(&Vec::new()));
             changes.extend(self.encrypted_key().map(|key| (key, mark)));
         }
-        store.change_records(changes).await
+        change_stopped(store, changes).await
+    }
+
+    /// Keeps the `given` patterns of a first command that has failed, which a second try may not repeat. The name may
+    /// be another folder's.
+    pub(super) async fn keep_refused(mut self, given: &[String], store: &Store) -> Result<(), StoreError> {
+        self.options.exclude = self.options.patterns_narrowed_by(given);
+        let mut changes = vec![(self.key_in(&STOPPED), Some(STOPPED.encode(&self.options.exclude)))];
+        changes.extend(self.identity_key().map(|key| (key, Some(STOPPED.encode(&self.movable_patterns())))));
+        change_stopped(store, changes).await
     }
 
     fn movable_keys(&self) -> Vec<Bytes> {
+        [stopped_key(&self.name)].into_iter().chain(self.identity_key()).collect()
+    }
+
+    fn identity_key(&self) -> Option<Bytes> {
         // No name has a slash, and no whole path starts with a digit.
-        let texts = [Some(self.name.clone()), self.identity.map(|identity| format!("{identity}/"))];
-        texts.iter().flatten().map(|text| stopped_key(text)).collect()
+        self.identity.map(|identity| stopped_key(&format!("{identity}/")))
     }
 
     /// Returns the key that exists if this directory was encrypted, so that it stays so under a new name.

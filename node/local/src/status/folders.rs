@@ -46,6 +46,10 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
                 HoldCause::Moved => {
                     ("a folder was renamed, so that its pattern no longer leaves out", "exclude the new path")
                 }
+                HoldCause::Stashed => (
+                    "a repository is not synced, because git stash may have copied the excluded",
+                    "pop that stash if git lists it, and erase all unreachable objects with git gc --prune=now",
+                ),
                 HoldCause::Syncthing => ("only .stignore leaves out", "copy its lines into .p2pignore"),
             };
             let question = format!("{what} {first}{more}: send {them} to all machines (if not, {otherwise})?");

@@ -15,7 +15,7 @@ pub(super) struct DeskFolder {
 }
 
 impl DeskFolder {
-    async fn begin(is_two_way: bool, setup: &str, exclude: &[&str]) -> (Self, SyncLine) {
+    pub(super) async fn begin(is_two_way: bool, setup: &str, exclude: &[&str]) -> (Self, SyncLine) {
         let folder = Self { home: Household::found(2).await, is_two_way };
         folder.home.sh(DESK, setup);
         let line = folder.sync(json!({ "options": { "exclude": exclude } })).await;
@@ -27,17 +27,17 @@ impl DeskFolder {
         self.home.sync_with(DESK, fields).await.expect("it is synced")
     }
 
-    async fn change(&self, script: &str) -> SyncLine {
+    pub(super) async fn change(&self, script: &str) -> SyncLine {
         self.sync(json!({ "paused": true })).await;
         self.home.sh(DESK, script);
         self.sync(json!({ "paused": false })).await
     }
 
-    async fn confirm(&self) -> SyncLine {
+    pub(super) async fn confirm(&self) -> SyncLine {
         self.sync(json!({ "confirm": true })).await
     }
 
-    async fn restart(&mut self) {
+    pub(super) async fn restart(&mut self) {
         self.home.machines.kill(DESK).await;
         self.home.machines.start(DESK).await;
     }
@@ -142,6 +142,52 @@ async fn old_and_new_patterns_hold_in_their_order_while_a_terminal_asks() {
         assert_eq!(folder.home.stored_docs().await, "pub.key=0");
         folder.sync(json!({ "options": options, "earlier_patterns": "keep" })).await;
         assert_eq!(folder.home.stored_docs().await, "pub.key=0");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_takes_nothing_in_before_its_question_is_answered() {
+    for (is_two_way, becomes_two_way) in [(false, false), (false, true), (true, true)] {
+        let (mut folder, _) = DeskFolder::begin(is_two_way, "put k 0; put a.key secret", &["*.key"]).await;
+        let options = json!({ "exclude": ["!a.key", "diary"] });
+        let asking = json!({ "options": options, "earlier_patterns": "ask", "two_way": becomes_two_way });
+        folder.home.sync_with(DESK, asking).await.expect_err("it asks");
+        folder.change("put diary secret").await;
+        folder.restart().await;
+        folder.sync(json!({})).await;
+        assert_eq!(folder.home.stored_docs().await, "k=0");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn patterns_outlast_a_first_sync_that_fails() {
+    for is_two_way in [false, true] {
+        let folder = DeskFolder { home: Household::found(2).await, is_two_way };
+        folder.home.sh(DESK, "cd ..; rmdir docs; put docs 'no folder'");
+        let first = json!({ "options": { "exclude": ["*.key", "!pub.key"] }, "two_way": is_two_way });
+        folder.home.sync_with(DESK, first).await.expect_err("it is a file");
+        std::fs::remove_file(folder.home.docs(DESK)).unwrap();
+        folder.home.sh(DESK, "put a.key secret; put pub.key 0; put diary secret");
+        let second = json!({ "options": { "exclude": ["diary"] }, "replace": true });
+        folder.home.sync_with(DESK, second).await.expect_err("no two-way folder replaces the others");
+        folder.sync(json!({})).await;
+        assert_eq!(folder.home.stored_docs().await, "pub.key=0");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_folder_that_release_0_3_has_stopped_asks_at_another_path() {
+    for is_two_way in [false, true] {
+        let (mut folder, _) = DeskFolder::begin(false, "put k 0", &[]).await;
+        folder.home.stop_docs(DESK).await;
+        let key = [b"stopped/", &blake3::hash(b"/old/docs").as_bytes()[..16]].concat();
+        folder.home.machines.store(DESK).put_record(key.into(), r#"["*.key"]"#.into()).await.unwrap();
+        folder.home.sh(DESK, "put a.key secret");
+        folder.is_two_way = is_two_way;
+        let line = folder.sync(json!({ "yes": true })).await;
+        assert!(line.summary.contains("no longer leaves out a.key") && !folder.has_leaked().await, "{line:?}");
+        let line = folder.sync(json!({ "options": { "exclude": ["*.key"] } })).await;
+        assert!(line.state == SyncState::InStep && !folder.has_leaked().await, "{line:?}");
     }
 }
 

@@ -197,7 +197,9 @@ impl TreeReader {
     /// Returns whether what was read of a repository stands. Otherwise it is read again, or has failed.
     fn leave_repository(&mut self, frame: &ReadFrame, batch: &mut IngestBatch) -> bool {
         let is_repacked = frame.directory.as_ref().map(repository::packing) != frame.packing;
-        self.repository.iter_mut().for_each(|outermost| outermost.is_spoiled |= is_repacked);
+        let withholds = |above: &Dir| self.filter.withholds_repository(above, &self.inside, &frame.name);
+        let has_new_stash = self.directory().ok().flatten().is_some_and(withholds);
+        self.repository.iter_mut().for_each(|outermost| outermost.is_spoiled |= is_repacked || has_new_stash);
         let Some(read) = self.repository.take_if(|outermost| outermost.depth == self.frames.len()) else { return true };
         batch.mark(if read.is_spoiled { IngestMarker::Drop } else { IngestMarker::Keep });
         if !read.is_spoiled {

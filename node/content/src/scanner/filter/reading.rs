@@ -197,7 +197,7 @@ impl FolderFilter {
         list
     }
 
-    fn with_memory<T: Default>(&self, work: impl FnOnce(&mut ActiveMemory) -> T) -> T {
+    pub(super) fn with_memory<T: Default>(&self, work: impl FnOnce(&mut ActiveMemory) -> T) -> T {
         lock(&self.0).memory.as_mut().map(work).unwrap_or_default()
     }
 
@@ -232,6 +232,7 @@ impl FolderFilter {
     /// Forgets what only the directories had that no longer exist.
     pub fn begin_whole_scan(&self) {
         lock(&self.0).read = ReadPatternFiles::default();
+        lock(&self.0).stashes.harmless.clear();
         self.with_memory(ActiveMemory::begin_whole_scan);
     }
 
@@ -284,7 +285,7 @@ impl FolderFilter {
         warnings.extend(rules.read.open_to_git.values().take(MAX_WARNINGS).map(|entry| {
             format!(
                 "{entry} is left out, but git would stash or commit it into its repository, which is \
-                 synced; put it into .gitignore or .git/info/exclude too"
+                 synced; put it into .gitignore or .git/info/exclude too, and untrack it if git has it"
             )
         }));
         if rules.read.open_to_git.len() > MAX_WARNINGS {

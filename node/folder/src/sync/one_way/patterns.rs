@@ -5,13 +5,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use p2p_node_content::scanner::{FolderFilter, PatternMemory, SYNCTHING_FILE};
+use p2p_node_content::scanner::{FolderFilter, HoldCause, PatternMemory, SYNCTHING_FILE};
 use p2p_node_fs::Receipt;
 use p2p_node_store::{LocalStateFile, RecordPurpose, Store, StoredFormats};
 
 use super::{OneWayRounds, round::RoundOrder};
 use crate::sync::{
-    Result, SyncDecision, SyncDeps, WithheldEntries, changes::ChangedPaths, record::SyncRecord, worker::FolderWorker,
+    Result, SyncDecision, SyncDeps, WithheldEntries,
+    changes::ChangedPaths,
+    record::{SyncRecord, unplaced_patterns},
+    worker::FolderWorker,
 };
 
 const PURPOSE: RecordPurpose =
@@ -27,13 +30,17 @@ pub(in crate::sync) struct PatternMemoryFile {
     /// The first that exists counts. A node that lives in memory has none.
     paths: Vec<PathBuf>,
     store: Store,
+    /// Whether the folder is new and has no patterns, and this machine has written its name before.
+    may_have_moved: bool,
 }
 
 impl PatternMemoryFile {
     pub(in crate::sync) fn of(deps: &SyncDeps, record: &SyncRecord) -> Self {
         let keys = [blake3::hash(record.path().as_os_str().as_encoded_bytes()), blake3::hash(record.name.as_bytes())];
         let path_of = |key: &blake3::Hash| Some(deps.ingest.data_dir()?.join(FILES.name).join(&key.to_hex()[..32]));
-        Self { paths: keys.iter().filter_map(path_of).collect(), store: deps.store.clone() }
+        let is_bare = !record.is_saved() && record.base.is_none() && record.options.exclude.is_empty();
+        let may_have_moved = is_bare && deps.fs.named(&record.name).timeline_by(&deps.fs.local()).is_some();
+        Self { paths: keys.iter().filter_map(path_of).collect(), store: deps.store.clone(), may_have_moved }
     }
 
     /// Fails if the file is damaged, because the folder could then expose files that must not leave it.
@@ -44,7 +51,13 @@ impl PatternMemoryFile {
                 return Ok(memory);
             }
         }
-        Ok(PatternMemory::default())
+        let mut memory = PatternMemory::default();
+        if self.may_have_moved {
+            for text in unplaced_patterns(&self.store).map_err(io::Error::other)? {
+                memory.hold(&[], text, HoldCause::Moved);
+            }
+        }
+        Ok(memory)
     }
 
     /// Reads the patterns of the folder at `top`, unless some are remembered.
@@ -76,6 +89,8 @@ impl FolderWorker<OneWayRounds> {
             let mut memory = file.load()?;
             if is_new && p2p_node_platform::link_status(&syncthing_file).is_ok() {
                 memory.begin_folder();
+            }
+            if is_new {
                 file.save(&memory)?;
             }
             Ok::<_, io::Error>(memory)

@@ -80,7 +80,7 @@ impl AbsentPatterns {
     pub(super) fn hold_in(&self, memory: &mut PatternMemory) {
         if self.is_replaced() {
             // An empty text holds too, against a new `!`.
-            memory.hold_replaced(&self.path, format!("{}\n", self.text));
+            memory.hold(&self.path, format!("{}\n", self.text), HoldCause::Arrived);
         }
     }
 
@@ -209,6 +209,16 @@ impl OpenFolder {
         let mut keys: Vec<_> = linked.copied().collect();
         keys.extend(swaps.iter().filter(|swap| swap.disk_name == PATTERN_FILE).map(|swap| swap.directory));
         keys.into_iter().try_for_each(|key| self.keep_patterns_of(key))
+    }
+
+    /// Spares the user a question about the stashes that arrive with these `swaps`.
+    pub(super) fn allow_arriving_stashes(&mut self, swaps: &[FileSwap]) {
+        for swap in swaps.iter().filter(|swap| swap.new.as_ref().is_some_and(|new| new.kind == StateKind::Repository)) {
+            if let Ok(repository) = self.disk.private.open_directory(swap.slot.to_string()) {
+                self.filter.allow_stashes_in(&repository);
+                self.note_memory();
+            }
+        }
     }
 
     fn has_only_synced_entries(&self, top: DirectoryKey) -> bool {

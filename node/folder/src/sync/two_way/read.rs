@@ -12,7 +12,7 @@ use std::{
 
 use p2p_node_content::{
     ingest::{FedFile, FileFeed, capture_database, is_database},
-    scanner::may_be_database,
+    scanner::{FolderFilter, may_be_database},
 };
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{Dir, FileKind};
@@ -182,6 +182,7 @@ impl OpenFolder {
 /// Hands the files of one entry after another to the ingest.
 pub(super) struct EntryFeed {
     pub(super) disk: Arc<FolderDisk>,
+    pub(super) filter: FolderFilter,
     /// The path and identity of each scanned directory.
     pub(super) directories: Vec<(TreePath, Option<u64>)>,
     pub(super) cursor: DirectoryCursor,
@@ -288,6 +289,12 @@ impl EntryFeed {
         };
         let mut entry =
             DiskEntry::inspect(&directory, &job.name, &|_| job.may_have_companions)?.ok_or(io::ErrorKind::NotFound)?;
+        if entry.kind == StateKind::Repository
+            && let ReadPlace::Scanned(index) = job.place
+            && self.filter.withholds_repository(&directory, &self.directories[index].0, &job.name)
+        {
+            return Err(io::ErrorKind::NotFound.into());
+        }
         let mut stamp = entry.settled_stamp(&self.disk);
         let mut must_stay = entry.kind == StateKind::Repository;
         let mut captured = HashMap::new();

@@ -336,6 +336,7 @@ impl TwoWayRound<'_> {
         let feed = Arc::new(Mutex::new(EntryFeed {
             disk: lock(&self.folder.0).disk.clone(),
             directories: scan.directories.iter().map(|scanned| (scanned.path.clone(), scanned.identity)).collect(),
+            filter: self.worker.inbox.filter.clone(),
             cursor: DirectoryCursor::default(),
             profile: profile.clone(),
             scratch: scratch(ingest.data_dir()),

@@ -79,6 +79,7 @@ impl OpenFolder {
     /// Takes the `swaps`, whose new files are durable, and returns the outcome of each.
     pub(super) fn swap_all(&mut self, swaps: &[FileSwap]) -> io::Result<Vec<io::Result<()>>> {
         self.keep_patterns(swaps)?;
+        self.allow_arriving_stashes(swaps);
         self.record.change(RecordChange::Intent(Some(RecordIntent::Swaps(swaps.to_vec()))));
         self.flush(HashSet::new())?;
         let mut outcomes = Vec::new();

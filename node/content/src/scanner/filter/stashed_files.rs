@@ -1,0 +1,105 @@
+//! Finds the entries of a stash that patterns leave out. Every function blocks.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    path::Path,
+};
+
+use p2p_node_platform::Dir;
+use p2p_node_util::lock;
+
+use super::{FilterQuery, FolderFilter};
+use crate::scanner::{
+    MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, SearchStep,
+    editors::edited_files,
+    git::{GitObjects, GitTreeEntry, stashes::GitStash},
+    is_litter,
+    memory::StashedEntry,
+    search,
+};
+
+/// Levels of directories that are examined. A damaged tree may contain itself.
+pub(super) const MAX_DEPTH: usize = 256;
+/// Entries that are remembered of one stash, in which a directory counts once.
+const MAX_ENTRIES: usize = 100;
+
+pub(super) struct StashedFiles<'a> {
+    filter: &'a FolderFilter,
+    objects: &'a GitObjects,
+    /// The folder's place.
+    top: &'a Path,
+    /// The pattern files by their directories. The scan may not have come to them, or only the stash has them.
+    lists: HashMap<Vec<String>, PatternList>,
+    found: Vec<StashedEntry>,
+}
+
+impl<'a> StashedFiles<'a> {
+    pub(super) fn new(filter: &'a FolderFilter, objects: &'a GitObjects, top: &'a Path) -> Self {
+        Self { filter, objects, top, lists: HashMap::new(), found: Vec::new() }
+    }
+
+    /// Returns what is left out of a `stash` of this `work_tree`, but for content that the user has allowed.
+    pub(super) fn left_out(mut self, stash: &GitStash, work_tree: &[String]) -> Vec<StashedEntry> {
+        if stash.first_id().is_none() {
+            search(self.top, work_tree, |path, is_directory| match path.last() {
+                Some(name) if name == ".git" => SearchStep::Pass,
+                _ if self.take_if_left_out(path, is_directory, None) => SearchStep::Pass,
+                _ => SearchStep::Enter,
+            });
+        }
+        let base = stash.base(self.objects);
+        for tree in stash.trees(self.objects) {
+            self.compare(&tree, base.as_deref(), work_tree);
+        }
+        self.found
+    }
+
+    /// Looks at the entries in which the `tree` of a `directory` differs from the committed one.
+    fn compare(&mut self, tree: &str, committed: Option<&str>, directory: &[String]) {
+        let committed = committed.map(|id| self.objects.list(id)).unwrap_or_default();
+        let committed: BTreeMap<_, _> = committed.iter().map(|entry| (&entry.name, entry)).collect();
+        let entries = self.objects.list(tree);
+        if let Some(entry) = entries.iter().find(|entry| entry.name == PATTERN_FILE)
+            && let Some(file) = self.objects.read(&entry.id, MAX_PATTERN_BYTES)
+            && let Ok(text) = PatternList::decode(&file.content)
+        {
+            self.lists.insert(directory.to_vec(), PatternList::of_file(&text, &self.top.join(directory.join("/"))));
+        }
+        for GitTreeEntry { name, id, is_directory } in entries {
+            let before = committed.get(&name).copied();
+            let path = [directory, &[name]].concat();
+            if before.is_some_and(|before| before.id == id) || self.take_if_left_out(&path, is_directory, Some(&id)) {
+                continue;
+            }
+            if is_directory && path.len() < MAX_DEPTH {
+                self.compare(&id, before.filter(|before| before.is_directory).map(|before| &*before.id), &path);
+            }
+        }
+    }
+
+    fn take_if_left_out(&mut self, path: &[String], is_directory: bool, id: Option<&str>) -> bool {
+        let query = FilterQuery::at(path, is_directory);
+        let mut names = edited_files(query.name).chain([query.name]);
+        if is_litter(query.name) || !names.any(|name| self.has_pattern_for(FilterQuery { name, ..query })) {
+            return false;
+        }
+        let is_allowed = |id: &str| self.filter.with_memory(|memory| memory.allows_stashed(id));
+        if self.found.len() < MAX_ENTRIES && !id.is_some_and(is_allowed) {
+            self.found.push(StashedEntry { path: path.to_vec(), id: id.map(str::to_owned) });
+        }
+        true
+    }
+
+    fn has_pattern_for(&mut self, query: FilterQuery<'_>) -> bool {
+        let path = query.path();
+        let by_files = (0..path.len()).rev().find_map(|depth| {
+            let list = self.lists.entry(query.directory[..depth].to_vec()).or_insert_with(|| {
+                let place = self.top.join(path[..depth].join("/"));
+                let text = Dir::open(&place).ok().and_then(|directory| PatternList::read_text(&directory).ok());
+                PatternList::of_file(&text.unwrap_or_default(), &place)
+            });
+            list.verdict(&path[depth..], query.is_directory, &|_| true)
+        });
+        by_files == Some(true) || lock(&self.filter.0).verdict(query, None) == Some(true)
+    }
+}

@@ -1,0 +1,106 @@
+//! The surprises that meet a folder which leaves out the file `key` by an option. Each is for both kinds of folder.
+
+use std::{fs, time::Duration};
+
+use p2p_node::{
+    api::commands::{ls::LsInsideRequest, sync::SyncStartRequest},
+    net::simulated::LinkProfile,
+};
+use p2p_tests::{drive::local_command, process::CommandOutput};
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::{
+    SETTLE, World, events,
+    laws::{Verdict, Violation, require},
+    steps::Step,
+    surprises::OwnFolder,
+};
+use crate::machines::NEAR;
+
+const LEFT_OUT_STAYS_OUT: &str = "law 24, what was left out stays out";
+/// A first sync takes several round trips, and so outlasts one.
+const LATENCY: Duration = Duration::from_millis(300);
+
+async fn private_folder(world: &mut World, step: &Step) -> OwnFolder {
+    let own = OwnFolder::on(world, step, step.machine).await;
+    fs::write(own.path.join("key"), "secret").unwrap();
+    fs::write(own.path.join("text"), world.record.new_content()).unwrap();
+    own
+}
+
+/// Syncs the folder without repeating its pattern, and stops it.
+async fn plain_sync_leaves_out(own: &OwnFolder, file: &str, two_way: bool) -> Verdict {
+    own.sync(json!({}), two_way).await.unwrap();
+    own.stop().await;
+    own.client.cat(&own.reference("text")).await.unwrap();
+    let found = own.client.command::<LsInsideRequest>(json!({ "reference": own.reference(file) })).await;
+    require!(LEFT_OUT_STAYS_OUT, found.is_err(), "the name has {file}");
+    Ok(())
+}
+
+/// The folder is stopped, moved, and synced at its new place after a restart.
+pub async fn folder_moves_on_its_disk(world: &mut World, step: &Step) -> Verdict {
+    for two_way in [false, true] {
+        let own = private_folder(world, step).await;
+        own.sync(json!({ "exclude": ["key"] }), two_way).await.unwrap();
+        own.stop().await;
+        let path = own.path.with_file_name("moved").join(&own.name);
+        fs::create_dir_all(&path).and_then(|()| fs::rename(&own.path, &path)).unwrap();
+        events::restart(world, step).await?;
+        world.wait(SETTLE).await;
+        let moved = OwnFolder { client: world.machines.client(step.machine), path, name: own.name };
+        plain_sync_leaves_out(&moved, "key", two_way).await?;
+    }
+    Ok(())
+}
+
+/// During the first upload the folder is stopped, or gets other patterns, whose question is never answered.
+pub async fn first_upload_is_interrupted(world: &mut World, step: &Step) -> Verdict {
+    for (two_way, stops) in [(false, false), (false, true), (true, false), (true, true)] {
+        let own = private_folder(world, step).await;
+        world.machines.set_link(LinkProfile { latency: LATENCY, ..NEAR });
+        timeout(LATENCY, own.sync(json!({ "exclude": ["key"] }), two_way)).await.expect_err("the others are far");
+        if stops {
+            own.stop().await;
+        } else {
+            let request = json!({
+                "path": own.path, "options": { "exclude": ["diary", "!key"] }, "earlier_patterns": "ask",
+                "two_way": two_way, "confirm": false, "replace": false,
+            });
+            let answer = own.client.command::<SyncStartRequest>(request).await;
+            require!(LEFT_OUT_STAYS_OUT, answer.is_err(), "nothing was asked: {answer:?}");
+        }
+        world.machines.set_link(NEAR);
+        plain_sync_leaves_out(&own, "key", two_way).await?;
+    }
+    Ok(())
+}
+
+/// The first sync fails, because a file is in the folder's place.
+pub async fn first_sync_fails(world: &mut World, step: &Step) -> Verdict {
+    for two_way in [false, true] {
+        let own = private_folder(world, step).await;
+        let aside = own.path.with_extension("aside");
+        fs::rename(&own.path, &aside).and_then(|()| fs::write(&own.path, "")).unwrap();
+        own.sync(json!({ "exclude": ["key"] }), two_way).await.unwrap_err();
+        fs::remove_file(&own.path).and_then(|()| fs::rename(&aside, &own.path)).unwrap();
+        plain_sync_leaves_out(&own, "key", two_way).await?;
+    }
+    Ok(())
+}
+
+/// The folder becomes a work tree, and git stashes the file for a moment.
+pub async fn git_stashes_the_file(world: &mut World, step: &Step) -> Verdict {
+    const SCRIPT: &str = "git init -q; git config user.name a; git config user.email a@example.org
+        git add text; git commit -qm one; git stash -uq -- key; git stash pop -q >&2; git hash-object key";
+    for two_way in [false, true] {
+        let own = private_folder(world, step).await;
+        own.sync(json!({ "exclude": ["key"] }), two_way).await.unwrap();
+        let mut shell = local_command("sh", &own.path);
+        shell.args(["-ec", SCRIPT]);
+        let id = CommandOutput::run(shell).ok().text().trim().to_owned();
+        plain_sync_leaves_out(&own, &format!(".git/objects/{}/{}", &id[..2], &id[2..]), two_way).await?;
+    }
+    Ok(())
+}
