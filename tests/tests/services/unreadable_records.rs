@@ -172,7 +172,10 @@ async fn add_backup(home: &Household) {
     let location = json!({ "target": home.machines.home(NAS, "usb"), "directory": "/" });
     let request = json!({ "name": "usb", "location": location, "choices": { "only": [] } });
     home.on(NAS).command::<BackupAddRequest>(request).await.expect("it is added");
-    home.on(NAS).command::<BackupRunRequest>(json!({ "name": "usb" })).await.expect("it runs");
+    // The schedule's own run may queue behind the first, and its thread would outlive a simulated kill.
+    for _ in 0..2 {
+        home.on(NAS).command::<BackupRunRequest>(json!({ "name": "usb" })).await.expect("it runs");
+    }
 }
 
 /// Restarts the NAS with noise in these files of its data directory.
