@@ -150,7 +150,13 @@ pub async fn look(world: &mut World, step: &Step) -> Verdict {
     }
     let mounted = Mounted::on(&world.machines.client(step.machine)).await;
     let lock = format!("{}/.~lock.a#", step.name);
-    mounted.write(&lock, "me").await.expect("the name is free");
+    let written = mounted.write(&lock, "me").await;
+    let refusal = written.as_ref().err().and_then(|fault| fault.explanation());
+    let is_unsealed = refusal.is_some_and(|why| why.contains("from before the encryption"));
+    if is_unsealed && !world.record.name(step.name).has_policy {
+        return Ok(());
+    }
+    written.expect("the name is free");
     world.wait(SETTLE).await;
     mounted.remove(&lock, false).await.expect("it was just written");
     world.wait(SETTLE).await;
