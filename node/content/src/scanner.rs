@@ -37,7 +37,7 @@ pub use self::{
         MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_two_way_directory,
         syncthing::SYNCTHING_FILE,
     },
-    search::{SearchStep, search},
+    search::{SearchOutcome, SearchStep, search},
 };
 pub(crate) use self::{
     checkout::put_back_time,
@@ -217,7 +217,7 @@ impl<'a> EntryScanner<'a> {
         if name == GUEST_SCANS && self.directory.open_directory(name)?.status_of(MARKER).is_ok() {
             return Ok(EntryVerdict::Records);
         }
-        if self.filter.withholds_repository(self.directory, self.path, name) {
+        if self.filter.withholds_repository(self.directory, self.path, name)? {
             return Ok(EntryVerdict::Excluded(FileKind::Directory));
         }
         Ok(EntryVerdict::Read(FileKind::Directory))

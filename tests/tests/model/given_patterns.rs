@@ -90,15 +90,17 @@ pub async fn first_sync_fails(world: &mut World, step: &Step) -> Verdict {
     Ok(())
 }
 
-/// The folder becomes a work tree, and git stashes the file for a moment.
+/// The folder becomes a work tree, and git stashes the file for a moment. The stash's tree may then be unreadable.
 pub async fn git_stashes_the_file(world: &mut World, step: &Step) -> Verdict {
     const SCRIPT: &str = "git init -q; git config user.name a; git config user.email a@example.org
-        git add text; git commit -qm one; git stash -uq -- key; git stash pop -q >&2; git hash-object key";
-    for two_way in [false, true] {
+        git add text; git commit -qm one; git stash -uq -- key; tree=$(git rev-parse stash^3: | sed 's|..|&/|')
+        git stash pop -q >&2; git hash-object key";
+    const DAMAGE: &str = "rm -f .git/objects/$tree; : >.git/objects/$tree";
+    for (two_way, then) in [(false, ""), (false, DAMAGE), (true, ""), (true, DAMAGE)] {
         let own = private_folder(world, step).await;
         own.sync(json!({ "exclude": ["key"] }), two_way).await.unwrap();
         let mut shell = local_command("sh", &own.path);
-        shell.args(["-ec", SCRIPT]);
+        shell.args(["-ec", &format!("{SCRIPT}; {then}")]);
         let id = CommandOutput::run(shell).ok().text().trim().to_owned();
         plain_sync_leaves_out(&own, &format!(".git/objects/{}/{}", &id[..2], &id[2..]), two_way).await?;
     }

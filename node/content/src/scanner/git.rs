@@ -1,7 +1,8 @@
 //! Reads the objects of a git repository, as far as its [`stashes`] need.
 //!
-//! gix-odb would map the user's files into memory, where a bad sector ends the process. An id is in hex. What cannot be
-//! read is passed over, as no scan could send it. Every function blocks.
+//! gix-odb would map the user's files into memory, where a bad sector ends the process. An id is in hex. `None` stands
+//! for what is missing or damaged. Any other failure is an error, because the next read may succeed and send the object.
+//! Every function blocks.
 
 mod packs;
 pub(super) mod stashes;
@@ -10,11 +11,12 @@ mod tests;
 
 use std::{
     fs::File,
-    io::{self, Read as _},
+    io::{self, ErrorKind, Read as _},
 };
 
 use flate2::read::ZlibDecoder;
 use p2p_node_platform::{Dir, FileKind};
+use p2p_node_util::io_reason::reason;
 
 use self::packs::GitPack;
 use super::OBJECTS;
@@ -42,81 +44,117 @@ fn hex(id: &[u8]) -> String {
     id.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
-pub(super) fn names_in(directory: &Dir) -> impl Iterator<Item = String> + use<> {
-    directory.names().unwrap_or_default().into_iter().filter_map(|name| name.into_string().ok())
+/// Tells what is missing or damaged from a failure to read `name`.
+pub(super) fn if_present<T>(name: &str, read: io::Result<T>) -> io::Result<Option<T>> {
+    read.map(Some).or_else(|why| match why.kind() {
+        ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename => Ok(None),
+        // It comes from a decoder, and not from the disk.
+        ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::UnexpectedEof if why.raw_os_error().is_none() => {
+            Ok(None)
+        }
+        kind => Err(io::Error::new(kind, format!("{name}: {}", reason(&why)))),
+    })
 }
 
-/// Opens no pipe, which would block, and no cloud's placeholder, which would be downloaded.
-fn open_plain(directory: &Dir, name: &str) -> io::Result<File> {
-    if directory.has_placeholder(name.as_ref()) || directory.status_of(name)?.kind != FileKind::File {
-        return Err(io::ErrorKind::Unsupported.into());
+pub(super) fn names_in(directory: &Dir) -> io::Result<Vec<String>> {
+    let names = if_present(".", directory.names())?.unwrap_or_default();
+    Ok(names.into_iter().filter_map(|name| name.into_string().ok()).collect())
+}
+
+/// Lets no pipe be opened, which would block, and no cloud's placeholder, which would be downloaded.
+fn check_kind(directory: &Dir, name: &str, kind: FileKind) -> io::Result<()> {
+    if directory.has_placeholder(name.as_ref()) || directory.status_of(name)?.kind != kind {
+        return Err(ErrorKind::NotFound.into());
     }
+    Ok(())
+}
+
+fn open_plain(directory: &Dir, name: &str) -> io::Result<File> {
+    check_kind(directory, name, FileKind::File)?;
     directory.open_file(name)
 }
 
-/// Returns the text of the file at `path` below `directory`.
-pub(super) fn text_at(directory: &Dir, path: &str) -> Option<String> {
-    if let Some((first, rest)) = path.split_once('/') {
-        return text_at(&directory.open_directory(first).ok()?, rest);
-    }
-    let mut bytes = Vec::new();
-    open_plain(directory, path).ok()?.take(MAX_TEXT_BYTES).read_to_end(&mut bytes).ok()?;
-    Some(String::from_utf8_lossy(&bytes).trim_end().to_owned())
+pub(super) fn subdirectory(directory: &Dir, name: &str) -> io::Result<Option<Dir>> {
+    if_present(name, check_kind(directory, name, FileKind::Directory).and_then(|()| directory.open_directory(name)))
 }
 
-fn inflate(compressed: impl io::Read, max_bytes: u64) -> Option<Vec<u8>> {
+/// Returns the text of the file at `path` below `directory`.
+pub(super) fn text_at(directory: &Dir, path: &str) -> io::Result<Option<String>> {
+    if let Some((first, rest)) = path.split_once('/') {
+        return subdirectory(directory, first)?.map_or(Ok(None), |below| text_at(&below, rest));
+    }
     let mut bytes = Vec::new();
-    ZlibDecoder::new(compressed).take(max_bytes).read_to_end(&mut bytes).ok()?;
-    Some(bytes)
+    let read = open_plain(directory, path).and_then(|file| file.take(MAX_TEXT_BYTES).read_to_end(&mut bytes));
+    Ok(if_present(path, read)?.map(|_| String::from_utf8_lossy(&bytes).trim_end().to_owned()))
+}
+
+fn inflate(compressed: impl io::Read, max_bytes: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    ZlibDecoder::new(compressed).take(max_bytes).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn read_loose(directory: &Dir, name: &str, max_bytes: u64) -> io::Result<GitObject> {
+    let mut header = inflate(open_plain(directory, name)?, max_bytes)?;
+    let end = header.iter().position(|byte| *byte == 0).ok_or(ErrorKind::InvalidData)?;
+    let content = header.split_off(end + 1);
+    Ok(GitObject { is_commit: header.starts_with(b"commit "), content })
 }
 
 impl GitObjects {
-    pub(super) fn of(repository: &Dir) -> Option<Self> {
-        repository.open_directory(OBJECTS).ok().map(Self)
+    pub(super) fn of(repository: &Dir) -> io::Result<Option<Self>> {
+        Ok(subdirectory(repository, OBJECTS)?.map(Self))
     }
 
-    fn open_loose(&self, id: &str) -> Option<File> {
-        let is_hex = |id: &&str| id.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let (start, name) = Some(id).filter(is_hex)?.split_at_checked(2)?;
-        open_plain(&self.0.open_directory(start).ok()?, name).ok()
+    /// Gives `read` the directory and the name that `id` has if it is loose.
+    fn find_loose<T>(&self, id: &str, read: impl FnOnce(&Dir, &str) -> io::Result<T>) -> io::Result<Option<T>> {
+        if id.len() <= 2 || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            return Ok(None);
+        }
+        let (start, name) = id.split_at(2);
+        subdirectory(&self.0, start)?.map_or(Ok(None), |directory| if_present(id, read(&directory, name)))
     }
 
-    /// Opens the packs that have a file with this `ending`, one at a time.
-    fn packs(&self, ending: &'static str) -> impl Iterator<Item = GitPack> + use<> {
-        self.0.open_directory("pack").into_iter().flat_map(move |packs| {
-            names_in(&packs).filter_map(move |name| GitPack::open(&packs, name.strip_suffix(ending)?))
-        })
+    /// Returns what `read` finds in the packs that have a file with this `ending`. One is open at a time.
+    fn find_packed<T>(&self, ending: &str, read: impl Fn(GitPack) -> io::Result<T>) -> io::Result<Vec<T>> {
+        let Some(packs) = subdirectory(&self.0, "pack")? else { return Ok(Vec::new()) };
+        let names = names_in(&packs)?;
+        let stems = names.iter().filter_map(|name| name.strip_suffix(ending));
+        stems.filter_map(|stem| if_present(stem, GitPack::open(&packs, stem).and_then(&read)).transpose()).collect()
     }
 
     /// Returns the ids of the loose objects, and of those that `git gc` has packed as unreachable.
-    fn new_or_unreachable(&self) -> impl Iterator<Item = String> {
-        let loose = names_in(&self.0).filter(|start| start.len() == 2).flat_map(|start| {
-            let names = self.0.open_directory(&start).into_iter().flat_map(|directory| names_in(&directory));
-            names.map(move |name| format!("{start}{name}"))
-        });
-        loose.chain(self.packs(".mtimes").flat_map(GitPack::into_ids))
+    fn new_or_unreachable(&self) -> io::Result<Vec<String>> {
+        let mut ids = Vec::new();
+        for start in names_in(&self.0)?.iter().filter(|start| start.len() == 2) {
+            let Some(directory) = subdirectory(&self.0, start)? else { continue };
+            ids.extend(names_in(&directory)?.iter().map(|name| format!("{start}{name}")));
+        }
+        ids.extend(self.find_packed(".mtimes", |pack| pack.ids())?.into_iter().flatten());
+        Ok(ids)
     }
 
     /// It looks twice, because `git gc` may move the object meanwhile.
-    pub(super) fn has(&self, id: &str) -> bool {
-        let look = || self.open_loose(id).is_some() || self.packs(".idx").any(|pack| pack.offset_of(id).is_some());
-        look() || look()
+    pub(super) fn has(&self, id: &str) -> io::Result<bool> {
+        let look = || -> io::Result<bool> {
+            let is_loose = self.find_loose(id, |directory, name| directory.status_of(name))?.is_some();
+            Ok(is_loose || !self.find_packed(".idx", |pack| pack.offset_of(id))?.is_empty())
+        };
+        Ok(look()? || look()?)
     }
 
     /// The content is cut short or empty if it, or one that it is a delta of, is above `max_bytes`.
-    pub(super) fn read(&self, id: &str, max_bytes: u64) -> Option<GitObject> {
-        let Some(file) = self.open_loose(id) else {
-            return self.packs(".idx").find_map(|pack| pack.read(id, max_bytes));
-        };
-        let mut header = inflate(file, max_bytes)?;
-        let content = header.split_off(header.iter().position(|byte| *byte == 0)? + 1);
-        Some(GitObject { is_commit: header.starts_with(b"commit "), content })
+    pub(super) fn read(&self, id: &str, max_bytes: u64) -> io::Result<Option<GitObject>> {
+        match self.find_loose(id, |directory, name| read_loose(directory, name, max_bytes))? {
+            None => Ok(self.find_packed(".idx", |pack| pack.read(id, max_bytes))?.pop()),
+            loose => Ok(loose),
+        }
     }
 
     /// Lists a tree. Each entry is a mode, a blank, a name, a zero byte and an id.
-    pub(super) fn list(&self, tree: &str) -> Vec<GitTreeEntry> {
-        let bytes = self.read(tree, MAX_TREE_BYTES).map(|object| object.content).unwrap_or_default();
-        let mut rest = &bytes[..];
+    pub(super) fn list(&self, tree: &str) -> io::Result<Option<Vec<GitTreeEntry>>> {
+        let Some(object) = self.read(tree, MAX_TREE_BYTES)? else { return Ok(None) };
+        let mut rest = &object.content[..];
         let next = || {
             let end = rest.iter().position(|byte| *byte == 0)?;
             let text = String::from_utf8_lossy(&rest[..end]);
@@ -125,6 +163,6 @@ impl GitObjects {
             rest = after;
             Some(GitTreeEntry { name: name.to_owned(), id: hex(id), is_directory: mode == "40000" })
         };
-        std::iter::from_fn(next).collect()
+        Ok(Some(std::iter::from_fn(next).collect()))
     }
 }

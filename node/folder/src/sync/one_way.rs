@@ -119,7 +119,8 @@ impl FolderWorker<OneWayRounds> {
             }
         }
         let OneWayRounds { notes, unmatched, .. } = &self.direction;
-        Ok(RoundReport { receipt, notes: notes.clone(), unmatched: unmatched.clone(), warnings: Vec::new() })
+        let withheld = if self.record.is_paused { Vec::new() } else { self.inbox.filter.withheld_repositories() };
+        Ok(RoundReport { receipt, notes: notes.clone(), unmatched: unmatched.clone(), warnings: Vec::new(), withheld })
     }
 
     /// Ends the held patterns if a confirmation is for them, and returns what is left of the decision.

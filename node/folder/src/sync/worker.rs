@@ -49,7 +49,7 @@ pub(super) struct RoundRequest {
 }
 
 /// What a command is told of its round.
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct RoundReport {
     /// The new version, if there is one.
     pub receipt: Option<Receipt>,
@@ -59,6 +59,8 @@ pub struct RoundReport {
     pub unmatched: Vec<String>,
     /// What the user may not expect of the command.
     pub warnings: Vec<String>,
+    /// The paths in the folder of the repositories that are not saved, whichever question the folder shows.
+    pub withheld: Vec<String>,
 }
 
 /// The rounds of a one-way or a two-way folder, and what they remember. A round may be dropped at any point.

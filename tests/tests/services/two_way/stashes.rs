@@ -95,3 +95,26 @@ async fn a_stash_of_other_files_is_sent_once_it_is_finished() {
         assert!(line.state == SyncState::InStep && has_object(&folder, "draft").await, "{line:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_repository_is_named_behind_another_question() {
+    for is_two_way in [false, true] {
+        let folder = repository(is_two_way, "sha1", "put a/.p2pignore diary; put a/diary 1", &["key"]).await;
+        let line = folder.change(&format!("rm a/.p2pignore; {GIT} stash -uq")).await;
+        assert!(line.summary.contains("a/diary") && line.skipped[0].path.ends_with("app/.git"), "{line:?}");
+        assert!(folder.sync(json!({ "paused": true })).await.skipped.is_empty());
+        assert!(folder.change("rm -rf app/.git").await.skipped.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repository_that_cannot_be_checked_keeps_its_saved_version() {
+    for is_two_way in [false, true] {
+        let folder = repository(is_two_way, "sha1", "", &["key"]).await;
+        let line = folder.change(&format!("put app/etc/code 2; {GIT} stash -q; mkdir app/etc/.p2pignore")).await;
+        assert!(line.skipped.iter().any(|file| file.reason.contains("cannot be checked for stashes")), "{line:?}");
+        assert!(has_object(&folder, "1").await && !has_object(&folder, "2").await);
+        let line = folder.change("rmdir app/etc/.p2pignore").await;
+        assert!(line.skipped.is_empty() && has_object(&folder, "2").await, "{line:?}");
+    }
+}

@@ -198,8 +198,9 @@ impl TreeReader {
     fn leave_repository(&mut self, frame: &ReadFrame, batch: &mut IngestBatch) -> bool {
         let is_repacked = frame.directory.as_ref().map(repository::packing) != frame.packing;
         let withholds = |above: &Dir| self.filter.withholds_repository(above, &self.inside, &frame.name);
-        let has_new_stash = self.directory().ok().flatten().is_some_and(withholds);
-        self.repository.iter_mut().for_each(|outermost| outermost.is_spoiled |= is_repacked || has_new_stash);
+        // The next attempt reports an error that lasts.
+        let may_have_stash = self.directory().and_then(|above| above.map_or(Ok(false), withholds)).unwrap_or(true);
+        self.repository.iter_mut().for_each(|outermost| outermost.is_spoiled |= is_repacked || may_have_stash);
         let Some(read) = self.repository.take_if(|outermost| outermost.depth == self.frames.len()) else { return true };
         batch.mark(if read.is_spoiled { IngestMarker::Drop } else { IngestMarker::Keep });
         if !read.is_spoiled {

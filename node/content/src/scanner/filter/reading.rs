@@ -17,7 +17,7 @@ use crate::scanner::{
     checkout::{may_be_put_back, pattern_file_identity},
     memory::{ActiveMemory, HeldPatterns, ListedDirectory, UNREADABLE_SYNCTHING},
     patterns::{slips::find_slips, syncthing},
-    search::{SearchStep, search},
+    search::{SearchOutcome, SearchStep, search},
     work_trees::{GitRules, WorkTrees},
 };
 
@@ -232,7 +232,7 @@ impl FolderFilter {
     /// Forgets what only the directories had that no longer exist.
     pub fn begin_whole_scan(&self) {
         lock(&self.0).read = ReadPatternFiles::default();
-        lock(&self.0).stashes.harmless.clear();
+        lock(&self.0).stashes.begin_whole_scan();
         self.with_memory(ActiveMemory::begin_whole_scan);
     }
 
@@ -318,7 +318,7 @@ impl FolderFilter {
             let earlier = rules.edited.replace(OtherPatterns { list, hold: None });
             rules.others.extend(earlier);
         }
-        let hides_more = search(top, path, |entry, is_directory| {
+        let outcome = search(top, path, |entry, is_directory| {
             let rules = lock(&self.0);
             let query = FilterQuery::at(entry, is_directory);
             if !rules.has_chosen(query) || rules.excludes(FilterQuery { obeys_edits: false, ..query }) {
@@ -329,7 +329,10 @@ impl FolderFilter {
                 SearchStep::Enter
             }
         });
-        if hides_more { PatternEdit::HidesMore } else { PatternEdit::Harmless }
+        match outcome {
+            SearchOutcome::Exhausted => PatternEdit::Harmless,
+            SearchOutcome::Found | SearchOutcome::Incomplete(_) => PatternEdit::HidesMore,
+        }
     }
 }
 

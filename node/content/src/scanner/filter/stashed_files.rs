@@ -1,7 +1,8 @@
 //! Finds the entries of a stash that patterns leave out. Every function blocks.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, hash_map::Entry},
+    io,
     path::Path,
 };
 
@@ -10,9 +11,9 @@ use p2p_node_util::lock;
 
 use super::{FilterQuery, FolderFilter};
 use crate::scanner::{
-    MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, SearchStep,
+    MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, SearchOutcome, SearchStep,
     editors::edited_files,
-    git::{GitObjects, GitTreeEntry, stashes::GitStash},
+    git::{GitObjects, GitTreeEntry, if_present, stashes::GitStash},
     is_litter,
     memory::StashedEntry,
     search,
@@ -31,36 +32,78 @@ pub(super) struct StashedFiles<'a> {
     /// The pattern files by their directories. The scan may not have come to them, or only the stash has them.
     lists: HashMap<Vec<String>, PatternList>,
     found: Vec<StashedEntry>,
+    /// Whether the stash has all its commits and trees. git or a copy may still be writing them.
+    is_whole: bool,
+}
+
+pub(super) enum StashVerdict {
+    LeftOut(Vec<StashedEntry>),
+    Harmless,
+    /// Parts of it are missing, and neither the rest nor its work tree has anything that is left out.
+    HarmlessSoFar,
+}
+
+/// Reads the pattern file of the directory at `place`. Either may be missing.
+fn read_patterns(place: &Path) -> io::Result<PatternList> {
+    let read = |directory: Dir| {
+        directory.status_of(PATTERN_FILE)?;
+        PatternList::read_text(&directory).map_err(io::Error::other)
+    };
+    let text = if_present(&place.join(PATTERN_FILE).to_string_lossy(), Dir::open(place).and_then(read))?;
+    Ok(PatternList::of_file(&text.unwrap_or_default(), place))
 }
 
 impl<'a> StashedFiles<'a> {
     pub(super) fn new(filter: &'a FolderFilter, objects: &'a GitObjects, top: &'a Path) -> Self {
-        Self { filter, objects, top, lists: HashMap::new(), found: Vec::new() }
+        Self { filter, objects, top, lists: HashMap::new(), found: Vec::new(), is_whole: true }
     }
 
-    /// Returns what is left out of a `stash` of this `work_tree`, but for content that the user has allowed.
-    pub(super) fn left_out(mut self, stash: &GitStash, work_tree: &[String]) -> Vec<StashedEntry> {
-        if stash.first_id().is_none() {
-            search(self.top, work_tree, |path, is_directory| match path.last() {
-                Some(name) if name == ".git" => SearchStep::Pass,
-                _ if self.take_if_left_out(path, is_directory, None) => SearchStep::Pass,
-                _ => SearchStep::Enter,
-            });
+    /// Finds what is left out of a `stash` of this `work_tree`, but for content that the user has allowed.
+    pub(super) fn judge(mut self, stash: &GitStash, work_tree: &[String]) -> io::Result<StashVerdict> {
+        let base = stash.base(self.objects)?;
+        let trees = stash.trees(self.objects)?;
+        self.is_whole = stash.first_id().is_some() && !trees.contains(&None);
+        for tree in trees.iter().flatten() {
+            self.compare(tree, base.as_deref(), work_tree)?;
         }
-        let base = stash.base(self.objects);
-        for tree in stash.trees(self.objects) {
-            self.compare(&tree, base.as_deref(), work_tree);
+        if !self.is_whole {
+            self.take_all_of(work_tree)?;
         }
-        self.found
+        Ok(match self.found.is_empty() {
+            true if self.is_whole => StashVerdict::Harmless,
+            true => StashVerdict::HarmlessSoFar,
+            false => StashVerdict::LeftOut(self.found),
+        })
+    }
+
+    fn take_all_of(&mut self, work_tree: &[String]) -> io::Result<()> {
+        let mut failure = Ok(());
+        let outcome = search(self.top, work_tree, |path, is_directory| {
+            if path.last().is_some_and(|name| name == ".git") {
+                return SearchStep::Pass;
+            }
+            match self.take_if_left_out(path, is_directory, None) {
+                Ok(true) => SearchStep::Pass,
+                Ok(false) => SearchStep::Enter,
+                Err(why) => {
+                    failure = Err(why);
+                    SearchStep::Found
+                }
+            }
+        });
+        if let SearchOutcome::Incomplete(why) = outcome { Err(why) } else { failure }
     }
 
     /// Looks at the entries in which the `tree` of a `directory` differs from the committed one.
-    fn compare(&mut self, tree: &str, committed: Option<&str>, directory: &[String]) {
-        let committed = committed.map(|id| self.objects.list(id)).unwrap_or_default();
+    fn compare(&mut self, tree: &str, committed: Option<&str>, directory: &[String]) -> io::Result<()> {
+        let committed = committed.map_or(Ok(None), |id| self.objects.list(id))?.unwrap_or_default();
         let committed: BTreeMap<_, _> = committed.iter().map(|entry| (&entry.name, entry)).collect();
-        let entries = self.objects.list(tree);
+        let Some(entries) = self.objects.list(tree)? else {
+            self.is_whole = false;
+            return Ok(());
+        };
         if let Some(entry) = entries.iter().find(|entry| entry.name == PATTERN_FILE)
-            && let Some(file) = self.objects.read(&entry.id, MAX_PATTERN_BYTES)
+            && let Some(file) = self.objects.read(&entry.id, MAX_PATTERN_BYTES)?
             && let Ok(text) = PatternList::decode(&file.content)
         {
             self.lists.insert(directory.to_vec(), PatternList::of_file(&text, &self.top.join(directory.join("/"))));
@@ -68,37 +111,38 @@ impl<'a> StashedFiles<'a> {
         for GitTreeEntry { name, id, is_directory } in entries {
             let before = committed.get(&name).copied();
             let path = [directory, &[name]].concat();
-            if before.is_some_and(|before| before.id == id) || self.take_if_left_out(&path, is_directory, Some(&id)) {
+            if before.is_some_and(|before| before.id == id) || self.take_if_left_out(&path, is_directory, Some(&id))? {
                 continue;
             }
             if is_directory && path.len() < MAX_DEPTH {
-                self.compare(&id, before.filter(|before| before.is_directory).map(|before| &*before.id), &path);
+                self.compare(&id, before.filter(|before| before.is_directory).map(|before| &*before.id), &path)?;
             }
         }
+        Ok(())
     }
 
-    fn take_if_left_out(&mut self, path: &[String], is_directory: bool, id: Option<&str>) -> bool {
+    fn take_if_left_out(&mut self, path: &[String], is_directory: bool, id: Option<&str>) -> io::Result<bool> {
         let query = FilterQuery::at(path, is_directory);
+        for depth in 0..path.len() {
+            if let Entry::Vacant(unread) = self.lists.entry(path[..depth].to_vec()) {
+                unread.insert(read_patterns(&self.top.join(path[..depth].join("/")))?);
+            }
+        }
         let mut names = edited_files(query.name).chain([query.name]);
         if is_litter(query.name) || !names.any(|name| self.has_pattern_for(FilterQuery { name, ..query })) {
-            return false;
+            return Ok(false);
         }
         let is_allowed = |id: &str| self.filter.with_memory(|memory| memory.allows_stashed(id));
         if self.found.len() < MAX_ENTRIES && !id.is_some_and(is_allowed) {
             self.found.push(StashedEntry { path: path.to_vec(), id: id.map(str::to_owned) });
         }
-        true
+        Ok(true)
     }
 
-    fn has_pattern_for(&mut self, query: FilterQuery<'_>) -> bool {
+    fn has_pattern_for(&self, query: FilterQuery<'_>) -> bool {
         let path = query.path();
         let by_files = (0..path.len()).rev().find_map(|depth| {
-            let list = self.lists.entry(query.directory[..depth].to_vec()).or_insert_with(|| {
-                let place = self.top.join(path[..depth].join("/"));
-                let text = Dir::open(&place).ok().and_then(|directory| PatternList::read_text(&directory).ok());
-                PatternList::of_file(&text.unwrap_or_default(), &place)
-            });
-            list.verdict(&path[depth..], query.is_directory, &|_| true)
+            self.lists.get(&query.directory[..depth])?.verdict(&path[depth..], query.is_directory, &|_| true)
         });
         by_files == Some(true) || lock(&self.filter.0).verdict(query, None) == Some(true)
     }

@@ -3,7 +3,10 @@
 //! git first commits the index, then the untracked files, and then the work tree. That last commit has `HEAD` and the
 //! other two as its parents (git-stash(1)). Their messages are not translated.
 
-use std::collections::{BTreeMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashSet},
+    io,
+};
 
 use p2p_node_platform::Dir;
 
@@ -22,8 +25,8 @@ struct GitCommit {
 }
 
 impl GitCommit {
-    fn read(objects: &GitObjects, id: &str) -> Option<Self> {
-        Self::parse(&objects.read(id, MAX_COMMIT_BYTES)?)
+    fn tree_of(objects: &GitObjects, id: &str) -> io::Result<Option<String>> {
+        Ok(objects.read(id, MAX_COMMIT_BYTES)?.as_ref().and_then(Self::parse).map(|commit| commit.tree))
     }
 
     fn parse(object: &GitObject) -> Option<Self> {
@@ -59,13 +62,14 @@ impl GitStash {
     }
 
     /// Returns the tree of `HEAD`.
-    pub(in crate::scanner) fn base(&self, objects: &GitObjects) -> Option<String> {
-        Some(GitCommit::read(objects, self.commit.parents.first()?)?.tree)
+    pub(in crate::scanner) fn base(&self, objects: &GitObjects) -> io::Result<Option<String>> {
+        self.commit.parents.first().map_or(Ok(None), |id| GitCommit::tree_of(objects, id))
     }
 
-    pub(in crate::scanner) fn trees(&self, objects: &GitObjects) -> Vec<String> {
-        let others = self.commit.parents.iter().skip(1).rev().filter_map(|id| GitCommit::read(objects, id));
-        others.map(|commit| commit.tree).chain([self.commit.tree.clone()]).collect()
+    /// Returns the tree of each of its commits.
+    pub(in crate::scanner) fn trees(&self, objects: &GitObjects) -> io::Result<Vec<Option<String>>> {
+        let others = self.commit.parents.iter().skip(1).rev().map(|id| GitCommit::tree_of(objects, id));
+        others.chain([Ok(Some(self.commit.tree.clone()))]).collect()
     }
 }
 
@@ -74,23 +78,24 @@ impl GitStash {
 pub(in crate::scanner) struct StashFinder(HashSet<u64>);
 
 impl StashFinder {
-    pub(in crate::scanner) fn find(&mut self, repository: &Dir, objects: &GitObjects) -> Vec<GitStash> {
+    pub(in crate::scanner) fn find(&mut self, repository: &Dir, objects: &GitObjects) -> io::Result<Vec<GitStash>> {
         if self.0.len() > MAX_EXAMINED {
             self.0.clear();
         }
-        let log = text_at(repository, STASH_LOG).unwrap_or_default();
+        let log = text_at(repository, STASH_LOG)?.unwrap_or_default();
         let listed = log.lines().filter_map(|line| line.split(' ').nth(1)).map(str::to_owned);
         let mut found = BTreeMap::new();
-        for id in objects.new_or_unreachable().chain(listed) {
+        for id in objects.new_or_unreachable()?.into_iter().chain(listed) {
             let start = id.get(..16).and_then(|digits| u64::from_str_radix(digits, 16).ok());
             let Some(start) = start.filter(|start| !self.0.contains(start)) else { continue };
-            let Some(object) = objects.read(&id, MAX_COMMIT_BYTES) else { continue };
+            let Some(object) = objects.read(&id, MAX_COMMIT_BYTES)? else { continue };
             match GitCommit::parse(&object).filter(|commit| commit.stashed_branch().is_some()) {
                 Some(commit) => _ = found.insert(id, commit),
                 None => _ = self.0.insert(start),
             }
         }
         let finished: HashSet<_> = found.values().filter_map(|commit| commit.parents.get(1)).cloned().collect();
-        found.into_iter().filter(|(id, _)| !finished.contains(id)).map(|(id, commit)| GitStash { id, commit }).collect()
+        found.retain(|id, _| !finished.contains(id));
+        Ok(found.into_iter().map(|(id, commit)| GitStash { id, commit }).collect())
     }
 }

@@ -21,17 +21,17 @@ fn objects_are_read_as_git_reads_them() {
              done"
         ));
         let listed = String::from_utf8(run("git cat-file --batch-all-objects --batch-check")).unwrap();
-        let objects = GitObjects::of(&Dir::open(&top.path().join(".git")).unwrap()).unwrap();
+        let objects = GitObjects::of(&Dir::open(&top.path().join(".git")).unwrap()).unwrap().unwrap();
         let long_offsets =
             "cd .git/objects/pack; rm -f *.idx *.rev; git index-pack --index-version=2,64 \"$PWD\"/*.pack";
         for packing in [":", "git repack -adf", "git -c repack.useDeltaBaseOffset=false repack -adf", long_offsets] {
             run(packing);
             for line in listed.lines() {
                 let [id, kind, _] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
-                let object = objects.read(id, MAX_TREE_BYTES).expect(packing);
+                let object = objects.read(id, MAX_TREE_BYTES).unwrap().expect(packing);
                 assert!(object.content == run(&format!("git cat-file {kind} {id}")), "{packing}: {line}");
                 assert_eq!(object.is_commit, kind == "commit");
-                assert!(objects.has(id) && !objects.has(&"7".repeat(id.len())));
+                assert!(objects.has(id).unwrap() && !objects.has(&"7".repeat(id.len())).unwrap());
             }
         }
     }

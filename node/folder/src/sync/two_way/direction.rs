@@ -149,7 +149,7 @@ impl TwoWayWorker {
         self.direction.backlog = SendBacklog::default();
         let notes = self.set_options(command.options.clone()).await?;
         let has_stranded = self.record.is_saved() && !notes.is_empty();
-        let mut report = RoundReport { receipt: None, notes, unmatched: Vec::new(), warnings: Vec::new() };
+        let mut report = RoundReport { notes, ..RoundReport::default() };
         self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
         if self.record.is_saved() {
             self.save().await?;
@@ -192,6 +192,7 @@ impl TwoWayWorker {
                 if !self.record.deletions_wait {
                     report.notes.extend(self.missing_choices().await);
                 }
+                report.withheld = self.inbox.filter.withheld_repositories();
                 match self.direction.placeholders {
                     0 => {}
                     1 => report.notes.push("left out: 1 online-only item".to_owned()),

@@ -291,7 +291,7 @@ impl EntryFeed {
             DiskEntry::inspect(&directory, &job.name, &|_| job.may_have_companions)?.ok_or(io::ErrorKind::NotFound)?;
         if entry.kind == StateKind::Repository
             && let ReadPlace::Scanned(index) = job.place
-            && self.filter.withholds_repository(&directory, &self.directories[index].0, &job.name)
+            && self.filter.withholds_repository(&directory, &self.directories[index].0, &job.name)?
         {
             return Err(io::ErrorKind::NotFound.into());
         }

@@ -7,8 +7,7 @@ use std::{
 
 use futures::FutureExt as _;
 use p2p_node_folder::sync::{
-    EarlierPatterns, FolderCondition, FolderSyncError, HoldCause, RoundReport, SyncCommand, SyncDecision, SyncOptions,
-    SyncedFolder,
+    EarlierPatterns, FolderSyncError, RoundReport, SyncCommand, SyncDecision, SyncOptions, SyncedFolder,
 };
 use p2p_node_fs::{FsError, VersionRemark};
 use p2p_node_local::{
@@ -123,15 +122,6 @@ async fn by_path_or_name(node: &LocalNode, path: PathBuf, typed: Option<String>)
     if node.folders().name_of(&path).await.is_some() { path } else { named.unwrap_or(path) }
 }
 
-/// Unlike other questions, that about a stash keeps wanted files from being saved, which a script must notice.
-fn stashed_file(folder: &SyncedFolder) -> Option<SkippedFile> {
-    let FolderCondition::Withholds(withheld) = &folder.condition else { return None };
-    (withheld.cause == HoldCause::Stashed).then(|| SkippedFile {
-        path: folder.path.join(&withheld.first).to_string_lossy().into_owned(),
-        reason: "its git repository is not saved until you answer".to_owned(),
-    })
-}
-
 /// Returns the note for a folder that is saved without modes and times, unless the user has had it.
 async fn preserve_note(node: &LocalNode, path: &Path) -> Option<String> {
     let quoted = p2p_node_platform::shell::quote(path);
@@ -161,7 +151,7 @@ async fn keep(
     if command.decision == SyncDecision::Scan && command.options.exclude.is_empty() {
         fs.publish_writes(&folder.1).await;
     }
-    let (folder, RoundReport { receipt, mut notes, unmatched, warnings }) =
+    let (folder, RoundReport { receipt, mut notes, unmatched, warnings, withheld }) =
         match node.folders().keep(folder, command, call.progress).await {
             Err(FolderSyncError::Tree(
                 why @ (FsError::OtherWriter { kind: WriterKind::Sync, .. } | FsError::Emptied { .. }),
@@ -173,9 +163,12 @@ async fn keep(
             kept => kept?,
         };
     notes.extend(preserve_note(node, &folder.path).await);
-    let stashed = stashed_file(&folder);
+    let unsaved = Vec::from_iter(withheld.iter().map(|repository| SkippedFile {
+        path: folder.path.join(repository).to_string_lossy().into_owned(),
+        reason: "it is not saved until you answer the question about its stash".to_owned(),
+    }));
     let mut line = SyncLine { unmatched, ..sync_line(fs, folder, usize::MAX) };
-    line.skipped.extend(stashed);
+    line.skipped.extend(unsaved);
     line.notes.extend(notes);
     line.warnings.extend(warnings);
     // An earlier round may have reached no other machine.

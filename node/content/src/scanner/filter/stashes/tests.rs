@@ -1,0 +1,95 @@
+//! A repository that cannot be read for a moment is not taken for harmless.
+
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt as _,
+    process::Command,
+};
+
+use super::*;
+use crate::scanner::PatternMemory;
+
+const SETUP: &str = "git init -q --template=; git config user.name a; git config user.email a@example.org
+    mkdir etc; echo 1 >etc/code; git add .; git commit -qm one; echo secret >etc/key";
+
+fn sh(top: &Path, script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(top).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Returns what asks a new filter about the repository.
+fn new_check(top: &Path, pattern: &str) -> impl Fn() -> io::Result<bool> {
+    let filter = FolderFilter::default();
+    filter.set_given(&[pattern.to_owned()], top);
+    filter.set_memory(PatternMemory::default());
+    move || filter.withholds_repository(&Dir::open(top).unwrap(), &[], ".git")
+}
+
+/// Runs the current test in a process that modes apply to, unless this is one. Returns whether it has.
+fn rerun_without_privileges() -> bool {
+    const MARK: &str = "P2P_TEST_UNPRIVILEGED";
+    const DROPPED: &str = "-dac_override,-dac_read_search";
+    if !rustix::process::geteuid().is_root() || std::env::var_os(MARK).is_some() {
+        return false;
+    }
+    let mut command = Command::new("setpriv");
+    command.args(["--bounding-set", DROPPED, "--inh-caps", DROPPED]).arg(std::env::current_exe().unwrap());
+    let output = command.args(["--exact", std::thread::current().name().unwrap()]).env(MARK, "1").output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+    true
+}
+
+#[test]
+fn no_failed_read_releases_a_stash() {
+    if rerun_without_privileges() {
+        return;
+    }
+    for (pattern, script) in [
+        ("key", "git stash -u"),
+        ("key", "git stash -u; git gc"),
+        ("key", "git stash -u; git stash pop; git gc --cruft"),
+        ("other", "git stash -u; echo key >etc/.p2pignore"),
+        ("/next/own", "git worktree add next; echo 2 >next/own; git -C next stash -u"),
+        ("key", "git stash -u; mv .git inner; git init --template=; mkdir .git/modules; mv inner .git/modules"),
+    ] {
+        let top = tempfile::tempdir().unwrap();
+        sh(top.path(), &format!("{SETUP}; {script}"));
+        let mut failures = 0;
+        for entry in sh(top.path(), "find . -mindepth 1").lines() {
+            let path = top.path().join(entry);
+            let mode = fs::metadata(&path).unwrap().permissions();
+            let withholds = new_check(top.path(), pattern);
+            for stash in ["new", "held"] {
+                fs::set_permissions(&path, Permissions::from_mode(0o0)).unwrap();
+                let meanwhile = withholds();
+                fs::set_permissions(&path, mode.clone()).unwrap();
+                failures += usize::from(meanwhile.is_err());
+                assert!(meanwhile.unwrap_or(true) && withholds().unwrap(), "{script}: {entry} of a {stash} stash");
+            }
+        }
+        assert!(failures > 0, "modes apply");
+    }
+}
+
+#[test]
+fn a_stash_is_judged_again_when_its_last_part_arrives() {
+    let top = tempfile::tempdir().unwrap();
+    sh(top.path(), &format!("{SETUP}; git stash -u"));
+    for object in sh(top.path(), "find .git/objects -type f").lines() {
+        let withholds = new_check(top.path(), "key");
+        sh(top.path(), &format!("mv {object} aside"));
+        withholds().expect(object);
+        sh(top.path(), &format!("mv aside {object}"));
+        assert!(withholds().unwrap(), "{object}");
+    }
+}
+
+#[test]
+fn damage_outside_a_stash_holds_up_nothing() {
+    let top = tempfile::tempdir().unwrap();
+    let damage = "cd .git/objects; mkdir -p 00; : >00/$(printf %038d 1); echo text >00/$(printf %038d 2)
+        mkfifo 00/$(printf %038d 3); touch pack/pack-00.idx pack/pack-00.pack pack/pack-00.mtimes; ln -s . ../modules";
+    sh(top.path(), &format!("{SETUP}; echo 2 >etc/code; git stash; {damage}"));
+    assert!(!new_check(top.path(), "key")().unwrap());
+}
