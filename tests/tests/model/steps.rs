@@ -212,6 +212,7 @@ static SURPRISES: &[Row] = table![
     "sync-on-upload"  NewName     1  surprises::first_sync_meets_an_upload,
     "slow-upload"     NewName     0  surprises::status_meets_an_upload,
     "newcomer"        NewName     0  surprises::newcomer_lists,
+    "broken-join"     NewName     0  surprises::newcomer_is_cut_off,
     "late-forget"     NewName     0  surprises::archive_outlasts_a_late_forget,
     "missed-save"     NewName     0  surprises::lock_out_misses_a_save,
 ];

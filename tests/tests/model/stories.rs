@@ -156,6 +156,7 @@ stories! {
     sync_says_that_no_other_machine_has_it: "laptop light; laptop sync-alone; nas sync-alone",
     backup_outlasts_a_move_and_misses_its_snapshots: "laptop light; laptop file-away; nas lose-snapshot",
     upload_is_not_safe: "nas add docs/a; laptop slow-upload",
+    newcomer_that_is_cut_off_says_so: "nas broken-join",
     newcomer_lists_all_names: "nas add docs/a; desk add photos/a; nas newcomer",
     ended_login_outlasts_a_restore: "nas old-login",
     first_sync_removes_no_upload: "nas sync-on-upload",

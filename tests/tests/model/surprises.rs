@@ -13,6 +13,7 @@ use p2p_node::{
             BackupVerifyRequest,
         },
         edit::MvRequest,
+        ls::LsRequest,
         network::RotateRequest,
         restore::RestoreRequest,
         space::ForgetRequest,
@@ -20,6 +21,7 @@ use p2p_node::{
     },
     cluster::date,
     local::verdict::FindingKind,
+    net::simulated::LinkProfile,
     report::SyncLine,
 };
 use p2p_node_mount::OpenMode;
@@ -34,7 +36,7 @@ use super::{
 };
 use crate::{
     client::{Answer, Client, Login},
-    machines::{LABELS, Machine, files_below},
+    machines::{LABELS, Machine, NEAR, files_below},
     mounted::Mounted,
 };
 
@@ -286,6 +288,29 @@ pub async fn newcomer_lists(world: &mut World, step: &Step) -> Verdict {
     let listed = world.machines.client(job).ls().await.len();
     world.machines.end(job).await;
     require!(SAFE_IS_TRUE, listed == stored, "it lists {listed} of {stored} names");
+    Ok(())
+}
+
+/// A container joins over a slow line, which breaks while the names arrive.
+pub async fn newcomer_is_cut_off(world: &mut World, step: &Step) -> Verdict {
+    const NAMES: usize = 100;
+    let own = OwnFolder::on(world, step, step.machine).await;
+    for number in 0..NAMES {
+        let name = format!("{} {number}", own.name);
+        fronts::add_path(&own.client, &own.path, json!({ "name": name })).await.unwrap();
+    }
+    world.wait(SETTLE).await;
+    world.machines.set_link(LinkProfile { bytes_per_second: 2100, ..NEAR });
+    let job = world.machines.add_ephemeral(step.machine).await;
+    let client = world.machines.client(job);
+    tokio::time::timeout(SETTLE / 6, client.ls()).await.expect_err("the line is slow");
+    world.machines.move_to(job, job);
+    let listed = client.command::<LsRequest>(json!({})).await.map(|lines| lines.len());
+    drop(client);
+    world.machines.move_to(job, 0);
+    events::reunite(world).await;
+    world.machines.end(job).await;
+    require!(SAFE_IS_TRUE, listed.is_err(), "it lists {listed:?} of {NAMES} names");
     Ok(())
 }
 

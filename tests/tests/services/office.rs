@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use crate::{
     advice::with_date,
+    client::Login,
     household::{Household, NAS, TRASH_PERIOD, until},
     leaving::{build, drain, forget, reads_fresh, receive_alerts},
     machines::{NEAR, label},
@@ -39,6 +40,8 @@ async fn container_whose_first_catch_up_breaks_off_says_so() {
     tokio::time::timeout(Duration::from_secs(8), home.on(job).ls()).await.expect_err("the line is slow");
     home.machines.kill(NAS).await;
     let refusal = home.on(job).command::<LsRequest>(json!({})).await.unwrap_err();
+    assert!(format!("{refusal:?}").contains("the whole list of folders"), "{refusal:?}");
+    let refusal = home.on(job).http(Login::Drive, "PROPFIND /dav/", "").await.unwrap_err();
     assert!(format!("{refusal:?}").contains("the whole list of folders"), "{refusal:?}");
     home.machines.set_link(NEAR);
     home.machines.start(NAS).await;
