@@ -85,6 +85,8 @@ pub enum Login<'a> {
     Phone(&'a str),
     /// A device's own password for the drive.
     App(&'a str),
+    /// Such a password, given by rclone.
+    Rclone(&'a str),
     /// None.
     Friend,
 }
@@ -165,7 +167,7 @@ impl Client {
         let authorization = match login {
             Login::Dashboard => format!("Bearer {}", *self.access().token),
             Login::Friend | Login::Phone(_) => String::new(),
-            Login::App(password) => basic(password),
+            Login::App(password) | Login::Rclone(password) => basic(password),
             Login::Drive => basic(&self.access().drive_password()),
             Login::Restic => basic(&self.access().restic_password()),
         };
@@ -174,6 +176,9 @@ impl Client {
         request = request.header(header::HOST, HOST).header(header::AUTHORIZATION, authorization);
         if let Login::Phone(secret) = login {
             request = request.header(header::COOKIE, format!("p2p-node-4280={secret}"));
+        }
+        if let Login::Rclone(_) = login {
+            request = request.header(header::USER_AGENT, "rclone");
         }
         if words[0] == "PROPFIND" {
             request = request.header("depth", "1");

@@ -1,4 +1,4 @@
-//! The surprises that meet a folder which leaves out the file `key` by an option. Each is for both kinds of folder.
+//! The surprises that meet a folder which leaves out the file `key`. Each is for both kinds of folder.
 
 use std::{fs, time::Duration};
 
@@ -6,7 +6,6 @@ use p2p_node::{
     api::commands::{ls::LsInsideRequest, sync::SyncStartRequest},
     net::simulated::LinkProfile,
 };
-use p2p_tests::{drive::local_command, process::CommandOutput};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -99,10 +98,33 @@ pub async fn git_stashes_the_file(world: &mut World, step: &Step) -> Verdict {
     for (two_way, then) in [(false, ""), (false, DAMAGE), (true, ""), (true, DAMAGE)] {
         let own = private_folder(world, step).await;
         own.sync(json!({ "exclude": ["key"] }), two_way).await.unwrap();
-        let mut shell = local_command("sh", &own.path);
-        shell.args(["-ec", &format!("{SCRIPT}; {then}")]);
-        let id = CommandOutput::run(shell).ok().text().trim().to_owned();
+        let id = own.sh(&format!("{SCRIPT}; {then}"));
         plain_sync_leaves_out(&own, &format!(".git/objects/{}/{}", &id[..2], &id[2..]), two_way).await?;
+    }
+    Ok(())
+}
+
+/// Editors and rsync copy the file to names of their own, and a desktop to its trash.
+pub async fn programs_copy_the_file(world: &mut World, step: &Step) -> Verdict {
+    for two_way in [false, true] {
+        let own = private_folder(world, step).await;
+        own.sync(json!({ "exclude": ["/key"] }), two_way).await.unwrap();
+        for copy in ["key~", ".key.swp", ".key.Xa3Zq9", ".Trash-1000/key"] {
+            own.sh(&format!("mkdir -p $(dirname {copy}); cp key {copy}"));
+            plain_sync_leaves_out(&own, copy, two_way).await?;
+        }
+    }
+    Ok(())
+}
+
+/// A restore replaces the pattern file with an older one.
+pub async fn pattern_file_is_set_back(world: &mut World, step: &Step) -> Verdict {
+    for two_way in [false, true] {
+        let own = private_folder(world, step).await;
+        own.sh("echo key >.p2pignore");
+        own.sync(json!({}), two_way).await.unwrap();
+        own.sh("echo other >../older; touch -t 202001010000 ../older; mv ../older .p2pignore");
+        plain_sync_leaves_out(&own, "key", two_way).await?;
     }
     Ok(())
 }

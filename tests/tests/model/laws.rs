@@ -46,10 +46,10 @@ pub type Verdict<T = ()> = Result<T, Violation>;
 
 const ONE_WAY_IN: &str = "law 1, one way in";
 const ONE_WAY_OUT: &str = "law 2, one way out";
-const ACKNOWLEDGED_IS_KEPT: &str = "law 3, an acknowledgement is backed by a disk";
+pub const ACKNOWLEDGED_IS_KEPT: &str = "law 3, an acknowledgement is backed by a disk";
 const A_WRITE_IS_A_CHANGE: &str = "law 4, a write to a path is a change";
 const VERSIONS_ARE_WHOLE: &str = "law 5, a published version is whole";
-const POLICY_BELONGS_TO_THE_NAME: &str = "law 6, policy belongs to the name";
+pub const POLICY_BELONGS_TO_THE_NAME: &str = "law 6, policy belongs to the name";
 const CAN_BE_HAD_BACK: &str = "law 7, what leaves the current version can be had back";
 const A_CLAIM_BINDS: &str = "law 8, a claim binds every way in";
 const A_PASSWORD_OPENS_ONE_FRONT: &str = "law 9, a password opens one front";

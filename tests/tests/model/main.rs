@@ -12,7 +12,8 @@
 //! mishaps.rs   slips and disasters        truth.rs     the verdict against the disks
 //! neglect.rs   faults that never heal     progress.rs  the work goes on meanwhile
 //! advice.rs    the findings lead back to "Safe"
-//! surprises.rs  what changes behind a link, a pattern, an open file, a device or a backup
+//! surprises.rs  what changes behind a link, an open file, a device or a backup
+//! given_patterns.rs  and behind a pattern  side_effects.rs  and beside an entry
 //! ```
 //!
 //! A seed determines the trace, but not the order in which threads finish. So the record demands an exact tree only
@@ -31,6 +32,7 @@ mod mishaps;
 mod neglect;
 mod progress;
 mod record;
+mod side_effects;
 mod steps;
 mod stories;
 mod surprises;

@@ -13,7 +13,7 @@ use rand::{
 
 use super::{
     World, advice, events, fronts, given_patterns, groups, hindrances, ignored, laws::Verdict, mishaps, neglect,
-    progress, surprises, truth, two_way,
+    progress, side_effects, surprises, truth, two_way,
 };
 use crate::machines::{LABELS, Machine};
 
@@ -202,6 +202,11 @@ static SURPRISES: &[Row] = table![
     "interrupt-first" NewName     1  given_patterns::first_upload_is_interrupted,
     "fail-first"      NewName     1  given_patterns::first_sync_fails,
     "git-stash"       NewName     1  given_patterns::git_stashes_the_file,
+    "copy-hidden"     NewName     1  given_patterns::programs_copy_the_file,
+    "set-back"        NewName     1  given_patterns::pattern_file_is_set_back,
+    "private-parent"  NewName     1  side_effects::restore_makes_a_parent,
+    "failed-put"      NewName     1  side_effects::rclone_cleans_up,
+    "move-log"        NewName     1  side_effects::rclone_parts_a_database,
     "open-journal"    NewName     1  surprises::database_changes_before_a_commit,
     "open-database"   NewName     1  surprises::open_database_changes_elsewhere,
     "refused-device"  NewName     1  surprises::claim_refuses_a_device,
@@ -213,6 +218,8 @@ static SURPRISES: &[Row] = table![
     "slow-upload"     NewName     0  surprises::status_meets_an_upload,
     "newcomer"        NewName     0  surprises::newcomer_lists,
     "broken-join"     NewName     0  surprises::newcomer_is_cut_off,
+    "rename-waiting"  NewName     0  side_effects::parent_of_a_waiting_file_is_renamed,
+    "backup-ahead"    NewName     0  surprises::backup_is_ahead_of_the_network,
     "late-forget"     NewName     0  surprises::archive_outlasts_a_late_forget,
     "missed-save"     NewName     0  surprises::lock_out_misses_a_save,
 ];

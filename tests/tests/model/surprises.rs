@@ -25,7 +25,7 @@ use p2p_node::{
     report::SyncLine,
 };
 use p2p_node_mount::OpenMode;
-use p2p_tests::nodes::follower::findings;
+use p2p_tests::{drive::local_command, nodes::follower::findings, process::CommandOutput};
 use serde_json::{Value, json};
 
 use super::{
@@ -42,7 +42,7 @@ use crate::{
 
 const SAFE_IS_TRUE: &str = "law 11, \"safe\" is true";
 const WORK_IS_REPORTED: &str = "law 20, work ends, or is reported";
-const DATABASE_IS_WHOLE: &str = "a database is whole through every front";
+pub const DATABASE_IS_WHOLE: &str = "a database is whole through every front";
 
 /// A folder on one machine, and the name that it is stored under.
 pub struct OwnFolder {
@@ -62,9 +62,16 @@ impl OwnFolder {
         format!("{}/{file}", self.name)
     }
 
-    async fn add(&self, file: &str, content: &str) {
+    pub async fn add(&self, file: &str, content: &str) {
         fs::write(self.path.join(file), content).unwrap();
         fronts::add_path(&self.client, &self.path, json!({ "name": self.name, "reread": true })).await.unwrap();
+    }
+
+    /// Runs a script in it, and returns the output.
+    pub fn sh(&self, script: &str) -> String {
+        let mut shell = local_command("sh", &self.path);
+        shell.args(["-ec", script]);
+        CommandOutput::run(shell).ok().text().trim().to_owned()
     }
 
     pub async fn sync(&self, options: Value, two_way: bool) -> Answer<Vec<SyncLine>> {
@@ -221,6 +228,23 @@ pub async fn backup_loses_a_snapshot(world: &mut World, step: &Step) -> Verdict 
     let checked = own.client.command::<BackupVerifyRequest>(usb()).await.unwrap();
     own.client.command::<BackupRmRequest>(usb()).await.unwrap();
     require!(SAFE_IS_TRUE, !checked[0].warnings.is_empty(), "the check says {checked:?}");
+    Ok(())
+}
+
+/// Only a backup's disk carries the last save of a machine that is cut off. The next machine restores from it.
+pub async fn backup_is_ahead_of_the_network(world: &mut World, step: &Step) -> Verdict {
+    let own = OwnFolder::on(world, step, step.machine).await;
+    own.add("text", "first").await;
+    world.wait(SETTLE).await;
+    events::offline(world, step).await?;
+    own.add("text", "last").await;
+    let location = own.back_up(&own.path.with_extension("usb")).await;
+    own.client.command::<BackupRmRequest>(usb()).await.unwrap();
+    let survivor = world.machines.client(neighbour(step));
+    let restored = survivor.command::<BackupRestoreRequest>(json!({ "location": location, "only": [] })).await;
+    let read = survivor.cat(&format!("{} (restored)/text", own.name)).await;
+    require!(A_WAY_BACK, read.is_ok_and(|text| text == "last"), "the restore ends with {restored:?}");
+    events::reunite(world).await;
     Ok(())
 }
 

@@ -1,0 +1,90 @@
+//! The surprises in which an operation on one entry reaches another: its parent, its child, its log or its old version.
+
+use std::{fs::File, io::Write as _, time::Duration};
+
+use p2p_node::{
+    api::commands::{restore::RestoreRequest, rm::RmRequest},
+    identity::scope::LoginScope,
+};
+use serde_json::json;
+
+use super::{
+    SETTLE, World, fronts,
+    laws::{ACKNOWLEDGED_IS_KEPT, POLICY_BELONGS_TO_THE_NAME, Verdict, Violation, require},
+    mishaps::{NOT_KNOWING_OPENS_NOTHING, neighbour},
+    steps::Step,
+    surprises::{DATABASE_IS_WHOLE, OwnFolder},
+};
+use crate::client::Login;
+
+/// A private directory is removed, and the next machine restores one file of it.
+pub async fn restore_makes_a_parent(world: &mut World, step: &Step) -> Verdict {
+    let own = OwnFolder::on(world, step, step.machine).await;
+    own.sh("mkdir -m 700 private; echo 1 | tee private/a private/b");
+    fronts::add_path(&own.client, &own.path, json!({ "name": own.name, "preserve": true })).await.unwrap();
+    for entry in ["private/a", "private"] {
+        own.client.command::<RmRequest>(json!({ "references": [own.reference(entry)] })).await.unwrap();
+    }
+    world.wait(SETTLE).await;
+    let other = world.machines.client(neighbour(step));
+    other.command::<RestoreRequest>(json!({ "reference": own.reference("private/a") })).await.unwrap();
+    let view = other.library.fs().view(&own.name).await.unwrap();
+    let mode = view.lookup(&["private".to_owned()]).await.unwrap().unwrap().annotation.metadata.mode;
+    require!(POLICY_BELONGS_TO_THE_NAME, mode == Some(0o700), "the directory has the mode {mode:?}");
+    Ok(())
+}
+
+/// A directory is renamed while a file in it is half written.
+pub async fn parent_of_a_waiting_file_is_renamed(world: &mut World, step: &Step) -> Verdict {
+    for two_way in [false, true] {
+        let own = OwnFolder::on(world, step, step.machine).await;
+        own.sh("mkdir old; printf 1234567890 >old/text");
+        own.sync(json!({}), two_way).await.unwrap();
+        let mut file = File::create(own.path.join("old/text")).unwrap();
+        file.write_all(b"1234").unwrap();
+        own.sh("mv old new");
+        for _ in 0..1000 {
+            if own.client.cat(&own.reference("old/text")).await.is_err() {
+                break;
+            }
+            // Watches report in real time.
+            std::thread::sleep(Duration::from_millis(20));
+            world.wait(SETTLE / 100).await;
+        }
+        let read = own.client.cat(&own.reference("new/text")).await;
+        own.stop().await;
+        require!(NOT_KNOWING_OPENS_NOTHING, matches!(read.as_deref(), Ok("1234567890")), "the file is {read:?}");
+    }
+    Ok(())
+}
+
+/// rclone fails to replace a file, and deletes what it takes for its own remains.
+pub async fn rclone_cleans_up(world: &mut World, step: &Step) -> Verdict {
+    let own = OwnFolder::on(world, step, step.machine).await;
+    own.add("text", "first").await;
+    let scope = LoginScope { only: vec![own.name.clone()], quota: Some(10), ..LoginScope::default() };
+    let (_, password) = own.client.new_device_with("guest", scope);
+    let file = own.reference("text");
+    own.client.http(Login::Rclone(&password), &format!("PUT /dav/{file}"), "2".repeat(100)).await.unwrap_err();
+    let deleted = own.client.http(Login::Rclone(&password), &format!("DELETE /dav/{file}"), "").await;
+    require!(ACKNOWLEDGED_IS_KEPT, own.client.cat(&file).await.is_ok(), "the deletion ends with {deleted:?}");
+    Ok(())
+}
+
+/// rclone moves a database and its log one by one.
+pub async fn rclone_parts_a_database(world: &mut World, step: &Step) -> Verdict {
+    let own = OwnFolder::on(world, step, step.machine).await;
+    own.add("text", "first").await;
+    let (_, password) = own.client.new_device(&[&own.name], false);
+    let database = format!("/dav/{}", own.reference("app.db"));
+    for (ending, header) in [("", &b"SQLite format 3\0"[..]), ("-wal", b"\x37\x7f\x06\x82")] {
+        let mut content = header.to_vec();
+        content.resize(4096, 0);
+        own.client.http(Login::Drive, &format!("PUT {database}{ending}"), content).await.unwrap();
+    }
+    for request in [format!("MOVE {database}-wal {database}2-wal"), format!("DELETE {database}")] {
+        let answer = own.client.http(Login::Rclone(&password), &request, "").await;
+        require!(DATABASE_IS_WHOLE, answer.as_ref().is_err_and(|why| why.status == Some(409)), "{request}: {answer:?}");
+    }
+    Ok(())
+}
