@@ -94,7 +94,7 @@ pub async fn git_stashes_the_file(world: &mut World, step: &Step) -> Verdict {
     const SCRIPT: &str = "git init -q; git config user.name a; git config user.email a@example.org
         git add text; git commit -qm one; git stash -uq -- key; tree=$(git rev-parse stash^3: | sed 's|..|&/|')
         git stash pop -q >&2; git hash-object key";
-    const DAMAGE: &str = "rm -f .git/objects/$tree; : >.git/objects/$tree";
+    const DAMAGE: &str = "rm -f key .git/objects/$tree; : >.git/objects/$tree";
     for (two_way, then) in [(false, ""), (false, DAMAGE), (true, ""), (true, DAMAGE)] {
         let own = private_folder(world, step).await;
         own.sync(json!({ "exclude": ["key"] }), two_way).await.unwrap();

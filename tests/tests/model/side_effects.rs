@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{
     SETTLE, World, fronts,
-    laws::{ACKNOWLEDGED_IS_KEPT, POLICY_BELONGS_TO_THE_NAME, Verdict, Violation, require},
+    laws::{ACKNOWLEDGED_IS_KEPT, POLICY_BELONGS_TO_THE_NAME, VERSIONS_ARE_WHOLE, Verdict, Violation, require},
     mishaps::{NOT_KNOWING_OPENS_NOTHING, neighbour},
     steps::Step,
     surprises::{DATABASE_IS_WHOLE, OwnFolder},
@@ -85,6 +85,23 @@ pub async fn rclone_parts_a_database(world: &mut World, step: &Step) -> Verdict 
     for request in [format!("MOVE {database}-wal {database}2-wal"), format!("DELETE {database}")] {
         let answer = own.client.http(Login::Rclone(&password), &request, "").await;
         require!(DATABASE_IS_WHOLE, answer.as_ref().is_err_and(|why| why.status == Some(409)), "{request}: {answer:?}");
+    }
+    Ok(())
+}
+
+/// A power cut leaves the last commit's object empty, and the branch pointing to it.
+pub async fn crash_empties_a_commit(world: &mut World, step: &Step) -> Verdict {
+    const COMMIT: &str = "git -c user.name=a -c user.email=a@example.org commit -qm next --allow-empty";
+    for two_way in [false, true] {
+        let own = OwnFolder::on(world, step, step.machine).await;
+        let sound = own.sh(&format!("git init -qb main; {COMMIT}; git rev-parse HEAD"));
+        own.sync(json!({}), two_way).await.unwrap();
+        own.stop().await;
+        own.sh(&format!("{COMMIT}; last=.git/objects/$(git rev-parse HEAD | sed 's|..|&/|'); rm -f $last; : >$last"));
+        let answer = own.sync(json!({}), two_way).await;
+        own.stop().await;
+        let branch = own.client.cat(&own.reference(".git/refs/heads/main")).await.unwrap();
+        require!(VERSIONS_ARE_WHOLE, branch.trim() == sound, "the branch leads nowhere after {answer:?}");
     }
     Ok(())
 }

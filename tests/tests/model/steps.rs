@@ -219,6 +219,7 @@ static SURPRISES: &[Row] = table![
     "newcomer"        NewName     0  surprises::newcomer_lists,
     "broken-join"     NewName     0  surprises::newcomer_is_cut_off,
     "rename-waiting"  NewName     0  side_effects::parent_of_a_waiting_file_is_renamed,
+    "git-crash"       NewName     0  side_effects::crash_empties_a_commit,
     "backup-ahead"    NewName     0  surprises::backup_is_ahead_of_the_network,
     "late-forget"     NewName     0  surprises::archive_outlasts_a_late_forget,
     "missed-save"     NewName     0  surprises::lock_out_misses_a_save,

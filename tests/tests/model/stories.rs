@@ -155,6 +155,7 @@ stories! {
     rclone_loses_no_file_or_log: "laptop light; laptop failed-put; nas move-log",
     waiting_file_follows_its_parent: "nas rename-waiting",
     backup_gives_what_the_network_has_missed: "nas backup-ahead",
+    crash_spoils_no_stored_repository: "laptop light; laptop git-crash; nas git-crash",
     journal_undoes_no_commit: "laptop light; laptop open-journal; nas open-journal",
     open_database_takes_no_foreign_log: "laptop light; laptop open-database; nas open-database",
     refused_device_is_reported: "laptop light; laptop refused-device; nas refused-device",

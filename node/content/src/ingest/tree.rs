@@ -329,6 +329,15 @@ impl TreeReader {
     }
 
     fn record_failure_of(&mut self, entry: UnreadableEntry, why: impl fmt::Display) {
+        // Old and new parts of a repository do not fit together.
+        if self.guide.is_some()
+            && let Some(repository) = &mut self.repository
+        {
+            let inside = self.inside.iter().skip(repository.depth).chain([&entry.name]);
+            let path = Vec::from_iter(inside.map(String::as_str)).join("/");
+            repository.failure.get_or_insert_with(|| format!("{path}: {why}"));
+            return;
+        }
         if self.options.keep_going && !self.frames.is_empty() && dag::check_name(entry.name.as_bytes()).is_ok() {
             return self.unreadable.push(UnreadableEntry { why: Some(why.to_string()), ..entry });
         }

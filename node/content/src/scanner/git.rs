@@ -1,8 +1,8 @@
 //! Reads the objects of a git repository, as far as its [`stashes`] need.
 //!
 //! gix-odb would map the user's files into memory, where a bad sector ends the process. An id is in hex. `None` stands
-//! for what is missing or damaged. Any other failure is an error, because the next read may succeed and send the object.
-//! Every function blocks.
+//! for what is missing. What is unreadable or damaged is an error, because it may belong to a stash whose other objects
+//! can be sent. Every function blocks.
 
 mod packs;
 pub(super) mod stashes;
@@ -19,7 +19,7 @@ use p2p_node_platform::{Dir, FileKind};
 use p2p_node_util::io_reason::reason;
 
 use self::packs::GitPack;
-use super::OBJECTS;
+use super::{OBJECTS, groups::DAMAGED_OBJECT};
 
 /// A directory of a million files.
 const MAX_TREE_BYTES: u64 = 64 << 20;
@@ -44,13 +44,13 @@ fn hex(id: &[u8]) -> String {
     id.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
-/// Tells what is missing or damaged from a failure to read `name`.
+/// Tells what is missing from a failure to read `name`.
 pub(super) fn if_present<T>(name: &str, read: io::Result<T>) -> io::Result<Option<T>> {
     read.map(Some).or_else(|why| match why.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::InvalidFilename => Ok(None),
         // It comes from a decoder, and not from the disk.
         ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::UnexpectedEof if why.raw_os_error().is_none() => {
-            Ok(None)
+            Err(io::Error::other(format!("{name}: {DAMAGED_OBJECT}")))
         }
         kind => Err(io::Error::new(kind, format!("{name}: {}", reason(&why)))),
     })
@@ -69,20 +69,28 @@ fn check_kind(directory: &Dir, name: &str, kind: FileKind) -> io::Result<()> {
     Ok(())
 }
 
-fn open_plain(directory: &Dir, name: &str) -> io::Result<File> {
-    check_kind(directory, name, FileKind::File)?;
-    directory.open_file(name)
+fn open_plain(directory: &Dir, path: &str) -> io::Result<File> {
+    if let Some((above, name)) = path.rsplit_once('/') {
+        return open_plain(&open_below(directory, above)?, name);
+    }
+    check_kind(directory, path, FileKind::File)?;
+    directory.open_file(path)
+}
+
+fn open_below(directory: &Dir, path: &str) -> io::Result<Dir> {
+    if let Some((first, rest)) = path.split_once('/') {
+        return open_below(&open_below(directory, first)?, rest);
+    }
+    check_kind(directory, path, FileKind::Directory)?;
+    directory.open_directory(path)
 }
 
 pub(super) fn subdirectory(directory: &Dir, name: &str) -> io::Result<Option<Dir>> {
-    if_present(name, check_kind(directory, name, FileKind::Directory).and_then(|()| directory.open_directory(name)))
+    if_present(name, open_below(directory, name))
 }
 
 /// Returns the text of the file at `path` below `directory`.
 pub(super) fn text_at(directory: &Dir, path: &str) -> io::Result<Option<String>> {
-    if let Some((first, rest)) = path.split_once('/') {
-        return subdirectory(directory, first)?.map_or(Ok(None), |below| text_at(&below, rest));
-    }
     let mut bytes = Vec::new();
     let read = open_plain(directory, path).and_then(|file| file.take(MAX_TEXT_BYTES).read_to_end(&mut bytes));
     Ok(if_present(path, read)?.map(|_| String::from_utf8_lossy(&bytes).trim_end().to_owned()))
@@ -106,28 +114,42 @@ impl GitObjects {
         Ok(subdirectory(repository, OBJECTS)?.map(Self))
     }
 
+    fn directory(&self, name: &str) -> io::Result<Option<Dir>> {
+        if_present(&format!("{OBJECTS}/{name}"), open_below(&self.0, name))
+    }
+
+    /// Fails because a stash lacks the object `id`, unless the repository may have borrowed that from another.
+    pub(super) fn check_borrowed(&self, id: &str) -> io::Result<()> {
+        let missing = || io::Error::other(format!("one lacks its object {id}, and git fsck says more"));
+        text_at(&self.0, "info/alternates")?.map(drop).ok_or_else(missing)
+    }
+
     /// Gives `read` the directory and the name that `id` has if it is loose.
     fn find_loose<T>(&self, id: &str, read: impl FnOnce(&Dir, &str) -> io::Result<T>) -> io::Result<Option<T>> {
         if id.len() <= 2 || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             return Ok(None);
         }
         let (start, name) = id.split_at(2);
-        subdirectory(&self.0, start)?.map_or(Ok(None), |directory| if_present(id, read(&directory, name)))
+        if_present(
+            &format!("{OBJECTS}/{start}/{name}"),
+            open_below(&self.0, start).and_then(|above| read(&above, name)),
+        )
     }
 
     /// Returns what `read` finds in the packs that have a file with this `ending`. One is open at a time.
     fn find_packed<T>(&self, ending: &str, read: impl Fn(GitPack) -> io::Result<T>) -> io::Result<Vec<T>> {
-        let Some(packs) = subdirectory(&self.0, "pack")? else { return Ok(Vec::new()) };
+        let Some(packs) = self.directory("pack")? else { return Ok(Vec::new()) };
         let names = names_in(&packs)?;
         let stems = names.iter().filter_map(|name| name.strip_suffix(ending));
-        stems.filter_map(|stem| if_present(stem, GitPack::open(&packs, stem).and_then(&read)).transpose()).collect()
+        let find = |stem| if_present(&format!("{OBJECTS}/pack/{stem}.*"), GitPack::open(&packs, stem).and_then(&read));
+        stems.map(find).filter_map(Result::transpose).collect()
     }
 
     /// Returns the ids of the loose objects, and of those that `git gc` has packed as unreachable.
     fn new_or_unreachable(&self) -> io::Result<Vec<String>> {
         let mut ids = Vec::new();
         for start in names_in(&self.0)?.iter().filter(|start| start.len() == 2) {
-            let Some(directory) = subdirectory(&self.0, start)? else { continue };
+            let Some(directory) = self.directory(start)? else { continue };
             ids.extend(names_in(&directory)?.iter().map(|name| format!("{start}{name}")));
         }
         ids.extend(self.find_packed(".mtimes", |pack| pack.ids())?.into_iter().flatten());

@@ -148,6 +148,21 @@ pub fn is_temporary_in_repository(path: &[&str]) -> bool {
     name.ends_with(".lock") && !above.contains(&"hooks") || above.contains(&OBJECTS) && is_unfinished(name)
 }
 
+pub(super) const DAMAGED_OBJECT: &str = "it is damaged, and git fsck says more";
+
+/// Fails for a file of no bytes at a `path` where a repository has its objects. git leaves one after a power cut, since
+/// it syncs no loose object to the disk, and the references then lead nowhere.
+pub fn check_object_size(path: &[&str], size: u64) -> std::io::Result<()> {
+    /// Those of SHA-1, without the two that name the directory.
+    const MIN_DIGITS: usize = 38;
+    let is_object = match path {
+        [.., OBJECTS, "pack", name] => matches!(name.rsplit_once('.'), Some((_, "pack" | "idx"))),
+        [.., OBJECTS, start, name] => start.len() == 2 && name.len() >= MIN_DIGITS,
+        _ => false,
+    };
+    if is_object && size == 0 { Err(std::io::Error::other(DAMAGED_OBJECT)) } else { Ok(()) }
+}
+
 pub(crate) fn is_unfinished(name: &str) -> bool {
     name.starts_with("tmp_") || name.starts_with(".tmp-")
 }

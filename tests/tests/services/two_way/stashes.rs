@@ -118,3 +118,19 @@ async fn a_repository_that_cannot_be_checked_keeps_its_saved_version() {
         assert!(line.skipped.is_empty() && has_object(&folder, "2").await, "{line:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_a_crash_has_emptied_replaces_no_sound_repository() {
+    for (is_two_way, exclude) in [(false, &[][..]), (true, &[]), (false, &["key"]), (true, &["key"])] {
+        let folder = repository(is_two_way, "sha1", "", exclude).await;
+        let find = format!("last=app/.git/objects/$({GIT} rev-parse HEAD | sed 's|..|&/|'); put ../name $last");
+        let crash = format!("put app/etc/code 2; {GIT} commit -qam two; {find}; mv $last ../last; : >$last");
+        for script in [&*crash, "put note 1"] {
+            let line = folder.change(script).await;
+            assert!(line.skipped.len() == 1 && line.skipped[0].reason.contains("damaged"), "{line:?}");
+            assert!(has_object(&folder, "1").await && !has_object(&folder, "2").await);
+        }
+        let line = folder.change("mv ../last $(cat ../name)").await;
+        assert!(line.skipped.is_empty() && has_object(&folder, "2").await, "{line:?}");
+    }
+}

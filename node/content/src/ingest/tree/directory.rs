@@ -64,6 +64,8 @@ pub(super) struct RepositoryRead {
     attempt: usize,
     /// Whether the walk may have missed a part of it.
     pub(super) is_spoiled: bool,
+    /// In a synced folder, the first part that could not be read, and why.
+    pub(super) failure: Option<String>,
     /// What the walk had counted before it.
     before: (WalkStats, ReadFailures),
 }
@@ -162,7 +164,8 @@ impl TreeReader {
             batch.mark(IngestMarker::Begin);
             let (depth, before) = (self.frames.len(), (self.stats.clone(), self.failures.clone()));
             let attempt = std::mem::take(&mut self.failed_attempts) + 1;
-            self.repository = Some(RepositoryRead { entry: entry.clone(), depth, attempt, is_spoiled: false, before });
+            self.repository =
+                Some(RepositoryRead { entry: entry.clone(), depth, attempt, is_spoiled: false, failure: None, before });
         }
     }
 
@@ -202,16 +205,17 @@ impl TreeReader {
         let may_have_stash = self.directory().and_then(|above| above.map_or(Ok(false), withholds)).unwrap_or(true);
         self.repository.iter_mut().for_each(|outermost| outermost.is_spoiled |= is_repacked || may_have_stash);
         let Some(read) = self.repository.take_if(|outermost| outermost.depth == self.frames.len()) else { return true };
-        batch.mark(if read.is_spoiled { IngestMarker::Drop } else { IngestMarker::Keep });
-        if !read.is_spoiled {
+        let is_whole = !read.is_spoiled && read.failure.is_none();
+        batch.mark(if is_whole { IngestMarker::Keep } else { IngestMarker::Drop });
+        if is_whole {
             return true;
         }
         (self.stats, self.failures) = read.before;
-        if read.attempt < MAX_REPOSITORY_ATTEMPTS {
+        if read.is_spoiled && read.attempt < MAX_REPOSITORY_ATTEMPTS {
             sleep(REPOSITORY_PAUSE);
             (self.next, self.failed_attempts) = (Some(read.entry), read.attempt);
         } else {
-            self.record_failure(&frame.name, KEEPS_CHANGING);
+            self.record_failure(&frame.name, read.failure.as_deref().unwrap_or(KEEPS_CHANGING));
         }
         false
     }

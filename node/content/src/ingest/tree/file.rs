@@ -22,7 +22,7 @@ use crate::{
         open_file::{FileReadStep, KEEPS_CHANGING, OpenFile},
     },
     record::{PathId, RecordedEntry},
-    scanner::{companions, may_be_database},
+    scanner::{check_object_size, companions, may_be_database},
 };
 
 impl TreeReader {
@@ -39,6 +39,9 @@ impl TreeReader {
         let status = file.status()?;
         if status.kind != FileKind::File {
             return Err(failure(CHANGED));
+        }
+        if self.guide.is_some() && self.repository.is_some() {
+            check_object_size(&self.path(name), status.size)?;
         }
         if self.options.dry_run {
             self.stats.files += 1;

@@ -32,48 +32,33 @@ pub(super) struct StashedFiles<'a> {
     /// The pattern files by their directories. The scan may not have come to them, or only the stash has them.
     lists: HashMap<Vec<String>, PatternList>,
     found: Vec<StashedEntry>,
-    /// Whether the stash has all its commits and trees. git or a copy may still be writing them.
-    is_whole: bool,
-}
-
-pub(super) enum StashVerdict {
-    LeftOut(Vec<StashedEntry>),
-    Harmless,
-    /// Parts of it are missing, and neither the rest nor its work tree has anything that is left out.
-    HarmlessSoFar,
 }
 
 /// Reads the pattern file of the directory at `place`. Either may be missing.
 fn read_patterns(place: &Path) -> io::Result<PatternList> {
     let read = |directory: Dir| {
         directory.status_of(PATTERN_FILE)?;
-        PatternList::read_text(&directory).map_err(io::Error::other)
+        PatternList::read_text(&directory).map_err(|why| io::Error::other(format!("{PATTERN_FILE}: {why}")))
     };
-    let text = if_present(&place.join(PATTERN_FILE).to_string_lossy(), Dir::open(place).and_then(read))?;
+    let text = if_present(&place.to_string_lossy(), Dir::open(place).and_then(read))?;
     Ok(PatternList::of_file(&text.unwrap_or_default(), place))
 }
 
 impl<'a> StashedFiles<'a> {
     pub(super) fn new(filter: &'a FolderFilter, objects: &'a GitObjects, top: &'a Path) -> Self {
-        Self { filter, objects, top, lists: HashMap::new(), found: Vec::new(), is_whole: true }
+        Self { filter, objects, top, lists: HashMap::new(), found: Vec::new() }
     }
 
-    /// Finds what is left out of a `stash` of this `work_tree`, but for content that the user has allowed.
-    pub(super) fn judge(mut self, stash: &GitStash, work_tree: &[String]) -> io::Result<StashVerdict> {
-        let base = stash.base(self.objects)?;
-        let trees = stash.trees(self.objects)?;
-        self.is_whole = stash.first_id().is_some() && !trees.contains(&None);
-        for tree in trees.iter().flatten() {
-            self.compare(tree, base.as_deref(), work_tree)?;
-        }
-        if !self.is_whole {
+    /// Returns what is left out of a `stash` of this `work_tree`, but for content that the user has allowed.
+    pub(super) fn left_out(mut self, stash: &GitStash, work_tree: &[String]) -> io::Result<Vec<StashedEntry>> {
+        if stash.first_id().is_none() {
             self.take_all_of(work_tree)?;
         }
-        Ok(match self.found.is_empty() {
-            true if self.is_whole => StashVerdict::Harmless,
-            true => StashVerdict::HarmlessSoFar,
-            false => StashVerdict::LeftOut(self.found),
-        })
+        let base = stash.base(self.objects)?;
+        for tree in stash.trees(self.objects)? {
+            self.compare(&tree, base.as_deref(), work_tree)?;
+        }
+        Ok(self.found)
     }
 
     fn take_all_of(&mut self, work_tree: &[String]) -> io::Result<()> {
@@ -99,8 +84,7 @@ impl<'a> StashedFiles<'a> {
         let committed = committed.map_or(Ok(None), |id| self.objects.list(id))?.unwrap_or_default();
         let committed: BTreeMap<_, _> = committed.iter().map(|entry| (&entry.name, entry)).collect();
         let Some(entries) = self.objects.list(tree)? else {
-            self.is_whole = false;
-            return Ok(());
+            return self.objects.check_borrowed(tree);
         };
         if let Some(entry) = entries.iter().find(|entry| entry.name == PATTERN_FILE)
             && let Some(file) = self.objects.read(&entry.id, MAX_PATTERN_BYTES)?

@@ -11,12 +11,12 @@ use std::{
 };
 
 use p2p_node_platform::{self as platform, Dir};
-use p2p_node_util::{io_reason::reason, lock};
+use p2p_node_util::lock;
 use p2p_protocol::two_way::is_repository_name;
 
 use super::{
     FolderFilter,
-    stashed_files::{MAX_DEPTH, StashVerdict, StashedFiles},
+    stashed_files::{MAX_DEPTH, StashedFiles},
 };
 use crate::scanner::{
     REPOSITORY_ENTRIES,
@@ -85,7 +85,7 @@ fn work_trees(repository: &Dir, main: &[String], top: &Path, branch: &str) -> io
     let Some(linked) = subdirectory(repository, "worktrees")? else { return Ok(all) };
     let top = platform::canonicalize(top)?;
     for name in names_in(&linked)? {
-        let Some(link) = text_at(&linked, &format!("{name}/gitdir"))? else { continue };
+        let Some(link) = text_at(repository, &format!("worktrees/{name}/gitdir"))? else { continue };
         // A relative path starts at that file.
         let link = top.join(main.join("/")).join(".git/worktrees").join(&name).join(link);
         // It may have gone, or be another machine's path.
@@ -95,7 +95,7 @@ fn work_trees(repository: &Dir, main: &[String], top: &Path, branch: &str) -> io
         if path.iter().any(|name| name == "..") {
             continue;
         }
-        if text_at(&linked, &format!("{name}/HEAD"))? == Some(format!("ref: refs/heads/{branch}")) {
+        if text_at(repository, &format!("worktrees/{name}/HEAD"))? == Some(format!("ref: refs/heads/{branch}")) {
             all.insert(0, path);
         } else {
             all.push(path);
@@ -129,7 +129,7 @@ impl FolderFilter {
             }
             Ok(())
         });
-        visited.map_err(|why| io::Error::other(format!("it cannot be checked for stashes: {}", reason(&why))))?;
+        visited.map_err(|why| io::Error::other(format!("it cannot be checked for stashes: {why}")))?;
         let own_path = [path, &[name.to_owned()]].concat();
         let has_changed = match is_withheld {
             true => lock(&self.0).stashes.withheld.insert(own_path),
@@ -161,6 +161,7 @@ impl FolderFilter {
     }
 
     fn judge_new_stashes(&self, repository: &Dir, objects: &GitObjects, main: &[String]) -> io::Result<()> {
+        let top = lock(&self.0).stashes.top.clone();
         for stash in self.stashes_of(repository, objects)? {
             if let Some(unfinished) = stash.first_id() {
                 self.with_memory(|memory| memory.forget_stash(unfinished));
@@ -169,31 +170,18 @@ impl FolderFilter {
             if is_harmless || self.with_memory(|memory| memory.knows_stash(&stash.id)) {
                 continue;
             }
-            match self.judge(&stash, repository, objects, main)? {
-                StashVerdict::LeftOut(entries) => self.with_memory(|memory| memory.note_stash(stash.id, entries)),
-                StashVerdict::Harmless => _ = lock(&self.0).stashes.harmless.insert(stash.id),
-                StashVerdict::HarmlessSoFar => {}
+            let mut entries = Vec::new();
+            for work_tree in work_trees(repository, main, &top, stash.branch())? {
+                if entries.is_empty() {
+                    entries = StashedFiles::new(self, objects, &top).left_out(&stash, &work_tree)?;
+                }
+            }
+            if entries.is_empty() {
+                lock(&self.0).stashes.harmless.insert(stash.id);
+            } else {
+                self.with_memory(|memory| memory.note_stash(stash.id, entries));
             }
         }
         Ok(())
-    }
-
-    /// A stash does not tell which work tree it was made in.
-    fn judge(
-        &self,
-        stash: &GitStash,
-        repository: &Dir,
-        objects: &GitObjects,
-        main: &[String],
-    ) -> io::Result<StashVerdict> {
-        let top = lock(&self.0).stashes.top.clone();
-        let mut verdict = StashVerdict::Harmless;
-        for work_tree in work_trees(repository, main, &top, stash.branch())? {
-            verdict = StashedFiles::new(self, objects, &top).judge(stash, &work_tree)?;
-            if let StashVerdict::LeftOut(_) = verdict {
-                break;
-            }
-        }
-        Ok(verdict)
     }
 }

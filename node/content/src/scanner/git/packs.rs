@@ -91,7 +91,7 @@ impl GitPack {
     /// `stem` is the name of its files without their endings. It ends in a hash, which is as long as an id.
     pub(super) fn open(packs: &Dir, stem: &str) -> io::Result<Self> {
         let hash_bytes = stem.rsplit_once('-').map(|(_, hash)| hash.len() / 2);
-        let id_bytes = hash_bytes.filter(|bytes| *bytes > 0).ok_or(ErrorKind::InvalidData)?;
+        let id_bytes = hash_bytes.filter(|bytes| *bytes > 0).ok_or(ErrorKind::NotFound)?;
         let index = open_plain(packs, &format!("{stem}.idx"))?;
         let data = open_plain(packs, &format!("{stem}.pack"))?;
         let count = u32::from_be_bytes(bytes_at(&index, FIRST_ID - 4)?).into();

@@ -66,10 +66,16 @@ impl GitStash {
         self.commit.parents.first().map_or(Ok(None), |id| GitCommit::tree_of(objects, id))
     }
 
-    /// Returns the tree of each of its commits.
-    pub(in crate::scanner) fn trees(&self, objects: &GitObjects) -> io::Result<Vec<Option<String>>> {
-        let others = self.commit.parents.iter().skip(1).rev().map(|id| GitCommit::tree_of(objects, id));
-        others.chain([Ok(Some(self.commit.tree.clone()))]).collect()
+    pub(in crate::scanner) fn trees(&self, objects: &GitObjects) -> io::Result<Vec<String>> {
+        let mut trees = Vec::new();
+        for id in self.commit.parents.iter().skip(1).rev() {
+            match GitCommit::tree_of(objects, id)? {
+                Some(tree) => trees.push(tree),
+                None => objects.check_borrowed(id)?,
+            }
+        }
+        trees.push(self.commit.tree.clone());
+        Ok(trees)
     }
 }
 
@@ -88,7 +94,13 @@ impl StashFinder {
         for id in objects.new_or_unreachable()?.into_iter().chain(listed) {
             let start = id.get(..16).and_then(|digits| u64::from_str_radix(digits, 16).ok());
             let Some(start) = start.filter(|start| !self.0.contains(start)) else { continue };
-            let Some(object) = objects.read(&id, MAX_COMMIT_BYTES)? else { continue };
+            let Some(object) = objects.read(&id, MAX_COMMIT_BYTES)? else {
+                // `git gc` may just have erased one that is not listed.
+                if log.contains(&id) {
+                    objects.check_borrowed(&id)?;
+                }
+                continue;
+            };
             match GitCommit::parse(&object).filter(|commit| commit.stashed_branch().is_some()) {
                 Some(commit) => _ = found.insert(id, commit),
                 None => _ = self.0.insert(start),

@@ -12,7 +12,7 @@ use std::{
 
 use p2p_node_content::{
     ingest::{FedFile, FileFeed, capture_database, is_database},
-    scanner::{FolderFilter, may_be_database},
+    scanner::{FolderFilter, check_object_size, may_be_database},
 };
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{Dir, FileKind};
@@ -291,9 +291,15 @@ impl EntryFeed {
             DiskEntry::inspect(&directory, &job.name, &|_| job.may_have_companions)?.ok_or(io::ErrorKind::NotFound)?;
         if entry.kind == StateKind::Repository
             && let ReadPlace::Scanned(index) = job.place
-            && self.filter.withholds_repository(&directory, &self.directories[index].0, &job.name)?
         {
-            return Err(io::ErrorKind::NotFound.into());
+            if self.filter.withholds_repository(&directory, &self.directories[index].0, &job.name)? {
+                return Err(io::ErrorKind::NotFound.into());
+            }
+            // A stored object is not read again, so its damage does not spread.
+            for (path, status) in entry.members.iter().filter(|(path, _)| !job.objects.contains_key(path)) {
+                check_object_size(&Vec::from_iter(path.split('/')), status.size)
+                    .map_err(|why| io::Error::other(format!("{path}: {why}")))?;
+            }
         }
         let mut stamp = entry.settled_stamp(&self.disk);
         let mut must_stay = entry.kind == StateKind::Repository;

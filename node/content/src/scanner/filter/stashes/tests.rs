@@ -73,23 +73,30 @@ fn no_failed_read_releases_a_stash() {
 }
 
 #[test]
-fn a_stash_is_judged_again_when_its_last_part_arrives() {
-    let top = tempfile::tempdir().unwrap();
-    sh(top.path(), &format!("{SETUP}; git stash -u"));
-    for object in sh(top.path(), "find .git/objects -type f").lines() {
-        let withholds = new_check(top.path(), "key");
-        sh(top.path(), &format!("mv {object} aside"));
-        withholds().expect(object);
-        sh(top.path(), &format!("mv aside {object}"));
-        assert!(withholds().unwrap(), "{object}");
+fn no_missing_or_damaged_object_releases_a_stash() {
+    for packing in [":", "git gc"] {
+        let top = tempfile::tempdir().unwrap();
+        sh(top.path(), &format!("{SETUP}; git stash -u; {packing}"));
+        for object in sh(top.path(), "find .git/objects -type f").lines() {
+            for damage in [":", ": >", "head -c 2000 /dev/zero >", "head -c 30 aside >"] {
+                let withholds = new_check(top.path(), "key");
+                sh(top.path(), &format!("mv {object} aside; {damage} {object}"));
+                assert!(withholds().unwrap_or(true), "{damage} {object}");
+                sh(top.path(), &format!("mv aside {object}"));
+                assert!(withholds().unwrap(), "{damage} {object}");
+            }
+        }
     }
 }
 
 #[test]
-fn damage_outside_a_stash_holds_up_nothing() {
-    let top = tempfile::tempdir().unwrap();
-    let damage = "cd .git/objects; mkdir -p 00; : >00/$(printf %038d 1); echo text >00/$(printf %038d 2)
-        mkfifo 00/$(printf %038d 3); touch pack/pack-00.idx pack/pack-00.pack pack/pack-00.mtimes; ln -s . ../modules";
-    sh(top.path(), &format!("{SETUP}; echo 2 >etc/code; git stash; {damage}"));
-    assert!(!new_check(top.path(), "key")().unwrap());
+fn a_repository_that_lacks_objects_by_design_is_not_held_up() {
+    let origin = tempfile::tempdir().unwrap();
+    sh(origin.path(), &format!("{SETUP}; git commit --allow-empty -m two; git config uploadpack.allowFilter true"));
+    for kind in ["--shared", "--no-local --depth 1", "--no-local --filter tree:0"] {
+        let top = tempfile::tempdir().unwrap();
+        let clone = format!("git clone {kind} '{}' .", origin.path().display());
+        sh(top.path(), &format!("{clone}; echo 2 | tee key etc/code; git stash"));
+        assert!(!new_check(top.path(), "key")().expect(kind));
+    }
 }
