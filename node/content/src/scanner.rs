@@ -28,7 +28,7 @@ pub use self::{
     checkout::lasting_identity,
     filter::{FolderFilter, OtherPatterns, PatternEdit},
     groups::{
-        DATABASE_INDEX, REPOSITORY_ENTRIES, check_object_size, companion_endings, companions, database_of,
+        DATABASE_INDEX, REPOSITORY_ENTRIES, check_git_file, companion_endings, companions, database_of,
         is_database_size, is_log_header, is_temporary_in_repository, logs_beside, may_be_database,
     },
     litter::{is_litter, is_unlisted, is_view_cache},

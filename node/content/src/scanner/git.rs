@@ -19,11 +19,14 @@ use p2p_node_platform::{Dir, FileKind};
 use p2p_node_util::io_reason::reason;
 
 use self::packs::GitPack;
-use super::{OBJECTS, groups::DAMAGED_OBJECT};
+use super::{
+    OBJECTS,
+    groups::{DAMAGED_OBJECT, is_git_hash},
+};
 
 /// A directory of a million files.
 const MAX_TREE_BYTES: u64 = 64 << 20;
-/// The most that is read of `HEAD` or a reflog.
+/// The most that is read of `HEAD`, a reflog or a commit.
 const MAX_TEXT_BYTES: u64 = 1 << 20;
 
 pub(super) struct GitObject {
@@ -126,7 +129,7 @@ impl GitObjects {
 
     /// Gives `read` the directory and the name that `id` has if it is loose.
     fn find_loose<T>(&self, id: &str, read: impl FnOnce(&Dir, &str) -> io::Result<T>) -> io::Result<Option<T>> {
-        if id.len() <= 2 || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        if !is_git_hash(id) {
             return Ok(None);
         }
         let (start, name) = id.split_at(2);
@@ -140,7 +143,8 @@ impl GitObjects {
     fn find_packed<T>(&self, ending: &str, read: impl Fn(GitPack) -> io::Result<T>) -> io::Result<Vec<T>> {
         let Some(packs) = self.directory("pack")? else { return Ok(Vec::new()) };
         let names = names_in(&packs)?;
-        let stems = names.iter().filter_map(|name| name.strip_suffix(ending));
+        // On some disks macOS puts a `._NAME` beside each file.
+        let stems = names.iter().filter(|name| !name.starts_with('.')).filter_map(|name| name.strip_suffix(ending));
         let find = |stem| if_present(&format!("{OBJECTS}/pack/{stem}.*"), GitPack::open(&packs, stem).and_then(&read));
         stems.map(find).filter_map(Result::transpose).collect()
     }

@@ -1,6 +1,9 @@
 //! The files that are of use only together: an SQLite database with its logs, and a git repository.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use p2p_node_platform::{Dir, FileKind, FileStatus, PositionedIo as _};
 use p2p_protocol::two_way::DatabaseLog;
@@ -150,17 +153,25 @@ pub fn is_temporary_in_repository(path: &[&str]) -> bool {
 
 pub(super) const DAMAGED_OBJECT: &str = "it is damaged, and git fsck says more";
 
-/// Fails for a file of no bytes at a `path` where a repository has its objects. git leaves one after a power cut, since
-/// it syncs no loose object to the disk, and the references then lead nowhere.
-pub fn check_object_size(path: &[&str], size: u64) -> std::io::Result<()> {
-    /// Those of SHA-1, without the two that name the directory.
-    const MIN_DIGITS: usize = 38;
-    let is_object = match path {
+/// Returns whether `text` is a git object's id, or that without the two digits which name its directory.
+pub(super) fn is_git_hash(text: &str) -> bool {
+    text.len() >= 38 && text.bytes().all(|digit| digit.is_ascii_hexdigit())
+}
+
+/// Fails for an empty object or branch at this `path` inside a repository. A power cut leaves them, since by default
+/// git syncs neither to the disk (`core.fsync`).
+pub fn check_git_file(path: &[&str], status: &FileStatus) -> io::Result<()> {
+    if status.size > 0 || status.kind != FileKind::File {
+        return Ok(());
+    }
+    let needs_content = match path {
+        // git takes no such name for a branch. Finder's `Icon\r` is empty.
+        [.., name] if name.starts_with('.') || name.contains(char::is_control) || is_litter(name) => false,
         [.., OBJECTS, "pack", name] => matches!(name.rsplit_once('.'), Some((_, "pack" | "idx"))),
-        [.., OBJECTS, start, name] => start.len() == 2 && name.len() >= MIN_DIGITS,
-        _ => false,
+        [.., OBJECTS, _, name] => is_git_hash(name),
+        _ => path.windows(2).any(|names| names == ["refs", "heads"]) && !path.contains(&"logs"),
     };
-    if is_object && size == 0 { Err(std::io::Error::other(DAMAGED_OBJECT)) } else { Ok(()) }
+    if needs_content { Err(io::Error::other(DAMAGED_OBJECT)) } else { Ok(()) }
 }
 
 pub(crate) fn is_unfinished(name: &str) -> bool {

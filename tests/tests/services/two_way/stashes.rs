@@ -132,5 +132,7 @@ async fn an_object_that_a_crash_has_emptied_replaces_no_sound_repository() {
         }
         let line = folder.change("mv ../last $(cat ../name)").await;
         assert!(line.skipped.is_empty() && has_object(&folder, "2").await, "{line:?}");
+        let line = folder.change(&format!(": >app/.git/$({GIT} symbolic-ref HEAD)")).await;
+        assert!(line.skipped[0].reason.starts_with("refs/heads/"), "{line:?}");
     }
 }

@@ -22,7 +22,7 @@ use crate::{
         open_file::{FileReadStep, KEEPS_CHANGING, OpenFile},
     },
     record::{PathId, RecordedEntry},
-    scanner::{check_object_size, companions, may_be_database},
+    scanner::{check_git_file, companions, may_be_database},
 };
 
 impl TreeReader {
@@ -40,8 +40,10 @@ impl TreeReader {
         if status.kind != FileKind::File {
             return Err(failure(CHANGED));
         }
-        if self.guide.is_some() && self.repository.is_some() {
-            check_object_size(&self.path(name), status.size)?;
+        if self.guide.is_some()
+            && let Some(repository) = &self.repository
+        {
+            check_git_file(&self.path(name)[repository.depth..], &status)?;
         }
         if self.options.dry_run {
             self.stats.files += 1;

@@ -55,8 +55,8 @@ impl<'a> StashedFiles<'a> {
             self.take_all_of(work_tree)?;
         }
         let base = stash.base(self.objects)?;
-        for tree in stash.trees(self.objects)? {
-            self.compare(&tree, base.as_deref(), work_tree)?;
+        for tree in stash.trees(self.objects)?.iter().filter(|tree| Some(*tree) != base.as_ref()) {
+            self.compare(tree, base.as_deref(), work_tree)?;
         }
         Ok(self.found)
     }

@@ -10,7 +10,7 @@ use std::{
 
 use p2p_node_platform::{Dir, PositionedIo as _};
 
-use super::{GitObject, hex, inflate, open_plain};
+use super::{GitObject, hex, inflate, is_git_hash, open_plain};
 
 /// In the index, after the header and 256 running totals, of which the last is the number of objects.
 const FIRST_ID: u64 = 8 + 256 * 4;
@@ -90,8 +90,8 @@ fn apply_delta(base: &[u8], mut delta: &[u8], max_bytes: u64) -> Option<Vec<u8>>
 impl GitPack {
     /// `stem` is the name of its files without their endings. It ends in a hash, which is as long as an id.
     pub(super) fn open(packs: &Dir, stem: &str) -> io::Result<Self> {
-        let hash_bytes = stem.rsplit_once('-').map(|(_, hash)| hash.len() / 2);
-        let id_bytes = hash_bytes.filter(|bytes| *bytes > 0).ok_or(ErrorKind::NotFound)?;
+        let hash = stem.rsplit('-').next().filter(|hash| is_git_hash(hash)).ok_or(ErrorKind::NotFound)?;
+        let id_bytes = hash.len() / 2;
         let index = open_plain(packs, &format!("{stem}.idx"))?;
         let data = open_plain(packs, &format!("{stem}.pack"))?;
         let count = u32::from_be_bytes(bytes_at(&index, FIRST_ID - 4)?).into();

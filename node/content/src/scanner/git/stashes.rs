@@ -10,7 +10,7 @@ use std::{
 
 use p2p_node_platform::Dir;
 
-use super::{GitObject, GitObjects, text_at};
+use super::{GitObject, GitObjects, MAX_TEXT_BYTES, text_at};
 
 /// The headers of a commit and the start of its message, even if it is a delta of a signed one.
 const MAX_COMMIT_BYTES: u64 = 16 << 10;
@@ -26,7 +26,7 @@ struct GitCommit {
 
 impl GitCommit {
     fn tree_of(objects: &GitObjects, id: &str) -> io::Result<Option<String>> {
-        Ok(objects.read(id, MAX_COMMIT_BYTES)?.as_ref().and_then(Self::parse).map(|commit| commit.tree))
+        Ok(objects.read(id, MAX_TEXT_BYTES)?.as_ref().and_then(Self::parse).map(|commit| commit.tree))
     }
 
     fn parse(object: &GitObject) -> Option<Self> {

@@ -12,7 +12,7 @@ use std::{
 
 use p2p_node_content::{
     ingest::{FedFile, FileFeed, capture_database, is_database},
-    scanner::{FolderFilter, check_object_size, may_be_database},
+    scanner::{FolderFilter, check_git_file, may_be_database},
 };
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{Dir, FileKind};
@@ -297,7 +297,7 @@ impl EntryFeed {
             }
             // A stored object is not read again, so its damage does not spread.
             for (path, status) in entry.members.iter().filter(|(path, _)| !job.objects.contains_key(path)) {
-                check_object_size(&Vec::from_iter(path.split('/')), status.size)
+                check_git_file(&Vec::from_iter(path.split('/')), status)
                     .map_err(|why| io::Error::other(format!("{path}: {why}")))?;
             }
         }

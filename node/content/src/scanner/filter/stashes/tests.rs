@@ -100,3 +100,12 @@ fn a_repository_that_lacks_objects_by_design_is_not_held_up() {
         assert!(!new_check(top.path(), "key")().expect(kind));
     }
 }
+
+#[test]
+fn what_other_programs_put_beside_objects_is_no_damage() {
+    let top = tempfile::tempdir().unwrap();
+    let litter = r#"for file in $(find .git/objects -type f); do
+        echo 1 | tee ${file%/*}/._${file##*/} "${file%.[ip]*} (copy).idx" "${file%.[ip]*} (copy).pack"; done"#;
+    sh(top.path(), &format!("{SETUP}; git gc; echo 2 >etc/code; git stash; {litter}"));
+    assert!(!new_check(top.path(), "key")().unwrap());
+}
