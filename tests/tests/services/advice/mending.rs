@@ -244,6 +244,8 @@ async fn a_survivor_that_was_off_neither_hides_nor_replaces_the_newer_snapshot()
     let said = try_run(&mut home, DESK, "backup run usb").await.expect("it runs");
     assert!(said.contains("films, whose newer files wait"), "{said}");
 
+    // `--at` tells snapshots apart by their seconds, and the paused clock does not move the date.
+    std::thread::sleep(Duration::from_secs(1));
     home.put(DESK, "films/other", "a later cut").await;
     run(&mut home, DESK, "backup run usb").await;
     let line = restore(&home, DESK).await.remove(0);
