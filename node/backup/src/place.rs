@@ -72,9 +72,10 @@ async fn repository_configs(fs: Fs) -> Vec<Bytes> {
     let is_repository = |version: &Publication| {
         std::future::ready(version.lineage.writer.is_some_and(|writer| writer.kind == WriterKind::Restic))
     };
-    let repositories: Vec<_> = fs.all_names().await.try_filter(is_repository).try_collect().await.unwrap_or_default();
+    let mut repositories = fs.all_names().await.try_filter(is_repository);
     let mut configs = Vec::new();
-    for name in repositories.into_iter().filter_map(|version| version.name) {
+    while let Ok(Some(version)) = repositories.try_next().await {
+        let Some(name) = version.name else { continue };
         let read = async {
             let entry = fs.view(&name).await.ok()?.lookup(&[REPOSITORY_CONFIG.to_owned()]).await.ok()??;
             bytes_of(fs.clone(), entry, 0, MAX_BYTES).try_collect::<Vec<_>>().await.ok()

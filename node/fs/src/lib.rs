@@ -27,6 +27,7 @@ pub mod journal;
 mod limited;
 mod login;
 mod mend;
+mod name_list;
 #[doc(hidden)]
 pub mod names;
 mod notices;

@@ -3,10 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::stream::BoxStream;
 use p2p_node_cluster::names::catalogue::{ChangeStream, ReplayError};
 use p2p_node_content::inspect::ReadError;
-use p2p_node_store::StoreError;
 use p2p_node_util::{
     boxed,
     plain_text::{composed, unicode_forms},
@@ -22,21 +20,6 @@ use crate::{Fs, tree::TreePath};
 const MAX_NAMED: usize = 16;
 
 impl Fs {
-    /// Streams the current version of every name and of all unnamed content.
-    #[boxed]
-    pub async fn names(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
-        self.prepare_listing().await;
-        self.deps.catalogue.list()
-    }
-
-    /// Like [`names`](Self::names), for a reader that shows no CID or version number and must miss no name.
-    #[boxed]
-    pub async fn all_names(&self) -> BoxStream<'static, Result<Publication, StoreError>> {
-        self.await_first_names().await;
-        self.deps.inspect.wait_for_catalogue().await;
-        self.deps.catalogue.list()
-    }
-
     /// Returns a current version of a name, after asking the peers for one.
     #[boxed]
     pub async fn current_named(&self, name: &str) -> Option<Publication> {

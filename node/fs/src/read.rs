@@ -43,9 +43,6 @@ pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Least time between two versions of a journal that listings of all names ask for. A dashboard lists them again after
 /// each version.
 const LISTING_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a newcomer's reader waits for names that keep arriving: as long as a catch-up may take. One with a silent
-/// peer fails within a minute, which ends the wait.
-const FIRST_NAMES_TIMEOUT: Duration = Duration::from_secs(300);
 
 type Result<T, E = ReadError> = std::result::Result<T, E>;
 type ByteStream = BoxStream<'static, Result<Bytes, ExportError>>;
@@ -84,7 +81,6 @@ impl Fs {
 
     /// Makes the catalogue contain this machine's writes, but for empty files whose content is about to follow.
     pub(crate) async fn prepare_listing(&self) {
-        self.await_first_names().await;
         let publish = |volume: Volume| async move {
             let last = volume.publisher.try_lock().ok().and_then(|publisher| Some(publisher.last.as_ref()?.1));
             if volume.state.lock().await.journal.is_empty() {
@@ -97,27 +93,6 @@ impl Fs {
             let _late = timeout(PUBLISH_TIMEOUT, self.deps.tasks.task(volume.publish_due())).await;
         };
         join_all(self.pending_volumes().into_iter().map(publish)).await;
-    }
-
-    /// A machine that has just joined would show a part of the names, or an old version, as all there is.
-    pub(crate) async fn await_first_names(&self) {
-        if self.shares_names() && !self.deps.catch_up.is_complete() && !self.has_caught_up().await {
-            self.deps.catalogue.caught_up_within(FIRST_NAMES_TIMEOUT).await;
-        }
-    }
-
-    /// Says whether a list of the names is all there is, as far as any peer has told.
-    ///
-    /// # Errors
-    /// Fails on a machine that has just joined, if its first catch-up has broken off or is still running.
-    #[boxed]
-    pub async fn check_first_names(&self) -> Result<(), FsError> {
-        self.await_first_names().await;
-        let is_newcomer = self.shares_names() && !self.deps.catch_up.is_complete();
-        if is_newcomer && self.deps.catalogue.is_first_catch_up_unfinished().await {
-            return Err(FsError::Unanswered("the whole list of folders".to_owned()));
-        }
-        Ok(())
     }
 
     fn pending_volumes(&self) -> Vec<Volume> {
@@ -281,17 +256,18 @@ impl Fs {
     }
 
     /// Finds up to `limit` entries by the words of `text` in the current versions of all names, or `only` of some.
-    /// Fails if the store does.
+    /// Fails if the store does, or [`check_first_names`](Self::check_first_names).
     #[boxed]
     pub async fn find(
         &self,
         text: &str,
         limit: usize,
         only: Option<&dyn NameFilter>,
-    ) -> Result<Vec<(Publication, TreeMatches)>, StoreError> {
+    ) -> Result<Vec<(Publication, TreeMatches)>, FsError> {
+        self.check_first_names().await?;
         self.deps.catalogue.wait_for_first_catch_up().await;
         self.prepare_listing().await;
-        self.shared.search.find(text, limit, only).await
+        Ok(self.shared.search.find(text, limit, only).await?)
     }
 
     /// Keeps a whole copy of content on this machine. Fails if it cannot be read or has no room.

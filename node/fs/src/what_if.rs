@@ -5,7 +5,10 @@ mod files;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use futures::TryStreamExt as _;
-use p2p_node_cluster::copies::{holders::HolderFinder, repair::pins::load_pins};
+use p2p_node_cluster::{
+    copies::{holders::HolderFinder, repair::pins::load_pins},
+    names::catalogue::FirstCatchUp,
+};
 use p2p_node_content::inspect::{DRILL_FILES, DrillOutcome};
 use p2p_node_util::{boxed, progress::JobProgress};
 use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication, manifest::ManifestRef};
@@ -39,6 +42,8 @@ pub struct LossForecast {
     pub copied: BTreeMap<PeerId, u64>,
     /// The other machines that store copies and did not answer. They count as lost too.
     pub silent: BTreeSet<PeerId>,
+    /// Whether this machine is new or wiped, and no other has told it all names. Then more may be lost.
+    pub may_lack_names: bool,
 }
 
 /// Asks the survivors which chunks they have. Memory is 16 bytes for each chunk that is lost or copied.
@@ -167,6 +172,7 @@ impl Fs {
         progress: &Sender<JobProgress>,
     ) -> Result<LossForecast> {
         self.deps.inspect.wait_for_catalogue().await;
+        let may_lack_names = self.first_catch_up().await != FirstCatchUp::Finished;
         let full = self.deps.locate.storing().into_iter().filter(|(.., flags)| flags.full).map(|(peer, ..)| peer);
         let mut census = SurvivorCensus {
             fs: self.clone(),
@@ -196,7 +202,7 @@ impl Fs {
         silent.retain(|peer| !dead.contains(peer) && !self.deps.catalogue.is_excluded(peer));
         census.forecast.lost.sort();
         census.forecast.lost_paths.sort();
-        Ok(LossForecast { silent, ..census.forecast })
+        Ok(LossForecast { silent, may_lack_names, ..census.forecast })
     }
 
     /// Rebuilds the `suspects`, and random files of the names that want `min_replicas` or more, from the other machines.

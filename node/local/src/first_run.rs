@@ -129,7 +129,7 @@ impl FirstRun<'_> {
         let mut folders = BTreeMap::new();
         let mut backups = Vec::new();
         let mut share_bytes = 0_u64;
-        let mut versions = node.fs().names().await;
+        let mut versions = node.fs().known_names().await;
         while let Some(version) = versions.try_next().await? {
             let copies = holders.min(version.replicas.into());
             share_bytes = share_bytes.saturating_add(version.size.saturating_mul(copies) / holders);

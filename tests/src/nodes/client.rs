@@ -263,6 +263,14 @@ impl Client {
         self.command::<LsRequest>(json!({})).await.expect("the catalogue is local")
     }
 
+    /// As [`ls`](Self::ls), but returns `None` on a new or wiped machine whose first catch-up has broken off.
+    pub async fn ls_if_caught_up(&self) -> Option<Vec<CatalogueLine>> {
+        match self.command::<LsRequest>(json!({})).await {
+            Err(failure) if failure.message.contains("the whole list of folders") => None,
+            listed => Some(listed.expect("the catalogue is local")),
+        }
+    }
+
     pub async fn history(&self, reference: &str) -> Answer<Vec<VersionLine>> {
         self.command::<HistoryRequest>(json!({ "reference": reference })).await
     }

@@ -92,7 +92,8 @@ impl World {
         let _was_absent = fs::remove_dir_all(folder);
         fs::create_dir_all(folder.parent().expect("a home")).expect("a writable directory");
         let client = self.client(step);
-        let is_listed = client.ls().await.iter().any(|line| line.name == step.name);
+        let Some(listed) = client.ls_if_caught_up().await else { return false };
+        let is_listed = listed.iter().any(|line| line.name == step.name);
         !is_listed || client.library.get(step.name, folder).await.is_ok()
     }
 

@@ -168,7 +168,8 @@ pub async fn one_copy(world: &mut World, step: &Step) -> Verdict {
     // Without the files' times, the seed decides where the chunks go.
     let options = json!({ "name": name, "replicas": 1, "no_preserve": true });
     let _may_fail = world.at_pace(step, fronts::add_path(&client, &folder, options)).await;
-    let Some(line) = client.ls().await.into_iter().find(|line| line.name == name) else { return Ok(()) };
+    let Some(listed) = client.ls_if_caught_up().await else { return Ok(()) };
+    let Some(line) = listed.into_iter().find(|line| line.name == name) else { return Ok(()) };
     let root = line.cid.parse().expect("a CID");
     for (content, chunk) in file_chunks(&client, &name).await {
         world.neglect.single_copies.push(SingleCopy { content, chunks: [root, chunk] });

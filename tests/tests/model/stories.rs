@@ -163,6 +163,8 @@ stories! {
     backup_outlasts_a_move_and_misses_its_snapshots: "laptop light; laptop file-away; nas lose-snapshot",
     upload_is_not_safe: "nas add docs/a; laptop slow-upload",
     newcomer_that_is_cut_off_says_so: "nas broken-join",
+    wiped_machine_that_is_cut_off_claims_no_safety:
+        "nas add docs/a; laptop wipe hurried; laptop offline; laptop what-if docs; laptop watch; laptop add docs/b",
     newcomer_lists_all_names: "nas add docs/a; desk add photos/a; nas newcomer",
     ended_login_outlasts_a_restore: "nas old-login",
     first_sync_removes_no_upload: "nas sync-on-upload",

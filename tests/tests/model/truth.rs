@@ -71,11 +71,22 @@ pub async fn forecast_matches_the_disks(world: &mut World, step: &Step) -> Verdi
     require_copies(&client, heads, &[disk], 1, &format!("`{step}` foresees no loss")).await
 }
 
-async fn require_copies(client: &Client, heads: Vec<String>, disks: &[Store], promised: usize, claim: &str) -> Verdict {
+async fn require_copies(
+    client: &Client,
+    heads: Option<Vec<String>>,
+    disks: &[Store],
+    promised: usize,
+    claim: &str,
+) -> Verdict {
+    let Some(heads) = heads else {
+        // The catch-up may have ended between the listing and the claim.
+        require!(SAFE_NEEDS_EVIDENCE, all_heads(client).await.is_some(), "{claim}, and it does not know all names");
+        return Ok(());
+    };
     for head in heads {
         let parts = client.command::<StatRequest>(json!({ "reference": head, "placement": true })).await;
         // A repository keeps one version, so the next one takes this head away.
-        if parts.is_err() && !all_heads(client).await.contains(&head) {
+        if parts.is_err() && all_heads(client).await.is_some_and(|heads| !heads.contains(&head)) {
             continue;
         }
         for part in readable(SAFE_NEEDS_EVIDENCE, &format!("{claim}, and {head}"), parts)? {
@@ -88,11 +99,11 @@ async fn require_copies(client: &Client, heads: Vec<String>, disks: &[Store], pr
     Ok(())
 }
 
-/// Returns references to the heads of all that has a name.
-async fn all_heads(client: &Client) -> Vec<String> {
-    let listed = client.ls().await;
+/// Returns references to the heads of all that has a name, unless the machine says that it lacks names.
+async fn all_heads(client: &Client) -> Option<Vec<String>> {
+    let listed = client.ls_if_caught_up().await?;
     let named = listed.iter().filter(|line| super::steps::is_name(&line.name));
-    named.flat_map(|line| laws::heads(std::slice::from_ref(line), &line.name)).collect()
+    Some(named.flat_map(|line| laws::heads(std::slice::from_ref(line), &line.name)).collect())
 }
 
 /// Law 13: while a machine that stores copies cannot read a name, it is not safe, and a `lost` alert comes.
@@ -101,7 +112,8 @@ pub async fn loss_raises_an_alert(world: &mut World, machine: Machine) -> Verdic
     if !world.machines.store(machine).takes_copies() {
         return Ok(());
     }
-    for head in all_heads(&client).await {
+    let Some(heads) = all_heads(&client).await else { return safe_has_evidence(world, machine).await };
+    for head in heads {
         for round in 0.. {
             let Err(failure) = client.tree(&head).await else { break };
             safe_has_evidence(world, machine).await?;

@@ -27,6 +27,7 @@ mod limited_writes;
 mod lock_outs;
 mod lookups;
 mod mounts;
+mod newcomers;
 mod nextcloud;
 mod office;
 mod renames;

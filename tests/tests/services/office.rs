@@ -2,52 +2,17 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use p2p_node::{api::commands::ls::LsRequest, cluster::date, net::simulated::LinkProfile, report::AlertChange};
-use serde_json::json;
+use p2p_node::{cluster::date, report::AlertChange};
 use tokio::time::sleep;
 
 use crate::{
     advice::with_date,
-    client::Login,
     household::{Household, NAS, TRASH_PERIOD, until},
     leaving::{build, drain, forget, reads_fresh, receive_alerts},
-    machines::{NEAR, label},
+    machines::label,
 };
 
 const WEEK: Duration = Duration::from_secs(7 * 86_400);
-
-#[tokio::test(start_paused = true)]
-async fn container_behind_a_slow_line_lists_all_names() {
-    const NAMES: usize = 150;
-    let mut home = Household::found(1).await;
-    for number in 0..NAMES {
-        home.save(NAS, &format!("build {number}"), "text").await;
-    }
-    home.machines.set_link(LinkProfile { bytes_per_second: 2100, ..NEAR });
-    let job = home.machines.add_ephemeral(NAS).await;
-    assert_eq!(home.on(job).ls().await.len(), NAMES);
-}
-
-#[tokio::test(start_paused = true)]
-async fn container_whose_first_catch_up_breaks_off_says_so() {
-    const NAMES: usize = 150;
-    let mut home = Household::found(1).await;
-    for number in 0..NAMES {
-        home.save(NAS, &format!("build {number}"), "text").await;
-    }
-    home.machines.set_link(LinkProfile { bytes_per_second: 2100, ..NEAR });
-    let job = home.machines.add_ephemeral(NAS).await;
-    tokio::time::timeout(Duration::from_secs(8), home.on(job).ls()).await.expect_err("the line is slow");
-    home.machines.kill(NAS).await;
-    let refusal = home.on(job).command::<LsRequest>(json!({})).await.unwrap_err();
-    assert!(format!("{refusal:?}").contains("the whole list of folders"), "{refusal:?}");
-    let refusal = home.on(job).http(Login::Drive, "PROPFIND /dav/", "").await.unwrap_err();
-    assert!(format!("{refusal:?}").contains("the whole list of folders"), "{refusal:?}");
-    home.machines.set_link(NEAR);
-    home.machines.start(NAS).await;
-    let lists_all = async || home.on(job).command::<LsRequest>(json!({})).await.is_ok_and(|all| all.len() == NAMES);
-    until("it lists all names", lists_all).await;
-}
 
 /// Idle machines cost processor time, so a week is a jump of the date and one trash period of running time.
 #[test]

@@ -133,9 +133,12 @@ pub struct GossipCounts {
 
 /// How far this run has come in comparing its catalogue with a peer's.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum FirstCatchUp {
+pub enum FirstCatchUp {
+    /// It has met no peer.
     NoPeer,
+    /// Each comparison is still running, or has broken off.
     Begun,
+    /// It has received all that one peer had.
     Finished,
 }
 
@@ -201,10 +204,11 @@ impl Catalogue {
         let _ = timeout(limit, self.ledger.caught_up().wait_for(|caught_up| *caught_up)).await;
     }
 
-    /// Returns whether this run has met a peer, and finished no comparison with any. It waits 10 s for one.
-    pub async fn is_first_catch_up_unfinished(&self) -> bool {
+    /// Returns the stage of this run's first catch-up. It waits 10 s for one that has begun.
+    pub async fn first_catch_up(&self) -> FirstCatchUp {
         let mut stage = self.ledger.first_catch_up();
-        timeout(CATCH_UP_TIMEOUT, stage.wait_for(|stage| *stage != FirstCatchUp::Begun)).await.is_err()
+        let _ = timeout(CATCH_UP_TIMEOUT, stage.wait_for(|stage| *stage != FirstCatchUp::Begun)).await;
+        *stage.borrow()
     }
 
     /// Returns whether [`caught_up`](Self::caught_up) has nothing to wait for.

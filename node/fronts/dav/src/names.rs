@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
 use axum::http::StatusCode;
 use futures::TryStreamExt as _;
-use p2p_node_fs::{Durability, FsError, tree::EditableTree};
+use p2p_node_fs::{Durability, tree::EditableTree};
 use p2p_protocol::catalogue::ContentKind;
 
 use super::{DavCall, HttpResult, failure, properties::DavResource};
@@ -15,9 +15,8 @@ impl DavCall {
         let mut names = BTreeMap::new();
         if with_members {
             // A client that mirrors the drive would delete what is not listed.
-            self.fs().check_first_names().await?;
             let mut versions = self.fs().all_names().await;
-            while let Some(version) = versions.try_next().await.map_err(FsError::from)? {
+            while let Some(version) = versions.try_next().await? {
                 let Some(name) = version.name.filter(|_| version.kind != ContentKind::Symlink) else { continue };
                 if !self.scope.sees(&name) {
                     continue;

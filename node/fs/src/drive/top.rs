@@ -30,7 +30,6 @@ impl Drive {
 
     pub(super) async fn list_names(&self) -> Result<DriveListing> {
         let mut names = BTreeMap::new();
-        self.fs.check_first_names().await?;
         let mut versions = self.fs.all_names().await;
         while let Some(version) = versions.try_next().await? {
             let Some(name) = version.name.clone() else { continue };

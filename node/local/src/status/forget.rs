@@ -46,6 +46,12 @@ impl NodeStatus<'_> {
             Vec::from_iter(machines.union(&forecast.silent).map(|peer| services.locate.display_name(peer)));
         holders.sort();
         let holders = listed(holders);
+        // A refusal would never end if the only machine that knew the names is dead.
+        if forecast.may_lack_names {
+            report.warnings.push(format!(
+                "This machine has not heard of all folders yet. Some may be only on {holders}: keep the disks."
+            ));
+        }
         for (what, names) in [("files", &forecast.lost), ("earlier versions", &forecast.lost_history)] {
             if !names.is_empty() {
                 let names = listed(names.clone());

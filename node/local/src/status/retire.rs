@@ -99,7 +99,7 @@ impl NodeStatus<'_> {
     async fn unsent_since_drain(self) -> Result<Vec<String>> {
         let fs = &self.services.fs;
         let drained = self.services.catalogue.roster().lock().note(&fs.local()).map_or(0, |note| note.time);
-        let mut currents = fs.names().await;
+        let mut currents = fs.known_names().await;
         let mut unsent = self.stuck_writes();
         if unsent.is_empty() && self.report().unpublished.writes > 0 {
             unsent.push("the last writes through a drive, a mount or restic".to_owned());

@@ -1,6 +1,7 @@
 //! `what-if`: the cost of losing machines.
 
 use p2p_node_cluster::copies::holders::HolderFinder;
+use p2p_node_fs::FsError;
 use p2p_node_util::progress::JobProgress;
 use tokio::sync::watch::Sender;
 
@@ -19,6 +20,9 @@ impl NodeStatus<'_> {
         let remaining = self.storing_peers().iter().filter(|peer| !dead.contains(peer)).count();
         let finder = HolderFinder::new(services.transfer.clone(), services.locate.clone());
         let forecast = services.fs.what_if(dead, finder, progress).await?;
+        if forecast.may_lack_names {
+            return Err(FsError::missing_names().into());
+        }
         // The machines fetch side by side.
         let time = services.repair.fetch_time(forecast.copied.values().copied().max().unwrap_or(0));
         let report = WhatIfReport {

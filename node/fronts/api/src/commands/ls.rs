@@ -1,6 +1,6 @@
 //! `ls`: lists the catalogue or a directory.
 
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _};
 use p2p_node_content::inspect::DirectoryItem;
 use p2p_node_fs::Fs;
 use p2p_node_local::{
@@ -26,13 +26,12 @@ impl ApiCommand for LsRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<CatalogueLine> {
         async move {
-            let gap = node.fs().check_first_names().await.err();
             let lines = node.fs().names().await.map(move |entry| {
                 let (entry, fs) = (entry?, node.fs());
                 let others = fs.others(&entry).iter().map(|other| other_version(fs, other)).collect();
                 Ok(CatalogueLine { others, ..catalogue_line(&entry, fs) })
             });
-            Ok(lines.chain(stream::iter(gap.map(|why| Err(why.into())))).boxed())
+            Ok(lines.boxed())
         }
         .boxed()
     }

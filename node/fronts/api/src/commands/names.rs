@@ -35,6 +35,7 @@ impl ApiCommand for LsRemovedRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RemovedLine> {
         async move {
             let fs = node.fs();
+            let gap = fs.check_first_names().await.err();
             let mut lines = Vec::new();
             for line in fs.trashed().await {
                 let content = fs.past().content_in_trash(&line).await;
@@ -48,7 +49,7 @@ impl ApiCommand for LsRemovedRequest {
             let failure = if self.paths { add_deleted_paths(fs, &mut lines).await.err() } else { None };
             lines.sort_by_key(|(time, _)| Reverse(*time));
             let lines = lines.into_iter().map(|(_, line)| Ok(line));
-            Ok(stream::iter(lines.chain(failure.map(|why| Err(why.into())))).boxed())
+            Ok(stream::iter(lines.chain(gap.or(failure).map(|why| Err(why.into())))).boxed())
         }
         .boxed()
     }
