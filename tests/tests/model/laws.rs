@@ -74,6 +74,13 @@ pub fn version_reference(version: &VersionLine) -> String {
     format!("{}/{}@{}", version.publisher, version.name, version.version)
 }
 
+/// Like [`version_reference`], but returns the CID if a restored machine has used the number twice in the `history`.
+pub fn reference_in(history: &[VersionLine], version: &VersionLine) -> String {
+    let numbered = version_reference(version);
+    let is_ambiguous = history.iter().any(|other| version_reference(other) == numbered && other.cid != version.cid);
+    if is_ambiguous { version.cid.clone() } else { numbered }
+}
+
 /// Returns whether the machine knows the name as the record does, and reaches all its content.
 fn is_calm(world: &World, machine: Machine, name: &str) -> bool {
     world.record.is_certain(machine, name) && world.machines.quorum().contains(&machine)

@@ -332,7 +332,8 @@ pub async fn fire(world: &mut World, step: &Step) -> Verdict {
     let mut versions = Vec::new();
     for line in witness.ls().await.into_iter().filter(|line| super::steps::is_name(&line.name)) {
         let history = witness.history(&format!("{}/{}", line.publisher, line.name)).await.unwrap_or_default();
-        for reference in history.iter().filter(|version| !version.removed).map(laws::version_reference) {
+        for version in history.iter().filter(|version| !version.removed) {
+            let reference = laws::reference_in(&history, version);
             versions.push((readable(SURVIVORS_CAN_BE_READ, &reference, witness.tree(&reference).await)?, reference));
         }
     }
@@ -341,6 +342,8 @@ pub async fn fire(world: &mut World, step: &Step) -> Verdict {
     for (files, reference) in versions {
         let read = world.machines.client(neighbour(step)).tree(&reference).await;
         require!(SURVIVORS_CAN_BE_READ, read.as_ref().ok() == Some(&files), "{reference} is {read:?}, not {files:?}");
+    // A law of its own keeps the step `archive` in a shortened trace.
+    require!("the trace has an archive", !archives.is_empty(), "`{step}` finds none");
     }
     Ok(())
 }

@@ -339,7 +339,12 @@ pub(super) fn ambiguous(
 ) -> ReadError {
     let choice = |version: &Publication| {
         let plain = format!("{}/{name}", names.machine(&version.publisher));
-        let has_more = several.iter().filter(|other| other.publisher == version.publisher).count() > 1;
+        let own = Vec::from_iter(several.iter().filter(|other| other.publisher == version.publisher));
+        // A restored machine may have used the number of a snapshot again.
+        if own.iter().any(|other| other.version == version.version && other.root != version.root) {
+            return version.root.to_string();
+        }
+        let has_more = own.len() > 1;
         if numbered || has_more { format!("{plain}@{}", version.version) } else { plain }
     };
     ReadError::Ambiguous { name: name.to_owned(), choices: several.iter().map(choice).collect() }

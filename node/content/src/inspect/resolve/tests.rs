@@ -1,5 +1,7 @@
 //! Tests of parsing references and finding their versions.
 
+use std::collections::HashSet;
+
 use libp2p::identity::Keypair;
 use p2p_protocol::{ChunkRef, Codec, catalogue::ContentKind, manifest::ChunkListing};
 
@@ -115,6 +117,15 @@ fn version_suffix_selects_a_version() {
     for unknown in ["site@", "site@x", "other@1", "site@99999999999999999999", "@1"] {
         assert!(matches!(root(unknown), Err(ReadError::UnknownName(_))), "{unknown}");
     }
+}
+
+#[test]
+fn number_that_was_used_twice_is_refused_with_references_that_work() {
+    let versions = [b"one", b"two"].map(|content| publication(1, Some("notes"), content));
+    let names = StubCatalogue(versions.to_vec());
+    let Err(ReadError::Ambiguous { choices, .. }) = read("notes@1", &names) else { panic!("it is ambiguous") };
+    let roots = choices.iter().map(|choice| read(choice, &names).expect("each choice is clear").root);
+    assert_eq!(HashSet::<Cid>::from_iter(roots), HashSet::from(versions.map(|version| version.root)));
 }
 
 #[test]
