@@ -23,30 +23,30 @@ use crate::{
     client::{Answer, Client, Login},
     household::{DESK, Household, NAS, until},
     leaving::forget,
-    machines::{DiskImage, NEAR},
+    machines::{DiskImage, Machine, NEAR},
 };
 
-#[tokio::test(start_paused = true)]
-async fn container_behind_a_slow_line_lists_all_names() {
-    const NAMES: usize = 150;
+const NAMES: usize = 150;
+
+async fn container_behind_a_slow_line() -> (Household, Machine) {
     let mut home = Household::found(1).await;
     for number in 0..NAMES {
         home.save(NAS, &format!("build {number}"), "text").await;
     }
     home.machines.set_link(LinkProfile { bytes_per_second: 2100, ..NEAR });
     let job = home.machines.add_ephemeral(NAS).await;
+    (home, job)
+}
+
+#[tokio::test(start_paused = true)]
+async fn container_behind_a_slow_line_lists_all_names() {
+    let (home, job) = container_behind_a_slow_line().await;
     assert_eq!(home.on(job).ls().await.len(), NAMES);
 }
 
 #[tokio::test(start_paused = true)]
 async fn container_whose_first_catch_up_breaks_off_says_so() {
-    const NAMES: usize = 150;
-    let mut home = Household::found(1).await;
-    for number in 0..NAMES {
-        home.save(NAS, &format!("build {number}"), "text").await;
-    }
-    home.machines.set_link(LinkProfile { bytes_per_second: 2100, ..NEAR });
-    let job = home.machines.add_ephemeral(NAS).await;
+    let (mut home, job) = container_behind_a_slow_line().await;
     tokio::time::timeout(Duration::from_secs(8), home.on(job).ls()).await.expect_err("the line is slow");
     home.machines.kill(NAS).await;
     let refusal = home.on(job).command::<LsRequest>(json!({})).await.unwrap_err();
