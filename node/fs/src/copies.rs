@@ -3,6 +3,8 @@
 //! A commit trusts a version that was acknowledged with its copies and is still live, because no machine frees its
 //! chunks and repair keeps their copies. It has the holders renew every other chunk.
 
+use std::collections::BTreeSet;
+
 use p2p_node_cluster::copies::{
     baseline::BaselineQuery,
     replicate::{ReplicationJob, ReplicationOptions},
@@ -136,8 +138,10 @@ impl Fs {
     /// Returns the machines that may hold a copy, and are not connected.
     pub fn absent_members(&self) -> Vec<PeerId> {
         let connected = self.deps.locate.connected();
-        let mut members = self.deps.catch_up.members();
+        let mut members = BTreeSet::from_iter(self.deps.catch_up.members());
+        // The quorum drops a member after 30 days of silence, which say nothing about its disk (law 23).
+        members.extend(self.deps.catalogue.roster().current().dialled());
         members.retain(|member| !self.deps.catalogue.is_excluded(member) && !connected.contains(member));
-        members
+        Vec::from_iter(members)
     }
 }

@@ -196,9 +196,8 @@ impl Fs {
             census.forecast.lost_history.extend(census.forecast.lost_pins.clone());
         }
 
-        let connected = self.deps.locate.connected();
         let mut silent = census.finder.unresponsive().clone();
-        silent.extend(self.deps.catch_up.members().into_iter().filter(|member| !connected.contains(member)));
+        silent.extend(self.absent_members());
         silent.retain(|peer| !dead.contains(peer) && !self.deps.catalogue.is_excluded(peer));
         census.forecast.lost.sort();
         census.forecast.lost_paths.sort();

@@ -238,6 +238,19 @@ pub async fn holiday(world: &mut World, step: &Step) -> Verdict {
     if has_folders { truth::alert_comes(world, neighbour(step), "folder", step.machine).await } else { Ok(()) }
 }
 
+/// The machine is cut off for longer than a quorum remembers its members, and is restarted. It stays cut off.
+pub async fn long_absence(world: &mut World, step: &Step) -> Verdict {
+    events::reunite(world).await;
+    events::offline(world, step).await?;
+    world.wait(SETTLE).await;
+    events::skip_date(world, 35 * DAY);
+    events::restart(world, step).await?;
+    world.wait(SETTLE).await;
+    let misses_none = world.machines.client(step.machine).library.fs().is_all_connected();
+    require!(NOT_KNOWING_OPENS_NOTHING, !misses_none, "after `{step}`, what only the others have counts as lost");
+    Ok(())
+}
+
 /// The machine is given up for dead, stays off until the others have thinned its versions, and then comes back.
 pub async fn forgotten(world: &mut World, step: &Step) -> Verdict {
     events::reunite(world).await;
@@ -328,6 +341,8 @@ pub async fn fire(world: &mut World, step: &Step) -> Verdict {
     events::reunite(world).await;
     let witness = world.machines.client(neighbour(step));
     let archives = witness.status().await.archives;
+    // A law of its own keeps the step `archive` in a shortened trace.
+    require!("the trace has an archive", !archives.is_empty(), "`{step}` finds none");
     require!(SURVIVORS_CAN_BE_READ, archives[0].missing_bytes == 0, "the archive has not caught up: {archives:?}");
     let mut versions = Vec::new();
     for line in witness.ls().await.into_iter().filter(|line| super::steps::is_name(&line.name)) {
@@ -342,8 +357,6 @@ pub async fn fire(world: &mut World, step: &Step) -> Verdict {
     for (files, reference) in versions {
         let read = world.machines.client(neighbour(step)).tree(&reference).await;
         require!(SURVIVORS_CAN_BE_READ, read.as_ref().ok() == Some(&files), "{reference} is {read:?}, not {files:?}");
-    // A law of its own keeps the step `archive` in a shortened trace.
-    require!("the trace has an archive", !archives.is_empty(), "`{step}` finds none");
     }
     Ok(())
 }

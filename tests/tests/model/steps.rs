@@ -159,6 +159,7 @@ static TABLE: &[Row] = table![
     "drained"         Machine     0  mishaps::drained,
     "sleep"           Machine     3  events::sleep,
     "holiday"         Machine     1  mishaps::holiday,
+    "long-absence"    Machine     0  mishaps::long_absence,
     "watch"           Machine     2  mishaps::watch,
     "wait-repair"     Machine     1  events::wait_repair,
     "wait-grace"      Machine     1  events::wait_grace,

@@ -20,6 +20,12 @@ stories! {
     forgotten_machine_returns_and_is_put_back:
         "desk add docs/a; desk sync photos/a; desk save shared/a; nas add-into docs/b x12; desk image; desk forgotten;
          desk add-into docs/c; desk sync photos/b; desk put-back; desk save shared/b",
+    folder_waits_for_the_machines_that_an_old_image_knew:
+        "laptop no-capacity; desk save shared/sub/d; pi image; desk holiday x2; pi save shared/b; nas holiday;
+         pi put-back; pi save shared/b",
+    weeks_without_contact_lose_nothing:
+        "laptop light; nas add docs/a; laptop drive-put docs/b; laptop save shared/a; laptop long-absence;
+         laptop drive-put docs/c; laptop save shared/a; pi long-absence; pi add-into docs/sub/d; pi rm docs/a",
     drained_machine_goes_on_with_every_front:
         "nas add docs/a; nas drive-put docs/b; nas restic-backup; nas save shared/a; nas image; nas drained;
          nas mount-write docs/c; nas put-back; nas restic-backup; pi save shared/b",
