@@ -88,9 +88,11 @@ part_suites() {
   scripts/check-page.sh --install
   local before
   before=$(scripts/earlier-program.sh)
-  # `cargo test` runs the model's stories.
+  # `cargo test` runs the model's stories, and `scripts/long-trials.sh` the longest simulations.
+  local stories='binary(model) & test(/^stories::/)'
+  local longest='binary(simulation) & test(/^offices::year_|^small::the_(second|third|fourth)_fifty/)'
   P2P_NODE_BEFORE=$before cargo nextest run --locked --profile gate --run-ignored all "${slow_targets[@]}" \
-    --filterset 'not (binary(model) & test(/^stories::/))'
+    --filterset "not ($stories) & not ($longest)"
   P2P_TEST_BUTTONS=1 cargo nextest run --locked --profile gate --status-level fail "${slow_targets[@]}" \
     --filterset 'binary(services) & test(/^advice::/)'
 }
@@ -129,7 +131,7 @@ part_clients() {
   "$clients/restic" version
   "$clients/rclone" version | sed -n 1p
   PATH=$clients:$PATH cargo nextest run --locked --profile gate --workspace --test machines \
-    --filterset 'test(/^(clients|backup)::/) - test(litmus) - test(each_fault_of_each_file)'
+    --filterset 'test(/^(clients|backup)::/) - test(litmus) - test(/each_fault_of_each_file|kill_at_each_request/)'
 }
 
 part_benchmark() {

@@ -54,6 +54,8 @@ trial_model() {
 }
 
 trial_simulator() {
+    # The gate leaves out the longest of these.
+    cargo test --locked --workspace --test simulation
     cargo build --quiet --locked --workspace --bin simulate
     local survey=("${CARGO_TARGET_DIR:-target}/debug/simulate" --seed "$seed" --survey $((50 * minutes)))
     { "${survey[@]}" && "${survey[@]}" --homes && "${survey[@]}" --offices; } |
