@@ -1,5 +1,7 @@
 //! Advice about files that no connected machine has.
 
+use p2p_node::api::commands::what_if::WhatIfRequest;
+
 use super::*;
 
 /// Starts two machines, and stores the folder `films` of `nas` with this command.
@@ -111,6 +113,44 @@ async fn files_on_a_machine_that_is_off_are_not_given_up() {
     }
     let finding = user(&mut home, DESK).cure(FindingKind::FilesLost).await;
     assert_eq!(finding.report.advice, ["Bring pi back online."]);
+}
+
+/// The quorum drops a silent member after 30 days, which say nothing about its disk.
+#[test]
+fn files_on_a_machine_that_is_off_for_five_weeks_are_awaited_until_it_is_forgotten() {
+    with_date(async |date| {
+        let mut home = Household::found(3).await;
+        for number in 0..20 {
+            home.write(PI, &format!("photos/{number}"), &number.to_string());
+        }
+        run(&mut home, PI, "add ~/photos --name photos --replicas 1").await;
+        sleep(MOMENT).await;
+        home.machines.kill(PI).await;
+        sleep(4 * MOMENT).await;
+        date.set(date::since_epoch() + Duration::from_secs(35 * 86_400));
+        for machine in [NAS, DESK] {
+            home.machines.kill(machine).await;
+            home.machines.start(machine).await;
+        }
+        sleep(4 * MOMENT).await;
+        let desk = home.on(DESK);
+        let uncounted = async || {
+            let forecast = desk.command::<WhatIfRequest>(json!({ "machines": ["nas"] })).await.expect("an answer");
+            Vec::from_iter(forecast[0].away.iter().filter_map(|machine| machine.label.clone()))
+        };
+        let offers_to_give_up = async || {
+            let mut advice = findings(&desk).await.into_iter().flat_map(|finding| finding.report.advice);
+            advice.any(|line| line.contains("give the files up"))
+        };
+        assert_eq!(uncounted().await, ["pi"]);
+        let is_unreadable = async || findings(&desk).await.iter().any(|found| found.kind == FindingKind::FilesLost);
+        until("its files are missed", is_unreadable).await;
+        assert!(!offers_to_give_up().await);
+
+        user(&mut home, DESK).choosing("gone for good").cure(FindingKind::MachineAway).await;
+        assert_eq!(uncounted().await, [""; 0]);
+        until("its files count as lost", offers_to_give_up).await;
+    });
 }
 
 #[tokio::test(start_paused = true)]
