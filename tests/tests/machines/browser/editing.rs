@@ -27,6 +27,7 @@ pub(super) fn trials() -> Vec<(&'static str, fn())> {
     vec![
         ("encrypted_names_open_for_members", encrypted),
         ("folder_is_edited_by_keyboard_at_a_phones_width", edit_folder),
+        ("renamed_file_is_left_although_the_answer_comes_late", late_answer),
         ("search_finds_files_within_folders", search),
         ("long_folder_is_sorted_searched_and_downloaded_as_zip", long_folder),
     ]
@@ -241,6 +242,28 @@ fn edit_folder() {
     browser.click("#notice button", "Undo");
     home.wait_for_names(&["papers"]);
     assert!(home.cluster[NAS].json_lines(["history", "papers"]).len() > 5, "the earlier versions come back too");
+}
+
+fn late_answer() {
+    let home = PhoneAtHome::start();
+    let browser = &home.browser;
+    home.add(NAS, "loose.txt", "loose.txt", "loose");
+    browser.click(".row", "loose.txt");
+    browser.run(
+        "const send = window.fetch;
+        const released = new Promise((resolve) => { window.release = resolve; });
+        window.fetch = async (url, options) => {
+            const answer = await send(url, options);
+            if (url === '/api/v1/mv') await released;
+            return answer;
+        };",
+    );
+    home.choose("Rename");
+    browser.wait_for_text("dialog", "Rename loose.txt");
+    browser.press(&format!("filed{ENTER}"));
+    browser.wait_for_text(".preview", "There is no such file");
+    browser.run("window.release()");
+    home.wait_for_names(&["filed.txt"]);
 }
 
 fn search() {

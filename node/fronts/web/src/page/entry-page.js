@@ -11,7 +11,7 @@ import { historySection } from './history.js';
 import { errorText, h } from './node.js';
 import { seesPast } from './permissions.js';
 import { filePreview, noPreview } from './preview.js';
-import { parentLink } from './route.js';
+import { address, currentRoute, parentLink } from './route.js';
 import { nameOf } from './stored.js';
 import { syncPanel } from './sync-state.js';
 import { versionBanner } from './versions.js';
@@ -144,11 +144,17 @@ export class EntryPage {
     this.#folder?.list.draw();
   }
 
+  /** Goes up a level, unless the user has moved on. An edit's event can close this page before its answer comes. */
+  #leave() {
+    const { path, query } = currentRoute();
+    if (address(path, query) === address(this.#route.path, this.#route.query)) history.back();
+  }
+
   /** @param {Stored} stored */
   #showActions(stored) {
     const latest = () => this.#stored ?? stored;
     const isFolder = stored.item.kind === 'directory';
-    const leave = () => this.#closed.signal.aborted || history.back();
+    const leave = () => this.#leave();
     const more = menuButton('More actions', async () => [
       downloadAction(latest()), pinAction(latest()), await photosAction(latest()), ...editActions([latest()], leave),
     ]);
