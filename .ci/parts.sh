@@ -9,6 +9,10 @@ slow_targets=(
   -p p2p-protocol -p p2p-simulator -p p2p-tests --lib
   --test daemons --test machines --test model --test services --test simulation
 )
+# Each takes minutes, so `scripts/long-trials.sh` runs them, and the gate does not.
+longest_tests='(binary(simulation) & test(/^offices::year_|^small::the_(second|third|fourth)_fifty/))
+  | (binary(services) & test(/^office::year_|::each_promised_snapshot_of_three_years|::twenty_days_after_ransomware/))
+  | (binary(machines) & test(/^backup::(each_fault_of_each_file|kill_at_each_request_of_a_prune)/))'
 
 fail() { echo "gate: $*" >&2 && exit 1; }
 need_root() { ((EUID == 0)) || fail "this needs root. \`cargo test --workspace\` needs none."; }
@@ -88,13 +92,18 @@ part_suites() {
   scripts/check-page.sh --install
   local before
   before=$(scripts/earlier-program.sh)
-  # `cargo test` runs the model's stories, and `scripts/long-trials.sh` the longest simulations.
+  # `cargo test` runs the model's stories.
   local stories='binary(model) & test(/^stories::/)'
-  local longest='binary(simulation) & test(/^offices::year_|^small::the_(second|third|fourth)_fifty/)'
   P2P_NODE_BEFORE=$before cargo nextest run --locked --profile gate --run-ignored all "${slow_targets[@]}" \
-    --filterset "not ($stories) & not ($longest)"
+    --filterset "not ($stories) & not ($longest_tests)"
   P2P_TEST_BUTTONS=1 cargo nextest run --locked --profile gate --status-level fail "${slow_targets[@]}" \
     --filterset 'binary(services) & test(/^advice::/)'
+}
+
+part_longest() {
+  need_root
+  need_all
+  cargo nextest run --locked --run-ignored all "${slow_targets[@]}" --filterset "$longest_tests"
 }
 
 part_chaos() {

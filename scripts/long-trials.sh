@@ -16,6 +16,7 @@ Trials (default: all):
   simulator     networks of repair loops through days of faults
   properties    the protocol's property tests
   chaos         random faults among real daemons; with root, on real links and disks
+  longest       simulated years, and a backup's faults and kills in turn; needs root, and has no seed or size
   upgrade       four earlier releases beside this one; has no seed or size
   fuzz          every decoder; needs a nightly toolchain and cargo-fuzz
   systems       the release files under Wine and qemu; needs what scripts/platforms.sh does, and has no seed or size
@@ -41,12 +42,12 @@ while (($# > 0)); do
         printf -v "${1#--}" %s "$2"
         shift
         ;;
-    model | simulator | properties | chaos | upgrade | fuzz | systems) trials+=("$1") ;;
+    model | simulator | properties | chaos | longest | upgrade | fuzz | systems) trials+=("$1") ;;
     *) refuse "there is no trial or option $1; see --help" ;;
     esac
     shift
 done
-((${#trials[@]} > 0)) || trials=(model simulator properties chaos upgrade fuzz systems)
+((${#trials[@]} > 0)) || trials=(model simulator properties chaos longest upgrade fuzz systems)
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.."
 
 trial_model() {
@@ -54,8 +55,6 @@ trial_model() {
 }
 
 trial_simulator() {
-    # The gate leaves out the longest of these.
-    cargo test --locked --workspace --test simulation
     cargo build --quiet --locked --workspace --bin simulate
     local survey=("${CARGO_TARGET_DIR:-target}/debug/simulate" --seed "$seed" --survey $((50 * minutes)))
     { "${survey[@]}" && "${survey[@]}" --homes && "${survey[@]}" --offices; } |
@@ -72,6 +71,10 @@ trial_properties() {
 
 trial_chaos() {
     scripts/chaos.sh --two-way --minutes "$minutes" --seed "$seed"
+}
+
+trial_longest() {
+    .ci/run longest
 }
 
 trial_upgrade() {
