@@ -42,7 +42,7 @@ async fn backup_warnings(home: &Household) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "run by .ci/run"]
+#[ignore = "run by .ci/run longest"]
 fn each_promised_snapshot_of_three_years_is_restored_and_no_alert_is_false() {
     with_date(async |date| {
         let mut home = with_docs(1).await;
