@@ -76,16 +76,16 @@ async fn tags_change_with_all_below_them_and_do_not_come_back_after_an_undone_wr
 }
 
 #[tokio::test(start_paused = true)]
-async fn permissions_say_what_a_write_would_meet() {
+async fn every_folder_offers_uploads_and_a_read_only_one_refuses_them_with_403() {
     let home = with_school(2, 1).await;
     home.put(NAS, "School/.p2pignore", "*.tmp").await;
+    home.put(NAS, "School/.git/HEAD", "ref").await;
     let guest = SyncClient::new(home.on(NAS), json!({ "only": ["School", "Taxes"] }));
-    assert_eq!(guest.list("", "oc:permissions").await, ["G", "GCK", "GCK"]);
-    assert_eq!(guest.list("School", "oc:permissions").await, ["GCK", "G", "GDNVCK"]);
+    assert_eq!(guest.list("School", "oc:permissions").await, ["GCK", "GCK", "G", "GDNVCK"]);
     assert_eq!(guest.list("Taxes", "oc:permissions").await, ["GCK", "GDNVW"]);
     home.on(DESK).http(Login::Drive, "PUT /dav/Taxes/text", "abc").await.unwrap();
     home.wait_for_file("Taxes/text", "abc").await;
-    assert_eq!(guest.list("Taxes", "oc:permissions").await, ["G", "G"]);
+    assert_eq!(guest.list("Taxes", "oc:permissions").await, ["GCK", "G"]);
     assert_eq!(status(guest.send("PUT ~/Taxes/text", "mine").await), 403);
     // FIPS 180-2, A.1.
     assert_eq!(
@@ -93,8 +93,20 @@ async fn permissions_say_what_a_write_would_meet() {
         ["<oc:checksum>SHA1:a9993e364706816aba3e25717850c26c9cd0d89d"]
     );
     let reader = SyncClient::new(home.on(NAS), json!({ "read_only": true }));
-    assert_eq!(reader.list("School", "oc:permissions").await, ["G"; 3]);
+    assert_eq!(reader.list("School", "oc:permissions").await, ["GCK", "GCK", "G", "GCK"]);
     assert_eq!(status(reader.send("MKCOL ^/1", "").await), 403);
+
+    let read_only_folders =
+        [(&guest, ""), (&guest, "Taxes/"), (&guest, "School/.git/"), (&reader, ""), (&reader, "School/essays/")];
+    for (client, folder) in read_only_folders {
+        assert_eq!(client.list(folder, "oc:permissions").await[0], "GCK", "{folder}");
+        for (method, body) in [("PUT", "mine"), ("MKCOL", "")] {
+            assert_eq!(status(client.send(&format!("{method} ~/{folder}new"), body).await), 403, "{method} {folder}");
+        }
+    }
+    let member = SyncClient::new(home.on(NAS), json!({}));
+    assert_eq!(member.list("", "oc:permissions").await, ["GCK"; 3]);
+    assert_eq!(status(member.send("PUT ~/new", "mine").await), 403);
 }
 
 #[tokio::test(start_paused = true)]

@@ -37,15 +37,18 @@ impl SyncFacts {
         })
     }
 
-    /// G reads, D deletes, N renames, V moves, W writes, C makes files and K folders. Android looks for "CK".
+    /// G reads, D deletes, N renames, V moves, W writes, C creates files and K creates folders.
+    ///
+    /// Every folder has C and K, even a read-only one. From version 3.16 on, the desktop client permanently deletes new
+    /// local files in a folder without them, but keeps a file whose upload is refused with 403.
     fn permissions(self, of: &DavResource) -> &'static str {
-        match (of.path.len(), of.size) {
-            _ if !self.is_writable => "G",
-            (0, _) => "GK",
-            (1, Some(_)) => "G",
-            (1, None) => "GCK",
-            (_, Some(_)) => "GDNVW",
-            (_, None) => "GDNVCK",
+        // Entries at the top are stored folders, which a sync client must not delete or rename.
+        let can_change = self.is_writable && of.path.len() > 1;
+        match (of.size, can_change) {
+            (Some(_), true) => "GDNVW",
+            (Some(_), false) => "G",
+            (None, true) => "GDNVCK",
+            (None, false) => "GCK",
         }
     }
 }
@@ -97,8 +100,7 @@ impl NextcloudState {
             bytes = name.sync.get_or_insert_default().bytes.saturating_add(bytes);
             state.update(format!("{:?}{:?}", name.path, name.tag).as_bytes());
         }
-        let may_add = call.scope.only.is_empty() || call.scope.only.len() >= all.len();
-        all[0].sync = Some(SyncFacts { is_writable: may_add && !call.scope.read_only, bytes });
+        all[0].sync = Some(SyncFacts { is_writable: false, bytes });
         all[0].tag = Some(self.tags.tag(call.login(), &[], &state.finalize().to_hex()));
         Ok(Box::new(all.into_iter().take(if with_members { usize::MAX } else { 1 })))
     }
