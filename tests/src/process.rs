@@ -81,6 +81,15 @@ impl Program {
         command
     }
 
+    /// Builds a command that runs a shell `script` on a pseudo-terminal, in which `$PROGRAM` is the binary. Killing the
+    /// command closes the terminal. It needs util-linux.
+    pub fn in_terminal(self, script: &str) -> Command {
+        let mut command = Command::new("script");
+        isolate(&mut command);
+        command.args(["-qefc", script, "/dev/null"]).env("SHELL", "/bin/sh").env("PROGRAM", self.0);
+        command
+    }
+
     /// Runs `args` to completion against the daemon of `data_dir`.
     pub fn run_on<S: AsRef<OsStr>>(self, data_dir: &Path, args: impl IntoIterator<Item = S>) -> CommandOutput {
         let mut command = self.command([OsStr::new("--data-dir"), data_dir.as_os_str()]);

@@ -53,6 +53,7 @@ struct LockFile {
     hostname: String,
     #[serde(default)]
     username: String,
+    /// `restic unlock` on the same host sends SIGHUP to this process, and removes the lock if there is none.
     #[serde(default)]
     pid: u32,
     /// Marks the locks that a killed run of the same backup has left. restic ignores it.

@@ -8,12 +8,13 @@ use std::{
         net::UnixDatagram,
     },
     path::Path,
+    process::Stdio,
     thread,
     time::Duration,
 };
 
-use p2p_tests::process::{Cluster, ScratchDir, TIMEOUT, settled, tree, utf8, wait::check, wait_until};
-use rustix::process::Signal;
+use p2p_tests::process::{Cluster, ScratchDir, TIMEOUT, reaper, settled, tree, utf8, wait::check, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::NODE;
 
@@ -118,17 +119,48 @@ fn unmounted_data_directory_is_not_treated_as_a_first_start() {
     assert_eq!(node.peer_id(), peer);
 }
 
+/// `restic unlock` sends SIGHUP to a daemon that is writing a backup.
 #[test]
-fn closing_the_terminal_stops_the_daemon_cleanly_except_under_nohup() {
-    let hangup = rustix::process::Signal::HUP;
-    let mut in_terminal = NODE.daemon().prefix(["env", "--default-signal=HUP"]).start();
-    in_terminal.signal(hangup);
-    assert!(in_terminal.stop(hangup).0.success(), "{}", in_terminal.log());
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
+fn sighup_stops_a_daemon_only_if_its_terminal_has_closed() {
+    const LAUNCHERS: [&str; 3] = ["env", "nohup", "setsid"];
+    let work = ScratchDir::new("hangup");
+    let start = |launcher| {
+        format!(
+            "env --default-signal=HUP {launcher} \"$PROGRAM\" --data-dir {launcher} daemon -v --no-mdns --http off \
+             --listen /ip4/127.0.0.1/tcp/0 >{launcher}.log 2>&1 & echo $! >{launcher}.pid;"
+        )
+    };
+    let mut command = NODE.in_terminal(&format!("{} wait", LAUNCHERS.map(start).concat()));
+    let mut terminal = command.current_dir(work.path()).stdout(Stdio::null()).spawn().expect("util-linux is installed");
+    reaper::register_process(terminal.id());
+    let read = |file: String| std::fs::read_to_string(work.join(file)).unwrap_or_default();
+    let log = |launcher| read(format!("{launcher}.log"));
+    let daemons = LAUNCHERS.map(|launcher| {
+        let pid = wait_until("it has started", TIMEOUT, || read(format!("{launcher}.pid")).trim().parse::<u32>());
+        reaper::register_process(pid);
+        wait_until("it is ready", TIMEOUT, || check(log(launcher).contains("ready peer="), log(launcher)));
+        pid
+    });
 
-    let detached = NODE.daemon().prefix(["env", "--ignore-signal=HUP"]).start();
-    detached.signal(hangup);
-    detached.status();
-    assert!(!detached.log().contains("is stopping"), "{}", detached.log());
+    for pid in daemons {
+        kill_process(Pid::from_raw(pid.cast_signed()).expect("a pid"), Signal::HUP).expect("send signal");
+    }
+    // A daemon checks its terminal once more two seconds after the signal.
+    thread::sleep(Duration::from_secs(3));
+    for launcher in LAUNCHERS {
+        NODE.run_on(&work.join(launcher), ["peers"]).ok();
+    }
+
+    terminal.kill().expect("send signal");
+    terminal.wait().expect("wait for child");
+    reaper::unregister_process(terminal.id());
+    wait_until("it has stopped cleanly", TIMEOUT, || check(log("env").contains(" stopped"), log("env")));
+    for launcher in ["nohup", "setsid"] {
+        NODE.run_on(&work.join(launcher), ["peers"]).ok();
+        NODE.run_on(&work.join(launcher), ["stop"]).ok();
+    }
+    daemons.into_iter().for_each(reaper::unregister_process);
 }
 
 #[test]

@@ -5,9 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use p2p_tests::process::{
-    Cluster, CommandOutput, ScratchDir, TIMEOUT, isolate, reaper, text, utf8, wait::check, wait_until,
-};
+use p2p_tests::process::{Cluster, CommandOutput, ScratchDir, TIMEOUT, reaper, text, utf8, wait::check, wait_until};
 
 use super::NODE;
 
@@ -64,12 +62,9 @@ fn rm_prints_the_command_that_undoes_it() {
     assert!(removed.stderr.contains(": p2p-node restore 'my notes'\n"), "{removed}");
 }
 
-/// Returns a command that runs the program on a pseudo-terminal, with util-linux's `script`.
 fn on_terminal(work: &ScratchDir, arguments: &str) -> Command {
-    let mut command = Command::new("script");
-    isolate(&mut command);
-    command.args(["-qefc", &format!("exec \"$PROGRAM\" {arguments}"), "/dev/null"]);
-    command.env("SHELL", "/bin/sh").env("PROGRAM", NODE.0).env("P2P_NODE_DATA_DIR", work.join("d"));
+    let mut command = NODE.in_terminal(&format!("exec \"$PROGRAM\" {arguments}"));
+    command.env("P2P_NODE_DATA_DIR", work.join("d"));
     command
 }
 

@@ -2,7 +2,10 @@
 
 use std::{io, process::ExitCode, time::Duration};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::{
+    fs::{Mode, OFlags},
+    process::{Resource, Rlimit, getrlimit, setrlimit},
+};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::ProcessStats;
@@ -23,32 +26,62 @@ fn raised_file_limit(limit: Rlimit) -> Option<Rlimit> {
     (limit.current? < allowed).then_some(Rlimit { current: Some(allowed), ..limit })
 }
 
-/// The requests to stop: SIGINT, SIGTERM, and the SIGHUP of a terminal that is closed.
+/// The requests to stop: SIGINT, SIGTERM, and the closing of the controlling terminal.
+///
+/// SIGHUP alone is not such a request. restic sends it to the process named in a repository lock, to test whether that
+/// process is alive.
 pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
-    /// `None` under `nohup`, and after the first request.
+    /// `None` under `nohup`, without a terminal, and after the first request.
     hangup: Option<Signal>,
 }
 
 impl StopSignals {
     /// Installs the handlers.
     pub fn install() -> io::Result<Self> {
-        let hangup = if is_hangup_ignored() { None } else { Some(signal(SignalKind::hangup())?) };
+        let mut hangup = None;
+        if !is_hangup_ignored() {
+            // tokio keeps its handler when the stream is dropped, so a process without a terminal survives the signal.
+            let stream = signal(SignalKind::hangup())?;
+            if has_terminal() {
+                hangup = Some(stream);
+            }
+        }
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())?, hangup })
     }
 
-    /// Waits for the next request. Cancel-safe.
+    /// Waits for the next request.
     pub async fn wait(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
-            Some(()) = async { self.hangup.as_mut()?.recv().await } => {}
+            Some(()) = async { terminal_closed(self.hangup.as_mut()?).await } => {}
         }
-        // Both the shell and the kernel send it, which must not count as an impatient user's second request. tokio
-        // leaves its handler installed.
+        // Both the shell and the kernel send SIGHUP, which must not count as an impatient user's second request.
         self.hangup = None;
     }
+}
+
+/// Waits for a SIGHUP after which the terminal is gone. Returns `None` if the runtime is shutting down.
+async fn terminal_closed(hangup: &mut Signal) -> Option<()> {
+    /// A shell that exits signals its jobs first, and releases the terminal a moment later.
+    const SHELL_EXIT_TIME: Duration = Duration::from_secs(2);
+    loop {
+        hangup.recv().await?;
+        if has_terminal() {
+            tokio::time::sleep(SHELL_EXIT_TIME).await;
+        }
+        if !has_terminal() {
+            return Some(());
+        }
+    }
+}
+
+/// Returns whether the process has a controlling terminal. A hangup takes it away from the whole session (tty(4)).
+fn has_terminal() -> bool {
+    let flags = OFlags::RDONLY | OFlags::NOCTTY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    rustix::fs::open("/dev/tty", flags, Mode::empty()).is_ok()
 }
 
 #[allow(unsafe_code)] // Neither nix nor rustix reads a disposition without changing it.

@@ -10,7 +10,7 @@ use std::{
 use p2p_tests::{
     drive::local_command,
     mount::Mount,
-    process::{CommandOutput, Program, ScratchDir, reaper, utf8},
+    process::{CommandOutput, Program, ScratchDir, TIMEOUT, reaper, utf8, wait::check, wait_until},
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -43,15 +43,15 @@ pub fn life_cycle() -> Result<(), String> {
     }
 
     // The tests themselves may run under `nohup`.
-    let mut in_terminal = local_command("env", &home.path(""));
-    in_terminal.args(["--default-signal=HUP", NODE.0, "--data-dir", utf8(home.node.data_dir()), "mount"]);
-    in_terminal.arg(home.path("Store"));
+    let mut in_terminal = NODE.in_terminal(r#"exec env --default-signal=HUP "$PROGRAM" mount Store"#);
+    in_terminal.env("P2P_NODE_DATA_DIR", home.node.data_dir()).current_dir(home.path(""));
     let mut mount = Mount::spawn(in_terminal, &home.path("Store"));
     let mut open = fs::File::create(home.path("Store/docs/log")).expect("create file");
     open.write_all(b"unclosed").expect("write file");
-    assert_eq!(mount.stop(Signal::HUP).code(), Some(0));
-    assert!(!is_mounted(mount.path()));
-    assert_eq!(home.text("cat docs/log"), "unclosed");
+    // This kills the terminal, not the mount's process.
+    mount.stop(Signal::KILL);
+    home.node.wait_for_file("docs/log", Some("unclosed"));
+    wait_until("it is unmounted", TIMEOUT, || check(!is_mounted(mount.path()), "still mounted"));
     drop(open);
 
     let mut mount = Mount::start(&home.node, &home.path("above/Store"), &[]);
