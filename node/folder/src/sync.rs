@@ -51,6 +51,8 @@ use tokio::{
     task::JoinHandle,
 };
 
+#[cfg(feature = "simulated")]
+pub use self::changes::barrier::flush_watches;
 use self::{
     interrupt::RequestQueue,
     one_way::OneWayRounds,

@@ -13,6 +13,7 @@ use p2p_node::{
         space::ForgetRequest,
         sync::{SyncStartRequest, SyncStopRequest},
     },
+    folder::sync::flush_watches,
     report::{ChunkerChoice, EntryKind, SyncState},
 };
 use serde_json::{Value, json};
@@ -461,13 +462,10 @@ async fn run_sync(world: &mut World, step: &Step, confirm: bool) -> Verdict<Endi
     let (client, folder) = (world.client(step), world.machines.home(step.machine, step.name));
     let request = json!({ "path": folder, "options": {}, "confirm": confirm, "replace": false });
     let (tree, mut state) = (read_folder(&folder), None);
+    // A report that arrived after the scan would leave the folder in the state `Saving`.
+    flush_watches();
     let call = async {
-        let mut line = client.command::<SyncStartRequest>(request.clone()).await?.remove(0);
-        // The watcher's thread may report the change after the scan that has saved it.
-        while line.state == SyncState::Saving {
-            sleep(Duration::from_millis(10)).await;
-            line = client.command::<SyncStartRequest>(request.clone()).await.map_err(undecided)?.remove(0);
-        }
+        let line = client.command::<SyncStartRequest>(request).await?.remove(0);
         state = Some(line.state);
         if line.state == SyncState::InStep { Ok(()) } else { Err(Failure::undecided(line.summary)) }
     };

@@ -2,7 +2,7 @@
 
 use std::{fs, io::Write as _, time::Duration};
 
-use p2p_node::net::simulated::LinkProfile;
+use p2p_node::{folder::sync::flush_watches, net::simulated::LinkProfile};
 use p2p_tests::process::tree::write_random;
 use tokio::time::sleep;
 
@@ -55,12 +55,9 @@ fn add_film(world: &mut World, machine: Machine) -> Option<String> {
     Some(name)
 }
 
-/// Lets the watchers, which report in real time, keep up with the paused clock.
 async fn pass(seconds: u64) {
-    for _ in 0..seconds {
-        std::thread::sleep(Duration::from_millis(2));
-        sleep(Duration::from_secs(1)).await;
-    }
+    flush_watches();
+    sleep(Duration::from_secs(seconds)).await;
 }
 
 /// Saves a film and a small file together. The next steps meet the transfer, unless this one is settled.

@@ -41,7 +41,7 @@ mod two_way;
 
 use std::{env, time::Duration};
 
-use p2p_node::cluster::date::simulated::SimulatedDate;
+use p2p_node::{cluster::date::simulated::SimulatedDate, folder::sync::flush_watches};
 use p2p_tests::nodes::{client, machines, mounted};
 use tokio::time::sleep;
 
@@ -96,12 +96,14 @@ impl World {
             self.record.may_spread(&self.machines.groups());
         }
         (step.row.run)(self, step).await?;
+        flush_watches();
         self.record.may_spread(&self.machines.groups());
         Ok(())
     }
 
     /// Lets at least [`SETTLE`] pass.
     async fn wait(&mut self, duration: Duration) {
+        flush_watches();
         sleep(duration).await;
         self.record.may_spread(&self.machines.groups());
         self.record.spread(&self.machines.quorum());

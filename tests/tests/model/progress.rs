@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use p2p_node::local::verdict::{Finding, FindingKind};
+use p2p_node::{
+    folder::sync::flush_watches,
+    local::verdict::{Finding, FindingKind},
+};
 use p2p_tests::{nodes::follower::findings, process::two_way::files_in};
 use tokio::time::{Instant, sleep};
 
@@ -169,8 +172,7 @@ async fn busy_file_is_stored(world: &mut World, index: usize) -> Verdict {
     loop {
         for _ in 0..40 {
             world.neglect.busy[index].change(&world.machines.client(writer)).await;
-            // The watcher's thread needs real time.
-            std::thread::sleep(Duration::from_millis(1));
+            flush_watches();
             sleep(BUSY_INTERVAL).await;
         }
         let stored = world.machines.client(witness).cat(&format!("{name}/{BUSY_FILE}")).await;

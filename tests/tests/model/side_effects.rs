@@ -1,6 +1,6 @@
 //! The surprises in which an operation on one entry reaches another: its parent, its child, its log or its old version.
 
-use std::{fs::File, io::Write as _, time::Duration};
+use std::{fs::File, io::Write as _};
 
 use p2p_node::{
     api::commands::{restore::RestoreRequest, rm::RmRequest},
@@ -43,14 +43,7 @@ pub async fn parent_of_a_waiting_file_is_renamed(world: &mut World, step: &Step)
         let mut file = File::create(own.path.join("old/text")).unwrap();
         file.write_all(b"1234").unwrap();
         own.sh("mv old new");
-        for _ in 0..1000 {
-            if own.client.cat(&own.reference("old/text")).await.is_err() {
-                break;
-            }
-            // Watches report in real time.
-            std::thread::sleep(Duration::from_millis(20));
-            world.wait(SETTLE / 100).await;
-        }
+        world.wait(SETTLE).await;
         let read = own.client.cat(&own.reference("new/text")).await;
         own.stop().await;
         require!(NOT_KNOWING_OPENS_NOTHING, matches!(read.as_deref(), Ok("1234567890")), "the file is {read:?}");

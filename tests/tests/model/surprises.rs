@@ -20,6 +20,7 @@ use p2p_node::{
         sync::{SyncStartRequest, SyncStopRequest},
     },
     cluster::date,
+    folder::sync::flush_watches,
     local::verdict::FindingKind,
     net::simulated::LinkProfile,
     report::SyncLine,
@@ -71,7 +72,9 @@ impl OwnFolder {
     pub fn sh(&self, script: &str) -> String {
         let mut shell = local_command("sh", &self.path);
         shell.args(["-ec", script]);
-        CommandOutput::run(shell).ok().text().trim().to_owned()
+        let output = CommandOutput::run(shell).ok();
+        flush_watches();
+        output.text().trim().to_owned()
     }
 
     pub async fn sync(&self, options: Value, two_way: bool) -> Answer<Vec<SyncLine>> {

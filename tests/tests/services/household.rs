@@ -2,12 +2,15 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
 
-use p2p_node::api::commands::{
-    add::AddRequest,
-    names::LsRemovedRequest,
-    restore::RestoreRequest,
-    rm::RmRequest,
-    stat::{StatLocalRequest, StatPart, StatRequest},
+use p2p_node::{
+    api::commands::{
+        add::AddRequest,
+        names::LsRemovedRequest,
+        restore::RestoreRequest,
+        rm::RmRequest,
+        stat::{StatLocalRequest, StatPart, StatRequest},
+    },
+    folder::sync::flush_watches,
 };
 use p2p_tests::process::ScratchDir;
 use serde_json::{Value, json};
@@ -32,7 +35,11 @@ const TIMEOUT: Duration = Duration::from_secs(1200);
 /// Waits until `condition` holds.
 pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let began = Instant::now();
-    while !condition().await {
+    loop {
+        flush_watches();
+        if condition().await {
+            return;
+        }
         assert!(began.elapsed() < TIMEOUT, "not within {TIMEOUT:?} of simulated time: {what}");
         sleep(Duration::from_secs(2)).await;
     }

@@ -10,6 +10,7 @@ use p2p_node::{
         space::{ForgetRequest, UsageRequest},
         sync::SyncStartRequest,
     },
+    folder::sync::flush_watches,
     report::ForgetReport,
 };
 use serde_json::json;
@@ -104,8 +105,7 @@ async fn a_file_that_grows_fast_is_saved_while_it_grows() {
     until("a longer recording is saved", async || {
         length += 3 << 20;
         file.set_len(length).expect("lengthen the file");
-        // The watcher's thread runs in real time.
-        std::thread::sleep(Duration::from_millis(5));
+        flush_watches();
         home.on(NAS).ls().await[0].size > 1 << 20
     })
     .await;

@@ -1,6 +1,4 @@
 //! Two-way folders on a paused clock: `desk` and `pi` have the folder `docs`, and `nas` only stores copies.
-//!
-//! The file watchers run in real time, so each scan that a test depends on is asked for.
 
 mod backlog;
 mod cuts;
@@ -24,6 +22,7 @@ use std::{path::PathBuf, time::Duration};
 
 use p2p_node::{
     api::commands::sync::{SyncStartRequest, SyncStopRequest},
+    folder::sync::flush_watches,
     report::{SyncLine, SyncState},
 };
 use p2p_tests::{
@@ -72,7 +71,9 @@ impl Household {
             "-ec",
             &format!(r#"umask 022; put() {{ mkdir -p "$(dirname "$1")"; echo "$2" >"$1"; }}; {script}"#),
         ]);
-        CommandOutput::run(shell).ok().text().trim_end().to_owned()
+        let output = CommandOutput::run(shell).ok();
+        flush_watches();
+        output.text().trim_end().to_owned()
     }
 
     fn files(&self, machine: Machine) -> String {

@@ -1,5 +1,8 @@
 //! Collects the paths of a folder that the system reports as changed.
 
+#[cfg(feature = "simulated")]
+pub(super) mod barrier;
+
 use std::{
     collections::{BTreeSet, HashSet},
     path::{Path, PathBuf},
@@ -194,11 +197,13 @@ pub(super) struct FolderWatcher {
     /// The watcher, or why there is none.
     watcher: Mutex<Result<RecommendedWatcher, String>>,
     databases: Option<Arc<DatabasePoller>>,
+    #[cfg(feature = "simulated")]
+    barrier: barrier::WatchBarrier,
 }
 
 impl FolderWatcher {
     /// Creates a watcher that has no watches yet.
-    pub(super) fn new(root: &Path, inbox: Arc<ChangeInbox>) -> Self {
+    pub(super) fn new(root: &Path, inbox: Arc<ChangeInbox>) -> Arc<Self> {
         let top = root.to_owned();
         let databases =
             WATCH_MISSES_OPEN_FILES.then(|| DatabasePoller::start(top.clone(), inbox.clone(), DATABASE_POLL_INTERVAL));
@@ -212,13 +217,26 @@ impl FolderWatcher {
             }
             _ => inbox.report([Vec::new()]),
         };
+        #[cfg(feature = "simulated")]
+        let (barrier, handler) = barrier::WatchBarrier::around(handler);
         // Without the mask, each scan would report its own reads.
         let config = Config::default()
             .with_event_kinds(EventKindMask::CORE | EventKindMask::ACCESS_CLOSE)
             .with_follow_symlinks(false);
         let watcher =
             RecommendedWatcher::new(handler, config).map_err(|why| format!("the system cannot watch it: {why}"));
-        Self { root: root.to_owned(), files: Mutex::default(), watcher: Mutex::new(watcher), databases }
+        let folder = Self {
+            root: root.to_owned(),
+            files: Mutex::default(),
+            watcher: Mutex::new(watcher),
+            databases,
+            #[cfg(feature = "simulated")]
+            barrier,
+        };
+        let folder = Arc::new(folder);
+        #[cfg(feature = "simulated")]
+        barrier::register(&folder);
+        folder
     }
 
     /// Watches a directory that is about to be listed. If the system has no watch left, all are given back, because

@@ -164,7 +164,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         let record = view.borrow().record.clone();
         let inbox = Arc::<ChangeInbox>::default();
         Self {
-            watcher: Arc::new(FolderWatcher::new(&record.path(), inbox.clone())),
+            watcher: FolderWatcher::new(&record.path(), inbox.clone()),
             place: None,
             versions: deps.catalogue.subscribe_live(),
             schedule: RoundSchedule::new(D::PACE, first_scan),
@@ -281,7 +281,7 @@ impl<D: SyncDirection> FolderWorker<D> {
 
     /// The next whole scan sets them again.
     fn end_watches(&mut self) {
-        self.watcher = Arc::new(FolderWatcher::new(&self.watcher.root, self.inbox.clone()));
+        self.watcher = FolderWatcher::new(&self.watcher.root, self.inbox.clone());
         self.inbox.report([Vec::new()]);
     }
 
@@ -297,7 +297,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         }
         self.place = place;
         if is_replaced || target != self.watcher.root {
-            self.watcher = Arc::new(FolderWatcher::new(&target, self.inbox.clone()));
+            self.watcher = FolderWatcher::new(&target, self.inbox.clone());
             self.inbox.report([Vec::new()]);
         }
     }

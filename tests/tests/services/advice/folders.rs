@@ -20,7 +20,6 @@ async fn with_mail(command: &str, files: usize) -> Household {
     home
 }
 
-/// A file watcher goes by the real clock, so the test asks for the scan.
 async fn scan(home: &mut Household) {
     let _may_fail = try_run(home, DESK, ONE_WAY).await;
 }

@@ -146,7 +146,6 @@ async fn saves_pass_a_film_that_was_added_out_of_contact() {
         home.machines.start(PI).await;
         until("the film is on its way", async || home.received(PI).await > 3 * MIB).await;
         home.sh(PI, "put b 1; touch -d 2020-01-01 b");
-        std::thread::sleep(Duration::from_millis(300));
         until("the Pi's save has arrived", async || home.sh(DESK, "cat b") == "1").await;
         home.change(DESK, "put a 1").await;
         until("the desk's save has arrived", async || home.sh(PI, "cat a") == "1").await;

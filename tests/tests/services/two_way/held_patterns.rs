@@ -5,8 +5,7 @@ use std::{fs::File, io::Write as _};
 use p2p_node::report::{SyncLine, SyncState};
 use serde_json::{Value, json};
 
-use super::progress::until_watched;
-use crate::household::{DESK, Household, NAS, PI};
+use crate::household::{DESK, Household, NAS, PI, until};
 
 /// The desk's folder `docs`, synced one way or both ways.
 pub(super) struct DeskFolder {
@@ -378,6 +377,6 @@ async fn an_unreadable_directory_keeps_its_saved_files_when_its_parent_is_rename
     folder.home.sh(DESK, "truncate -s 2M old/bad/.p2pignore");
     assert_eq!(folder.sync(json!({})).await.skipped.len(), 1);
     folder.home.sh(DESK, "mv old new");
-    until_watched("it is renamed", async || !folder.home.stored_docs().await.contains("old/")).await;
+    until("it is renamed", async || !folder.home.stored_docs().await.contains("old/")).await;
     assert_eq!(folder.home.stored_docs().await, "k=0 new/bad/photo=1 new/k=0");
 }

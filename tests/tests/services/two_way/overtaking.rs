@@ -2,7 +2,7 @@
 
 use std::{fs::File, io::Write as _, time::Duration};
 
-use p2p_node::{net::simulated::LinkProfile, settings::MachineRole};
+use p2p_node::{folder::sync::flush_watches, net::simulated::LinkProfile, settings::MachineRole};
 use p2p_tests::process::tree::incompressible_text;
 
 use crate::{
@@ -101,8 +101,7 @@ async fn a_file_that_is_never_quiet_is_saved() {
     let record = async {
         loop {
             recording.write_all(b"more").expect("a writable file");
-            // The watcher's thread reports in real time.
-            std::thread::sleep(Duration::from_millis(1));
+            flush_watches();
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };

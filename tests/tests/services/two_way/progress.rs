@@ -18,16 +18,6 @@ use crate::{
 
 const MIB: u64 = 1 << 20;
 
-/// Lets the watcher's thread, which reports in real time, keep up with the paused clock.
-pub(super) async fn until_watched(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    std::thread::sleep(Duration::from_millis(300));
-    until(what, async || {
-        std::thread::sleep(Duration::from_millis(5));
-        condition().await
-    })
-    .await;
-}
-
 /// The desk's folder, of either kind.
 struct EitherFolder {
     home: Household,
@@ -80,7 +70,7 @@ impl EitherFolder {
     }
 
     async fn until_stored(&self, path: &str, text: &str) {
-        until_watched(&format!("{path} is {text}"), async || self.stored(path).await.as_deref() == Some(text)).await;
+        until(&format!("{path} is {text}"), async || self.stored(path).await.as_deref() == Some(text)).await;
     }
 }
 
@@ -158,7 +148,7 @@ async fn a_half_written_file_waits_until_it_is_closed_or_asked_for_or_overdue() 
         let begin_anew = async |text: &str| {
             let mut file = File::create(folder.home.docs(DESK).join("f")).expect("a writable file");
             file.write_all(text.as_bytes()).expect("a writable file");
-            until_watched("it is named", async || folder.waits("f", WaitingReason::Unfinished).await).await;
+            until("it is named", async || folder.waits("f", WaitingReason::Unfinished).await).await;
             file
         };
 
@@ -229,9 +219,9 @@ async fn a_file_that_does_not_fit_is_tried_again_when_it_changes() {
     for two_way in [true, false] {
         let folder = EitherFolder::begin(cramped().await, two_way, "put a 0").await;
         folder.write_film("film", 24);
-        until_watched("it is named", async || folder.waits("film", WaitingReason::NoRoom).await).await;
+        until("it is named", async || folder.waits("film", WaitingReason::NoRoom).await).await;
         folder.home.sh(DESK, "truncate -s 5M film; touch -d 2020-01-01 film");
-        until_watched("it is saved", async || folder.stored_size("film").await == Some(5 * MIB)).await;
+        until("it is saved", async || folder.stored_size("film").await == Some(5 * MIB)).await;
     }
 }
 
@@ -241,10 +231,10 @@ async fn a_half_written_file_that_is_renamed_takes_its_saved_version_along() {
         let folder = EitherFolder::begin(Household::found(3).await, two_way, "put a 0; put d/f 1234567890").await;
         let mut file = File::create(folder.home.docs(DESK).join("d/f")).expect("a writable file");
         file.write_all(b"1234").expect("a writable file");
-        until_watched("it is named", async || folder.waits("d/f", WaitingReason::Unfinished).await).await;
+        until("it is named", async || folder.waits("d/f", WaitingReason::Unfinished).await).await;
         for (command, old, new) in [("mv d/f d/g", "d/f", "d/g"), ("mv d e", "d/g", "e/g"), ("mv e/g h", "e/g", "h")] {
             folder.home.sh(DESK, command);
-            until_watched(command, async || folder.stored(old).await.is_none()).await;
+            until(command, async || folder.stored(old).await.is_none()).await;
             assert_eq!(folder.stored(new).await.as_deref(), Some("1234567890"), "{command}");
             until("it is named anew", async || folder.waits(new, WaitingReason::Unfinished).await).await;
         }
@@ -306,7 +296,7 @@ async fn a_half_written_file_waits_also_if_it_is_renamed_at_once_or_over_another
         file.write_all(b"1234").expect("a writable file");
         for (old, new, saved) in [("f", "g", "1234567890"), ("g", "short", "0")] {
             folder.home.sh(DESK, &format!("mv {old} {new}"));
-            until_watched("the rename is saved", async || folder.stored(old).await.is_none()).await;
+            until("the rename is saved", async || folder.stored(old).await.is_none()).await;
             assert_eq!(folder.stored(new).await.as_deref(), Some(saved));
         }
         drop(file);
@@ -321,7 +311,7 @@ async fn a_file_that_outgrows_the_store_keeps_its_saved_version_in_a_renamed_dir
         // No round runs between these two, since the test does not yield.
         folder.write_film("d/e/film", 24);
         folder.home.sh(DESK, "mv d moved");
-        until_watched("the rename is saved", async || folder.stored("d/e/film").await.is_none()).await;
+        until("the rename is saved", async || folder.stored("d/e/film").await.is_none()).await;
         assert_eq!(folder.stored("moved/e/film").await.as_deref(), Some("old"));
     }
 }

@@ -75,7 +75,7 @@ impl TwoWayWorker {
                 _ => return Err(ErrorKind::NotFound.into()),
             };
             if must_scan {
-                watcher = FolderWatcher::new(&p2p_node_platform::canonicalize(&path)?, inbox).into();
+                watcher = FolderWatcher::new(&p2p_node_platform::canonicalize(&path)?, inbox);
             }
             settings.set_options(&options, &path);
             if record.is_new() && was_one_way || must_scan && settings.now.remembered.is_empty() {
