@@ -19,7 +19,7 @@ use super::{
     gc::GcArgs,
     get::GetArgs,
     global::GlobalOptions,
-    help::{exit_codes, grouped_template},
+    help::exit_codes,
     history::HistoryArgs,
     ls::LsArgs,
     mount::MountArgs,
@@ -72,9 +72,7 @@ The first start creates a private network. Other machines need its join code to 
     after_help = format!("{EXAMPLES}\n\n{}", exit_codes()),
     subcommand_required = true,
     arg_required_else_help = true,
-    max_term_width = 110,
     subcommand_value_name = "COMMAND",
-    help_template = grouped_template(),
     disable_help_subcommand = true
 )]
 pub struct Cli {

@@ -1,26 +1,33 @@
-//! The two helps: `-h` has what a household needs, and `--help` everything, under headings.
+//! The layout of the help: `-h` lists the main commands and options, and `--help` all of them, under headings.
 
 mod options;
 
-use std::ffi::OsString;
+use std::{env, ffi::OsString};
 
 use clap::{
-    Command, CommandFactory as _, FromArgMatches as _, Subcommand as _,
+    Command, CommandFactory as _, FromArgMatches as _, Parser as _,
     builder::Styles,
     error::{ContextKind, ContextValue},
 };
 use p2p_node_local::error::Kind;
 
-use super::args::{Cli, CliCommand};
+use super::{args::Cli, text};
 
-/// The headings of the top-level help with their commands. All others come last, as advanced. `-h` has the first.
-const GROUPS: [(&str, &[&str]); 5] = [
+/// Columns of the help without a terminal, and at most.
+const DEFAULT_WIDTH: usize = 100;
+const MAX_WIDTH: usize = 110;
+
+/// The headings of the top-level help with their commands. All other commands come last, as "Advanced".
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("Store and fetch", &["daemon", "add", "get", "ls"]),
     ("Every day", &["open", "status", "sync", "find", "restore"]),
-    ("Files", &["add", "get", "ls", "cat", "mkdir", "mv", "rm", "pin", "unpin"]),
+    ("Files", &["cat", "mkdir", "mv", "rm", "pin", "unpin"]),
     ("Access", &["mount", "share", "web"]),
     ("Versions", &["history", "diff", "conflicts", "du", "forget", "backup"]),
-    ("Machines", &["daemon", "service", "stop", "network", "peers", "copies", "what-if", "verify", "drain"]),
+    ("Machines", &["service", "stop", "network", "peers", "copies", "what-if", "verify", "drain"]),
 ];
+/// The number of groups that `-h` shows.
+const SHORT_GROUPS: usize = 2;
 
 /// What people mean by words that are no command. Clap would suggest one with similar letters.
 const MEANT: [(&[&str], &str); 9] = [
@@ -36,21 +43,27 @@ const MEANT: [(&[&str], &str); 9] = [
 ];
 
 const SHORT_FOOTER: &str = "\
-Begin with `p2p-node open`, or on a server with `p2p-node daemon`.
-`p2p-node --help` has all commands, and `p2p-node COMMAND --help` all options, examples and exit codes.";
+Start with `p2p-node daemon`, or with `p2p-node open` to set up in a browser.
+`p2p-node --help` lists all commands.
+`p2p-node COMMAND --help` has all options, examples and exit codes.";
 
 /// Parses a command line.
 ///
 /// # Errors
 /// Fails with the help, the version or a usage error.
 pub(super) fn parse(args: Vec<OsString>) -> Result<Cli, clap::Error> {
-    let mut program = options::arrange(Cli::command());
-    // Clap has one layout for both helps.
-    if !args.iter().any(|word| word == "--help") {
-        let short = template(&program, &GROUPS[..1]) + "\n" + SHORT_FOOTER;
-        program = program.help_template(short);
+    // Laying out the help takes longer than most commands, so it is done only if there is something to show.
+    if let Ok(cli) = Cli::try_parse_from(&args) {
+        return Ok(cli);
     }
+    let program = with_layout(args.iter().any(|word| word == "--help"), help_width());
     Cli::from_arg_matches(&program.try_get_matches_from(args).map_err(with_meant_command)?)
+}
+
+fn help_width() -> usize {
+    let terminal = terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
+    let columns = terminal.or_else(|| env::var("COLUMNS").ok()?.parse().ok());
+    columns.filter(|columns| *columns > 0).unwrap_or(DEFAULT_WIDTH).min(MAX_WIDTH)
 }
 
 fn with_meant_command(mut error: clap::Error) -> clap::Error {
@@ -83,25 +96,61 @@ pub(super) fn exit_codes() -> String {
     format!("Exit codes:\n  0  success{}", failures.concat())
 }
 
-/// Returns the layout of the top-level help. Clap itself has only one heading for all commands.
-pub(super) fn grouped_template() -> String {
-    let program = CliCommand::augment_subcommands(Command::new(""));
+/// Returns the grammar with the layout of the short or the long help. Clap has one template for both, and one heading
+/// for all commands.
+fn with_layout(is_long: bool, width: usize) -> Command {
+    let program = options::arrange(Cli::command()).term_width(width);
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    let groups = if is_long { &GROUPS[..] } else { &GROUPS[..SHORT_GROUPS] };
+    for (title, names) in groups {
+        template += &command_list(&program, title, names, width);
+    }
+    if !is_long {
+        return program.help_template(template.trim_end().to_owned() + "{after-help}").after_help(SHORT_FOOTER);
+    }
     let shown = program.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name);
     let advanced: Vec<_> = shown.filter(|name| GROUPS.iter().all(|(_, names)| !names.contains(name))).collect();
-    let header = *Styles::default().get_header();
-    let groups = [&GROUPS[..], &[("Advanced", &advanced[..])]].concat();
-    template(&program, &groups) + &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}")
+    template += &command_list(&program, "Advanced", &advanced, width);
+    template += &heading("Options");
+    program.help_template(template + "{options}{after-help}")
 }
 
-fn template(program: &Command, groups: &[(&str, &[&str])]) -> String {
-    let styles = Styles::default();
-    let [header, literal] = [styles.get_header(), styles.get_literal()];
-    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
-    for (heading, names) in groups {
-        template += &format!("\n{header}{heading}:{header:#}\n");
-        let row =
-            |name| Some(format!("  {literal}{name:<11}{literal:#}  {}\n", program.find_subcommand(name)?.get_about()?));
-        template.extend(names.iter().filter_map(row));
+fn heading(title: &str) -> String {
+    let style = *Styles::default().get_header();
+    format!("\n{style}{title}:{style:#}\n")
+}
+
+/// Lists commands under a heading. Clap does not wrap the text of a template.
+fn command_list(program: &Command, title: &str, names: &[&str], width: usize) -> String {
+    let style = *Styles::default().get_literal();
+    let mut list = heading(title);
+    for name in names {
+        let Some(about) = program.find_subcommand(name).and_then(Command::get_about) else { continue };
+        let row = text::wrap(&format!("  {name:<11}  "), &about.to_string(), width);
+        list += &row.replacen(name, &format!("{style}{name}{style:#}"), 1);
     }
-    template
+    list
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_line_of_any_help_is_wider_than_the_terminal() {
+        fn check(command: &mut Command, is_long: bool, width: usize) {
+            let help = if is_long { command.render_long_help() } else { command.render_help() };
+            for line in help.to_string().lines() {
+                assert!(line.chars().count() <= width, "{command} at {width} columns: {line}");
+            }
+            for subcommand in command.get_subcommands_mut() {
+                check(subcommand, is_long, width);
+            }
+        }
+        for (is_long, width) in [(false, 64), (true, 64), (false, 80), (true, 80)] {
+            let mut program = with_layout(is_long, width);
+            program.build();
+            check(&mut program, is_long, width);
+        }
+    }
 }

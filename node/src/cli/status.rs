@@ -386,26 +386,8 @@ fn details(status: &StatusReport, usage: Option<&DiskUsageReport>) -> Vec<(&'sta
     rows
 }
 
-/// Wraps `text` after `prefix` with a hanging indent. Words and `commands` stay whole, so that they can be copied.
 fn wrap(prefix: &str, text: &str) -> String {
-    let (mut out, mut column, mut quoted) = (prefix.to_owned(), prefix.len(), false);
-    let words = text.split(|c| {
-        quoted ^= c == '`';
-        c == ' ' && !quoted
-    });
-    for (index, word) in words.enumerate() {
-        let length = word.chars().count();
-        if index > 0 && column + 1 + length > WIDTH {
-            column = prefix.len();
-            out += &format!("\n{:column$}", "");
-        } else if index > 0 {
-            column += 1;
-            out.push(' ');
-        }
-        column += length;
-        out += word;
-    }
-    out + "\n"
+    text::wrap(prefix, text, WIDTH)
 }
 
 /// Formats the disk's state, such as `1.0 GiB of 1.0 TiB free`.

@@ -94,6 +94,29 @@ pub(super) fn table(rows: &[(&str, String)]) -> String {
     rows.iter().map(|(key, value)| format!("{key:<width$}  {value}\n")).collect()
 }
 
+/// Wraps `text` after `prefix` at `width` columns, with a hanging indent. Words and `commands` stay whole, so that they
+/// can be copied.
+pub(super) fn wrap(prefix: &str, text: &str, width: usize) -> String {
+    let (mut out, mut column, mut quoted) = (prefix.to_owned(), prefix.len(), false);
+    let words = text.split(|c| {
+        quoted ^= c == '`';
+        c == ' ' && !quoted
+    });
+    for (index, word) in words.enumerate() {
+        let length = word.chars().count();
+        if index > 0 && column + 1 + length > width {
+            column = prefix.len();
+            out += &format!("\n{:column$}", "");
+        } else if index > 0 {
+            column += 1;
+            out.push(' ');
+        }
+        column += length;
+        out += word;
+    }
+    out + "\n"
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

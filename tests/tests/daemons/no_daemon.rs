@@ -54,9 +54,12 @@ fn help_and_version_go_to_standard_output() {
 }
 
 #[test]
-fn short_help_is_for_a_household_and_a_wrong_word_leads_to_what_it_means() {
+fn short_help_has_the_main_commands_and_a_wrong_word_leads_to_what_it_means() {
     let short = NODE.run(["-h"]).ok().text();
-    assert!(short.lines().count() < 20 && short.contains("  open ") && !short.contains("drain"), "{short}");
+    assert!(short.lines().count() <= 24 && !short.contains("drain"), "{short}");
+    for command in ["daemon", "add", "get", "ls", "open", "status", "sync"] {
+        assert!(short.contains(&format!("\n  {command} ")), "{command} is not in {short}");
+    }
     let [short, long] = ["-h", "--help"].map(|option| NODE.run(["daemon", option]).ok().text());
     assert!(short.contains("--join ") && !short.contains("--gateway"), "{short}");
     assert!(long.contains("Servers and fleets:") && long.contains("--gateway"), "{long}");
