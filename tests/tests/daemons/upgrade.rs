@@ -85,13 +85,13 @@ fn rolling_upgrade(from: Program) {
 
 #[test]
 #[ignore = "run by scripts/upgrade.sh"]
-fn machines_leave_beside_the_last_release_and_are_thinned_after_its_upgrade() {
+fn older_machine_delays_the_pruning_of_departed_machines_versions_until_its_upgrade() {
     let work = ScratchDir::new("upgrade");
     let quick = |program: Program| program.daemon().fast_repair("1s").arguments(["--trash-period", "2s"]);
     let nas = quick(NODE).environment("P2P_NODE_JOIN", "").start();
     let code = text(&nas.json(["network", "code"])["code"]);
     let member = |program| quick(program).environment("P2P_NODE_JOIN", &code).bootstrap(&nas);
-    let mut old = member(last_release()).start();
+    let mut old = member(earlier_program("P2P_NODE_0_3")).start();
     let mut leavers = [(); 4].map(|()| member(NODE).start());
     settled(leavers.iter().chain([&nas, &old]));
     for number in 1..=3 {
@@ -508,8 +508,6 @@ fn both_releases_share_a_repository_and_a_database_and_stay_quiet() {
         (&new, "mv docs/large docs/larger; echo 2 >docs/small".into()),
     ] {
         home.shell(&script);
-        settle();
-        // The last release takes a bare repository apart, once.
         settle();
         let versions = new.fields("history docs", &["version"]);
         let look = "cd docs; git fsck; git log --format=%s; git status -s; find bare -type f | sort

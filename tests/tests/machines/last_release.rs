@@ -21,6 +21,7 @@ pub fn trials() -> Vec<Trial> {
     vec![
         trial_with("last_release::all_of_0_2_is_there", &["tar"], || opens_whole("release-0.2")),
         trial_with("last_release::all_of_0_3_is_there", &["tar"], || opens_whole("release-0.3")),
+        trial_with("last_release::all_of_0_4_is_there", &["tar"], || opens_whole("release-0.4")),
     ]
 }
 
@@ -56,7 +57,7 @@ fn opens_whole(fixture: &str) -> Result<(), String> {
             recorded[0].as_object_mut().expect("an object").retain(|field, _| !dated.contains(&&**field));
         }
         if command == "share" {
-            // The link's port differs, and the earlier of the two ends on 2027-12-30.
+            // The port differs, and the earliest link ends on 2027-12-30.
             let has_ended = std::time::UNIX_EPOCH.elapsed().expect("a date").as_secs() > 1_830_124_800;
             assert!(has_ended || answered[0]["id"] == recorded[0]["id"], "{answered:?}");
         } else {
@@ -84,7 +85,7 @@ fn opens_whole(fixture: &str) -> Result<(), String> {
     tree::assert_same(&root.join("Backup"), &work.join("Backup"));
     let key = fs::metadata(work.join("Backup/key")).expect("it exists");
     assert_eq!((key.mode() & 0o777, key.nlink(), key.mtime()), (0o600, 2, 1_000_000_000));
-    if fixture == "release-0.3" {
+    if fixture != "release-0.2" {
         archive_backup_and_passwords_go_on(&nas, &root);
     }
     Ok(())
