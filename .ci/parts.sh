@@ -59,10 +59,12 @@ part_clippy() {
 }
 
 part_network() {
+  need ip
   cargo test --quiet --locked --workspace --no-run
   local output
   output=$(scripts/local-network.sh 2>&1) || fail "$output"
   echo "$output"
+  if grep -q ' skipped, ' <<<"$output"; then fail "the script has skipped a step"; fi
   # The tests have built everything but the program's `main`.
   if grep '^ *Compiling ' <<<"$output" | grep -v ' p2p-node v'; then
     fail "the script and the tests use different features; see [dependencies] in tests/Cargo.toml"

@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
-# Runs a network on this machine and shows that files survive the loss of the node that added them.
+# Runs a network on this machine and checks each mechanism: Kademlia, mDNS, placement, gossip, and repair after the loss
+# of the node that added the files.
 #
-# Starts N daemons, adds a folder on one, kills that daemon and deletes its data, then gets the folder from another
-# daemon and compares it byte for byte.
-#
-# Needs bash, coreutils, diffutils and Rust. Cleans up unless --keep is given.
+# Needs bash 5, coreutils, findutils, diffutils and Rust. The mDNS step also needs `unshare` and `ip`.
+# Cleans up unless --keep is given.
 # Exit codes: 0 passed, 1 failed (the last line gives the reason), 2 usage.
 
 set -euo pipefail
@@ -14,7 +13,7 @@ usage() {
 Usage: scripts/local-network.sh [-n N] [--keep] [--release] [PATH]
 
 Builds p2p-node, starts N daemons on loopback and adds PATH on one. Then kills that daemon, deletes its data,
-gets PATH from another daemon, and compares.
+gets PATH from another daemon, and compares. Prints a line for each mechanism, and fails if one does not work.
 
   -n N        number of daemons, 2 to 50 (default 5)
   --keep      leave the network running afterwards, and print how to use and stop it
@@ -75,8 +74,16 @@ fi
 root=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)
 base=
 pids=()
+# Seconds after which a wait fails.
+patience=60
+
+# shellcheck source=scripts/local-network/placement.sh
+source "$root/scripts/local-network/placement.sh"
 
 say() { printf '%s\n' "$*"; }
+
+# result MECHANISM TEXT...
+result() { printf '%-11s%s\n' "$1:" "${*:2}"; }
 
 fail() {
     say "local-network: failed: $*" >&2
@@ -138,20 +145,18 @@ node() {
     "$program" --data-dir "$base/node$index" "$@"
 }
 
-# wait_for DESCRIPTION COMMAND...: retries COMMAND every 0.1 s for a minute.
+# wait_for DESCRIPTION COMMAND...: retries COMMAND every 0.1 s.
 wait_for() {
-    local what=$1 tries
-    shift
-    for ((tries = 0; tries < 600; tries++)); do
-        if "$@"; then return 0; fi
+    local deadline=$((SECONDS + patience))
+    until "${@:2}"; do
+        ((SECONDS < deadline)) || fail "timed out after $patience s waiting for $1"
         sleep 0.1
     done
-    fail "timed out after a minute waiting for $what"
 }
 
 is_ready() {
     kill -0 "${pids[$1]}" 2>/dev/null || fail "node $1 exited unexpectedly: $(tail -n 3 -- "$base/node$1.log")"
-    grep -qs '^ready ' -- "$base/node$1.out"
+    grep -qs '"event":"ready"' -- "$base/node$1.out"
 }
 
 knows_all() {
@@ -162,6 +167,14 @@ knows_all() {
 has_entry() {
     local lines
     lines=$(node "$1" ls --json) && [[ $lines == *"\"$cid\""* ]]
+}
+
+# Returns whether a daemon's metrics count a publication that came by gossip. "ignored" means that it was known already.
+has_heard_gossip() {
+    [[ $(<"$base/node$1.out") =~ \"metrics\":\"http://127.0.0.1:([0-9]+) ]] || fail "node $1 serves no metrics"
+    local metrics heard='p2p_node_gossip_total\{verdict="(accepted|ignored)"\} [1-9]'
+    metrics=$({ printf 'GET /metrics HTTP/1.0\r\n\r\n' >&0 && cat; } <>"/dev/tcp/127.0.0.1/${BASH_REMATCH[1]}")
+    [[ $metrics =~ $heard ]]
 }
 
 # Prints a toolchain directory of at least 100 MB. Prefers the documentation, which has many files.
@@ -193,6 +206,115 @@ build() {
     program=$(cd -- "$root" && cd -- "${CARGO_TARGET_DIR:-target}/$profile" && pwd)/p2p-node
 }
 
+# Starts the daemons in a chain. A join code has only the address of the daemon that printed it.
+show_kademlia() {
+    local index code='' start=$EPOCHREALTIME
+    for ((index = 0; index < count; index++)); do
+        # An argument would expose the code in the process list. The default repair delay is 15 minutes.
+        P2P_NODE_JOIN=$code nohup "$program" --data-dir "$base/node$index" daemon --listen /ip4/127.0.0.1/tcp/0 \
+            --no-mdns --repair-delay 2s --metrics 127.0.0.1:0 --json \
+            >"$base/node$index.out" 2>"$base/node$index.log" </dev/null &
+        pids[index]=$!
+        disown
+        wait_for "node $index to start" is_ready "$index"
+        code=$(node "$index" network code 2>>"$base/node$index.log") || fail "node $index has no join code"
+    done
+    for index in "${!pids[@]}"; do
+        wait_for "node $index to find the others" knows_all "$index" $((count - 1))
+    done
+    local seconds peers=''
+    seconds=$(since "$start")
+    if ((count == 2)); then
+        result Kademlia "skipped, because two daemons have no third one to find"
+        return
+    fi
+    for index in "${!pids[@]}"; do peers+=$(node "$index" peers --json); done
+    [[ $peers == *'"source":"kademlia"'* ]] || fail "the daemons are connected, but none was found through Kademlia"
+    result Kademlia "each daemon was told of one other at most, and knew all $((count - 1)) after $seconds s"
+}
+
+show_mdns() {
+    local code=0 start=$EPOCHREALTIME
+    mkdir -- "$base/mdns"
+    "$BASH" "$root/scripts/local-network/mdns.sh" "$program" "$base/mdns" || code=$?
+    rm -rf -- "$base/mdns"
+    case $code in
+    0) result mDNS "two daemons with no addresses found each other in $(since "$start") s, in a private namespace" ;;
+    3) result mDNS "skipped, because this system does not allow a private network namespace" ;;
+    *) fail "two daemons did not find each other through mDNS" ;;
+    esac
+}
+
+# Sets $cid, $size, $content_chunks, $copies and $add_seconds.
+add_files() {
+    local added start=$EPOCHREALTIME
+    added=$(node 0 add --json -- "$source") || fail "add: exit code $?: $added"
+    add_seconds=$(since "$start")
+    [[ $added =~ \"cid\":\"([a-z0-9]+)\" ]] || fail "add printed no CID: $added"
+    cid=${BASH_REMATCH[1]}
+    size=$(field "$added" size)
+    content_chunks=$(field "$added" chunks)
+    copies=$(field "$added" min)
+    ((copies == (count < 3 ? count : 3))) || fail "add made $copies copies"
+    result Add "node 0 stored $files files, $(human "$size"), in $add_seconds s as $cid"
+}
+
+show_gossip() {
+    local index seconds start=$EPOCHREALTIME
+    for index in "${!pids[@]}"; do
+        wait_for "node $index to list the entry" has_entry "$index"
+    done
+    seconds=$(since "$start")
+    # Peers also reconcile their catalogues, which would hide a failure of gossip.
+    for ((index = 1; index < count; index++)); do
+        wait_for "node $index to hear of the entry by gossip" has_heard_gossip "$index"
+    done
+    result Gossip "every other peer received the announcement, and all $count listed the entry within $seconds s"
+}
+
+show_placement() {
+    local index status chunks=() line
+    for index in "${!pids[@]}"; do
+        status=$(node "$index" status --json)
+        [[ $status =~ \"peer_id\":\"([A-Za-z0-9]+)\" ]] || fail "status of node $index has no peer_id: $status"
+        peer_keys[index]=$(peer_key "${BASH_REMATCH[1]}")
+    done
+    # The node that adds a folder keeps all of its chunks for a while, and those of its manifest.
+    while read -r line; do chunks+=("${line%% *}"); done < <(node 0 stat --local)
+    ((${#chunks[@]} >= content_chunks)) || fail "node 0 lists ${#chunks[@]} of its $content_chunks chunks"
+    compute_chunk_keys "${chunks[@]}"
+    wait_for_placement "$copies"
+    result Placement "$placed of ${#chunks[@]} chunks are on exactly their $copies closest peers, by XOR distance"
+}
+
+# Sets $get_seconds.
+show_loss() {
+    kill -9 "${pids[0]}"
+    local lost=$EPOCHREALTIME
+    while kill -0 "${pids[0]}" 2>/dev/null; do sleep 0.1; done
+    unset 'pids[0]'
+    rm -rf -- "$base/node0"
+
+    local reader=$((count - 1)) start=$EPOCHREALTIME got differences copied
+    got=$(node "$reader" get "$cid" -o "$base/copy" --json) || fail "get: exit code $?: $got"
+    get_seconds=$(since "$start")
+    differences=$(diff -r --no-dereference -- "$source" "$base/copy" 2>&1 | head -n 5) || true
+    [[ -z $differences ]] || fail "the fetched data differs: $differences"
+    copied=$(find "$base/copy" ! -type d | wc -l)
+    ((copied == files)) || fail "fetched $copied of $files files"
+    rm -rf -- "$base/copy"
+    result Loss "node 0 was killed and its data deleted; node $reader read identical files back in $get_seconds s"
+
+    local remaining=${#pids[@]}
+    if ((remaining < copies)); then
+        wait_for_placement "$remaining"
+        result Repair "skipped, because $copies copies need $copies peers; the remaining $remaining have every chunk"
+        return
+    fi
+    wait_for_placement "$copies"
+    result Repair "all $placed chunks were on their $copies closest peers again within $(since "$lost") s of the loss"
+}
+
 program=${P2P_NODE-}
 if [[ -z $program ]]; then build; fi
 
@@ -201,71 +323,18 @@ source=${source:-$(toolchain_part)}
 files=$(find "$source" ! -type d | wc -l)
 
 base=$(mktemp -d -- "${TMPDIR:-/tmp}/p2p-network.XXXXXX")
-say "Starting $count daemons on loopback: the first creates a private network, the others join with its code"
-unset P2P_NODE_JOIN P2P_NODE_NETWORK
-for ((index = 0; index < count; index++)); do
-    nohup "$program" --data-dir "$base/node$index" daemon --listen /ip4/127.0.0.1/tcp/0 --no-mdns \
-        >"$base/node$index.out" 2>"$base/node$index.log" </dev/null &
-    pids[index]=$!
-    disown
-    wait_for "node $index to start" is_ready "$index"
-    if ((index == 0)); then
-        # An argument would expose the code in the process list.
-        P2P_NODE_JOIN=$(node 0 network code) || fail "node 0 has no join code"
-        export P2P_NODE_JOIN
-    fi
-done
-for index in "${!pids[@]}"; do
-    wait_for "node $index to find the others" knows_all "$index" $((count - 1))
-done
-
-say "Adding $source ($files files) on node 0"
-start=$EPOCHREALTIME
-added=$(node 0 add --json -- "$source") || fail "add: exit code $?: $added"
-add_seconds=$(since "$start")
-[[ $added =~ \"cid\":\"([a-z0-9]+)\" ]] || fail "add printed no CID: $added"
-cid=${BASH_REMATCH[1]}
-size=$(field "$added" size)
-chunks=$(field "$added" chunks)
-copies=$(field "$added" min)
-say "  $cid"
-say "  $(human "$size") in $chunks chunks, each safe on $copies peers, after $add_seconds s"
-
+unset P2P_NODE_JOIN P2P_NODE_NETWORK P2P_NODE_BOOTSTRAP
+say "Starting $count daemons on loopback, to store $source"
 say
-stat=$(node 0 stat "$cid" --no-placement --json) || fail "stat: exit code $?: $stat"
-printf '%-6s %-54s %10s %12s %12s\n' node peer replicas 'in store' bytes
+show_kademlia
+show_mdns
+add_files
+show_gossip
+show_placement
+show_loss
 for index in "${!pids[@]}"; do
-    status=$(node "$index" status --json)
-    [[ $status =~ \"peer_id\":\"([A-Za-z0-9]+)\" ]] || fail "status of node $index has no peer_id: $status"
-    peer=${BASH_REMATCH[1]}
-    held=$(field "$stat" "$peer" || printf 0)
-    printf '%-6s %-54s %10s %12s %12s\n' \
-        "$index" "$peer" "$held" "$(field "$status" chunks)" "$(human "$(field "$status" bytes)")"
+    has_entry "$index" || fail "node $index no longer lists the entry"
 done
-say
-
-say "Killing node 0 with kill -9 and deleting its data"
-kill -9 "${pids[0]}"
-while kill -0 "${pids[0]}" 2>/dev/null; do sleep 0.1; done
-unset 'pids[0]'
-rm -rf -- "$base/node0"
-
-reader=$((count - 1))
-say "Getting the files from node $reader"
-start=$EPOCHREALTIME
-got=$(node "$reader" get "$cid" -o "$base/copy" --json) || fail "get: exit code $?: $got"
-get_seconds=$(since "$start")
-differences=$(diff -r --no-dereference -- "$source" "$base/copy" 2>&1 | head -n 5) || true
-[[ -z $differences ]] || fail "the fetched data differs: $differences"
-copied=$(find "$base/copy" ! -type d | wc -l)
-((copied == files)) || fail "fetched $copied of $files files"
-say "  identical, byte for byte, after $get_seconds s"
-
-for index in "${!pids[@]}"; do
-    wait_for "node $index to list the entry" has_entry "$index"
-    say "Node $index lists the entry"
-done
-rm -rf -- "$base/copy"
 
 say
 say "ok: $count peers, $files files, $(human "$size"): added in $add_seconds s on $copies peers each," \

@@ -1,0 +1,42 @@
+#!/usr/bin/env bash
+# Shows that two daemons without any addresses find each other through mDNS. Part of local-network.sh.
+#
+#   mdns.sh PROGRAM DIRECTORY
+#
+# It runs in a private network namespace, so no multicast reaches a real network.
+# Exit codes: 0 they met, 1 they did not, 3 the system does not allow such a namespace.
+
+set -euo pipefail
+program=$1
+directory=$2
+PATH=$PATH:/usr/sbin:/sbin
+
+# mDNS ignores the loopback interface.
+create_interface='ip link set lo up && ip link add lan type veth peer name switch &&
+    ip address add 10.94.0.1/24 dev lan && ip link set switch up && ip link set lan up'
+
+if [[ ${3-} != --inside ]]; then
+    isolate=(unshare --net)
+    if ((EUID != 0)); then isolate+=(--map-root-user); fi
+    "${isolate[@]}" sh -c "$create_interface" 2>/dev/null || exit 3
+    exec "${isolate[@]}" "$BASH" "$0" "$program" "$directory" --inside
+fi
+
+sh -c "$create_interface"
+trap 'jobs -p | xargs kill -9 2>/dev/null; wait 2>/dev/null' EXIT
+for name in a b; do
+    # This is an open network, because the join code of a private one contains an address.
+    "$program" --data-dir "$directory/$name" daemon --network demo --listen /ip4/0.0.0.0/tcp/0 --http off \
+        >/dev/null 2>"$directory/$name.log" </dev/null &
+done
+
+while ((SECONDS < 60)); do
+    if a=$("$program" --data-dir "$directory/a" peers --json 2>/dev/null) &&
+        b=$("$program" --data-dir "$directory/b" peers --json 2>/dev/null) &&
+        [[ -n $a && -n $b && $a$b == *'"source":"mdns"'* ]]; then
+        exit 0
+    fi
+    sleep 0.1
+done
+tail -n 3 -- "$directory"/[ab].log >&2
+exit 1
