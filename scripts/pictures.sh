@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes the pictures of the dashboard that the README shows: real daemons, looked at in Chromium. Needs chromium and
+# Makes the pictures of the dashboard that the manual shows: real daemons, looked at in Chromium. Needs chromium and
 # chromedriver.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

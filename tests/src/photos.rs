@@ -1,4 +1,4 @@
-//! Photos for tests, benchmarks and the README: landscapes drawn from a seed, and a camera's EXIF block.
+//! Photos for tests, benchmarks and the manual: landscapes drawn from a seed, and a camera's EXIF block.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::Serialize;

@@ -115,7 +115,7 @@ const LAB: &str = r#"
 /// Returns what a page takes for granted, and a check of what it has done. A new page needs neither.
 fn story(page: &str) -> (&'static str, &'static str) {
     match page {
-        "README" => ("get_on_other_machine", "diff -r holiday other/holiday; p2p-node stat backup/config"),
+        "README" => ("get_on_other_machine", "diff -r holiday other/holiday; p2p-node stat Documents"),
         "leaving" => ("versions Films 2 scans", "diff -r scans Films; grep -x 1 Films-old/count"),
         "adding" => (
             "versions laptop 12 Documents; versions documents 1 Documents",
