@@ -3,6 +3,9 @@
 //! `rustic_core` blocks, and pulls its input from threads that it starts itself. The node's blocking pool cannot have
 //! such work, because its jobs must never wait for an async task.
 
+#[cfg(feature = "simulated")]
+mod paused_clock;
+
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::OnceLock,
@@ -38,28 +41,42 @@ pub(crate) struct RuntimeBridge {
     runtime: Handle,
     tasks: TaskGroup,
     cancelled: CancellationToken,
+    #[cfg(feature = "simulated")]
+    clock: std::sync::Arc<paused_clock::ClockHold>,
 }
 
 /// A future that runs beside the job's thread.
-pub(crate) struct BridgedTask<T>(JoinHandle<Option<Option<T>>>);
+pub(crate) struct BridgedTask<T> {
+    task: JoinHandle<Option<Option<T>>>,
+    #[cfg(feature = "simulated")]
+    waiting: paused_clock::TaskWait,
+}
 
 impl<T> BridgedTask<T> {
     /// Blocks until it ends, or the job is cancelled.
     pub(crate) fn wait(mut self) -> Result<T> {
-        futures::executor::block_on(&mut self.0).ok().flatten().flatten().ok_or(BackupError::Stopped)
+        #[cfg(feature = "simulated")]
+        self.waiting.begin();
+        futures::executor::block_on(&mut self.task).ok().flatten().flatten().ok_or(BackupError::Stopped)
     }
 }
 
 impl<T> Drop for BridgedTask<T> {
     fn drop(&mut self) {
-        self.0.abort();
+        self.task.abort();
     }
 }
 
 impl RuntimeBridge {
     pub(crate) fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> BridgedTask<T> {
         let _entered = self.runtime.enter();
-        BridgedTask(self.tasks.graceful_task(self.cancelled.clone().run_until_cancelled_owned(work)))
+        #[cfg(feature = "simulated")]
+        let (work, waiting) = self.clock.around(work);
+        BridgedTask {
+            task: self.tasks.graceful_task(self.cancelled.clone().run_until_cancelled_owned(work)),
+            #[cfg(feature = "simulated")]
+            waiting,
+        }
     }
 
     pub(crate) fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> Result<T> {
@@ -83,7 +100,15 @@ pub(crate) async fn run_job<T: Send + 'static>(
 ) -> Result<T> {
     let cancelled = CancellationToken::new();
     let _cancel_on_drop = cancelled.clone().drop_guard();
-    let bridge = RuntimeBridge { runtime: Handle::current(), tasks: tasks.clone(), cancelled: cancelled.clone() };
+    let bridge = RuntimeBridge {
+        runtime: Handle::current(),
+        tasks: tasks.clone(),
+        cancelled: cancelled.clone(),
+        #[cfg(feature = "simulated")]
+        clock: paused_clock::ClockHold::begin(),
+    };
+    #[cfg(feature = "simulated")]
+    let clock = bridge.clock.clone();
     let (sender, mut outcome) = oneshot::channel();
     let thread = std::thread::Builder::new().name("backup".to_owned()).stack_size(STACK_BYTES).spawn(move || {
         lower_thread_priority(NICE_STEPS);
@@ -92,6 +117,8 @@ pub(crate) async fn run_job<T: Send + 'static>(
         let _entered = runtime.enter();
         let panicked = |_| Err(BackupError::Internal("an internal error has ended it; see the log".to_owned()));
         let _not_awaited = sender.send(catch_unwind(AssertUnwindSafe(|| work(bridge))).unwrap_or_else(panicked));
+        #[cfg(feature = "simulated")]
+        clock.end();
         if let Some(on_idle) = ON_IDLE.get() {
             rayon_core::spawn_broadcast(|_| on_idle());
         }

@@ -164,7 +164,7 @@ impl<'a> Follower<'a> {
                 () = serve(socket, node, Router::new(), ServerShutdown::default(), Duration::ZERO) => {
                     unreachable!("nothing stops the server")
                 }
-                () = tick(arguments[0]) => return Err(Failure::undecided(format!("{arguments:?} does not return"))),
+                () = tick() => return Err(Failure::undecided(format!("{arguments:?} does not return"))),
             };
             let printed = fs::read_to_string(stdout.path()).expect("JSON");
             match outcome {
@@ -279,7 +279,7 @@ impl<'a> Follower<'a> {
         let code = fs::read_to_string(self.machines.recovery_file()).unwrap_or_default();
         tokio::select! {
             outcome = step.run(ApiState { node, stop: ServerShutdown::default() }, code) => Ok(outcome.map(drop)?),
-            () = tick(&command.arguments[0]) => Err(Failure::undecided(format!("{command} does not return"))),
+            () = tick() => Err(Failure::undecided(format!("{command} does not return"))),
         }
     }
 
@@ -336,13 +336,9 @@ impl<'a> Follower<'a> {
 }
 
 /// Moves the clock in small steps while a command runs, and returns when that has taken too long.
-async fn tick(command: &str) {
+async fn tick() {
     for _ in 0..TIMEOUT.as_millis() / TICK.as_millis() {
         sleep(TICK).await;
-        // A backup has a thread of its own, which a paused clock would leave far behind.
-        if command == "backup" {
-            std::thread::sleep(TICK / 4);
-        }
     }
 }
 

@@ -29,8 +29,6 @@ fn move_disk(home: &Household, from: &str, to: &str) {
 async fn wait_until_idle(home: &Household) {
     sleep(MOMENT).await;
     while home.on(NAS).status().await.backups.iter().any(|backup| backup.progress.is_some()) {
-        // Jobs take real time.
-        std::thread::sleep(Duration::from_millis(5));
         sleep(Duration::from_millis(5)).await;
     }
 }
