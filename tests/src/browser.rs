@@ -16,6 +16,7 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::{
+    drive::missing_program,
     http::request,
     process::{TIMEOUT, reaper, wait_until},
 };
@@ -23,12 +24,8 @@ use crate::{
 /// JSON key of a WebDriver element reference.
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// Chromium's rendering engine without the browser UI.
+/// Chromium without the browser's own interface, which costs more to start than most tests do to run.
 const ENGINE: &str = "chromium-headless-shell";
-
-fn can_run(program: &str) -> bool {
-    Command::new(program).arg("--version").output().is_ok()
-}
 
 fn find_script(selector: &str, text: &str) -> String {
     let (selector, text) = (json!(selector), json!(text));
@@ -39,7 +36,7 @@ fn find_script(selector: &str, text: &str) -> String {
 
 /// Returns whether Chromium and chromedriver are installed.
 pub fn is_installed() -> bool {
-    can_run("chromedriver") && can_run("chromium")
+    missing_program(&["chromedriver", "chromium"]).is_none()
 }
 
 /// A browser window. Dropping it stops the browser and its driver.
@@ -54,33 +51,25 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Opens a window of the given size with a fresh profile, stored in the directory `profile`.
+    /// Opens a window of the given size with a fresh profile, stored in the directory `profile`. It uses the headless
+    /// shell if that is installed.
     ///
     /// # Panics
     /// If the browser does not start.
     #[track_caller]
     pub fn start(profile: &Path, width: u32, height: u32) -> Self {
-        Self::launch(None, profile, width, height)
-    }
-
-    /// Starts the engine without the browser UI, to measure the page alone. Returns `None` if it is not installed.
-    ///
-    /// # Panics
-    /// If the engine does not start.
-    #[track_caller]
-    pub fn start_engine(profile: &Path, width: u32, height: u32) -> Option<Self> {
-        if !can_run(ENGINE) {
-            return None;
+        if missing_program(&[ENGINE]).is_some() {
+            return Self::launch(None, profile, width, height);
         }
         fs::create_dir_all(profile).expect("create dir");
-        // The engine opens no page by default, but the driver waits for one.
+        // The shell opens no page by default, but the driver waits for one.
         let script = profile.join("engine");
         fs::write(&script, format!("#!/bin/sh\nexec {ENGINE} \"$@\" about:blank\n")).expect("write file");
         fs::set_permissions(&script, Permissions::from_mode(0o755)).expect("chmod");
-        Some(Self::launch(Some(&script), profile, width, height))
+        Self::launch(Some(&script), profile, width, height)
     }
 
-    /// Starts a browser that has installed the certificate `authority`. Needs `certutil`.
+    /// Starts the complete Chromium, which has installed the certificate `authority`. Needs `certutil`.
     #[track_caller]
     pub fn start_trusting(profile: &Path, authority: &Path) -> Self {
         fs::create_dir_all(profile.join(".pki/nssdb")).expect("create dir");

@@ -74,26 +74,7 @@ fn at_home(options: DaemonOptions) -> DaemonOptions {
     options.environment("P2P_NODE_JOIN", code.to_text().as_str())
 }
 
-const PAINTED: &str = "performance.getEntriesByName('first-contentful-paint')[0]?.startTime";
 const ROWS: &str = "document.querySelectorAll('#list .row').length";
-
-/// Prints the dashboard's time to first paint in a running browser. The baseline is a line of text from the same
-/// server.
-fn print_first_paint(browser: &Browser, what: &str) {
-    let page = text(&browser.run("return location.origin"));
-    let [mut dashboard, mut baseline] = [Vec::new(), Vec::new()];
-    for _ in 0..9 {
-        for (path, loaded, times) in
-            [("/health/live", "true", &mut baseline), ("/", &*format!("{ROWS} >= 10"), &mut dashboard)]
-        {
-            browser.open(&format!("{page}{path}"));
-            browser.wait("the page is painted", &format!("{loaded} && {PAINTED} > 0"));
-            times.push(browser.run(&format!("return {PAINTED}")).as_f64().expect("a time"));
-        }
-    }
-    let [dashboard, baseline] = [dashboard, baseline].map(median);
-    println!("in {what}: first_paint_ms={dashboard:.0} of_a_line_of_text_ms={baseline:.0}");
-}
 
 /// A household's files: the machine that adds each, its path, and its size in kB.
 const FILES: [(usize, &str, usize); 15] = [
@@ -190,12 +171,6 @@ fn browse_catalogue() {
     browser.wait_for_text("[data-level=safe] header #state", "Safe on 3 machines");
     save_screenshot(&browser, "files");
     browser.assert_accessible("all files");
-    print_first_paint(&browser, "a whole browser");
-    if let Some(engine) = Browser::start_engine(&work.join("engine"), 1200, 800) {
-        engine.open(&text(&cluster[0].json(["web"])["url"]));
-        engine.wait("the catalogue is shown", &format!("{ROWS} >= 10"));
-        print_first_paint(&engine, "its engine");
-    }
     browser.run("const s = document.getElementById('search'); s.value = 'docu'; s.dispatchEvent(new Event('input'))");
     browser.wait("the search has one result", &format!("{ROWS} === 1"));
     browser.click(".row", "Documents");
@@ -357,7 +332,7 @@ fn large_catalogue() {
     let browser = loop {
         attempt += 1;
         let profile = work.join(format!("profile-{attempt}"));
-        let browser = Browser::start_engine(&profile, 1200, 800).unwrap_or_else(|| Browser::start(&profile, 1200, 800));
+        let browser = Browser::start(&profile, 1200, 800);
         browser.open(&text(&cluster[0].json(["web"])["url"]));
         browser.wait("the page is loaded", "!document.getElementById('empty').hidden");
         browser.run(LARGE_CATALOGUE_SCRIPT);
