@@ -1,6 +1,10 @@
 //! Clients of a daemon's WebDAV and restic fronts: plain requests, and other people's programs.
 
-use std::{net::SocketAddr, path::Path, process::Command};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 
@@ -82,7 +86,8 @@ impl DriveClient {
 
 /// Builds a command that has its home in `directory`, and uses no proxy.
 pub fn local_command(program: &str, directory: &Path) -> Command {
-    let mut command = Command::new(program);
+    // With a bare name and a changed PATH, the standard library would fork the whole test process.
+    let mut command = Command::new(find_program(program).unwrap_or_else(|| program.into()));
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     command.env("HOME", directory).env("TMPDIR", directory).env("LC_ALL", "C.UTF-8").current_dir(directory);
     command
@@ -90,6 +95,10 @@ pub fn local_command(program: &str, directory: &Path) -> Command {
 
 /// Returns the first of `programs` that is not installed.
 pub fn missing_program<'a>(programs: &[&'a str]) -> Option<&'a str> {
-    let directories = Vec::from_iter(std::env::var_os("PATH").iter().flat_map(std::env::split_paths));
-    programs.iter().copied().find(|program| !directories.iter().any(|directory| directory.join(program).is_file()))
+    programs.iter().copied().find(|program| find_program(program).is_none())
+}
+
+fn find_program(program: &str) -> Option<PathBuf> {
+    let directories = std::env::var_os("PATH")?;
+    std::env::split_paths(&directories).map(|directory| directory.join(program)).find(|path| path.is_file())
 }

@@ -3,6 +3,7 @@
 #![allow(missing_docs)] // Most items are named after the command or event that they stand for.
 
 pub mod client;
+pub mod clock;
 pub mod follower;
 mod inventory;
 pub mod machines;

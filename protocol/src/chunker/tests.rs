@@ -1,14 +1,17 @@
 //! Property tests and golden cut points of the chunker.
 
-use chacha20::cipher::{KeyIvInit as _, StreamCipher as _};
 use proptest::prelude::*;
+use rand_chacha::{
+    ChaCha20Rng,
+    rand_core::{RngCore as _, SeedableRng as _},
+};
 
 use super::*;
 
 /// Returns pseudo-random bytes from a ChaCha20 key stream.
 fn noise(seed: u8, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
-    chacha20::ChaCha20::new(&[seed; 32].into(), &[0; 12].into()).apply_keystream(&mut bytes);
+    ChaCha20Rng::from_seed([seed; 32]).fill_bytes(&mut bytes);
     bytes
 }
 

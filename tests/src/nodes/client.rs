@@ -1,6 +1,10 @@
 //! Calls one node's fronts in the same process: the commands, the HTTP routes and the library.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 use axum::{
     Router,
@@ -94,7 +98,8 @@ pub enum Login<'a> {
 #[derive(Clone)]
 pub struct Client {
     pub library: Node,
-    router: Router,
+    /// Building it costs more than starting the node, and most machines of a test get no request.
+    router: Arc<OnceLock<Router>>,
     access: DashboardAccess,
 }
 
@@ -102,10 +107,17 @@ impl Client {
     pub fn new(node: LocalNode) -> Self {
         let address = HOST.parse().expect("an address");
         let access = web::save(node.data_dir(), Some(address), Vec::new()).expect("a writable data directory");
-        let stop = ServerShutdown { stopping: node.stopping(), cancelled: node.stopping() };
-        let router =
-            p2p_node::web::router(address, (&access, Default::default()), node.clone(), Default::default(), &stop);
-        Self { library: node.into(), router, access }
+        node.serve_dashboard_at(address);
+        Self { library: node.into(), router: Arc::default(), access }
+    }
+
+    fn router(&self) -> &Router {
+        self.router.get_or_init(|| {
+            let node = LocalNode::clone(&self.library);
+            let address = HOST.parse().expect("an address");
+            let stop = ServerShutdown { stopping: node.stopping(), cancelled: node.stopping() };
+            p2p_node::web::router(address, (&self.access, Default::default()), node, Default::default(), &stop)
+        })
     }
 
     /// Returns the machine's secrets as they are now.
@@ -115,7 +127,7 @@ impl Client {
 
     /// Returns the routes of the dashboard's listener. A router lists them only in its debug output.
     pub fn routes(&self) -> std::collections::BTreeSet<String> {
-        let described = format!("{:?}", self.router);
+        let described = format!("{:?}", self.router());
         let quoted = described.split('"').filter(|text| text.starts_with('/') && !text.contains("__private__axum"));
         quoted.map(str::to_owned).collect()
     }
@@ -193,7 +205,7 @@ impl Client {
             request = request.header("if", format!("(<{token}>)"));
         }
         let request = request.body(body).expect("a valid request");
-        let Ok(response) = TowerToHyperService::new(self.router.clone()).call(request).await;
+        let Ok(response) = TowerToHyperService::new(self.router().clone()).call(request).await;
         let status = response.status();
         let text = text(&to_bytes(response.into_body(), usize::MAX).await.map_err(Failure::undecided)?);
         if status.is_success() {

@@ -17,7 +17,7 @@ use p2p_node::{
 };
 use p2p_protocol::{Label, admission::Admission};
 
-use super::client::Client;
+use super::{client::Client, clock::fast_forward};
 
 /// An index into [`LABELS`], or beyond them in a larger network.
 pub type Machine = usize;
@@ -61,6 +61,7 @@ struct Host {
 pub struct Machines {
     root: PathBuf,
     network: SimulatedNetwork,
+    link: LinkProfile,
     hosts: Vec<Host>,
     /// For the next start of any machine.
     pub options: NodeOptions,
@@ -94,6 +95,7 @@ impl Machines {
         let mut machines = Self {
             root: root.to_owned(),
             network,
+            link,
             hosts: Vec::new(),
             options: NodeOptions::default(),
             first_seed: seed,
@@ -313,7 +315,17 @@ impl Machines {
     }
 
     pub fn set_link(&mut self, link: LinkProfile) {
+        self.link = link;
         self.network.set_link(link);
+    }
+
+    /// Lets time pass, as quickly as the link between the machines allows.
+    pub async fn wait(&self, duration: Duration) {
+        if self.link.bytes_per_second < NEAR.bytes_per_second {
+            tokio::time::sleep(duration).await;
+        } else {
+            fast_forward(duration).await;
+        }
     }
 
     pub fn set_full(&mut self, machine: Machine, is_full: bool) {

@@ -10,6 +10,7 @@ use std::{
 use serde_json::Value;
 
 use super::{CommandOutput, Daemon, ScratchDir, text, utf8};
+use crate::nodes::machines::files_below;
 
 /// The fixture for one on-disk format version.
 #[derive(Clone, Copy, Debug)]
@@ -89,6 +90,21 @@ pub fn unpack_used(name: &str, parent: &Path) -> BTreeMap<String, Vec<String>> {
         (lines.next().expect("a command"), lines.collect())
     });
     sections.collect()
+}
+
+/// Copies an empty restic repository, `red` or `blue`, to `target`. Its password is `secret`, and opens it at once. With
+/// a repository that the daemon or restic has created, every command spends half a second on scrypt.
+///
+/// # Panics
+/// If `target` cannot be written.
+pub fn copy_quick_repository(colour: &str, target: &Path) {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/quick-repositories").join(colour);
+    for directory in ["data", "index", "keys", "locks", "snapshots"] {
+        fs::create_dir_all(target.join(directory)).expect("create dir");
+    }
+    for file in files_below(&fixture) {
+        fs::copy(&file, target.join(file.strip_prefix(&fixture).expect("it is inside"))).expect("copy file");
+    }
 }
 
 /// Compares only the recorded fields, because later versions may add more.

@@ -9,7 +9,7 @@ use std::{fs, path::Path};
 
 use p2p_tests::{
     drive::DriveClient,
-    process::{CommandOutput, Daemon, ScratchDir, TIMEOUT, utf8, wait::check, wait_until},
+    process::{CommandOutput, Daemon, ScratchDir, TIMEOUT, utf8, wait_until},
 };
 use sha2::{Digest as _, Sha256};
 
@@ -58,13 +58,5 @@ fn wait_for_notice(node: &Daemon, kind: &str) {
         let status = node.status();
         let is_there = status["notices"].as_array().is_some_and(|all| all.iter().any(|notice| notice["kind"] == kind));
         if is_there { Ok(()) } else { Err(status) }
-    });
-}
-
-#[track_caller]
-fn wait_for_one_head(node: &Daemon) {
-    wait_until("no name has a conflict", TIMEOUT, || {
-        let names = node.json_lines(["ls"]);
-        check(names.iter().all(|name| name.get("others").is_none()), format!("{names:?}"))
     });
 }

@@ -14,7 +14,9 @@ use std::time::UNIX_EPOCH;
 use libtest_mimic::Trial;
 use p2p_tests::{
     http::request,
-    process::{DaemonOptions, TIMEOUT, UserHome, prometheus, tree, wait::check, wait_until},
+    process::{
+        DaemonOptions, TIMEOUT, UserHome, fixture::copy_quick_repository, prometheus, tree, wait::check, wait_until,
+    },
 };
 use serde_json::Value;
 
@@ -87,10 +89,8 @@ fn with_sample(options: DaemonOptions) -> UserHome {
 
 /// Makes an empty repository at `place`, which the file `password` opens at once.
 fn quick_repository(home: &UserHome, place: &str) {
-    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/quick-repositories/red");
-    home.shell(&format!(
-        "echo secret >password; cp -r '{fixture}' {place}; mkdir {place}/{{data,index,locks,snapshots}}"
-    ));
+    copy_quick_repository("red", &home.path(place));
+    std::fs::write(home.path("password"), "secret\n").expect("write file");
 }
 
 /// Adds the backup `usb`, and waits for its first run.
@@ -169,6 +169,7 @@ fn as_get() -> Result<(), String> {
 
 fn changes() -> Result<(), String> {
     let home = with_sample(founder());
+    quick_repository(&home, "usb");
     back_up(&home, "usb");
     let run = || home.fields("backup run usb", &["snapshots", "read_files"]);
     assert_eq!(run(), ["0 0"]);
@@ -251,6 +252,7 @@ fn verdict() -> Result<(), String> {
     };
     let began = UNIX_EPOCH.elapsed().expect("a date").as_secs();
     laptop.node.wait_for_peers(1);
+    quick_repository(&nas, "usb");
     nas.run("backup add usb usb --password-file password --every 1s --warn-after 45s").ok();
     laptop.run("add --name file file").ok();
     wait_until("the schedule has written and checked it", TIMEOUT, || {

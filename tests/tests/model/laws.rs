@@ -16,8 +16,9 @@ use p2p_node::{
     },
     report::{CatalogueLine, EntryKind, SyncState, VersionLine},
 };
+use p2p_tests::nodes::clock;
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{
     World, events,
@@ -365,9 +366,27 @@ async fn policy_belongs_to_the_name(client: &Client, listed: &[CatalogueLine], n
     Ok(())
 }
 
+/// How the names are removed at the end of a trace.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum FinalRemoval {
+    ThroughTrash,
+    /// With `rm --now`. Waiting for the trash would cost a short trace as much as all its steps.
+    Immediate,
+}
+
+/// Waits until no machine has a chunk, but no longer than the trash and garbage collection need.
+async fn wait_for_empty_disks(world: &World) {
+    let deadline = Instant::now() + TRASH_PERIOD + GRACE * 6;
+    let has_chunks = |machine| world.machines.store(machine).usage().chunks > 0;
+    sleep(super::SETTLE).await;
+    while Instant::now() < deadline && (0..LABELS.len()).any(has_chunks) {
+        clock::jump().await;
+    }
+}
+
 /// Checks everything once the grace period has freed what nothing protects. Then, for law 10, removes all names and
 /// waits for the disks to become empty.
-pub async fn at_the_end(world: &mut World, seed: u64) -> Verdict {
+pub async fn at_the_end(world: &mut World, seed: u64, removal: FinalRemoval) -> Verdict {
     if world.neglect.has_ended || !world.neglect.gone.is_empty() {
         return Ok(());
     }
@@ -393,17 +412,28 @@ pub async fn at_the_end(world: &mut World, seed: u64) -> Verdict {
         let is_named = steps::is_name(&line.name);
         let reference = if is_named { format!("{}/{}", line.publisher, line.name) } else { line.cid };
         // Whatever stays shows below.
-        let _removed = client.command::<RmRequest>(json!({ "references": [reference] })).await;
+        match removal {
+            FinalRemoval::ThroughTrash => {
+                let _removed = client.command::<RmRequest>(json!({ "references": [reference] })).await;
+            }
+            // `--now` skips the trash only for the versions of the machine that runs it.
+            FinalRemoval::Immediate => {
+                for machine in 0..LABELS.len() {
+                    let request = json!({ "references": [reference], "now": true });
+                    let _removed = world.machines.client(machine).command::<RmRequest>(request).await;
+                }
+            }
+        }
     }
     // The first machine to free its namesake joins the removals, which starts the others' periods again.
     for _ in 0..LABELS.len() {
-        world.wait(TRASH_PERIOD + GRACE * 6).await;
+        wait_for_empty_disks(world).await;
         if client.command::<LsRemovedRequest>(json!({})).await.is_ok_and(|trash| trash.is_empty()) {
             break;
         }
     }
     if !client.status().await.archives.is_empty() {
-        world.wait(TRASH_PERIOD + GRACE * 6).await;
+        wait_for_empty_disks(world).await;
     }
     for (machine, label) in LABELS.into_iter().enumerate() {
         let client = world.machines.client(machine);

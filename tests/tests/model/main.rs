@@ -46,7 +46,7 @@ use p2p_tests::nodes::{client, machines, mounted};
 use tokio::time::sleep;
 
 use self::{
-    laws::{Verdict, Violation},
+    laws::{FinalRemoval, Verdict, Violation},
     record::Record,
     steps::{Pace, Step},
 };
@@ -104,7 +104,7 @@ impl World {
     /// Lets at least [`SETTLE`] pass.
     async fn wait(&mut self, duration: Duration) {
         flush_watches();
-        sleep(duration).await;
+        self.machines.wait(duration).await;
         self.record.may_spread(&self.machines.groups());
         self.record.spread(&self.machines.quorum());
     }
@@ -117,7 +117,7 @@ fn first_date(seed: u64) -> Duration {
 }
 
 /// Runs a trace on new machines. A violation comes with the number of steps that led to it.
-fn run(seed: u64, trace: &[Step]) -> Result<(), (usize, Violation)> {
+fn run(seed: u64, trace: &[Step], removal: FinalRemoval) -> Result<(), (usize, Violation)> {
     if let Ok(filter) = env::var("P2P_TEST_LOG") {
         let _already_set = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
     }
@@ -141,13 +141,13 @@ fn run(seed: u64, trace: &[Step]) -> Result<(), (usize, Violation)> {
         for (index, step) in trace.iter().enumerate() {
             world.take(step).await.map_err(|violation| (index + 1, violation))?;
         }
-        laws::at_the_end(&mut world, seed).await.map_err(|violation| (trace.len(), violation))
+        laws::at_the_end(&mut world, seed, removal).await.map_err(|violation| (trace.len(), violation))
     })
 }
 
 /// Runs a trace. If it breaks a law, returns a report with the shortest trace that breaks the same law.
-fn check(seed: u64, mut trace: Vec<Step>) -> Result<(), String> {
-    let Err((taken, mut violation)) = run(seed, &trace) else { return Ok(()) };
+fn check(seed: u64, mut trace: Vec<Step>, removal: FinalRemoval) -> Result<(), String> {
+    let Err((taken, mut violation)) = run(seed, &trace, removal) else { return Ok(()) };
     trace.truncate(taken);
     println!("seed {seed}: {violation}\n  P2P_TEST_TRACE='{}'", steps::to_text(&trace));
     let mut stride = if env::var_os("P2P_TEST_NO_SHRINK").is_some() { 0 } else { trace.len().div_ceil(4) };
@@ -156,7 +156,7 @@ fn check(seed: u64, mut trace: Vec<Step>) -> Result<(), String> {
         while end > 0 {
             let start = end.saturating_sub(stride);
             let mut shorter = [&trace[..start], &trace[end..]].concat();
-            if let Err((taken, again)) = run(seed, &shorter)
+            if let Err((taken, again)) = run(seed, &shorter, removal)
                 && again.law == violation.law
             {
                 shorter.truncate(taken);
@@ -192,7 +192,7 @@ fn unhealed_traces_make_progress() {
 #[ignore = "run by .ci/run"]
 fn seeds_that_found_a_fault() {
     for seed in [1004, 1024] {
-        if let Err(report) = check(seed, steps::draw_two_way(seed)) {
+        if let Err(report) = check(seed, steps::draw_two_way(seed), FinalRemoval::ThroughTrash) {
             panic!("\n{report}");
         }
     }
@@ -203,7 +203,7 @@ fn seeds_that_found_a_fault() {
 #[ignore = "run by .ci/run"]
 fn seeds_whose_advice_led_nowhere() {
     for seed in [7019, 7088, 870_504] {
-        if let Err(report) = check(seed, steps::draw_unhealed(seed)) {
+        if let Err(report) = check(seed, steps::draw_unhealed(seed), FinalRemoval::ThroughTrash) {
             panic!("\n{report}");
         }
     }
@@ -215,6 +215,7 @@ fn check_seeds(draw: fn(u64) -> Vec<Step>) {
     let runs = number("P2P_TEST_RUNS").unwrap_or(if seed.is_some() || given.is_some() { 1 } else { DEFAULT_RUNS });
     let trace = |seed| given.as_deref().map_or_else(|| draw(seed), steps::parse);
     let seeds = (seed.unwrap_or(1)..).take(runs as usize);
-    let failures: Vec<_> = seeds.filter_map(|seed| check(seed, trace(seed)).err()).collect();
+    let failures: Vec<_> =
+        seeds.filter_map(|seed| check(seed, trace(seed), FinalRemoval::ThroughTrash).err()).collect();
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }

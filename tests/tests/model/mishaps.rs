@@ -112,14 +112,14 @@ pub async fn forget_and_restore(world: &mut World, step: &Step) -> Verdict {
 pub async fn restore_from_outside(world: &mut World, step: &Step) -> Verdict {
     let Some(files) = undisturbed(world, step).await else { return Ok(()) };
     let disk = world.machines.home(step.machine, &format!("usb-{}", world.record.next_number()));
-    fs::create_dir_all(&disk).expect("a writable directory");
+    p2p_tests::process::fixture::copy_quick_repository("red", &disk);
     let location = json!({ "target": disk, "directory": "/", "password": "secret" });
     let writer = world.machines.client(step.machine);
     let request = json!({ "name": "usb", "location": location, "choices": { "only": [step.name] } });
     readable(A_WAY_BACK, "the backup", writer.command::<BackupAddRequest>(request).await)?;
     let run = writer.command::<BackupRunRequest>(json!({ "name": "usb" })).await;
     require!(A_WAY_BACK, run.as_ref().is_ok_and(|run| run[0].lacking.is_empty()), "the backup ends with {run:?}");
-    // Simulated time races while a job has its thread, so none may begin by itself.
+    // No further run may begin by itself.
     writer.command::<BackupRmRequest>(json!({ "name": "usb" })).await.expect("it was added");
 
     let other = world.machines.client(neighbour(step));

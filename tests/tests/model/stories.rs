@@ -4,7 +4,7 @@ macro_rules! stories {
     ($($name:ident: $trace:literal,)*) => {$(
         #[test]
         fn $name() {
-            if let Err(report) = super::check(1, super::steps::parse($trace)) {
+            if let Err(report) = super::check(1, super::steps::parse($trace), super::FinalRemoval::Immediate) {
                 panic!("\n{report}");
             }
         }

@@ -26,7 +26,11 @@ use p2p_node::{
     report::SyncLine,
 };
 use p2p_node_mount::OpenMode;
-use p2p_tests::{drive::local_command, nodes::follower::findings, process::CommandOutput};
+use p2p_tests::{
+    drive::local_command,
+    nodes::follower::findings,
+    process::{CommandOutput, fixture::copy_quick_repository},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -89,7 +93,7 @@ impl OwnFolder {
 
     /// Writes a backup of it alone, and returns its location.
     async fn back_up(&self, disk: &Path) -> Value {
-        fs::create_dir_all(disk).unwrap();
+        copy_quick_repository("red", disk);
         let location = json!({ "target": disk, "directory": "/", "password": "secret" });
         let request = json!({ "name": "usb", "location": location, "choices": { "only": [self.name] } });
         self.client.command::<BackupAddRequest>(request).await.unwrap();

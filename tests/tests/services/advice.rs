@@ -22,7 +22,7 @@ use p2p_node::{
 };
 use p2p_tests::{
     nodes::follower::{Follower, findings},
-    process::tree::incompressible_text,
+    process::{fixture::copy_quick_repository, tree::incompressible_text},
 };
 use serde_json::json;
 use tokio::time::sleep;
@@ -61,11 +61,7 @@ async fn with_docs(count: usize) -> Household {
 
 /// Puts one of the quick repositories at `~/usb`, and its password into `~/password`.
 fn plug_in_new(home: &Household, machine: Machine, colour: &str) {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/quick-repositories").join(colour);
-    for file in files_below(&fixture) {
-        let inside = file.strip_prefix(&fixture).expect("it is inside").display();
-        fs::copy(&file, home.write(machine, &format!("usb/{inside}"), "")).expect("a writable directory");
-    }
+    copy_quick_repository(colour, &home.machines.home(machine, "usb"));
     home.write(machine, "password", "secret");
 }
 

@@ -5,9 +5,11 @@ use std::{fs, path::Path, time::Duration};
 use p2p_node::api::commands::backup::{BackupAddRequest, BackupPruneRequest, BackupRunRequest, BackupVerifyRequest};
 use p2p_node::api::commands::edit::MvRequest;
 use p2p_node::local::verdict::FindingKind;
-use p2p_tests::{nodes::follower::Follower, process::tree};
+use p2p_tests::{
+    nodes::{clock::fast_forward, follower::Follower},
+    process::{fixture::copy_quick_repository, tree},
+};
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
 use crate::{
     household::{Household, NAS},
@@ -30,7 +32,7 @@ async fn back_up(home: &Household, seed: u64, bytes: u64) {
 
 /// Returns the snapshots that a run leaves a day later.
 async fn snapshots_tomorrow(home: &Household) -> usize {
-    sleep(DAY + DAY / 24).await;
+    fast_forward(DAY + DAY / 24).await;
     home.on(NAS).command::<BackupRunRequest>(usb()).await.expect("it runs");
     snapshots(home)
 }
@@ -44,9 +46,7 @@ async fn thinning_frees_a_little_by_itself_and_leaves_much_to_a_person() {
     let home = Household::found(1).await;
     let client = home.on(NAS);
     tree::write_random(&home.write(NAS, "docs/film", ""), 1, MIB);
-    let location = json!({ "target": home.machines.home(NAS, "usb"), "directory": "/" });
-    let request = json!({ "name": "usb", "location": location, "choices": { "every": 30 * DAY, "only": [] } });
-    client.command::<BackupAddRequest>(request).await.expect("it is added");
+    add_quick_backup(&home, &[]).await;
     for seed in 2..6 {
         back_up(&home, seed, 1000).await;
     }
@@ -101,10 +101,16 @@ async fn thinning_waits_for_a_stale_lock_and_a_prune_deletes_it() {
 }
 
 async fn add_backup(home: &Household, only: &[&str]) {
-    let location = json!({ "target": home.machines.home(NAS, "usb"), "directory": "/" });
+    add_quick_backup(home, only).await;
+    home.on(NAS).command::<BackupRunRequest>(usb()).await.expect("it runs");
+}
+
+async fn add_quick_backup(home: &Household, only: &[&str]) {
+    let target = home.machines.home(NAS, "usb");
+    copy_quick_repository("red", &target);
+    let location = json!({ "target": target, "directory": "/", "password": "secret" });
     let request = json!({ "name": "usb", "location": location, "choices": { "every": 30 * DAY, "only": only } });
     home.on(NAS).command::<BackupAddRequest>(request).await.expect("it is added");
-    home.on(NAS).command::<BackupRunRequest>(usb()).await.expect("it runs");
 }
 
 #[tokio::test(start_paused = true)]

@@ -19,7 +19,10 @@ use p2p_node::{
     util::worker::WorkerFault::{self, Fail, Hang, Panic},
 };
 use p2p_tests::{
-    nodes::follower::{Follower, findings},
+    nodes::{
+        clock,
+        follower::{Follower, findings},
+    },
     process::utf8,
 };
 use serde_json::json;
@@ -150,7 +153,7 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     receive_alerts(&home.on(DESK));
     count_heartbeats(&nas);
 
-    sleep(after).await;
+    clock::fast_forward(after).await;
     for (machine, label) in [(NAS, "nas"), (DESK, "desk")] {
         let broken = WORKERS.iter().filter(|(_, on, _)| *on == machine);
         let expected = broken.map(|(_, _, work)| format!("{label} is not {work}, because {because}")).collect();
@@ -278,7 +281,7 @@ async fn live_a_month(date: SimulatedDate) {
     let clients = home.all();
     let pass = async |minutes: u32, day: usize| {
         for _ in 0..minutes {
-            sleep(MINUTE).await;
+            clock::jump().await;
             for client in &clients {
                 assert_eq!(client.library.status().stalled_workers(), [], "on day {day}");
             }

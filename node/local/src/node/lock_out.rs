@@ -146,8 +146,9 @@ impl LocalNode {
     /// Returns what a person is to know of the last lock-outs.
     pub(crate) fn lock_out_notice(&self) -> Option<NoticeLine> {
         let state = &self.inner.lock_outs;
-        let here = self.services().locate.display_name(&self.fs().local());
+        let here = || self.services().locate.display_name(&self.fs().local());
         if let Some(why) = &*lock(&state.failure) {
+            let here = here();
             let message =
                 format!("After a lock-out, the dashboard of {here} is closed until its new token is saved: {why}");
             return Some(NoticeLine { kind: "token_unsaved".to_owned(), name: String::new(), message });
@@ -157,6 +158,7 @@ impl LocalNode {
             return None;
         }
         let name = listed(unseen);
+        let here = here();
         let message = format!(
             "After the lock-out of {name}, {here} has a new dashboard link and new passwords for the drive and restic{}",
             self.staying_logins()

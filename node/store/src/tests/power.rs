@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
 };
 
 use bytes::Bytes;
@@ -34,9 +34,11 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("it does not wait")
 }
 
+/// Every check compares all chunks, so they are made only once.
 fn named(name: u8) -> Chunk {
+    static CHUNKS: [OnceLock<Chunk>; 256] = [const { OnceLock::new() }; 256];
     let make = if name.is_multiple_of(2) { chunk } else { super::compressed_chunk };
-    make(u64::from(name), usize::from(name) * 397 % 2100)
+    CHUNKS[usize::from(name)].get_or_init(|| make(u64::from(name), usize::from(name) * 397 % 2100)).clone()
 }
 
 fn reopen(disk: &TestDisk) -> Result<Store, StoreError> {

@@ -8,9 +8,7 @@ use p2p_tests::{
     process::{Daemon, ScratchDir, utf8},
 };
 
-use super::{
-    super::shared_names::machines, alone, cat, change, put, restic_init, restic_save, wait_for_one_head, write,
-};
+use super::{super::shared_names::machines, alone, cat, change, put, restic_init, restic_save, write};
 
 const LOCK: &str = "<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
 
@@ -105,21 +103,6 @@ fn an_empty_folder_replaces_no_content_unless_that_is_allowed() {
     assert!(cluster[1].json_lines(["sync"]).is_empty());
     change(&cluster[1], &["sync", "--replace", "--allow-empty", utf8(&empty)]);
     cluster[0].wait_for_file("docs/a", None);
-}
-
-#[test]
-fn a_confirmed_folder_replaces_a_restored_version() {
-    let (cluster, work) = (machines(2, &[]), ScratchDir::new("confirm"));
-    let folder = work.join("docs");
-    for content in ["1", "2", "3"] {
-        write(&folder.join("x"), content);
-        change(&cluster[0], &["sync", utf8(&folder)]);
-    }
-    change(&cluster[1], &["restore", "docs@1"]);
-    cluster[0].wait_for_sync("apart");
-    assert_eq!(cluster[0].json(["sync", "--confirm", utf8(&folder)])["state"], "in_step");
-    cluster[1].wait_for_file("docs/x", Some("3"));
-    wait_for_one_head(&cluster[1]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use libtest_mimic::Trial;
 use p2p_tests::process::{TIMEOUT, UserHome, mounts::SmallDisk, tree, utf8, wait::check, wait_until};
 
-use super::{MIB, back_up, founder, judge, restic, snapshots, trial, wait_for_state, with_sample};
+use super::{MIB, back_up, founder, judge, quick_repository, restic, snapshots, trial, wait_for_state, with_sample};
 use crate::NODE;
 
 pub fn trials() -> Vec<Trial> {
@@ -21,6 +21,7 @@ pub fn trials() -> Vec<Trial> {
 
 fn pulled_disk() -> Result<(), String> {
     let home = with_sample(NODE.daemon());
+    quick_repository(&home, "usb");
     back_up(&home, "usb");
     home.shell("mv usb pocket; mkdir usb; echo new >files/new");
     home.run("add --name files files").ok();
@@ -37,6 +38,7 @@ fn pulled_disk() -> Result<(), String> {
 fn full_disk() -> Result<(), String> {
     let disk = SmallDisk::new(30)?;
     let home = with_sample(NODE.daemon());
+    quick_repository(&home, utf8(&disk.external_path()));
     back_up(&home, utf8(&disk.external_path()));
     tree::write_random(&home.path("files/more"), 2, 20 * MIB);
     home.run("add --name files files").ok();
@@ -61,6 +63,7 @@ fn full_prune() -> Result<(), String> {
         tree::write_random(&home.path("film"), seed, 3 * MIB);
         home.run(&format!("add --name film{seed} film")).ok();
     }
+    quick_repository(&home, &repository);
     back_up(&home, &repository);
     let fill = || home.shell(&format!("cat /dev/zero 2>&1 >>{top}/other || true"));
     // The second round needs the reserve that the first has put back.
@@ -86,6 +89,7 @@ fn full_prune() -> Result<(), String> {
 
 fn damaged_pack() -> Result<(), String> {
     let home = with_sample(NODE.daemon());
+    quick_repository(&home, "usb");
     back_up(&home, "usb");
     home.shell("pack=$(ls -S usb/data/*/* | head -1); printf damage | dd of=$pack bs=1 seek=5000000 conv=notrunc 2>&1");
     assert!(home.run("backup verify usb").expect_code(1).stderr.contains("The backup is damaged: its file data/"));
@@ -102,6 +106,7 @@ fn damaged_files() -> Result<(), String> {
     let home = UserHome::new(NODE.daemon().start(), "mkdir files; echo 1 >files/a; echo secret >password");
     let damage = |file: &str| home.shell(&format!("printf damage | dd of={file} bs=1 seek=50 conv=notrunc 2>&1"));
     home.run("add --preserve --name files files").ok();
+    quick_repository(&home, "usb");
     back_up(&home, "usb");
     let first = home.shell("ls usb/snapshots/*");
     home.shell("echo 2 >files/a");
@@ -135,7 +140,7 @@ fn damaged_files() -> Result<(), String> {
 
 fn foreign_snapshot() -> Result<(), String> {
     let home = UserHome::new(NODE.daemon().start(), "mkdir files; echo 1 >files/a; echo secret >password");
-    restic(&home, "usb", "init");
+    quick_repository(&home, "usb");
     restic(&home, "usb", "backup password");
     let foreign = home.shell("ls usb/snapshots/*");
     home.run("add --preserve --name files files").ok();
@@ -159,6 +164,7 @@ fn twin_tree() -> Result<(), String> {
         tree::write_random(&home.path(&format!("files/between-{seed}")), seed, 8 * MIB);
     }
     home.run("add --preserve --name files files").ok();
+    quick_repository(&home, "usb");
     back_up(&home, "usb");
     judge(&home, "usb");
     Ok(())
@@ -167,6 +173,7 @@ fn twin_tree() -> Result<(), String> {
 fn lost_chunk() -> Result<(), String> {
     let mut home = UserHome::new(NODE.daemon().start(), "mkdir files; echo old >files/bad; echo secret >password");
     home.run("add --preserve --name files files").ok();
+    quick_repository(&home, "usb");
     back_up(&home, "usb");
     home.shell("echo sector-is-fine >files/bad; echo good >files/good");
     home.run("add --name files files").ok();

@@ -14,7 +14,7 @@ use libtest_mimic::Trial;
 use p2p_tests::process::{CommandOutput, TIMEOUT, UserHome, tree, utf8, wait::check, wait_until};
 
 use super::{
-    MIB, assert_same, back_up, founder, judge, restic,
+    MIB, assert_same, back_up, founder, judge, quick_repository, restic,
     servers::{Server, with_rclone},
 };
 
@@ -157,6 +157,7 @@ fn forward(traffic: &Traffic, client: &TcpStream, behind: SocketAddr) -> io::Res
 fn start() -> (UserHome, CountingServer) {
     let home = UserHome::new(founder().start(), "mkdir files; echo 0 >files/count; echo secret >password");
     home.run("add --preserve --name files files").ok();
+    quick_repository(&home, "served");
     let server = CountingServer::start(&home);
     back_up(&home, &server.address);
     (home, server)

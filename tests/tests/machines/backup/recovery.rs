@@ -3,7 +3,7 @@
 use libtest_mimic::Trial;
 use p2p_tests::process::{TIMEOUT, UserHome, utf8, wait::check, wait_until};
 
-use super::{assert_same, back_up, founder, judge, snapshots, trial, with_sample};
+use super::{assert_same, back_up, founder, judge, quick_repository, snapshots, trial, with_sample};
 use crate::NODE;
 
 pub fn trials() -> Vec<Trial> {
@@ -22,6 +22,7 @@ fn new_network() -> Result<(), String> {
     old.shell(r"ln -s $'\xff' files/no-text");
     old.run("add --name files files").ok();
     let unnamed = old.text("add -q u");
+    quick_repository(&old, "usb");
     back_up(&old, "usb");
     old.node.kill();
 

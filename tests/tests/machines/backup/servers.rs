@@ -12,7 +12,7 @@ use p2p_tests::{
     process::{ScratchDir, TIMEOUT, UserHome, reaper, tree, wait::check, wait_until},
 };
 
-use super::{MIB, back_up, founder, judge, restic, snapshots, trial, with_sample};
+use super::{MIB, back_up, founder, judge, quick_repository, restic, snapshots, trial, with_sample};
 use crate::{NODE, trial_with};
 
 pub fn trials() -> Vec<Trial> {
@@ -102,6 +102,7 @@ fn slow_run() -> Result<(), String> {
         tree::write_random(&home.path(&format!("files/part-{seed}")), 10 + seed, 4 * MIB);
     }
     home.run("add --name files files").ok();
+    quick_repository(&home, "served");
     let (_server, address) = Server::rest(&home);
     home.run(&format!("backup add usb {address} --password-file password --every 12s")).ok();
     wait_for_packs(&home, 1);
@@ -129,6 +130,7 @@ fn removed_version() -> Result<(), String> {
     let home = UserHome::new(options.start(), "echo secret >password");
     tree::write_random(&home.path("film"), 1, 128 * MIB);
     home.run("add --name film film").ok();
+    quick_repository(&home, "served");
     let (_server, address) = Server::rest(&home);
     home.run(&format!("backup add usb {address} --password-file password")).ok();
     wait_for_packs(&home, 1);
