@@ -230,7 +230,8 @@ show_kademlia() {
     fi
     for index in "${!pids[@]}"; do peers+=$(node "$index" peers --json); done
     [[ $peers == *'"source":"kademlia"'* ]] || fail "the daemons are connected, but none was found through Kademlia"
-    result Kademlia "each daemon was told of one other at most, and knew all $((count - 1)) after $seconds s"
+    result Kademlia \
+        "each daemon started with at most one peer address, and knew all $((count - 1)) peers after $seconds s"
 }
 
 show_mdns() {
@@ -239,7 +240,7 @@ show_mdns() {
     "$BASH" "$root/scripts/local-network/mdns.sh" "$program" "$base/mdns" || code=$?
     rm -rf -- "$base/mdns"
     case $code in
-    0) result mDNS "two daemons with no addresses found each other in $(since "$start") s, in a private namespace" ;;
+    0) result mDNS "two daemons with no addresses found each other in $(since "$start") s, in a network namespace" ;;
     3) result mDNS "skipped, because this system does not allow a private network namespace" ;;
     *) fail "two daemons did not find each other through mDNS" ;;
     esac
@@ -269,7 +270,7 @@ show_gossip() {
     for ((index = 1; index < count; index++)); do
         wait_for "node $index to hear of the entry by gossip" has_heard_gossip "$index"
     done
-    result Gossip "every other peer received the announcement, and all $count listed the entry within $seconds s"
+    result Gossip "every other peer received the announcement, and all $count listed the files within $seconds s"
 }
 
 show_placement() {
