@@ -28,6 +28,8 @@ use super::{
 const RANGE_WIDTH: u16 = 8;
 /// More threads would probably contend in the index (not measured).
 const MAX_THREADS: usize = 8;
+/// A smaller log has about a thousand records at most, which are scanned before another thread has started.
+const MIN_PARALLEL_BYTES: u64 = 64 * 1024;
 
 /// Totals of an index scan.
 #[derive(Default)]
@@ -82,7 +84,11 @@ pub(super) fn scan_index(table: &IndexTable, segments: BTreeMap<u32, u64>) -> Re
             totals.keys.add(table.keys().count(&range)?);
         }
     };
-    let threads = thread::available_parallelism().map_or(1, |threads| threads.get().min(MAX_THREADS));
+    let threads = if segments.values().sum::<u64>() < MIN_PARALLEL_BYTES {
+        1
+    } else {
+        thread::available_parallelism().map_or(1, |threads| threads.get().min(MAX_THREADS))
+    };
     let mut all = IndexTotals::default();
     thread::scope(|scope| {
         // If a thread cannot be spawned, the others take its ranges.

@@ -54,11 +54,12 @@ fn forward(
     let (wire, mut arrivals) = mpsc::channel::<(Instant, Bytes)>(MAX_IN_FLIGHT);
     let sending = async move {
         let mut free_at = Instant::now();
-        let mut buffer = vec![0; PIECE_BYTES];
-        while let Ok(read @ 1..) = from.read(&mut buffer).await {
+        let mut buffer = Vec::with_capacity(PIECE_BYTES);
+        while let Ok(read @ 1..) = from.read_buf(&mut buffer).await {
             let micros = (read as u64).saturating_mul(1_000_000) / link.bytes_per_second.max(1);
             free_at = free_at.max(Instant::now()) + Duration::from_micros(micros);
-            let piece = Bytes::copy_from_slice(&buffer[..read]);
+            let piece = Bytes::copy_from_slice(&buffer);
+            buffer.clear();
             if wire.send((free_at + link.latency, piece)).await.is_err() {
                 break;
             }

@@ -2,8 +2,10 @@
 //!
 //! For each number of copies, a bucket holds the sum of the published keys that are stored here, and that of the others
 //! if there are any. A changed bucket is rescanned when it is next needed. A key range costs its whole buckets plus a
-//! scan at each end. Memory: 65,536 buckets of 16 bytes, plus 48 per sum; 4 MiB if all publications want the same
-//! number.
+//! scan at each end. Memory: up to 65,536 buckets of 16 bytes, plus 48 per sum; 4 MiB if all publications want the
+//! same number.
+
+mod cache;
 
 use std::{
     cell::{Cell, RefCell},
@@ -22,6 +24,8 @@ use p2p_protocol::{
     replication::{KeyRange, KeyRangeSet, ReferenceRow, SCAN_ROWS, key_range},
 };
 
+use self::cache::BucketSum;
+pub(super) use self::cache::SumCache;
 use super::ReferenceTable;
 
 /// Buckets whose rows are cached during one request. Each has a few hundred rows.
@@ -40,63 +44,12 @@ pub enum RowFilter {
     Held,
 }
 
-/// The sum of a bucket's rows that are alike in these two fields.
-#[derive(Clone, Copy, Debug)]
-struct BucketSum {
-    copies: u8,
-    held: bool,
-    keys: IdSum,
-}
-
 /// Summary of a row that a publication references.
 #[derive(Clone, Copy, Debug)]
 struct PublishedRow {
     key: Key,
     copies: u8,
     held: bool,
-}
-
-/// The sums of all buckets.
-#[derive(Debug)]
-pub(super) struct SumCache {
-    buckets: Vec<Box<[BucketSum]>>,
-    stale: Vec<bool>,
-    /// A bit for each bucket that is stale or has sums, so that a small table is quick to walk.
-    in_use: Vec<u64>,
-}
-
-impl Default for SumCache {
-    fn default() -> Self {
-        let count = 1 << 16;
-        Self { buckets: vec![Box::default(); count], stale: vec![true; count], in_use: vec![u64::MAX; count / 64] }
-    }
-}
-
-impl SumCache {
-    fn mark_stale(&mut self, bucket: u16) {
-        self.stale[usize::from(bucket)] = true;
-        self.in_use[usize::from(bucket / 64)] |= 1 << (bucket % 64);
-    }
-
-    fn set(&mut self, bucket: u16, parts: Vec<BucketSum>) {
-        let word = &mut self.in_use[usize::from(bucket / 64)];
-        *word = *word & !(1 << (bucket % 64)) | u64::from(!parts.is_empty()) << (bucket % 64);
-        self.buckets[usize::from(bucket)] = parts.into();
-        self.stale[usize::from(bucket)] = false;
-    }
-
-    /// Returns the first bucket of `from..=last` that is stale or has sums.
-    fn next_in_use(&self, mut from: u16, last: u16) -> Option<u16> {
-        while from <= last {
-            let bits = self.in_use[usize::from(from / 64)] >> (from % 64);
-            if bits != 0 {
-                // The cast is safe: the count is under 64.
-                return Some(from + bits.trailing_zeros() as u16).filter(|bucket| *bucket <= last);
-            }
-            from = (from | 63).checked_add(1)?;
-        }
-        None
-    }
 }
 
 impl ReferenceTable {
@@ -150,24 +103,21 @@ impl ReferenceTable {
 
     /// Recomputes the stale `bucket`, along with the stale buckets up to `last` that the same scan reaches.
     fn refresh_sums(&self, sums: &mut SumCache, bucket: u16, last: u16) -> Result<(), StoreError> {
-        let (mut upto, mut between) = (bucket, 0);
-        for next in bucket..=last.min(bucket.saturating_add(LOOKAHEAD_BUCKETS)) {
-            if sums.stale[usize::from(next)] {
-                (upto, between) = (next, 0);
+        let limit = last.min(bucket.saturating_add(LOOKAHEAD_BUCKETS));
+        let (mut upto, mut between, mut from) = (bucket, 0, Some(bucket));
+        while between < SEEK_COST_ROWS
+            && let Some(next) = from.and_then(|from| sums.next_in_use(from, limit))
+        {
+            if let Some(end) = sums.stale_run_end(next) {
+                (upto, between) = (end.min(limit), 0);
             } else {
-                between += sums.buckets[usize::from(next)].iter().map(|part| part.keys.count()).sum::<u64>();
-                if between >= SEEK_COST_ROWS {
-                    break;
-                }
+                between += sums.parts(next).iter().map(|part| part.keys.count()).sum::<u64>();
             }
+            from = next.max(upto).checked_add(1);
         }
         let (rows, upto) = self.scan_buckets(bucket, upto)?;
-        let mut rows = &rows[..];
-        for next in bucket..=upto {
-            let (here, after) = rows.split_at(rows.partition_point(|row| bucket_of(&row.key) <= next));
-            sums.set(next, sum_rows(here));
-            rows = after;
-        }
+        let buckets = rows.chunk_by(|one, other| bucket_of(&one.key) == bucket_of(&other.key));
+        sums.replace(bucket, upto, buckets.map(|rows| (bucket_of(&rows[0].key), sum_rows(rows))));
         Ok(())
     }
 }
@@ -249,7 +199,7 @@ impl RowSet<'_> {
 
     /// Returns the sum of a bucket's matching keys.
     fn sum(&self, sums: &SumCache, bucket: u16, asked: &KeyRange) -> Result<IdSum, StoreError> {
-        let parts = &sums.buckets[usize::from(bucket)];
+        let parts = sums.parts(bucket);
         if parts.is_empty() {
             return Ok(IdSum::default());
         }
@@ -314,7 +264,7 @@ impl RowSet<'_> {
                 while edges.next_if(|edge| *edge < bucket).is_some() {
                     included = None;
                 }
-                if sums.stale[usize::from(bucket)] {
+                if sums.stale_run_end(bucket).is_some() {
                     self.as_upkeep(|| self.table.refresh_sums(&mut sums, bucket, last))?;
                 }
                 let sum = if edges.next_if_eq(&bucket).is_some() {
@@ -323,7 +273,7 @@ impl RowSet<'_> {
                 } else {
                     let included = *included.get_or_insert_with(|| self.included_copies(bucket));
                     let is_included = |part: &&BucketSum| included.unbounded_shr(part.copies.into()) & 1 == 1;
-                    self.join(sums.buckets[usize::from(bucket)].iter().filter(is_included))
+                    self.join(sums.parts(bucket).iter().filter(is_included))
                 };
                 if sum.count() > 0 && !visit(bucket, &asked, &sum)? {
                     break;
@@ -339,7 +289,7 @@ impl RowSet<'_> {
 
 fn sum_rows(rows: &[PublishedRow]) -> Vec<BucketSum> {
     // Most buckets have one part, and a first push would reserve four.
-    let mut parts: Vec<BucketSum> = Vec::with_capacity(rows.len().min(1));
+    let mut parts: Vec<BucketSum> = Vec::with_capacity(1);
     for found in rows {
         let is_alike = |part: &BucketSum| part.copies == found.copies && part.held == found.held;
         let at = parts.iter().position(is_alike).unwrap_or_else(|| {
