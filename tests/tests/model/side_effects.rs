@@ -1,6 +1,6 @@
 //! The surprises in which an operation on one entry reaches another: its parent, its child, its log or its old version.
 
-use std::{fs::File, io::Write as _};
+use std::{fs::File, io::Write as _, time::SystemTime};
 
 use p2p_node::{
     api::commands::{restore::RestoreRequest, rm::RmRequest},
@@ -42,6 +42,8 @@ pub async fn parent_of_a_waiting_file_is_renamed(world: &mut World, step: &Step)
         own.sync(json!({}), two_way).await.unwrap();
         let mut file = File::create(own.path.join("old/text")).unwrap();
         file.write_all(b"1234").unwrap();
+        // Any file waits for a moment of real time after a write, which must not decide the outcome.
+        file.set_modified(SystemTime::now() - SETTLE).unwrap();
         own.sh("mv old new");
         world.wait(SETTLE).await;
         let read = own.client.cat(&own.reference("new/text")).await;

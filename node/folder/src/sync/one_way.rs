@@ -56,6 +56,9 @@ pub(super) struct OneWayRounds {
     must_walk_again: bool,
     /// Those that no version has yet. What cannot be read takes its saved version along.
     renames: ReportedRenames,
+    /// Unix time at which the round of the last version began, or else this worker's first. It is compared with the
+    /// times of files, so it is the system's time and not the version's mark, which can be ahead of that.
+    base_began: Option<Duration>,
 }
 
 impl SyncDirection for OneWayRounds {

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeSet, HashSet},
     path::Path,
     sync::Arc,
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use futures::FutureExt as _;
@@ -168,6 +168,8 @@ impl FolderWorker<OneWayRounds> {
         let fs = self.deps.fs.clone();
         let (path, name) = (self.record.path(), self.record.name.clone());
         self.direction.has_more = false;
+        let began = UNIX_EPOCH.elapsed().unwrap_or_default();
+        self.direction.base_began.get_or_insert(began);
         let Some(mut begun) = self.begin_version(&order).await? else { return Ok(None) };
         let is_whole = order.reread || !begun.is_continuation();
         if order.overtakes && is_whole {
@@ -272,6 +274,7 @@ impl FolderWorker<OneWayRounds> {
         self.record.base = Some(BaseVersion::of(publication).to_bytes());
         // A tree that is sent again unchanged makes no version.
         self.record.base_sequence = publication.lineage.writer.map_or(sequence, |writer| writer.sequence);
+        self.direction.base_began = Some(began);
         (self.record.version, self.record.time_milliseconds) =
             (Some(publication.version), publication.time_milliseconds);
         self.save().await?;
@@ -338,8 +341,8 @@ impl FolderWorker<OneWayRounds> {
         }
         self.direction.renames.extend(&reported);
         let top = self.watcher.root.clone();
-        // The mark is the time at which the last round began. Disks round their times.
-        let since = Duration::from_millis(self.record.base_sequence).saturating_sub(Duration::from_secs(2));
+        // Disks round their times.
+        let since = self.direction.base_began.unwrap_or_default().saturating_sub(Duration::from_secs(2));
         let reported = tokio::task::spawn_blocking(move || reported.with_changed_files(&top, since)).await?;
         let old_paths = ChangedPaths::exactly(reported.old_paths());
         let sizes = self.saved_sizes(&old_paths, previous).await;
