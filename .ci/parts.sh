@@ -94,8 +94,8 @@ part_suites() {
   scripts/check-page.sh --install
   local before
   before=$(scripts/earlier-program.sh)
-  # `cargo test` runs the model's stories.
-  local stories='binary(model) & test(/^stories::/)'
+  # `cargo test` runs the model's short stories.
+  local stories='binary(model) & test(/^stories::/) - test(/^stories::long::/)'
   P2P_NODE_BEFORE=$before cargo nextest run --locked --profile gate --run-ignored all "${slow_targets[@]}" \
     --filterset "not ($stories) & not ($longest_tests)"
   P2P_TEST_BUTTONS=1 cargo nextest run --locked --profile gate --status-level fail "${slow_targets[@]}" \

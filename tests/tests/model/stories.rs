@@ -1,14 +1,31 @@
 //! Fixed traces, so that every run reaches the stories that have lost data before.
 
+fn check_story(trace: &str) {
+    if let Err(report) = super::check(1, super::steps::parse(trace), super::FinalRemoval::Immediate) {
+        panic!("\n{report}");
+    }
+}
+
 macro_rules! stories {
     ($($name:ident: $trace:literal,)*) => {$(
         #[test]
         fn $name() {
-            if let Err(report) = super::check(1, super::steps::parse($trace), super::FinalRemoval::Immediate) {
-                panic!("\n{report}");
-            }
+            check_story($trace);
         }
     )*};
+}
+
+/// These cost two to six times as much as a typical story, so they run only in CI's optimised build.
+macro_rules! long_stories {
+    ($($name:ident: $trace:literal,)*) => {
+        mod long {$(
+            #[test]
+            #[ignore = "run by .ci/run"]
+            fn $name() {
+                super::check_story($trace);
+            }
+        )*}
+    };
 }
 
 stories! {
@@ -17,9 +34,6 @@ stories! {
     archive_that_was_put_back_catches_up_before_the_fire:
         "pi archive; nas add docs/a; pi image; desk restic-backup; laptop sync photos/a; nas drive-put docs/b;
          pi put-back; nas add-into docs/c; nas heal; pi fire",
-    forgotten_machine_returns_and_is_put_back:
-        "desk add docs/a; desk sync photos/a; desk save shared/a; nas add-into docs/b x12; desk image; desk forgotten;
-         desk add-into docs/c; desk sync photos/b; desk put-back; desk save shared/b",
     folder_waits_for_the_machines_that_an_old_image_knew:
         "laptop no-capacity; desk save shared/sub/d; pi image; desk holiday x2; pi save shared/b; nas holiday;
          pi put-back; pi save shared/b",
@@ -51,14 +65,10 @@ stories! {
          nas add photos/a; nas drive-put photos/b; pi library-add photos/c; nas add-into photos/c",
     small_folder_is_freed_after_many_versions:
         "nas sync docs/a; nas sync docs/b x18",
-    new_disk_keeps_the_history:
-        "nas add-with-policy docs/a x13; nas wipe; nas drive-put docs/b hurried; nas wait-day",
     policy_is_inherited_on_other_machines:
         "nas add-with-policy docs/a; desk add docs/a x12; pi add-into docs/b",
     replaced_file_outlasts_further_versions:
         "nas add docs/a; nas add-into docs/a; nas add-into docs/b x12; nas add docs/c x11",
-    synced_versions_stay_for_a_day:
-        "nas sync docs/a x14; nas wait-trash",
     offline_edit_of_a_freed_name_is_whole:
         "nas add docs/a; nas upload docs x12; pi offline; nas rm-name docs; nas wait-trash; pi add-into docs/b",
     offline_edits_of_different_paths_combine:
@@ -74,11 +84,6 @@ stories! {
     confirmed_folder_replaces_a_head_with_its_own_number:
         "laptop no-capacity; nas add docs/a; desk offline; pi add-into docs/b; desk sync docs/a; nas heal;
          desk sync-confirm docs",
-    forgetting_leaves_the_heads_whole:
-        "nas add docs/a; desk add-into docs/b; pi offline; pi add-into docs/c; nas restore-path docs/a; desk rm docs/a;
-         nas forget docs; pi online; desk wait-trash; desk add-into docs/a",
-    new_machines_that_have_nothing_are_not_safe:
-        "laptop no-capacity; nas add docs/a; nas upload docs x12; laptop lose-others; nas watch; nas wait-grace",
     lost_scratch_folder_is_reported:
         "nas add docs/a; nas scratch docs; desk wipe; nas watch; pi burglary; pi watch",
     stopped_backup_is_reported:
@@ -100,9 +105,6 @@ stories! {
     ignored_file_outlasts_other_patterns_and_a_new_data_directory:
         "desk save shared/a; pi join shared; pi ignore shared; desk unignore shared; pi wipe; pi join shared;
          desk ignore shared; nas rm-patterns shared",
-    ignored_file_outlasts_a_vanished_pattern_file_and_a_renamed_parent:
-        "desk save shared/a; pi join shared; pi ignore shared; pi ignore shared; desk ignore shared; desk ignore shared;
-         pi rm-patterns shared; pi restart; pi ignore shared; desk rm-patterns shared",
     machine_that_cannot_save_a_version_does_not_call_it_safe:
         "laptop no-capacity; nas add docs/a; nas add-replace docs/b; nas fill-disk; pi drive-put docs/c; laptop fill-disk",
     machines_without_their_network_or_room_lose_nothing:
@@ -112,9 +114,6 @@ stories! {
         "laptop no-capacity; nas add docs/a; nas offline; nas add-into docs/b; pi add-into docs/a; desk mount-write docs/c",
     removal_by_a_restored_machine_leaves_its_forgotten_edit_in_the_trash:
         "nas add docs/a; laptop image hurried; laptop add-into docs/c; laptop put-back; laptop library-remove docs",
-    groups_stay_whole_through_a_copied_folder_and_a_choice:
-        "desk save shared/sub/d; pi offline; pi push shared; pi database shared; desk push shared; desk commit shared;
-         desk database shared; laptop copy-folder shared; desk only shared/sub/d; desk commit shared; laptop commit shared",
     pattern_that_ends_outside_of_a_choice_still_holds_after_it:
         "desk save shared/sub/d; pi ignore shared; pi only shared/sub/d; nas rm-patterns shared; pi join shared",
     backup_of_a_light_or_restored_machine_brings_a_name_back:
@@ -129,8 +128,6 @@ stories! {
         "nas add docs/a; desk image; desk put-back; desk discard-file; desk neglect; desk follow-advice",
     advice_ends_the_problem_that_a_lost_laptop_had_reported:
         "laptop no-capacity; nas add docs/a x3; nas unforget docs; laptop gone; nas neglect; nas follow-advice",
-    no_film_and_no_full_store_holds_a_two_way_folder_up:
-        "desk save shared/sub/d; pi join shared; desk overtake shared/a; pi never-quiet shared; pi does-not-fit shared",
     folders_of_several_writers_move_to_a_new_network:
         "nas add docs/a; desk add-into docs/b; pi rm docs/a; desk add photos/a; pi rm-name photos; nas new-network;
          pi add-into docs/c; desk restore photos",
@@ -155,7 +152,6 @@ stories! {
     moved_folder_keeps_its_patterns: "laptop light; laptop relocate; nas relocate",
     patterns_outlast_an_interrupted_first_upload: "laptop light; laptop interrupt-first; nas interrupt-first",
     patterns_outlast_a_failed_first_sync: "laptop light; laptop fail-first; nas fail-first",
-    stash_sends_no_excluded_file: "laptop light; laptop git-stash; nas git-stash",
     copies_and_restores_send_no_excluded_file: "laptop light; laptop copy-hidden; nas set-back",
     restored_parent_is_private: "laptop light; laptop private-parent; pi private-parent",
     rclone_loses_no_file_or_log: "laptop light; laptop failed-put; nas move-log",
@@ -168,7 +164,6 @@ stories! {
     sync_says_that_no_other_machine_has_it: "laptop light; laptop sync-alone; nas sync-alone",
     backup_outlasts_a_move_and_misses_its_snapshots: "laptop light; laptop file-away; nas lose-snapshot",
     upload_is_not_safe: "nas add docs/a; laptop slow-upload",
-    newcomer_that_is_cut_off_says_so: "nas broken-join",
     wiped_machine_that_is_cut_off_claims_no_safety:
         "nas add docs/a; laptop wipe hurried; laptop offline; laptop what-if docs; laptop watch; laptop add docs/b",
     newcomer_lists_all_names: "nas add docs/a; desk add photos/a; nas newcomer",
@@ -178,4 +173,29 @@ stories! {
     save_that_a_lock_out_has_missed_is_named: "nas missed-save",
     restore_undoes_the_last_removal:
         "nas add docs/a; nas rm-name docs; desk add docs/b; pi rm-name docs; nas restore docs",
+}
+
+long_stories! {
+    new_disk_keeps_the_history:
+        "nas add-with-policy docs/a x13; nas wipe; nas drive-put docs/b hurried; nas wait-day",
+    newcomer_that_is_cut_off_says_so: "nas broken-join",
+    no_film_and_no_full_store_holds_a_two_way_folder_up:
+        "desk save shared/sub/d; pi join shared; desk overtake shared/a; pi never-quiet shared; pi does-not-fit shared",
+    forgotten_machine_returns_and_is_put_back:
+        "desk add docs/a; desk sync photos/a; desk save shared/a; nas add-into docs/b x12; desk image; desk forgotten;
+         desk add-into docs/c; desk sync photos/b; desk put-back; desk save shared/b",
+    synced_versions_stay_for_a_day:
+        "nas sync docs/a x14; nas wait-trash",
+    forgetting_leaves_the_heads_whole:
+        "nas add docs/a; desk add-into docs/b; pi offline; pi add-into docs/c; nas restore-path docs/a; desk rm docs/a;
+         nas forget docs; pi online; desk wait-trash; desk add-into docs/a",
+    ignored_file_outlasts_a_vanished_pattern_file_and_a_renamed_parent:
+        "desk save shared/a; pi join shared; pi ignore shared; pi ignore shared; desk ignore shared; desk ignore shared;
+         pi rm-patterns shared; pi restart; pi ignore shared; desk rm-patterns shared",
+    stash_sends_no_excluded_file: "laptop light; laptop git-stash; nas git-stash",
+    groups_stay_whole_through_a_copied_folder_and_a_choice:
+        "desk save shared/sub/d; pi offline; pi push shared; pi database shared; desk push shared; desk commit shared;
+         desk database shared; laptop copy-folder shared; desk only shared/sub/d; desk commit shared; laptop commit shared",
+    new_machines_that_have_nothing_are_not_safe:
+        "laptop no-capacity; nas add docs/a; nas upload docs x12; laptop lose-others; nas watch; nas wait-grace",
 }
