@@ -69,6 +69,12 @@ impl Browser {
         Self::launch(Some(&script), profile, width, height)
     }
 
+    /// Starts the complete Chromium. The headless shell has no PDF viewer, and treats every tab as visible.
+    #[track_caller]
+    pub fn start_complete(profile: &Path) -> Self {
+        Self::launch(None, profile, 1200, 800)
+    }
+
     /// Starts the complete Chromium, which has installed the certificate `authority`. Needs `certutil`.
     #[track_caller]
     pub fn start_trusting(profile: &Path, authority: &Path) -> Self {

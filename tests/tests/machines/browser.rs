@@ -271,7 +271,7 @@ fn phone_navigation() {
 fn many_tabs() {
     let cluster = Cluster::start(NODE, 1);
     let work = ScratchDir::new("tabs");
-    let browser = Browser::start(&work.join("profile"), 1200, 800);
+    let browser = Browser::start_complete(&work.join("profile"));
     let read = "!document.getElementById('empty').hidden";
     browser.open(&text(&cluster[0].json(["web"])["url"]));
     browser.wait("the catalogue was read", read);
@@ -317,8 +317,10 @@ const LARGE_CATALOGUE_SCRIPT: &str = "
             const slow = window.frames_ms.hand.length < HAND;
             window.frames_ms[slow ? 'hand' : 'jumps'].push(now - last);
             last = now;
+            // In so tall a list, rounding can keep the last position short of `scrollHeight`.
+            const before = list.scrollTop;
             list.scrollTop += slow ? 150 : 20000;
-            if (list.scrollTop + list.clientHeight < list.scrollHeight) requestAnimationFrame(step);
+            if (list.scrollTop > before) requestAnimationFrame(step);
             else requestAnimationFrame(() => { window.scrolled = true; });
         };
         requestAnimationFrame(step);

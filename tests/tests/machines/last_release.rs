@@ -19,13 +19,14 @@ use crate::{NODE, trial_with};
 
 pub fn trials() -> Vec<Trial> {
     vec![
-        trial_with("last_release::all_of_0_2_is_there", &["tar"], || opens_whole("release-0.2")),
-        trial_with("last_release::all_of_0_3_is_there", &["tar"], || opens_whole("release-0.3")),
-        trial_with("last_release::all_of_0_4_is_there", &["tar"], || opens_whole("release-0.4")),
+        trial_with("last_release::all_of_0_2_is_there", &["tar"], || opens_whole("release-0.2", "one")),
+        trial_with("last_release::all_of_0_3_is_there", &["tar"], || opens_whole("release-0.3", "one")),
+        trial_with("last_release::all_of_0_4_is_there", &["tar"], || opens_whole("release-0.4", "four")),
     ]
 }
 
-fn opens_whole(fixture: &str) -> Result<(), String> {
+/// The text files of a fixture all end in the same `word`.
+fn opens_whole(fixture: &str, word: &str) -> Result<(), String> {
     let work = ScratchDir::new("last-release");
     let root = work.join("fixture");
     fs::create_dir(&root).expect("create dir");
@@ -66,20 +67,19 @@ fn opens_whole(fixture: &str) -> Result<(), String> {
     }
 
     let air = machine("air").arguments(["--role", "light"]).bootstrap(&nas).start();
-    nas.wait_for_file("note", Some("outbox one\n"));
+    let content = |start: &str| format!("{start} {word}\n");
+    nas.wait_for_file("note", Some(&content("outbox")));
     wait_until("the unsent edit arrives", TIMEOUT, || {
         let text = fs::read_to_string(root.join("nas-Work/dir/in")).unwrap_or_default();
-        check(text == "unsent one\n", text)
+        check(text == content("unsent"), text)
     });
     // By the time that this is freed, so is all that has lost its reference. An archive frees it only with `--now`.
     let decoy = nas.add_random(&work.join("decoy"), 1, 1000);
     nas.run(["rm", "--now", &decoy]).ok();
     wait_until("garbage is collected", TIMEOUT, || check(!stored_chunks(&nas).contains(&decoy), "not yet"));
     assert_eq!(nas.json_lines(["conflicts"]).len(), 1, "the upgrade makes no conflict");
-    for (file, content) in
-        [("Secret/s", "secret one\n"), ("Work@1/dir/in", "dir/in one\n"), ("Work@3/later", "later one\n")]
-    {
-        air.wait_for_file(file, Some(content));
+    for (file, start) in [("Secret/s", "secret"), ("Work@1/dir/in", "dir/in"), ("Work@3/later", "later")] {
+        air.wait_for_file(file, Some(&content(start)));
     }
     nas.get("Backup", &work.join("Backup"));
     tree::assert_same(&root.join("Backup"), &work.join("Backup"));

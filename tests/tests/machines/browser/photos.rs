@@ -163,7 +163,7 @@ const WAV_HEADER: &[u8] =
 fn previews() {
     let cluster = Cluster::start(NODE, 1);
     let work = ScratchDir::new("previews");
-    let browser = Browser::start(&work.join("profile"), 1200, 800);
+    let browser = Browser::start_complete(&work.join("profile"));
     browser.open(&text(&cluster[0].json(["web"])["url"]));
     let film: Vec<u8> = serde_json::from_value(browser.run(RECORD_FILM)).expect("bytes");
     let sound = [WAV_HEADER, &[128; 8000]].concat();
