@@ -111,15 +111,6 @@ async fn sync_shared(home: &Household, machine: Machine) {
     home.on(machine).command::<SyncStartRequest>(request).await.expect("it is synced");
 }
 
-/// A backup runs on threads that the paused clock does not wait for, so only real time can bound it.
-async fn wait_for_backup(client: &Client) {
-    let began = std::time::Instant::now();
-    while client.status().await.backups[0].complete_as_of.is_none() {
-        assert!(began.elapsed() < 10 * MINUTE, "the backup is not written: {:?}", stalls(client).await);
-        sleep(Duration::from_secs(10)).await;
-    }
-}
-
 async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duration, because: &str) {
     let mut home = Household::found(2).await;
     home.restart_with(NAS, |settings| settings.archive = Some(true)).await;
@@ -138,6 +129,7 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     nas.http(Login::Drive, "PUT /dav/drive/new", "new").await.expect("it is acknowledged");
     home.put(NAS, "edited/new", "new").await;
     nas.library.end_login("lost".to_owned()).await.expect("it is saved");
+    nas.library.services().catalogue.roster().notify();
     for number in 0..900 {
         home.write(NAS, &format!("shared/{number:0240}"), "only a large state is shelved");
     }
@@ -167,7 +159,7 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     for (worker, machine, _) in WORKERS {
         set_fault(&home.on(*machine), worker, None);
     }
-    wait_for_backup(&nas).await;
+    until("the backup is written", async || nas.status().await.backups[0].complete_as_of.is_some()).await;
     for client in home.all() {
         until("the findings end", async || stalls(&client).await.is_empty()).await;
     }

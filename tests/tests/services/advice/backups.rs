@@ -62,14 +62,12 @@ fn a_backup_whose_disk_or_writer_is_away() {
 
         home.machines.kill(PI).await;
         skip_eight_days(date).await;
-        // The runs take real time, during which the paused clock races.
-        let day = Duration::from_secs(86_400);
-        user(&mut home, NAS).choosing("back online").within(day).cure(FindingKind::BackupBehind).await;
+        user(&mut home, NAS).choosing("back online").cure(FindingKind::BackupBehind).await;
 
         home.machines.kill(PI).await;
         skip_eight_days(date).await;
         user(&mut home, NAS).choosing("gone for good").cure(FindingKind::MachineAway).await;
-        let heir = user(&mut home, NAS).within(day).filling("TARGET", usb.display());
+        let heir = user(&mut home, NAS).filling("TARGET", usb.display());
         heir.filling("FILE", password.display()).cure(FindingKind::BackupBehind).await;
     });
 }
