@@ -9,6 +9,8 @@ pub(super) async fn add_backup(home: &mut Household, machine: Machine) {
     plug_in_new(home, machine, "red");
     run(home, machine, "backup add usb ~/usb --password-file ~/password --every 2d").await;
     run(home, machine, "backup run usb").await;
+    // A job of the schedule follows, and must not see the test change the disk. It holds the clock until it has ended.
+    sleep(Duration::from_secs(5)).await;
 }
 
 #[tokio::test(start_paused = true)]
