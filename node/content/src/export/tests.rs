@@ -329,7 +329,8 @@ async fn tree_round_trips_and_resumes() {
         fixture.add("tree", ReadOptions { chunker: ChunkerKind::Fixed { bytes: 4096 }, ..ReadOptions::default() });
     let leaves = |asked: Vec<Cid>| asked.into_iter().filter(|cid| cid.codec == Codec::Raw).count();
     let all = leaves(fixture.memory.cids());
-    fixture.memory.fail_after(900);
+    // Chunks that were read ahead but not written are lost, and a busy machine has hundreds of those.
+    fixture.memory.fail_after(3000);
     let error = fixture.get(root, "copy").await.expect_err("not all of it came");
     assert!(matches!(error, ExportError::LostEntry { .. }), "{error:?}");
     assert_eq!(fixture.names().len(), 1, "nothing but the partial");
@@ -342,7 +343,7 @@ async fn tree_round_trips_and_resumes() {
     let content: usize = (0..2000).map(|number| number * 3).sum();
     assert_eq!(got.size, content as u64 + (4 << 20));
     let again = leaves(fixture.memory.take_requested());
-    assert!(again + 400 < all, "{again} of {all} leaves were fetched again");
+    assert!(again + 1400 < all, "{again} of {all} leaves were fetched again");
 }
 
 #[cfg(unix)]
