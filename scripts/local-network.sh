@@ -195,7 +195,7 @@ toolchain_part() {
 # Builds the program, and sets $program.
 build() {
     # Only with --workspace do the libraries get the features that they have in the tests.
-    local arguments=(--workspace --bin p2p-node) profile=debug processor_minutes=20 cores
+    local arguments=(--workspace --bin p2p-node) profile=debug processor_minutes=14 cores
     if $release; then arguments=(--release -p p2p-node) profile=release processor_minutes=26; fi
     cores=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
     # The program's own crates wait for each other, so more than four cores gain little.
