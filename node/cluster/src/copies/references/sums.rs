@@ -104,7 +104,10 @@ impl ReferenceTable {
     /// Recomputes the stale `bucket`, along with the stale buckets up to `last` that the same scan reaches.
     fn refresh_sums(&self, sums: &mut SumCache, bucket: u16, last: u16) -> Result<(), StoreError> {
         let limit = last.min(bucket.saturating_add(LOOKAHEAD_BUCKETS));
-        let (mut upto, mut between, mut from) = (bucket, 0, Some(bucket));
+        let mut upto = bucket;
+        // Fresh rows since the last stale bucket.
+        let mut between = 0;
+        let mut from = Some(bucket);
         while between < SEEK_COST_ROWS
             && let Some(next) = from.and_then(|from| sums.next_in_use(from, limit))
         {

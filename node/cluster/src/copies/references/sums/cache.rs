@@ -75,7 +75,9 @@ impl SumCache {
     /// Records a scan of `first..=last`, which has `found` the sums of all its buckets that are not empty.
     pub(super) fn replace(&mut self, first: u16, last: u16, found: impl Iterator<Item = (u16, Vec<BucketSum>)>) {
         for start in (first - first % GROUP..=last).step_by(GROUP.into()) {
-            let (before, after) = (first.saturating_sub(start), (start + (GROUP - 1)).saturating_sub(last));
+            // The numbers of this group's buckets on either side of the scan.
+            let before = first.saturating_sub(start);
+            let after = (start + (GROUP - 1)).saturating_sub(last);
             let scanned = (u64::MAX << before) & (u64::MAX >> after);
             let group = self.group_mut(start);
             let mut outdated = group.filled & scanned;
@@ -113,7 +115,9 @@ mod tests {
                 let mut cache = SumCache::default();
                 assert_eq!(cache.stale_run_end(first), Some(first | 63));
                 cache.replace(0, u16::MAX, edges.into_iter().map(|bucket| (bucket, vec![sum])));
-                edges.into_iter().for_each(|bucket| cache.mark_stale(bucket));
+                for bucket in edges {
+                    cache.mark_stale(bucket);
+                }
 
                 cache.replace(first, last, std::iter::empty());
                 let outside = Vec::from_iter(edges.into_iter().filter(|bucket| !(first..=last).contains(bucket)));
