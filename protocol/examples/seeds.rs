@@ -242,6 +242,7 @@ fn transfers() -> Vec<Vec<u8>> {
         hello,
         storing: true,
         full: false,
+        failing: false,
         draining: false,
         capacity_bytes: 1 << 40,
         free_bytes: 1 << 30,

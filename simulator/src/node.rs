@@ -225,6 +225,7 @@ impl Node {
         PeerFlags {
             storing: true,
             full: running.is_some_and(|running| running.repair.is_full()),
+            failing: false,
             draining: self.disk.draining,
             indexes_all: running
                 .is_some_and(|running| running.repair.stands_in_anywhere() && running.indexer.has_all_keys()),

@@ -341,7 +341,10 @@ impl World {
                 let draining = self.nodes[*other].disk.draining;
                 self.send(
                     id,
-                    RepairInput::Flags(peer, PeerFlags { storing: true, full: false, draining, indexes_all: false }),
+                    RepairInput::Flags(
+                        peer,
+                        PeerFlags { storing: true, full: false, failing: false, draining, indexes_all: false },
+                    ),
                 );
             }
         }

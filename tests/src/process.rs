@@ -136,7 +136,10 @@ pub fn isolate(command: &mut Command) {
         }
     }
     command.env("P2P_NODE_DESKTOP_ALERTS", "false");
-    command.env("P2P_NODE_JOIN", default_join_code().to_text().as_str());
+    // A daemon with this code does not wait for the founder's list of folders, since there is no founder.
+    for name in ["P2P_NODE_JOIN", "P2P_TEST_FOUNDERLESS"] {
+        command.env(name, default_join_code().to_text().as_str());
+    }
 }
 
 /// Returns a free TCP port for a server that cannot choose one, or that lets go of it for a while. It lies below those

@@ -98,6 +98,7 @@ impl BackupError {
                 | Self::Locked { .. }
                 | Self::LockLost
                 | Self::Stopped
+                | Self::Fs(FsError::Joining)
         )
     }
 }

@@ -1,9 +1,9 @@
 //! Finds which stored version continues the snapshots of a folder, whatever it is called now.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use p2p_node_fs::{FolderFate, FolderTrace, Fs};
-use p2p_protocol::catalogue::Publication;
+use p2p_protocol::{PeerId, catalogue::Publication};
 
 use crate::{selection::SelectedVersion, snapshot::VersionSnapshot};
 
@@ -32,18 +32,18 @@ pub(crate) fn is_ahead(fs: &Fs, snapshot: &VersionSnapshot, current: &Publicatio
 }
 
 /// Gives the `versions` the folders that they continue, from the `newest` snapshot of each. Returns the folders that
-/// are known to be removed.
+/// are known to be removed, each with the offline machines that may have restored it.
 pub(crate) async fn assign_folders(
     fs: &Fs,
     versions: &mut [SelectedVersion],
     mut newest: Vec<VersionSnapshot>,
-) -> BTreeSet<String> {
+) -> BTreeMap<String, Vec<PeerId>> {
     let by_path = BTreeMap::from_iter(versions.iter().enumerate().map(|(at, it)| (it.path.clone(), at)));
     let mut by_origin = BTreeMap::new();
     for (at, selected) in versions.iter().enumerate().filter(|(_, it)| !it.traits.is_conflict) {
         by_origin.extend(selected.traits.origin.clone().map(|origin| (origin, at)));
     }
-    let mut removed = BTreeSet::new();
+    let mut removed = BTreeMap::new();
     // Of two folders that were merged, the later goes on.
     newest.sort_by_key(|last| last.tags.number);
     for last in newest {
@@ -58,8 +58,12 @@ pub(crate) async fn assign_folders(
                 in_place.or_else(|| by_origin.get(&SelectedVersion::origin_of(&current)?))
             }
             // A conflict that is resolved counts as removed.
-            FolderFate::Stored(_) | FolderFate::Removed if in_place.is_none() => {
-                removed.insert(last.tags.folder);
+            FolderFate::Stored(_) if in_place.is_none() => {
+                removed.insert(last.tags.folder, Vec::new());
+                continue;
+            }
+            FolderFate::Removed(time) if in_place.is_none() => {
+                removed.insert(last.tags.folder, fs.may_have_restored(time));
                 continue;
             }
             _ => in_place,

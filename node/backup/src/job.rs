@@ -29,6 +29,8 @@ pub(crate) struct BackupJob {
     pub(crate) faults: FileFaults,
     /// The date at which it began, in Unix seconds.
     pub(crate) began: u64,
+    /// What [`BackupDeps::unsaved`] listed then.
+    pub(crate) unsaved: Vec<(String, u64)>,
 }
 
 impl BackupJob {

@@ -59,7 +59,6 @@ pub use self::{
 type Result<T, E = BackupError> = std::result::Result<T, E>;
 
 /// What backups are built on.
-#[derive(Debug)]
 #[allow(missing_docs)] // The types document the fields.
 pub struct BackupDeps {
     pub fs: Fs,
@@ -71,6 +70,8 @@ pub struct BackupDeps {
     pub network_id: String,
     /// The limits that the traffic with the other machines has too.
     pub bandwidth: BandwidthLimiter,
+    /// Lists this machine's folders that have changes in no version, each with the time of the oldest in Unix seconds.
+    pub unsaved: Box<dyn Fn() -> Vec<(String, u64)> + Send + Sync>,
     pub tasks: TaskGroup,
 }
 

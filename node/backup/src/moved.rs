@@ -30,7 +30,7 @@ pub(crate) fn moved_folders(job: &BackupJob, session: &RepositorySession) -> Res
     let stamps = stamps_in(job, unsaved.map(|it| it.version).collect())?;
     let blobs = BlobReader::open(session)?;
     let mut moved = BTreeSet::new();
-    for folder in selection.removed {
+    for folder in selection.removed.into_keys() {
         let Some(last) = snapshots.of_folder(&folder).last() else { continue };
         let mut unread = Vec::from_iter(blobs.find(last.tree, &last.path)?);
         let [mut found, mut gone] = [0, 0];

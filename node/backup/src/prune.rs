@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use p2p_protocol::PeerId;
 use rustic_core::{
     Id, LimitOption, PruneOptions, PrunePlan, TreeId,
     repofile::{BlobType, IndexFile, IndexPack},
@@ -35,6 +36,10 @@ pub struct PruneOutcome {
     pub snapshots: u64,
     /// The names that are no longer stored, and lose all their snapshots.
     pub names: Vec<String>,
+    /// The removed names whose snapshots stay, because one of the `awaited` machines may have restored them.
+    pub kept: Vec<String>,
+    /// Those machines, which are offline.
+    pub awaited: BTreeSet<PeerId>,
     /// The first things that the backup has lost for good, and that are taken out of their snapshots.
     pub lost: Vec<String>,
     /// About the space that comes free.
@@ -128,8 +133,8 @@ fn try_prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
     let mut moved = BTreeSet::new();
     if mode == PruneMode::DryRun && !lost.is_empty() {
         // The library plans nothing while a blob is missing.
-        let (doomed, names) = doomed(job, &SnapshotList::read(&session)?, &moved)?;
-        return Ok(PruneOutcome { snapshots: doomed.len() as u64, names, lost, freed_bytes: 0 });
+        let (_, outcome) = doomed(job, &SnapshotList::read(&session)?, &moved)?;
+        return Ok(PruneOutcome { lost, ..outcome });
     }
     if mode == PruneMode::Remove {
         remove_unreadable_locks(job, &session)?;
@@ -155,23 +160,32 @@ fn try_prune(job: &BackupJob, mode: PruneMode) -> Result<PruneOutcome> {
     Ok(PruneOutcome { lost, ..pruned? })
 }
 
-/// Returns the snapshots that a prune removes, and the names that lose all of theirs. The `moved` folders stay.
-fn doomed(job: &BackupJob, snapshots: &SnapshotList, moved: &BTreeSet<String>) -> Result<(BTreeSet<Id>, Vec<String>)> {
+/// Returns the snapshots that a prune removes, and what that means for the names. The `moved` folders stay.
+fn doomed(job: &BackupJob, snapshots: &SnapshotList, moved: &BTreeSet<String>) -> Result<(BTreeSet<Id>, PruneOutcome)> {
     let selection = job.selection(snapshots)?;
     let lacking = job.ledger().lacking;
     // A removed folder may have been moved into the part that the last run could not read.
     let has_gaps = selection.versions.iter().any(|selected| lacking.contains_key(selected.shown()));
     let mut doomed = expired(job, snapshots);
-    let mut names = Vec::new();
+    let mut outcome = PruneOutcome::default();
     // Otherwise it may have been restored or renamed without this machine's knowledge.
     if job.fs().knows_all_names() && !has_gaps {
-        for all in selection.removed.difference(moved).map(|folder| snapshots.of_folder(folder)) {
-            names.extend(all.last().map(|last| shown(&last.path).to_owned()));
-            doomed.extend(all.iter().map(|snapshot| snapshot.id));
+        for (folder, awaited) in selection.removed.iter().filter(|(folder, _)| !moved.contains(*folder)) {
+            let all = snapshots.of_folder(folder);
+            let name = all.last().map(|last| shown(&last.path).to_owned());
+            if awaited.is_empty() {
+                outcome.names.extend(name);
+                doomed.extend(all.iter().map(|snapshot| snapshot.id));
+            } else {
+                outcome.kept.extend(name);
+                outcome.awaited.extend(awaited);
+            }
         }
     }
-    names.sort();
-    Ok((doomed, names))
+    outcome.names.sort();
+    outcome.kept.sort();
+    outcome.snapshots = doomed.len() as u64;
+    Ok((doomed, outcome))
 }
 
 fn prune_in(
@@ -184,7 +198,7 @@ fn prune_in(
         PruneMode::DryRun => session.lock_if_writable()?,
         PruneMode::Remove => Some(session.lock(LockMode::Exclusive)?),
     };
-    let (doomed, names) = doomed(job, &check_listings(job, session)?, moved)?;
+    let (doomed, outcome) = doomed(job, &check_listings(job, session)?, moved)?;
     let plan = plan(session, &doomed, Repacking::Some)?;
     let sizes = plan.stats.size_sum();
     let freed_bytes = sizes.remove + sizes.repackrm + plan.stats.size_unref;
@@ -199,7 +213,7 @@ fn prune_in(
             ledger.stale_lock = None;
         });
     }
-    Ok(PruneOutcome { snapshots: doomed.len() as u64, names, lost: Vec::new(), freed_bytes })
+    Ok(PruneOutcome { freed_bytes, ..outcome })
 }
 
 /// Notes when each of this network's snapshots was first seen, and returns that. Those of an earlier network never

@@ -63,9 +63,13 @@ pub(crate) struct BackupSettings {
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BackupLedger {
-    /// The start of the last run that came to its end, and of the last that left nothing out.
+    /// The start of the last run that came to its end.
     pub(crate) ran_at: Option<u64>,
+    /// The start of the last run that left no stored file out, or the oldest change that was `unsaved` then.
     pub(crate) complete_at: Option<u64>,
+    /// The folders of this machine that had changes in no version when the last run began.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unsaved: Vec<String>,
     /// When the last drill or whole check passed, and when the last one ended in any way.
     pub(crate) checked_at: Option<u64>,
     pub(crate) drilled_at: Option<u64>,

@@ -138,11 +138,19 @@ pub(crate) fn run(
     let whole_trees = newest.map(|last| last.tree).filter(|tree| run.whole_trees.contains(tree)).collect();
     let outcome = run.outcome;
     let told_forks = tell_of_forks(job, &selection.forked);
+    let is_covered = |name: &str| {
+        let only = &job.settings.only;
+        only.is_empty()
+            || only.iter().any(|chosen| chosen == name)
+            || selection.versions.iter().any(|it| it.shown() == name)
+    };
+    let unsaved = Vec::from_iter(job.unsaved.iter().filter(|(name, _)| is_covered(name)));
     job.note(|ledger| {
         ledger.ran_at = Some(job.began);
         if outcome.lacking.is_empty() {
-            ledger.complete_at = Some(job.began);
+            ledger.complete_at = Some(unsaved.iter().map(|(_, since)| *since).fold(job.began, u64::min));
         }
+        ledger.unsaved = unsaved.iter().map(|(name, _)| name.clone()).collect();
         ledger.lacking.clone_from(&outcome.lacking);
         ledger.keyless = selection.keyless;
         ledger.unrestored.clone_from(&selection.unrestored);

@@ -1,6 +1,6 @@
 //! The versions that a backup is to have now, and the path of each in its snapshot.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt as _;
 use p2p_node_fs::{FolderTrace, Fs, FsError};
@@ -34,8 +34,8 @@ pub(crate) struct SelectedVersion {
 #[derive(Default, Debug)]
 pub(crate) struct BackupSelection {
     pub(crate) versions: Vec<SelectedVersion>,
-    /// The folders with snapshots that are known to be removed.
-    pub(crate) removed: BTreeSet<String>,
+    /// The folders with snapshots that are known to be removed, each with the offline machines that may know better.
+    pub(crate) removed: BTreeMap<String, Vec<p2p_protocol::PeerId>>,
     /// The empty names whose snapshots would hide those of an earlier network.
     pub(crate) unrestored: Vec<String>,
     /// The names whose snapshots would hide newer ones.
@@ -138,7 +138,7 @@ impl BackupSelection {
         let missed = selection.versions.iter().filter_map(|selected| selected.missed.as_ref());
         selection.forked = missed.filter(|it| it.time > since).map(|it| (it.path.clone(), it.time)).collect();
         // Its namesake may have been restored from it, or it may lie in a folder that `--only` leaves out.
-        selection.removed.retain(|folder| {
+        selection.removed.retain(|folder, _| {
             let mut names = snapshots.of_folder(folder).iter().map(|it| &it.path).chain(chosen.get(folder));
             !names.any(|name| unknown.contains(name) || stored_paths.contains(name))
         });

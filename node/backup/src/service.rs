@@ -213,6 +213,7 @@ impl OwnBackup {
             let Self { deps, name, settings, ledger, progress, .. } = self;
             let parts = (deps.clone(), name.clone(), settings.clone(), ledger.clone(), progress.clone());
             let began = now();
+            let unsaved = (deps.unsaved)();
             let work = move |bridge| {
                 let _turn = turn;
                 let (deps, name, settings, ledger, progress) = parts;
@@ -225,6 +226,7 @@ impl OwnBackup {
                     bridge,
                     faults: FileFaults::default(),
                     began,
+                    unsaved,
                 })
             };
             run_job(&self.deps.tasks, work).await

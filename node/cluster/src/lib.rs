@@ -19,6 +19,7 @@ pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
         names::catalogue::copy_rules::FORMATS,
         names::catalogue::records::FORMATS,
         names::catch_up::fresh::FORMATS,
+        names::catch_up::joining::FORMATS,
         names::rollout::FORMATS,
         names::trash::FORMATS,
         peers::duplicate_identity::FORMATS,

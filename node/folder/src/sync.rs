@@ -2,8 +2,11 @@
 //!
 //! Each folder has a [`worker`]. Its [`changes`] come from the system's watches, and a periodic scan finds what those
 //! miss. The [`schedule`] says when it gets a round, which is [`one_way`] or [`two_way`]. Both let [`busy`] files wait,
-//! and follow the [`plan`] for what has vanished (`docs/dev/folders.md`).
+//! and follow the [`plan`] for what has vanished (`docs/dev/folders.md`). An independent walk [verifies](verify) the
+//! result.
 
+#[cfg(feature = "simulated")]
+mod blind_spots;
 mod busy;
 mod changes;
 mod intake;
@@ -11,6 +14,7 @@ mod interrupt;
 mod loss_watch;
 mod network_mark;
 pub(crate) mod one_way;
+mod open_writers;
 mod plan;
 pub(crate) mod record;
 mod renames;
@@ -18,6 +22,7 @@ mod room;
 mod save_watch;
 mod schedule;
 pub(crate) mod two_way;
+pub(crate) mod verify;
 mod view;
 mod worker;
 
@@ -26,6 +31,7 @@ use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use futures::{FutureExt as _, future::OptionFuture};
@@ -52,13 +58,14 @@ use tokio::{
 };
 
 #[cfg(feature = "simulated")]
-pub use self::changes::barrier::flush_watches;
+pub use self::{blind_spots::set_overlooked, changes::barrier::flush_watches};
 use self::{
     interrupt::RequestQueue,
     one_way::OneWayRounds,
     record::{FolderEnd, SyncRecord},
     save_watch::STALL_MINUTES,
     two_way::TwoWayRounds,
+    verify::FolderVerifier,
     view::WorkerView,
     worker::{FolderWorker, RoundRequest},
 };
@@ -67,6 +74,7 @@ pub use self::{
     room::NO_ROOM,
     save_watch::{WaitCause, WaitingFile},
     two_way::{BatchLimit, FirstContact, WithheldEntries},
+    verify::{Difference, DifferenceKind, FolderComparison},
     worker::RoundReport,
 };
 pub use p2p_node_content::scanner::HoldCause;
@@ -194,6 +202,10 @@ pub struct SyncedFolder {
     pub saved_milliseconds: u64,
     /// When its oldest unsaved change was noticed in this run, in Unix milliseconds.
     pub unsaved_milliseconds: Option<u64>,
+    /// Whether it has changes that are in no version, or may have some that no scan has looked at.
+    pub has_unsaved: bool,
+    /// The paths at which it differs from the store, although no change was seen.
+    pub differences: Vec<Difference>,
     /// The files that have waited longest to be saved or written.
     pub waiting: Vec<WaitingFile>,
     /// Whether some are skipped because the store has no room for them.
@@ -280,6 +292,8 @@ pub struct SyncDeps {
     pub locate: LocateService,
     pub store: Store,
     pub batch_limit: BatchLimit,
+    /// Each file is compared with the store once in this period. Zero means never.
+    pub verify_period: Duration,
 }
 
 impl SyncDeps {
@@ -304,6 +318,7 @@ impl SyncDeps {
 struct RunningFolder {
     requests: mpsc::Sender<RoundRequest>,
     view: watch::Receiver<WorkerView>,
+    verifier: FolderVerifier,
     task: JoinHandle<Option<()>>,
     /// The patterns of the last command that had any. The worker may not have come to it.
     last_given: Vec<String>,
@@ -378,8 +393,9 @@ impl SyncService {
         } else {
             FolderWorker::keep_running(deps, shown, receiver, OneWayRounds::default).boxed()
         };
-        let task = self.tasks.task(work);
-        RunningFolder { requests, view, task, last_given: Vec::new() }
+        let verifier = FolderVerifier::new(self.deps.clone(), view.clone(), requests.clone());
+        let task = self.tasks.task(futures::future::join(work, verifier.clone().run_periodically().boxed()).map(drop));
+        RunningFolder { requests, view, verifier, task, last_given: Vec::new() }
     }
 
     /// Returns the path under which the folder at `path` is listed, or would be. Another path may lead to it.
@@ -499,8 +515,31 @@ impl SyncService {
                 self.resume_one_way(record, &given).await?;
             }
         }
-        let folder = view.borrow().clone().describe(&self.deps.fs);
+        let mut folder = view.borrow().clone().describe_scanned(&self.deps.fs);
+        if !folder.differences.is_empty() {
+            folder.differences = self.verifier(path)?.drop_resolved().await;
+        }
         outcome.map(|report| (folder, report))
+    }
+
+    fn verifier(&self, path: &Path) -> Result<FolderVerifier> {
+        let verifier = lock(&self.folders).get(path).map(|folder| folder.verifier.clone());
+        verifier.ok_or_else(|| FolderSyncError::Unknown(path.to_owned()))
+    }
+
+    /// Reads a whole folder, and compares it with its current version. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if the folder is not synced, or if it or that version cannot be listed.
+    #[boxed]
+    pub async fn verify(
+        &self,
+        path: &Path,
+        progress: watch::Sender<JobProgress>,
+    ) -> Result<(SyncedFolder, FolderComparison)> {
+        let verifier = self.verifier(&self.listed_path(path).await)?;
+        let comparison = verifier.verify_all(progress).await?;
+        Ok((verifier.folder(), comparison))
     }
 
     /// Gives a command the patterns that its folder has from now on. Returns the earlier ones that it did not repeat.
@@ -640,6 +679,7 @@ impl SyncService {
             view.is_stalled().hash(&mut hasher);
             let WorkerView { record, condition, skipped, .. } = &*view;
             (record.version, record.is_paused, std::mem::discriminant(condition), skipped.len()).hash(&mut hasher);
+            lock(&view.differences).len().hash(&mut hasher);
         }
         hasher.finish()
     }

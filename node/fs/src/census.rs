@@ -283,12 +283,16 @@ impl Fs {
         found
     }
 
-    /// A chunk that cannot be looked up counts as absent.
+    /// Chunks that cannot be looked up count as absent.
     async fn held_here(&self, chunks: Vec<ChunkRef>) -> Vec<bool> {
         let count = chunks.len();
+        self.try_held_here(chunks).await.unwrap_or_else(|_| vec![false; count])
+    }
+
+    pub(crate) async fn try_held_here(&self, chunks: Vec<ChunkRef>) -> Result<Vec<bool>> {
         let references = self.deps.references.clone();
-        let look_up = move || chunks.iter().map(|chunk| references.holds(chunk).unwrap_or(false)).collect();
-        self.deps.blocking.run(look_up).await.unwrap_or_else(|_| vec![false; count])
+        let look_up = move || chunks.iter().map(|chunk| references.holds(chunk)).collect::<Result<_, _>>();
+        Ok(self.deps.blocking.run(look_up).await??)
     }
 
     /// Returns whether this machine has all of a version.

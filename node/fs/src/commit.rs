@@ -26,7 +26,7 @@ pub(crate) use self::{
     edits::{EditSource, QueuedEdits, deleted},
     whole::{NewRoot, WholeCommit, WholeTree},
 };
-use crate::{Fs, Result, past::rules::periods::RetentionRule, tree::Placed};
+use crate::{Fs, Result, SaveState, past::rules::periods::RetentionRule, tree::Placed};
 
 /// The copies that a commit waits for. The default is all that the name has.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -60,6 +60,8 @@ pub struct Receipt {
     pub report: Option<ReplicationReport>,
     /// The machines that have the publication on disk, and how many should. `None` if none was asked.
     pub confirmation: Option<(Confirmation, u8)>,
+    /// Whether another machine has the changes of this commit. `None` if this machine has published none.
+    pub saved: Option<SaveState>,
     /// The outcome of each group of edits.
     pub placed: Vec<Result<Placed>>,
     /// What the user should know about the version's place among the others.
@@ -68,7 +70,15 @@ pub struct Receipt {
 
 impl Receipt {
     pub(crate) fn of(publication: Publication) -> Self {
-        Self { before: None, publication, report: None, confirmation: None, placed: Vec::new(), remarks: Vec::new() }
+        Self {
+            before: None,
+            publication,
+            report: None,
+            confirmation: None,
+            saved: None,
+            placed: Vec::new(),
+            remarks: Vec::new(),
+        }
     }
 }
 
@@ -186,8 +196,11 @@ impl Fs {
 
     /// Stores a receipt's publication on the storing peers nearest to its entry. A named entry also goes to enough
     /// peers for every fresh read to see it.
+    #[p2p_node_util::boxed]
     pub(crate) async fn confirm(&self, mut receipt: Receipt, wait: CopyWait) -> Receipt {
         let is_ephemeral = self.deps.store.is_ephemeral();
+        let peer_changes = *self.deps.locate.changes().borrow();
+        self.expect_acknowledgement(&receipt.publication).await;
         if !wait.local || is_ephemeral {
             let (publication, locate) = (&receipt.publication, &self.deps.locate);
             let wanted = publication.replicas.min(wait.copies.unwrap_or(u8::MAX));
@@ -204,6 +217,7 @@ impl Fs {
             receipt.confirmation =
                 Some((self.deps.catch_up.confirm(publication, candidates, expected).await, expected));
         }
+        receipt.saved = self.note_receipt(&receipt, peer_changes).await;
         receipt
     }
 }

@@ -51,31 +51,6 @@ impl Fs {
         Ok(true)
     }
 
-    /// Returns whether a part of a name's current version is known to be on this machine alone, although another should
-    /// have it. It tries to hand that part over first.
-    #[boxed]
-    pub async fn is_only_here(&self, name: &str) -> bool {
-        let shared = self.writable(name);
-        let Some(line) = shared.timeline_by(&self.local()) else { return false };
-        let current = line.current();
-        let store = &self.deps.store;
-        if !store.takes_copies() {
-            return store.usage().chunks > 0 && matches!(self.hand_over(current).await, Ok(false));
-        }
-        let mut others = self.deps.locate.storing();
-        others.retain(|(_, is_connected, _)| *is_connected);
-        // Repair serves a machine that has room.
-        if current.replicas < 2 || others.iter().any(|(.., flags)| !flags.full) {
-            return false;
-        }
-        if !others.is_empty() {
-            return self.absent_members().is_empty() && matches!(self.renew(current, |_| true).await, Ok(..2));
-        }
-        let roster = self.deps.catalogue.roster().current();
-        let last_seen = roster.dialled().filter_map(|peer| Some(roster.get(&peer)?.last_seen)).max();
-        last_seen.is_some_and(|seen| seen < current.time_milliseconds / 1000)
-    }
-
     /// Sends what this machine, which takes no copies, has of a version to the holders. Returns whether each of those
     /// chunks is on one of them now.
     ///

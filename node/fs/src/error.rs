@@ -123,6 +123,8 @@ pub enum FsError {
     Unavailable(String),
     #[error("cannot change {0}: too many folders and files are involved")]
     TooLarge(String),
+    #[error("this machine has joined the network, but has not received its list of folders yet")]
+    Joining,
     #[error("too many changes are waiting")]
     Busy,
     #[error(transparent)]

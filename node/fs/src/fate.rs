@@ -1,5 +1,7 @@
 //! What has become of a folder that something outside the network remembers.
 
+use std::collections::BTreeSet;
+
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid, PeerId,
@@ -24,8 +26,8 @@ pub struct FolderTrace {
 pub enum FolderFate {
     /// With its current version, which may have another name.
     Stored(Box<Publication>),
-    /// This machine has its removal.
-    Removed,
+    /// This machine has its removal, which was made at this time, in Unix milliseconds.
+    Removed(u64),
     /// This machine has not heard of it, or of the name that it was given.
     Unknown,
 }
@@ -56,7 +58,7 @@ impl Fs {
         let last = if line.is_active() { Some(line.clone()) } else { self.last_of_renames(line).await };
         match last {
             Some(last) if last.is_active() => FolderFate::Stored(last.current().clone().into()),
-            Some(_) => FolderFate::Removed,
+            Some(last) => FolderFate::Removed(last.current().time_milliseconds),
             None => FolderFate::Unknown,
         }
     }
@@ -106,9 +108,29 @@ impl Fs {
         let shared = self.deps.catalogue.shared(&EntrySubject::Root(root));
         match shared.active().find(|line| self.may_change(line.current())) {
             Some(line) => FolderFate::Stored(line.current().clone().into()),
-            None if shared.timelines().is_empty() => FolderFate::Unknown,
-            None => FolderFate::Removed,
+            None => {
+                let removed = shared.timelines().iter().map(|line| line.current().time_milliseconds).max();
+                removed.map_or(FolderFate::Unknown, FolderFate::Removed)
+            }
         }
+    }
+
+    /// Returns the offline members that may have restored a folder which was removed at this time, in Unix
+    /// milliseconds: those that were last seen before its trash period ended.
+    pub fn may_have_restored(&self, removed_milliseconds: u64) -> Vec<PeerId> {
+        // In an open network, only this machine can restore its own folders.
+        if !self.shares_names() {
+            return Vec::new();
+        }
+        let shared = self.deps.catalogue.roster();
+        let now = shared.now();
+        let mut offline = BTreeSet::from_iter(self.absent_members());
+        let roster = shared.current();
+        offline.extend(roster.members(now).filter(|(_, entry)| !entry.is_connected).map(|(peer, _)| *peer));
+        let period = roster.longest_trash_seconds().unwrap_or(0).max(self.deps.trash_period.as_secs());
+        let trash_end = (removed_milliseconds / 1000).saturating_add(period);
+        let may_know = |peer: &PeerId| roster.get(peer).is_none_or(|entry| entry.last_seen <= trash_end);
+        offline.into_iter().filter(|peer| !roster.is_given_up(peer) && may_know(peer)).collect()
     }
 
     /// Returns the versions with content that the timeline of `version` retains.

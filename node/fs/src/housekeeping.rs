@@ -24,7 +24,7 @@ impl Fs {
             // The census names what is lost, and how to give it up.
             _ if self.is_lost(&error) => SetbackKind::Reported,
             FsError::Unavailable(_) | FsError::Read(ReadError::Missing { .. }) => SetbackKind::Absence,
-            FsError::Unanswered(_) | FsError::NotUpgraded(_) => SetbackKind::Absence,
+            FsError::Unanswered(_) | FsError::NotUpgraded(_) | FsError::Joining => SetbackKind::Absence,
             FsError::Store(StoreError::Unreadable(_)) => SetbackKind::Reported,
             FsError::Store(_) => SetbackKind::Fault,
             _ if self.deps.locate.reachable() == 0 && !self.is_all_connected() => SetbackKind::Absence,

@@ -66,7 +66,7 @@ pub(crate) struct JournalTotals {
     writes: u64,
     bytes: u64,
     /// Why it could not be published, if it could not.
-    failure: Option<FsError>,
+    pub(crate) failure: Option<FsError>,
 }
 
 /// The writes that this machine has acknowledged, and that no other machine has yet.

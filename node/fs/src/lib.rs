@@ -41,6 +41,7 @@ mod remove;
 mod rename;
 mod repository;
 mod rewrites;
+mod save_state;
 pub mod search;
 mod side_effects;
 mod transaction;
@@ -62,7 +63,7 @@ use std::{
 use p2p_node_cluster::{
     copies::{
         archive::ArchiveRecords, baseline::Baselines, fetch::FetchService, locate::LocateService,
-        references::ReferenceTable, repair::RepairService, replicate::ReplicateService,
+        references::ReferenceTable, repair::RepairService, replicate::ReplicateService, transfer::TransferService,
     },
     names::{catalogue::CataloguePublisher, catch_up::CatchUpService, rollout::ManifestRollout},
 };
@@ -109,11 +110,12 @@ pub use self::{
     remove::RemovalTarget,
     repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
     rewrites::{RewriteUndo, VersionMark},
+    save_state::{GapKind, Proof, SaveCheck, SaveGap, SaveState},
     side_effects::is_side_effect,
     transaction::{
         AddSource, ChunkStaging, Durability, If, KeyChoice, StagedFile, Transaction, TreeParent, TreeRequest,
     },
-    view::{FsEntry, View, ViewedEntry, WalkedEntry},
+    view::{FsEntry, StoredLeaves, StoredNode, View, ViewedEntry, WalkedEntry},
     what_if::LossForecast,
 };
 use self::{journal::JournalTotals, search::SearchService, tree::UseCache, volume::VolumeShared};
@@ -130,6 +132,7 @@ pub struct FsDeps {
     /// Set on an archive.
     pub archive: Option<ArchiveRecords>,
     pub locate: LocateService,
+    pub transfer: TransferService,
     pub fetch: FetchService,
     pub replicate: ReplicateService,
     pub baselines: Baselines,
@@ -169,6 +172,7 @@ struct FsShared {
     volumes: Mutex<HashMap<String, Arc<VolumeShared>>>,
     /// The names whose acknowledged writes are not on other machines yet.
     journals: Mutex<BTreeMap<String, JournalTotals>>,
+    acknowledgements: save_state::acknowledgements::Acknowledgements,
     /// The notices as they were last listed.
     last_notices: Mutex<Vec<FsNotice>>,
     uses: UseCache,
@@ -202,6 +206,7 @@ impl Fs {
         let shared = FsShared {
             volumes: Mutex::default(),
             journals: Mutex::default(),
+            acknowledgements: Default::default(),
             last_notices: Mutex::default(),
             uses: UseCache::default(),
             arrivals: database::DatabaseArrivals::default(),
@@ -212,6 +217,7 @@ impl Fs {
             synced: OnceLock::new(),
         };
         let fs = Self { deps: Arc::new(deps), shared: Arc::new(shared), login: None };
+        fs.start_acknowledgements()?;
         fs.resume_volumes()?;
         drop(fs.deps.tasks.serve("needs of waiting writes", fs.clone().report_needed_chunks()));
         fs.past().start_retention();
@@ -235,6 +241,7 @@ pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
         rebase::FORMATS,
         repository::FORMATS,
         rewrites::FORMATS,
+        save_state::acknowledgements::FORMATS,
         two_way::added::FORMATS,
         view::dates::FORMATS,
     ]

@@ -10,12 +10,16 @@ use p2p_node_cluster::names::catalogue::FirstCatchUp;
 use p2p_node_store::StoreError;
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::Publication;
+use tokio::time::timeout;
 
 use crate::{Fs, FsError, Result};
 
 /// How long a newcomer's reader waits for names that keep arriving: as long as a catch-up may take. One with a silent
 /// peer fails within a minute, which ends the wait.
 const FIRST_NAMES_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// How long a machine that has just joined waits for its first peer before it refuses to create a name.
+const FIRST_PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl FsError {
     /// Returns the error of a machine that has not yet received all names.
@@ -64,6 +68,27 @@ impl Fs {
             // It may be the only machine that is left.
             FirstCatchUp::NoPeer | FirstCatchUp::Finished => Ok(()),
         }
+    }
+
+    /// Returns whether this machine has joined a private network, and has never received its catalogue.
+    pub fn is_joining(&self) -> bool {
+        self.shares_names() && *self.deps.catch_up.joining().borrow()
+    }
+
+    /// Waits until a machine that [is joining](Self::is_joining) has the catalogue.
+    ///
+    /// # Errors
+    /// [`FsError::Joining`] if that does not arrive.
+    #[boxed]
+    pub async fn check_joined(&self) -> Result<()> {
+        if self.is_joining() {
+            let mut joining = self.deps.catch_up.joining();
+            let _may_be_running = timeout(FIRST_PEER_TIMEOUT, joining.wait_for(|is_joining| !is_joining)).await.is_ok();
+        }
+        if self.is_joining() {
+            self.deps.catalogue.caught_up_within(FIRST_NAMES_TIMEOUT).await;
+        }
+        if self.is_joining() { Err(FsError::Joining) } else { Ok(()) }
     }
 
     /// Waits for a newcomer's first names, and returns how far it has come. Any other machine has finished.

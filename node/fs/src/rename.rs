@@ -30,6 +30,7 @@ impl Fs {
         self.check_movable(tree)?;
         let name = self.valid_name(name)?;
         let catalogue = &self.deps.catalogue;
+        self.check_joined().await?;
         self.refresh(&[tree.name.clone(), name.clone()]).await;
         // A fresh read brings no snapshots.
         catalogue.caught_up().await;

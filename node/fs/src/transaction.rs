@@ -444,7 +444,7 @@ impl Fs {
         }
         let lacks_space = |peer: &_| report.failures.iter().any(|(of, why)| of == peer && why.contains("space"));
         let are_full = locate.missing().is_empty()
-            && locate.storing().iter().any(|(peer, _, flags)| flags.full || lacks_space(peer));
+            && locate.storing().iter().any(|(peer, _, flags)| flags.full && !flags.failing || lacks_space(peer));
         Err(FsError::NoSecondCopy { are_full, reasons: self.describe_failures(&report.failures) })
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod dates;
 mod entry;
+mod leaves;
 mod located;
 mod walk;
 
@@ -21,7 +22,12 @@ use p2p_protocol::{
 };
 use tokio::time::timeout;
 
-pub use self::{entry::FsEntry, located::ViewedEntry, walk::WalkedEntry};
+pub use self::{
+    entry::FsEntry,
+    leaves::{StoredLeaves, StoredNode},
+    located::ViewedEntry,
+    walk::WalkedEntry,
+};
 use crate::{
     Fs, FsError, Result,
     read::PUBLISH_TIMEOUT,

@@ -1,22 +1,24 @@
 //! The commands on backups outside the network, with what they report.
 
-use std::{fmt, path::PathBuf, time::Duration};
+use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use p2p_node_backup::{
     BackupError, BackupRestoreOptions, BackupService, BackupTarget, CheckOutcome, NewBackup, PruneMode, PruneOutcome,
     RestoralKind, RestoredName,
 };
+use p2p_node_fs::{GapKind, SaveGap};
 use p2p_node_util::{boxed, plain_text::composed, progress::JobProgress};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Sender;
 
 use crate::{
     error::{Error, Result},
-    monitor::backup_lines,
-    node::LocalNode,
+    monitor::{Monitor, backup_lines},
+    node::{LocalNode, Services},
     report::{
         BackupAccess, BackupLine, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupVerifyReport, rfc3339,
     },
+    status::{known_gaps, sync_line, with_labels},
 };
 
 /// A repository as a user gives it.
@@ -111,14 +113,16 @@ impl NodeBackups<'_> {
     #[boxed]
     pub async fn run(&self, name: &str, progress: &Sender<JobProgress>) -> Result<BackupRunReport> {
         let name = &self.own(name)?.name;
-        let unsaved = self.scan_folders().await;
+        self.node.fs().check_joined().await?;
+        let folders = self.node.status().scan_folders(|_| true).await;
+        let mut unsaved = known_gaps(self.node.fs(), &folders, None);
         let outcome = self.service.run(name, progress).await?;
         // Only the run finds what the chosen folders are called now.
         let standing = self.service.standings().into_iter().find(|standing| standing.name == *name);
         let only = standing.map(|standing| standing.only).unwrap_or_default();
-        let unsaved = unsaved.into_iter().filter(|(folder, _)| only.is_empty() || only.contains(folder));
+        unsaved.retain(|gap| is_missed(gap) && (only.is_empty() || only.contains(&gap.name)));
         let mut warnings = Vec::from_iter(
-            unsaved.map(|(folder, why)| format!("the backup may lack the last changes in {folder}: {why}")),
+            unsaved.iter().map(|gap| format!("the backup may lack the last changes in {}: {}", gap.name, gap.reason)),
         );
         warnings.extend(vanished_warning(&outcome.vanished));
         warnings.extend(outcome.forked.iter().map(|(name, time)| {
@@ -137,18 +141,9 @@ impl NodeBackups<'_> {
             read_bytes: outcome.read_bytes,
             added_bytes: outcome.added_bytes,
             lacking: outcome.lacking_paths,
+            unsaved: unsaved.into_iter().map(|gap| gap.name).collect(),
             warnings,
         })
-    }
-
-    /// Saves this machine's synced folders. Returns the name of each that has changes left, with the cause.
-    async fn scan_folders(&self) -> Vec<(String, String)> {
-        let mut unsaved = Vec::new();
-        for folder in self.node.folders().list() {
-            let name = folder.name.clone();
-            unsaved.extend(self.node.status().scan_folder(folder).await.err().map(|why| (name, why)));
-        }
-        unsaved
     }
 
     /// Reads all of a backup back, and fails unless it is whole.
@@ -166,9 +161,10 @@ impl NodeBackups<'_> {
     pub async fn prune(&self, name: &str, dry_run: bool) -> Result<BackupPruneReport> {
         let name = self.own(name)?.name;
         let mode = if dry_run { PruneMode::DryRun } else { PruneMode::Remove };
-        let PruneOutcome { snapshots, names, lost, freed_bytes } =
+        let PruneOutcome { snapshots, names, kept, awaited, lost, freed_bytes } =
             self.service.prune(&name, mode).await.map_err(|why| advise(why, &name))?;
-        Ok(BackupPruneReport { name, snapshots, names, lost, freed_bytes, dry_run })
+        let awaited = with_labels(self.node, &awaited);
+        Ok(BackupPruneReport { name, snapshots, names, kept, awaited, lost, freed_bytes, dry_run })
     }
 
     /// Stops writing a backup, and leaves its target as it is.
@@ -205,6 +201,33 @@ impl NodeBackups<'_> {
             None => Err(BackupError::Unknown(name.to_owned()).into()),
         }
     }
+}
+
+/// Returns whether a run cannot see these changes. It reads this machine's versions, and publishes the journal first.
+fn is_missed(gap: &SaveGap) -> bool {
+    match gap.kind {
+        GapKind::Changed | GapKind::Sending | GapKind::Blocked | GapKind::StuckJournal => true,
+        GapKind::Journal | GapKind::Unacknowledged => false,
+    }
+}
+
+/// Returns [`BackupDeps::unsaved`](p2p_node_backup::BackupDeps::unsaved).
+pub(crate) fn unsaved_dates(
+    services: &Services,
+    monitor: Arc<Monitor>,
+) -> Box<dyn Fn() -> Vec<(String, u64)> + Send + Sync> {
+    let fs = services.fs.clone();
+    let sync = services.sync.clone();
+    Box::new(move || {
+        let folders = Vec::from_iter(sync.list().into_iter().map(|folder| sync_line(&fs, folder, 1)));
+        let dates = monitor.dates().folders;
+        let dated = |gap: SaveGap| {
+            // The monitor dates a folder within seconds, and remembers that through a restart.
+            let since = dates.get(&gap.name).copied().unwrap_or_else(|| monitor.now());
+            (gap.name, since)
+        };
+        known_gaps(&fs, &folders, None).into_iter().filter(is_missed).map(dated).collect()
+    })
 }
 
 /// Adds the next step for the writer of the backup `name`.

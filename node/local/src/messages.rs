@@ -160,6 +160,10 @@ impl From<FsError> for Error {
             FsError::HugeUpload => Self::refused(message),
             FsError::Protected(_) | FsError::TopFolder(_) | FsError::NoRoomForLogin(_) => Self::refused(message).hint("ask the owner of the folder"),
             FsError::Unanswered(_) => Self::not_found(message),
+            FsError::Joining => Self::not_found(message).hint(
+                "switch another machine on, and try again; if all are gone for good, run `p2p-node network forget` \
+                 for them, or found a new network",
+            ),
             FsError::IntoItself(_) | FsError::BadPath { .. } => Self::usage(message),
             FsError::Changed(_) | FsError::Busy => Self::failed(message).hint("try again"),
             FsError::Unavailable(_) => Self::not_found(message).hint("try again when a machine with a copy is back"),

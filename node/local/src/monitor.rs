@@ -49,8 +49,8 @@ pub(crate) use self::{
     cards::MachineCard,
     census::take_census,
     dates::CardDates,
-    exchange::{ask_any, ask_for_verdict, tell_all},
-    review::tell_folders,
+    exchange::{ask_any, ask_for_card, ask_for_verdict, tell_all},
+    review::{refresh_own_card, tell_folders},
 };
 pub use self::{delivery::AlertSender, heartbeat::HeartbeatSender};
 use crate::{

@@ -328,6 +328,7 @@ impl LocalNode {
                 catch_up::record_log_origin(&store, &keypair.public().to_peer_id(), alone)
                     .await
                     .map_err(NodeError::from)?;
+                catch_up::record_joining(&store, !alone && !is_founderless_test()).await.map_err(NodeError::from)?;
             }
             let opened = OpenedDataDir { store: store.clone(), keypair, network_state, known, port };
             Self::join(&settings, options, opened, seed, bandwidth, connect).await
@@ -477,6 +478,7 @@ impl LocalNode {
             .top_tasks
             .spawn("announcing roots", |work| announce(network, services.locate.clone(), catalogue, work));
         let backups = BackupService::start(BackupDeps {
+            unsaved: crate::backups::unsaved_dates(&services, monitor.clone()),
             fs: services.fs.clone(),
             store: services.store.clone(),
             data_dir: settings.data_dir.clone(),
@@ -802,4 +804,10 @@ async fn remember_port(store: &Store, network: &Network, before: Option<u16>) {
         // The next start takes any free port again.
         tracing::warn!(%error, port, "cannot save the port for the next start");
     }
+}
+
+/// Most tests give all their daemons one join code, so that there is no founder whose folders they could wait for.
+fn is_founderless_test() -> bool {
+    let [founderless, used] = ["P2P_TEST_FOUNDERLESS", "P2P_NODE_JOIN"].map(std::env::var_os);
+    cfg!(feature = "simulated") && founderless.is_some() && founderless == used
 }

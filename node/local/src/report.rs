@@ -32,7 +32,7 @@ pub use self::{
     },
     household::{
         Alert, AlertChange, AlertEvent, AlertReceiverLine, ArchiveReport, DrillReport, MachineFolder, MachinePin,
-        WhatIfReport,
+        UnsavedMachine, WhatIfReport,
     },
     names::{CopiesLine, OtherVersion, RemovalScope, RemovedLine},
     network::{
@@ -44,7 +44,10 @@ pub use self::{
         MachineReport, MachineState, ReplicationStatus, SafetyLevel, SafetyReport, StatusReport, TaskReport,
         TransferTotals, UnreadableLine,
     },
-    sync::{ConflictCopyLine, ConflictLine, ConflictResolution, SyncLine, SyncState, WaitingLine, WaitingReason},
+    sync::{
+        ConflictCopyLine, ConflictLine, ConflictResolution, SyncLine, SyncState, SyncVerifyReport, WaitingLine,
+        WaitingReason,
+    },
     time::{rfc3339, rfc3339_in, timestamp_now},
     writes::{NoticeLine, UnpublishedReport},
 };

@@ -13,7 +13,7 @@ use std::{
 };
 
 use p2p_node_cluster::peers::clock_check::unix_seconds;
-use p2p_node_fs::{AnchorTrail, PathAnchor};
+use p2p_node_fs::{AnchorTrail, GapKind, PathAnchor, SaveGap, SaveState};
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
 use p2p_node_util::{boxed, lock};
 use serde::{Deserialize, Serialize};
@@ -26,9 +26,8 @@ use crate::{
     identity::{io_error, scope::LoginScope, web},
     monitor::{self, DAY},
     node::{LocalNode, WeakNode},
-    report::{LinkReach, ShareLine, SyncLine, SyncState, rfc3339},
+    report::{LinkReach, ShareLine, rfc3339},
     settings::{NodeOptions, Settings},
-    status::sync_line,
 };
 
 /// In the data directory. If it is lost, the links come back from the peers.
@@ -139,7 +138,7 @@ impl LocalNode {
         let mut line = share_line(&origin, &link, until);
         line.reach = reach;
         line.warnings.extend(reach.map(reach_warning));
-        line.warnings.extend(self.unsaved_warning(&link.anchor));
+        line.warnings.extend(self.unsaved_warning(&link.anchor).await);
         line.warnings.extend(self.monitor().older_server(&origin).map(|peer| {
             let machine = self.fs().machine_name(&peer);
             format!("Until you upgrade {machine}, the link also opens what later takes the place of a deleted file.")
@@ -152,12 +151,21 @@ impl LocalNode {
         Ok(line)
     }
 
-    /// Says so if the link opens something else than its maker sees in the synced folder.
-    fn unsaved_warning(&self, anchor: &PathAnchor) -> Option<String> {
-        let folder = self.folders().list().into_iter().find(|folder| anchor.name() == Some(&folder.name))?;
-        let SyncLine { name, state, summary, .. } = sync_line(self.fs(), folder, 0);
-        (state != SyncState::InStep).then(|| {
-            format!("The link opens the last save of {name}, with what you have deleted since. Its state: {summary}")
+    /// Says so if the link opens something else than its maker sees, or only while this machine is on.
+    async fn unsaved_warning(&self, anchor: &PathAnchor) -> Option<String> {
+        let name = anchor.name()?;
+        let SaveGap { kind, reason, .. } = match self.status().save_briefly(Some(name)).await {
+            SaveState::Replicated(_) => return None,
+            SaveState::LocalOnly(gaps) => gaps.into_iter().next()?,
+            SaveState::Unknown(cause) => return Some(format!("The link to {name} may need this machine: {cause}")),
+        };
+        Some(match kind {
+            GapKind::Changed | GapKind::Sending | GapKind::Blocked => {
+                format!("The link opens the last save of {name}, with what you have deleted since. Its state: {reason}")
+            }
+            GapKind::Journal | GapKind::StuckJournal | GapKind::Unacknowledged => {
+                format!("The last changes to {name} are only on this machine, so the link needs it: {reason}")
+            }
         })
     }
 

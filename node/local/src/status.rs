@@ -13,6 +13,7 @@ mod machines;
 mod members;
 mod peers;
 mod retire;
+mod saving;
 mod space;
 mod tasks;
 mod what_if;
@@ -21,10 +22,15 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
-pub(crate) use self::tasks::task_title;
 pub use self::{
-    chunks::GcResponse, counters::NodeCounters, folders::sync_line, peers::peer_label, retire::check_saved,
+    chunks::GcResponse,
+    counters::NodeCounters,
+    folders::{difference_line, sync_line},
+    peers::peer_label,
+    retire::check_saved,
+    saving::unsaved_lines,
 };
+pub(crate) use self::{members::with_labels, saving::known_gaps, tasks::task_title};
 use crate::{
     monitor,
     node::{LocalNode, Services},

@@ -31,7 +31,7 @@ use std::{
 
 use jiff::Timestamp;
 use p2p_node_cluster::copies::copy_check::CopyFindings;
-use p2p_node_fs::CensusOutcome;
+use p2p_node_fs::{CensusOutcome, SaveGap};
 use p2p_node_util::worker::{Stall, WorkerSnapshot};
 
 use self::finding::report;
@@ -43,6 +43,7 @@ pub use self::{
 };
 pub(crate) use self::{
     finding::{Patience, SharedNotice},
+    machines::failing_disk,
     own::Voice,
 };
 use crate::{
@@ -72,6 +73,8 @@ pub(crate) struct Facts {
     pub(crate) reported: BTreeMap<String, Vec<Finding>>,
     /// By peer id, what identifies the computer that a machine runs on.
     pub(crate) computers: BTreeMap<String, String>,
+    /// This machine's changes that no other is known to have.
+    pub(crate) gaps: Vec<SaveGap>,
     pub(crate) stalled: Vec<(WorkerSnapshot, Stall)>,
     pub(crate) overruled: Vec<OverruledVersion>,
     /// By the name of a folder that fails, the machine whose drive has claimed it.

@@ -92,6 +92,7 @@ struct SimulatedNode {
     provides: HashSet<Vec<u8>>,
     dialled: Vec<PeerId>,
     alive: CancellationToken,
+    frozen: watch::Sender<bool>,
 }
 
 fn pair(a: PeerId, b: PeerId) -> (PeerId, PeerId) {
@@ -165,6 +166,7 @@ impl SimulatedNetwork {
             provides: HashSet::new(),
             dialled: Vec::new(),
             alive: alive.clone(),
+            frozen: watch::Sender::default(),
         };
         let mut others: Vec<PeerId> = state.nodes.keys().copied().collect();
         state.nodes.insert(local, node);
@@ -249,6 +251,13 @@ impl SimulatedNetwork {
         let others: Vec<PeerId> = state.nodes.keys().copied().collect();
         for other in others {
             state.connect(peer, other, PeerSource::Kademlia);
+        }
+    }
+
+    /// Keeps a node connected until it is killed, while its streams deliver nothing. Gossip still reaches it.
+    pub fn freeze(&self, peer: PeerId) {
+        if let Some(node) = self.lock().nodes.get(&peer) {
+            node.frozen.send_replace(true);
         }
     }
 
@@ -424,7 +433,9 @@ impl SimulatedNetwork {
             let cut = state.links.get(&pair(local, peer)).ok_or_else(unreachable)?;
             let acceptor = state.nodes.get(&peer).and_then(|node| node.acceptors.get(&protocol));
             let acceptor = acceptor.ok_or(NetError::Unsupported { peer, protocol })?.clone();
-            let (ours, theirs) = pipe::pair(state.link, cut.clone());
+            let frozen = [local, peer]
+                .map(|end| state.nodes.get(&end).map(|node| node.frozen.clone()).unwrap_or_default().subscribe());
+            let (ours, theirs) = pipe::pair(state.link, cut.clone(), frozen);
             (ours, theirs, acceptor)
         };
         let gone = |_| NetError::Unreachable { subject: peer.to_string(), reason: "it accepts no streams".to_owned() };

@@ -236,7 +236,7 @@ no reachable machine has its root.";
 
 const WHAT_IF: &str = "\
 Asks the other machines which copies they have now, of all versions and of the trash, and changes nothing. Machines \
-that are away count as lost too. Synced folders do not count as copies.
+that are offline count as lost too. Synced folders do not count as copies, and their unsaved changes are named.
 
 Examples:
   p2p-node what-if nas
@@ -257,7 +257,7 @@ Examples:
   p2p-node backup restore /media/usb/backup --password-file password.txt
 
 Exit codes: 0 done; 1 failed (also: the backup is damaged); 2 usage; 3 no daemon; 4 unknown backup, or its disk is not \
-plugged in; 5 the run left files out; 6 wrong password, or the target is full or refuses; 7 some names were not \
+plugged in; 5 the run left files or unsaved changes out; 6 wrong password, or the target is full or refuses; 7 some names were not \
 restored in full.";
 
 const OPEN: &str = "\
@@ -399,11 +399,13 @@ Examples:
   p2p-node sync ~/Mail                       a backup
   p2p-node sync                              the state of each folder
   p2p-node get Documents@2026-05-03 old      as it was on that day
+  p2p-node sync --verify ~/Documents         read every file, and compare it with the store
   p2p-node sync --stop ~/Documents           or its name
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 DIR is not synced; 5 saved, but some copies were not confirmed; \
-6 out of space, the name is removed or has another writer, a first sync needs --yes, or the daemon runs as another \
-user; 7 saved, but some files could not be read or written.";
+Exit codes: 0 saved, or paused; 1 failed; 2 usage; 3 no daemon; 4 DIR is not synced; 5 saved here, but other machines \
+have not confirmed their copies; 6 out of space, the folder asks a question, the name is removed or has another \
+writer, a first sync needs --yes, or the daemon runs as another user; 7 some files could not be read or written, or \
+differ from the store.";
 
 const MOUNT: &str = "\
 Every program can read and write there. A file is on this machine's disk once it is closed, and on the others seconds \

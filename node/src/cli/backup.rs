@@ -231,8 +231,12 @@ impl BackupClient<'_> {
         } else if report.backup.state == BackupState::Damaged {
             output::warn("the backup counts as damaged until `p2p-node backup verify` has passed");
         }
-        if report.lacking.is_empty() {
+        if report.lacking.is_empty() && report.unsaved.is_empty() {
             return Ok(());
+        }
+        if report.lacking.is_empty() {
+            let missed = format!("The backup lacks the unsaved changes in {}", report.unsaved.join(", "));
+            return self.fail(&Error::new(Kind::UnderReplicated, missed).hint("`p2p-node sync` shows why they wait"));
         }
         self.fail(&Error::new(Kind::UnderReplicated, "The backup is incomplete; its earlier snapshots stay").hint(
             "start the machines that are off and run it again; `p2p-node verify NAME` shows which files are lost. If a \

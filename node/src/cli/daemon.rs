@@ -135,7 +135,7 @@ pub struct DaemonArgs {
     /// How long data that nothing needs is kept before its space is freed [default: 24h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub gc_grace: Option<Duration>,
-    /// How often all local data is reread to detect disk damage; 0 disables this [default: 30d]
+    /// How often all local data and synced folders are reread to detect damage; 0 disables this [default: 30d]
     #[arg(long, value_name = "DURATION", value_parser = parse_period)]
     pub scrub_period: Option<Duration>,
     /// Display name of this machine, up to 64 bytes [default: the host name]
@@ -494,11 +494,15 @@ async fn serve_node(
     outcome
 }
 
-/// Gives the folders of a machine that leaves half of the 10 s that a container has between its two signals.
+/// Gives the last changes half of the 10 s that a container has between its two signals.
 async fn save_after_signal(node: &LocalNode) -> Result<(), CliFailure> {
     let saving = tokio::time::timeout(Duration::from_secs(5), node.status().prepare_to_stop());
     let saved = saving.await.unwrap_or_else(|_| Err(Error::failed("The synced folders were not saved in time")));
-    Ok(saved.map_err(|why| why.hint("start the daemon again, and end it with `p2p-node stop`"))?)
+    let unsaved = saved.map_err(|why| why.hint("start the daemon again, and end it with `p2p-node stop`"))?;
+    if !unsaved.is_empty() {
+        tracing::info!("{}", super::stop::unsaved_warning(&unsaved));
+    }
+    Ok(())
 }
 
 /// Starts the node while extending the service manager's timeout. Rebuilding a large index after a crash is slow, and

@@ -292,7 +292,11 @@ fn state_name(machine: &MachineReport) -> &'static str {
     match machine.state {
         MachineState::Online => "online",
         MachineState::Copying => "copying",
+        MachineState::Full if machine.disk.as_ref().is_some_and(|disk| disk.state == DiskState::ReadOnly) => {
+            "read-only"
+        }
         MachineState::Full => "no room",
+        MachineState::Unreliable if machine.has_failing_disk() => "disk failing",
         MachineState::Unreliable => "unreliable",
         MachineState::Draining => "draining",
         MachineState::Away => "away",

@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
-use p2p_node_api::{client::ApiClient, commands::machine::StopRequest};
+use p2p_node_api::{
+    client::ApiClient,
+    commands::machine::{StopRequest, StopResponse},
+};
 use p2p_node_local::error::{Error, Result};
+
+use super::output::warn;
 
 /// Three times as long as a daemon may take.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,10 +24,10 @@ pub(super) async fn run(client: &ApiClient) -> Result<()> {
     }
     // The daemon may be gone before its answer is whole.
     let asking = async { client.call(&StopRequest {}).await?.next(|_| {}).await };
-    if let Err(why) = asking.await
-        && client.check().await.is_ok()
-    {
-        return Err(why);
+    match asking.await {
+        Ok(Some(StopResponse { unsaved })) if !unsaved.is_empty() => warn(&unsaved_warning(&unsaved)),
+        Err(why) if client.check().await.is_ok() => return Err(why),
+        Ok(_) | Err(_) => {}
     }
     let lock = client.data_dir().join("lock");
     let unlocked = tokio::task::spawn_blocking(move || std::fs::File::open(lock)?.lock_shared());
@@ -32,4 +37,8 @@ pub(super) async fn run(client: &ApiClient) -> Result<()> {
             Err(Error::failed("The daemon was asked to stop, and has not stopped yet").hint("its log shows the cause"))
         }
     }
+}
+
+pub(super) fn unsaved_warning(unsaved: &[String]) -> String {
+    format!("Some changes may be only on this machine until its next start ({}).", unsaved.join("; "))
 }

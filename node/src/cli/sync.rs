@@ -1,18 +1,18 @@
-//! `sync`, `sync DIR` and `sync --stop DIR`.
+//! `sync`, and `sync DIR` with its options.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
-    commands::sync::{SyncListRequest, SyncStartRequest, SyncStopRequest},
+    commands::sync::{SyncListRequest, SyncStartRequest, SyncStopRequest, SyncVerifyRequest},
     wire::WirePath,
 };
 use p2p_node_folder::sync::{EarlierPatterns, SyncOptions};
 use p2p_node_local::{
     error::{Error, Kind},
     messages::{ENDED_PATTERNS_HINT, FIRST_CONTACT_HINT},
-    report::{SyncLine, SyncState, WaitingLine, WaitingReason},
+    report::{SyncLine, SyncState, SyncVerifyReport, WaitingLine, WaitingReason},
 };
 
 use super::{
@@ -55,6 +55,11 @@ pub struct SyncArgs {
     #[arg(long, requires = "path")]
     #[arg(conflicts_with_all = ["name", "confirm", "replace", "exclude", "exclude_from", "preserve", "encrypt", "replicas"])]
     pub stop: bool,
+    /// Read all of DIR and compare it with its current version; list each difference that has no known reason
+    #[arg(long, requires = "path")]
+    #[arg(conflicts_with_all = ["name", "two_way", "only", "pause", "resume", "undo", "stop", "confirm", "replace"])]
+    #[arg(conflicts_with_all = ["allow_empty", "exclude", "exclude_from", "preserve", "encrypt", "replicas"])]
+    pub verify: bool,
     /// Answer the question in the folder's state with yes
     #[arg(long, requires = "path")]
     pub confirm: bool,
@@ -115,6 +120,13 @@ pub(super) async fn run(
         line.warnings.iter().for_each(|warning| output::warn(warning));
         return print(&line, global, output);
     }
+    if args.verify {
+        let meter = ProgressMeter::new("verify", &shown.to_string_lossy(), global);
+        let answer = client.call(&SyncVerifyRequest { path, typed }).await?;
+        let report = single_result(answer, |progress| meter.show(progress)).await;
+        meter.finish();
+        return print_verified(&report?, output);
+    }
     let SyncArgs { name, confirm, replace, allow_empty, preserve, encrypt, replicas, two_way, yes, undo, .. } =
         args.clone();
     let options = SyncOptions {
@@ -172,13 +184,48 @@ pub(super) async fn run(
         output.print_error(&Error::new(Kind::UnderReplicated, why))?;
         return Err(CliFailure::Reported(Kind::UnderReplicated));
     }
-    match line.state {
-        SyncState::Removed => Err(CliFailure::Reported(Kind::Refused)),
-        SyncState::Waiting => Err(CliFailure::Reported(Kind::Failed)),
-        SyncState::Paused => Ok(()),
-        _ if line.skipped.is_empty() => Ok(()),
-        _ => Err(CliFailure::Reported(Kind::Incomplete)),
+    let kind = match line.state {
+        SyncState::Paused => return Ok(()),
+        SyncState::Removed => Kind::Refused,
+        SyncState::Waiting => Kind::Failed,
+        _ if !line.skipped.is_empty() || !line.differing.is_empty() => Kind::Incomplete,
+        SyncState::DeletionsWait | SyncState::Apart => Kind::Refused,
+        SyncState::Failed | SyncState::Stopped => Kind::Failed,
+        SyncState::InStep | SyncState::Saving => return Ok(()),
+    };
+    Err(CliFailure::Reported(kind))
+}
+
+fn print_verified(report: &SyncVerifyReport, output: &mut Printer) -> Result<(), CliFailure> {
+    let SyncVerifyReport { folder, equal, excluded, waiting, unexplained, stored_but_excluded } = report;
+    if output.is_json() {
+        output.json(report)?;
+    } else {
+        let stored = stored_but_excluded.iter().map(|path| format!("{path}: it is stored, but now excluded"));
+        let differing = unexplained.iter().map(|file| format!("{}: {}", file.path, file.reason));
+        let counts =
+            format!("{equal} equal, {excluded} excluded, {waiting} waiting, {} unexplained", unexplained.len());
+        for line in stored.chain(differing).chain([format!("{} ({}): {counts}", folder.name, folder.path)]) {
+            output.line(&text::escape(&line))?;
+        }
+        output.flush()?;
+        if *waiting > 0 {
+            output::note(&describe(folder));
+        }
     }
+    if unexplained.is_empty() {
+        return Ok(());
+    }
+    output::note(&differing_advice(folder));
+    Err(CliFailure::Reported(Kind::Incomplete))
+}
+
+fn differing_advice(folder: &SyncLine) -> String {
+    format!(
+        "To save a file as it is on the disk, run `touch FILE`. To get its stored version back, run `p2p-node get \
+         {}/PATH FILE --force`.",
+        p2p_node_platform::shell::quote(folder.name.as_ref())
+    )
 }
 
 /// Reads the value of `--only`: a path relative to `folder`, or one that leads into it from here.
@@ -223,6 +270,12 @@ fn print(line: &SyncLine, global: &GlobalOptions, output: &mut Printer) -> Resul
     for skipped in line.skipped.iter().take(SKIPPED_SHOWN) {
         output::warn(&format!("{}: {}", skipped.path, skipped.reason));
     }
+    for file in line.differing.iter().take(SKIPPED_SHOWN) {
+        output::warn(&format!("{}: {}", file.path, file.reason));
+    }
+    if !line.differing.is_empty() {
+        output::note(&differing_advice(line));
+    }
     if line.skipped.len() > SKIPPED_SHOWN {
         output::warn(&format!("{} more are left out; --json lists them", line.skipped.len() - SKIPPED_SHOWN));
     }
@@ -250,7 +303,12 @@ pub(super) fn describe(line: &SyncLine) -> String {
     let direction = if line.two_way { ", two-way" } else { "" };
     let only = if line.only.is_empty() { String::new() } else { format!(", only {}", line.only.join(" and ")) };
     // The JSON of a one-way folder says "in step", which scripts may compare.
-    let summary = if line.state == SyncState::InStep { "up to date" } else { &line.summary };
+    let summary = match line.state {
+        SyncState::InStep if !line.differing.is_empty() => "some files differ from the store",
+        SyncState::InStep if line.local_only => "waiting for a second copy",
+        SyncState::InStep => "up to date",
+        _ => &line.summary,
+    };
     let mut text = format!("{} ({}{direction}{only}): {summary}", line.name, line.path);
     if matches!(line.state, SyncState::InStep | SyncState::Saving) {
         if line.state == SyncState::Saving {

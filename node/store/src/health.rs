@@ -14,7 +14,7 @@ use super::StoreError;
 /// How long after an I/O error the disk still counts as failing.
 const ERROR_WINDOW: Duration = Duration::from_secs(60 * 60);
 /// A slower write counts as a failure. Dying disks retry for minutes; busy ones should need only seconds.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Idle time after which a probe write is made, so that an idle node notices a fault within a minute.
 const PROBE_INTERVAL: Duration = Duration::from_secs(40);
 /// Free space that the index needs. It writes 512 KiB at a time, and a few MiB when opened.
@@ -55,7 +55,7 @@ pub struct DiskStatus {
 
 impl DiskStatus {
     /// Returns the status of an in-memory store, whose only faults are those that a test has set.
-    pub(super) fn memory(fault: Option<&WriteFault>) -> Self {
+    pub(super) fn memory(fault: Option<WriteFault>) -> Self {
         let state = match fault {
             None => DiskState::Ok,
             Some(WriteFault::Full) => DiskState::Full,
@@ -213,19 +213,23 @@ impl DiskHealth {
         self.fault.as_ref()
     }
 
+    /// Returns the fault that a write would meet now, which may be an earlier write that hangs.
+    pub(super) fn obstacle(&self, now: Instant) -> Option<WriteFault> {
+        let stuck = |time: Duration| WriteFault::Failing(format!("a write has been stuck for {} s", time.as_secs()));
+        // A full disk can hang too, and deleting files would not help it.
+        self.stalled_for(now).map(stuck).or_else(|| self.fault.clone())
+    }
+
     /// Returns the disk's status at `now`.
     pub(super) fn status(&self, now: Instant) -> DiskStatus {
         let recent = self.last_error.as_ref().filter(|(at, _)| now.saturating_duration_since(*at) < ERROR_WINDOW);
-        let (state, writable, reason) = match (&self.fault, self.stalled_for(now), recent) {
-            (Some(WriteFault::ReadOnly), ..) => (DiskState::ReadOnly, false, None),
-            (Some(WriteFault::Full), ..) => (DiskState::Full, false, None),
-            (Some(WriteFault::Failing(reason)), ..) => (DiskState::Failing, false, Some(reason.clone())),
-            (None, Some(time), _) => {
-                (DiskState::Failing, false, Some(format!("a write has been stuck for {} s", time.as_secs())))
-            }
-            (None, None, _) if self.space.free_bytes < self.reserve_bytes => (DiskState::Full, false, None),
-            (None, None, Some((_, reason))) => (DiskState::Failing, true, Some(reason.clone())),
-            (None, None, None) => (DiskState::Ok, true, None),
+        let (state, writable, reason) = match (self.obstacle(now), recent) {
+            (Some(WriteFault::ReadOnly), _) => (DiskState::ReadOnly, false, None),
+            (Some(WriteFault::Failing(reason)), _) => (DiskState::Failing, false, Some(reason)),
+            (Some(WriteFault::Full), _) => (DiskState::Full, false, None),
+            (None, _) if self.space.free_bytes < self.reserve_bytes => (DiskState::Full, false, None),
+            (None, Some((_, reason))) => (DiskState::Failing, true, Some(reason.clone())),
+            (None, None) => (DiskState::Ok, true, None),
         };
         let DiskSpace { free_bytes, total_bytes, .. } = self.space;
         DiskStatus { state, writable, reason, free_bytes, total_bytes, errors: self.errors }

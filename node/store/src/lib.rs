@@ -161,8 +161,8 @@ enum WriterAccess {
         /// Set once this run has written the newest format's number.
         raised: OnceCell<()>,
     },
-    /// The writer runs on the caller's thread.
-    Inline(Box<Mutex<Option<StoreWriter>>>),
+    /// The writer runs on the caller's thread. Its writes hang while a simulation sets the flag.
+    Inline(Box<Mutex<Option<StoreWriter>>>, tokio::sync::watch::Sender<bool>),
 }
 
 impl fmt::Debug for Store {
@@ -290,7 +290,7 @@ impl Store {
             read
         };
         let read = match &self.inner.writer {
-            WriterAccess::Inline(_) => read(),
+            WriterAccess::Inline(..) => read(),
             WriterAccess::Thread { .. } => task::spawn_blocking(read).await.map_err(|_| StoreError::Closed)?,
         };
         match self.handle_error(read)? {
@@ -311,7 +311,7 @@ impl Store {
             return Ok(None);
         }
         let found = match &self.inner.writer {
-            WriterAccess::Inline(_) => self.get(hash).await?,
+            WriterAccess::Inline(..) => self.get(hash).await?,
             WriterAccess::Thread { verifying, .. } => {
                 let (store, verifying, hash) = (self.clone(), Arc::clone(verifying), *hash);
                 // A task keeps the semaphore's queue moving even if the caller stops polling.
@@ -373,10 +373,19 @@ impl Store {
         self.inner.shared.disk()
     }
 
+    /// Like [`disk`](Self::disk), without asking the file system for its space, which can hang with the disk.
+    pub fn last_disk_status(&self) -> DiskStatus {
+        self.inner.shared.last_disk_status()
+    }
+
     /// Fails if the disk is not writable, with the error that a write would return.
     pub fn check_writable(&self) -> Result<(), StoreError> {
         self.disk();
-        self.inner.shared.health().fault().map_or(Ok(()), |blocked| Err(blocked.to_error(0)))
+        self.inner
+            .shared
+            .health()
+            .obstacle(std::time::Instant::now())
+            .map_or(Ok(()), |blocked| Err(blocked.to_error(0)))
     }
 
     /// Returns the current space usage. Cheap.
@@ -502,7 +511,7 @@ impl Store {
                 Ok(_) | Err(StoreError::Closed) => Ok(()),
                 Err(error) => Err(error),
             },
-            WriterAccess::Inline(writer) => {
+            WriterAccess::Inline(writer, _) => {
                 if let Some(mut writer) = writer.lock().unwrap_or_else(PoisonError::into_inner).take() {
                     writer.close();
                 }
@@ -550,7 +559,8 @@ impl Store {
     /// Hands `operations` to the writer as soon as its queue has room for all of them.
     async fn enqueue(&self, mut operations: Vec<WriteOp>, payload_bytes: u64) -> Result<(), StoreError> {
         match &self.inner.writer {
-            WriterAccess::Inline(writer) => {
+            WriterAccess::Inline(writer, hangs) => {
+                let _sender_is_borrowed = hangs.subscribe().wait_for(|hangs| !hangs).await.map(drop);
                 let mut writer = writer.lock().unwrap_or_else(PoisonError::into_inner);
                 writer.as_mut().ok_or(StoreError::Closed)?.commit(operations);
             }
@@ -583,7 +593,7 @@ impl Store {
                 let _ = sender.send(WriteOp { request: WriteRequest::Recover, reply, permit: None });
             }
             // The next sweep retries after an error.
-            WriterAccess::Inline(_) => {
+            WriterAccess::Inline(..) => {
                 while let Ok(true) = self.with_index(|table| table.keys().sweep(OPERATION_ITEMS)) {}
             }
         }

@@ -10,11 +10,12 @@ use std::{
 };
 
 use p2p_node_util::lock;
+use tokio::sync::watch;
 
 use super::{
     Store, StoreError, StoreInner, UnreadableRecords, WriterAccess,
     change_set::ChunkCounters,
-    health::{DiskHealth, WriteFault},
+    health::{DiskHealth, WRITE_TIMEOUT, WriteFault},
     index::{Index as _, memory::MemoryIndex, table::IndexTable},
     log::{MemoryLog, MemoryPayloads},
     range_read::OutboardCache,
@@ -66,15 +67,14 @@ impl Store {
             deletions: BTreeMap::new(),
             backend: None,
         };
-        Self {
-            inner: Arc::new(StoreInner { shared, writer: WriterAccess::Inline(Box::new(Mutex::new(Some(writer)))) }),
-        }
+        let writer = WriterAccess::Inline(Box::new(Mutex::new(Some(writer))), watch::Sender::new(false));
+        Self { inner: Arc::new(StoreInner { shared, writer }) }
     }
 
     /// Returns what killing the process now would leave of an in-memory store. Fails for any other, and once closed.
     pub fn image(&self) -> Result<StoreImage, StoreError> {
         let shared = &self.inner.shared;
-        let (WriterAccess::Inline(writer), PayloadSource::Memory(payloads)) = (&self.inner.writer, &shared.source)
+        let (WriterAccess::Inline(writer, _), PayloadSource::Memory(payloads)) = (&self.inner.writer, &shared.source)
         else {
             return Err(StoreError::Closed);
         };
@@ -89,6 +89,17 @@ impl Store {
     /// Lets the writes of an in-memory store fail with this error, until it is [not full](Self::set_disk_full).
     pub fn set_disk_error(&self, error: std::io::ErrorKind) {
         self.inner.shared.health().on_write_end(Instant::now(), WriteFault::from_io(&error.into()));
+    }
+
+    /// Makes the writes of an in-memory store hang, as if one had already timed out, or lets them continue.
+    pub fn set_disk_hanging(&self, hangs: bool) {
+        let WriterAccess::Inline(_, switch) = &self.inner.writer else { return };
+        let now = Instant::now();
+        match now.checked_sub(WRITE_TIMEOUT).filter(|_| hangs) {
+            Some(began) => self.inner.shared.health().on_write_start(began),
+            None => self.inner.shared.health().on_write_end(now, None),
+        }
+        switch.send_replace(hangs);
     }
 
     /// Overwrites with zeros what an in-memory store holds and has `text` in it. The store notices when it reads that.

@@ -36,7 +36,7 @@ impl WriteReply {
 impl Store {
     /// Compresses a chunk if that pays, on a blocking thread if it takes long.
     pub async fn compress(&self, chunk: Chunk) -> Chunk {
-        if chunk.len() <= QUICK_BYTES || matches!(self.inner.writer, WriterAccess::Inline(_)) {
+        if chunk.len() <= QUICK_BYTES || matches!(self.inner.writer, WriterAccess::Inline(..)) {
             task::coop::consume_budget().await;
             return chunk.compressed();
         }

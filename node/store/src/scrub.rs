@@ -103,7 +103,7 @@ impl Store {
             .run(position)
         };
         let found = match &self.inner.writer {
-            WriterAccess::Inline(_) => step(),
+            WriterAccess::Inline(..) => step(),
             WriterAccess::Thread { .. } => task::spawn_blocking(step).await.map_err(|_| StoreError::Closed)?,
         };
         let ScrubFindings { mut pass, suspects, compressed } = self.handle_error(found)?;

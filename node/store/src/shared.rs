@@ -18,7 +18,7 @@ use super::{
     StoreError, StoreUsage, UnreadableRecords,
     change_set::ChunkCounters,
     disk::Disk,
-    health::{DiskHealth, DiskStatus, WriteFault},
+    health::{DiskHealth, DiskState, DiskStatus, WriteFault},
     index::table::{IndexTable, IndexedChunk, IndexedValue},
     range_read::OutboardCache,
     read::{BlockingMode, PayloadSource},
@@ -190,13 +190,19 @@ impl StoreState {
 
     /// Returns the current disk status.
     pub(super) fn disk(&self) -> DiskStatus {
-        let Some(volume) = &self.volume else { return DiskStatus::memory(self.health().fault()) };
-        let space = volume.disk.space(&volume.directory);
-        let mut health = self.health();
-        if let Ok(space) = space {
-            health.update_space(space);
+        if let Some(volume) = &self.volume
+            && let Ok(space) = volume.disk.space(&volume.directory)
+        {
+            self.health().update_space(space);
         }
-        health.status(Instant::now())
+        self.last_disk_status()
+    }
+
+    pub(super) fn last_disk_status(&self) -> DiskStatus {
+        match &self.volume {
+            Some(_) => self.health().status(Instant::now()),
+            None => DiskStatus::memory(self.health().obstacle(Instant::now())),
+        }
     }
 
     pub(super) fn lookup(&self, hash: &Multihash) -> Result<Option<ChunkRef>, StoreError> {
@@ -319,6 +325,7 @@ impl StoreState {
         let on_disk = match &self.volume {
             Some(volume) if self.health().is_writable(Instant::now()) => volume.cached_free_bytes(),
             Some(_) => 0,
+            None if self.last_disk_status().state == DiskState::Failing => 0,
             None => u64::MAX,
         };
         let free_bytes = under_capacity.min(on_disk);

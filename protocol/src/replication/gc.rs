@@ -317,7 +317,11 @@ mod tests {
         let mut view = PeerView::new(peer(0), true, GRACE);
         for (other, storing) in [(1, true), (2, true), (3, false)] {
             view.on_seen(start, peer(other), true);
-            view.set_flags(start, peer(other), PeerFlags { storing, full: false, draining: false, indexes_all: false });
+            view.set_flags(
+                start,
+                peer(other),
+                PeerFlags { storing, full: false, failing: false, draining: false, indexes_all: false },
+            );
         }
         (GcSchedule::new(GRACE, start, FIRST), view)
     }
@@ -439,7 +443,11 @@ mod tests {
             let now = start + GRACE / 10 * number;
             let other = numbered_peer(number.into());
             view.on_seen(now, other, true);
-            view.set_flags(now, other, PeerFlags { storing: true, full: false, draining: false, indexes_all: false });
+            view.set_flags(
+                now,
+                other,
+                PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false },
+            );
             gc.on_caught_up(other, now);
             all.insert(other, gc.local_time(now));
             view.on_left(now, &other, now);
@@ -474,7 +482,11 @@ mod tests {
         let is_recorded = |number: u64| {
             let (mut view, other) = (PeerView::new(numbered_peer(u64::MAX), true, GRACE), numbered_peer(number));
             view.on_seen(start, other, true);
-            view.set_flags(start, other, PeerFlags { storing: true, full: false, draining: false, indexes_all: false });
+            view.set_flags(
+                start,
+                other,
+                PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false },
+            );
             gc.barrier(start, &view) >= FIRST
         };
         assert_eq!([0, 9, 10, MAX_PEERS as u64 + 9].map(is_recorded), [false, false, true, true]);

@@ -24,7 +24,8 @@ use crate::{
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
-const STORING: PeerFlags = PeerFlags { storing: true, full: false, draining: false, indexes_all: false };
+const STORING: PeerFlags =
+    PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false };
 const K: u8 = 3;
 
 /// Distinct peers; any 32 bytes are an ed25519 secret key.

@@ -27,6 +27,8 @@ pub struct PeerFlags {
     pub storing: bool,
     /// Whether the peer's store is full, with hysteresis.
     pub full: bool,
+    /// Whether its disk hangs or returns errors. Only `full` affects placement.
+    pub failing: bool,
     /// Whether the peer is draining. Its chunks can be fetched but do not count as replicas.
     pub draining: bool,
     /// Whether the peer has indexed all keys, and so can stand in at any rank.
@@ -437,7 +439,8 @@ mod tests {
     use super::*;
 
     const DELAY: Duration = Duration::from_secs(100);
-    const STORING: PeerFlags = PeerFlags { storing: true, full: false, draining: false, indexes_all: false };
+    const STORING: PeerFlags =
+        PeerFlags { storing: true, full: false, failing: false, draining: false, indexes_all: false };
 
     /// Distinct peers; any 32 bytes are an ed25519 secret key.
     fn peer(seed: u8) -> PeerId {

@@ -58,6 +58,7 @@ const OFFER_BYTES: usize = CID_BYTES + 4;
 const FLAG_STORING: u8 = 1;
 const FLAG_FULL: u8 = 2;
 const FLAG_DRAINING: u8 = 4;
+const FLAG_FAILING: u8 = 8;
 
 /// A peer's status, sent at the start of a session and whenever it changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -68,6 +69,8 @@ pub struct Greeting {
     pub storing: bool,
     /// Whether the peer is full: set above 95 % of its capacity, cleared below 85 %.
     pub full: bool,
+    /// Whether its disk hangs or returns errors. It also says `full` while it cannot write, to get no more chunks.
+    pub failing: bool,
     /// Whether the peer is draining. Its chunks can be fetched but do not count as replicas.
     pub draining: bool,
     /// Total storage capacity.
@@ -220,7 +223,8 @@ impl TransferMessage {
                 greeting.hello.encode(out);
                 let flag = |set: bool, flag: u8| if set { flag } else { 0 };
                 let (full, draining) = (flag(greeting.full, FLAG_FULL), flag(greeting.draining, FLAG_DRAINING));
-                out.put_u8(flag(greeting.storing, FLAG_STORING) | full | draining);
+                let failing = flag(greeting.failing, FLAG_FAILING);
+                out.put_u8(flag(greeting.storing, FLAG_STORING) | full | draining | failing);
                 out.put_u64(greeting.capacity_bytes);
                 out.put_u64(greeting.free_bytes);
                 // A label has at most 64 bytes.
@@ -334,7 +338,7 @@ fn decode_greeting(mut rest: &[u8]) -> Result<Greeting, WireError> {
     };
     let has_flag = |flag: u8| flags & flag != 0;
     let (storing, full, draining) = (has_flag(FLAG_STORING), has_flag(FLAG_FULL), has_flag(FLAG_DRAINING));
-    Ok(Greeting { hello, storing, full, draining, capacity_bytes, free_bytes, label })
+    Ok(Greeting { hello, storing, full, failing: has_flag(FLAG_FAILING), draining, capacity_bytes, free_bytes, label })
 }
 
 fn decode_hashes(body: &[u8]) -> Result<Vec<Multihash>, WireError> {

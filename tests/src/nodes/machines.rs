@@ -113,6 +113,13 @@ impl Machines {
         self.start(machine).await;
     }
 
+    /// Kills the `inviter`, and then starts the next machine with its join code.
+    pub async fn add_without_contact(&mut self, inviter: Machine) {
+        let machine = self.set_up(Some(inviter), |_| ());
+        self.kill(inviter).await;
+        self.start(machine).await;
+    }
+
     /// Starts the next machine as an ephemeral one, with the periods of the `inviter`.
     pub async fn add_ephemeral(&mut self, inviter: Machine) -> Machine {
         let like = self.hosts[inviter].settings.clone();
@@ -289,6 +296,7 @@ impl Machines {
         // The node runs on until it has stopped, and must not note in a folder a commit that the image lacks.
         store.set_disk_full(true);
         host.stopped = store.image().expect("the store is open");
+        store.set_disk_hanging(false);
         host.is_full = false;
         self.network.kill(host.peer);
         let _thrown_away = client.library.stop().await;
@@ -312,6 +320,11 @@ impl Machines {
                 false => self.network.sever(peer, other.peer),
             }
         }
+    }
+
+    /// Keeps a machine connected until it is killed, while it answers nothing.
+    pub fn freeze(&self, machine: Machine) {
+        self.network.freeze(self.hosts[machine].peer);
     }
 
     pub fn set_link(&mut self, link: LinkProfile) {

@@ -1,11 +1,11 @@
-//! A disk whose syncs never return is reported by the machine that has it.
+//! A disk whose syncs never return is reported as failing, by its own machine and by the others.
 
 use std::{fs, process::Stdio};
 
 use libtest_mimic::Trial;
 use p2p_tests::{
     drive::local_command,
-    process::{ScratchDir, TIMEOUT, utf8, wait::check, wait_until},
+    process::{Cluster, ScratchDir, TIMEOUT, utf8, wait::check, wait_until},
 };
 
 use crate::{NODE, trial_with};
@@ -17,8 +17,11 @@ pub fn trials() -> Vec<Trial> {
 fn raises_an_alert() -> Result<(), String> {
     let work = ScratchDir::new("hanging-disk");
     let read = |file: &str| fs::read_to_string(work.join(file)).unwrap_or_default();
-    let receiver = format!("tee -a {}", utf8(&work.join("alerts")));
-    let node = NODE.daemon().arguments(["--on-alert", &receiver, "--repair-delay", "2s"]).start();
+    let cluster = Cluster::start_with(NODE, 2, |index, options| {
+        let receiver = format!("tee -a {}", utf8(&work.join(format!("alerts-{index}"))));
+        options.arguments(["--on-alert", &receiver, "--repair-delay", "2s"])
+    });
+    let node = &cluster[0];
 
     let mut strace = local_command("strace", work.path());
     strace.args(["-f", "-o", "/dev/null", "-p", &node.pid().to_string(), "-e", "trace=fsync,fdatasync"]);
@@ -28,7 +31,11 @@ fn raises_an_alert() -> Result<(), String> {
     wait_until("the syncs are held", TIMEOUT, || check(read("strace").contains("attached"), read("strace")));
 
     let _writing = KilledOnDrop(node.command(["mkdir", "docs"]).stderr(Stdio::null()).spawn().expect("it starts"));
-    wait_until("the alert arrives", TIMEOUT, || check(read("alerts").contains("disk is failing"), read("alerts")));
+    for alerts in ["alerts-0", "alerts-1"] {
+        wait_until("the alert arrives", TIMEOUT, || check(read(alerts).contains("disk is failing"), read(alerts)));
+    }
+    let status = cluster[1].run(["status"]).ok().text();
+    assert!(status.contains("disk failing") && !status.contains("no room"), "{status}");
     Ok(())
 }
 

@@ -16,6 +16,7 @@ pub fn trials() -> Vec<Trial> {
         trial_with("two_way::repositories_and_databases_conflict_as_a_whole", &["git", "python3"], groups),
         trial_with("two_way::a_checkpoint_yields_to_a_write_and_to_a_deletion", &["python3"], checkpoints),
         trial_with("two_way::stand_ins_on_exfat_keep_their_real_names", &[], disks::exfat),
+        trial_with("two_way::a_silent_change_is_reported_and_loses_its_conflict", &[], disks::silent_change),
         trial_with("two_way::a_file_that_cannot_be_written_stops_no_other", &[], disks::obstacles),
         trial_with("two_way::nothing_is_written_outside_the_folder_or_into_its_record", &[], disks::confinement),
         trial_with("two_way::a_new_key_shares_no_chunk_with_the_old_and_rewrites_no_file", &[], rotation),

@@ -12,7 +12,7 @@ use p2p_node::{
         removed::LsRemovedInsideRequest,
         rm::RmRequest,
         stat::{StatLocalRequest, StatPart, StatRequest},
-        sync::SyncStopRequest,
+        sync::{SyncStopRequest, SyncVerifyRequest},
     },
     report::{CatalogueLine, EntryKind, SyncState, VersionLine},
 };
@@ -55,6 +55,7 @@ const CAN_BE_HAD_BACK: &str = "law 7, what leaves the current version can be had
 const A_CLAIM_BINDS: &str = "law 8, a claim binds every way in";
 const A_PASSWORD_OPENS_ONE_FRONT: &str = "law 9, a password opens one front";
 const NO_COUNT_IS_SPECIAL: &str = "law 10, no count is special";
+const DISK_EQUALS_STORE: &str = "a synced folder differs from the store only for a reason that it gives";
 const SAFE_IS_TRUE: &str = "law 11, \"safe\" is true";
 
 macro_rules! require {
@@ -384,13 +385,29 @@ async fn wait_for_empty_disks(world: &World) {
     }
 }
 
+/// Checks that `sync --verify` finds nothing unexplained in any synced folder, whatever state that is in.
+async fn folders_verify(world: &World) -> Verdict {
+    for machine in world.machines.all().filter(|machine| world.machines.is_running(*machine)) {
+        let client = world.machines.client(machine);
+        for folder in client.library.folders().list() {
+            // A folder that is missing, or whose version is out of reach, cannot be compared.
+            if let Ok(reports) = client.command::<SyncVerifyRequest>(json!({ "path": folder.path })).await {
+                require!(DISK_EQUALS_STORE, reports[0].unexplained.is_empty(), "{reports:#?}");
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Checks everything once the grace period has freed what nothing protects. Then, for law 10, removes all names and
 /// waits for the disks to become empty.
 pub async fn at_the_end(world: &mut World, seed: u64, removal: FinalRemoval) -> Verdict {
     if world.neglect.has_ended || !world.neglect.gone.is_empty() {
         return Ok(());
     }
+    folders_verify(world).await?;
     two_way::at_the_end(world).await?;
+    folders_verify(world).await?;
     if world.record.has_lost_copies {
         return Ok(());
     }

@@ -148,8 +148,13 @@ pub async fn look(world: &mut World, step: &Step) -> Verdict {
     if undisturbed(world, step).await.is_none() {
         return Ok(());
     }
-    let mounted = Mounted::on(&world.machines.client(step.machine)).await;
+    let client = world.machines.client(step.machine);
     let lock = format!("{}/.~lock.a#", step.name);
+    // A restore can bring an earlier lock file back, which the record then expects to stay.
+    if client.cat(&lock).await.is_ok() {
+        return Ok(());
+    }
+    let mounted = Mounted::on(&client).await;
     let written = mounted.write(&lock, "me").await;
     let refusal = written.as_ref().err().and_then(|fault| fault.explanation());
     let is_unsealed = refusal.is_some_and(|why| why.contains("from before the encryption"));

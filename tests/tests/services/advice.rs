@@ -40,11 +40,11 @@ fn user(home: &mut Household, machine: Machine) -> Follower<'_> {
 }
 
 /// Runs a command line that must succeed. `~/` is the home of the machine's user.
-async fn run(home: &mut Household, machine: Machine, line: &str) {
+pub async fn run(home: &mut Household, machine: Machine, line: &str) {
     try_run(home, machine, line).await.expect("the command succeeds");
 }
 
-async fn try_run(home: &mut Household, machine: Machine, line: &str) -> crate::client::Answer<String> {
+pub async fn try_run(home: &mut Household, machine: Machine, line: &str) -> crate::client::Answer<String> {
     let directory = home.machines.home(machine, "").display().to_string();
     let words = shlex::split(line).expect("balanced quotes");
     let words = Vec::from_iter(words.iter().map(|word| word.replace("~/", &directory)));
@@ -60,7 +60,7 @@ async fn with_docs(count: usize) -> Household {
 }
 
 /// Puts one of the quick repositories at `~/usb`, and its password into `~/password`.
-fn plug_in_new(home: &Household, machine: Machine, colour: &str) {
+pub fn plug_in_new(home: &Household, machine: Machine, colour: &str) {
     copy_quick_repository(colour, &home.machines.home(machine, "usb"));
     home.write(machine, "password", "secret");
 }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
 
 use p2p_node::{
+    Settings,
     api::commands::{
         add::AddRequest,
         names::LsRemovedRequest,
@@ -11,6 +12,7 @@ use p2p_node::{
         stat::{StatLocalRequest, StatPart, StatRequest},
     },
     folder::sync::flush_watches,
+    net::simulated::LinkProfile,
 };
 use p2p_tests::process::ScratchDir;
 use serde_json::{Value, json};
@@ -57,11 +59,20 @@ impl Household {
         Self::found_over(crate::machines::NEAR, count).await
     }
 
-    pub async fn found_over(link: p2p_node::net::simulated::LinkProfile, count: usize) -> Self {
+    pub async fn found_with(count: usize, configure: impl Fn(&mut Settings)) -> Self {
+        Self::start(crate::machines::NEAR, count, configure).await
+    }
+
+    pub async fn found_over(link: LinkProfile, count: usize) -> Self {
+        Self::start(link, count, |_| ()).await
+    }
+
+    async fn start(link: LinkProfile, count: usize, configure: impl Fn(&mut Settings)) -> Self {
         let work = ScratchDir::new("household");
         let machines = Machines::found_over(link, work.path(), 1, count, |settings| {
             settings.duty.grace = GRACE;
             settings.trash_period = TRASH_PERIOD;
+            configure(settings);
         });
         let household = Self { machines: machines.await, count, _work: work };
         household.settled().await;
@@ -90,7 +101,7 @@ impl Household {
     }
 
     /// Restarts a machine with other settings, and waits until all have settled.
-    pub async fn restart_with(&mut self, machine: Machine, change: impl FnOnce(&mut p2p_node::Settings)) {
+    pub async fn restart_with(&mut self, machine: Machine, change: impl FnOnce(&mut Settings)) {
         self.machines.kill(machine).await;
         change(self.machines.settings(machine));
         self.machines.start(machine).await;

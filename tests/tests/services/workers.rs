@@ -50,6 +50,7 @@ const WORKERS: &[(&str, Machine, &str)] = &[
     ("publisher", NAS, "passing on the changes to drive"),
     ("settler", NAS, "checking its edits of edited against those of the others"),
     ("outbox", DESK, "handing its copies to the others"),
+    ("confirming saves", NAS, "confirming that its changes have reached other machines"),
     ("numbers of copies", NAS, "applying the numbers of copies"),
     ("archive periods", NAS, "freeing what the archive has held"),
     ("backup", NAS, "writing the backup usb"),

@@ -96,7 +96,7 @@ impl BackupRestore<'_> {
                     fs.others(&current).into_iter().find(|head| last.tags.traits.describes(head))
                 }
                 FolderFate::Stored(current) => Some(*current),
-                FolderFate::Removed | FolderFate::Unknown => None,
+                FolderFate::Removed(_) | FolderFate::Unknown => None,
             })
         })
     }

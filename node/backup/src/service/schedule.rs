@@ -110,7 +110,11 @@ impl OwnBackup {
     }
 
     pub(super) async fn run(&self) -> Result<RunOutcome> {
-        let outcome = self.job(update).await;
+        // Without the other machines' folders, it would pass for a complete backup.
+        let outcome = match self.deps.fs.check_joined().await {
+            Ok(()) => self.job(update).await,
+            Err(why) => Err(why.into()),
+        };
         if !matches!(outcome, Err(BackupError::Stopped)) {
             let failure = outcome.as_ref().err().cloned();
             let before = std::mem::replace(&mut *lock(&self.failure), failure).map(|why| why.to_string());

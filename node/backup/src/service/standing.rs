@@ -19,8 +19,10 @@ pub struct BackupStanding {
     pub name: String,
     /// Where it is.
     pub target: String,
-    /// The start of the last run that left nothing out.
+    /// The time up to which it has all changes.
     pub complete_at: Option<u64>,
+    /// The folders of this machine whose changes the last run could not get, because they were in no version.
+    pub unsaved: Vec<String>,
     /// When it was last read back without a fault.
     pub checked_at: Option<u64>,
     /// From when on it counts as behind, unless a run completes.
@@ -106,6 +108,7 @@ impl OwnBackup {
         BackupStanding {
             name: self.name.clone(),
             complete_at,
+            unsaved: ledger.unsaved.clone(),
             checked_at: ledger.checked_at,
             behind_at,
             progress: self.turn.try_lock().is_err().then(|| self.progress.borrow().clone()),

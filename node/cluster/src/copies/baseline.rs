@@ -16,7 +16,7 @@ use futures::future::join_all;
 use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
 use p2p_node_util::boxed;
 use p2p_protocol::{
-    ChunkRef, Cid, Codec, Key,
+    ChunkRef, Cid, Codec, Key, PeerId,
     catalogue::{EntryKey, Publication},
     manifest::ManifestForm,
 };
@@ -98,6 +98,32 @@ impl Baselines {
         BaselineQuery { baselines: self.clone(), name: name.map(str::to_owned), record_key, replication, peer_changes }
     }
 
+    /// Returns whether a comparison of chunk sets shows that those of the `peers` which are near lack nothing, now that
+    /// `publication` is indexed. It is `false` on a machine that stores no copies, which has no set to compare.
+    #[boxed]
+    pub async fn are_complete(&self, peers: &BTreeSet<PeerId>, publication: &Publication) -> bool {
+        let locate = &self.repair.deps().locate;
+        let nearest = locate.ranked_cached(&Key::from(&locate.local()), MAX_COMPARED);
+        let lacking = self.lacking_on(nearest.iter().copied().filter(|peer| peers.contains(peer)), publication);
+        nearest.contains(&locate.local())
+            && timeout(compare_timeout(publication), lacking).await.is_ok_and(|keys| keys.is_empty())
+    }
+
+    /// Returns the chunks that the `peers` lack. Repeats comparisons until they are conclusive.
+    async fn lacking_on(&self, peers: impl Iterator<Item = PeerId>, publication: &Publication) -> Vec<Key> {
+        let compare = |peer| async move {
+            loop {
+                if self.repair.has_indexed(publication)
+                    && let Some((keys, _)) = self.repair.deps().audit.lacking(peer).await
+                {
+                    return keys;
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        join_all(peers.map(compare)).await.concat()
+    }
+
     /// Returns the checks that are still fresh.
     fn fresh_checks(&self) -> MutexGuard<'_, HashMap<Bytes, (Instant, u64)>> {
         let peer_changes = *self.repair.deps().locate.changes().borrow();
@@ -105,6 +131,10 @@ impl Baselines {
         checked.retain(|_, (at, changes)| *changes == peer_changes && at.elapsed() < FRESH_FOR);
         checked
     }
+}
+
+fn compare_timeout(publication: &Publication) -> Duration {
+    COMPARE_TIMEOUT + Duration::from_secs(publication.chunks / CHUNKS_PER_SECOND)
 }
 
 impl BaselineQuery {
@@ -184,8 +214,7 @@ impl BaselineQuery {
             self.deps().store.damaged(None, MAX_DAMAGED).ok().filter(|damaged| damaged.len() < MAX_DAMAGED)?;
         let mut lacking: BTreeSet<Key> = damaged.iter().map(ChunkRef::key).collect();
         if !self.baselines.fresh_checks().contains_key(&self.record_key) {
-            let limit = COMPARE_TIMEOUT + Duration::from_secs(publication.chunks / CHUNKS_PER_SECOND);
-            let Ok(compared) = timeout(limit, self.compare(publication)).await else {
+            let Ok(compared) = timeout(compare_timeout(publication), self.compare(publication)).await else {
                 let indexed = self.baselines.repair.has_indexed(publication);
                 tracing::info!(
                     chunks = publication.chunks,
@@ -199,7 +228,7 @@ impl BaselineQuery {
         Some(lacking)
     }
 
-    /// Returns the chunks that the nearest peers lack. Repeats comparisons until they are conclusive.
+    /// Returns the chunks that the nearest peers lack.
     async fn compare(&self, publication: &Publication) -> Option<Vec<Key>> {
         let RepairDeps { locate, audit, .. } = self.deps();
         let nearest = locate.ranked_cached(&Key::from(&locate.local()), MAX_COMPARED);
@@ -210,17 +239,7 @@ impl BaselineQuery {
             let is_whole = counts.iter().all(|count| *count == Some(0)) && self.is_manifest_held(publication).await;
             return is_whole.then(Vec::new);
         }
-        let compare = |peer| async move {
-            loop {
-                if self.baselines.repair.has_indexed(publication)
-                    && let Some((keys, _)) = audit.lacking(peer).await
-                {
-                    return keys;
-                }
-                sleep(RETRY_DELAY).await;
-            }
-        };
-        Some(join_all(peers.map(compare)).await.concat())
+        Some(self.baselines.lacking_on(peers, publication).await)
     }
 
     /// Returns whether a peer has the root of the manifest. An emptied store cannot read it, and so misses nothing.

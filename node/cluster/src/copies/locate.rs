@@ -110,7 +110,7 @@ impl LocateInner {
     /// Records a peer's greeting, received on the connection with this `epoch`.
     fn record_greeting(&self, peer: PeerId, epoch: u64, greeting: Greeting) {
         let connected = self.network.peers().borrow().peers.get(&peer).is_some_and(|row| row.connected);
-        let Greeting { hello, storing, full, draining, label, .. } = greeting;
+        let Greeting { hello, storing, full, failing, draining, label, .. } = greeting;
         let abilities = PeerAbilities {
             storing,
             prefix_trees: hello.features & PREFIX_TREES != 0,
@@ -125,8 +125,13 @@ impl LocateInner {
             known.insert(peer, abilities) != Some(abilities)
         });
         let outdated = !abilities.prefix_trees && self.requires_trees.load(Ordering::Relaxed);
-        let reported =
-            PeerFlags { storing, full, draining: draining || outdated, indexes_all: hello.features & ALL_KEYS != 0 };
+        let reported = PeerFlags {
+            storing,
+            full,
+            failing,
+            draining: draining || outdated,
+            indexes_all: hello.features & ALL_KEYS != 0,
+        };
         let changed = table.on_greeting(now(), (peer, label), epoch, connected, reported);
         drop(table);
         self.notify_if(changed || stored_before && !storing);

@@ -28,7 +28,7 @@ use std::{
 
 use futures::future::join_all;
 use p2p_node_net::{BAN_DURATION, NetError, Network, StreamAcceptor};
-use p2p_node_store::Store;
+use p2p_node_store::{DiskState, Store};
 use p2p_node_util::{
     boxed, lock,
     worker::{TaskGroup, WorkerHandle},
@@ -229,7 +229,8 @@ impl TransferInner {
         let (label, draining) = (presence.label.clone(), presence.draining);
         let (capacity_bytes, free_bytes) = (usage.capacity_bytes, usage.free_bytes);
         let full = storing && usage.full;
-        let greeting = Greeting { hello, storing, full, draining, capacity_bytes, free_bytes, label };
+        let failing = self.store.last_disk_status().state == DiskState::Failing;
+        let greeting = Greeting { hello, storing, full, failing, draining, capacity_bytes, free_bytes, label };
         presence.record(&greeting);
         greeting
     }

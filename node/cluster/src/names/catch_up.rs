@@ -6,6 +6,7 @@
 
 mod confirm;
 pub(crate) mod fresh;
+pub(crate) mod joining;
 mod leave;
 mod outdated;
 mod peer_limit;
@@ -62,6 +63,7 @@ const WITHHELD_RETRY_DELAYS: [Duration; 3] =
 
 pub use confirm::Confirmation;
 pub use fresh::{NoQuorum, record_log_origin};
+pub use joining::record_joining;
 
 /// Handle to the catch-up service. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -76,6 +78,7 @@ pub struct CatchUpService {
     blocking: BlockingPool,
     timing: DurationHistogram,
     limiter: ExchangeLimiter,
+    joining: watch::Sender<bool>,
 }
 
 /// A completed catch-up: both sides have every publication that either had at its start.
@@ -156,6 +159,7 @@ pub async fn start(
         blocking: blocking.clone(),
         timing: DurationHistogram::default(),
         limiter: ExchangeLimiter::default(),
+        joining: joining::load(&ledger, workers),
     };
     let timing = handle.timing.clone();
     let introducing = handle.clone();
@@ -362,7 +366,8 @@ impl SessionHandler for CatchUpServer {
         async move {
             let summary =
                 session::serve_session(&ledger, &member_store, &blocking, own, (peer, stream), &budget).await?;
-            if summary.compared {
+            // A session that broke off may have left a difference, and only its opener knows whether it did.
+            if summary.was_equal {
                 ledger.on_compared(started).await;
             }
             Ok(summary)

@@ -39,7 +39,7 @@ pub struct TreeScan {
     record: FolderRecord,
     reread: bool,
     chunker: ChunkerKind,
-    reread_period: Duration,
+    pub(super) reread_period: Duration,
     /// When the walk began, also as Unix time.
     began: (Instant, Duration),
     /// The open directories. The first stands for the parent of the tree.

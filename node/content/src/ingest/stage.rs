@@ -161,7 +161,10 @@ impl IngestService {
         let shown = &*path.to_string_lossy();
         let mut tree = self.open_tree(path, shown, options).await?;
         if let Some(scan) = &mut tree.scan {
-            (scan.is_partial, scan.resends_directories) = (guide.is_partial(), guide.resends_directories());
+            scan.is_partial = guide.is_partial();
+            scan.resends_directories = guide.resends_directories();
+            // Bytes that differ under an unchanged stamp may have rotted. A synced folder reports them instead.
+            scan.reread_period = Duration::ZERO;
         }
         tree.filter = guide.filter();
         let pace = guide.pace();

@@ -55,7 +55,9 @@ struct FilterRules {
     only: Vec<Vec<String>>,
     /// Such a folder leaves litter out unless a pattern takes it in, and syncs its pattern files unless one names them.
     is_two_way: bool,
-    /// Only a synced folder has one.
+    /// Such a folder leaves out the directories in which other programs collect deleted files.
+    is_synced: bool,
+    /// Only the filter of a folder's worker has one.
     memory: Option<ActiveMemory>,
     read: ReadPatternFiles,
     stashes: StashSearch,
@@ -71,13 +73,23 @@ struct FilterQuery<'a> {
     last_hold: Option<HoldCause>,
     /// Whether [`DirectoryRules::edited`] counts.
     obeys_edits: bool,
+    /// Whether [`DirectoryRules::others`] count.
+    obeys_others: bool,
     /// The depth of the repository that it is in, if that is read as one entry.
     repository: Option<usize>,
 }
 
 impl<'a> FilterQuery<'a> {
     fn new(directory: &'a [String], name: &'a str, is_directory: bool) -> Self {
-        Self { directory, name, is_directory, last_hold: Some(HoldCause::Moved), obeys_edits: true, repository: None }
+        Self {
+            directory,
+            name,
+            is_directory,
+            last_hold: Some(HoldCause::Moved),
+            obeys_edits: true,
+            obeys_others: true,
+            repository: None,
+        }
     }
 
     fn at(path: &'a [String], is_directory: bool) -> Self {
@@ -112,8 +124,8 @@ impl FilterRules {
             verdict = self.verdict(query, None);
         }
         verdict.unwrap_or_else(|| {
-            let is_synced = self.memory.is_some();
-            self.is_two_way && is_litter(query.name) || is_synced && collects_other_files(query.directory, query.name)
+            self.is_two_way && is_litter(query.name)
+                || self.is_synced && collects_other_files(query.directory, query.name)
         })
     }
 
@@ -162,7 +174,8 @@ impl FilterRules {
             let ask =
                 |list: &PatternList| if must_be_named && !list.names_pattern_file() { None } else { ask(list, depth) };
             let mut verdict = ask(&rules.own);
-            let others = rules.others.iter().chain(rules.edited.iter().filter(|_| query.obeys_edits));
+            let others = if query.obeys_others { &rules.others[..] } else { &[] };
+            let others = others.iter().chain(rules.edited.iter().filter(|_| query.obeys_edits));
             for other in others.filter(|other| other.hold <= query.last_hold) {
                 verdict = match (verdict, ask(&other.list)) {
                     (Some(true), _) | (_, Some(true)) => Some(true),
@@ -214,6 +227,19 @@ impl FolderFilter {
         rules.unmatched = given.clone();
         rules.given = given;
         rules.stashes.top = top.to_owned();
+    }
+
+    /// Makes it the filter of a synced folder.
+    pub fn set_synced(&self) {
+        lock(&self.0).is_synced = true;
+    }
+
+    /// Returns whether an entry is left out only by patterns that are not in a pattern file on the disk: those of its
+    /// stored versions and conflict copies, those that are held, and those of `.stignore`.
+    pub fn excludes_by_other_patterns(&self, directory: &[String], name: &str, is_directory: bool) -> bool {
+        let rules = lock(&self.0);
+        let query = FilterQuery::new(directory, name, is_directory);
+        rules.excludes(query) && !rules.excludes(FilterQuery { obeys_others: false, ..query })
     }
 
     /// Makes it the filter of a two-way folder, of which `only` these paths are synced, unless there are none.

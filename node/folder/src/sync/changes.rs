@@ -20,7 +20,7 @@ use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{PolledFiles, WATCH_MISSES_OPEN_FILES, WATCHES_TREES, watch_defect};
 use tokio::{sync::Notify, time::Instant};
 
-use super::{lock, renames::ReportedRenames};
+use super::{lock, open_writers::OpenWriters, renames::ReportedRenames};
 
 /// Changed paths from which the whole folder is scanned instead.
 const MAX_PATHS: usize = 4096;
@@ -54,6 +54,9 @@ impl ChangedPaths {
 
     /// Returns the entries of `directory` at or below which something has changed, or `None` if all may have.
     pub(super) fn names_in(&self, directory: &[String]) -> Option<BTreeSet<String>> {
+        if self.has_ancestor_of(directory) {
+            return None;
+        }
         let below = self.0.range(directory.to_vec()..).take_while(|path| path.starts_with(directory));
         below.map(|path| path.get(directory.len()).cloned()).collect()
     }
@@ -69,8 +72,12 @@ impl ChangedPaths {
     /// Returns whether a walk must visit `directory` to see all changes.
     pub(super) fn touch(&self, directory: &[&str]) -> bool {
         let directory: TreePath = directory.iter().map(|&name| name.to_owned()).collect();
-        (0..directory.len()).any(|end| self.0.contains(&directory[..end]))
+        self.has_ancestor_of(&directory)
             || self.0.range(directory.clone()..).next().is_some_and(|path| path.starts_with(&directory))
+    }
+
+    fn has_ancestor_of(&self, path: &[String]) -> bool {
+        (0..path.len()).any(|end| self.0.contains(&path[..end]))
     }
 }
 
@@ -110,6 +117,7 @@ pub(super) struct ChangeInbox {
     pub(super) pattern_events: Mutex<HashSet<TreePath>>,
     pub(super) pattern_event: Notify,
     pub(super) renames: Mutex<ReportedRenames>,
+    pub(super) writers: Arc<OpenWriters>,
 }
 
 impl ChangeInbox {

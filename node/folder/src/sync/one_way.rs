@@ -192,12 +192,16 @@ impl FolderWorker<OneWayRounds> {
         } else if lock(&self.intake).room.is_short() {
             left = WorkLeft::Retry;
         }
-        self.view.send_modify(|view| view.skipped = self.direction.skipped.clone());
+        self.view.send_modify(|view| {
+            view.skipped = self.direction.skipped.clone();
+            view.has_unsent = !view.skipped.is_empty();
+        });
         self.end_round(RoundEnd {
             began,
             has_scanned_all,
             has_version: matches!(outcome, Ok(Some(_))),
             has_failed: outcome.is_err(),
+            has_received: false,
             left,
             condition,
         });

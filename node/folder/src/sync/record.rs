@@ -10,6 +10,8 @@ use p2p_node_fs::tree::TreePath;
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use serde::{Deserialize, Serialize};
 
+use super::verify::CHECKS;
+
 /// By the hash of the path, as are the next three. They outlast a move to another network.
 const ONE_WAY: RecordTable<SyncRecord> = RecordTable::json(RecordKind::OneWayFolder).decoded_by(SyncRecord::decode);
 /// An older program would run these folders one way.
@@ -130,6 +132,9 @@ pub(super) struct SyncRecord {
     pub(super) has_all_mounts: bool,
     /// Number of files at the last whole scan.
     pub(super) files: u64,
+    /// See [`open_writers`](super::open_writers).
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) open_files: BTreeSet<TreePath>,
     /// Whether deletions wait for the user.
     pub(super) deletions_wait: bool,
     /// Whether the last version has entries that the walk did not find.
@@ -219,7 +224,7 @@ impl SyncRecord {
 
     /// Deletes the record. The patterns of a stopped folder stay, also during its first upload.
     pub(super) async fn remove(&self, store: &Store, end: FolderEnd) -> Result<(), StoreError> {
-        let mut changes = vec![(self.key(), None), (self.key_in(&TOLD), None)];
+        let mut changes = vec![(self.key(), None), (self.key_in(&TOLD), None), (self.key_in(&CHECKS), None)];
         if end == FolderEnd::Stopped && (self.is_saved() || !self.options.exclude.is_empty()) {
             let patterns = (!self.options.exclude.is_empty()).then(|| STOPPED.encode(&self.options.exclude));
             let movable = patterns.is_some().then(|| STOPPED.encode(&self.movable_patterns()));
@@ -295,7 +300,7 @@ impl SyncRecord {
         if self.is_two_way { &TWO_WAY } else { &ONE_WAY }
     }
 
-    fn key_in<T>(&self, table: &RecordTable<T>) -> Bytes {
+    pub(super) fn key_in<T>(&self, table: &RecordTable<T>) -> Bytes {
         [table.prefix(), &blake3::hash(&self.path).as_bytes()[..16]].concat().into()
     }
 

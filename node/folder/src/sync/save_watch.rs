@@ -229,6 +229,11 @@ impl SaveWatch {
         self.step();
     }
 
+    /// Returns whether a scan has found changes that are not saved.
+    pub(super) fn has_found_changes(&self) -> bool {
+        !self.changes.is_empty() || self.unfinished.is_some()
+    }
+
     /// Returns when the oldest unsaved change was noticed, in Unix milliseconds.
     pub(super) fn unsaved_since(&self) -> Option<u64> {
         self.changes.values().chain(&self.unfinished).map(|change| change.since).chain(self.reported).min()

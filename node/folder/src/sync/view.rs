@@ -10,6 +10,7 @@ use p2p_node_content::scanner::FolderFilter;
 use p2p_node_fs::Fs;
 use p2p_node_util::{io_reason::SkippedEntry, lock};
 use p2p_protocol::catalogue::Publication;
+use tokio::time::Instant;
 
 use super::{
     FolderCondition, FolderSyncError, SyncedFolder,
@@ -17,6 +18,7 @@ use super::{
     record::SyncRecord,
     save_watch::{STALL_MINUTES, SaveWatch},
     two_way::RecordAccess,
+    verify::Difference,
 };
 
 #[derive(Clone, Debug)]
@@ -35,6 +37,16 @@ pub(super) struct WorkerView {
     pub(super) lacks_room: bool,
     pub(super) conflicts: u64,
     pub(super) pending: u64,
+    /// Whether the last round has left changes of this machine unsent, or could not read something.
+    pub(super) has_unsent: bool,
+    /// Whether it is `Saving` only for reports that no round has looked at.
+    is_only_reported: bool,
+    /// Until the first, the changes from before the start are unknown.
+    pub(super) has_had_round: bool,
+    /// The worker's own, with the patterns that it holds.
+    pub(super) filter: FolderFilter,
+    /// What the last [verification](super::verify) could not explain.
+    pub(super) differences: Arc<Mutex<Vec<Difference>>>,
     /// The heads of a two-way name whose state is malformed or unavailable, each with the cause.
     pub(super) unmerged: Vec<(Publication, String)>,
 }
@@ -55,6 +67,11 @@ impl WorkerView {
             lacks_room: false,
             conflicts: 0,
             pending: 0,
+            has_unsent: false,
+            is_only_reported: false,
+            has_had_round: false,
+            filter: FolderFilter::default(),
+            differences: Arc::default(),
             unmerged: Vec::new(),
         }
     }
@@ -77,6 +94,7 @@ impl WorkerView {
             tracing::warn!("Changes in {} are found by scanning, because {why}.", path.display());
         }
         self.condition = condition;
+        self.is_only_reported = false;
         self.unwatched = unwatched;
     }
 
@@ -88,14 +106,25 @@ impl WorkerView {
         }
         self.pattern_warnings = warnings;
         self.obeys_syncthing = filter.obeys_syncthing();
+        self.filter = filter.clone();
     }
 
     /// Shows that so many files are being sent or received. An open question stays.
     pub(super) fn show_work(&mut self, pending: u64) {
         self.pending = pending;
+        self.is_only_reported = false;
         lock(&self.save_watch).step();
         if matches!(self.condition, FolderCondition::InStep | FolderCondition::Ahead | FolderCondition::BegunAnew) {
             self.show(FolderCondition::Saving, self.unwatched.clone());
+        }
+    }
+
+    /// Shows that the watches have reported changes since `first`, which no round has looked at yet.
+    pub(super) fn show_reported(&mut self, first: Instant) {
+        lock(&self.save_watch).note_report(first);
+        if matches!(self.condition, FolderCondition::InStep) {
+            self.show(FolderCondition::Saving, self.unwatched.clone());
+            self.is_only_reported = true;
         }
     }
 
@@ -121,6 +150,21 @@ impl WorkerView {
 
     /// Adds what the catalogue says now to what the worker found last.
     pub(super) fn describe(&self, fs: &Fs) -> SyncedFolder {
+        let folder = self.describe_condition(fs);
+        let has_unexamined = folder.unsaved_milliseconds.is_some() || !self.has_had_round;
+        SyncedFolder { has_unsaved: folder.has_unsaved || has_unexamined, ..folder }
+    }
+
+    /// Like [`describe`](Self::describe), for a command that has just had its scan. It does not answer for the changes
+    /// that were reported since.
+    pub(super) fn describe_scanned(mut self, fs: &Fs) -> SyncedFolder {
+        if self.is_only_reported {
+            self.show(FolderCondition::InStep, self.unwatched.clone());
+        }
+        self.describe_condition(fs)
+    }
+
+    fn describe_condition(&self, fs: &Fs) -> SyncedFolder {
         let dispute = if self.record.is_two_way { None } else { FolderStanding::of(fs, &self.record, None).dispute };
         let (condition, since_milliseconds) = match (dispute, &self.condition) {
             _ if self.record.is_paused => (FolderCondition::Paused, self.since_milliseconds),
@@ -137,7 +181,10 @@ impl WorkerView {
         let is_saved = matches!(condition, FolderCondition::InStep) && self.skipped.is_empty();
         let unsaved_milliseconds = lock(&self.save_watch).unsaved_since().filter(|_| !is_saved);
         let waiting = if is_saved { Vec::new() } else { lock(&self.save_watch).waiting() };
+        let has_unsaved = !is_saved && (self.has_unsent || lock(&self.save_watch).has_found_changes());
         SyncedFolder {
+            has_unsaved,
+            differences: lock(&self.differences).clone(),
             path: self.record.path(),
             name: self.record.name.clone(),
             condition,

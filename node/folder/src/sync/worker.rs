@@ -111,6 +111,8 @@ pub(super) struct RoundEnd {
     pub(super) has_scanned_all: bool,
     pub(super) has_version: bool,
     pub(super) has_failed: bool,
+    /// Whether it has written to the folder, which the watches report like any other change.
+    pub(super) has_received: bool,
     pub(super) left: WorkLeft,
     pub(super) condition: FolderCondition,
 }
@@ -132,6 +134,8 @@ pub(super) struct FolderWorker<D> {
     taken_closed: HashSet<TreePath>,
     /// The number of rounds that have ended by themselves.
     finished_rounds: u64,
+    /// Until then, reported changes are probably the last round's own writes.
+    echoes_until: Instant,
     pub(super) busy: BusyFiles,
     pub(super) intake: Arc<Mutex<FileIntake>>,
     pub(super) save_watch: Arc<Mutex<SaveWatch>>,
@@ -171,6 +175,7 @@ impl<D: SyncDirection> FolderWorker<D> {
             revisit: ChangedPaths::default(),
             taken_closed: HashSet::new(),
             finished_rounds: 0,
+            echoes_until: Instant::now(),
             busy: BusyFiles::default(),
             intake: Arc::default(),
             guard: DeletionGuard::default(),
@@ -205,10 +210,12 @@ impl<D: SyncDirection> FolderWorker<D> {
                     lock(&self.save_watch).begin_work();
                     self.follow_link().await;
                     self.look_for_room().await;
+                    let closed = self.distrust_open_files(false).await;
                     let interrupter = self.interrupter(&[]);
                     if interrupter.run(requests, D::follow(&mut self, cause)).await.is_none() {
                         self.note_dropped_round();
                     }
+                    self.note_open_files(closed).await;
                 }
                 Ok(()) = peers.changed(), if self.schedule.has_retry() => self.schedule.hasten_retry(Instant::now()),
                 () = sleep(check_interval), if is_active => {
@@ -254,6 +261,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         let ended = self.record.options.patterns_ended_by(&request.command.options);
         let rounds_before = self.finished_rounds;
         let deletions_waited = self.record.deletions_wait;
+        let closed = self.distrust_open_files(true).await;
         let answering = D::answer(self, request.command.clone(), request.progress.clone());
         let Some(mut outcome) = interrupter.run(requests, answering).await else {
             self.note_dropped_round();
@@ -264,6 +272,7 @@ impl<D: SyncDirection> FolderWorker<D> {
             }
             return requests.put_back(request);
         };
+        self.note_open_files(closed).await;
         if let Ok(report) = &mut outcome {
             requests.pass_on(&exclude, &report.notes);
             request.notes.retain(|note| !report.notes.contains(note));
@@ -307,9 +316,9 @@ impl<D: SyncDirection> FolderWorker<D> {
         let receives = self.record.is_two_way;
         let cause = loop {
             let times = lock(&self.inbox.pending).times;
-            // A folder that receives also hears its own writes.
-            if times.is_some() && !receives {
-                self.view.send_modify(|view| view.show_work(0));
+            let may_be_echo = Instant::now() < self.echoes_until;
+            if let Some((first, _)) = times.filter(|_| !may_be_echo) {
+                self.view.send_modify(|view| view.show_reported(first));
             }
             let changes_due = times.map(|(first, last)| self.schedule.changes_due(first, last));
             let due = if work == AwaitedWork::Any { Some(self.schedule.due(changes_due)) } else { changes_due };
@@ -319,6 +328,7 @@ impl<D: SyncDirection> FolderWorker<D> {
             tokio::select! {
                 biased;
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
+                () = sleep_until(self.echoes_until), if may_be_echo && times.is_some() => {}
                 () = next_version(&mut self.versions, &self.record.name), if receives => break RoundCause::Version,
                 () = self.inbox.arrived.notified() => {}
             }
@@ -367,6 +377,10 @@ impl<D: SyncDirection> FolderWorker<D> {
         let now = Instant::now();
         tracing::debug!(took = ?now - end.began, left = ?end.left, condition = ?end.condition, "the round is over");
         self.finished_rounds += 1;
+        if end.has_received {
+            // Unless the schedule holds it back, the round that examines them is over by then.
+            self.echoes_until = now + 2 * D::PACE.quiet;
+        }
         self.taken_closed.clear();
         if end.has_scanned_all {
             self.schedule.count_scan(end.began, now);
@@ -388,6 +402,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         self.view.send_modify(|view| {
             view.show(end.condition, unwatched);
             view.lacks_room = lacks_room;
+            view.has_had_round = true;
             view.show_overdue();
             view.show_patterns(&self.inbox.filter);
         });

@@ -191,6 +191,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<sync::SyncListRequest>();
     registry.register::<sync::SyncConfirmRequest>();
     registry.register::<sync::SyncStopRequest>();
+    registry.register::<sync::SyncVerifyRequest>();
     registry.register::<find::FindRequest>();
     registry.register::<restore::RestoreRequest>();
     registry.register::<restore::RestorePathsRequest>();

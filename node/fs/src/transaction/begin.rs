@@ -197,6 +197,9 @@ impl Fs {
         request.name = request.name.map(|name| self.valid_name(&name)).transpose()?;
         let (mut shared, mut is_fresh) = (SharedName::default(), None);
         if let Some(name) = &request.name {
+            if catalogue.by_name(name).is_empty() {
+                self.check_joined().await?;
+            }
             if !request.wait.local && !matches!(request.parent, TreeParent::Given(_)) {
                 self.deps.locate.discovered().await;
                 catalogue.wait_for_first_catch_up().await;

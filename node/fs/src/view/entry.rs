@@ -23,7 +23,7 @@ use crate::{Fs, Result, tree::TreePath};
 /// Roots that a listing reads at once.
 const CONCURRENT_READS: usize = 64;
 /// Size hint for the root of a file.
-const ROOT_BYTES: u64 = 1024;
+pub(super) const ROOT_BYTES: u64 = 1024;
 
 /// A file, directory or symbolic link in a view.
 #[derive(Clone, Debug)]

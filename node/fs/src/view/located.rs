@@ -60,7 +60,12 @@ impl Fs {
         }
     }
 
-    pub(crate) async fn view_in(&self, version: Publication, path: TreePath) -> Result<ViewedEntry> {
+    /// Returns what is at `path` in a version.
+    ///
+    /// # Errors
+    /// Fails if there is nothing, or it cannot be read.
+    #[boxed]
+    pub async fn view_in(&self, version: Publication, path: TreePath) -> Result<ViewedEntry> {
         let file_name = file_name(&version).to_owned();
         let tree = self.open_content(version)?;
         let mut found = View::of(self, tree).entry_at(path).await?;

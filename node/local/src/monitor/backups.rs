@@ -123,6 +123,7 @@ fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
         needs_password,
         unchecked,
         lacks_snapshots,
+        unsaved,
         ..
     } = standing;
     let lacks = (!lacking.is_empty()).then(|| format!("it lacks files of {}", crate::verdict::listed(lacking)));
@@ -130,6 +131,9 @@ fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
     let problem = match line.state {
         BackupState::Damaged => damage,
         BackupState::Incomplete => lacks,
+        BackupState::Behind if failure.is_none() && !unsaved.is_empty() => {
+            Some(format!("it cannot have the changes in {} until they are saved", crate::verdict::listed(unsaved)))
+        }
         _ => failure,
     };
     BackupLine {

@@ -54,12 +54,22 @@ pub(crate) struct MachineCard {
     /// Where it serves links to its local network.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) nearby_origin: Option<String>,
+    /// The names with changes that no other machine is known to have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) unsaved: Option<Vec<String>>,
     /// The marks of its user's [dismissals](super::dismissals), the latest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) seen: Vec<String>,
 }
 
 impl MachineCard {
+    /// Returns the names with changes that may be only on its machine.
+    pub(crate) fn unsaved(&self) -> Vec<String> {
+        // Release 0.4 does not list them, and dates each folder that is not complete.
+        let dated = || self.dates.iter().flat_map(|dates| dates.folders.keys().cloned()).collect();
+        self.unsaved.clone().unwrap_or_else(dated)
+    }
+
     fn fits(&self) -> bool {
         serde_json::to_vec(self).is_ok_and(|bytes| bytes.len() <= MAX_CARD_BYTES)
     }

@@ -37,7 +37,7 @@ impl MonitorRecord {
     pub(super) fn update_dates(&mut self, facts: &Facts, pins: &[ResolvedPin], last_look: u64, now: u64) -> bool {
         let mut lags = BTreeMap::new();
         for folder in &facts.status.folders {
-            let has_all_files = folder.skipped.is_empty();
+            let has_all_files = folder.skipped.is_empty() && folder.differing.is_empty();
             if folder.state == SyncState::InStep && has_all_files {
                 continue;
             }

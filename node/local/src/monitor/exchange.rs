@@ -41,6 +41,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(HOUR);
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a person waits for a peer to take or confirm a link.
 const LINK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long an exchange waits for the disk.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Peers that are asked a question at once, so that one that has just died delays nothing.
 const JUDGES: usize = 3;
 /// Up to so many rows of a digest cost less than the card beside them.
@@ -65,6 +67,9 @@ struct CardMessage {
     /// Whether `known` has only the two ends.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pair: bool,
+    /// In a request: whether the peer's card must show its folders as they are now.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    fresh: bool,
     /// In a request: the fingerprint of the catalogue whose copies are to be checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     check: Option<[u8; 16]>,
@@ -101,8 +106,9 @@ impl CardMessage {
 
     /// Takes over the sender's links, and returns this node's if the sender lacks some of them.
     async fn merge_links(&mut self, node: &LocalNode) -> Option<ShareTable> {
+        // The links are merged at once. Only their file can be late, and must not hold up the news of a failing disk.
         if let Some(links) = self.links.take()
-            && let Err(error) = node.take_shares(links).await
+            && let Ok(Err(error)) = timeout(SAVE_TIMEOUT, node.take_shares(links)).await
         {
             tracing::debug!(%error, "cannot save the links");
         }
@@ -171,6 +177,9 @@ async fn respond(node: &LocalNode, peer: PeerId, mut stream: Stream) -> io::Resu
     let mut request = CardMessage::read(&mut stream).await?;
     request.merge_into(node, peer);
     let links = request.merge_links(node).await;
+    if request.fresh && super::refresh_own_card(node) {
+        node.monitor().card_changed.send_replace(());
+    }
     let scope = if request.pair { CardScope::Pair } else { CardScope::All };
     let mut response = CardMessage { links, ..CardMessage::of(node, peer, scope, Some(&request.known)) };
     // A verdict on another catalogue would leave the peer's newest files out.
@@ -286,6 +295,13 @@ pub(crate) async fn tell_all(node: &LocalNode) -> Vec<PeerId> {
     let told: Vec<_> = exchanges(node, usize::MAX).collect().await;
     let others = node.members().into_iter().map(|(peer, _)| peer);
     others.filter(|peer| !told.contains(&Some(*peer)) && node.monitor().card(&peer.to_string()).is_some()).collect()
+}
+
+/// Asks a connected peer for a card that is current, and returns whether it has answered.
+pub(crate) async fn ask_for_card(node: &LocalNode, peer: PeerId) -> bool {
+    let message = CardMessage { fresh: true, ..CardMessage::of(node, peer, CardScope::All, None) };
+    node.services().locate.connected().contains(&peer)
+        && matches!(timeout(VERDICT_TIMEOUT, request(node, peer, message)).await, Ok(Ok(_)))
 }
 
 /// Takes over the links of the peer that answers first.

@@ -1,7 +1,12 @@
 //! Takes the verdict whenever something has changed, and updates the own card and the alerts.
 //! It causes traffic only if the facts ask for a census.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use p2p_node_cluster::copies::copy_check::{CopyFindings, WantedCopies, WantedRevision};
 use p2p_node_content::archive::ArchiveService;
@@ -160,6 +165,17 @@ pub(super) fn start(node: &LocalNode) {
     super::watchdog::start(node, facts.status.machines[0].clone());
 }
 
+/// Returns once the disk has been seen to fail and to take no writes.
+async fn until_unwritable(node: &LocalNode) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let disk = node.services().store.last_disk_status();
+        if disk.state == DiskState::Failing && !disk.writable {
+            return;
+        }
+    }
+}
+
 /// Tells the repair which machines it waits longer for.
 fn name_sleepers(node: &LocalNode) {
     let mut sleepers = node.monitor().record().others.sleepers(node.monitor().now());
@@ -190,16 +206,27 @@ fn card_folders(facts: &Facts) -> Vec<MachineFolder> {
     facts.status.machines[0].folders.iter().take(MAX_CARD_ROWS).map(undated).collect()
 }
 
-/// Gives the peers a card with the present folders, ahead of the next review. They decide whether a machine that has
-/// left is missed, and it may be off a moment later.
+fn card_unsaved(facts: &Facts) -> Option<Vec<String>> {
+    let names = BTreeSet::from_iter(facts.gaps.iter().map(|gap| &gap.name));
+    Some(names.into_iter().take(MAX_CARD_ROWS).cloned().collect())
+}
+
+/// Puts the present folders on the own card, ahead of the next review. Returns whether that has changed it.
+pub(crate) fn refresh_own_card(node: &LocalNode) -> bool {
+    let facts = node.status().facts(None);
+    let own = &mut node.monitor().record().own;
+    let mut card = MachineCard { folders: card_folders(&facts), unsaved: card_unsaved(&facts), ..own.clone() };
+    card.shorten();
+    let is_new = card != *own;
+    card.sequence = card.sequence.saturating_add(is_new.into());
+    *own = card;
+    is_new
+}
+
+/// Gives the peers a card with the present folders. They decide whether a machine that has left is missed, and it may
+/// be off a moment later.
 pub(crate) async fn tell_folders(node: &LocalNode) {
-    let folders = card_folders(&node.status().facts(None));
-    {
-        let own = &mut node.monitor().record().own;
-        own.folders = folders;
-        own.sequence = own.sequence.saturating_add(1);
-        own.shorten();
-    }
+    refresh_own_card(node);
     super::exchange::tell_all(node).await;
 }
 
@@ -262,10 +289,19 @@ impl Reviewer {
         let monitor = node.monitor();
         report_departures(node);
         name_sleepers(node);
-        if let Some(wait) = self.archives.review(node).await {
-            self.review_within(wait);
+        let mut check = None;
+        let reading = async {
+            if let Some(wait) = self.archives.review(node).await {
+                self.review_within(wait);
+            }
+            check = self.local_findings(node).await;
+        };
+        // Reading the catalogue waits for its pending writes, which a failing disk may never finish.
+        tokio::select! {
+            biased;
+            () = reading => {}
+            () = until_unwritable(node) => {}
         }
-        let check = self.local_findings(node).await;
         let facts = node.status().counted_facts(check, Instant::now() + POLL_INTERVAL).await;
         let absent = facts.status.machines.iter().filter(|machine| !machine.connected);
         monitor.record().alerts.dismissed.retain(|key| absent.clone().any(|machine| key.starts_with(&machine.peer_id)));
@@ -341,6 +377,7 @@ impl Reviewer {
             free_bytes: node.services().store.usage().free_bytes,
             disk: status.disk.clone().unwrap_or_default(),
             folders: card_folders(facts),
+            unsaved: card_unsaved(facts),
             problems: card_problems(facts, verdict, &record.own.problems),
             dates: Some(CardDates { backups, ..record.dates() }),
             computer: self.computer.clone(),

@@ -1,4 +1,5 @@
-//! Raises the alert that the reviews have stopped. They read from the disk, which may hang; this reads only memory.
+//! Raises the alerts that the disk is failing and that the reviews have stopped. The reviews read from the disk, which
+//! may hang; this reads only memory.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,11 +11,12 @@ use super::{
 };
 use crate::{
     node::{LocalNode, WeakNode},
-    report::MachineReport,
-    verdict::{Facts, workers},
+    report::{DiskState, MachineReport},
+    verdict::{Facts, failing_disk, workers},
 };
 
-const INTERVAL: Duration = Duration::from_secs(60);
+/// Two rounds cover the patience of an alert, so a failing disk is reported within a minute.
+const INTERVAL: Duration = Duration::from_secs(20);
 
 /// `this` is the machine as the first review saw it.
 pub(super) fn start(node: &LocalNode, this: MachineReport) {
@@ -33,10 +35,14 @@ impl Worker for MonitorWatchdog {
         let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
         self.facts.stalled = node.status().stalled_workers();
         self.facts.stalled.retain(|(worker, _)| worker.name == review::WORKER);
-        if !self.facts.stalled.is_empty() {
-            let monitor = node.monitor();
-            let label = self.facts.status.machines[0].name();
-            let troubles = troubles(workers::findings(&self.facts).iter(), &label, monitor.repair_delay);
+        let this = &self.facts.status.machines[0];
+        let label = this.name();
+        let monitor = node.monitor();
+        let mut findings = workers::findings(&self.facts);
+        let is_failing = node.services().store.last_disk_status().state == DiskState::Failing;
+        findings.extend(is_failing.then(|| failing_disk(this, &label)));
+        if !findings.is_empty() {
+            let troubles = troubles(findings.iter(), &label, monitor.repair_delay);
             let times = AlertTimes { now: monitor.now(), settled: 0, calm: 0 };
             // It knows of no other trouble, and so ends no alert. The next review ends this one.
             if monitor.record().alerts.update(troubles, &BTreeMap::new(), |_| true, times).is_unsaved {

@@ -264,6 +264,7 @@ pub async fn enter_network(directory: &Path, network: SavedNetwork) -> Result<()
     let entered = async {
         if let (true, Some(keypair)) = (resolved?.is_first_start, keypair) {
             catch_up::record_log_origin(&store, &keypair.public().to_peer_id(), founded).await?;
+            catch_up::record_joining(&store, !founded).await?;
         }
         Ok(())
     };

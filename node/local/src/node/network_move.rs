@@ -156,6 +156,7 @@ pub(super) async fn finish(directory: &Path, store: &Store) -> Result<()> {
         network::save_rotations(directory, &[])?;
         peer_cache::clear(store)?;
         catch_up::record_log_origin(store, &keypair.public().to_peer_id(), next.founded).await?;
+        catch_up::record_joining(store, !next.founded).await?;
         network::promote_next(directory)?;
         tracing::info!("This machine has joined the network \"{}\" with its content.", next.admission.name());
     }

@@ -310,6 +310,7 @@ impl Services {
             network: network.clone(),
             store: store.clone(),
             locate: locate.clone(),
+            transfer: transfer.clone(),
             fetch: fetch.clone(),
             replicate: replicate.clone(),
             baselines: baselines.clone(),
@@ -339,6 +340,7 @@ impl Services {
             locate: locate.clone(),
             store: store.clone(),
             batch_limit: BatchLimit::default(),
+            verify_period: scrub_period,
         };
         let sync = SyncService::start(sync_deps, workers.group())?;
         let top_tasks = workers.group();

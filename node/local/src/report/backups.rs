@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::LabelledPeer;
+
 /// How a backup stands. If several hold, the first of `damaged`, `failed`, `incomplete` and `behind` is given.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -126,6 +128,9 @@ pub struct BackupRunReport {
     pub added_bytes: u64,
     /// The first paths that were left out.
     pub lacking: Vec<String>,
+    /// This machine's folders whose last changes the run could not get, because they are in no version. Omitted if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsaved: Vec<String>,
     /// True if the target is a directory.
     pub is_disk: bool,
     /// What the user should know beside that. Omitted if empty.
@@ -158,6 +163,12 @@ pub struct BackupPruneReport {
     pub snapshots: u64,
     /// The names that are no longer stored, and lose all their snapshots.
     pub names: Vec<String>,
+    /// The removed names whose snapshots stay, because an offline machine may have restored them. Omitted if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<String>,
+    /// Those machines. Omitted if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaited: Vec<LabelledPeer>,
     /// The first things that were lost, and are taken out of their snapshots. Omitted if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,

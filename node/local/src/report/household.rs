@@ -134,13 +134,32 @@ pub struct WhatIfReport {
     pub remaining: usize,
     /// The other machines that store copies and did not answer. Their copies are not counted.
     pub away: Vec<LabelledPeer>,
+    /// The given machines that have changes which no other has, or that cannot be asked. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsaved: Vec<UnsavedMachine>,
     /// True if no single machine has everything, which `daemon --archive` changes. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub offers_archive: bool,
     /// The backups outside the network, which do not count as copies. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupLine>,
-    /// All this in words: `safe` if nothing would be lost, `warning` if only history, and else `critical`.
+    /// All this in words: `critical` if current files would be lost, `warning` for history or unsaved changes,
+    /// `unknown` if a given machine cannot be asked, and else `safe`.
     #[serde(default)]
     pub safety: Option<SafetyReport>,
+}
+
+/// What a machine may have that no other knows of.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UnsavedMachine {
+    /// The machine.
+    #[serde(flatten)]
+    pub machine: LabelledPeer,
+    /// The folders with changes that may be only there.
+    pub folders: Vec<String>,
+    /// Why it may have more, such as "is offline". Omitted if it has just answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub doubt: Option<String>,
+    /// The age of that answer in seconds; `null` if the machine has never given one.
+    pub seconds: Option<u64>,
 }

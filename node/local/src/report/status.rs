@@ -226,6 +226,11 @@ pub struct MachineReport {
 }
 
 impl MachineReport {
+    /// Returns whether its disk hangs, or has returned errors lately.
+    pub fn has_failing_disk(&self) -> bool {
+        self.disk.as_ref().is_some_and(|disk| disk.state == super::DiskState::Failing)
+    }
+
     /// Returns the label, or else the end of the peer id.
     pub fn name(&self) -> String {
         let end = self.peer_id.get(self.peer_id.len().saturating_sub(8)..).unwrap_or_default();

@@ -23,6 +23,15 @@ pub struct SyncLine {
     /// When the running daemon noticed the oldest change that is not saved yet. Omitted if it knows of none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unsaved_since: Option<String>,
+    /// True if it has changes that are in no version, or has not been scanned since the start. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unsaved: bool,
+    /// True if no other machine has confirmed this machine's last version of it yet. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub local_only: bool,
+    /// The paths at which it differs from the store, although no change was seen there. Omitted if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differing: Vec<SkippedFile>,
     /// The 20 files that have waited longest to be saved or written. Omitted if it knows of none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<WaitingLine>,
@@ -69,7 +78,7 @@ pub struct SyncLine {
     /// The exclude patterns that match nothing. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmatched: Vec<String>,
-    /// Why the version that `sync DIR` made has too few copies (exit code 5). Omitted otherwise.
+    /// Why changes from before `sync DIR` have too few confirmed copies (exit code 5). Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub short: Option<String>,
 }
@@ -127,16 +136,27 @@ pub enum SyncState {
 }
 
 impl SyncLine {
-    /// Returns whether it has files that are on their way into the store.
-    pub(crate) fn is_sending(&self) -> bool {
-        let has_unsent = self.waiting.iter().any(|file| file.reason == WaitingReason::Sending);
-        self.state == SyncState::Saving && (has_unsent || self.version.is_none())
-    }
-
     /// Returns whether a person should look at the folder.
     pub fn needs_attention(&self) -> bool {
         !matches!(self.state, SyncState::Saving | SyncState::InStep | SyncState::Paused | SyncState::Stopped)
     }
+}
+
+/// Output of `sync DIR --verify --json`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SyncVerifyReport {
+    /// The folder after the comparison.
+    pub folder: SyncLine,
+    /// The number of files that are equal on the disk and in the store. A repository counts as one.
+    pub equal: u64,
+    /// The number of entries that are excluded. An excluded directory counts as one.
+    pub excluded: u64,
+    /// The number that differ because they wait to be synced, for a reason that `folder` gives.
+    pub waiting: u64,
+    /// Up to 4,096 paths that differ for no known reason (exit code 7).
+    pub unexplained: Vec<SkippedFile>,
+    /// Up to 4,096 paths in the store that an exclude pattern now matches.
+    pub stored_but_excluded: Vec<String>,
 }
 
 /// Output of `conflicts --json`: one line per file that was changed on several machines.

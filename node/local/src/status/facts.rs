@@ -4,7 +4,7 @@ use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_protocol::{catalogue::WriterKind, roster::Departure};
 use tokio::time::Instant;
 
-use super::{NodeStatus, machines};
+use super::{NodeStatus, known_gaps, machines};
 use crate::{
     monitor::{DAY, take_census},
     report::SyncState,
@@ -22,6 +22,7 @@ impl NodeStatus<'_> {
         let dismissed = monitor.dismissed();
         let mut facts =
             Facts { now: crate::report::timestamp_now(), status, check, overruled, dismissed, ..Facts::default() };
+        facts.gaps = known_gaps(&self.services.fs, &facts.status.folders, None);
         facts.unreadable_names = self.services.repair.long_unreadable_names();
         facts.stalled = self.stalled_workers();
         facts.devices = self.node.device_facts();

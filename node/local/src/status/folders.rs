@@ -1,9 +1,12 @@
 //! The state of a synced folder, in words.
 
+use std::path::Path;
+
 use p2p_node_folder::sync::{
-    FolderCondition, FolderSyncError, HoldCause, SyncedFolder, WaitCause, WaitingFile, WithheldEntries,
+    Difference, DifferenceKind, FolderCondition, FolderSyncError, HoldCause, SyncedFolder, WaitCause, WaitingFile,
+    WithheldEntries,
 };
-use p2p_node_fs::Fs;
+use p2p_node_fs::{Fs, GapKind};
 
 use crate::{
     error::Error,
@@ -107,7 +110,12 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
              with `p2p-node sync --confirm {quoted}`"
         ));
     }
+    let gaps = fs.known_gaps(Some(&folder.name));
+    let differing = folder.differences.iter().take(max_skipped).map(|found| difference_line(&folder.path, found));
     SyncLine {
+        unsaved: folder.has_unsaved,
+        local_only: gaps.iter().any(|gap| gap.kind == GapKind::Unacknowledged),
+        differing: differing.collect(),
         path: folder.path.to_string_lossy().into_owned(),
         name: folder.name,
         state,
@@ -133,6 +141,17 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         unmatched: Vec::new(),
         short: None,
     }
+}
+
+/// Describes an unexplained difference of the folder at `top`.
+pub fn difference_line(top: &Path, difference: &Difference) -> SkippedFile {
+    let reason = match &difference.kind {
+        DifferenceKind::Content => "it differs from the stored version, although no change was seen".to_owned(),
+        DifferenceKind::OnlyOnDisk => "it is on the disk, but not in the store".to_owned(),
+        DifferenceKind::OnlyStored => "it is in the store, but not on the disk".to_owned(),
+        DifferenceKind::Unreadable(why) => format!("it cannot be read: {why}"),
+    };
+    SkippedFile { path: top.join(difference.path.join("/")).to_string_lossy().into_owned(), reason }
 }
 
 fn waiting_line(file: WaitingFile) -> WaitingLine {

@@ -71,6 +71,10 @@ impl NodeStatus<'_> {
         // The search may have taken minutes.
         self.check_absent(&machines)?;
         services.leaving.forget(code, machines).await?;
+        // It may have waited for just these machines to tell it the folders.
+        if services.fs.is_joining() && services.fs.absent_members().is_empty() {
+            services.catch_up.end_joining().await?;
+        }
         Ok(report)
     }
 
@@ -86,7 +90,10 @@ impl NodeStatus<'_> {
             }
             let has_published = self.services.catalogue.has_publisher(machine);
             let is_member = self.services.catch_up.members().contains(machine);
-            if entry.is_none() && roster.departure(machine).is_none() && !has_published && !is_member {
+            // A join code has no id, so a machine that has never met its inviter must take the user's word.
+            let may_be_inviter = self.services.fs.is_joining();
+            if entry.is_none() && roster.departure(machine).is_none() && !has_published && !is_member && !may_be_inviter
+            {
                 return Err(Error::usage(format!("No machine of this network has the id {machine}"))
                     .hint("`p2p-node network show -l` lists them with their ids"));
             }

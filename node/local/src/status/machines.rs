@@ -10,7 +10,10 @@ use super::peer_label;
 use crate::{
     monitor::CardDates,
     node::LocalNode,
-    report::{MachineFolder, MachinePin, MachineReport, MachineState, StatusReport, SyncLine, SyncState, rfc3339_ago},
+    report::{
+        DiskState, DiskStatus, MachineFolder, MachinePin, MachineReport, MachineState, StatusReport, SyncLine,
+        SyncState, rfc3339_ago,
+    },
 };
 
 /// Returns this machine, then the others by label.
@@ -23,7 +26,16 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     if own.storing {
         storing.insert(
             local,
-            (true, PeerFlags { storing: true, full: own.full, draining: own.draining, indexes_all: false }),
+            (
+                true,
+                PeerFlags {
+                    storing: true,
+                    full: own.full,
+                    failing: own.failing,
+                    draining: own.draining,
+                    indexes_all: false,
+                },
+            ),
         );
     }
     let shared = services.catalogue.roster();
@@ -58,12 +70,19 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
         } else {
             card.as_ref().is_some_and(|card| card.lacks_room)
         };
+        let is_failing = storing.get(&peer).is_some_and(|(connected, flags)| *connected && flags.failing);
+        let mut disk = card.as_ref().map(|card| card.disk.clone());
+        // The greeting is sent from memory, while a disk that hangs can hold the status report up.
+        if is_failing && disk.as_ref().is_none_or(|disk| disk.state != DiskState::Failing) {
+            disk = Some(DiskStatus { state: DiskState::Failing, writable: false, ..disk.unwrap_or_default() });
+        }
         let state = match storing.get(&peer) {
             _ if membership.is_excluded(&peer) => MachineState::Excluded,
             Some((true, flags)) if flags.draining => MachineState::Draining,
             Some((false, flags)) if flags.draining => MachineState::NotStoring,
             Some((false, _)) => MachineState::Away,
             Some(_) if findings.is_some_and(|found| found.local.distrusted.contains(&peer)) => MachineState::Unreliable,
+            Some((_, flags)) if is_failing && (flags.full || lacks_room) => MachineState::Unreliable,
             Some((_, flags)) if flags.full || lacks_room => MachineState::Full,
             Some(_) if is_copying(peer) => MachineState::Copying,
             Some(_) => MachineState::Online,
@@ -89,7 +108,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             repair_at: repair_in.and_then(|wait| now.checked_add(wait).ok()).map(|at| format!("{at:.0}")),
             role: card.as_ref().map(|card| card.role),
             version: card.as_ref().map(|card| card.version.clone()),
-            disk: card.as_ref().map(|card| card.disk.clone()),
+            disk,
             sleeps: card.as_ref().is_some_and(|card| card.sleeps),
             folders: card.as_ref().map(|card| card.folders.clone()).unwrap_or_default(),
             pins: Vec::new(),
@@ -134,10 +153,13 @@ fn add_dates(machine: &mut MachineReport, dates: Option<&CardDates>, silent: Dur
     machine.pins.sort_by(|a, b| a.complete_as_of.cmp(&b.complete_as_of));
 }
 
-fn folder(SyncLine { name, state, summary, last_save, conflicts, skipped, .. }: SyncLine) -> MachineFolder {
+fn folder(line: SyncLine) -> MachineFolder {
+    let SyncLine { name, state, summary, last_save, conflicts, skipped, differing, local_only, .. } = line;
     let summary = match state {
-        SyncState::InStep if skipped.is_empty() => "up to date".to_owned(),
-        SyncState::InStep => "leaving some files out".to_owned(),
+        SyncState::InStep if !differing.is_empty() => "differing from the store".to_owned(),
+        SyncState::InStep if !skipped.is_empty() => "leaving some files out".to_owned(),
+        SyncState::InStep if local_only => "waiting for a second copy".to_owned(),
+        SyncState::InStep => "up to date".to_owned(),
         _ => summary,
     };
     MachineFolder { name, state, summary, last_save, conflicts, complete_as_of: None }

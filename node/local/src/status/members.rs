@@ -146,7 +146,7 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
     Ok(peers)
 }
 
-pub(super) fn with_labels(node: &LocalNode, peers: &BTreeSet<PeerId>) -> Vec<LabelledPeer> {
+pub(crate) fn with_labels(node: &LocalNode, peers: &BTreeSet<PeerId>) -> Vec<LabelledPeer> {
     let locate = &node.services().locate;
     peers.iter().map(|peer| LabelledPeer { peer_id: peer.to_string(), label: peer_label(locate, peer) }).collect()
 }

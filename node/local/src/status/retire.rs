@@ -1,19 +1,25 @@
 //! What a machine does before its disk is given up: `drain`, and the last save at its stop.
 
-use futures::TryStreamExt as _;
-use p2p_node_cluster::copies::holders::HolderFinder;
-use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncCommand, SyncedFolder};
-use p2p_node_fs::LossForecast;
-use p2p_node_util::progress::JobProgress;
-use p2p_protocol::{catalogue::Publication, placement::EXTRA_CANDIDATES, roster::Departure};
-use tokio::{sync::watch::Sender, time::Instant};
+use std::time::Duration;
 
-use super::{NodeStatus, members::with_labels, sync_line};
+use p2p_node_cluster::copies::holders::HolderFinder;
+use p2p_node_fs::{LossForecast, SaveCheck, SaveState};
+use p2p_node_util::progress::JobProgress;
+use p2p_protocol::roster::Departure;
+use tokio::{
+    sync::watch::Sender,
+    time::{Instant, timeout},
+};
+
+use super::{NodeStatus, unsaved_lines, with_labels};
 use crate::{
     error::{Error, Result},
-    monitor::tell_folders,
-    report::{ConfirmedCopies, DrainReport, SyncState},
+    monitor::{refresh_own_card, tell_all, tell_folders},
+    report::{ConfirmedCopies, DrainReport},
 };
+
+/// How long an ordinary stop sends its last status report.
+const STOP_REPORT_TIME: Duration = Duration::from_secs(1);
 
 impl NodeStatus<'_> {
     /// Saves the synced folders and hands this node's replicas to its peers, or with `cancel` takes replicas again.
@@ -33,15 +39,14 @@ impl NodeStatus<'_> {
             repair.set_draining(true).await?;
             let mut handed = repair.hand_over(progress).await?;
             report.folders = self.node.folders().list().into_iter().map(|folder| folder.name).collect();
+            // The first hand-over may have taken hours, and a save may leave chunks here.
+            report.unsaved = unsaved_lines(&self.save_to_leave().await);
             if !report.folders.is_empty() {
-                // The first hand-over may have taken hours, and a save may leave chunks here.
-                report.unsaved = self.save_folders().await;
                 handed = repair.hand_over(progress).await?;
             }
             if self.node.membership().is_private() {
                 self.hand_over_last_copies(&mut report, progress).await?;
             }
-            report.unsaved.extend(self.stuck_writes());
             let local = self.services.locate.local().to_string();
             let backups = self.node.backups().list().into_iter().filter(|backup| backup.peer_id == local);
             report.backups = backups.map(|backup| backup.name).collect();
@@ -91,103 +96,33 @@ impl NodeStatus<'_> {
         Ok(services.fs.what_if([services.locate.local()].into(), finder, progress).await?)
     }
 
-    fn stuck_writes(self) -> Vec<String> {
-        self.report().unpublished.stuck.iter().map(|(name, why)| format!("{name}: {why}")).collect()
+    async fn save_to_leave(self) -> SaveState {
+        let folders = self.scan_folders(|_| true).await;
+        self.save_state(&folders, None, SaveCheck::Leave).await
     }
 
-    /// Returns a line for each name that this machine has written since its drain, unless another machine has it.
-    async fn unsent_since_drain(self) -> Result<Vec<String>> {
-        let fs = &self.services.fs;
-        let drained = self.services.catalogue.roster().lock().note(&fs.local()).map_or(0, |note| note.time);
-        let mut currents = fs.known_names().await;
-        let mut unsent = self.stuck_writes();
-        if unsent.is_empty() && self.report().unpublished.writes > 0 {
-            unsent.push("the last writes through a drive, a mount or restic".to_owned());
-        }
-        while let Some(current) = currents.try_next().await? {
-            // The terms tell it also if the clock was set back.
-            let terms = current.terms();
-            let may_be_unsent =
-                terms.is_uncopied || terms.is_provisional || current.time_milliseconds / 1000 >= drained;
-            if current.publisher == fs.local()
-                && may_be_unsent
-                && !(self.is_confirmed(&current).await && fs.hand_over(&current).await.unwrap_or(false))
-            {
-                unsent.push(format!("{}: no other machine confirms it", fs.short_reference(&current)));
-            }
-        }
-        Ok(unsent)
-    }
-
-    /// Saves the synced folders of an ephemeral or drained machine. Any other saves them after its next start.
+    /// Saves and sends the last changes. Returns a line for each folder of which some may still be only here.
     ///
     /// # Errors
-    /// Fails if a change is on no other machine.
-    pub async fn prepare_to_stop(self) -> Result<()> {
-        if !self.services.store.is_ephemeral() && !self.is_drained() {
-            return Ok(());
+    /// Fails for such changes if the machine is ephemeral or drained. Any other sends them after its next start.
+    pub async fn prepare_to_stop(self) -> Result<Vec<String>> {
+        if self.services.store.is_ephemeral() || self.is_drained() {
+            let unsaved = unsaved_lines(&self.save_to_leave().await);
+            if self.is_drained() {
+                tell_folders(self.node).await;
+            }
+            return check_saved(&unsaved).map(|()| unsaved);
         }
-        let mut unsaved = self.save_folders().await;
-        if self.is_drained() {
-            unsaved.extend(self.unsent_since_drain().await?);
-            tell_folders(self.node).await;
+        let state = self.save_briefly(None).await;
+        // `what-if` on the other machines goes by this machine's last status report.
+        if refresh_own_card(self.node) {
+            let _stays_outdated = timeout(STOP_REPORT_TIME, tell_all(self.node)).await;
         }
-        check_saved(&unsaved)
+        Ok(unsaved_lines(&state))
     }
 
     pub(super) fn is_drained(self) -> bool {
         self.services.catalogue.roster().departure(&self.services.locate.local()) == Some(Departure::Drained)
-    }
-
-    /// Scans each synced folder, and returns a line for each that the other machines may not have whole.
-    async fn save_folders(self) -> Vec<String> {
-        let mut unsaved = Vec::new();
-        for folder in self.node.folders().list() {
-            let path = folder.path.clone();
-            if let Err(why) = self.save_folder(folder).await {
-                unsaved.push(format!("{}: {why}", path.display()));
-            }
-        }
-        unsaved
-    }
-
-    async fn save_folder(self, folder: SyncedFolder) -> Result<(), String> {
-        let name = folder.name.clone();
-        self.scan_folder(folder).await?;
-        if self.is_known_elsewhere(&name).await { Ok(()) } else { Err(FolderSyncError::Offline.to_string()) }
-    }
-
-    /// Scans a synced folder, and says why if its version lacks a change after that.
-    pub(crate) async fn scan_folder(self, mut folder: SyncedFolder) -> Result<(), String> {
-        // A worker that hangs would never answer.
-        if !matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Stalled)) {
-            let scan = self.node.folders().keep((&folder.path, folder.name), SyncCommand::default(), Sender::default());
-            folder = scan.await.map_err(|why| why.to_string())?.0;
-        }
-        let skipped = folder.skipped.first().map(|file| format!("{}: {}", file.path, file.reason));
-        let line = sync_line(&self.services.fs, folder, 0);
-        match skipped {
-            Some(why) => Err(why),
-            None if line.pending > 0 => Err(line.summary),
-            // A change that is reported after a whole scan is one that the scan has seen, or a later one.
-            None if !matches!(line.state, SyncState::InStep | SyncState::Saving) => Err(line.summary),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns whether a storing machine confirms this one's last version of a name, if it has made any.
-    async fn is_known_elsewhere(self, name: &str) -> bool {
-        let fs = &self.services.fs;
-        let shared = fs.writable(name);
-        let own = shared.versions().filter(|version| version.publisher == fs.local());
-        let Some(last) = own.max_by_key(|version| version.version) else { return true };
-        self.is_confirmed(last).await
-    }
-
-    async fn is_confirmed(self, version: &Publication) -> bool {
-        let mut peers = self.services.locate.ranked(&version.key().address(), 1 + EXTRA_CANDIDATES).await;
-        peers.retain(|peer| *peer != self.services.fs.local());
-        self.services.catch_up.confirm(version, peers, 1).await.copies > 0
     }
 }
 

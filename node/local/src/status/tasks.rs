@@ -49,6 +49,7 @@ pub(crate) fn task_title(name: &str) -> Option<&'static str> {
         "catch-up" => "updating the list of files",
         "catch-up, served" => "sending the list of files",
         "clocks" => "comparing clocks",
+        "confirming saves" => "confirming that its changes have reached other machines",
         "copies of this machine" => "detecting copies of this machine",
         "drill" => "running the weekly drill",
         "drops" => "listing the versions that other machines drop",

@@ -126,6 +126,8 @@ finding_kinds! {
         FolderFails => "folder",
         /// A synced folder leaves out files that it cannot read or write.
         FilesSkipped => "folder",
+        /// Files of a synced folder differ from the store, although no change was seen.
+        FilesDiffer => "folder",
         /// The machine of a synced folder has been silent for a week.
         FolderSilent => "folder",
 

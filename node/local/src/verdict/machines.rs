@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, labels};
 use crate::report::{
     DiskState, MachineReport, MachineState,
-    SafetyLevel::{Safe, Warning},
+    SafetyLevel::{Critical, Safe, Warning},
 };
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
@@ -30,7 +30,12 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         if machine.state == MachineState::Full && has_sound_disk {
             full.push(machine);
         }
-        if machine.state == MachineState::Unreliable {
+        if machine.has_failing_disk() && machine.connected && !machine.this {
+            let failing = failing_disk(machine, &machine.name());
+            let is_reported = found.iter().any(|finding: &Finding| finding.key() == failing.key());
+            found.extend((!is_reported).then_some(failing));
+        }
+        if machine.state == MachineState::Unreliable && !machine.has_failing_disk() {
             let summary = format!("The copies on {} failed a check and do not count", machine.name());
             let remedy =
                 Remedy::new([Act::run(machine, "verify", &[]), Act::Wait("for a day, until they count again")]);
@@ -43,6 +48,14 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         found.extend(shared_computers(facts));
     }
     found
+}
+
+/// `subject` is the machine at the start of a sentence.
+pub(crate) fn failing_disk(machine: &MachineReport, subject: &str) -> Finding {
+    Finding::new(FindingKind::DiskFailing, Critical, format!("{subject}'s disk is failing"))
+        .remedy(Act::inspect(machine, "status", &[], "the cause"))
+        .remedy(Remedy::when("After I/O errors", [Act::ReplaceDisk(machine.into())]))
+        .alarm(Some(machine), "failing", Patience::Brief)
 }
 
 /// Says how to end the problems on the card of a light machine that has been silent for a week. Their own advice needs

@@ -7,8 +7,15 @@ impl Facts {
     /// Returns what lets copies be made and read again, as far as the facts show anything in the way.
     pub(super) fn obstacles(&self) -> Vec<Act> {
         let mut acts = Vec::from_iter(self.switch_on_absent());
-        acts.extend(make_room(&self.in_state(&[MachineState::Full])));
+        acts.extend(make_room(&[self.in_state(&[MachineState::Full]), self.failing()].concat()));
         acts
+    }
+
+    /// Returns the machines that take no copies because their disk is failing.
+    pub(super) fn failing(&self) -> Vec<&MachineReport> {
+        let mut machines = self.in_state(&[MachineState::Unreliable]);
+        machines.retain(|machine| machine.has_failing_disk());
+        machines
     }
 
     /// Returns the remedy for work that ends by itself once nothing is in its way.
@@ -47,7 +54,7 @@ impl Facts {
     }
 }
 
-/// Returns what lets these machines take copies again. One whose disk takes no writes also counts as full.
+/// Returns what lets these machines take copies again.
 pub(super) fn make_room(machines: &[&MachineReport]) -> Vec<Act> {
     let mut machines = machines.to_vec();
     machines.sort_by_key(|machine| machine.name());

@@ -1,6 +1,7 @@
 //! This machine's own problems, in words for its own screen or for others.
 
 use p2p_node_folder::sync::NO_ROOM;
+use p2p_node_fs::{GapKind, SaveGap};
 use p2p_node_store::DiskState;
 
 use super::{
@@ -54,6 +55,7 @@ pub(super) fn findings(facts: &Facts, voice: Voice) -> Vec<Finding> {
     for folder in &status.folders {
         list.folder(folder);
         list.skipped_files(folder);
+        list.differing_files(folder);
     }
     list.pins();
     list.writes();
@@ -119,11 +121,7 @@ impl FaultList<'_> {
         };
         match status.disk.as_ref().map(|disk| disk.state) {
             None | Some(DiskState::Ok) => {}
-            Some(DiskState::Failing) => self.found.push(
-                fault(FindingKind::DiskFailing, Critical, "failing")
-                    .remedy(Act::inspect(this, "status", &[], "the cause"))
-                    .remedy(Remedy::when("After I/O errors", [Act::ReplaceDisk(this.into())])),
-            ),
+            Some(DiskState::Failing) => self.found.push(super::failing_disk(this, &self.subject)),
             Some(DiskState::ReadOnly) => {
                 let read_only = fault(FindingKind::DiskReadOnly, Warning, "read-only");
                 self.found.push(read_only.remedy(Act::MakeWritable(this.into())));
@@ -190,7 +188,7 @@ impl FaultList<'_> {
             let summary = format!("The folder {name} is paused, so later changes are only on {}", self.machine);
             let paused = Finding::new(FindingKind::FolderPaused, crate::report::SafetyLevel::Safe, summary);
             self.found.push(paused.remedy(Act::run(self.this, "sync {} --resume", &[name])));
-        } else if folder.is_sending() {
+        } else if self.facts.gaps.iter().any(|gap| gap.name == *name && gap.kind == GapKind::Sending) {
             let summary = format!("The latest changes to {name} are only on {}", self.machine);
             let sending = Finding::new(FindingKind::Copying, Warning, summary).note("They are being copied.");
             self.found.push(sending.remedy(Act::Wait(UNTIL_COPIED)));
@@ -238,9 +236,7 @@ impl FaultList<'_> {
             let free = [run("rm {}/PATH"), run("forget {} --before now")];
             let free =
                 Remedy::when("Deletions in the folder wait too. To free the room of what you have deleted", free);
-            finding(FindingKind::FolderLacksRoom)
-                .remedy(self.more_room())
-                .remedy(free.losing("drops all earlier versions"))
+            self.with_room_remedies(finding(FindingKind::FolderLacksRoom), free)
         } else if folder.stalled {
             finding(FindingKind::FolderStalled).remedy(Act::Restart(this.into()))
         } else if folder.offline {
@@ -255,11 +251,17 @@ impl FaultList<'_> {
         }
     }
 
-    fn more_room(&self) -> Remedy {
+    /// Adds the remedies for files that do not fit. `free` deletes versions, which does not help against a failing disk.
+    fn with_room_remedies(&self, finding: Finding, free: Remedy) -> Finding {
+        let failing = self.facts.failing();
+        if !failing.is_empty() {
+            return finding.remedy(Remedy::new(make_room(&failing)));
+        }
         // A machine that refuses a large file need not be full, so any of them may be the cause.
         let full = self.facts.in_state(&[MachineState::Full]);
         let cramped = [full, self.facts.keepers()].into_iter().find(|machines| !machines.is_empty());
-        Remedy::new(make_room(&cramped.unwrap_or(vec![self.this])))
+        let more_room = Remedy::new(make_room(&cramped.unwrap_or(vec![self.this])));
+        finding.remedy(more_room).remedy(free.losing("drops all earlier versions"))
     }
 
     fn files_without_room(&mut self, folder: &SyncLine, file: &SkippedFile) {
@@ -268,10 +270,22 @@ impl FaultList<'_> {
         let forget = Act::run(self.this, "forget {} --before now", &[name]);
         let free = Remedy::when("If files that you have deleted took that much room", [forget]);
         let lacking = Finding::new(FindingKind::FolderLacksRoom, Warning, summary)
+            .note(format!("{}: {}.", file.path, file.reason));
+        self.raise(self.with_room_remedies(lacking, free), &format!("{name}/room"), Brief);
+    }
+
+    fn differing_files(&mut self, folder: &SyncLine) {
+        let SyncLine { name, differing, .. } = folder;
+        let Some(file) = differing.first() else { return };
+        let summary = format!("Some files of {name}{} differ from their stored versions", self.place);
+        let restore = Act::run(self.this, "get {}/PATH FILE --force", &[name]);
+        let differs = Finding::new(FindingKind::FilesDiffer, Warning, summary)
             .note(format!("{}: {}.", file.path, file.reason))
-            .remedy(self.more_room())
-            .remedy(free.losing("drops all earlier versions"));
-        self.raise(lacking, &format!("{name}/room"), Brief);
+            .note("That is either damage on the disk, or an edit that left the file's times unchanged.")
+            .remedy(Act::inspect(self.this, "sync", &[], "the files"))
+            .remedy(Remedy::when("If you have edited a file", [Act::TouchFile(self.this.into(), name.clone())]))
+            .remedy(Remedy::when("If it is damaged", [restore]).losing("replaces the file on the disk"));
+        self.raise(differs, &format!("{name}/differs"), Brief);
     }
 
     fn skipped_files(&mut self, folder: &SyncLine) {
@@ -327,8 +341,9 @@ impl FaultList<'_> {
 
     fn writes(&mut self) {
         let Self { facts, this, .. } = *self;
-        let StatusReport { unpublished, known_peers, .. } = self.status;
-        for (name, why) in &unpublished.stuck {
+        let known_peers = &self.status.known_peers;
+        let of_kind = |kind| facts.gaps.iter().filter(move |gap| gap.kind == kind);
+        for SaveGap { name, reason: why, .. } in of_kind(GapKind::StuckJournal) {
             let summary = format!("The latest changes to {name} are only on {}", self.machine);
             let has_sound_disk = this.disk.as_ref().is_none_or(|disk| disk.state == DiskState::Ok);
             let remedy = if has_sound_disk { facts.let_finish(UNTIL_COPIED) } else { Remedy::new(make_room(&[this])) };
@@ -337,7 +352,7 @@ impl FaultList<'_> {
             let patience = if *known_peers == 0 { Endless } else { RepairDelay };
             self.raise(stuck.remedy(remedy), name, patience);
         }
-        if unpublished.writes > 0 && unpublished.stuck.is_empty() {
+        if of_kind(GapKind::Journal).next().is_some() && of_kind(GapKind::StuckJournal).next().is_none() {
             let summary = format!("The latest changes are only on {}", self.machine);
             let waiting = Finding::new(FindingKind::Copying, Warning, summary).note("They are being copied.");
             self.found.push(waiting.remedy(Act::Wait(UNTIL_COPIED)));

@@ -44,6 +44,8 @@ pub enum Act {
     MendFolder(NamedMachine, String),
     /// Does the same for the files that it skips, or excludes them.
     MendSkippedFiles(NamedMachine, String),
+    /// Gives a file in that folder a new modification time, so that it is saved.
+    TouchFile(NamedMachine, String),
     /// Makes the target of the backup of this name reachable.
     PlugInBackup(NamedMachine, String),
     /// Removes the cause for which that target refuses a run.
@@ -107,6 +109,7 @@ impl fmt::Display for Act {
             Self::PutFolderBack(..) => f.write_str("put it back, or mount its disk"),
             Self::MendFolder(machine, name) => write!(f, "check the folder {name} and its disk on {}", machine.label),
             Self::MendSkippedFiles(..) => f.write_str("mend them, or leave them out in .p2pignore"),
+            Self::TouchFile(..) => f.write_str("save it again or run `touch FILE`, so that it gets a new version"),
             Self::PlugInBackup(_, name) => write!(f, "plug in the disk of the backup {name}, or check its server"),
             Self::MendBackupTarget(..) => f.write_str("mend that on the backup's disk or server"),
             Self::OpenApp(device) => write!(f, "open the app on {device}, and see that it connects"),

@@ -1,12 +1,12 @@
 //! The verdict on a loss that has not happened.
 
-use super::{report, sentence};
+use super::{listed, report, sentence};
 use crate::{
     messages::machines,
     report::{
-        BackupLine, BackupState,
-        SafetyLevel::{Critical, Safe, Warning},
-        SafetyReport, WhatIfReport,
+        BackupLine, BackupState, LabelledPeer,
+        SafetyLevel::{Critical, Safe, Unknown, Warning},
+        SafetyReport, UnsavedMachine, WhatIfReport,
     },
     settings::units::{human_duration, human_size},
 };
@@ -14,17 +14,35 @@ use crate::{
 impl WhatIfReport {
     /// Puts the counts into words. A loss has the level that `status` would give it.
     pub fn judge(&self) -> SafetyReport {
-        let history = format!("Earlier or removed versions would be lost, of {}", self.lost_history.join(", "));
-        let mut verdict = match (&self.lost[..], &self.lost_history[..]) {
-            ([], []) => report(Safe, "Nothing would be lost"),
-            ([], _) => report(Warning, history),
-            (_, []) => report(Critical, self.loss()),
-            _ => report(Critical, self.loss()).note(sentence(&history)),
+        let mut losses = Vec::new();
+        if !self.lost.is_empty() {
+            losses.push((Critical, self.loss()));
+        }
+        for UnsavedMachine { machine, folders, .. } in &self.unsaved {
+            let folders = Vec::from_iter(folders.iter().filter(|name| !self.lost.contains(name)).cloned());
+            if !folders.is_empty() {
+                losses.push((
+                    Warning,
+                    format!("Unsaved changes to {} on {} would be lost", listed(folders), name_of(machine)),
+                ));
+            }
+        }
+        if !self.lost_history.is_empty() {
+            losses.push((
+                Warning,
+                format!("Earlier or removed versions would be lost, of {}", self.lost_history.join(", ")),
+            ));
+        }
+        let mut verdict = match losses.first() {
+            Some((level, summary)) => report(*level, summary),
+            None if self.unsaved.is_empty() => report(Safe, "Nothing would be lost"),
+            None => report(Unknown, "Nothing that this machine knows of would be lost"),
         };
+        verdict.notes.extend(losses.iter().skip(1).map(|(_, loss)| sentence(loss)));
+        verdict.notes.extend(self.unsaved.iter().filter_map(doubt_note));
         verdict.notes.push(self.repair());
         for peer in &self.away {
-            let name = peer.label.as_ref().unwrap_or(&peer.peer_id);
-            verdict.notes.push(format!("{name} is away, so its copies were not counted."));
+            verdict.notes.push(format!("{} is away, so its copies were not counted.", name_of(peer)));
         }
         verdict.notes.extend(self.backups.iter().map(backup_note));
         if self.offers_archive {
@@ -58,6 +76,18 @@ impl WhatIfReport {
             ),
         }
     }
+}
+
+fn name_of(peer: &LabelledPeer) -> &str {
+    peer.label.as_ref().unwrap_or(&peer.peer_id)
+}
+
+fn doubt_note(UnsavedMachine { machine, doubt, seconds, .. }: &UnsavedMachine) -> Option<String> {
+    let mut note = format!("{} {}, and may hold more.", name_of(machine), doubt.as_ref()?);
+    if let Some(age @ 1..) = *seconds {
+        note += &format!(" Its last status report is {} old.", human_duration(age as f64));
+    }
+    Some(note)
 }
 
 fn backup_note(BackupLine { name, label, complete_as_of, state, .. }: &BackupLine) -> String {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split},
-    sync::mpsc,
+    sync::{mpsc, watch},
     time::{Instant, sleep_until},
 };
 use tokio_util::{compat::TokioAsyncReadCompatExt as _, sync::CancellationToken};
@@ -34,14 +34,15 @@ const BUFFER_BYTES: usize = 256 * 1024;
 const MAX_IN_FLIGHT: usize = 64;
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// Returns both ends of a stream over `link`. They fail when `cut` is cancelled.
-pub fn pair(link: LinkProfile, cut: CancellationToken) -> (Stream, Stream) {
+/// Returns both ends of a stream over `link`. They fail when `cut` is cancelled, and deliver nothing while one of the
+/// two machines is `frozen`.
+pub fn pair(link: LinkProfile, cut: CancellationToken, frozen: [watch::Receiver<bool>; 2]) -> (Stream, Stream) {
     let (ours, our_wire) = duplex(BUFFER_BYTES);
     let (theirs, their_wire) = duplex(BUFFER_BYTES);
     let (our_reader, our_writer) = split(our_wire);
     let (their_reader, their_writer) = split(their_wire);
-    forward(our_reader, their_writer, link, cut.clone());
-    forward(their_reader, our_writer, link, cut);
+    forward(our_reader, their_writer, link, cut.clone(), frozen.clone());
+    forward(their_reader, our_writer, link, cut, frozen);
     (Box::new(ours.compat()), Box::new(theirs.compat()))
 }
 
@@ -50,6 +51,7 @@ fn forward(
     mut to: WriteHalf<DuplexStream>,
     link: LinkProfile,
     cut: CancellationToken,
+    mut frozen: [watch::Receiver<bool>; 2],
 ) {
     let (wire, mut arrivals) = mpsc::channel::<(Instant, Bytes)>(MAX_IN_FLIGHT);
     let sending = async move {
@@ -68,6 +70,9 @@ fn forward(
     let arriving = async move {
         while let Some((at, piece)) = arrivals.recv().await {
             sleep_until(at).await;
+            for end in frozen.iter_mut().filter(|end| *end.borrow()) {
+                let _has_ended = end.wait_for(|is_frozen| !is_frozen).await.is_ok();
+            }
             if to.write_all(&piece).await.is_err() {
                 return;
             }

@@ -1,6 +1,10 @@
 //! uname(2), machine-id(5), sysfs and pmset(1).
 
-use std::{fs, io, path::Path, process::Command};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 /// Returns the host name.
 pub fn host_name() -> String {
@@ -17,16 +21,32 @@ pub fn id() -> io::Result<Vec<u8>> {
     }
 }
 
-/// Whether the machine has a battery. A mouse has a battery too, which Linux lists with a scope.
+/// Whether the machine has a battery.
 pub fn has_battery() -> bool {
+    if cfg!(target_os = "macos") { lists_battery(&mac_power_sources()) } else { linux_batteries().next().is_some() }
+}
+
+/// Whether the machine runs on its battery now.
+pub fn is_on_battery() -> bool {
     if cfg!(target_os = "macos") {
-        let sources = Command::new("/usr/bin/pmset").args(["-g", "batt"]).output();
-        return sources.is_ok_and(|sources| lists_battery(&String::from_utf8_lossy(&sources.stdout)));
+        return mac_power_sources().starts_with("Now drawing from 'Battery Power'");
     }
-    let says = |supply: &Path, file, word| fs::read_to_string(supply.join(file)).is_ok_and(|text| text.trim() == word);
-    let mut supplies =
-        fs::read_dir("/sys/class/power_supply").into_iter().flatten().flatten().map(|entry| entry.path());
-    supplies.any(|supply| says(&supply, "type", "Battery") && !says(&supply, "scope", "Device"))
+    linux_batteries().any(|battery| says(&battery, "status", "Discharging"))
+}
+
+/// A mouse has a battery too, which Linux lists with a scope.
+fn linux_batteries() -> impl Iterator<Item = PathBuf> {
+    let supplies = fs::read_dir("/sys/class/power_supply").into_iter().flatten().flatten().map(|entry| entry.path());
+    supplies.filter(|supply| says(supply, "type", "Battery") && !says(supply, "scope", "Device"))
+}
+
+fn says(supply: &Path, file: &str, word: &str) -> bool {
+    fs::read_to_string(supply.join(file)).is_ok_and(|text| text.trim() == word)
+}
+
+fn mac_power_sources() -> String {
+    let sources = Command::new("/usr/bin/pmset").args(["-g", "batt"]).output();
+    sources.map(|sources| String::from_utf8_lossy(&sources.stdout).into_owned()).unwrap_or_default()
 }
 
 /// Reads the power sources of a Mac. A UPS is among them, and does not make it a laptop.

@@ -29,8 +29,18 @@ pub fn id() -> io::Result<Vec<u8>> {
 pub fn has_battery() -> bool {
     /// Also set in the value for "unknown".
     const NO_BATTERY: u8 = 128;
+    power_status().is_some_and(|status| status.BatteryFlag & NO_BATTERY == 0)
+}
+
+/// Whether the machine runs on its battery now.
+pub fn is_on_battery() -> bool {
+    const UNPLUGGED: u8 = 0;
+    power_status().is_some_and(|status| status.ACLineStatus == UNPLUGGED)
+}
+
+fn power_status() -> Option<SYSTEM_POWER_STATUS> {
     let mut status = SYSTEM_POWER_STATUS::default();
     // SAFETY: the call fills in the structure.
     let is_known = unsafe { GetSystemPowerStatus(&mut status) } != 0;
-    is_known && status.BatteryFlag & NO_BATTERY == 0
+    is_known.then_some(status)
 }

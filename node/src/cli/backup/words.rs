@@ -73,7 +73,7 @@ pub(super) fn added(BackupAccess { name, target, password, created, every, only,
 }
 
 pub(super) fn ran(report: &BackupRunReport) -> Vec<String> {
-    let BackupRunReport { backup, snapshots, read_files, added_bytes, lacking, is_disk, .. } = report;
+    let BackupRunReport { backup, snapshots, read_files, added_bytes, lacking, unsaved, is_disk, .. } = report;
     let work = match snapshots {
         0 if *added_bytes > 0 => format!("{} stored again", human_size(*added_bytes)),
         0 => "nothing more to write".to_owned(),
@@ -84,11 +84,12 @@ pub(super) fn ran(report: &BackupRunReport) -> Vec<String> {
             human_size(*added_bytes)
         ),
     };
-    let mut lines = match lacking.is_empty() {
+    let mut lines = match lacking.is_empty() && unsaved.is_empty() {
         true => vec![format!("The backup {} is up to date: {work}.", backup.name)],
         false => vec![format!("The backup {} has {work}. It lacks:", backup.name)],
     };
     lines.extend(lacking.iter().take(MAX_PATHS).map(|path| format!("  {path}")));
+    lines.extend(unsaved.iter().map(|name| format!("  the unsaved changes in {name}")));
     lines.extend(left_out(backup));
     if *is_disk && backup.progress.is_none() {
         lines.push("The disk can be unplugged.".to_owned());
@@ -109,7 +110,7 @@ pub(super) fn verified(
 }
 
 pub(super) fn pruned(
-    BackupPruneReport { name, snapshots, names, lost, freed_bytes, dry_run }: &BackupPruneReport,
+    BackupPruneReport { name, snapshots, names, kept, awaited, lost, freed_bytes, dry_run }: &BackupPruneReport,
 ) -> Vec<String> {
     let verb = if *dry_run { "Would remove" } else { "Removed" };
     let count = counted(*snapshots, "snapshot");
@@ -118,6 +119,15 @@ pub(super) fn pruned(
         lines.push(format!(
             "That includes all that this network wrote of {}, which it no longer has.",
             names.join(", ")
+        ));
+    }
+    for machine in awaited {
+        let label = machine.label.as_ref().unwrap_or(&machine.peer_id);
+        lines.push(format!(
+            "The snapshots of {} stay, because {label} is offline and may have restored that. If it is gone for good, \
+             run `p2p-node network forget {}`.",
+            kept.join(", "),
+            p2p_node_platform::shell::quote(label.as_ref())
         ));
     }
     if !lost.is_empty() {

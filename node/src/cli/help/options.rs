@@ -28,6 +28,7 @@ const HEADINGS: &[(&str, &[(&str, &str)])] = &[
         &[
             ("Answers to a folder's questions", "yes undo confirm replace allow-empty"),
             ("How it is stored", "exclude-from preserve encrypt replicas"),
+            ("Checking", "verify"),
         ],
     ),
     (

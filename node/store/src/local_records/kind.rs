@@ -67,6 +67,8 @@ record_kinds! {
     Member: "fresh/member/", Nothing, "another machine", NO_LOSS;
     RosterNote: "roster/", Nothing, "a machine that has left", NO_LOSS;
     LogOrigin: "fresh/born", Nothing, "how it joined the network", NO_LOSS;
+    Joining: "fresh/joining", Choice, "having just joined", "lets it create folders before it has heard of the others'";
+    Acknowledged: "acknowledged/", Nothing, "which machines have its last changes", NO_LOSS;
     Baseline: "baseline/", Nothing, "the copies of an earlier add", NO_LOSS;
     Pin: "pin/", Chunks, "a pin", "ends that pin and frees the files that only it holds";
     IsArchive: "archive/on", Chunks, "being an archive",
@@ -93,6 +95,7 @@ record_kinds! {
     OneWayFolder: "sync/", Choice, "a synced folder", FOLDER_LOSS;
     TwoWayFolder: "two-way/", Choice, "a two-way folder", FOLDER_LOSS;
     StoppedFolder: "stopped/", Choice, "what a folder leaves out", FOLDER_LOSS;
+    FolderCheck: "checked/", Nothing, "the last comparison of a folder", NO_LOSS;
     Told: "told/", Nothing, "a hint that was shown", NO_LOSS;
     OldPublication: "format-1/publication/", Chunks, "a version from before the upgrade", VERSION_LOSS;
     Converted: "format-1/converted", Chunks, "the time of its upgrade",

@@ -51,13 +51,16 @@ pub(super) fn open(disk: &Arc<dyn Disk>, root: &Path) -> Result<Store, StoreErro
     let writer = writer::open(disk, root, Some(CAPACITY), TUNING)?;
     let shared = Arc::clone(&writer.shared);
     Ok(Store {
-        inner: Arc::new(StoreInner { shared, writer: WriterAccess::Inline(Box::new(Mutex::new(Some(writer)))) }),
+        inner: Arc::new(StoreInner {
+            shared,
+            writer: WriterAccess::Inline(Box::new(Mutex::new(Some(writer))), Default::default()),
+        }),
     })
 }
 
 pub(super) fn writer(store: &Store) -> MutexGuard<'_, Option<StoreWriter>> {
     match &store.inner.writer {
-        WriterAccess::Inline(writer) => writer.lock().expect("lock is not poisoned"),
+        WriterAccess::Inline(writer, _) => writer.lock().expect("lock is not poisoned"),
         WriterAccess::Thread { .. } => panic!("opened without threads"),
     }
 }

@@ -44,6 +44,7 @@ fn golden_vectors() {
         hello,
         storing: true,
         full: false,
+        failing: false,
         draining: false,
         capacity_bytes: 0x0102_0304_0506_0708,
         free_bytes: 1,
@@ -184,7 +185,7 @@ fn unknown_greeting_fields_are_ignored() {
     let hello = Hello { version: 9, features: u64::MAX };
     let label = Label::new("nas");
     let (storing, full, draining) = (true, false, false);
-    let greeting = Greeting { hello, storing, full, draining, capacity_bytes: 2, free_bytes: 1, label };
+    let greeting = Greeting { hello, storing, full, failing: false, draining, capacity_bytes: 2, free_bytes: 1, label };
     let newer = TransferMessage::Greeting(greeting.clone());
     let mut out = Vec::new();
     let _ = newer.encode(0, &mut out);
@@ -232,6 +233,7 @@ fn any_message() -> impl Strategy<Value = TransferMessage> {
                     hello,
                     storing,
                     full,
+                    failing: full != draining,
                     draining,
                     capacity_bytes,
                     free_bytes,

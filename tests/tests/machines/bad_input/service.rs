@@ -152,7 +152,7 @@ pub fn test() -> Result<Completion, Failed> {
     // A node with content refuses to change its network.
     let file = machine.work.join("file");
     fs::write(&file, "content").expect("write file");
-    machine.run(MEMBER, ["add", utf8(&file)]).ok();
+    machine.run(MEMBER, ["add", "--local", utf8(&file)]).ok();
     let refused = machine.run(MEMBER, ["network", "join", &attic_code, "--json"]).failure(6, "refused");
     assert!(refused.contains("\"lab\""), "{refused}");
     service.restart();

@@ -91,7 +91,7 @@ fn other_machine(home: &NasDashboard) {
     browser.wait_for_text("#alerts li", "Mail on laptop");
     home.assert_usable("machines with an alert");
     browser.click("#machines tr:nth-child(2) button", "What if it died?");
-    browser.wait_for_text("dialog", "Nothing would be lost.");
+    browser.wait_for_text("dialog", "Unsaved changes to Mail on laptop would be lost.");
     browser.wait_for_text("dialog", "1 machine with copies would be left");
     home.assert_usable("what if");
 }

@@ -5,11 +5,13 @@ use p2p_protocol::catalogue::{Lineage, Publication, SignedPublication, TimelineO
 use p2p_tests::{
     drive::DriveClient,
     process::{
-        DEFAULT_NETWORK, ScratchDir,
+        DEFAULT_NETWORK, ScratchDir, TIMEOUT,
         evil::{EvilPeer, Tactic},
         forge, membership,
         mounts::SmallDisk,
         text, utf8,
+        wait::check,
+        wait_until,
     },
 };
 
@@ -40,6 +42,29 @@ pub fn exfat() -> Result<(), String> {
         "D_D/a_b:5 Readme (2):6 readme:1"
     );
     assert_eq!(versions(&lap), before);
+    Ok(())
+}
+
+/// exFAT has no ctime, so an edit that keeps the size and the mtime looks like bit rot.
+pub fn silent_change() -> Result<(), String> {
+    let work = ScratchDir::new("exfat");
+    let disk = SmallDisk::exfat(&work.join("image"))?;
+    let [desk, mut lap] = start("echo 1 >other", |options| disk.visible_to(options));
+    assert!(disk.shell("mkdir docs && cd docs && echo good | tee a >b && touch -d 2020-01-01 a b").0);
+    let docs = disk.path().join("docs");
+    lap.run_words(&["sync", "--two-way", "--yes", utf8(&docs)]).ok();
+    desk.wait_for_docs("a=good b=good other=1");
+    lap.node.terminate();
+    assert!(disk.shell("cd docs && echo evil | tee a >b && touch -d 2020-01-01 a b").0);
+    lap.node.restart();
+
+    let verified = lap.run_words(&["sync", "--verify", utf8(&docs)]).expect_code(7);
+    assert!(verified.text().contains("2 unexplained"), "{}", verified.text());
+    assert_eq!(desk.text("cat docs/a"), "good");
+
+    desk.shell("echo new >docs/a");
+    let contents = || desk.shell("cd docs; cat a a?*conflict* b 2>&1 | xargs");
+    wait_until("the damaged file is the conflict copy", TIMEOUT, || check(contents() == "new evil good", contents()));
     Ok(())
 }
 

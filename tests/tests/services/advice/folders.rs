@@ -180,3 +180,25 @@ async fn many_rewritten_files() {
     scan(&mut home).await;
     user(&mut home, DESK).cure(FindingKind::FilesRewritten).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_differs_from_its_stored_version() {
+    for (choice, kept) in [("touch", "edited"), ("--force", "stored")] {
+        let mut home = Household::found(2).await;
+        let file = home.write(DESK, "docs/file", "stored");
+        run(&mut home, DESK, "sync ~/docs --two-way").await;
+        crate::verify::overlook(&home, "file", true);
+        home.write(DESK, "docs/file", "edited");
+        try_run(&mut home, DESK, "sync ~/docs --verify").await.expect_err("it differs");
+        let canonical = file.canonicalize().expect("it exists");
+        let touch = |act: &Act| {
+            let is_touch = matches!(act, Act::TouchFile(..));
+            p2p_node::folder::sync::set_overlooked(&canonical, !is_touch);
+            is_touch && fs::write(&file, "edited").is_ok()
+        };
+        let follower = user(&mut home, DESK).choosing(choice).filling("PATH", "file").filling("FILE", file.display());
+        follower.losing("docs/file").by_hand(touch).cure(FindingKind::FilesDiffer).await;
+        home.wait_for_file("docs/file", kept).await;
+        assert_eq!(fs::read_to_string(&file).expect("it is there"), kept);
+    }
+}

@@ -147,7 +147,7 @@ async fn saves_pass_a_film_that_was_added_out_of_contact() {
         until("the film is on its way", async || home.received(PI).await > 3 * MIB).await;
         home.sh(PI, "put b 1; touch -d 2020-01-01 b");
         until("the Pi's save has arrived", async || home.sh(DESK, "cat b") == "1").await;
-        home.change(DESK, "put a 1").await;
+        home.sh(DESK, "put a 1");
         until("the desk's save has arrived", async || home.sh(PI, "cat a") == "1").await;
         assert!(home.received(PI).await < FILM_BYTES / 2, "a save has waited for half of the film");
         home.until_pi_has_the_desks("film a b c").await;

@@ -128,8 +128,9 @@ async fn status_changes_are_announced_promptly() {
     assert_eq!(one.label(&peer(2)), Some(Label::new("nas")));
     assert_eq!((two.label(&peer(2)), two.label(&peer(1))), (Some(Label::new("nas")), None));
     let began = Instant::now();
-    let status =
-        |full, draining| vec![(peer(2), true, PeerFlags { storing: true, full, draining, indexes_all: false })];
+    let status = |full, draining| {
+        vec![(peer(2), true, PeerFlags { storing: true, full, failing: false, draining, indexes_all: false })]
+    };
     assert_eq!(one.storing(), status(false, false));
     let mut changes = one.changes();
     changes.mark_unchanged();

@@ -223,6 +223,7 @@ async fn spawn_silent_peer(fabric: &SimulatedNetwork, seed: u8) {
                 hello,
                 storing,
                 full,
+                failing: false,
                 draining,
                 capacity_bytes: AMPLE_CAPACITY,
                 free_bytes: AMPLE_CAPACITY,

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, StreamExt as _, stream::FuturesUnordered};
 use p2p_node_net::Stream;
-use p2p_node_store::{BoundedRead, PutTarget, StoreError};
+use p2p_node_store::{BoundedRead, DiskState, DiskStatus, PutTarget, StoreError};
 use p2p_node_util::runner::now;
 use p2p_protocol::{
     Chunk, ChunkError, ChunkRef, MAX_CHUNK_BYTES, Multihash, PackedChunk, PeerId,
@@ -415,7 +415,14 @@ async fn reserve_space(
 ) -> TransferMessage {
     match shared.references.space_for(peer, &offer.cid.hash).await {
         Ok(space) if reservations.try_reserve(offer.cid.hash, offer.length, space, now()) => TransferMessage::Send,
-        Ok(_) => TransferMessage::NoSpace,
+        // A disk that cannot be written has no space either, but that is not the cause.
+        Ok(_) => match shared.store.last_disk_status() {
+            DiskStatus { state: DiskState::Failing, writable: false, .. } => {
+                TransferMessage::Refused("its disk is failing".into())
+            }
+            DiskStatus { state: DiskState::ReadOnly, .. } => refusal(&StoreError::ReadOnly),
+            _ => TransferMessage::NoSpace,
+        },
         Err(error) => refusal(&error),
     }
 }
@@ -505,8 +512,8 @@ async fn verify_chunk(entry: ChunkRef, payload: Bytes) -> Result<Option<Chunk>, 
 /// Converts a store error to a reply without revealing local paths.
 fn refusal(error: &StoreError) -> TransferMessage {
     match error {
-        // In both cases the peer should choose another holder.
-        StoreError::NoSpace { .. } | StoreError::ReadOnly => TransferMessage::NoSpace,
+        StoreError::NoSpace { .. } => TransferMessage::NoSpace,
+        StoreError::ReadOnly => TransferMessage::Refused("its disk is read-only".into()),
         StoreError::Closed => TransferMessage::Refused("it is stopping".into()),
         error => {
             tracing::warn!(%error, "cannot store data from another machine");

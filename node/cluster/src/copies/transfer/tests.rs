@@ -60,7 +60,16 @@ fn greeting() -> TransferMessage {
     let hello = Hello { version: 1, features: 0 };
     let (storing, full, draining) = (true, false, false);
     let label = Label::new("played by a test");
-    TransferMessage::Greeting(Greeting { hello, storing, full, draining, capacity_bytes: 1, free_bytes: 1, label })
+    TransferMessage::Greeting(Greeting {
+        hello,
+        storing,
+        full,
+        failing: false,
+        draining,
+        capacity_bytes: 1,
+        free_bytes: 1,
+        label,
+    })
 }
 
 /// Opens a raw stream to a node's transfer service and exchanges greetings.

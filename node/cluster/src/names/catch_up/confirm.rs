@@ -36,14 +36,12 @@ const MAX_FAILURES: usize = 16;
 pub struct Confirmation {
     /// Number of peers that have the publication on disk, including this node if it was a candidate.
     pub copies: u8,
+    /// The other machines among them.
+    pub witnesses: Vec<PeerId>,
     /// Peers that failed to confirm, with the reason (at most 16).
     pub failures: Vec<(PeerId, String)>,
     /// Acknowledgements still needed before every fresh read finds this version. Always 0 for an unnamed entry.
     pub missing_acks: usize,
-}
-
-fn has_failed(confirmed: &Confirmation, peer: &PeerId) -> bool {
-    confirmed.failures.iter().any(|(failed, _)| failed == peer)
 }
 
 impl CatchUpService {
@@ -62,7 +60,7 @@ impl CatchUpService {
         let bytes = self.ledger.bytes_of(publication);
         // A superseded version needs no confirmation, because its successor gets its own.
         let Some(bytes) = bytes.filter(|_| !needs_quorum || current() == Some(publication.version)) else {
-            return Confirmation { copies, failures: Vec::new(), missing_acks: usize::from(needs_quorum) };
+            return Confirmation { copies, missing_acks: usize::from(needs_quorum), ..Confirmation::default() };
         };
         let (mut quorum, had_own) = {
             let members = self.member_store.members();
@@ -120,6 +118,7 @@ impl CatchUpService {
             match answered {
                 Ok(Some((peer, Ok(response)))) => {
                     confirmed.copies = confirmed.copies.saturating_add(1);
+                    confirmed.witnesses.extend((peer != self.ledger.local()).then_some(peer));
                     let complete = response.is_some_and(|response| response.complete && response.stores);
                     quorum.on_ack(peer, complete);
                     if !complete {
@@ -133,7 +132,7 @@ impl CatchUpService {
                 Ok(None) | Err(_) => break,
             }
         }
-        if answered_by.iter().any(|peer| *peer != self.ledger.local() && !has_failed(&confirmed, peer)) {
+        if !confirmed.witnesses.is_empty() {
             self.ledger.on_confirmed(publication).await;
         }
         confirmed.copies = confirmed.copies.min(copies);

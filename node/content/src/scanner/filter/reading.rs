@@ -203,6 +203,7 @@ impl FolderFilter {
 
     /// Makes it the filter of a synced folder, whose patterns end only on purpose.
     pub fn set_memory(&self, memory: PatternMemory) {
+        self.set_synced();
         lock(&self.0).memory = Some(ActiveMemory::new(memory));
     }
 

@@ -19,6 +19,7 @@ use crate::sync::{
     changes::{ChangedPaths, FolderWatcher},
     intake::{ChangedFile, FileIntake, IntakeVerdict, SMALL_BYTES, SmallAllowance},
     lock,
+    open_writers::OpenWriters,
     renames::FileInFolder,
     room::NO_ROOM,
     save_watch::{SaveWatch, WaitCause},
@@ -45,6 +46,7 @@ pub(super) struct RoundGuide {
     pub(super) accepts_new_mounts: bool,
     pub(super) mounts: Mutex<BTreeSet<TreePath>>,
     pub(super) filter: FolderFilter,
+    pub(super) writers: Arc<OpenWriters>,
     /// [`PendingChanges::closed`](crate::sync::changes::PendingChanges::closed).
     pub(super) closed: HashSet<TreePath>,
     /// Until when files may be postponed, or `None` if a user waits for this walk.
@@ -219,6 +221,12 @@ impl WalkGuide for RoundGuide {
 
     fn advise(&self, path: &[&str], found: &FoundFile<'_>) -> FileAdvice {
         let own_path = owned(path);
+        #[cfg(feature = "simulated")]
+        if let Some((name, above)) = own_path.split_last()
+            && crate::sync::blind_spots::overlooked_in(&self.watcher.root, above).contains(name)
+        {
+            return FileAdvice::Keep;
+        }
         let saved_size = match &self.scope {
             WalkScope::Overtaking(_) if !self.is_reported(path) => return FileAdvice::Keep,
             WalkScope::Overtaking(sizes) => sizes.get(&own_path).copied(),
@@ -229,6 +237,9 @@ impl WalkGuide for RoundGuide {
                 return FileAdvice::Postpone;
             }
             let verdict = self.verdict(ChangedFile::new(path, found.status.size, saved_size, stamp_of(&found.status)));
+            if let Some(file) = found.file.filter(|_| verdict == IntakeVerdict::Read) {
+                self.writers.note(file, found.status.size, || own_path.clone());
+            }
             self.note_verdict(own_path.clone(), verdict)
         })
     }

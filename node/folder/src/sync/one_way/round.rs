@@ -382,6 +382,7 @@ impl FolderWorker<OneWayRounds> {
             accepts_mounts,
             accepts_new_mounts: !self.record.has_all_mounts,
             filter: self.inbox.filter.clone(),
+            writers: self.inbox.writers.clone(),
             closed: order.closed.clone(),
             mounts: if accepts_mounts { BTreeSet::new() } else { self.record.mounts.clone() }.into(),
             postponed_before: (order.decision.is_none() && previous.is_some()).then(|| self.busy.clone()),

@@ -157,6 +157,10 @@ impl TwoWayWorker {
         if self.record.is_paused {
             return Ok(report);
         }
+        if self.record.version.is_none() {
+            // The stored folder may have patterns or a key that this machine has not heard of.
+            self.deps.fs.check_joined().await?;
+        }
         self.deps.fs.refresh(std::slice::from_ref(&self.record.name)).await;
         let is_unknown = self.deps.fs.named(&self.record.name).active().next().is_none();
         if self.record.version.is_none() && is_unknown {
@@ -343,6 +347,7 @@ impl TwoWayWorker {
             has_scanned_all: order.changed.is_everything() && order.batch.is_none(),
             has_version,
             has_failed: outcome.is_err(),
+            has_received: outcome.as_ref().is_ok_and(|outcome| outcome.has_received),
             left,
             condition,
         });
@@ -350,6 +355,9 @@ impl TwoWayWorker {
     }
 
     async fn round(&mut self, order: &mut TwoWayOrder) -> Result<TwoWayOutcome> {
+        if order.wishes.founds {
+            self.deps.fs.check_joined().await?;
+        }
         let snapshot = match self.direction.name.snapshot(&order.wishes).await {
             Ok(snapshot) => snapshot,
             Err(_) if self.record.version.is_some() && self.direction.name.has_lost_every_state().await => {
@@ -407,6 +415,7 @@ impl TwoWayWorker {
             view.skipped = skipped.entries.into();
             view.takes_all_names = abilities.names.is_unrestricted();
             view.pending = self.direction.unsent + findings.unwritten;
+            view.has_unsent = self.direction.unsent > 0 || !self.direction.unread.is_empty();
             if let Some(record) = &record {
                 view.conflicts = record.directories.values().map(|noted| noted.conflicts).sum();
             }

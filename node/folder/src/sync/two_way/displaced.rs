@@ -9,7 +9,7 @@ use p2p_protocol::two_way::StateKind;
 use super::{
     OpenFolder, child_path,
     disk::remove_all,
-    entry::DiskEntry,
+    entry::{COARSE_TICK, DiskEntry},
     record::{RecordChange, TOP},
     swap::displaced_name,
 };
@@ -51,6 +51,14 @@ impl OpenFolder {
             }
         }
         changed
+    }
+
+    /// Returns whether a changed file has no time of a write since its swap. It had then changed before, under the
+    /// times that were recorded, which may be bit rot.
+    pub(super) fn has_changed_silently(&self, slot: u64) -> bool {
+        let age = Duration::from_millis(now_milliseconds().abs_diff(self.record.displaced[&slot].since));
+        let entry = DiskEntry::at(&self.disk.private, &displaced_name(slot)).ok().flatten();
+        entry.is_some_and(|entry| !entry.was_written_within(age + COARSE_TICK))
     }
 
     /// Keeps a changed file from being sent if its path is excluded by now. It goes back as `NAME.~SLOT~`, an editor's

@@ -24,7 +24,7 @@ pub(super) type EntryDigest = [u8; 32];
 
 /// Within this time of a write, another may leave a file's times as they are: with fine times, and with FAT's.
 const FINE_TICK: Duration = Duration::from_millis(50);
-const COARSE_TICK: Duration = Duration::from_millis(2050);
+pub(super) const COARSE_TICK: Duration = Duration::from_millis(2050);
 
 /// An entry at one moment. Every method blocks.
 #[derive(Debug)]

@@ -33,7 +33,7 @@ use super::{
     scan::{DirectoryOnDisk, FolderScan, ScannedFile},
     swap::displaced_name,
 };
-use crate::sync::{busy::MAX_DISTRUSTED_BYTES, view::WorkerView};
+use crate::sync::{busy::MAX_DISTRUSTED_BYTES, open_writers::OpenWriters, view::WorkerView};
 
 /// An entry as it was read.
 #[derive(Clone, Debug)]
@@ -183,6 +183,7 @@ impl OpenFolder {
 pub(super) struct EntryFeed {
     pub(super) disk: Arc<FolderDisk>,
     pub(super) filter: FolderFilter,
+    pub(super) writers: Arc<OpenWriters>,
     /// The path and identity of each scanned directory.
     pub(super) directories: Vec<(TreePath, Option<u64>)>,
     pub(super) cursor: DirectoryCursor,
@@ -345,7 +346,12 @@ impl EntryFeed {
             }
             let (directory, name) = locate_member(reading.entry.kind, &reading.directory, &job.name, path)?;
             if status.kind == FileKind::File {
-                let file = reading.captured.remove(path).map_or_else(|| directory.open_file(name), Ok)?;
+                let captured = reading.captured.remove(path);
+                let is_plain = captured.is_none() && path.is_empty();
+                let file = captured.map_or_else(|| directory.open_file(name), Ok)?;
+                if is_plain && let ReadPlace::Scanned(index) = job.place {
+                    self.writers.note(&file, status.size, || child_path(&self.directories[index].0, &job.name));
+                }
                 repository::check_finished(path, &file, status.size)?;
                 return Ok(Some(file));
             }

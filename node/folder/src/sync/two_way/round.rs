@@ -82,6 +82,8 @@ pub(super) struct TwoWayOutcome {
     pub(super) has_more: bool,
     /// Whether it is a small round that has left files to another.
     pub(super) has_left_small: bool,
+    /// Whether it has applied another machine's writes.
+    pub(super) has_received: bool,
     /// Whether a version could not be merged yet.
     pub(super) is_partial: bool,
 }
@@ -130,8 +132,10 @@ impl<'a> TwoWayRound<'a> {
         // A machine that cannot send, for lack of space say, still receives.
         let receives = !self.order.only_sends && self.snapshot.is_published && lock(&self.folder.0).record.is_joined;
         if receives && self.meet_state().await? {
+            let seen = lock(&self.folder.0).record.seen.clone();
             let old_places = self.choose_new_places().await?;
             let has_more = self.receive().await?;
+            outcome.has_received = lock(&self.folder.0).record.seen != seen;
             outcome.has_more |= has_more;
             outcome.has_left_small |= has_more;
             self.leave_old_places(&old_places).await?;

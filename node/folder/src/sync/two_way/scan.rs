@@ -305,6 +305,8 @@ impl OpenFolder {
         let stored = stored.or_else(|| layout.find(&composed_path(&scanned.path)));
         let known = DirectoryAsKnown { key: scanned.key.or(expected), stored, layout };
         let mut taken = HashSet::new();
+        #[cfg(feature = "simulated")]
+        scanned.unsteady.extend(crate::sync::blind_spots::overlooked_in(&self.watcher.root, &scanned.path));
         for listed in listing.entries() {
             let name = &*listed.raw.to_string_lossy();
             if !scanned.covers(name) || taken.contains(name) || is_two_way_directory(name) {

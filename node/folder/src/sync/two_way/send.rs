@@ -168,6 +168,7 @@ impl TwoWayRound<'_> {
                 found.unfinished = folder.unfinished_files(&found, &renames);
             }
             found.changed_slots = folder.examine_displaced(0);
+            found.yields |= found.changed_slots.iter().any(|slot| folder.has_changed_silently(*slot));
             let gone = found.scan.gone_files(&folder.record).count();
             // Without watches, only an ordinary round can tell where something has moved.
             found.has_more |= is_batch && (gone > 0 || !found.scan.gone_directories(&folder.record).is_empty());
@@ -337,6 +338,7 @@ impl TwoWayRound<'_> {
             disk: lock(&self.folder.0).disk.clone(),
             directories: scan.directories.iter().map(|scanned| (scanned.path.clone(), scanned.identity)).collect(),
             filter: self.worker.inbox.filter.clone(),
+            writers: self.worker.inbox.writers.clone(),
             cursor: DirectoryCursor::default(),
             profile: profile.clone(),
             scratch: scratch(ingest.data_dir()),

@@ -10,17 +10,25 @@ use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StopRequest {}
 
+/// The answer to a [`StopRequest`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StopResponse {
+    /// A line for each folder with changes that stay on this machine until its next start. Omitted if there is none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsaved: Vec<String>,
+}
+
 impl ApiCommand for StopRequest {
     const PATH: &'static str = "stop";
     // Only those who could start the daemon again may stop it.
     const USES_PATHS: bool = true;
-    type Answer = Self;
+    type Answer = StopResponse;
 
-    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Self> {
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<StopResponse> {
         async move {
-            node.status().prepare_to_stop().await?;
+            let unsaved = node.status().prepare_to_stop().await?;
             node.exit_request().cancel();
-            Ok(single_item(self))
+            Ok(single_item(StopResponse { unsaved }))
         }
         .boxed()
     }

@@ -4,6 +4,7 @@ use p2p_node_fs::{Confirmation, Fs, Receipt, ReplicationReport, VersionRemark};
 use p2p_node_local::{
     messages::machines,
     report::{AddOptions, Changed},
+    status::unsaved_lines,
 };
 use p2p_protocol::catalogue::ContentKind;
 
@@ -19,10 +20,18 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
         assess_copies(report, &fs.describe_failures(&report.failures), version.replicas, options)
     };
     let (mut warnings, mut short) = receipt.report.as_ref().map(assess).unwrap_or_default();
+    // With these options, the user has asked not to wait for a second machine.
+    let needs_second = !options.local && options.wait != Some(1);
+    let unsaved = receipt.saved.as_ref().filter(|_| needs_second).and_then(|state| unsaved_lines(state).pop());
+    if unsaved.is_some() {
+        // They would say that further machines have yet to join.
+        warnings.clear();
+    }
     if let Some((confirmed, expected)) = &receipt.confirmation {
         short = short.or_else(|| shortfall_error(confirmed, &fs.describe_failures(&confirmed.failures), *expected));
         warnings.extend(quorum_warning(confirmed, fs.away().len()));
     }
+    let short = short.or(unsaved);
     let name = display_name(version);
     let own = || fs.exact_reference(version);
     warnings.extend(receipt.remarks.iter().filter_map(|remark| {
@@ -247,7 +256,7 @@ mod tests {
 
     #[test]
     fn unconfirmed_changes_are_reported() {
-        let confirmed = |copies| Confirmation { copies, failures: Vec::new(), missing_acks: 0 };
+        let confirmed = |copies| Confirmation { copies, ..Confirmation::default() };
         assert_eq!((shortfall_error(&confirmed(3), "", 3), shortfall_error(&confirmed(0), "", 0)), (None, None));
         let message = shortfall_error(&confirmed(1), " (nas: no room)", 3).expect("two are missing");
         assert!(message.contains("1 of 3") && message.contains("nas: no room"), "{message}");

@@ -9,12 +9,12 @@ use futures::FutureExt as _;
 use p2p_node_folder::sync::{
     EarlierPatterns, FolderSyncError, RoundReport, SyncCommand, SyncDecision, SyncOptions, SyncedFolder,
 };
-use p2p_node_fs::{FsError, VersionRemark};
+use p2p_node_fs::{FsError, GapKind, SaveCheck, SaveState, VersionRemark};
 use p2p_node_local::{
     error::{Error, Result},
     node::LocalNode,
-    report::{SkippedFile, SyncLine, SyncState, rfc3339_in},
-    status::sync_line,
+    report::{SkippedFile, SyncLine, SyncState, SyncVerifyReport, rfc3339_in},
+    status::{difference_line, sync_line},
 };
 use p2p_protocol::catalogue::WriterKind;
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,9 @@ use crate::wire::WirePath;
 /// What a user can mean whose folder has the name of another machine's.
 const BOTH_CHOICES: &str =
     "--two-way on both machines keeps the folders the same, and --name backs this one up under a name of its own";
+
+/// Skipped files that a verification lists beside its own paths, as many as `status` does.
+const MAX_VERIFY_SKIPPED: usize = 20;
 
 /// `sync DIR`.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -171,18 +174,18 @@ async fn keep(
     line.skipped.extend(unsaved);
     line.notes.extend(notes);
     line.warnings.extend(warnings);
-    // An earlier round may have reached no other machine.
-    if line.state == SyncState::InStep && fs.is_only_here(&line.name).await {
-        line.short =
-            Some(format!("Some files of {} are on no other machine yet; `p2p-node status` says why", line.name));
+    if line.state != SyncState::Paused {
+        let state = node.status().save_state(std::slice::from_ref(&line), Some(&line.name), SaveCheck::Send).await;
+        line.short = shortfall(state);
+        line.local_only = fs.known_gaps(Some(&line.name)).iter().any(|gap| gap.kind == GapKind::Unacknowledged);
     }
     let Some(mut receipt) = receipt else { return Ok(line) };
     // The folder's state says that in its own words.
     receipt.remarks.retain(|remark| !matches!(remark, VersionRemark::Yields(_)));
     let changed = receipt::plain(fs, &receipt);
     line.warnings.extend(changed.warnings);
-    // Machines of a two-way folder are often off, and repair makes their copies.
-    if !line.two_way || receipt.report.as_ref().is_some_and(|report| report.min < 2) {
+    // Machines of a two-way folder are often off, so a second copy is enough. Repair makes the others.
+    if !line.two_way {
         line.short = changed.short.or(line.short);
     }
     if fs.named(&line.name).offered().iter().any(|other| !other.includes(&receipt.publication)) {
@@ -191,6 +194,51 @@ async fn keep(
             .push(format!("Another machine uses the name too, so this is {own}/{}; {BOTH_CHOICES}.", line.name));
     }
     Ok(line)
+}
+
+/// Returns the error for exit code 5. A folder that is blocked says why in its own state, which has another code.
+fn shortfall(state: SaveState) -> Option<String> {
+    match state {
+        SaveState::Replicated(_) => None,
+        SaveState::LocalOnly(gaps) => {
+            let gap = gaps.into_iter().find(|gap| gap.kind != GapKind::Blocked)?;
+            Some(format!("The last changes to {} are only on this machine: {}", gap.name, gap.reason))
+        }
+        SaveState::Unknown(cause) => Some(format!("The last changes may be only on this machine: {cause}")),
+    }
+}
+
+/// `sync DIR --verify`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SyncVerifyRequest {
+    /// Absolute path of the folder.
+    pub path: WirePath,
+    /// The path as it was typed, which may be the name of a synced folder instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub typed: Option<String>,
+}
+
+impl ApiCommand for SyncVerifyRequest {
+    const PATH: &'static str = "sync-verify";
+    const USES_PATHS: bool = true;
+    type Answer = SyncVerifyReport;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncVerifyReport> {
+        async move {
+            let path = by_path_or_name(&node, self.path.0, self.typed).await;
+            let (folder, found) = node.folders().verify(&path, call.progress).await?;
+            let in_store = |path: &Vec<String>| format!("{}/{}", folder.name, path.join("/"));
+            Ok(single_item(SyncVerifyReport {
+                equal: found.equal,
+                excluded: found.excluded,
+                waiting: found.waiting,
+                unexplained: found.unexplained.iter().map(|found| difference_line(&folder.path, found)).collect(),
+                stored_but_excluded: found.stored_but_excluded.iter().map(in_store).collect(),
+                folder: SyncLine { differing: Vec::new(), ..sync_line(node.fs(), folder, MAX_VERIFY_SKIPPED) },
+            }))
+        }
+        .boxed()
+    }
 }
 
 /// `sync`.
@@ -269,7 +317,7 @@ impl ApiCommand for SyncStopRequest {
             // They are about a folder that goes on.
             last.notes.clear();
             last.warnings.clear();
-            if matches!(last.state, SyncState::Saving | SyncState::Paused) || last.unsaved_since.is_some() {
+            if matches!(last.state, SyncState::Saving | SyncState::Paused) || last.unsaved {
                 last.warnings.push(format!("The last changes in {} may not have been saved", last.path));
             }
             let (state, summary) = (SyncState::Stopped, "no longer synced; its versions stay".to_owned());

@@ -92,6 +92,7 @@ impl From<FsError> for HttpFailure {
             FsError::Read(ReadError::Missing { .. } | ReadError::Stopped(_))
             | FsError::Unavailable(_)
             | FsError::Unanswered(_)
+            | FsError::Joining
             | FsError::Changed(_)
             | FsError::Busy => StatusCode::SERVICE_UNAVAILABLE,
             _ if error.is_out_of_space() => StatusCode::INSUFFICIENT_STORAGE,

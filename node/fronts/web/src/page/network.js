@@ -40,7 +40,9 @@ function spaceCell({ capacity, free_bytes: free, disk }) {
   return [bar, `${formatSize(free)} free of ${formatSize(capacity)} for copies`];
 }
 
-function stateName({ state, role }) {
+function stateName({ state, role, disk }) {
+  if (state === 'unreliable' && disk?.state === 'failing') return 'disk failing';
+  if (state === 'full' && disk?.state === 'read-only') return 'read-only';
   if (state === 'not_storing' && role === 'light') return 'light';
   // "Full" is also a role.
   if (state === 'full') return 'no room';

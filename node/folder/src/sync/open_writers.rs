@@ -1,0 +1,76 @@
+//! Reads a file again that a program had open for writing when it was saved.
+//!
+//! A write through a memory map to a page that is already dirty changes no time. The watch reports when the file is
+//! closed, but not while the daemon is off or the folder is paused. So the folder's record lists these files.
+
+use std::{collections::BTreeSet, fs::File, mem, sync::Mutex};
+
+use p2p_node_fs::tree::TreePath;
+use p2p_node_platform as platform;
+use p2p_node_util::lock;
+
+use super::{
+    FolderCondition,
+    busy::MAX_DISTRUSTED_BYTES,
+    worker::{FolderWorker, SyncDirection},
+};
+
+/// Bytes of the paths that are remembered, which must fit into the folder's record. The periodic verification finds
+/// the changes of further files.
+const MAX_PATH_BYTES: usize = 16 << 10;
+
+/// The files that the running round has found open for writing.
+#[derive(Default, Debug)]
+pub(super) struct OpenWriters(Mutex<BTreeSet<TreePath>>);
+
+impl OpenWriters {
+    /// Notes a file of `size` bytes that is about to be read, if it has a writer. Blocks.
+    pub(super) fn note(&self, file: &File, size: u64, path: impl FnOnce() -> TreePath) {
+        if size <= MAX_DISTRUSTED_BYTES && platform::has_writer(file) == Some(true) {
+            lock(&self.0).insert(path());
+        }
+    }
+}
+
+impl<D: SyncDirection> FolderWorker<D> {
+    /// Has the next round read the listed files that have been closed, and for a command the others too. Returns the
+    /// closed ones.
+    pub(super) async fn distrust_open_files(&mut self, is_command: bool) -> BTreeSet<TreePath> {
+        if self.record.open_files.is_empty() {
+            return BTreeSet::new();
+        }
+        let mut closed = self.record.open_files.clone();
+        let top = self.watcher.root.clone();
+        let is_open = move |path: &TreePath| {
+            platform::open_file(&top.join(path.join("/"))).is_ok_and(|file| platform::has_writer(&file) == Some(true))
+        };
+        let looking = tokio::task::spawn_blocking(move || {
+            closed.retain(|path| !is_open(path));
+            closed
+        });
+        let closed = looking.await.unwrap_or_default();
+        let distrusted = if is_command { &self.record.open_files } else { &closed };
+        lock(&self.inbox.pending).closed.extend(distrusted.iter().cloned());
+        self.revisit.extend(distrusted.iter().cloned());
+        closed
+    }
+
+    /// Updates the list after a round, before which these files had been `closed`.
+    pub(super) async fn note_open_files(&mut self, mut closed: BTreeSet<TreePath>) {
+        let has_read = matches!(self.view.borrow().condition, FolderCondition::InStep | FolderCondition::Saving);
+        closed.retain(|path| has_read && !lock(&self.inbox.pending).closed.contains(path) && !self.busy.has(path));
+        let mut open = &self.record.open_files - &closed;
+        open.extend(mem::take(&mut *lock(&self.inbox.writers.0)));
+        let mut bytes = 0;
+        open.retain(|path| {
+            bytes += path.iter().map(|name| name.len() + 3).sum::<usize>();
+            bytes <= MAX_PATH_BYTES
+        });
+        if mem::replace(&mut self.record.open_files, open) != self.record.open_files
+            && self.record.is_saved()
+            && let Err(error) = self.save().await
+        {
+            tracing::debug!(%error, "cannot note the files that are open for writing");
+        }
+    }
+}

@@ -1,0 +1,477 @@
+//! Walks a folder and a stored version side by side, and hashes every file.
+//!
+//! It reads the pattern files anew, and has only their matcher in common with the sync engine. Memory holds the
+//! directories that are being compared, and the paths of those that wait.
+
+use std::{collections::BTreeMap, io, mem, path::PathBuf, sync::Arc};
+
+use futures::{StreamExt as _, TryStreamExt as _, stream, stream::FuturesUnordered};
+use p2p_node_content::{
+    ingest::is_database,
+    scanner::{
+        DirectoryListing, EntryScanner, EntryVerdict, FolderFilter, REPOSITORY_ENTRIES, database_of,
+        is_two_way_directory, may_be_database,
+    },
+};
+use p2p_node_fs::{StandInNames as _, StoredLeaves, StoredNode, ViewedEntry, tree::TreePath};
+use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileId, FileKind, FileStatus};
+use p2p_node_util::{io_reason::reason, plain_text::composed, progress::JobProgress};
+use p2p_protocol::{dag::ChildLink, two_way::is_repository_name};
+use tokio::{
+    sync::watch,
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Difference, DifferenceKind};
+use crate::sync::{FolderSyncError, Result, SyncDeps, changes::ChangedPaths, two_way::RecordAccess, view::WorkerView};
+
+/// Directories that a command compares at once.
+const CONCURRENT_DIRECTORIES: usize = 4;
+/// Entries whose stored roots are read at once, and that one blocking call then compares.
+const BATCH: usize = 64;
+/// A background walk rests this many times as long as it works.
+const REST_FACTOR: u32 = 3;
+/// Paths in each list of a result. An API line is limited to 4 MiB.
+const MAX_LISTED: usize = 4096;
+
+/// The files whose content a walk reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Reading {
+    All,
+    /// One of so many shares, slowly. The other files count as equal.
+    Slice {
+        number: u64,
+        of: u64,
+    },
+    /// Each file counts as different, so that the walk only shows what both sides have.
+    Nothing,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct WalkTotals {
+    pub(super) equal: u64,
+    pub(super) excluded: u64,
+    pub(super) differences: Vec<Difference>,
+    /// Whether there are more differences.
+    pub(super) is_cut: bool,
+    pub(super) stored_but_excluded: Vec<TreePath>,
+}
+
+impl WalkTotals {
+    fn add(&mut self, more: Self) {
+        self.equal += more.equal;
+        self.excluded += more.excluded;
+        self.differences.extend(more.differences);
+        self.is_cut |= self.differences.len() > MAX_LISTED;
+        self.differences.truncate(MAX_LISTED);
+        self.stored_but_excluded.extend(more.stored_but_excluded);
+        self.stored_but_excluded.truncate(MAX_LISTED);
+    }
+}
+
+pub(super) struct FolderWalk {
+    top: PathBuf,
+    stored: ViewedEntry,
+    filter: FolderFilter,
+    /// Only asked for the patterns that are not in a pattern file on the disk.
+    engine_filter: FolderFilter,
+    /// Set if the disk cannot spell every name.
+    stand_ins: Option<Arc<RecordAccess>>,
+    data_directory: Vec<FileId>,
+    scope: ChangedPaths,
+    reading: Reading,
+    progress: watch::Sender<JobProgress>,
+}
+
+/// A directory on the disk, and the stored one in its place.
+struct DirectoryPair {
+    path: TreePath,
+    stored: Option<ViewedEntry>,
+}
+
+/// An entry on the disk that is not excluded.
+struct ComparedEntry {
+    name: String,
+    status: FileStatus,
+    /// Whether it is a repository or a database, whose content programs keep changing.
+    is_opaque: bool,
+    /// The name and the link of the stored entry.
+    stored: Option<(String, ChildLink)>,
+}
+
+/// A directory while it is being compared.
+struct OpenPair {
+    path: TreePath,
+    directory: Dir,
+    totals: WalkTotals,
+}
+
+impl OpenPair {
+    fn child(&self, name: &str) -> TreePath {
+        [&self.path[..], &[name.to_owned()]].concat()
+    }
+
+    fn differs(&mut self, name: &str, kind: DifferenceKind, status: Option<FileStatus>, link: Option<ChildLink>) {
+        let file = status.filter(|status| status.kind != FileKind::Directory);
+        let stamp = file.map(|file| (file.size, file.modified, file.changed));
+        let stored = link.map(|link| link.cid.to_string());
+        self.totals.differences.push(Difference { path: self.child(name), kind, stamp, stored });
+    }
+
+    fn entry_differs(&mut self, entry: &ComparedEntry, kind: DifferenceKind) {
+        self.differs(&entry.name, kind, Some(entry.status), entry.stored.as_ref().map(|(_, link)| *link));
+    }
+
+    fn is_database(&self, name: &str) -> bool {
+        let Ok(status) = self.directory.status_of(name) else { return false };
+        !status.is_placeholder
+            && may_be_database(&status)
+            && self.directory.open_file(name).is_ok_and(|file| is_database(&file, &status))
+    }
+}
+
+impl FolderWalk {
+    pub(super) async fn new(
+        deps: &SyncDeps,
+        view: &WorkerView,
+        scope: ChangedPaths,
+        reading: Reading,
+        progress: watch::Sender<JobProgress>,
+    ) -> Result<Self> {
+        let record = view.record.clone();
+        let version = deps.fs.merged_view(&record.name).await?.tree().head.clone();
+        if reading == Reading::All && record.options.only.is_empty() {
+            progress.send_modify(|progress| progress.total_bytes = Some(progress.bytes + version.size));
+        }
+        let mut walk = Self {
+            top: record.path(),
+            stored: deps.fs.view_in(version, Vec::new()).await?,
+            filter: FolderFilter::default(),
+            engine_filter: view.filter.clone(),
+            stand_ins: (record.is_two_way && !view.takes_all_names).then(|| view.record_access.clone()),
+            data_directory: Vec::new(),
+            scope,
+            reading,
+            progress,
+        };
+        let data_directory = deps.ingest.data_dir().map(ToOwned::to_owned);
+        let prepared = spawn_blocking(move || {
+            walk.data_directory.extend(data_directory.and_then(|path| platform::status(&path).ok()).map(|of| of.id));
+            walk.filter.set_given(&record.options.exclude, &walk.top);
+            walk.filter.set_synced();
+            if record.is_two_way {
+                walk.filter.set_two_way(&record.options.only);
+            }
+            walk
+        });
+        Ok(prepared.await.map_err(io::Error::from)?)
+    }
+
+    pub(super) async fn run(self) -> Result<WalkTotals> {
+        let at_once = if self.reading == Reading::All { CONCURRENT_DIRECTORIES } else { 1 };
+        let mut waiting = vec![DirectoryPair { path: Vec::new(), stored: Some(self.stored.clone()) }];
+        let walk = Arc::new(self);
+        let mut running = FuturesUnordered::new();
+        let mut totals = WalkTotals::default();
+        loop {
+            while running.len() < at_once
+                && let Some(pair) = waiting.pop()
+            {
+                running.push(AbortOnDropHandle::new(tokio::spawn(walk.clone().compare_directory(pair))));
+            }
+            let Some(compared) = running.next().await else { break };
+            let (found, below) = compared.map_err(io::Error::from)??;
+            totals.add(found);
+            waiting.extend(below);
+        }
+        totals.differences.sort_by(|one, other| one.path.cmp(&other.path));
+        totals.stored_but_excluded.sort();
+        Ok(totals)
+    }
+
+    /// Runs `work` on a blocking thread, and rests afterwards if the walk is in the background.
+    async fn block<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> T + Send + 'static) -> Result<T> {
+        let began = Instant::now();
+        let walk = self.clone();
+        let done = spawn_blocking(move || work(&walk)).await.map_err(io::Error::from)?;
+        if matches!(self.reading, Reading::Slice { .. }) && !began.elapsed().is_zero() {
+            sleep(REST_FACTOR * began.elapsed()).await;
+        }
+        Ok(done)
+    }
+
+    /// Compares the entries of one directory, and returns the directories below it.
+    async fn compare_directory(self: Arc<Self>, pair: DirectoryPair) -> Result<(WalkTotals, Vec<DirectoryPair>)> {
+        let DirectoryPair { path, stored } = pair;
+        let links = match &stored {
+            Some(stored) => Some(stored.links().await?),
+            None => None,
+        };
+        let listed_path = path.clone();
+        let (mut open, mut entries) = match self.block(move |walk| walk.list(listed_path, links)).await? {
+            Ok(listed) => listed,
+            Err(why) if path.is_empty() => {
+                return Err(FolderSyncError::Unreadable { path: self.top.clone(), why: reason(&why) });
+            }
+            Err(why) => {
+                let kind = DifferenceKind::Unreadable(reason(&why));
+                let differences = vec![Difference { path, kind, stamp: None, stored: None }];
+                return Ok((WalkTotals { differences, ..WalkTotals::default() }, Vec::new()));
+            }
+        };
+        let mut below = Vec::new();
+        while !entries.is_empty() {
+            let batch = entries.split_off(entries.len().saturating_sub(BATCH));
+            let read_root = |entry: ComparedEntry| {
+                let stored = stored.as_ref();
+                async move {
+                    match stored.zip(entry.stored.clone()) {
+                        Some((stored, (name, link))) => stored.node(name, link).await.map(|node| (entry, Some(node))),
+                        None => Ok((entry, None)),
+                    }
+                }
+            };
+            let nodes: Vec<_> = stream::iter(batch).map(read_root).buffered(BATCH).try_collect().await?;
+            let mut files = Vec::new();
+            for (entry, node) in nodes {
+                let is_entered = entry.status.kind == FileKind::Directory && !entry.is_opaque;
+                match (entry.status.kind, node) {
+                    (_, None | Some(StoredNode::Directory)) if is_entered => {
+                        let child = match stored.as_ref().zip(entry.stored) {
+                            Some((stored, (name, link))) => Some(stored.child(name, link).await?),
+                            None => None,
+                        };
+                        below.push(DirectoryPair { path: open.child(&entry.name), stored: child });
+                    }
+                    (_, None) => open.entry_differs(&entry, DifferenceKind::OnlyOnDisk),
+                    (FileKind::Directory, Some(StoredNode::Directory)) => open.totals.equal += 1,
+                    (FileKind::File | FileKind::Symlink, Some(node)) => files.push((entry, node)),
+                    (_, Some(_)) => open.entry_differs(&entry, DifferenceKind::Content),
+                }
+            }
+            while !files.is_empty() {
+                (open, files) = self.block(move |walk| walk.compare_pages(open, files)).await?;
+                for (_, node) in &mut files {
+                    if let StoredNode::File(leaves) = node {
+                        leaves.next_page().await?;
+                    }
+                }
+            }
+        }
+        Ok((open.totals, below))
+    }
+
+    /// Lists a directory, and pairs its entries with the `links` of the stored one, if there is one. Blocks.
+    fn list(
+        &self,
+        path: TreePath,
+        links: Option<Vec<(String, ChildLink)>>,
+    ) -> io::Result<(OpenPair, Vec<ComparedEntry>)> {
+        let directory = Dir::open(&self.top.join(path.join("/")))?;
+        let listing = DirectoryListing::read(&directory)?;
+        let mut open = OpenPair { path, directory, totals: WalkTotals::default() };
+        self.scanner(&open).read_patterns(&listing, &self.top, Vec::new())?;
+        // A directory that has only excluded entries need not be stored.
+        if links.is_none() && listing.entries().is_empty() {
+            let path = open.path.clone();
+            open.totals.differences.push(Difference {
+                path,
+                kind: DifferenceKind::OnlyOnDisk,
+                stamp: None,
+                stored: None,
+            });
+        }
+        let wanted = self.scope.names_in(&open.path);
+        let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted.contains(name));
+        let mut stored = StoredEntries::of(links.unwrap_or_default(), &listing);
+        let mut entries = Vec::new();
+        for listed in listing.entries() {
+            let name = listed.raw.to_string_lossy().into_owned();
+            let link = stored.take(&name).or_else(|| stored.take(&self.stored_name(&open, &name)?));
+            let is_log = database_of(&name).is_some_and(|database| open.is_database(database));
+            if !is_wanted(&name) || is_log || is_two_way_directory(&name) {
+                continue;
+            }
+            let looked = self.scanner(&open).look_at(listed);
+            match looked.and_then(|verdict| self.admit(&open, &name, verdict)) {
+                Ok(Admitted::Compared { status, is_opaque }) => {
+                    entries.push(ComparedEntry { name, status, is_opaque, stored: link });
+                }
+                Ok(Admitted::Excluded { is_directory }) if link.is_some() => {
+                    self.note_excluded(&mut open, &name, is_directory)
+                }
+                Ok(Admitted::Excluded { .. } | Admitted::NeverRead) => open.totals.excluded += 1,
+                Err(why) => {
+                    let link = link.map(|(_, link)| link);
+                    open.differs(&name, DifferenceKind::Unreadable(reason(&why)), None, link);
+                }
+            }
+        }
+        for (name, link) in stored.rest().filter(|(name, _)| is_wanted(name) && !is_two_way_directory(name)) {
+            if database_of(&name).is_some_and(|database| open.is_database(database)) {
+                continue;
+            }
+            // Its type is not known without a read, so it gets the benefit of the doubt.
+            match [true, false].into_iter().find(|is_directory| self.excludes_stored(&open, &name, *is_directory)) {
+                Some(is_directory) => self.note_excluded(&mut open, &name, is_directory),
+                None => open.differs(&name, DifferenceKind::OnlyStored, None, Some(link)),
+            }
+        }
+        Ok((open, entries))
+    }
+
+    fn scanner<'a>(&'a self, open: &'a OpenPair) -> EntryScanner<'a> {
+        EntryScanner::new(&open.directory, &open.path, &self.filter, &self.data_directory)
+    }
+
+    fn admit(&self, open: &OpenPair, name: &str, verdict: EntryVerdict) -> io::Result<Admitted> {
+        let is_directory = match verdict {
+            EntryVerdict::Read(kind) => kind == FileKind::Directory,
+            EntryVerdict::Excluded(kind) => {
+                return Ok(Admitted::Excluded { is_directory: kind == FileKind::Directory });
+            }
+            EntryVerdict::Placeholder
+            | EntryVerdict::CloudStub
+            | EntryVerdict::Special(_)
+            | EntryVerdict::StoreMount
+            | EntryVerdict::DataDirectory
+            | EntryVerdict::Records => return Ok(Admitted::NeverRead),
+        };
+        let is_repository = is_directory && {
+            let inside = open.directory.open_directory(name)?;
+            is_repository_name(name) || REPOSITORY_ENTRIES.iter().all(|entry| inside.status_of(entry).is_ok())
+        };
+        if self.engine_filter.excludes_by_other_patterns(&open.path, name, is_directory)
+            || is_repository && self.filter.excludes_repository(&open.child(name))
+        {
+            return Ok(Admitted::Excluded { is_directory });
+        }
+        let status = open.directory.status_of(name)?;
+        Ok(Admitted::Compared {
+            status,
+            is_opaque: is_repository || may_be_database(&status) && open.is_database(name),
+        })
+    }
+
+    fn excludes_stored(&self, open: &OpenPair, name: &str, is_directory: bool) -> bool {
+        self.filter.leaves_out(&open.path, name, is_directory, &|other| open.directory.status_of(other).ok())
+            || self.engine_filter.excludes_by_other_patterns(&open.path, name, is_directory)
+            || is_repository_name(name) && self.filter.excludes_repository(&open.child(name))
+    }
+
+    /// Counts an excluded entry that the store has. `--only` is no pattern, so what that leaves out is not listed.
+    fn note_excluded(&self, open: &mut OpenPair, name: &str, is_directory: bool) {
+        let path = open.child(name);
+        open.totals.excluded += 1;
+        let is_matched = self.filter.has_chosen(&path, is_directory);
+        open.totals.stored_but_excluded.extend(is_matched.then_some(path));
+    }
+
+    /// Returns the stored name for which an entry stands on a disk that cannot spell it.
+    fn stored_name(&self, open: &OpenPair, name: &str) -> Option<String> {
+        let mut path = open.child(name);
+        self.stand_ins.as_ref()?.to_stored_names(&self.top, &mut path);
+        path.pop()
+    }
+
+    /// Compares the current page of each file, and returns the files that have further pages. Blocks.
+    fn compare_pages(
+        &self,
+        mut open: OpenPair,
+        mut files: Vec<(ComparedEntry, StoredNode)>,
+    ) -> (OpenPair, Vec<(ComparedEntry, StoredNode)>) {
+        let mut done_bytes = 0;
+        for (entry, node) in mem::take(&mut files) {
+            let compared = match (entry.status.kind, &node) {
+                (FileKind::Symlink, StoredNode::Symlink(target)) => {
+                    open.directory.read_link(&entry.name).map(|found| PageOutcome::of(found == *target))
+                }
+                (FileKind::File, StoredNode::File(leaves)) => self.compare_page(&open, &entry, leaves),
+                _ => Ok(PageOutcome::Different),
+            };
+            match compared {
+                Ok(PageOutcome::EqualSoFar) => {
+                    files.push((entry, node));
+                    continue;
+                }
+                Ok(PageOutcome::Equal) => open.totals.equal += 1,
+                Ok(PageOutcome::Different) => open.entry_differs(&entry, DifferenceKind::Content),
+                Err(why) => open.entry_differs(&entry, DifferenceKind::Unreadable(reason(&why))),
+            }
+            done_bytes += entry.status.size;
+        }
+        self.progress.send_modify(|progress| progress.bytes += done_bytes);
+        (open, files)
+    }
+
+    fn compare_page(&self, open: &OpenPair, entry: &ComparedEntry, leaves: &StoredLeaves) -> io::Result<PageOutcome> {
+        if entry.is_opaque {
+            return Ok(PageOutcome::Equal);
+        }
+        if entry.status.size != leaves.size || self.reading == Reading::Nothing {
+            return Ok(PageOutcome::Different);
+        }
+        if let Reading::Slice { number, of } = self.reading
+            && share_of(&open.child(&entry.name)) % of != number
+        {
+            return Ok(PageOutcome::Equal);
+        }
+        let file = open.directory.open_file(&entry.name)?;
+        if file.status()?.kind != FileKind::File || !leaves.page_matches(&file)? {
+            return Ok(PageOutcome::Different);
+        }
+        Ok(if leaves.is_last_page() { PageOutcome::Equal } else { PageOutcome::EqualSoFar })
+    }
+}
+
+/// What the walk does with an entry on the disk.
+enum Admitted {
+    Compared {
+        status: FileStatus,
+        is_opaque: bool,
+    },
+    /// A pattern or `--only` leaves it out.
+    Excluded {
+        is_directory: bool,
+    },
+    /// It is a special or online-only file, or belongs to the daemon.
+    NeverRead,
+}
+
+enum PageOutcome {
+    Equal,
+    EqualSoFar,
+    Different,
+}
+
+impl PageOutcome {
+    fn of(is_equal: bool) -> Self {
+        if is_equal { Self::Equal } else { Self::Different }
+    }
+}
+
+/// The entries of a stored directory that no entry on the disk has been paired with yet.
+struct StoredEntries(BTreeMap<String, (String, ChildLink)>);
+
+impl StoredEntries {
+    /// A name that the disk lacks may be there in another Unicode form, so it is found by its composed form.
+    fn of(links: Vec<(String, ChildLink)>, listing: &DirectoryListing) -> Self {
+        let key = |name: &str| if listing.has(name) { name.to_owned() } else { composed(name).into_owned() };
+        Self(links.into_iter().map(|(name, link)| (key(&name), (name, link))).collect())
+    }
+
+    fn take(&mut self, name: &str) -> Option<(String, ChildLink)> {
+        self.0.remove(name).or_else(|| self.0.remove(&*composed(name)))
+    }
+
+    fn rest(self) -> impl Iterator<Item = (String, ChildLink)> {
+        self.0.into_values()
+    }
+}
+
+/// Returns an evenly distributed number that stays the same for a path.
+fn share_of(path: &[String]) -> u64 {
+    blake3::hash(path.join("/").as_bytes()).as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes)
+}

@@ -1,0 +1,183 @@
+//! Whether what this machine has written is on another machine too (`docs/dev/save-state.md`).
+//!
+//! Every command that says "saved" words a [`SaveState`]. Only this module makes a [`Proof`]: from the receipt of a
+//! commit, or by [asking](ask) the other machines. The [`acknowledgements`] remember it, so that it still holds while
+//! those machines are offline.
+
+pub(crate) mod acknowledgements;
+mod ask;
+
+use std::collections::BTreeSet;
+
+use p2p_node_util::{boxed, lock};
+use p2p_protocol::catalogue::{EntryKey, Publication};
+
+use crate::Fs;
+
+/// Unacknowledged versions that are named without a check. A status shows no more, and each costs a read.
+const MAX_KNOWN_GAPS: usize = 64;
+const NOT_ACKNOWLEDGED: &str = "no other machine has confirmed the last changes yet";
+
+/// Whether changes would survive the loss of this machine.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[must_use]
+pub enum SaveState {
+    /// They would, or they need no second machine.
+    Replicated(Proof),
+    /// These may be on this machine alone. The list is never empty.
+    LocalOnly(Vec<SaveGap>),
+    /// An error or a timeout has prevented an answer. This is its cause.
+    Unknown(String),
+}
+
+/// Shows that a [`SaveState`] rests on evidence. Other modules cannot construct it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Proof(());
+
+/// Changes of one folder that no other machine is known to have.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SaveGap {
+    /// The stored name, or the label of unnamed content.
+    pub name: String,
+    /// How far the changes have come.
+    pub kind: GapKind,
+    /// Why they have come no further, in words.
+    pub reason: String,
+}
+
+/// Where changes are on their way from a program to another machine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum GapKind {
+    /// They are in a synced folder, and will be read shortly.
+    Changed,
+    /// They are being read and sent.
+    Sending,
+    /// They are in a synced folder that is paused, asks a question, fails or skips files.
+    Blocked,
+    /// They are in the journal, and will be published shortly.
+    Journal,
+    /// They are in the journal, and could not be published.
+    StuckJournal,
+    /// They are in a version of which no other machine has acknowledged the record and all chunks.
+    Unacknowledged,
+}
+
+/// How strict and how costly a look at the [`SaveState`] is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SaveCheck {
+    /// Sends what the other machines lack. A storing machine needs no second one if the version wants one copy, or if
+    /// no other machine stores copies.
+    Send,
+    /// Sends too, and always needs a second machine, because this one is about to leave.
+    Leave,
+    /// Always needs a second machine, and sends no content.
+    Forecast,
+    /// Like `Send`, but sends no content, and does not compare the machines that have acknowledged it again.
+    Background,
+}
+
+impl SaveState {
+    /// Adds gaps that the file system does not see, such as those of a synced folder.
+    pub fn with_gaps(self, mut gaps: Vec<SaveGap>) -> Self {
+        match self {
+            state if gaps.is_empty() => return state,
+            Self::LocalOnly(more) => gaps.extend(more),
+            Self::Replicated(_) | Self::Unknown(_) => {}
+        }
+        Self::LocalOnly(gaps)
+    }
+
+    /// Returns the worse of two states.
+    fn and(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::LocalOnly(gaps), other) => other.with_gaps(gaps),
+            (Self::Replicated(_), other) | (Self::Unknown(_), other @ Self::LocalOnly(_)) => other,
+            (unknown @ Self::Unknown(_), Self::Replicated(_) | Self::Unknown(_)) => unknown,
+        }
+    }
+
+    fn unacknowledged(version: &Publication, reason: String) -> Self {
+        let name = version.name.clone().unwrap_or_else(|| version.label.clone());
+        Self::LocalOnly(vec![SaveGap { name, kind: GapKind::Unacknowledged, reason }])
+    }
+}
+
+const REPLICATED: SaveState = SaveState::Replicated(Proof(()));
+
+impl Fs {
+    /// Returns the state of all that this machine has written to a name, or to any. Cancel-safe.
+    #[boxed]
+    pub async fn save_state(&self, name: Option<&str>, check: SaveCheck) -> SaveState {
+        let names = match name {
+            Some(name) => vec![name.to_owned()],
+            None => lock(&self.shared.journals).keys().cloned().collect(),
+        };
+        for name in names.iter().filter(|_| check != SaveCheck::Forecast) {
+            self.publish_writes(name).await;
+        }
+        let mut entries: BTreeSet<_> = names.iter().map(|name| self.own_entry(name)).collect();
+        if name.is_none() {
+            entries.extend(self.shared.acknowledgements.pending());
+            entries.extend(self.synced_sources().iter().map(|folder| self.own_entry(&folder.name)));
+        }
+        let mut state = REPLICATED;
+        for entry in entries {
+            state = state.and(self.prove(entry, check).await);
+        }
+        // Published writes count in the journal until their confirmation, which the proofs above have overtaken.
+        let mut unpublished = self.journal_gaps(name);
+        unpublished.retain(|gap| gap.kind == GapKind::StuckJournal || check == SaveCheck::Forecast);
+        state.with_gaps(unpublished)
+    }
+
+    /// Returns the gaps of a name, or of all, that earlier commits and checks have left. It causes no traffic.
+    pub fn known_gaps(&self, name: Option<&str>) -> Vec<SaveGap> {
+        let mut gaps = self.journal_gaps(name);
+        if self.is_only_storing_machine() {
+            return gaps;
+        }
+        let pending = match name.map(|name| self.own_entry(name)) {
+            Some(entry) => Vec::from_iter(self.shared.acknowledgements.is_pending(&entry).then_some(entry)),
+            None => self.shared.acknowledgements.pending().into_iter().take(MAX_KNOWN_GAPS).collect(),
+        };
+        for version in pending.iter().filter_map(|entry| self.deps.catalogue.current(&self.local(), entry)) {
+            let name = version.name.unwrap_or(version.label);
+            gaps.push(SaveGap { name, kind: GapKind::Unacknowledged, reason: NOT_ACKNOWLEDGED.to_owned() });
+        }
+        gaps
+    }
+
+    fn journal_gaps(&self, name: Option<&str>) -> Vec<SaveGap> {
+        let wanted = name.map(|name| self.volume(name).name.clone());
+        let journals = lock(&self.shared.journals);
+        let mut gaps = Vec::new();
+        for (name, totals) in journals.iter().filter(|(name, _)| wanted.as_ref().is_none_or(|own| own == *name)) {
+            let (kind, reason) = match &totals.failure {
+                Some(why) => (GapKind::StuckJournal, why.to_string()),
+                None => (GapKind::Journal, "the last writes are still being sent".to_owned()),
+            };
+            gaps.push(SaveGap { name: name.clone(), kind, reason });
+        }
+        gaps
+    }
+
+    fn own_entry(&self, name: &str) -> EntryKey {
+        EntryKey::named(&self.local(), &self.published_form(name))
+    }
+
+    /// Returns whether this machine's own copy is one of those that a version wants.
+    fn counts_own_copy(&self) -> bool {
+        self.deps.store.takes_copies() && !self.deps.repair.is_draining()
+    }
+
+    fn wants_no_second_copy(&self, version: &Publication) -> bool {
+        self.counts_own_copy() && version.replicas < 2
+    }
+
+    fn is_only_storing_machine(&self) -> bool {
+        self.counts_own_copy()
+            && self.deps.locate.storing().iter().all(|(peer, ..)| !self.can_witness(peer))
+            && self.absent_members().is_empty()
+            && !self.is_joining()
+    }
+}

@@ -1,0 +1,250 @@
+//! Remembers, for each entry of this machine, its last acknowledged version and who acknowledged it.
+//!
+//! A commit's receipt covers only the chunks of that commit. It therefore extends a proof, but cannot close an earlier
+//! gap. Such an entry is *pending*, and a worker asks about it whenever another machine is connected.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Mutex,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
+use p2p_node_util::{
+    lock,
+    worker::{NextRound, RoundOutcome, Worker, WorkerPlan, changed},
+};
+use p2p_protocol::{
+    PeerId,
+    catalogue::{EntryKey, Publication},
+};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep_until},
+};
+
+use super::{NOT_ACKNOWLEDGED, REPLICATED, SaveCheck, SaveState};
+use crate::{Fs, Receipt};
+
+/// By the network tag and the entry's key. Unnamed content has one only while it is pending.
+const RECORDS: RecordTable<Acknowledgement> = RecordTable::json(RecordKind::Acknowledged);
+pub(crate) const FORMATS: StoredFormats = &[&RECORDS];
+
+/// Bounds of the worker's pause, which doubles while entries stay pending.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
+/// After a round, the worker rests this many times as long, so that a huge backlog takes a tenth of the time.
+const REST_FACTOR: u32 = 9;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Acknowledgement {
+    /// The version up to which all that this machine has written is on the `witnesses`, or 0.
+    pub(super) version: u64,
+    /// Peer ids. It may name more machines than have the chunks, which only ends the proof earlier.
+    pub(super) witnesses: BTreeSet<String>,
+    /// Whether a later version is known to lack its acknowledgement.
+    pub(super) is_pending: bool,
+}
+
+impl Acknowledgement {
+    pub(super) fn of(version: &Publication, witnesses: &BTreeSet<PeerId>) -> Self {
+        let witnesses = witnesses.iter().map(ToString::to_string).collect();
+        Self { version: version.version, witnesses, is_pending: false }
+    }
+
+    pub(super) fn witnesses(&self) -> BTreeSet<PeerId> {
+        self.witnesses.iter().filter_map(|peer| peer.parse().ok()).collect()
+    }
+}
+
+/// What is in memory of the records.
+#[derive(Default, Debug)]
+pub(crate) struct Acknowledgements {
+    pending: Mutex<BTreeSet<EntryKey>>,
+    /// A count of peer changes, and the entries whose witnesses have been heard since it was reached. A machine can be
+    /// wiped only while it is disconnected, so these need no further comparison.
+    fresh: Mutex<(u64, HashSet<EntryKey>)>,
+    /// Held from the read of a record to its write.
+    pub(super) writing: tokio::sync::Mutex<()>,
+    became_pending: Notify,
+}
+
+impl Acknowledgements {
+    pub(super) fn pending(&self) -> Vec<EntryKey> {
+        lock(&self.pending).iter().copied().collect()
+    }
+
+    pub(super) fn is_pending(&self, entry: &EntryKey) -> bool {
+        lock(&self.pending).contains(entry)
+    }
+
+    pub(super) fn is_fresh(&self, entry: &EntryKey, peer_changes: u64) -> bool {
+        let fresh = lock(&self.fresh);
+        fresh.0 == peer_changes && fresh.1.contains(entry)
+    }
+
+    pub(super) fn set_fresh(&self, entry: EntryKey, peer_changes: u64) {
+        let fresh = &mut *lock(&self.fresh);
+        if fresh.0 != peer_changes {
+            *fresh = (peer_changes, HashSet::new());
+        }
+        fresh.1.insert(entry);
+    }
+}
+
+impl Fs {
+    /// Loads the pending entries, and starts the worker.
+    pub(crate) fn start_acknowledgements(&self) -> Result<(), StoreError> {
+        let prefix = self.acknowledgement_key(&[]);
+        for found in RECORDS.each_readable(&self.deps.store, &prefix) {
+            let (key, record) = found?;
+            let entry = key.last_chunk().copied().map(EntryKey).filter(|_| record.is_pending);
+            lock(&self.shared.acknowledgements.pending).extend(entry);
+        }
+        let prover = BackgroundProver {
+            fs: self.clone(),
+            peers: self.deps.locate.changes(),
+            pause: MIN_PAUSE,
+            rests_until: Instant::now(),
+        };
+        let gauge = Some(self.deps.replicate.traffic_gauge());
+        self.deps.tasks.drive(WorkerPlan { gauge, ..WorkerPlan::new("confirming saves") }, prover);
+        Ok(())
+    }
+
+    fn acknowledgement_key(&self, entry: &[u8]) -> Bytes {
+        [RECORDS.prefix(), &self.deps.catalogue.ledger().network_tag(), entry].concat().into()
+    }
+
+    /// Returns `None` for an entry that was last written before the upgrade. A record that cannot be read, or that has
+    /// lost a witness, proves nothing.
+    pub(super) fn acknowledgement(&self, entry: &EntryKey) -> Option<Acknowledgement> {
+        let read = RECORDS.get(&self.deps.store, &self.acknowledgement_key(&entry.0));
+        let record = read.unwrap_or_else(|_| Some(Acknowledgement::default()))?;
+        let is_pending = record.is_pending || self.shared.acknowledgements.is_pending(entry);
+        let holds = record.witnesses().iter().all(|peer| self.can_witness(peer));
+        Some(Acknowledgement { is_pending, ..if holds { record } else { Acknowledgement::default() } })
+    }
+
+    /// Replaces or deletes a record. The caller holds [`Acknowledgements::writing`].
+    pub(super) async fn set_acknowledgement(&self, entry: EntryKey, record: Option<Acknowledgement>) {
+        let book = &self.shared.acknowledgements;
+        if !record.as_ref().is_some_and(|record| record.is_pending) {
+            lock(&book.pending).remove(&entry);
+        } else if lock(&book.pending).insert(entry) {
+            book.became_pending.notify_one();
+        }
+        let store = &self.deps.store;
+        let key = self.acknowledgement_key(&entry.0);
+        // On a disk that hangs, the write would hold up every answer.
+        if RECORDS.get(store, &key).is_ok_and(|old| old == record) || !store.last_disk_status().writable {
+            return;
+        }
+        let written = match record {
+            Some(record) => store.log_record(key, RECORDS.encode(&record)).await,
+            None => store.remove_record(key).await,
+        };
+        if let Err(error) = written {
+            tracing::debug!(%error, "cannot record an acknowledgement");
+        }
+    }
+
+    /// Gives a new name its record, so that a crash during its confirmation does not make it pass for one from before
+    /// the upgrade.
+    pub(crate) async fn expect_acknowledgement(&self, version: &Publication) {
+        let _writing = self.shared.acknowledgements.writing.lock().await;
+        if version.publisher == self.local() && version.name.is_some() && self.acknowledgement(&version.key()).is_none()
+        {
+            self.set_acknowledgement(version.key(), Some(Acknowledgement::default())).await;
+        }
+    }
+
+    /// Records what a commit's receipt proves, and returns the state of that commit's changes. The confirmation began
+    /// at this count of `peer_changes`.
+    pub(crate) async fn note_receipt(&self, receipt: &Receipt, peer_changes: u64) -> Option<SaveState> {
+        let version = &receipt.publication;
+        let entry = version.key();
+        if version.publisher != self.local() {
+            return None;
+        }
+        let writing = self.shared.acknowledgements.writing.lock().await;
+        if self.deps.catalogue.current(&self.local(), &entry)?.version != version.version {
+            // No machine was asked about a version that is superseded, so its successor has to answer for it.
+            drop(writing);
+            return Some(self.prove(entry, SaveCheck::Background).await);
+        }
+        let old = self.acknowledgement(&entry).unwrap_or_default();
+        let witnesses =
+            receipt.confirmation.as_ref().map(|(confirmed, _)| &confirmed.witnesses[..]).unwrap_or_default();
+        let has_chunks = receipt.report.as_ref().map(|report| report.min > u8::from(self.counts_own_copy()));
+        let is_acknowledged = !witnesses.is_empty() && has_chunks != Some(false);
+        let is_proven = old.version == version.version && !old.is_pending;
+        let is_exempt = self.wants_no_second_copy(version) || self.is_only_storing_machine();
+
+        let history = self.deps.catalogue.history(&self.local(), &entry);
+        let previous = history.iter().map(|earlier| earlier.version).find(|earlier| *earlier < version.version);
+        let continues_proof = !old.is_pending && previous.is_none_or(|previous| previous <= old.version);
+        // Without a report, as after a restore, it lists chunks that this commit has not examined.
+        let covers_chunks = has_chunks.is_some() || !version.is_content();
+        let record = if is_acknowledged && (covers_chunks && continues_proof || version.name.is_none()) {
+            if old.version == 0 && version.name.is_some() {
+                self.shared.acknowledgements.set_fresh(entry, peer_changes);
+            }
+            let all = old.witnesses().into_iter().chain(witnesses.iter().copied()).chain(self.connected_witnesses());
+            Acknowledgement::of(version, &all.collect())
+        } else {
+            // A name that is alone now needs its proof once a second machine joins.
+            let needs_proof = !self.wants_no_second_copy(version) && (version.name.is_some() || !is_exempt);
+            Acknowledgement { is_pending: needs_proof && !is_proven, ..old }
+        };
+        let is_kept = version.name.is_some() || record.is_pending;
+        self.set_acknowledgement(entry, is_kept.then_some(record)).await;
+        if is_acknowledged || is_proven || is_exempt {
+            return Some(REPLICATED);
+        }
+        let failures = receipt.report.as_ref().map(|report| &report.failures[..]).unwrap_or_default();
+        Some(SaveState::unacknowledged(version, format!("{NOT_ACKNOWLEDGED}{}", self.describe_failures(failures))))
+    }
+}
+
+/// Finds out when repair or the outbox has brought a pending version to another machine, so that this is still known
+/// once that machine is offline again.
+struct BackgroundProver {
+    fs: Fs,
+    peers: watch::Receiver<u64>,
+    pause: Duration,
+    rests_until: Instant,
+}
+
+impl Worker for BackgroundProver {
+    async fn round(&mut self) -> RoundOutcome {
+        if self.fs.connected_witnesses().is_empty() {
+            return Ok(NextRound::WhenWoken);
+        }
+        let began = Instant::now();
+        let synced = self.fs.synced_sources().into_iter().map(|folder| self.fs.own_entry(&folder.name));
+        let entries: BTreeSet<_> = synced.chain(self.fs.shared.acknowledgements.pending()).collect();
+        let mut is_done = true;
+        for entry in entries {
+            is_done &= matches!(self.fs.prove(entry, SaveCheck::Background).await, SaveState::Replicated(_));
+            tokio::task::coop::consume_budget().await;
+        }
+        let rest = (REST_FACTOR * began.elapsed()).min(MAX_PAUSE);
+        self.rests_until = Instant::now() + rest.max(MIN_PAUSE);
+        self.pause = (2 * self.pause).min(MAX_PAUSE);
+        // The verdict reports the missing copies, so they are no setback of this worker.
+        Ok(if is_done { NextRound::WhenWoken } else { NextRound::After(REST_FACTOR * began.elapsed() + self.pause) })
+    }
+
+    async fn woken(&mut self) {
+        sleep_until(self.rests_until).await;
+        tokio::select! {
+            () = self.fs.shared.acknowledgements.became_pending.notified() => {}
+            () = changed(&mut self.peers) => {}
+        }
+        self.pause = MIN_PAUSE / 2;
+    }
+}

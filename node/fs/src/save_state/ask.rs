@@ -1,0 +1,210 @@
+//! Asks the other machines for the record and the chunks of a version that has no valid acknowledgement.
+
+use std::collections::BTreeSet;
+
+use p2p_node_cluster::copies::holders::HolderFinder;
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    ChunkRef, PeerId,
+    catalogue::{EntryKey, Publication},
+    placement::EXTRA_CANDIDATES,
+    roster::Departure,
+};
+
+use super::{NOT_ACKNOWLEDGED, REPLICATED, SaveCheck, SaveState, acknowledgements::Acknowledgement};
+use crate::{Fs, census::ListedChunks};
+
+/// The machines that have something, or else its state.
+type Witnesses = Result<BTreeSet<PeerId>, SaveState>;
+
+impl Fs {
+    /// Returns whether a machine stores copies, and has not been forgotten, drained or locked out.
+    pub(super) fn can_witness(&self, peer: &PeerId) -> bool {
+        let roster = self.deps.catalogue.roster();
+        let has_left = roster.departure(peer).is_some_and(Departure::ends_storing);
+        let is_on_roster = roster.lock().stores(peer);
+        // The roster hears of a new machine a moment after its greeting.
+        let has_greeted =
+            || self.deps.locate.storing().iter().any(|(other, _, flags)| other == peer && !flags.draining);
+        !has_left && !self.deps.catalogue.is_excluded(peer) && (is_on_roster || has_greeted())
+    }
+
+    pub(super) fn connected_witnesses(&self) -> BTreeSet<PeerId> {
+        let storing = self.deps.locate.storing().into_iter();
+        let connected = storing.filter(|(_, is_connected, flags)| *is_connected && !flags.draining);
+        connected.map(|(peer, ..)| peer).filter(|peer| self.can_witness(peer)).collect()
+    }
+
+    /// Returns the state of this machine's last version of an entry, and records what it learns.
+    #[boxed]
+    pub(super) async fn prove(&self, entry: EntryKey, check: SaveCheck) -> SaveState {
+        let book = &self.shared.acknowledgements;
+        let Some(version) = self.deps.catalogue.current(&self.local(), &entry) else {
+            let _writing = book.writing.lock().await;
+            if self.deps.catalogue.current(&self.local(), &entry).is_none() {
+                self.set_acknowledgement(entry, None).await;
+            }
+            return REPLICATED;
+        };
+        // No peer is known right after a start.
+        self.deps.locate.discovered().await;
+        let is_strict = matches!(check, SaveCheck::Leave | SaveCheck::Forecast);
+        let needs_second = !self.wants_no_second_copy(&version) && !self.is_only_storing_machine();
+        if !is_strict && !needs_second {
+            return REPLICATED;
+        }
+        let peer_changes = *self.deps.locate.changes().borrow();
+        let connected = self.connected_witnesses();
+        let known = self.acknowledgement(&entry);
+        if known.is_none() && connected.is_empty() && !is_strict && self.was_seen_since(&version) {
+            return REPLICATED;
+        }
+        let known = known.unwrap_or_default();
+
+        // A witness that has reconnected may have been wiped.
+        let to_compare = &known.witnesses() & &connected;
+        let mut is_trusted =
+            check == SaveCheck::Background || to_compare.is_empty() || book.is_fresh(&entry, peer_changes);
+        if !is_trusted && self.deps.baselines.are_complete(&to_compare, &version).await {
+            book.set_fresh(entry, peer_changes);
+            is_trusted = true;
+        }
+        if is_trusted && known.version == version.version {
+            return REPLICATED;
+        }
+        let base = self.deps.catalogue.version(&self.local(), &entry, known.version);
+        let base = base.filter(|base| is_trusted && base.is_content());
+        let mut asked = self.ask_others(&version, base.as_ref(), check).await;
+
+        let record = match &mut asked {
+            Ok(witnesses) if base.is_some() => Acknowledgement::of(&version, &(&*witnesses | &known.witnesses())),
+            Ok(witnesses) => {
+                book.set_fresh(entry, peer_changes);
+                Acknowledgement::of(&version, witnesses)
+            }
+            Err(SaveState::LocalOnly(_)) if !is_trusted => Acknowledgement::default(),
+            Err(_) => known,
+        };
+        let _writing = book.writing.lock().await;
+        let newest = self.deps.catalogue.current(&self.local(), &entry).map(|newest| newest.version);
+        // A commit that has come since knows more if its own receipt was a proof.
+        if self.acknowledgement(&entry).is_none_or(|now| Some(now.version) != newest || newest == Some(version.version))
+        {
+            let is_pending = newest != Some(record.version) && !self.wants_no_second_copy(&version);
+            let is_kept = version.name.is_some() || is_pending;
+            self.set_acknowledgement(entry, is_kept.then_some(Acknowledgement { is_pending, ..record })).await;
+        }
+        asked.err().unwrap_or(REPLICATED)
+    }
+
+    /// Release 0.4 kept no acknowledgements, and took a storing machine that was seen after a version to have it.
+    fn was_seen_since(&self, version: &Publication) -> bool {
+        let roster = self.deps.catalogue.roster().current();
+        let last_seen = roster.dialled().filter_map(|peer| Some(roster.get(&peer)?.last_seen)).max();
+        last_seen.is_none_or(|seen| seen >= version.time_milliseconds / 1000)
+    }
+
+    /// Returns the machines that have the record of `version`, and the chunks that it has beyond `base`.
+    async fn ask_others(&self, version: &Publication, base: Option<&Publication>, check: SaveCheck) -> Witnesses {
+        if self.connected_witnesses().is_empty() {
+            let reason = format!("no other machine that stores copies is reachable{}", self.describe_failures(&[]));
+            return Err(SaveState::unacknowledged(version, reason));
+        }
+        let mut witnesses = BTreeSet::new();
+        let mut finder = HolderFinder::new(self.deps.transfer.clone(), self.deps.locate.clone());
+        // A light machine with an empty outbox need not fetch the list of chunks.
+        if version.is_content() && self.deps.store.usage().chunks > 0 {
+            let job = self.listing_job(version);
+            let mut listed =
+                ListedChunks::new(version, base.and_then(|base| base.listing.prefix_tree(base.chunks)), &job);
+            while let Some(chunks) = listed.next().await {
+                witnesses.extend(self.ask_for_chunks(version, chunks, &mut finder, check).await?);
+            }
+            if listed.is_unreadable {
+                return Err(SaveState::Unknown(format!("the list of chunks of {} cannot be read", version.label)));
+            }
+        }
+        if base.is_none() && self.is_only_in_folder(version, &mut finder).await {
+            return Err(SaveState::unacknowledged(version, "the other machines have lost its files".to_owned()));
+        }
+        let mut candidates = self.deps.locate.ranked(&version.key().address(), 1 + EXTRA_CANDIDATES).await;
+        candidates.retain(|peer| *peer != self.local());
+        let mut confirmed = self.deps.catch_up.confirm(version, candidates.clone(), 1).await;
+        // A superseded version is not sent. Its successor tells the other machines of it.
+        if confirmed.witnesses.is_empty()
+            && let Some(newest) = self.deps.catalogue.current(&self.local(), &version.key())
+            && newest.version != version.version
+        {
+            confirmed = self.deps.catch_up.confirm(&newest, candidates, 1).await;
+        }
+        if confirmed.witnesses.is_empty() {
+            return Err(SaveState::Unknown(format!(
+                "{NOT_ACKNOWLEDGED}{}",
+                self.describe_failures(&confirmed.failures)
+            )));
+        }
+        Ok(witnesses.into_iter().chain(confirmed.witnesses).filter(|peer| self.can_witness(peer)).collect())
+    }
+
+    /// Returns whether no other machine has the root of a synced folder's version, as after a disk was wiped. A light
+    /// machine holds no chunk of it, but the files are on its disk.
+    async fn is_only_in_folder(&self, version: &Publication, finder: &mut HolderFinder) -> bool {
+        let is_synced = self.synced_sources().iter().any(|folder| self.own_entry(&folder.name) == version.key());
+        if !is_synced || !version.is_content() || !self.absent_members().is_empty() {
+            return false;
+        }
+        let holders = finder.find(&[version.root.hash], version.replicas).await.concat();
+        finder.unresponsive().is_empty() && !holders.iter().any(|holder| self.connected_witnesses().contains(holder))
+    }
+
+    /// Returns the machines that have those of the `chunks` which this one holds. The loss of this machine cannot cost
+    /// any other chunk.
+    async fn ask_for_chunks(
+        &self,
+        version: &Publication,
+        mut chunks: Vec<ChunkRef>,
+        finder: &mut HolderFinder,
+        check: SaveCheck,
+    ) -> Witnesses {
+        let unknown = |why: p2p_node_store::StoreError| SaveState::Unknown(why.to_string());
+        let mut is_here =
+            self.try_held_here(chunks.clone()).await.map_err(|why| SaveState::Unknown(why.to_string()))?.into_iter();
+        chunks.retain(|_| is_here.next() == Some(true));
+        let mut witnesses = BTreeSet::new();
+        self.drop_witnessed(&mut chunks, version, finder, &mut witnesses).await;
+        let mut failures = Vec::new();
+        if !chunks.is_empty() && matches!(check, SaveCheck::Send | SaveCheck::Leave) {
+            let job = self.deps.replicate.begin_renewal(version.replicas).await;
+            job.renew_existing(&chunks).await.map_err(unknown)?;
+            failures = job.finish().await.map_err(unknown)?.failures;
+            self.drop_witnessed(&mut chunks, version, finder, &mut witnesses).await;
+        }
+        if chunks.is_empty() {
+            return Ok(witnesses);
+        }
+        if let Some(silent) = finder.unresponsive().iter().find(|peer| self.connected_witnesses().contains(peer)) {
+            return Err(SaveState::Unknown(format!("{} does not answer", self.machine_name(silent))));
+        }
+        let reason = format!("some files are on no other machine yet{}", self.describe_failures(&failures));
+        Err(SaveState::unacknowledged(version, reason))
+    }
+
+    /// Removes the chunks that another storing machine has, and adds those machines to `witnesses`.
+    async fn drop_witnessed(
+        &self,
+        chunks: &mut Vec<ChunkRef>,
+        version: &Publication,
+        finder: &mut HolderFinder,
+        witnesses: &mut BTreeSet<PeerId>,
+    ) {
+        let hashes: Vec<_> = chunks.iter().map(|chunk| chunk.cid.hash).collect();
+        let mut found = finder.find(&hashes, version.replicas).await.into_iter();
+        let storing = self.connected_witnesses();
+        chunks.retain(|_| {
+            let mut holders = found.next().unwrap_or_default();
+            holders.retain(|holder| storing.contains(holder));
+            witnesses.extend(&holders);
+            holders.is_empty()
+        });
+    }
+}

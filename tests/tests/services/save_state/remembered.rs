@@ -1,0 +1,169 @@
+//! What still holds while the other machines are offline, and what their absence does not allow.
+
+use p2p_node::{
+    report::{BackupPruneReport, BackupRunReport, WhatIfReport},
+    store::RecordKind,
+};
+
+use super::*;
+use crate::{advice::with_date, household::PI};
+
+async fn is_saved(home: &mut Household) -> bool {
+    reports_success(home, Command::Sync).await
+}
+
+async fn switch_off(home: &mut Household, machine: Machine) {
+    home.machines.kill(machine).await;
+    sleep(MOMENT).await;
+}
+
+async fn save(home: &Household, content: &str) {
+    home.write(DESK, &format!("docs/{content}"), content);
+    flush_watches();
+    sleep(MOMENT).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proof_outlasts_both_machines_being_off_and_covers_no_later_change() {
+    let mut home = with_docs(MachineRole::Full).await;
+    save(&home, "early").await;
+    switch_off(&mut home, NAS).await;
+    switch_off(&mut home, DESK).await;
+    home.machines.start(DESK).await;
+    assert!(is_saved(&mut home).await);
+    save(&home, "late").await;
+    assert!(!is_saved(&mut home).await);
+    assert_eq!(home.on(DESK).status().await.machines[0].folders[0].summary, "waiting for a second copy");
+
+    // Repair brings it, and no command asks while the NAS is on.
+    home.machines.start(NAS).await;
+    sleep(3 * MOMENT).await;
+    switch_off(&mut home, NAS).await;
+    assert!(is_saved(&mut home).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_receipt_of_a_small_save_does_not_vouch_for_an_earlier_large_one() {
+    let mut home = with_docs(MachineRole::Full).await;
+    arrange(&mut home, Doubt::NearlyFull).await;
+    save(&home, "small").await;
+    home.wait_for_file("docs/small", "small").await;
+    switch_off(&mut home, NAS).await;
+    assert!(!is_saved(&mut home).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proof_ends_with_its_witness() {
+    let mut home = with_docs(MachineRole::Full).await;
+    switch_off(&mut home, NAS).await;
+    assert!(is_saved(&mut home).await);
+    // A third machine is known to store, and has no room.
+    home.machines.add(Some(DESK), |settings| settings.capacity_bytes = Some(1)).await;
+    sleep(MOMENT).await;
+    switch_off(&mut home, PI).await;
+    assert!(is_saved(&mut home).await);
+    let forget = format!("network forget nas --recovery-file {}", home.machines.recovery_file().display());
+    run(&mut home, DESK, &forget).await;
+    assert!(!is_saved(&mut home).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_folder_that_began_alone_is_proven_when_a_second_machine_joins() {
+    let mut home = Household::found(1).await;
+    home.write(NAS, "docs/a", "a");
+    run(&mut home, NAS, "sync ~/docs").await;
+    home.join(NAS).await;
+    sleep(3 * MOMENT).await;
+    switch_off(&mut home, DESK).await;
+    run(&mut home, NAS, "sync ~/docs").await;
+}
+
+#[test]
+fn a_version_from_before_the_upgrade_counts_if_a_storing_machine_was_seen_since() {
+    with_date(async |_| {
+        for is_seen_since in [true, false] {
+            let mut home = with_docs(MachineRole::Full).await;
+            sleep(MOMENT).await;
+            switch_off(&mut home, NAS).await;
+            if !is_seen_since {
+                save(&home, "late").await;
+            }
+            let store = home.machines.store(DESK);
+            store.remove_records(RecordKind::Acknowledged.prefix().as_bytes()).await.expect("an open store");
+            assert_eq!(is_saved(&mut home).await, is_seen_since);
+        }
+    });
+}
+
+#[test]
+fn what_if_gives_the_last_report_of_an_offline_machine_with_its_age() {
+    with_date(async |_| {
+        let mut home = with_docs(MachineRole::Full).await;
+        arrange(&mut home, Doubt::Paused).await;
+        switch_off(&mut home, DESK).await;
+        sleep(Duration::from_secs(60)).await;
+        let printed = try_run(&mut home, NAS, "what-if desk").await.expect("it answers");
+        let report: WhatIfReport = serde_json::from_str(&printed).expect("a report");
+        assert_eq!(report.unsaved[0].folders, ["docs"]);
+        assert!(report.unsaved[0].seconds >= Some(60), "{report:?}");
+        let verdict = report.safety.expect("a verdict");
+        assert_eq!(verdict.summary, "Unsaved changes to docs on desk would be lost");
+        assert!(verdict.notes[0].starts_with("desk is offline, and may hold more."), "{verdict:?}");
+    });
+}
+
+#[test]
+fn a_backup_is_complete_as_of_the_oldest_unsaved_change_in_its_folders() {
+    with_date(async |_| {
+        let mut home = with_docs(MachineRole::Full).await;
+        home.save(DESK, "notes", "notes").await;
+        arrange(&mut home, Doubt::Paused).await;
+        let paused_by = p2p_node::report::timestamp_now();
+        sleep(Duration::from_secs(600)).await;
+        assert!(!reports_success(&mut home, Command::BackupRun).await);
+        let complete = home.on(DESK).status().await.backups[0].complete_as_of.clone().expect("a date");
+        assert!(paused_by.cmp(&complete.parse().expect("a date")).is_ge(), "{complete}");
+
+        run(&mut home, DESK, "backup add usb ~/usb --password-file ~/password --only notes").await;
+        let printed = try_run(&mut home, DESK, "backup run usb").await.expect("it does not cover the folder");
+        assert_eq!(serde_json::from_str::<BackupRunReport>(&printed).expect("a report").unsaved, [""; 0]);
+    });
+}
+
+#[test]
+fn prune_keeps_a_removed_folder_while_an_offline_machine_may_have_restored_it() {
+    with_date(async |_| {
+        for has_outlasted_trash in [false, true] {
+            let mut home = Household::found(2).await;
+            home.save(DESK, "photos", "photo").await;
+            plug_in_new(&home, NAS, "red");
+            run(&mut home, NAS, "backup add usb ~/usb --password-file ~/password").await;
+            run(&mut home, NAS, "backup run usb").await;
+            home.rm(DESK, "photos").await;
+            sleep(if has_outlasted_trash { 2 * crate::household::TRASH_PERIOD } else { MOMENT }).await;
+            switch_off(&mut home, DESK).await;
+            let printed = try_run(&mut home, NAS, "backup prune usb --yes").await.expect("it prunes");
+            let report: BackupPruneReport = serde_json::from_str(&printed).expect("a report");
+            if has_outlasted_trash {
+                assert_eq!((report.names, report.awaited.len()), (vec!["photos".to_owned()], 0));
+                continue;
+            }
+            assert_eq!((report.snapshots, report.kept), (0, vec!["photos".to_owned()]));
+            assert_eq!(report.awaited[0].label.as_deref(), Some("desk"));
+            let forget = format!("network forget desk --recovery-file {}", home.machines.recovery_file().display());
+            run(&mut home, NAS, &forget).await;
+            let printed = try_run(&mut home, NAS, "backup prune usb --yes").await.expect("it prunes");
+            assert_eq!(serde_json::from_str::<BackupPruneReport>(&printed).expect("a report").names, ["photos"]);
+        }
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_waits_for_its_turn_is_shown_without_a_warning() {
+    let mut home = with_docs(MachineRole::Full).await;
+    sleep(MOMENT).await;
+    arrange(&mut home, Doubt::UnsavedChange).await;
+    let status = home.on(DESK).library.status().report();
+    assert_eq!((status.folders[0].state, status.folders[0].unsaved), (SyncState::Saving, true));
+    assert!(home.on(DESK).is_safe().await);
+}

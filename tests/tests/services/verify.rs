@@ -1,0 +1,148 @@
+//! `sync DIR --verify` and its periodic form, against an engine that works and one that is broken.
+
+use std::{fs, time::Duration};
+
+use p2p_node::{
+    api::commands::sync::SyncVerifyRequest,
+    folder::sync::{flush_watches, set_overlooked},
+    report::SyncVerifyReport,
+};
+use p2p_tests::process::tree::incompressible_text;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::{
+    advice::{run, try_run},
+    household::{DESK, Household, NAS, until},
+};
+
+async fn verify(home: &Household) -> SyncVerifyReport {
+    let request = json!({ "path": home.machines.home(DESK, "docs") });
+    home.on(DESK).command::<SyncVerifyRequest>(request).await.expect("it is compared").remove(0)
+}
+
+/// Returns the unexplained paths in the folder, each with the last word of its reason.
+fn unexplained(report: &SyncVerifyReport) -> Vec<String> {
+    let shorten = |text: &str, mark: char| text.rsplit(mark).next().unwrap_or_default().to_owned();
+    report
+        .unexplained
+        .iter()
+        .map(|file| format!("{} {}", shorten(&file.path, '/'), shorten(&file.reason, ' ')))
+        .collect()
+}
+
+pub fn overlook(home: &Household, file: &str, is_overlooked: bool) {
+    set_overlooked(&home.machines.home(DESK, "docs").canonicalize().expect("it exists").join(file), is_overlooked);
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_kind_of_entry_is_equal_excluded_or_waiting() {
+    for options in ["", "--two-way", "--encrypt", "--two-way --encrypt"] {
+        let mut home = Household::found(2).await;
+        home.sh(
+            DESK,
+            "put a/small 1; : >empty; mkdir hollow; ln -s a/small link; mkfifo pipe; put old.log 1; put 'Zu\u{308}rich' 1
+             mkdir -p r/.git/refs r/.git/objects; put r/.git/HEAD 'ref: refs/heads/main'
+             { printf 'SQLite format 3\\000'; head -c 496 /dev/zero; } >x.db",
+        );
+        home.write(DESK, "docs/large", &incompressible_text("large", 1_200_000));
+        run(&mut home, DESK, &format!("sync ~/docs {options}")).await;
+        home.sh(DESK, "put .p2pignore '*.log'; put new.log 1; : >x.db-shm");
+        run(&mut home, DESK, "sync ~/docs").await;
+        let report = verify(&home).await;
+        assert_eq!((report.equal, report.excluded, report.waiting), (8, 3, 0), "{options}: {report:?}");
+        assert_eq!(unexplained(&report), [""; 0], "{options}");
+        if options.contains("--two-way") {
+            assert_eq!(report.stored_but_excluded, ["docs/old.log"]);
+        }
+
+        run(&mut home, DESK, "sync ~/docs --pause").await;
+        home.sh(DESK, "put a/small 2; put new 1; rm empty; put r/.git/config 1");
+        let report = verify(&home).await;
+        assert_eq!((report.waiting, unexplained(&report).len()), (3, 0), "{options}: {report:?}");
+        run(&mut home, DESK, "sync ~/docs --verify").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conflict_copy_of_the_pattern_file_excludes_too() {
+    let mut home = Household::found(2).await;
+    for machine in [DESK, NAS] {
+        home.sh(machine, "put file 1");
+        run(&mut home, machine, "sync ~/docs --two-way --yes").await;
+        run(&mut home, machine, "sync ~/docs --pause").await;
+    }
+    home.sh(DESK, "put .p2pignore private; put private 1");
+    home.sh(NAS, "put .p2pignore other");
+    for machine in [DESK, NAS, DESK] {
+        run(&mut home, machine, "sync ~/docs --resume").await;
+    }
+    assert_eq!(home.sh(DESK, "cat .p2pignore"), "other");
+    let report = verify(&home).await;
+    assert_eq!((report.excluded, report.waiting, report.unexplained.len()), (1, 0, 0), "{report:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_engine_that_misses_a_new_file_an_edit_or_a_deletion_is_reported() {
+    for options in ["", "--two-way"] {
+        let mut home = Household::found(2).await;
+        let mut large = incompressible_text("large", 1_200_000);
+        home.write(DESK, "docs/deep/er/edited", &large);
+        home.sh(DESK, "put deleted 1; put deep/kept 1");
+        run(&mut home, DESK, &format!("sync ~/docs {options}")).await;
+        for file in ["deep/added", "deleted", "deep/er/edited"] {
+            overlook(&home, file, true);
+        }
+        let last = large.rfind(|letter: char| letter.is_ascii_alphanumeric()).expect("it has a letter");
+        large.replace_range(last..=last, "!");
+        home.write(DESK, "docs/deep/er/edited", &large);
+        home.sh(DESK, "put deep/added 1; rm deleted; put ordinary 1");
+
+        // A one-way walk lists what exists, so it has no deletion to miss.
+        let mut expected = vec!["added store", "edited seen", "deleted disk"];
+        expected.retain(|line| !line.starts_with("deleted") || !options.is_empty());
+        assert_eq!(unexplained(&verify(&home).await), expected, "{options}");
+        assert!(
+            home.on(NAS).cat("docs/deep/er/edited").await.expect("it is stored") != large,
+            "nothing that it reports is saved"
+        );
+        for command in ["sync ~/docs --verify", "sync ~/docs"] {
+            let failure = try_run(&mut home, DESK, command).await.expect_err("it is reported");
+            assert!(failure.message.contains("exit code 7"), "{failure:?}");
+        }
+
+        home.machines.kill(DESK).await;
+        home.machines.start(DESK).await;
+        let refusal = try_run(&mut home, DESK, "drain").await.expect_err("the finding outlasts a restart");
+        assert!(refusal.message.contains("added"), "{refusal:?}");
+        for file in ["deep/added", "deleted", "deep/er/edited"] {
+            overlook(&home, file, false);
+        }
+        run(&mut home, DESK, "sync ~/docs").await;
+        assert_eq!(unexplained(&verify(&home).await), [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_daemon_verifies_each_folder_within_the_scrub_period() {
+    const PERIOD: Duration = Duration::from_secs(60);
+    for options in ["", "--two-way"] {
+        let mut home = Household::found_with(2, |settings| settings.scrub_period = PERIOD).await;
+        home.sh(DESK, "put file 1");
+        run(&mut home, DESK, &format!("sync ~/docs {options}")).await;
+        let differing = || home.on(DESK).library.status().report().folders.remove(0).differing;
+        home.sh(DESK, "put file 2");
+        sleep(2 * PERIOD).await;
+        assert_eq!(differing(), [], "an ordinary change is no finding");
+
+        overlook(&home, "file", true);
+        fs::write(home.machines.home(DESK, "docs/file"), "3\n").expect("it is there");
+        flush_watches();
+        sleep(PERIOD + Duration::from_secs(5)).await;
+        assert_eq!(differing().len(), 1, "{options}");
+        overlook(&home, "file", false);
+        home.sh(DESK, "touch file");
+        until("the finding ends", async || differing().is_empty()).await;
+        home.wait_for_file("docs/file", "3\n").await;
+    }
+}
