@@ -49,9 +49,9 @@ enum LargePart {
 }
 
 /// A store indexes and compacts for minutes after a first sync, and keeps its caches for one more.
-const REST: Duration = Duration::from_secs(70);
+pub const REST: Duration = Duration::from_secs(70);
 /// Longer than the pauses of that work.
-const LULL: Duration = Duration::from_secs(15);
+pub const LULL: Duration = Duration::from_secs(15);
 
 /// Several times what that work takes for a million files.
 const MAX_UNREST: Duration = Duration::from_secs(3600);
@@ -76,7 +76,7 @@ pub fn run(setup: Setup, options: &LargeOptions) {
 }
 
 /// Waits for a `period` in which each machine uses under one percent of a core.
-fn rest(networks: &[&Network], period: Duration) {
+pub fn rest(networks: &[&Network], period: Duration) {
     let used = || networks.iter().map(|network| network.cpu_seconds()).sum::<f64>();
     let allowed = period.as_secs_f64() * (networks.len() * MACHINES) as f64 / 100.0;
     let began = Instant::now();

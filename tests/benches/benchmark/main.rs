@@ -4,6 +4,7 @@
 mod again;
 mod archive;
 mod backup;
+mod claims;
 mod commands;
 mod compare;
 mod dashboard;
@@ -71,6 +72,8 @@ enum Benchmark {
     Engine(engine::EngineOptions),
     /// Memory, a restart and the first sync of large two-way folders, beside rsync and another build
     Large(large::LargeOptions),
+    /// An unchanged `sync` and a save beside another build, and `sync --verify` beside b3sum
+    Claims(claims::ClaimsOptions),
     /// Edits, interrupted downloads and small saves on a laptop's slow line; needs root and iproute2
     Line(line::LineOptions),
     /// Space, traffic and time for a real tree and for versions, beside restic, rsync, Syncthing and another build
@@ -114,6 +117,7 @@ fn main() -> ExitCode {
         Benchmark::Folders(options) => folders::run(setup, &options),
         Benchmark::Engine(options) => engine::run(setup, &options),
         Benchmark::Large(options) => large::run(setup, &options),
+        Benchmark::Claims(options) => claims::run(setup, &options),
         Benchmark::Line(options) => line::run(setup, &options),
         Benchmark::TwoWay(options) => two_way::run(setup, &options),
         Benchmark::Real(options) => real::run(setup, &options),
