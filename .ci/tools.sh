@@ -9,7 +9,7 @@ declare -A debian_packages=(
   [mkfs.ext4]=e2fsprogs [shellcheck]=shellcheck [systemd-nspawn]=systemd-container
   [ffmpeg]=ffmpeg [heif-enc]=libheif-examples [firefox]=firefox-esr [WebKitWebDriver]=webkit2gtk-driver [Xvfb]=xvfb
   [exiftool]=libimage-exiftool-perl [strace]=strace [openssl]=openssl [sshd]=openssh-server
-  [chromium-headless-shell]=chromium-headless-shell
+  [chromium-headless-shell]=chromium-headless-shell [mergerfs]=mergerfs [setfacl]=acl
   [curl]=curl [nextcloudcmd]=nextcloud-desktop-cmd [certutil]=libnss3-tools
 )
 # Debian lacks these. It has Firefox, but not its driver.

@@ -26,7 +26,7 @@ use p2p_protocol::dag::MAX_ENTRIES;
 
 pub use self::{
     checkout::lasting_identity,
-    filter::{FolderFilter, OtherPatterns, PatternEdit},
+    filter::{FolderFilter, PatternEdit},
     groups::{
         DATABASE_INDEX, REPOSITORY_ENTRIES, check_git_file, companion_endings, companions, database_of,
         is_database_size, is_log_header, is_temporary_in_repository, logs_beside, may_be_database,
@@ -34,7 +34,7 @@ pub use self::{
     litter::{is_litter, is_unlisted, is_view_cache},
     memory::{HoldCause, PatternMemory, WithheldPaths},
     patterns::{
-        MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_two_way_directory,
+        MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, TWO_WAY_DIRECTORY, is_staged_name, is_two_way_directory,
         syncthing::SYNCTHING_FILE,
     },
     search::{SearchOutcome, SearchStep, search},
@@ -155,10 +155,10 @@ impl<'a> EntryScanner<'a> {
         Self { directory, path, filter, own_data, has_placeholder: Dir::has_placeholder }
     }
 
-    /// Gives the filter the directory's pattern file, and its `others` versions. `top` is the folder's place. Fails if
+    /// Gives the filter the directory's pattern file, and its `stored` versions. `top` is the folder's place. Fails if
     /// the file cannot be read, because the directory could then expose files that must not leave this machine.
-    pub fn read_patterns(&self, listing: &DirectoryListing, top: &Path, others: Vec<OtherPatterns>) -> io::Result<()> {
-        self.filter.read_directory(self.directory, self.path, listing, top, others)
+    pub fn read_patterns(&self, listing: &DirectoryListing, top: &Path, stored: Vec<PatternList>) -> io::Result<()> {
+        self.filter.read_directory(self.directory, self.path, listing, top, stored)
     }
 
     /// Fails with `NotFound` if the entry has gone, and with `InvalidFilename` if its name cannot be stored.

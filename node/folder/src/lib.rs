@@ -4,6 +4,6 @@ pub mod sync;
 
 /// Returns the tables and state files of this crate.
 pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
-    [sync::record::FORMATS, sync::one_way::patterns::FORMATS, sync::two_way::settings::FORMATS, sync::verify::FORMATS]
-        .concat()
+    use sync::{known, memory_file, record, two_way::settings, verify};
+    [record::FORMATS, known::FORMATS, memory_file::FORMATS, settings::FORMATS, verify::FORMATS].concat()
 }

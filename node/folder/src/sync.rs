@@ -11,10 +11,13 @@ mod busy;
 mod changes;
 mod intake;
 mod interrupt;
+pub(crate) mod known;
 mod loss_watch;
+pub(crate) mod memory_file;
 mod network_mark;
-pub(crate) mod one_way;
+mod one_way;
 mod open_writers;
+mod options;
 mod plan;
 pub(crate) mod record;
 mod renames;
@@ -42,6 +45,7 @@ use p2p_node_content::{
     scanner::PatternList,
 };
 use p2p_node_fs::{Fs, FsError, SyncedSource};
+use p2p_node_platform::{Dir, FileId};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
     boxed,
@@ -51,7 +55,7 @@ use p2p_node_util::{
     progress::JobProgress,
     worker::TaskGroup,
 };
-use p2p_protocol::catalogue::Publication;
+use p2p_protocol::catalogue::{Publication, Timeline};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinHandle,
@@ -62,7 +66,7 @@ pub use self::{blind_spots::set_overlooked, changes::barrier::flush_watches};
 use self::{
     interrupt::RequestQueue,
     one_way::OneWayRounds,
-    record::{FolderEnd, SyncRecord},
+    record::SyncRecord,
     save_watch::STALL_MINUTES,
     two_way::TwoWayRounds,
     verify::FolderVerifier,
@@ -70,7 +74,8 @@ use self::{
     worker::{FolderWorker, RoundRequest},
 };
 pub use self::{
-    record::SyncOptions,
+    options::SyncOptions,
+    plan::VanishedFiles,
     room::NO_ROOM,
     save_watch::{WaitCause, WaitingFile},
     two_way::{BatchLimit, FirstContact, WithheldEntries},
@@ -165,8 +170,8 @@ pub enum FolderCondition {
     Saving,
     /// The store has what it had at the last look.
     InStep,
-    /// So many files vanished that they stay in the store until the user confirms.
-    DeletionsWait(u64),
+    /// These files have vanished, and stay in the store until the user confirms.
+    DeletionsWait(VanishedFiles),
     /// Only patterns that it no longer has leave these entries out. They stay here until the user confirms.
     Withholds(WithheldEntries),
     /// It is saved, but its name gives this version, which did not come from it.
@@ -301,6 +306,39 @@ impl SyncDeps {
         self.locate.reachable() == 0 && !self.fs.is_all_connected()
     }
 
+    /// Returns the stored folder that a synced one writes to.
+    fn timeline_of(&self, record: &SyncRecord) -> Option<Timeline> {
+        let stored = self.fs.named(&record.name);
+        let two_way = stored.active().find(|line| record.is_two_way && line.current().lineage.has_state);
+        two_way.or_else(|| stored.timeline_by(&self.fs.local())).cloned()
+    }
+
+    fn copies_of(&self, record: &SyncRecord) -> Option<u8> {
+        let line = self.timeline_of(record)?;
+        Some(self.catalogue.copy_setting(&line).unwrap_or(line.current().replicas))
+    }
+
+    /// Copies the encryption and the number of copies from the stored folder, where another machine or `copies` may
+    /// have changed them. They then outlast the removal of that folder.
+    fn follow_stored_options(&self, record: &mut SyncRecord) {
+        record.options.encrypt |= self.fs.named(&record.name).active().any(|line| line.current().wrapped_key.is_some());
+        if let Some(asked) = record.options.replicas
+            && let Some(stored) = self.copies_of(record)
+            && (stored == asked || !record.has_new_copy_count)
+        {
+            record.options.replicas = Some(stored);
+            record.has_new_copy_count = false;
+        }
+    }
+
+    /// Returns the identities of the synced folders whose paths lie inside `top`. Blocks.
+    fn folders_inside(&self, top: &Path) -> Vec<FileId> {
+        let resolved = p2p_node_platform::canonicalize(top).unwrap_or_else(|_| top.to_owned());
+        let paths = self.fs.synced_sources().into_iter().map(|source| source.path);
+        let inside = paths.filter(|path| *path != top && path.starts_with(&resolved));
+        inside.filter_map(|path| Some(p2p_node_platform::status(&path).ok()?.id)).collect()
+    }
+
     /// Names the real cause of a failure that comes from being offline.
     fn explain(&self, why: FolderSyncError) -> FolderSyncError {
         let lacks_peers = |why: &FsError| {
@@ -348,6 +386,8 @@ pub struct SyncService {
     deps: SyncDeps,
     tasks: TaskGroup,
     folders: Arc<Mutex<BTreeMap<PathBuf, RunningFolder>>>,
+    /// Held while a folder is between the running and the stopped ones, so that a lookup cannot miss its options.
+    changing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl SyncService {
@@ -358,7 +398,8 @@ impl SyncService {
     pub fn start(deps: SyncDeps, tasks: TaskGroup) -> Result<Self, StoreError> {
         let records: BTreeMap<_, _> =
             SyncRecord::load_all(&deps.store)?.into_iter().map(|of| (of.path(), of)).collect();
-        let service = Self { deps, tasks, folders: Arc::default() };
+        let service = Self { deps, tasks, folders: Arc::default(), changing: Arc::default() };
+        service.tasks.task(known::watch_renames(service.deps.clone()).boxed());
         let folders = Arc::downgrade(&service.folders);
         service.deps.fs.find_synced_with(move || {
             let source = |folder: &RunningFolder| {
@@ -472,11 +513,11 @@ impl SyncService {
         let shown = path.to_string_lossy().into_owned();
         PatternList::check(&command.options.exclude).map_err(|why| AddError::BadPattern { shown, why })?;
         let asking = self.tasks.task(async move {
-            let given = command.options.exclude.clone();
-            let outcome = service.run_command(&path, name.clone(), command, progress).await;
+            let given = command.options.clone();
+            let outcome = service.run_command(&path, name, command, progress).await;
             // A stop writes that record itself.
             if outcome.as_ref().is_err_and(|why| !matches!(why, FolderSyncError::Stopped))
-                && let Err(error) = service.keep_refused(&path, name, &given).await
+                && let Err(error) = service.keep_refused(&path, given).await
             {
                 tracing::warn!(%error, "cannot note the patterns of a refused folder");
             }
@@ -494,11 +535,11 @@ impl SyncService {
     ) -> Result<(SyncedFolder, RoundReport)> {
         self.check_command(path, &name, &command).await?;
         let was_listed = lock(&self.folders).contains_key(path);
-        let (requests, view, one_way) = self.enlist(path, name, command.two_way).await?;
+        let (requests, view, one_way) = self.enlist(path, name, &command).await?;
         let is_new = !was_listed || one_way.is_some();
         let ended = self.give_patterns(path, &mut command)?;
         let given = command.options.exclude.clone();
-        let outcome = if command.earlier_patterns == EarlierPatterns::Ask && !ended.is_empty() {
+        let mut outcome = if command.earlier_patterns == EarlierPatterns::Ask && !ended.is_empty() {
             if !is_new {
                 requests.send(holding_back(command)).await.map_err(|_| FolderSyncError::Stopped)?;
             }
@@ -510,10 +551,16 @@ impl SyncService {
             outcome.await.map_err(|_| FolderSyncError::Stopped)?
         };
         if outcome.is_err() && is_new && !view.borrow().record.has_begun() {
-            let _unknown = self.forget(path, FolderEnd::Refused).await;
+            if let Ok(view) = self.end_worker(path).await {
+                view.record.remove(&self.deps.store).await?;
+            }
             if let Some(record) = one_way {
                 self.resume_one_way(record, &given).await?;
             }
+        }
+        if is_new && let Ok(report) = &mut outcome {
+            let record = view.borrow().record.clone();
+            report.notes.insert(0, record.options.describe(record.is_two_way, self.deps.copies_of(&record)));
         }
         let mut folder = view.borrow().clone().describe_scanned(&self.deps.fs);
         if !folder.differences.is_empty() {
@@ -568,19 +615,42 @@ impl SyncService {
         saved
     }
 
-    /// See [`SyncRecord::keep_refused`].
-    async fn keep_refused(&self, path: &Path, name: String, given: &[String]) -> Result<(), StoreError> {
-        if given.iter().all(String::is_empty) || lock(&self.folders).contains_key(path) {
+    /// Remembers the patterns and the encryption of a first command that has failed. A second try may not repeat them.
+    async fn keep_refused(&self, path: &Path, given: SyncOptions) -> Result<()> {
+        let _changing = self.changing.lock().await;
+        if given.exclude.iter().all(String::is_empty) && !given.encrypt || lock(&self.folders).contains_key(path) {
             return Ok(());
         }
-        let identity = identity_at(path.to_owned()).await;
-        SyncRecord::new(path, name, identity, &self.deps.store)?.keep_refused(given, &self.deps.store).await
+        let mut record = self.begin_record(path, String::new(), &given, None).await?;
+        record.options.narrow(&given);
+        known::remember(&self.deps, &record).await
+    }
+
+    fn records(&self) -> Vec<SyncRecord> {
+        lock(&self.folders).values().map(RunningFolder::record).collect()
+    }
+
+    /// Returns the record of a folder that is not synced yet, with the options that it had before. `carried` are those
+    /// that a two-way folder has on its own disk.
+    async fn begin_record(
+        &self,
+        path: &Path,
+        name: String,
+        given: &SyncOptions,
+        carried: Option<SyncOptions>,
+    ) -> Result<SyncRecord> {
+        let mut record = SyncRecord::new(path, name, identity_at(path.to_owned()).await, &self.deps.store)?;
+        record.options = given.clone();
+        let mut recalled = known::recall(&self.deps, &self.records(), &record).await?;
+        recalled.matches.extend(carried);
+        record.options = SyncOptions::combine(&recalled.matches, path);
+        known::hand_over(&self.deps, &record, recalled.held).await?;
+        Ok(record)
     }
 
     /// Checks that a command fits the direction of its folder, and that no other folder would write into that.
     async fn check_command(&self, path: &Path, name: &str, command: &SyncCommand) -> Result<()> {
-        let records: Vec<_> = lock(&self.folders).values().map(|folder| folder.view.borrow().record.clone()).collect();
-        let (own, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.path() == path);
+        let (own, others): (Vec<_>, Vec<_>) = self.records().into_iter().partition(|record| record.path() == path);
         let is_two_way = command.two_way || own.iter().any(|own| own.is_two_way);
         if own.is_empty() && (command.paused.is_some() || command.decision == SyncDecision::Undo) {
             return Err(FolderSyncError::Unknown(path.to_owned()));
@@ -601,10 +671,14 @@ impl SyncService {
         {
             return Err(AddError::InsideDataDir(path.to_string_lossy().into_owned()).into());
         }
+        // A folder that runs has passed this check, and must go on while the disk between the two is not mounted.
+        if own.iter().any(|own| own.is_two_way == is_two_way) {
+            return Ok(());
+        }
         for other in others.iter().filter(|other| is_two_way || other.is_two_way) {
-            let other = canonical(&other.path()).await;
-            if other.starts_with(&target) || target.starts_with(&other) {
-                return Err(FolderSyncError::Nested { path: path.to_owned(), other });
+            let place = canonical(&other.path()).await;
+            if reaches(&place, other.is_two_way, &target).await || reaches(&target, is_two_way, &place).await {
+                return Err(FolderSyncError::Nested { path: path.to_owned(), other: place });
             }
         }
         Ok(())
@@ -616,28 +690,38 @@ impl SyncService {
         &self,
         path: &Path,
         name: String,
-        two_way: bool,
+        command: &SyncCommand,
     ) -> Result<(mpsc::Sender<RoundRequest>, watch::Receiver<WorkerView>, Option<SyncRecord>)> {
-        let identity = identity_at(path.to_owned()).await;
+        let is_running = |folder: &&RunningFolder| {
+            let record = &folder.view.borrow().record;
+            record.name == name && (record.is_two_way || !command.two_way)
+        };
+        // A pause must not wait until another folder has begun.
+        if let Some(folder) = lock(&self.folders).get(path).filter(is_running) {
+            return Ok((folder.requests.clone(), folder.view.clone(), None));
+        }
+        let carried = two_way::settings::options_of(path, command.two_way).await?;
+        let _changing = self.changing.lock().await;
+        let records = self.records();
+        if let Some(other) = records.iter().find(|other| (other.path() == path) != (other.name == name)) {
+            return Err(FolderSyncError::Taken { path: other.path(), name: other.name.clone() });
+        }
+        let new = match records.iter().any(|own| own.path() == path) {
+            true => None,
+            false if records.len() >= MAX_FOLDERS => return Err(FolderSyncError::TooMany),
+            false => Some(self.begin_record(path, name, &command.options, carried.clone()).await?),
+        };
         let (requests, view, replaced) = {
             let mut folders = lock(&self.folders);
-            for (other, folder) in folders.iter() {
-                let taken = folder.view.borrow().record.name.clone();
-                if (other == path) != (taken == name) {
-                    return Err(FolderSyncError::Taken { path: other.clone(), name: taken });
-                }
+            let mut record =
+                new.or_else(|| folders.get(path).map(RunningFolder::record)).ok_or(FolderSyncError::Stopped)?;
+            let mut replaced = None;
+            if command.two_way && !record.is_two_way {
+                replaced = folders.remove(path);
+                record = record.into_two_way();
+                record.options =
+                    SyncOptions::combine(&Vec::from_iter(carried.into_iter().chain([record.options])), path);
             }
-            if folders.len() >= MAX_FOLDERS && !folders.contains_key(path) {
-                return Err(FolderSyncError::TooMany);
-            }
-            let known = folders.get(path).map(RunningFolder::record);
-            let mut record = known.map_or_else(|| SyncRecord::new(path, name, identity, &self.deps.store), Ok)?;
-            if !record.is_saved() {
-                folders.values().for_each(|other| record.inherit_from(&other.view.borrow().record));
-            }
-            let turns = two_way && !record.is_two_way;
-            let replaced = if turns { folders.remove(path) } else { None };
-            let record = if turns { record.into_two_way() } else { record };
             let folder = folders.entry(path.to_owned()).or_insert_with(|| self.spawn(record));
             (folder.requests.clone(), folder.view.clone(), replaced)
         };
@@ -650,19 +734,21 @@ impl SyncService {
     /// # Errors
     /// Fails if the folder is not synced, or if the store does.
     pub async fn stop(&self, path: &Path) -> Result<SyncedFolder> {
-        let folder = self.forget(&self.listed_path(path).await, FolderEnd::Stopped).await?;
+        let path = self.listed_path(path).await;
+        let changing = self.changing.lock().await;
+        let mut view = self.end_worker(&path).await?;
+        self.deps.follow_stored_options(&mut view.record);
+        known::remember(&self.deps, &view.record).await?;
+        view.record.remove(&self.deps.store).await?;
+        drop(changing);
+        let folder = view.describe(&self.deps.fs);
         self.deps.fs.release_synced(&folder.name).await?;
         Ok(folder)
     }
 
-    async fn forget(&self, path: &Path, end: FolderEnd) -> Result<SyncedFolder> {
+    async fn end_worker(&self, path: &Path) -> Result<WorkerView> {
         let folder = lock(&self.folders).remove(path).ok_or_else(|| FolderSyncError::Unknown(path.to_owned()))?;
-        let mut view = folder.end().await;
-        // Another machine may have asked for it.
-        let stored = self.deps.fs.named(&view.record.name);
-        view.record.options.encrypt |= stored.active().any(|line| line.current().wrapped_key.is_some());
-        view.record.remove(&self.deps.store, end).await?;
-        Ok(view.describe(&self.deps.fs))
+        Ok(folder.end().await)
     }
 
     /// Returns all synced folders, sorted by path.
@@ -714,6 +800,16 @@ async fn canonical(path: &Path) -> PathBuf {
         }
     }
     path.to_owned()
+}
+
+/// Returns whether the scans of the folder at `top` come to `path`. A two-way folder stops at mount points.
+async fn reaches(top: &Path, is_two_way: bool, path: &Path) -> bool {
+    if !path.starts_with(top) {
+        return false;
+    }
+    let between: Vec<_> = path.ancestors().take_while(|above| *above != top).map(Path::to_owned).collect();
+    let is_mount_point = |place: &PathBuf| Dir::open(place).and_then(|found| found.is_mount_point()).unwrap_or(false);
+    !is_two_way || !tokio::task::spawn_blocking(move || between.iter().any(is_mount_point)).await.unwrap_or(false)
 }
 
 /// Fails unless `path` is a directory.

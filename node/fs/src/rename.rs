@@ -118,7 +118,7 @@ impl Fs {
     }
 
     /// Returns the current version of what a timeline was renamed to, perhaps several times, unless that is removed.
-    pub(crate) async fn renamed_to(&self, line: &Timeline) -> Option<Publication> {
+    pub async fn renamed_to(&self, line: &Timeline) -> Option<Publication> {
         let last = self.last_of_renames(line).await?;
         (last.is_active() && self.deps.catalogue.rename_of(line).is_some()).then(|| last.current().clone())
     }

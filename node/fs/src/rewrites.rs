@@ -1,9 +1,11 @@
 //! Gives notice when a synced folder or a drive rewrites many files within minutes, or a device deletes as many. Only a
-//! person can tell ransomware from a reformatting, so the changes are saved all the same.
+//! person can tell ransomware from a batch of edited photos, so the changes are saved all the same.
 //!
-//! Each version's rewritten [`files`] are added up in a record, which outlasts a restart.
+//! Each version's rewritten [`files`] are added up in a record, which outlasts a restart. A version that leaves
+//! [`text`] as text does not count.
 
 mod files;
+mod text;
 
 use std::{collections::HashSet, future::ready, path::PathBuf};
 
@@ -155,6 +157,9 @@ impl RewriteWatch<'_> {
         let device = drive.and_then(|drive| drive.device.as_deref());
         let mut files = rewritten_files(fs, old, merged, &new, ALWAYS_MANY).await;
         files.retain(|file| is_own(&file.path));
+        if text::are_still_text(&fs.nodes(old), &fs.nodes(&new), &files).await {
+            files.clear();
+        }
         let paths = files.iter().map(|file| path_hash(&file.path)).collect();
         let tally = RewriteTally { device, are_deleted: false };
         self.add_up(tally, old, paths, self.is_restore(&files, &new)).await?;

@@ -5,6 +5,7 @@
 
 mod bulk_io;
 mod dir;
+pub(crate) mod file_system;
 mod handle;
 mod lease;
 mod range_lock;
@@ -133,9 +134,19 @@ pub fn is_writable(path: &Path) -> bool {
     rustix::fs::access(path, Access::WRITE_OK).is_ok()
 }
 
+/// Returns how many files this process may have open.
+pub fn open_file_limit() -> u64 {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
 /// Returns the number of the user that this process acts as.
 pub fn current_user() -> u32 {
     rustix::process::geteuid().as_raw()
+}
+
+/// Returns the number of the group that this process gives to new files.
+pub fn current_group() -> u32 {
+    rustix::process::getegid().as_raw()
 }
 
 /// Returns whether this process may give files to other users.
@@ -232,10 +243,11 @@ fn raw_mode(mode: u32) -> Mode {
     Mode::from_raw_mode(mode as rustix::fs::RawMode)
 }
 
-fn only_modified((seconds, nanoseconds): crate::FileTime) -> rustix::fs::Timestamps {
+/// The access time becomes the present, because FUSE 2 ignores a call that omits it.
+fn timestamps((seconds, nanoseconds): crate::FileTime) -> rustix::fs::Timestamps {
     let time = |tv_sec, tv_nsec| rustix::fs::Timespec { tv_sec, tv_nsec };
     rustix::fs::Timestamps {
-        last_access: time(0, rustix::fs::UTIME_OMIT),
+        last_access: time(0, rustix::fs::UTIME_NOW),
         last_modification: time(seconds, nanoseconds.into()),
     }
 }

@@ -150,6 +150,16 @@ pub fn current_user() -> u32 {
     0
 }
 
+/// Returns the number that every file shows as its group.
+pub fn current_group() -> u32 {
+    0
+}
+
+/// Returns how many files this process may have open, which only memory limits.
+pub fn open_file_limit() -> u64 {
+    u64::MAX
+}
+
 /// Returns whether this process may give files to other users.
 pub fn is_superuser() -> bool {
     false

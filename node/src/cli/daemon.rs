@@ -630,10 +630,11 @@ pub(super) fn make_private(dir: &Path) -> Result<()> {
     }
     match create_new_private_directory(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
-            privacy::adopt_directory(dir).map_err(cannot)
+            privacy::adopt_directory(dir).map_err(cannot)?;
         }
-        created => created.map_err(cannot),
+        created => created.map_err(cannot)?,
     }
+    Ok(privacy::check_data_directory(dir)?)
 }
 
 #[cfg(test)]

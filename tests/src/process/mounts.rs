@@ -46,6 +46,16 @@ impl SmallDisk {
         Self::fuse(mount, file).map_err(|reason| format!("{reason}; NTFS also needs ntfs-3g"))
     }
 
+    /// Pools two tmpfs with mergerfs and its default policy. They are mounted as `large` and `small` in the empty
+    /// directory `branches`, where the script `setup` runs before the pool exists.
+    pub fn mergerfs(branches: &Path, setup: &str) -> Result<Self, String> {
+        let mount = format!(
+            r#"(cd "$1" && mkdir large small && mount -t tmpfs -o size=64m none large && mount -t tmpfs -o size=32m none small &&
+            {setup} && mergerfs -o minfreespace=1M,allow_other "$1/large:$1/small" "$0") >/dev/null"#
+        );
+        Self::mount(&mount, branches.as_os_str()).map_err(|reason| format!("{reason}; a pool also needs mergerfs"))
+    }
+
     /// Mounts a FUSE image. The driver exits when the mount point is removed, which unmounts it in every namespace. It
     /// must not be killed: as the last process of its namespace it would deadlock on its own unmount request.
     fn fuse(mount: &str, file: &Path) -> Result<Self, String> {

@@ -485,6 +485,54 @@ fn both_releases_share_a_two_way_folder_and_their_status() {
 
 #[test]
 #[ignore = "run by scripts/upgrade.sh"]
+fn corrected_dates_reach_upgraded_machines_and_the_last_release_does_not_undo_them() {
+    let old = UserHome::new(last_release().daemon().start(), "mkdir docs; echo 1 >docs/photo");
+    let [one, two] = [(); 2].map(|()| UserHome::new(NODE.daemon().bootstrap(&old.node).start(), ""));
+    settled([&old.node, &one.node, &two.node]);
+    let settle = || [&old, &one, &two, &old, &one, &two].map(|home| home.run("sync --two-way docs").ok());
+    settle();
+    for (home, script) in [(&one, "touch -d 2020-07-01 docs/photo"), (&old, "chmod 600 docs/photo")] {
+        home.shell(script);
+        settle();
+        settle();
+        let versions = one.fields("history docs", &["version"]);
+        settle();
+        assert_eq!(one.fields("history docs", &["version"]), versions, "{script}");
+        assert_eq!([&one, &two].map(|home| home.shell("date -r docs/photo +%F; ls docs")), ["2020-07-01\nphoto"; 2]);
+    }
+    assert_eq!([&old, &one, &two].map(|home| home.shell("stat -c %a docs/photo")), ["600"; 3]);
+}
+
+#[test]
+#[ignore = "run by scripts/upgrade.sh"]
+fn folders_that_the_last_release_has_stopped_keep_their_options() {
+    let setup = "for f in same renamed moved both; do
+        mkdir $f; echo 0 >$f/k; echo secret | tee $f/key >$f/diary; echo diary >$f/.p2pignore; done";
+    let mut home = UserHome::new(last_release().daemon().start(), setup);
+    for folder in ["same", "renamed", "moved", "both --two-way"] {
+        home.run(&format!("sync --encrypt --exclude key {folder}")).ok();
+    }
+    home.shell("rm same/.p2pignore moved/.p2pignore");
+    home.run("rm both/.p2pignore").ok();
+    for folder in ["same", "renamed", "moved", "both"] {
+        home.run(&format!("sync {folder}"));
+        home.run(&format!("sync --stop {folder}")).ok();
+    }
+    home.node.restart_with_program(NODE);
+    home.shell("mv renamed new; mkdir disk; cp -a moved disk; rm -r moved");
+    for (folder, code) in [("same", 6), ("new", 0), ("disk/moved", 6), ("both --two-way", 6)] {
+        let said = home.run(&format!("sync {folder}")).expect_code(code).to_string();
+        assert!(said.contains("; encrypted; excludes key"), "{said}");
+    }
+    for name in ["same", "new", "moved", "both"] {
+        home.run(&format!("cat {name}/k")).ok();
+        home.run(&format!("cat {name}/key")).expect_code(4);
+        home.run(&format!("cat {name}/diary")).expect_code(4);
+    }
+}
+
+#[test]
+#[ignore = "run by scripts/upgrade.sh"]
 fn both_releases_share_a_repository_and_a_database_and_stay_quiet() {
     let work = |who: &str| {
         format!(

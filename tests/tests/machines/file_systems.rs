@@ -13,7 +13,7 @@ use std::{
 use libtest_mimic::{Completion, Trial};
 use p2p_tests::process::{Daemon, ScratchDir, mounts::SmallDisk, text, tree, utf8};
 
-use crate::NODE;
+use crate::{NODE, trial_with};
 
 type Mount = fn(&Path) -> Result<SmallDisk, String>;
 
@@ -25,6 +25,8 @@ pub fn trials() -> Vec<Trial> {
         trial("oversized_get_is_refused_before_writing", tmpfs, too_large),
         trial("merge_works_into_a_folder_on_another_disk", tmpfs, linked_disk),
         trial("device_output_is_not_replaced_even_by_root", tmpfs, devices),
+        trial_with("file_systems::a_data_directory_on_exfat_or_ntfs_is_refused", &[], unsuitable_data_directories),
+        trial_with("file_systems::get_needs_only_256_file_descriptors", &["prlimit"], few_descriptors),
     ]
 }
 
@@ -157,4 +159,32 @@ fn devices(node: &Daemon, work: &ScratchDir, disk: &Path) {
         }
     }
     assert_eq!(node.json(["get", &root, utf8(&disk.join("null"))])["cid"], root);
+}
+
+fn unsuitable_data_directories() -> Result<(), String> {
+    for (mount, name) in [(SmallDisk::exfat as Mount, "(exFAT)"), (SmallDisk::ntfs, "(NTFS)")] {
+        let work = ScratchDir::new("stick");
+        let disk = mount(&work.join("image"))?;
+        for _ in 0..2 {
+            let Err(said) = disk.on(NODE.daemon()).try_start() else { panic!("it has started on {name}") };
+            assert!(format!("{said:?}").contains(&format!("is on a file system {name}")), "{said:?}");
+        }
+    }
+    Ok(())
+}
+
+fn few_descriptors() -> Result<(), String> {
+    let work = ScratchDir::new("descriptors");
+    for package in 0..300 {
+        let directory = work.join(format!("tree/{package}/{}", "lib/".repeat(1 + package % 12)));
+        fs::create_dir_all(&directory).expect("create dir");
+        for name in ["a", "b", "c"] {
+            fs::write(directory.join(name), format!("{package}{name}")).expect("write file");
+        }
+    }
+    let node = NODE.daemon().prefix(["prlimit", "--nofile=256:256"]).start();
+    node.json(["add", "--name", "tree", "--preserve", utf8(&work.join("tree"))]);
+    node.get("tree", &work.join("copy"));
+    tree::assert_same(&work.join("tree"), &work.join("copy"));
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! Two-way folders with real daemons, watchers, disks and programs. `desk` and `lap` each have the folder `docs`.
 
 mod disks;
+mod file_systems;
 mod swaps;
 mod systems;
 
@@ -10,7 +11,19 @@ use p2p_tests::process::{Cluster, DaemonOptions, UserHome, placement::stored_chu
 use crate::{NODE, trial_with};
 
 pub fn trials() -> Vec<Trial> {
+    use file_systems::{FolderPlace, scenario};
     vec![
+        trial_with("two_way::a_folder_on_ext4", &["git", "mkfs.ext4"], || scenario(FolderPlace::Ext4)),
+        trial_with("two_way::a_folder_on_exfat", &["git"], || scenario(FolderPlace::Exfat)),
+        trial_with("two_way::a_folder_on_ntfs", &["git"], || scenario(FolderPlace::Ntfs)),
+        trial_with("two_way::a_folder_on_mergerfs", &["git"], || scenario(FolderPlace::Mergerfs)),
+        trial_with("two_way::a_folder_of_another_user", &["git"], || scenario(FolderPlace::OtherUser)),
+        trial_with(
+            "two_way::arriving_files_get_the_group_and_acl_of_their_directory",
+            &["git", "setfacl"],
+            file_systems::inheritance,
+        ),
+        trial_with("two_way::a_mounted_disk_is_synced_as_a_folder_of_its_own", &[], file_systems::nested_mount),
         trial_with("two_way::a_kill_at_any_step_makes_no_copy_and_no_version", &["strace"], swaps::kills),
         trial_with("two_way::saves_that_land_during_a_swap_are_kept", &["strace"], swaps::saves),
         trial_with("two_way::repositories_and_databases_conflict_as_a_whole", &["git", "python3"], groups),

@@ -128,7 +128,7 @@ async fn mass_rewrites_and_deletions_name_the_device_and_can_be_undone() {
         let nas = home.on(NAS);
         let (_, app) = device(&nas, "the laptop", json!({ "only": ["School"] }));
         for number in 0..30 {
-            nas.http(Login::App(&app), &format!("{method} /dav/School/essays/{number}"), "noise").await.unwrap();
+            nas.http(Login::App(&app), &format!("{method} /dav/School/essays/{number}"), "\0noise").await.unwrap();
             if number == 10 {
                 sleep(PUBLISHED).await;
                 assert_eq!(nas.status().await.notices, []);

@@ -2,6 +2,11 @@
 
 use std::{fs, ops::Range, path::PathBuf, time::SystemTime};
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use chacha20::{
+    ChaCha20,
+    cipher::{KeyIvInit as _, StreamCipher as _},
+};
 use p2p_node::api::commands::{get::GetRequest, status::DismissRequest, sync::SyncStartRequest};
 use serde_json::{Value, json};
 
@@ -9,6 +14,9 @@ use crate::{
     household::{DESK, Household, NAS, PI, until},
     machines::Machine,
 };
+
+/// A control character makes a file binary.
+const SCRAMBLED: &str = "\0scrambled";
 
 /// A household in which `desk` syncs its folder `docs`.
 struct SyncedDocs {
@@ -106,17 +114,17 @@ impl SyncedDocs {
 async fn rewriting_is_added_up_reported_until_dismissed_and_undone_by_the_printed_command() {
     for (two_way, encrypt) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut docs = SyncedDocs::with(50, two_way, json!({ "options": { "encrypt": encrypt } })).await;
-        docs.rewrite(0..12, "scrambled").await;
+        docs.rewrite(0..12, SCRAMBLED).await;
         docs.assert_quiet(DESK, "a few files").await;
         docs.home.restart_with(DESK, |_| ()).await;
-        docs.rewrite(12..24, "scrambled").await;
+        docs.rewrite(12..24, SCRAMBLED).await;
         let notice = docs.the_notice().await;
         assert!(notice.starts_with("At least 24 files of docs were rewritten on desk"), "{notice}");
 
-        docs.rewrite(24..50, "scrambled").await;
+        docs.rewrite(24..50, SCRAMBLED).await;
         docs.home.restart_with(DESK, |_| ()).await;
         assert_eq!(docs.the_notice().await, notice);
-        assert_eq!(docs.home.on(NAS).cat("docs/1/49").await.expect("it is synced"), "scrambled 49");
+        assert_eq!(docs.home.on(NAS).cat("docs/1/49").await.expect("it is synced"), format!("{SCRAMBLED} 49"));
         docs.nas_has_alerts(1).await;
 
         docs.home.on(DESK).command::<DismissRequest>(json!({})).await.expect("it runs");
@@ -126,7 +134,7 @@ async fn rewriting_is_added_up_reported_until_dismissed_and_undone_by_the_printe
         docs.assert_quiet(DESK, "a restore").await;
         docs.nas_has_alerts(0).await;
 
-        docs.rewrite(0..50, "scrambled again").await;
+        docs.rewrite(0..50, "\0scrambled again").await;
         assert_ne!(docs.the_notice().await, notice);
     }
 }
@@ -137,11 +145,11 @@ async fn files_that_get_new_names_with_their_new_content_count() {
         let docs = SyncedDocs::with(30, two_way, json!({})).await;
         // These are too few for the deletion guard.
         let scramble = |path: PathBuf, number| {
-            fs::write(path.with_extension("locked"), format!("scrambled {number}"))?;
+            fs::write(path.with_extension("locked"), format!("{SCRAMBLED} {number}"))?;
             fs::remove_file(path)
         };
         docs.change(DESK, 0..9, scramble).await;
-        docs.rewrite(9..20, "scrambled").await;
+        docs.rewrite(9..20, SCRAMBLED).await;
         docs.obey(&docs.the_notice().await).await;
         assert!(docs.has(DESK, 0..30, "first"));
     }
@@ -150,7 +158,7 @@ async fn files_that_get_new_names_with_their_new_content_count() {
 #[tokio::test(start_paused = true)]
 async fn a_backup_under_another_name_is_fetched_as_a_copy() {
     let docs = SyncedDocs::with(20, false, json!({ "name": "papers" })).await;
-    docs.rewrite(0..20, "scrambled").await;
+    docs.rewrite(0..20, SCRAMBLED).await;
     docs.obey(&docs.the_notice().await).await;
     assert_eq!(fs::read_to_string(docs.home.machines.home(DESK, "restored/1/7")).expect("a copy"), "first 7");
 }
@@ -168,7 +176,7 @@ async fn everyday_changes_are_not_reported() {
         docs.assert_quiet(DESK, "new files").await;
         docs.sync(DESK, json!({ "options": { "encrypt": true } })).await;
         docs.assert_quiet(DESK, "a new key").await;
-        for text in ["second", "and third"] {
+        for text in ["\0second", "\0and third"] {
             docs.rewrite(0..25, text).await;
         }
         docs.assert_quiet(DESK, "a small share of the folder, twice").await;
@@ -181,14 +189,88 @@ async fn a_machine_that_merges_rewritten_files_reports_none() {
     docs.sync(PI, json!({})).await;
     docs.home.machines.move_to(PI, 1);
     until("pi is alone", async || docs.home.on(PI).status().await.peers == 0).await;
-    docs.rewrite(0..25, "scrambled").await;
+    docs.rewrite(0..25, SCRAMBLED).await;
     docs.change(PI, 28..29, |path, _| fs::write(path, "edited 28")).await;
     docs.home.machines.move_to(PI, 0);
     until("pi is back", async || docs.home.on(PI).status().await.peers == 2).await;
     docs.change(PI, 29..30, |path, _| fs::write(path, "edited 29")).await;
-    until("both have all", async || docs.has(PI, 0..25, "scrambled") && docs.has(DESK, 28..30, "edited")).await;
+    until("both have all", async || docs.has(PI, 0..25, SCRAMBLED) && docs.has(DESK, 28..30, "edited")).await;
     docs.the_notice().await;
     for machine in [NAS, PI] {
         docs.assert_quiet(machine, "a merge").await;
     }
+}
+
+fn encrypt(mut bytes: Vec<u8>, part: Range<usize>) -> Vec<u8> {
+    let key = blake3::hash(&bytes);
+    let part = part.start.min(bytes.len())..part.end.min(bytes.len());
+    ChaCha20::new(key.as_bytes().into(), &[0; 12].into()).apply_keystream(&mut bytes[part]);
+    bytes
+}
+
+fn as_base64(bytes: &[u8]) -> Vec<u8> {
+    BASE64_STANDARD.encode(bytes).as_bytes().chunks(76).flat_map(|line| [line, b"\n"].concat()).collect()
+}
+
+fn formatted(mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes.extend(b"// formatted\n");
+    bytes
+}
+
+#[tokio::test(start_paused = true)]
+async fn encryption_of_any_part_is_reported_and_text_that_stays_text_is_not() {
+    type Rewrite = fn(Vec<u8>, usize) -> Vec<u8>;
+    const ALL: Range<usize> = 0..usize::MAX;
+    const FILES: usize = 30;
+    let rewrites: [(&str, Rewrite, bool); 9] = [
+        ("whole files", |text, _| encrypt(text, ALL), true),
+        ("their first 4 KiB", |text, _| encrypt(text, 0..4096), true),
+        ("all but 64 bytes", |text, _| encrypt(text, 64..usize::MAX), true),
+        ("all but 8 KiB", |text, _| encrypt(text, 8192..usize::MAX), true),
+        ("base64", |text, _| as_base64(&encrypt(text, ALL)), true),
+        (
+            "hex",
+            |text, _| encrypt(text, ALL).iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect(),
+            true,
+        ),
+        ("one in five", |text, number| if number % 5 == 0 { encrypt(text, ALL) } else { formatted(text) }, true),
+        ("one in fifteen", |text, number| if number % 15 == 0 { encrypt(text, ALL) } else { formatted(text) }, false),
+        ("a formatter", |text, _| formatted(text), false),
+    ];
+    for (two_way, renames) in [(false, false), (false, true), (true, false), (true, true)] {
+        let docs = SyncedDocs::with(FILES, two_way, json!({})).await;
+        for (round, (what, rewrite, is_reported)) in rewrites.into_iter().enumerate() {
+            let text = |number: usize| {
+                // One file has several chunks.
+                let lines = if number == 1 { 40_000 } else { 300 + 10 * number };
+                format!("let value_{number} = compute({round}, \"text\");\n").repeat(lines).into_bytes()
+            };
+            let reset = |path: PathBuf, number| {
+                let _absent = fs::remove_file(path.with_extension("locked"));
+                fs::write(path, text(number))
+            };
+            docs.change(DESK, 0..FILES, reset).await;
+            docs.sync(DESK, json!({ "confirm": true })).await;
+            docs.home.on(DESK).command::<DismissRequest>(json!({})).await.expect("it runs");
+
+            // So few are renamed that the deletion guard, which would keep the old files, does not step in.
+            let attack = |path: PathBuf, number| {
+                fs::remove_file(&path)?;
+                let is_renamed = renames && number < 15;
+                fs::write(if is_renamed { path.with_extension("locked") } else { path }, rewrite(text(number), number))
+            };
+            docs.change(DESK, 0..FILES, attack).await;
+            assert_eq!(docs.notices(DESK).await.len(), usize::from(is_reported), "{what}: {two_way} {renames}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn text_neither_counts_nor_hides_what_is_scrambled_before_or_after_it() {
+    let docs = SyncedDocs::with(60, true, json!({})).await;
+    docs.rewrite(0..12, SCRAMBLED).await;
+    docs.rewrite(12..60, "formatted").await;
+    docs.assert_quiet(DESK, "a formatter").await;
+    docs.rewrite(12..20, SCRAMBLED).await;
+    assert!(docs.the_notice().await.starts_with("At least 20 files"));
 }

@@ -2,15 +2,18 @@
 
 mod backlog;
 mod cuts;
+mod dates;
 mod downloads;
 mod folders;
 mod fronts;
+mod guard;
 mod held_patterns;
 mod interruptions;
 mod large;
 mod left_out;
 mod machines;
 mod networks;
+mod options;
 mod overtaking;
 mod progress;
 mod repositories;

@@ -20,7 +20,7 @@ use futures::{
     stream::FuturesUnordered,
 };
 use p2p_node_cluster::copies::fetch::ChunkSource;
-use p2p_node_platform::{Dir, FileSystemSpace, SYNCS_TREES};
+use p2p_node_platform::{Dir, FileSystemSpace, SYNCS_TREES, open_file_limit};
 use p2p_node_util::{blocking::BlockingError, lock};
 use p2p_protocol::{
     Chunk, Cid, Codec,
@@ -38,8 +38,9 @@ use crate::{
     scanner::{database_of, is_database_log},
 };
 
-/// Directory descriptors kept open; far below the usual limit of 1024 per process.
-const OPEN_DIRECTORIES: usize = 64;
+/// The process's limit of open files divided by this bounds the entries in flight. Each takes up to two descriptors,
+/// and half as many directories wait with one each. The store and the connections need the rest.
+const DESCRIPTOR_SHARE: u64 = 8;
 /// Queued entries (about 110 bytes each) above which directories are entered one at a time.
 const SOFT_MAX_QUEUED: usize = 100_000;
 /// Maximum number of queued entries. A tree that needs more was built to exhaust memory.
@@ -232,6 +233,8 @@ struct TreeWriter<'a, S> {
     /// Whether the partial was empty at the start.
     fresh: bool,
     names: NameRules,
+    /// The most entries in flight.
+    window: usize,
     frames: BTreeMap<u64, WriteFrame>,
     next: u64,
     queued: usize,
@@ -274,6 +277,7 @@ pub(super) async fn write<S: ChunkSource>(
         job,
         fresh,
         names,
+        window: (open_file_limit() / DESCRIPTOR_SHARE).clamp(2, WINDOW_ENTRIES as u64) as usize,
         frames: BTreeMap::new(),
         next: 0,
         queued: 0,
@@ -288,7 +292,7 @@ pub(super) async fn write<S: ChunkSource>(
     let mut in_flight: FuturesUnordered<BoxFuture<'_, Result<TreeWriteEvent>>> = FuturesUnordered::new();
     let (mut synced, mut syncing) = (0, None);
     loop {
-        while in_flight.len() < WINDOW_ENTRIES
+        while in_flight.len() < writer.window
             && let Some(started) = writer.start_next()?
         {
             in_flight.push(started);
@@ -339,7 +343,7 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
         self.add_queued(added)?;
         self.frames.insert(self.next, frame);
         self.next += 1;
-        if let Some((_, deep)) = self.frames.iter().rev().nth(OPEN_DIRECTORIES) {
+        if let Some((_, deep)) = self.frames.iter().rev().nth(self.window / 2) {
             deep.dir.close();
         }
         Ok(())
@@ -455,6 +459,8 @@ impl<'a, S: ChunkSource> TreeWriter<'a, S> {
             TreeWriteEvent::Entered { dir, frame } => {
                 self.nodes -= 1;
                 self.enter(*frame)?;
+                // Otherwise each entry in flight would keep all directories above it open.
+                dir.close();
                 self.release(dir)
             }
             TreeWriteEvent::Shard(id, chunk) => {

@@ -27,11 +27,10 @@ use super::{
 
 /// A version of a directory's pattern file that is not on the disk.
 #[derive(Debug)]
-pub struct OtherPatterns {
-    /// Its lines.
-    pub list: PatternList,
+pub(super) struct OtherPatterns {
+    list: PatternList,
     /// Set if it holds only until this machine's user agrees.
-    pub hold: Option<HoldCause>,
+    hold: Option<HoldCause>,
 }
 
 /// What one directory means for all below it. An entry is left out if it is with any version of the pattern file.

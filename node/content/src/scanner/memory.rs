@@ -103,15 +103,35 @@ impl PatternMemory {
         self.syncthing.get_or_insert_default();
     }
 
-    /// Holds the patterns in `text` in the directory at `path`.
-    pub fn hold(&mut self, path: &[String], text: String, cause: HoldCause) {
-        let mut present = self.directories.iter().filter(|(_, directory)| directory.missed.is_none());
-        let known = present.find(|(_, directory)| directory.path == path).map(|(identity, _)| *identity);
-        // A scan finds a directory by its path if it does not know its identity.
-        let identity = known.or_else(|| (0..).find(|unused| !self.directories.contains_key(unused)));
-        let directory = self.directories.entry(identity.unwrap_or_default()).or_default();
-        directory.path = path.to_vec();
-        directory.hold(text, cause);
+    /// Holds the patterns in `text` in a directory, and returns the number under which that is remembered. If its
+    /// `identity` is not known, a scan finds it by its `path`.
+    pub fn hold(&mut self, identity: Option<u64>, path: &[String], text: String, cause: HoldCause) -> u64 {
+        let unused = || identity.or_else(|| (0..).find(|unused| !self.directories.contains_key(unused)));
+        let number = self.find(identity, path).or_else(unused).unwrap_or_default();
+        let new = || RememberedDirectory { path: path.to_vec(), ..RememberedDirectory::default() };
+        self.directories.entry(number).or_insert_with(new).hold(text, cause);
+        number
+    }
+
+    fn find(&self, identity: Option<u64>, path: &[String]) -> Option<u64> {
+        let is_there = |directory: &RememberedDirectory| directory.missed.is_none() && directory.path == path;
+        let by_path = || self.directories.iter().find(|(_, directory)| is_there(directory)).map(|(number, _)| *number);
+        identity.filter(|identity| self.directories.contains_key(identity)).or_else(by_path)
+    }
+
+    /// Adds what `other` holds, for a folder that matches several records.
+    #[must_use]
+    pub fn joined(mut self, other: Self) -> Self {
+        for (identity, directory) in other.directories {
+            let known = if directory.missed.is_none() { self.find(Some(identity), &directory.path) } else { None };
+            let own = self.directories.entry(known.unwrap_or(identity)).or_insert_with(|| directory.clone());
+            directory.held.into_iter().for_each(|held| own.hold(held.text, held.cause));
+            own.own = own.own.take().or(directory.own);
+        }
+        self.syncthing = self.syncthing.or(other.syncthing);
+        let stashes = Vec::from_iter(other.stashes.into_iter().filter(|stash| !self.stashes.contains(stash)));
+        self.stashes.extend(stashes);
+        self
     }
 
     /// Returns whether there is nothing to remember.
@@ -160,6 +180,14 @@ impl ActiveMemory {
 
     pub(super) fn take_changed(&mut self) -> Option<PatternMemory> {
         std::mem::take(&mut self.has_changed).then(|| self.memory.clone())
+    }
+
+    /// See [`PatternMemory::hold`].
+    pub(super) fn hold(&mut self, identity: Option<u64>, path: &[String], text: String, cause: HoldCause) {
+        let number = self.memory.hold(identity, path, text, cause);
+        self.by_path.entry(self.memory.directories[&number].path.clone()).or_insert(number);
+        self.has_changed = true;
+        self.is_unsettled = true;
     }
 
     pub(super) fn has_directories(&self) -> bool {

@@ -36,7 +36,15 @@ const NO_COMMENTS: [&str; 2] = ["#recycle", "#snapshot"];
 
 /// Returns whether some disk takes `name` for [`TWO_WAY_DIRECTORY`].
 pub fn is_two_way_directory(name: &str) -> bool {
-    name.trim_end_matches(['.', ' ']).eq_ignore_ascii_case(TWO_WAY_DIRECTORY)
+    name.trim_end_matches(['.', ' ']).eq_ignore_ascii_case(TWO_WAY_DIRECTORY) || is_staged_name(name)
+}
+
+/// Returns whether a two-way folder has put an entry of its private directory under this name, beside the user's files.
+pub fn is_staged_name(name: &str) -> bool {
+    /// The number of a slot is a Unix time in microseconds, so no name that a person chooses looks like one.
+    const SLOT_DIGITS: usize = 16;
+    let slot = name.strip_prefix(TWO_WAY_DIRECTORY).and_then(|rest| rest.strip_prefix('-')?.get(..SLOT_DIGITS));
+    slot.is_some_and(|slot| slot.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 #[derive(Clone, Debug)]

@@ -1,9 +1,14 @@
 //! Decides what becomes of the entries that a folder has lost, in either direction. Files that vanish in numbers stay in
 //! the store until the user confirms. Pure, but for the clock of the [`DeletionGuard`].
 
-use std::time::Duration;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap, HashSet},
+    hash::Hash,
+    time::Duration,
+};
 
-use p2p_node_fs::is_side_effect;
+use p2p_node_fs::{is_side_effect, tree::TreePath};
 use tokio::time::Instant;
 
 /// The period over which vanished files are added up.
@@ -16,6 +21,26 @@ pub(super) fn is_unusual(vanished: u64, files: u64) -> bool {
     vanished >= MIN_UNUSUAL && vanished >= files / 5
 }
 
+/// Returns the work trees whose `losses` are ordinary by themselves, in a folder that had so many `files`. Each loss is
+/// a number of files in a work tree whose repository has a new commit or checkout.
+pub(super) fn ordinary_checkouts<T: Eq + Hash>(losses: impl Iterator<Item = (T, u64)>, files: u64) -> HashSet<T> {
+    let mut totals = HashMap::<T, u64>::new();
+    for (work_tree, count) in losses {
+        *totals.entry(work_tree).or_default() += count;
+    }
+    totals.retain(|_, total| *total < files && !is_unusual(*total, files));
+    totals.into_keys().collect()
+}
+
+/// The files that the deletion guard asks about.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct VanishedFiles {
+    /// Their number.
+    pub count: u64,
+    /// The directories that they were in, or the first few of them, in words.
+    pub places: String,
+}
+
 /// Why a scan has not found an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum LossCause {
@@ -24,6 +49,10 @@ pub(super) enum LossCause {
     Moved,
     /// Its repository or database is still there, and would be damaged if it stayed.
     PartOfGroup,
+    /// It was in one of the [`ordinary_checkouts`].
+    CheckedOut,
+    /// Another machine has deleted or replaced it too, so the store has nothing to lose.
+    NoLongerStored,
     /// Its absence says nothing: it was left out, its disk is away, or another machine has moved its directory.
     Unseen,
 }
@@ -47,11 +76,13 @@ pub(super) struct LocalLosses<E> {
     unseen: Vec<E>,
     /// The files that the guard counts.
     pub(super) vanished: u64,
+    /// For each entry at the folder's top, the number of those below it and the longest path that they share.
+    places: BTreeMap<String, (u64, TreePath)>,
 }
 
 impl<E> Default for LocalLosses<E> {
     fn default() -> Self {
-        Self { guarded: Vec::new(), harmless: Vec::new(), unseen: Vec::new(), vanished: 0 }
+        Self { guarded: Vec::new(), harmless: Vec::new(), unseen: Vec::new(), vanished: 0, places: BTreeMap::new() }
     }
 }
 
@@ -76,18 +107,41 @@ pub(super) struct GuardFacts {
 }
 
 impl<E> LocalLosses<E> {
-    /// Adds an entry that has so many `files`. Its `path` may lack the directories.
+    /// Adds an entry that has so many `files`.
     pub(super) fn add(&mut self, entry: E, path: &[String], files: u64, cause: LossCause) {
         match cause {
             LossCause::Unseen => self.unseen.push(entry),
-            LossCause::Moved | LossCause::PartOfGroup => self.harmless.push(entry),
+            LossCause::Moved | LossCause::PartOfGroup | LossCause::CheckedOut | LossCause::NoLongerStored => {
+                self.harmless.push(entry);
+            }
             // An editor's lock file.
             LossCause::Unknown if files == 1 && is_side_effect(path) => self.harmless.push(entry),
             LossCause::Unknown => {
                 self.guarded.push(entry);
-                self.vanished += files;
+                self.count(path, files);
             }
         }
+    }
+
+    /// Counts so many `files` at `path` for the guard.
+    pub(super) fn count(&mut self, path: &[String], files: u64) {
+        self.vanished += files;
+        let Some(top) = path.first().filter(|_| files > 0) else { return };
+        let (count, shared) = self.places.entry(top.clone()).or_insert_with(|| (0, path.to_vec()));
+        *count += files;
+        shared.truncate(shared.iter().zip(path).take_while(|(one, other)| one == other).count());
+    }
+
+    pub(super) fn describe(&self) -> VanishedFiles {
+        /// Places that are named, those with the most files first.
+        const MAX_NAMED: usize = 3;
+        let mut all: Vec<_> = self.places.values().collect();
+        all.sort_by_key(|(count, _)| Reverse(*count));
+        let mut places = Vec::from_iter(all.iter().take(MAX_NAMED).map(|(_, path)| path.join("/"))).join(", ");
+        if all.len() > MAX_NAMED {
+            places += &format!(" and {} more", all.len() - MAX_NAMED);
+        }
+        VanishedFiles { count: self.vanished, places }
     }
 
     pub(super) fn handling(&self, facts: GuardFacts) -> LossHandling {
@@ -115,8 +169,8 @@ impl<E> LocalLosses<E> {
 #[derive(Default, Debug)]
 pub(super) struct DeletionGuard {
     deleted: Vec<(Instant, u64)>,
-    /// The number of files that the last round missed.
-    pub(super) vanished: u64,
+    /// The files that the last round missed.
+    pub(super) vanished: VanishedFiles,
 }
 
 impl DeletionGuard {
@@ -157,6 +211,22 @@ mod tests {
             let mut losses = LocalLosses::default();
             losses.add((), &[name.to_owned()], files, cause);
             assert_eq!(losses.handling(GuardFacts { left, ..GuardFacts::default() }), expected, "{files} {cause:?}");
+        }
+    }
+
+    #[test]
+    fn the_question_names_the_places_with_the_most_files() {
+        for (paths, expected) in [
+            ("a/b/1 a/b/c/2", "a/b"),
+            ("a/b/1", "a/b/1"),
+            ("a/1 z/x/1 z/y/1", "z, a/1"),
+            ("1 2 3 4 5/a 5/b", "5, 1, 2 and 2 more"),
+        ] {
+            let mut losses = LocalLosses::default();
+            for path in paths.split(' ') {
+                losses.add((), &Vec::from_iter(path.split('/').map(str::to_owned)), 1, Unknown);
+            }
+            assert_eq!(losses.describe().places, expected);
         }
     }
 

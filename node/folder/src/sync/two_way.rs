@@ -8,6 +8,8 @@ mod admission;
 mod backlog;
 mod checkpoint;
 mod choice;
+mod cross_device;
+mod dates;
 mod direction;
 mod directories;
 mod disk;
@@ -15,6 +17,8 @@ mod displaced;
 mod entry;
 mod fetch;
 mod first_contact;
+mod losses;
+mod metadata;
 mod opening;
 mod overtake;
 mod partial;
@@ -81,6 +85,8 @@ struct RoundFindings {
     has_displaced: bool,
     /// Whether a file has changed that has further names, for which no event comes.
     has_changed_link: bool,
+    /// The files whose dates are still to be applied.
+    resent: Vec<dates::ResentFile>,
 }
 
 impl RoundFindings {

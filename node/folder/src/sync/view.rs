@@ -13,7 +13,7 @@ use p2p_protocol::catalogue::Publication;
 use tokio::time::Instant;
 
 use super::{
-    FolderCondition, FolderSyncError, SyncedFolder,
+    FolderCondition, FolderSyncError, SyncedFolder, VanishedFiles,
     one_way::standing::{FolderStanding, NameDispute},
     record::SyncRecord,
     save_watch::{STALL_MINUTES, SaveWatch},
@@ -29,6 +29,8 @@ pub(super) struct WorkerView {
     pub(super) skipped: Arc<[SkippedEntry]>,
     unwatched: Option<String>,
     pub(super) pattern_warnings: Vec<String>,
+    /// Names the entries whose modes could not be narrowed.
+    pub(super) mode_warning: Option<String>,
     pub(super) obeys_syncthing: bool,
     /// Whether its disk is known to need no stand-ins.
     pub(super) takes_all_names: bool,
@@ -60,6 +62,7 @@ impl WorkerView {
             skipped: Arc::default(),
             unwatched: None,
             pattern_warnings: Vec::new(),
+            mode_warning: None,
             obeys_syncthing: false,
             takes_all_names: false,
             record_access: Arc::default(),
@@ -84,8 +87,8 @@ impl WorkerView {
             match &condition {
                 FolderCondition::InStep => self.since_milliseconds = self.record.time_milliseconds,
                 FolderCondition::Failed(why) => tracing::warn!("{} is not being saved: {why}", path.display()),
-                FolderCondition::DeletionsWait(files) => {
-                    tracing::warn!("{files} files vanished from {}. They stay in the store.", path.display());
+                FolderCondition::DeletionsWait(VanishedFiles { count, .. }) => {
+                    tracing::warn!("{count} files vanished from {}. They stay in the store.", path.display());
                 }
                 _ => {}
             }
@@ -196,7 +199,7 @@ impl WorkerView {
             lacks_room: self.lacks_room,
             skipped: self.skipped.clone(),
             unwatched: self.unwatched.clone(),
-            warnings: self.pattern_warnings.clone(),
+            warnings: self.pattern_warnings.iter().chain(&self.mode_warning).cloned().collect(),
             obeys_syncthing: self.obeys_syncthing,
             is_two_way: self.record.is_two_way,
             only: self.record.options.only.iter().map(|path| path.join("/")).collect(),

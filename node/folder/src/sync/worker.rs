@@ -24,8 +24,9 @@ use super::{
     changes::{ChangeInbox, ChangedPaths, FolderWatcher, PendingChanges},
     intake::FileIntake,
     interrupt::{RequestQueue, RoundInterrupter},
+    known,
     loss_watch::LossSigns,
-    one_way::patterns::PatternMemoryFile,
+    memory_file::PatternMemoryFile,
     plan::DeletionGuard,
     record::SyncRecord,
     save_watch::{RoundAccount, SaveWatch},
@@ -262,6 +263,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         let rounds_before = self.finished_rounds;
         let deletions_waited = self.record.deletions_wait;
         let closed = self.distrust_open_files(true).await;
+        self.record.has_new_copy_count |= request.command.options.replicas.is_some();
         let answering = D::answer(self, request.command.clone(), request.progress.clone());
         let Some(mut outcome) = interrupter.run(requests, answering).await else {
             self.note_dropped_round();
@@ -302,13 +304,24 @@ impl<D: SyncDirection> FolderWorker<D> {
         let target = target.unwrap_or_else(|| self.watcher.root.clone());
         let is_replaced = self.place.is_some() && place != self.place;
         if place.is_some() && place != self.place {
-            self.record.identity = super::identity_at(self.record.path()).await;
+            self.note_identity().await;
         }
         self.place = place;
         if is_replaced || target != self.watcher.root {
             self.watcher = FolderWatcher::new(&target, self.inbox.clone());
             self.inbox.report([Vec::new()]);
         }
+    }
+
+    /// Records which directory is at the folder's path. The one that was there before may have been renamed, and keeps
+    /// the options.
+    async fn note_identity(&mut self) {
+        let identity = super::identity_at(self.record.path()).await;
+        let has_left = self.record.identity.is_some() && self.record.identity != identity;
+        if has_left && let Err(error) = known::remember(&self.deps, &self.record).await {
+            return tracing::warn!(%error, "cannot save the options of a folder that has left its path");
+        }
+        self.record.identity = identity;
     }
 
     /// Waits until a round is due. Cancel-safe.
@@ -411,8 +424,24 @@ impl<D: SyncDirection> FolderWorker<D> {
     /// Saves the record. From the first call on, the folder is resumed after a restart.
     pub(super) async fn save(&mut self) -> Result<()> {
         self.record.sequence = self.record.sequence.max(1);
+        let applied = self.apply_copy_count().await;
+        self.deps.follow_stored_options(&mut self.record);
         self.record.save(&self.deps.store).await?;
         self.view.send_modify(|view| view.record = self.record.clone());
+        applied
+    }
+
+    /// Changes what `copies` has set for the name, if the user has given a new number. No version would override that.
+    async fn apply_copy_count(&mut self) -> Result<()> {
+        let Some(asked) = self.record.copies_to_ask_for(false) else { return Ok(()) };
+        let Some(line) = self.deps.timeline_of(&self.record) else { return Ok(()) };
+        if self.deps.catalogue.copy_setting(&line).is_some_and(|set| set != asked)
+            && let Err(why) = self.deps.fs.set_copy_count(line.current(), asked).await
+        {
+            // The command reports the refusal. Later rounds must not fail for it.
+            self.record.has_new_copy_count = false;
+            return Err(why.into());
+        }
         Ok(())
     }
 }

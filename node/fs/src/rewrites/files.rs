@@ -5,9 +5,11 @@ use std::collections::{HashMap, HashSet};
 use futures::future::{join_all, try_join_all};
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_protocol::{
+    Cid,
     catalogue::Publication,
     dag::{ChildLink, DiffDepth, PathChange},
 };
+use rand::seq::SliceRandom as _;
 
 use crate::{
     Fs, Result, is_side_effect,
@@ -24,6 +26,9 @@ pub(super) struct RewrittenFile {
     pub(super) path: TreePath,
     /// The id of its new content.
     content: [u8; 32],
+    /// Its roots.
+    pub(super) old: Cid,
+    pub(super) new: Cid,
 }
 
 pub(super) fn path_hash(path: &[String]) -> u32 {
@@ -31,8 +36,8 @@ pub(super) fn path_hash(path: &[String]) -> u32 {
     u32::from_be_bytes([a, b, c, d])
 }
 
-/// Returns the files of `old` that have other content in `new`, and stops soon after `enough`. Content that came from
-/// one of the `merged` heads is left out, and so is what cannot be read.
+/// Returns the files of `old` that have other content in `new`, in random order, and stops soon after `enough`.
+/// Content that came from one of the `merged` heads is left out, and so is what cannot be read.
 pub(super) async fn rewritten_files(
     fs: &Fs,
     old: &EditableTree,
@@ -45,6 +50,7 @@ pub(super) async fn rewritten_files(
         let differing: HashSet<_> = changes(fs, head, new).await.into_iter().map(|change| change.path).collect();
         replaced.retain(|change| (1..=change.path.len()).any(|end| differing.contains(&change.path[..end])));
     }
+    replaced.shuffle(&mut rand::rng());
     let [before, after] = [old, new].map(|tree| fs.nodes(tree));
     let mut files = Vec::new();
     for batch in replaced.chunks(CONCURRENT_READS) {
@@ -97,7 +103,10 @@ async fn compare(
 ) -> Option<RewrittenFile> {
     let old = content_id(before, change.old).await?;
     let content = content_id(after, change.new).await?;
-    if old == content { None } else { Some(RewrittenFile { path: change.path.clone(), content }) }
+    if old == content {
+        return None;
+    }
+    Some(RewrittenFile { path: change.path.clone(), content, old: change.old?.cid, new: change.new?.cid })
 }
 
 /// Returns what identifies a file's content, whatever its time and mode.

@@ -237,10 +237,6 @@ impl Fs {
         let inherited = heads.iter().map(|head| head.replicas).max();
         let line = self.continued(&shared, &parent);
         let is_set = line.is_some_and(|line| catalogue.copy_setting(line).is_some());
-        if is_set && request.is_resumed {
-            // A synced folder repeats its option in every round, which must not undo `copies`.
-            request.replicas = None;
-        }
         // A synced folder keeps fewer copies too. An add has always been a way to ask for the default.
         let least = if author == Author::Command && !is_set || inherited.is_none() { self.deps.replicas } else { 0 };
         let whole = WholeTree {

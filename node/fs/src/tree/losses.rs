@@ -37,6 +37,8 @@ pub struct LostEntry {
     pub kind: LossKind,
     /// Number of files in it whose content is not among the new files either.
     pub files: u64,
+    /// The nearest git work tree around it whose repository has a new commit or checkout in the new tree.
+    pub checkout: Option<TreePath>,
 }
 
 impl Fs {
@@ -47,12 +49,23 @@ impl Fs {
         let nodes = self.nodes(old);
         let changes = diff(&nodes, old.root(), new).await?;
         let added: HashSet<_> = changes.iter().filter_map(|change| Some(change.new?.cid)).collect();
+        // git appends to this log whenever HEAD moves.
+        let head_log = [".git", "logs", "HEAD"].map(str::to_owned);
+        let rewritten = changes.iter().filter(|change| change.new.is_some());
+        let work_trees: HashSet<_> = rewritten.filter_map(|change| change.path.strip_suffix(&head_log)).collect();
         let mut lost = Vec::new();
         for PathChange { path, old, new } in &changes {
             if let Some(link) = old.filter(|old| !added.contains(&old.cid))
                 && let Some(kind) = self.loss(&nodes, link, *new).await?
             {
-                lost.push(LostEntry { path: path.clone(), link, kind, files: 0 });
+                let checkout = (0..path.len()).rev().map(|end| &path[..end]).find(|above| work_trees.contains(above));
+                lost.push(LostEntry {
+                    path: path.clone(),
+                    link,
+                    kind,
+                    files: 0,
+                    checkout: checkout.map(<[_]>::to_vec),
+                });
             }
         }
         if lost.is_empty() {

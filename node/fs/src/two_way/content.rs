@@ -181,6 +181,18 @@ impl EntryReader {
         }
     }
 
+    /// Returns the modification time of a file, in Unix seconds and nanoseconds, if it was stored with one.
+    ///
+    /// # Errors
+    /// Fails if its root is unavailable.
+    #[boxed]
+    pub async fn modified(&self, link: ChildLink) -> Result<Option<(i64, u32)>> {
+        if link.cid.codec == Codec::Raw {
+            return Ok(None);
+        }
+        Ok(self.nodes.valid(decode(&self.nodes.read(link.cid).await?))?.metadata().mtime)
+    }
+
     /// Returns whether `stored` is the file that was read as `own`, and has these `bytes`, in other cuts.
     pub async fn is_cut_of(
         &self,

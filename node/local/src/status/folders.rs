@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use p2p_node_folder::sync::{
-    Difference, DifferenceKind, FolderCondition, FolderSyncError, HoldCause, SyncedFolder, WaitCause, WaitingFile,
-    WithheldEntries,
+    Difference, DifferenceKind, FolderCondition, FolderSyncError, HoldCause, SyncedFolder, VanishedFiles, WaitCause,
+    WaitingFile, WithheldEntries,
 };
 use p2p_node_fs::{Fs, GapKind};
 
@@ -27,11 +27,12 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
         FolderCondition::Paused => (SyncState::Paused, "paused".to_owned(), None),
         FolderCondition::Saving => (SyncState::Saving, "saving changes".to_owned(), None),
         FolderCondition::InStep => (SyncState::InStep, "in step".to_owned(), None),
-        FolderCondition::DeletionsWait(files) => {
+        FolderCondition::DeletionsWait(VanishedFiles { count, places }) => {
             let (files, them) =
-                if files == 1 { ("1 file".to_owned(), "it") } else { (format!("{files} files"), "them") };
+                if count == 1 { ("1 file".to_owned(), "it") } else { (format!("{count} files"), "them") };
+            let places = if places.is_empty() { places } else { format!(" ({places})") };
             let place = if folder.is_two_way { "on all machines" } else { "from the store, too" };
-            let question = format!("{files} vanished from the folder or became empty: remove {them} {place}?");
+            let question = format!("{files} vanished from the folder or became empty{places}: remove {them} {place}?");
             (SyncState::DeletionsWait, question, Some(format!("Remove {them}")))
         }
         FolderCondition::Withholds(WithheldEntries { first, count, cause }) => {

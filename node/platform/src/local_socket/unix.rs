@@ -17,6 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::io::Errno;
 use tokio::net::{UnixListener, UnixStream};
 
 use super::{LocalConnectError, LocalUser, already_served, foreign_listener, unknown_user};
@@ -126,7 +127,15 @@ impl ApiSocket {
         let cannot = |error: io::Error| {
             PlatformError::failed(format!("Cannot create the local socket {}: {error}", path.display()))
         };
-        let listener = UnixListener::bind(&path).map_err(cannot)?;
+        let listener = UnixListener::bind(&path).map_err(|error| {
+            // FAT refuses a socket, and exFAT's FUSE driver makes a regular file instead.
+            let is_regular = path.is_file() && fs::remove_file(&path).is_ok();
+            let is_refused = crate::is_unsupported(&error) || error.raw_os_error() == Some(Errno::PERM.raw_os_error());
+            if path == default_path && (is_regular || is_refused) {
+                return crate::unix::file_system::unsuitable(data_dir, "cannot hold the daemon's socket");
+            }
+            cannot(error)
+        })?;
         let mut socket = Self { listener, path: path.clone(), pointer: None, read_only, shared: false };
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).map_err(cannot)?;
         if read_only {

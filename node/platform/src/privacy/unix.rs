@@ -34,6 +34,22 @@ pub fn adopt_directory(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Fails if every user could read the secrets in a data directory, whatever their modes are set to.
+pub fn check_data_directory(path: &Path) -> crate::error::Result<()> {
+    let probe = path.join(format!(".probe-{}", std::process::id()));
+    // A directory that is full or read-only is reported by the store.
+    let Ok(file) = create_secret(&probe) else { return Ok(()) };
+    drop(file);
+    let _may_be_refused = restrict(&probe);
+    let is_public = mode(&probe).is_ok_and(|mode| mode & 0o007 != 0);
+    let _harmless_if_it_stays = fs::remove_file(&probe);
+    if is_public {
+        Err(crate::unix::file_system::unsuitable(path, "cannot keep its keys from other users"))
+    } else {
+        Ok(())
+    }
+}
+
 /// Creates a new file that only this user can read.
 pub fn create_secret(path: &Path) -> io::Result<File> {
     crate::private_file_options().write(true).create_new(true).open(path)

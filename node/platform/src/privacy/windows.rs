@@ -189,6 +189,11 @@ pub fn adopt_directory(path: &Path) -> io::Result<()> {
     if is_empty { restrict(path) } else { Ok(()) }
 }
 
+/// Accepts every data directory.
+pub fn check_data_directory(_path: &Path) -> crate::error::Result<()> {
+    Ok(())
+}
+
 /// Creates a new file that only this user can read. Close it before renaming it.
 pub fn create_secret(path: &Path) -> io::Result<File> {
     // Without sharing, it cannot be opened for reading while it still has the directory's DACL.

@@ -12,8 +12,8 @@ use std::{
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, RenameFlags, Uid};
 
 use super::{
-    FileHandle, READ, is_unsupported, kind_from, lease::open_past_lease, only_modified, os_str, raw_mode, space_from,
-    status_from,
+    FileHandle, READ, is_unsupported, kind_from, lease::open_past_lease, os_str, raw_mode, space_from, status_from,
+    timestamps,
 };
 use crate::{FileKind, FileStatus, FileSystemSpace, FileTime, consent::directory_error};
 
@@ -158,7 +158,7 @@ impl Dir {
 
     /// Sets the modification time of an entry that cannot be opened, such as a symbolic link.
     pub fn set_time_of(&self, name: &str, time: FileTime) -> io::Result<()> {
-        Ok(rustix::fs::utimensat(self, name, &only_modified(time), AtFlags::SYMLINK_NOFOLLOW)?)
+        Ok(rustix::fs::utimensat(self, name, &timestamps(time), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 
     /// Sets the user and group of such an entry.

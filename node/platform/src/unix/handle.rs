@@ -7,7 +7,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::{is_unsupported, only_modified, raw_mode, status_from};
+use super::{is_unsupported, raw_mode, status_from, timestamps};
 use crate::{ExtendedAttributes, FileStatus, FileTime};
 
 /// Whether [`Dir::sync_tree`](super::Dir::sync_tree) covers the files, which costs far less than syncing each.
@@ -35,7 +35,7 @@ pub trait FileHandle: AsFd {
 
     /// Sets its modification time.
     fn set_time(&self, time: FileTime) -> io::Result<()> {
-        Ok(rustix::fs::futimens(self, &only_modified(time))?)
+        Ok(rustix::fs::futimens(self, &timestamps(time))?)
     }
 
     /// Returns the extended attributes that this user may read, except for a security label.

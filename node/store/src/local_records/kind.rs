@@ -94,6 +94,7 @@ record_kinds! {
     FolderBase: "base/", Nothing, "which version a folder has", "may make the next add of that folder a conflict";
     OneWayFolder: "sync/", Choice, "a synced folder", FOLDER_LOSS;
     TwoWayFolder: "two-way/", Choice, "a two-way folder", FOLDER_LOSS;
+    KnownFolder: "folder/", Choice, "the options of a stopped folder", FOLDER_LOSS;
     StoppedFolder: "stopped/", Choice, "what a folder leaves out", FOLDER_LOSS;
     FolderCheck: "checked/", Nothing, "the last comparison of a folder", NO_LOSS;
     Told: "told/", Nothing, "a hint that was shown", NO_LOSS;

@@ -175,7 +175,7 @@ async fn a_file_that_is_skipped() {
 async fn many_rewritten_files() {
     let mut home = with_mail(ONE_WAY, 120).await;
     for number in 0..120 {
-        home.write(DESK, &format!("mail/{number}"), &format!("scrambled {number}"));
+        home.write(DESK, &format!("mail/{number}"), &format!("\0scrambled {number}"));
     }
     scan(&mut home).await;
     user(&mut home, DESK).cure(FindingKind::FilesRewritten).await;

@@ -57,6 +57,25 @@ async fn a_fetch_yields_to_a_commit_and_leaves_a_copy_of_what_cannot_be_repeated
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_fetch_alone_is_not_sent_and_travels_with_the_next_commit() {
+    let mut home = with_repository("", "git -C ../../server branch news").await;
+    let before = home.version().await;
+    home.change(DESK, "git -C p fetch -q").await;
+    assert_eq!(home.version().await, before);
+
+    // The other machine commits without having heard of the fetch.
+    home.apart("", "git -C p commit -q --allow-empty -m two").await;
+    home.meet().await;
+    assert_eq!(home.sync(DESK).await.conflicts, 0);
+    assert_eq!(home.sh(DESK, "git -C p fsck && git -C p log -1 --format=%s"), "two");
+
+    home.change(DESK, "git -C p fetch -q").await;
+    home.change(DESK, "git -C p commit -q --allow-empty -m three").await;
+    home.meet().await;
+    assert_eq!(home.sh(PI, "git -C p fsck && git -C p log -1 --format=%s origin/news"), "one");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_repository_waits_with_the_deletions_of_its_work_tree() {
     let branch =
         "git checkout -qb small; git mv 30 moved; git rm -q 1? 2?; put 1 x; git commit -qam two; git checkout -q main";

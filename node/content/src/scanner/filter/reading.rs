@@ -97,8 +97,9 @@ impl FolderFilter {
         path: &[String],
         listing: &DirectoryListing,
         top: &Path,
-        mut others: Vec<OtherPatterns>,
+        stored: Vec<PatternList>,
     ) -> io::Result<()> {
+        let mut others: Vec<_> = stored.into_iter().map(|list| OtherPatterns { list, hold: None }).collect();
         let place = top.join(path.join("/"));
         let read = listing.has(PATTERN_FILE).then(|| PatternList::read_text(directory));
         self.note_text(path, &read);
@@ -223,6 +224,14 @@ impl FolderFilter {
             });
         }
         filter.take_changed_memory().unwrap_or_default()
+    }
+
+    /// Holds a version of a pattern file that another machine has replaced, from the next scan of its directory on.
+    /// `directory` is `None` if the one at `path` cannot be opened. Blocks.
+    pub fn hold_replaced(&self, directory: Option<&Dir>, path: &[String], text: &str) {
+        let identity = directory.and_then(|directory| identity_of(directory).ok());
+        // An empty text holds too, against a new `!`.
+        self.with_memory(|memory| memory.hold(identity, path, format!("{text}\n"), HoldCause::Arrived));
     }
 
     /// Returns the memory if it has changed since the last call. The caller saves it.

@@ -7,7 +7,7 @@ use p2p_node_fs::tree::{LossKind, LostEntry, TreePath};
 
 use crate::sync::{
     SyncDecision,
-    plan::{DeletionPlan, GuardFacts, LocalLosses, LossCause},
+    plan::{DeletionPlan, GuardFacts, LocalLosses, LossCause, VanishedFiles, ordinary_checkouts},
     record::SyncRecord,
 };
 
@@ -56,8 +56,8 @@ pub(super) struct RetainedEntries {
     pub(super) waiting: Vec<LostEntry>,
     /// The entries that stay because a disk is away.
     pub(super) unmounted: Vec<LostEntry>,
-    /// The number of files that wait, or else that are deleted.
-    pub(super) vanished: u64,
+    /// The files that wait, or else that are deleted.
+    pub(super) vanished: VanishedFiles,
     /// The number of files that were there an hour ago, or came since.
     pub(super) files: u64,
 }
@@ -70,6 +70,8 @@ pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<Retai
         let Some((name, above)) = path.split_last() else { return false };
         database_of(name).is_some_and(|name| !paths.contains(&[above, &[name.to_owned()]].concat()))
     };
+    let in_work_trees = lost.iter().filter_map(|entry| Some((entry.checkout.clone()?, entry.files)));
+    let checkouts = ordinary_checkouts(in_work_trees, record.files);
     let mut losses = LocalLosses::default();
     for entry in lost {
         let LostEntry { path, files, .. } = entry.clone();
@@ -78,17 +80,19 @@ pub(super) fn decide(record: &SyncRecord, changes: LocalChanges) -> Option<Retai
             LossCause::Unseen
         } else if has_database(&path) || (0..path.len()).any(|end| repositories.contains(&path[..end])) {
             LossCause::PartOfGroup
+        } else if !has_unread && entry.checkout.as_ref().is_some_and(|work_tree| checkouts.contains(work_tree)) {
+            LossCause::CheckedOut
         } else {
             LossCause::Unknown
         };
         losses.add(entry, &path, files, cause);
     }
-    let vanished = losses.vanished;
-    let gone = vanished + deleted_lately;
+    let vanished = losses.describe();
+    let gone = vanished.count + deleted_lately;
     let emptied = losses.guarded.iter().filter(|entry| entry.kind == LossKind::Emptied).map(|entry| entry.files).sum();
     let files = match counted {
         Some(counted) => counted.saturating_sub(emptied) + gone,
-        None if !has_unread && vanished > 0 && gone >= record.files => return None,
+        None if !has_unread && vanished.count > 0 && gone >= record.files => return None,
         None => record.files,
     };
     let left = files.saturating_sub(gone);
@@ -111,7 +115,13 @@ mod tests {
     }
 
     fn lost(path: &str, kind: LossKind, files: u64) -> LostEntry {
-        LostEntry { path: split(path), link: ChildLink { cid: Cid::of(Codec::Raw, b""), tsize: 0 }, kind, files }
+        LostEntry {
+            path: split(path),
+            link: ChildLink { cid: Cid::of(Codec::Raw, b""), tsize: 0 },
+            kind,
+            files,
+            checkout: None,
+        }
     }
 
     fn record(files: u64, deletions_wait: bool) -> SyncRecord {
@@ -177,7 +187,7 @@ mod tests {
             prop_assert_eq!(has(&plan.unmounted, "media"), has(&lost, "media"));
             prop_assert!(["media", "code/.git/refs/x", "db-journal"].iter().all(|path| !has(&plan.waiting, path)));
             let waiting: u64 = plan.waiting.iter().map(|entry| entry.files).sum();
-            prop_assert!(waiting == plan.vanished || waiting == 0 && !was_waiting && left > 0);
+            prop_assert!(waiting == plan.vanished.count || waiting == 0 && !was_waiting && left > 0);
         }
 
         /// However the deletions of an hour are spread over rounds, few go through without a question.

@@ -1,80 +1,14 @@
-//! Saves a one-way folder's memory of its patterns, in the data directory: nothing is written into such a folder.
+//! Loads and saves a one-way folder's memory of its patterns, and finds out what the held ones hide.
 
-use std::{
-    fs, io, mem,
-    path::{Path, PathBuf},
-};
+use std::{io, mem};
 
-use p2p_node_content::scanner::{FolderFilter, HoldCause, PatternMemory, SYNCTHING_FILE};
+use p2p_node_content::scanner::SYNCTHING_FILE;
 use p2p_node_fs::Receipt;
-use p2p_node_store::{LocalStateFile, RecordPurpose, Store, StoredFormats};
 
 use super::{OneWayRounds, round::RoundOrder};
 use crate::sync::{
-    Result, SyncDecision, SyncDeps, WithheldEntries,
-    changes::ChangedPaths,
-    record::{SyncRecord, unplaced_patterns},
-    worker::FolderWorker,
+    Result, SyncDecision, WithheldEntries, changes::ChangedPaths, memory_file::PatternMemoryFile, worker::FolderWorker,
 };
-
-const PURPOSE: RecordPurpose =
-    RecordPurpose { what: "what a folder leaves out", loss: "may send files that it left out" };
-/// By the hash of the path, and again by that of the name, for a folder that is moved. It outlasts a stop, as the
-/// folder's given patterns do.
-const FILES: LocalStateFile<PatternMemory> = LocalStateFile::json("left-out", PURPOSE);
-pub(crate) const FORMATS: StoredFormats = &[&FILES];
-
-/// The files of one folder. A two-way folder has them as a copy. Every method blocks.
-#[derive(Debug)]
-pub(in crate::sync) struct PatternMemoryFile {
-    /// The first that exists counts. A node that lives in memory has none.
-    paths: Vec<PathBuf>,
-    store: Store,
-    /// Whether the folder is new and has no patterns, and this machine has written its name before.
-    may_have_moved: bool,
-}
-
-impl PatternMemoryFile {
-    pub(in crate::sync) fn of(deps: &SyncDeps, record: &SyncRecord) -> Self {
-        let keys = [blake3::hash(record.path().as_os_str().as_encoded_bytes()), blake3::hash(record.name.as_bytes())];
-        let path_of = |key: &blake3::Hash| Some(deps.ingest.data_dir()?.join(FILES.name).join(&key.to_hex()[..32]));
-        let is_bare = !record.is_saved() && record.base.is_none() && record.options.exclude.is_empty();
-        let may_have_moved = is_bare && deps.fs.named(&record.name).timeline_by(&deps.fs.local()).is_some();
-        Self { paths: keys.iter().filter_map(path_of).collect(), store: deps.store.clone(), may_have_moved }
-    }
-
-    /// Fails if the file is damaged, because the folder could then expose files that must not leave it.
-    pub(in crate::sync) fn load(&self) -> io::Result<PatternMemory> {
-        let failed = |_| io::Error::other("the record of what it leaves out is unreadable");
-        for path in &self.paths {
-            if let Some(memory) = FILES.load(path, self.store.unreadable()).map_err(failed)? {
-                return Ok(memory);
-            }
-        }
-        let mut memory = PatternMemory::default();
-        if self.may_have_moved {
-            for text in unplaced_patterns(&self.store).map_err(io::Error::other)? {
-                memory.hold(&[], text, HoldCause::Moved);
-            }
-        }
-        Ok(memory)
-    }
-
-    /// Reads the patterns of the folder at `top`, unless some are remembered.
-    pub(in crate::sync) fn learn(&self, top: &Path, given: &[String]) -> io::Result<()> {
-        if self.load()?.is_empty() { self.save(&FolderFilter::learn(top, given)) } else { Ok(()) }
-    }
-
-    pub(in crate::sync) fn save(&self, memory: &PatternMemory) -> io::Result<()> {
-        for path in &self.paths {
-            if !memory.is_empty() || path.try_exists()? {
-                path.parent().map(fs::create_dir_all).transpose()?;
-                FILES.save(path, memory, self.store.unreadable())?;
-            }
-        }
-        Ok(())
-    }
-}
 
 impl FolderWorker<OneWayRounds> {
     /// Gives the filter its memory, once for each worker.
@@ -86,11 +20,9 @@ impl FolderWorker<OneWayRounds> {
         let is_new = !self.record.is_saved();
         let syncthing_file = self.record.path().join(SYNCTHING_FILE);
         let loading = tokio::task::spawn_blocking(move || {
-            let mut memory = file.load()?;
+            let mut memory = file.load()?.unwrap_or_default();
             if is_new && p2p_node_platform::link_status(&syncthing_file).is_ok() {
                 memory.begin_folder();
-            }
-            if is_new {
                 file.save(&memory)?;
             }
             Ok::<_, io::Error>(memory)

@@ -136,7 +136,7 @@ impl FolderWorker<OneWayRounds> {
             name: Some(name.clone()),
             parent: TreeParent::Given(standing.parent.clone()),
             folder,
-            replicas: options.replicas,
+            replicas: self.record.copies_to_ask_for(standing.previous.is_none()),
             key: if options.encrypt { KeyChoice::Random } else { KeyChoice::Inherited },
             preserve: (options.preserve || options.no_preserve).then_some(options.preserve),
             // A folder that was emptied has had its own question.
@@ -454,10 +454,10 @@ impl FolderWorker<OneWayRounds> {
     /// Tells the guard what goes, or else has the folder ask about it.
     fn count_deletions(&mut self, deletions: &RetainedEntries) {
         if deletions.waiting.is_empty() {
-            self.guard.count_deleted(deletions.vanished);
+            self.guard.count_deleted(deletions.vanished.count);
         }
         self.record.deletions_wait = !deletions.waiting.is_empty();
-        self.guard.vanished = deletions.vanished;
+        self.guard.vanished = deletions.vanished.clone();
     }
 
     /// Puts the entries of the `previous` version back that must not count as deleted yet.

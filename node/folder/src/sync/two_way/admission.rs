@@ -119,9 +119,7 @@ impl OpenFolder {
 
 /// Returns the content of a recorded file, unless another machine has replaced it.
 fn as_saved(disk_name: &str, note: &FileNote, layout: &StateLayout) -> Option<ReadEntry> {
-    let (directory, dot) = note.dots.first()?;
-    let entry = layout.state.directories.get(directory)?.named(note.name(disk_name));
-    let content = entry.iter().find(|entry| entry.dot == *dot)?.content.clone();
+    let content = note.stored_entry(disk_name, layout)?.content.clone();
     Some(ReadEntry {
         id_as_cut: content.id,
         content: EntryContent { mode: note.disk_mode, ..content },

@@ -9,12 +9,11 @@ use p2p_node_util::{lock, plain_text::composed};
 use p2p_protocol::two_way::{StateKind, StateLayout};
 
 use super::{
-    FolderSettingsFile, OpenFolder, TwoWayWorker, child_path,
+    OpenFolder, TwoWayWorker, child_path,
     disk::status_in,
     record::{DirectoryKey, TOP},
     round::{TwoWayOrder, TwoWayRound},
     scan::ScanScope,
-    unblock,
 };
 use crate::sync::{Result, SyncOptions, changes::ChangedPaths};
 
@@ -33,7 +32,8 @@ impl TwoWayWorker {
     pub(super) async fn set_options(&mut self, given: SyncOptions) -> Result<Vec<String>> {
         let path = self.record.path();
         if !self.record.is_saved() {
-            return self.begin_options(given).await;
+            self.record.options.update(given);
+            return Ok(Vec::new());
         }
         let mut options = self.record.options.clone();
         options.update(given);
@@ -69,22 +69,6 @@ impl TwoWayWorker {
         }
         let note = format!("these changes are now left out, and no other machine has them: {}", unsent.join(", "));
         Ok(if unsent.is_empty() { Vec::new() } else { vec![note] })
-    }
-
-    /// Begins with what the folder left out when it was last synced.
-    async fn begin_options(&mut self, given: SyncOptions) -> Result<Vec<String>> {
-        let path = self.record.path();
-        let earlier = unblock(move || FolderSettingsFile::recall(&path)).await?;
-        let mut notes = Vec::new();
-        if given.exclude.is_empty() && !earlier.exclude.is_empty() {
-            notes.push(format!("as before, the folder leaves out {}", earlier.exclude.join(", ")));
-        }
-        let options = &mut self.record.options;
-        options.exclude.retain(|pattern| !earlier.exclude.contains(pattern));
-        options.exclude.extend(earlier.exclude);
-        options.only = earlier.only;
-        options.update(given);
-        Ok(notes)
     }
 }
 
@@ -127,7 +111,7 @@ impl TwoWayRound<'_> {
                 return Ok(());
             }
             folder.filter.set_two_way(&only);
-            folder.settings.now.only.clone_from(&only);
+            folder.settings.now.options.only.clone_from(&only);
             folder.findings.revisit = ChangedPaths::everything();
         }
         self.worker.record.options.only = only;

@@ -9,11 +9,7 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_content::scanner::HoldCause;
-use p2p_node_fs::{
-    FsError, PublishError,
-    tree::TreePath,
-    two_way::{TwoWayName, TwoWayWishes},
-};
+use p2p_node_fs::{FsError, PublishError, tree::TreePath, two_way::TwoWayName};
 use p2p_node_util::{io_reason::SkippedList, lock, progress::JobProgress};
 use p2p_protocol::two_way::Dot;
 use tokio::{sync::watch, time::Instant};
@@ -23,6 +19,7 @@ use super::{
     backlog::{BacklogBatch, SendBacklog},
     disk::DiskAbilities,
     displaced::MIN_STAY,
+    metadata::refused_modes_warning,
     round::{TwoWayOrder, TwoWayOutcome, TwoWayRound, UserAnswer},
     send::MIN_READ_TIME,
 };
@@ -110,8 +107,9 @@ impl SyncDirection for TwoWayRounds {
 
     fn follow(worker: &mut TwoWayWorker, cause: RoundCause) -> BoxFuture<'_, ()> {
         let mut order = match cause {
-            RoundCause::Changes => worker.due_order(),
-            RoundCause::Version => TwoWayOrder::background(),
+            // A version that deletes the vanished files too ends the question about them.
+            RoundCause::Version if !worker.record.deletions_wait => TwoWayOrder::background(),
+            RoundCause::Version | RoundCause::Changes => worker.due_order(),
         };
         async move { drop(worker.run_round(&mut order).await) }.boxed()
     }
@@ -148,7 +146,7 @@ impl TwoWayWorker {
         // Its options may change what a scan finds.
         self.direction.backlog = SendBacklog::default();
         let notes = self.set_options(command.options.clone()).await?;
-        let has_stranded = self.record.is_saved() && !notes.is_empty();
+        let has_stranded = !notes.is_empty();
         let mut report = RoundReport { notes, ..RoundReport::default() };
         self.record.is_paused = command.paused.unwrap_or(self.record.is_paused);
         if self.record.is_saved() {
@@ -239,7 +237,6 @@ impl TwoWayWorker {
     fn order_of(&self, command: &SyncCommand) -> TwoWayOrder {
         let mut order = TwoWayOrder {
             changed: ChangedPaths::everything(),
-            wishes: TwoWayWishes { replicas: command.options.replicas, ..TwoWayWishes::default() },
             may_begin: !self.record.is_saved(),
             has_consent: command.yes,
             answer: (command.decision == SyncDecision::Undo).then_some(UserAnswer::Undo),
@@ -301,7 +298,7 @@ impl TwoWayWorker {
         let is_two_way = self.deps.fs.two_way_versions(&self.record.name).is_some();
         order.wishes.founds |= is_first && (!is_two_way || self.record.base.is_some());
         order.wishes.encrypts = self.record.options.encrypt;
-        order.wishes.replicas = order.wishes.replicas.or(self.record.options.replicas.filter(|_| is_first));
+        order.wishes.replicas = self.record.copies_to_ask_for(!is_two_way);
         let outcome = match is_two_way || order.wishes.founds {
             true => self.round(order).await,
             false => Ok(TwoWayOutcome { is_ahead: true, ..TwoWayOutcome::default() }),
@@ -330,8 +327,8 @@ impl TwoWayWorker {
             Err(why) => FolderCondition::Failed(why.clone()),
             Ok(outcome) if outcome.is_unrelated => FolderCondition::BegunAnew,
             Ok(outcome) if outcome.is_ahead => FolderCondition::Ahead,
-            Ok(_) if self.record.deletions_wait && self.guard.vanished > 0 => {
-                FolderCondition::DeletionsWait(self.guard.vanished)
+            Ok(_) if self.record.deletions_wait && self.guard.vanished.count > 0 => {
+                FolderCondition::DeletionsWait(self.guard.vanished.clone())
             }
             Ok(_) if pending > self.view.borrow().skipped.len() as u64 || !is_done => FolderCondition::Saving,
             Ok(_) => FolderCondition::InStep,
@@ -418,6 +415,7 @@ impl TwoWayWorker {
             view.has_unsent = self.direction.unsent > 0 || !self.direction.unread.is_empty();
             if let Some(record) = &record {
                 view.conflicts = record.directories.values().map(|noted| noted.conflicts).sum();
+                view.mode_warning = refused_modes_warning(record, &self.record.path());
             }
         });
         self.revisit.merge(findings.revisit);

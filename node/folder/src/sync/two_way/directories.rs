@@ -13,6 +13,7 @@ use p2p_protocol::two_way::{ShownDirectory, StateLayout, is_repository_name};
 use super::{
     OpenFolder, child_path,
     disk::{RESERVED, status_in},
+    metadata::Inheritance,
     record::{DirectoryKey, DirectoryNote, RecordChange, RecordIntent, TOP},
     scan::check_length,
 };
@@ -162,10 +163,13 @@ impl OpenFolder {
             holder => {
                 let disk_name = self.clear_name(layout, shown, above, touched)?;
                 touched.insert(above);
-                match holder {
-                    Some(key) => {
-                        self.move_directory(key, above, [disk_name, shown.name.clone()], touched).map(|()| key)?
+                let names = [disk_name.clone(), shown.name.clone()];
+                match holder.map(|key| self.move_directory(key, above, names, touched).map(|()| key)) {
+                    // Its files are then moved one by one, and the old directory is surplus.
+                    Some(Err(why)) if why.kind() == io::ErrorKind::CrossesDevices => {
+                        self.make_directory(above, disk_name, shown)?
                     }
+                    Some(moved) => moved?,
                     None => self.make_directory(above, disk_name, shown)?,
                 }
             }
@@ -232,7 +236,7 @@ impl OpenFolder {
         let identity = self.disk.identity(&directory);
         // One that exists may hold only ignored files, which no scan records.
         match made {
-            Ok(()) => self.disk.adopt(&directory, shown.mode())?,
+            Ok(()) => self.disk.adopt(&directory, shown.mode(), &Inheritance::of(&above)?)?,
             Err(why)
                 if self.record.has_identity(identity) || !above.names()?.iter().any(|name| *name == *disk_name) =>
             {

@@ -17,6 +17,8 @@ use p2p_node_content::{
 };
 use p2p_node_platform::{self as platform, Dir, FileHandle, FileId, FileKind, FileStatus};
 
+use super::{dates::ROUNDING_SECONDS, metadata::Inheritance};
+
 pub(super) const RESERVED: &str = "p2p-node keeps its own data under that name";
 const MOUNTED: &str = "another disk is mounted there; sync it as a folder of its own";
 
@@ -26,19 +28,24 @@ pub(super) struct DiskAbilities {
     pub(super) names: NameRules,
     /// One without modes shows the same for all files, and as a rule has no lasting inodes either.
     pub(super) keeps_modes: bool,
+    /// Whether a file can be given a modification time.
+    pub(super) keeps_times: bool,
 }
 
 /// An open folder. Every method blocks.
 #[derive(Debug)]
 pub(super) struct FolderDisk {
-    root: Dir,
+    pub(super) root: Dir,
     /// Has the record, and the files on their way in and out.
     pub(super) private: Dir,
     pub(super) abilities: DiskAbilities,
-    /// The private directory and the daemon's data directory, under whatever name a disk accepts for them.
+    /// The private directory, the daemon's data directory, and the synced folders that are mounted inside this one,
+    /// under whatever name a disk accepts for them.
     pub(super) reserved: Vec<FileId>,
     /// The folder's owner, if the daemon can give files away.
-    owner: Option<(u32, u32)>,
+    pub(super) owner: Option<(u32, u32)>,
+    /// What the private directory passes on to the files that are written there.
+    pub(super) staging: Inheritance,
     /// Makes the next round wait for the threads of one that was dropped, which still have the folder claimed.
     pub(super) turn: Option<tokio::sync::OwnedMutexGuard<()>>,
 }
@@ -70,7 +77,8 @@ impl FolderDisk {
         let reserved = data_dir.iter().chain([&private.status()?]).map(|status| status.id).collect();
         let abilities = known.map_or_else(|| probe(&private), Ok)?;
         let owner = Some(root.status()?.owner).filter(|owner| platform::is_superuser() && *owner != (0, 0));
-        Ok(Self { root, private, abilities, reserved, owner, turn: None })
+        let staging = Inheritance::of(&private)?;
+        Ok(Self { root, private, abilities, reserved, owner, staging, turn: None })
     }
 
     /// Finds the abilities anew, because another disk may be in its place.
@@ -125,20 +133,6 @@ impl FolderDisk {
     pub(super) fn mode(&self, status: &FileStatus) -> Option<u32> {
         (self.abilities.keeps_modes && status.kind != FileKind::Symlink).then_some(status.mode & 0o777)
     }
-
-    /// Applies the nine permission bits that a peer has sent. The owner keeps those that syncing needs.
-    pub(super) fn set_mode(&self, entry: &impl FileHandle, mode: Option<u32>) -> io::Result<()> {
-        let Some(mode) = mode.filter(|_| self.abilities.keeps_modes) else { return Ok(()) };
-        let status = entry.status()?;
-        let kept = if status.kind == FileKind::Directory { status.mode & 0o7000 | 0o700 } else { 0o400 };
-        entry.set_mode(mode & 0o777 | kept)
-    }
-
-    /// Gives a new entry its mode, and the folder's owner.
-    pub(super) fn adopt(&self, entry: &impl FileHandle, mode: Option<u32>) -> io::Result<()> {
-        let _disk_has_no_owners = self.owner.map(|owner| entry.set_owner(owner));
-        self.set_mode(entry, mode)
-    }
 }
 
 /// Keeps a directory open for a run of files in it, since opening costs seven calls for each level of its path.
@@ -176,14 +170,18 @@ fn claim(private: &Dir) -> io::Result<()> {
 
 fn probe(private: &Dir) -> io::Result<DiskAbilities> {
     const NAME: &str = ".p2p-mode";
+    /// A Unix time in 2001, which is in the range of every file system.
+    const SECONDS: i64 = 1_000_000_000;
     let _stays_visible = private.hide();
     let _absent = private.remove_file(NAME);
     let file = private.create_file(NAME, 0o600)?;
     let keeps = |mode| file.set_mode(mode).and_then(|()| file.status()).is_ok_and(|found| found.mode == mode);
     let keeps_modes = keeps(0o640) && keeps(0o705);
     drop(file);
+    let dated = private.set_time_of(NAME, (SECONDS, 0)).and_then(|()| private.status_of(NAME));
+    let keeps_times = dated.is_ok_and(|found| found.modified.0.abs_diff(SECONDS) <= ROUNDING_SECONDS.unsigned_abs());
     private.remove_file(NAME)?;
-    Ok(DiskAbilities { names: NameRules::probe(private)?, keeps_modes })
+    Ok(DiskAbilities { names: NameRules::probe(private)?, keeps_modes, keeps_times })
 }
 
 pub(super) fn short_hash(numbers: &[u64]) -> u64 {
@@ -200,7 +198,7 @@ pub(super) fn status_in(directory: &Dir, name: &str) -> io::Result<Option<FileSt
     }
 }
 
-/// Removes an entry with all that is in it. It is for the private directory alone.
+/// Removes an entry with all that is in it. It is for the daemon's own files alone.
 pub(super) fn remove_all(directory: &Dir, name: &OsStr) -> io::Result<()> {
     if directory.status_of(name)?.kind != FileKind::Directory {
         return directory.remove_file(name);

@@ -11,7 +11,7 @@ use super::{
     disk::remove_all,
     entry::{COARSE_TICK, DiskEntry},
     record::{RecordChange, TOP},
-    swap::displaced_name,
+    swap::DISPLACED_ENDING,
 };
 
 /// How long a displaced file stays at least, since a program may have been in the middle of opening it; and how long
@@ -57,7 +57,8 @@ impl OpenFolder {
     /// times that were recorded, which may be bit rot.
     pub(super) fn has_changed_silently(&self, slot: u64) -> bool {
         let age = Duration::from_millis(now_milliseconds().abs_diff(self.record.displaced[&slot].since));
-        let entry = DiskEntry::at(&self.disk.private, &displaced_name(slot)).ok().flatten();
+        let (place, name) = self.disk.find_displaced(slot);
+        let entry = DiskEntry::at(place, &name).ok().flatten();
         entry.is_some_and(|entry| !entry.was_written_within(age + COARSE_TICK))
     }
 
@@ -74,22 +75,22 @@ impl OpenFolder {
             return Ok(DisplacedFate::Stays);
         }
         let directory = self.open(key.unwrap_or(TOP))?;
-        self.disk.private.move_new(&displaced_name(slot), &directory, &format!("{}.~{slot}~", file.name))?;
+        let (place, name) = self.disk.find_displaced(slot);
+        place.move_new(&name, &directory, &format!("{}.~{slot}~", file.name))?;
         directory.sync()?;
         Ok(DisplacedFate::Removed)
     }
 
     fn examine(&mut self, slot: u64, blind_stay: Duration, open_files: &OpenFiles) -> io::Result<DisplacedFate> {
-        let private = &self.disk.private;
-        let name = displaced_name(slot);
-        let (Some(file), Some(entry)) = (self.record.displaced.get_mut(&slot), DiskEntry::at(private, &name)?) else {
+        let (place, name) = self.disk.find_displaced(slot);
+        let (Some(file), Some(entry)) = (self.record.displaced.get_mut(&slot), DiskEntry::at(place, &name)?) else {
             return Ok(DisplacedFate::Removed);
         };
         let age = Duration::from_millis(now_milliseconds().abs_diff(file.since));
-        let is_final = age >= MIN_STAY && !entry.has_writer(private, &name, open_files).unwrap_or(age < blind_stay);
+        let is_final = age >= MIN_STAY && !entry.has_writer(place, &name, open_files).unwrap_or(age < blind_stay);
         let stamp = entry.settled_stamp(&self.disk);
         let must_read = is_final || stamp.is_none() || stamp != file.note.stamp;
-        if must_read && !entry.has_digest(private, &name, file.note.digest)? {
+        if must_read && !entry.has_digest(place, &name, file.note.digest)? {
             return self.withhold(slot, &entry);
         }
         file.note.stamp = stamp;
@@ -97,9 +98,10 @@ impl OpenFolder {
             return Ok(DisplacedFate::Stays);
         }
         // After a crash, a half-removed entry must not count as changed. Under this name it is a leftover.
-        private.move_new(&name, private, &slot.to_string())?;
-        remove_all(private, slot.to_string().as_ref())?;
-        entry.companions().try_for_each(|ending| private.remove_file([&name, ending].concat()))?;
+        let leftover = name.trim_end_matches(DISPLACED_ENDING);
+        place.rename_new(&name, leftover)?;
+        remove_all(place, leftover.as_ref())?;
+        entry.companions().try_for_each(|ending| place.remove_file([&name, ending].concat()))?;
         Ok(DisplacedFate::Removed)
     }
 }

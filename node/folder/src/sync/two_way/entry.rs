@@ -173,11 +173,16 @@ impl DiskEntry {
     }
 
     /// Returns whether it has the `noted` digest, which may be from version 0.2.
+    ///
+    /// A repository that has only fetched counts as unchanged. Editors fetch by themselves on idle machines, so sending
+    /// a fetch would conflict with the commits that are made elsewhere. It travels with the next real change.
     pub(super) fn has_digest(&self, directory: &Dir, name: &str, noted: Option<EntryDigest>) -> io::Result<bool> {
         Ok(match noted {
-            Some(noted) if repository::is_marked(&noted) || checkpoint::is_marked(&noted) => {
-                noted == self.digest(directory, name)?
+            Some(noted) if repository::is_marked(&noted) => {
+                let now = self.digest(directory, name)?;
+                noted == now || repository::has_only_fetched(&noted, &now)
             }
+            Some(noted) if checkpoint::is_marked(&noted) => noted == self.digest(directory, name)?,
             Some(noted) => noted == self.plain_digest(directory, name)?,
             None => false,
         })

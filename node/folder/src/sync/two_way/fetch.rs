@@ -27,6 +27,7 @@ use super::{
     FolderDisk,
     disk::RESERVED,
     entry::{DiskEntry, EntryDigest, MemberDirectory, locate_member},
+    metadata::Inheritance,
     partial::{PartialStem, open_partial},
     record::MIN_REUSED_BYTES,
     repository::{StoredObjects, stored_objects},
@@ -57,6 +58,8 @@ pub(super) struct SlotWriter {
     pub(super) progress: watch::Sender<JobProgress>,
     pub(super) slot: u64,
     pub(super) kind: StateKind,
+    /// That of the directory which the entry is meant for.
+    pub(super) inheritance: Arc<Inheritance>,
     /// A file that the record has with the same content.
     pub(super) equal: Option<Arc<LocalSource>>,
     /// The entry whose place it takes, or whose conflict copy it is.
@@ -155,7 +158,7 @@ impl SlotWriter {
     ) -> io::Result<(MemberLinks, StoredObjects)> {
         let make_directory = |(above, name): (MemberDirectory<'_>, String), mode| {
             above.create_directory(&name, 0o777)?;
-            self.disk.adopt(&above.open_directory(name)?, mode)
+            self.disk.adopt(&above.open_directory(name)?, mode, &self.inheritance)
         };
         make_directory(self.locate("")?, mode)?;
         let mut missing = Vec::new();
@@ -317,7 +320,7 @@ impl SlotWriter {
     }
 
     fn finish(&self, file: &File, metadata: FileMetadata) -> io::Result<()> {
-        self.disk.adopt(file, metadata.mode)?;
+        self.disk.adopt(file, metadata.mode, &self.inheritance)?;
         let _out_of_the_disks_range = metadata.mtime.map(|time| file.set_time(time));
         if self.syncs { platform::sync_file(file) } else { platform::sync_file_in_batch(file) }
     }

@@ -14,8 +14,8 @@ use super::{
 use crate::sync::{
     FolderSyncError, Result,
     changes::FolderWatcher,
+    memory_file::PatternMemoryFile,
     network_mark::{NetworkClaim, mark_of},
-    one_way::patterns::PatternMemoryFile,
     record::SyncRecord,
 };
 
@@ -25,6 +25,7 @@ impl TwoWayWorker {
         let SyncRecord { name, options, .. } = self.record.clone();
         let path = self.record.path();
         let data_dir = self.deps.ingest.data_dir().map(ToOwned::to_owned);
+        let deps = self.deps.clone();
         let inbox = self.inbox.clone();
         let save_watch = self.save_watch.clone();
         let known_identity = self.record.private_identity;
@@ -51,6 +52,7 @@ impl TwoWayWorker {
             }
             let mut disk = FolderDisk::open(&path, data_dir.as_deref(), loaded.as_ref().map(|(_, known)| *known))?;
             disk.turn = Some(turn);
+            disk.reserved.extend(deps.folders_inside(&path));
             let mut settings = FolderSettingsFile::load(&disk.private)?;
             if !claim.admits(settings.now.network.as_ref()) {
                 return Ok(None);
@@ -79,7 +81,7 @@ impl TwoWayWorker {
             }
             settings.set_options(&options, &path);
             if record.is_new() && was_one_way || must_scan && settings.now.remembered.is_empty() {
-                settings.now.remembered = copy.load()?;
+                settings.now.remembered = copy.load()?.unwrap_or_default();
             }
             if record.is_new() && !is_resumed && !was_one_way {
                 settings.now.remembered.begin_folder();
@@ -137,6 +139,7 @@ impl TwoWayWorker {
         self.record.network.clone_from(&folder.settings.now.network);
         // A copy may be partial, so the guard asks about any file that it lacks.
         self.record.deletions_wait |= is_copy;
+        self.record.may_be_partial |= is_copy;
         self.record.private_identity = identity;
         self.watcher = folder.watcher.clone();
         // Until a whole scan, a record that was read anew has neither watches nor patterns.

@@ -1,8 +1,7 @@
-//! Only this machine's user widens what it sends.
+//! Keeps the pattern files of other machines from widening what this one sends.
 //!
-//! Beside the pattern file on the disk, a directory obeys its stored versions, and those that another machine has
-//! replaced. A replaced one ends once a whole scan shows that it hides nothing more, or the user agrees. What is
-//! lost on this disk is held in the same way, by the filter's memory.
+//! A directory obeys the stored versions of its pattern file beside the one on the disk. A version that another machine
+//! replaces is handed to the filter's memory, which holds it like any other lost pattern.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -11,9 +10,7 @@ use std::{
 };
 
 use futures::TryStreamExt as _;
-use p2p_node_content::scanner::{
-    HoldCause, MAX_PATTERN_BYTES, OtherPatterns, PATTERN_FILE, PatternList, PatternMemory, WithheldPaths,
-};
+use p2p_node_content::scanner::{HoldCause, MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, WithheldPaths};
 use p2p_node_fs::{
     tree::{TreePath, composed_path},
     two_way::{EntryReader, StoredMember},
@@ -60,12 +57,13 @@ enum PatternStanding {
     Stored(Dot),
     /// The state has it, and it cannot be read for this reason.
     Unreadable(String),
+    /// Only releases before 0.5 have written this. The next round hands it to the memory.
     Replaced,
-    /// It was replaced, and the folder's state asks about what it hides.
+    /// The same, after the user was asked.
     Asked,
 }
 
-/// A version of a pattern file that holds although the disk does not have it.
+/// A stored version of a pattern file that the disk does not have.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct AbsentPatterns {
     /// The id follows a move. The composed path is for a directory that the record does not have yet.
@@ -73,20 +71,6 @@ pub(super) struct AbsentPatterns {
     path: TreePath,
     text: String,
     standing: PatternStanding,
-}
-
-impl AbsentPatterns {
-    /// Adds it to a `memory`, unless the store has it.
-    pub(super) fn hold_in(&self, memory: &mut PatternMemory) {
-        if self.is_replaced() {
-            // An empty text holds too, against a new `!`.
-            memory.hold(&self.path, format!("{}\n", self.text), HoldCause::Arrived);
-        }
-    }
-
-    fn is_replaced(&self) -> bool {
-        matches!(self.standing, PatternStanding::Replaced | PatternStanding::Asked)
-    }
 }
 
 /// Returns the dots of the pattern files that the disk has, or that its user has changed since.
@@ -133,17 +117,14 @@ impl TwoWayRound<'_> {
         let layout = &self.snapshot.layout;
         let on_disk = self.folder.with(|folder| Ok(dots_on_disk(&folder.record))).await?;
         let before = lock(&self.folder.0).settings.now.patterns.clone();
-        let agrees =
-            matches!(self.order.answer, Some(UserAnswer::Send(cause)) if cause.is_asked_with(HoldCause::Arrived));
         let mut fetched = HashMap::new();
-        let mut patterns = Vec::new();
+        let mut replaced = Vec::new();
         for old in &before {
             match old.standing {
                 PatternStanding::Stored(dot) if on_disk.contains(&dot) => {}
                 PatternStanding::Stored(dot) => _ = fetched.insert(dot, old),
                 PatternStanding::Unreadable(_) => {}
-                PatternStanding::Asked if agrees => {}
-                PatternStanding::Asked | PatternStanding::Replaced => patterns.push(old.clone()),
+                PatternStanding::Replaced | PatternStanding::Asked => replaced.push(old.clone()),
             }
         }
         let mut stored = Vec::new();
@@ -161,12 +142,17 @@ impl TwoWayRound<'_> {
             };
             stored.push(AbsentPatterns { directory: file.directory, path: layout.path(number), text, standing });
         }
-        let gone = fetched.into_values().cloned();
-        patterns.extend(gone.map(|old| AbsentPatterns { standing: PatternStanding::Replaced, ..old }));
-        patterns.extend(stored);
+        replaced.extend(fetched.into_values().cloned());
+        if !replaced.is_empty() {
+            let held = self.folder.with(move |folder| {
+                folder.hold_replaced(&replaced);
+                Ok(())
+            });
+            held.await?;
+        }
         let folder = &mut *lock(&self.folder.0);
-        folder.must_scan |= patterns != before;
-        folder.settings.now.patterns = patterns;
+        folder.must_scan |= stored != before;
+        folder.settings.now.patterns = stored;
         if let Some(UserAnswer::Send(cause)) = self.order.answer {
             folder.filter.release(cause);
         }
@@ -177,11 +163,11 @@ impl TwoWayRound<'_> {
 impl OpenFolder {
     /// Returns the absent patterns of the directory at `path`, which the record may have under `key`. Fails if some
     /// cannot be read, because the directory could then expose files that must not leave it.
-    pub(super) fn other_patterns(&self, path: &[String], key: Option<DirectoryKey>) -> io::Result<Vec<OtherPatterns>> {
+    pub(super) fn stored_patterns(&self, path: &[String], key: Option<DirectoryKey>) -> io::Result<Vec<PatternList>> {
         let place = self.watcher.root.join(path.join("/"));
         let heads = key.map_or(&[][..], |key| &self.record.directory(key).note.heads);
         let composed = composed_path(path);
-        let mut others = Vec::new();
+        let mut lists = Vec::new();
         for absent in &self.settings.now.patterns {
             if absent.path != composed && heads.iter().all(|head| head.id != absent.directory) {
                 continue;
@@ -189,10 +175,19 @@ impl OpenFolder {
             if let PatternStanding::Unreadable(why) = &absent.standing {
                 return Err(io::Error::other(format!("its stored {PATTERN_FILE} cannot be used: {why}")));
             }
-            let list = PatternList::of_file(&absent.text, &place);
-            others.push(OtherPatterns { list, hold: absent.is_replaced().then_some(HoldCause::Arrived) });
+            lists.push(PatternList::of_file(&absent.text, &place));
         }
-        Ok(others)
+        Ok(lists)
+    }
+
+    /// Holds stored versions that were replaced before they reached this disk.
+    fn hold_replaced(&mut self, replaced: &[AbsentPatterns]) {
+        let keys = self.record.by_id();
+        for old in replaced {
+            let path = keys.get(&old.directory).map_or_else(|| old.path.clone(), |key| self.record.path(*key));
+            self.filter.hold_replaced(self.disk.open_path(&path, None).ok().as_ref(), &path, &old.text);
+        }
+        self.note_memory();
     }
 
     /// Returns the name of the file that a directory's pattern file is a link to.
@@ -245,12 +240,8 @@ impl OpenFolder {
             }
             Err(_) => String::new(),
         };
-        let directory = self.record.directory(key).note.id();
-        let path = composed_path(&self.record.path(key));
-        let patterns = &mut self.settings.now.patterns;
-        if !patterns.iter().any(|old| old.is_replaced() && old.directory == directory && old.text == text) {
-            patterns.push(AbsentPatterns { directory, path, text, standing: PatternStanding::Replaced });
-        }
+        self.filter.hold_replaced(Some(&above), &self.record.path(key), &text);
+        self.note_memory();
         self.findings.revisit = ChangedPaths::everything();
         Ok(())
     }
@@ -277,34 +268,7 @@ impl OpenFolder {
         let unlisted: Vec<_> = scan.unreadable.iter().chain(unchosen).cloned().collect();
         let has_ended = self.filter.end_whole_scan(&unlisted);
         self.note_memory();
-        self.end_idle_replaced(scan, &unlisted) || has_ended
-    }
-
-    fn end_idle_replaced(&mut self, scan: &FolderScan, unlisted: &[TreePath]) -> bool {
-        let patterns = &mut self.settings.now.patterns;
-        if !patterns.iter().any(AbsentPatterns::is_replaced) {
-            return false;
-        }
-        let keys = self.record.by_id();
-        let scanned: HashMap<_, _> = scan.directories.iter().filter_map(|of| Some((of.key?, &of.path))).collect();
-        let withheld = scan.withheld.iter().filter(|(_, cause)| cause.is_asked_with(HoldCause::Arrived));
-        let withheld: Vec<_> = withheld.map(|(path, _)| composed_path(path)).collect();
-        let unlisted: Vec<_> = unlisted.iter().map(|path| composed_path(path)).collect();
-        let count = patterns.len();
-        patterns.retain_mut(|old| {
-            if !old.is_replaced() {
-                return true;
-            }
-            if let Some(path) = keys.get(&old.directory).and_then(|key| scanned.get(key)) {
-                old.path = composed_path(path);
-            }
-            let hides = withheld.iter().any(|path| path.starts_with(&old.path));
-            old.standing = if hides { PatternStanding::Asked } else { PatternStanding::Replaced };
-            // What the scan has not entered may have more to hide.
-            let mut unseen = unlisted.iter().chain(&withheld);
-            unseen.any(|path| path.starts_with(&old.path) || old.path.starts_with(path))
-        });
-        patterns.len() < count
+        has_ended
     }
 }
 

@@ -5,118 +5,29 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, HashSet};
+use std::{collections::HashSet, mem};
 
 use p2p_node_fs::tree::TreePath;
 use p2p_node_util::plain_text::composed;
-use p2p_protocol::two_way::{DirectoryHead, Dot, EntryContent, StateKind, StateLayout, StateWrite};
+use p2p_protocol::two_way::{Dot, EntryContent, StateKind, StateLayout, StateWrite};
 
 use super::{
     child_path,
+    losses::{FolderLosses, is_emptied, live_dots},
     read::ReadEntry,
     record::{DirectoryKey, DirectoryNote, DisplacedFile, FileNote, RecordChange, TOP, TwoWayRecord, dots_of},
-    repository::{changed_id, is_gutted},
+    repository::changed_id,
     scan::{DirectoryOnDisk, FolderScan},
 };
-use crate::sync::plan::{DeletionPlan, LocalLosses, LossCause, LossHandling};
-
-/// The recorded entries that a scan has not found.
-#[derive(Default, Debug)]
-pub(super) struct FolderLosses {
-    pub(super) files: LocalLosses<(DirectoryKey, String)>,
-    /// Each after its parent, with whether it is excused.
-    directories: Vec<(DirectoryKey, bool)>,
-    /// The files with content that the folder still has.
-    pub(super) left: u64,
-}
-
-fn is_emptied(note: Option<&FileNote>, read: &ReadEntry) -> bool {
-    let Some(note) = note else { return false };
-    match read.content.kind {
-        StateKind::File => read.content.size == 0 && note.size > 0,
-        StateKind::Repository => is_gutted(&read.digest) && note.digest.is_some_and(|old| !is_gutted(&old)),
-        StateKind::Link => false,
-    }
-}
-
-/// Returns the dots that keep a directory in the state.
-fn live_dots<'a>(layout: &'a StateLayout, head: &DirectoryHead) -> &'a [Dot] {
-    layout.state.directories.get(&head.id).map_or(&[], |now| &now.head.dots)
-}
-
-impl FolderLosses {
-    pub(super) fn of(record: &TwoWayRecord, scan: &FolderScan, layout: &StateLayout) -> Self {
-        let mut losses = Self { left: record.file_count(), ..Self::default() };
-        let mut emptied = 0;
-        let mut arrived = HashMap::<_, u64>::new();
-        for scanned in &scan.directories {
-            for (name, file) in &scanned.files {
-                let note = scanned.key.and_then(|key| record.file(key, name));
-                losses.left += u64::from(note.is_none());
-                if let Some(read) = &file.read {
-                    emptied += u64::from(is_emptied(note, read));
-                    *arrived.entry(Some(read.digest)).or_default() += 1;
-                }
-            }
-        }
-        // A directory that another machine has moved meanwhile is saved from this deletion, with all that is in it.
-        let is_moved = |head: &DirectoryHead| live_dots(layout, head).iter().any(|dot| !head.dots.contains(dot));
-        let mut saved = HashSet::new();
-        let mut files: Vec<_> = scan.gone_files(record).collect();
-        let found = scan.keys();
-        for top in scan.gone_directories(record) {
-            for key in record.below(top, |key| !found.contains(&key)) {
-                let noted = record.directory(key);
-                saved.extend(
-                    (saved.contains(&noted.note.parent) || noted.note.heads.iter().any(is_moved)).then_some(key),
-                );
-                losses.directories.push((key, noted.note.is_hidden || saved.contains(&key)));
-                files.extend(record.files(key).keys().map(|name| (key, name)));
-            }
-        }
-        losses.left -= files.len() as u64 + emptied;
-        losses.files.vanished += emptied;
-        for (key, name) in files {
-            let note = &record.files(key)[name];
-            let cause = match arrived.get_mut(&note.digest).filter(|count| **count > 0) {
-                _ if note.is_hidden || saved.contains(&key) => LossCause::Unseen,
-                Some(count) => {
-                    *count -= 1;
-                    LossCause::Moved
-                }
-                None => LossCause::Unknown,
-            };
-            losses.files.add((key, name.clone()), std::slice::from_ref(name), 1, cause);
-        }
-        losses
-    }
-
-    /// Takes out of `scan` what was read of a changed repository and its work tree, if files have vanished there. Half
-    /// of a checkout would leave the other machines with a tree that git refuses to switch.
-    pub(super) fn hold_back_checkouts(&self, record: &TwoWayRecord, scan: &mut FolderScan) {
-        let keys: HashSet<_> = self.files.guarded.iter().map(|(key, _)| *key).collect();
-        let above = keys.iter().flat_map(|key| record.upwards(*key).map(|note| note.parent));
-        let affected: HashSet<_> = above.chain(keys.iter().copied()).collect();
-        let mut held = HashSet::new();
-        for (index, scanned) in scan.directories.iter_mut().enumerate() {
-            let is_checkout = scanned.files.get(".git").is_some_and(|repository| repository.read.is_some());
-            if held.contains(&scanned.parent) || is_checkout && scanned.key.is_some_and(|key| affected.contains(&key)) {
-                held.insert(index);
-                scanned.files.values_mut().for_each(|file| file.read = None);
-            }
-        }
-    }
-
-    /// Returns the number of files that the deletion guard counts.
-    pub(super) fn count(&self) -> u64 {
-        self.files.vanished
-    }
-}
+use crate::sync::plan::{DeletionPlan, LossHandling};
 
 pub(super) struct CommitPlan<'a> {
     record: &'a TwoWayRecord,
     layout: &'a StateLayout,
+    losses: FolderLosses,
     handling: LossHandling,
+    /// Whether the disk stores the modes and times of files.
+    pub(super) keeps_metadata: bool,
     pub(super) write: StateWrite,
     /// They hold once the commit has happened.
     pub(super) changes: Vec<RecordChange>,
@@ -136,9 +47,25 @@ impl<'a> CommitPlan<'a> {
         record: &'a TwoWayRecord,
         layout: &'a StateLayout,
         write: StateWrite,
+        losses: FolderLosses,
         handling: LossHandling,
     ) -> Self {
-        Self { record, layout, handling, write, changes: Vec::new(), revisit: Vec::new() }
+        Self { record, layout, losses, handling, keeps_metadata: true, write, changes: Vec::new(), revisit: Vec::new() }
+    }
+
+    fn handling_in(&self, directory: DirectoryKey) -> LossHandling {
+        if self.losses.checked_out.contains(&directory) { LossHandling::Commit } else { self.handling }
+    }
+
+    /// Returns the recorded file that a new one was renamed from, with its old name. Of several files with the same
+    /// bytes, one with the same name is preferred.
+    fn origin_of(&self, disk_name: &str, read: &ReadEntry) -> Option<(&'a str, &'a FileNote)> {
+        /// Files with equal bytes that are searched, so that moving many of them takes linear time.
+        const MAX_SEARCHED: usize = 64;
+        let moved = self.losses.moved.get(&read.digest)?;
+        let (key, name) = moved.iter().take(MAX_SEARCHED).find(|(_, name)| name == disk_name).or(moved.first())?;
+        let (name, note) = self.record.files(*key).get_key_value(name)?;
+        Some((name, note))
     }
 
     /// Plans what is new, changed or moved.
@@ -238,25 +165,34 @@ impl<'a> CommitPlan<'a> {
         for (disk_name, read) in read {
             let old = self.record.file(key, disk_name);
             let name = old.map_or_else(|| composed(disk_name), |old| old.name(disk_name).into());
-            let mut note = note_of(read, old);
+            let origin = if old.is_none() { self.origin_of(disk_name, read) } else { None };
+            let mut note = note_of(read, old.or(origin.map(|(_, note)| note)));
             note.stands_for = (*name != **disk_name).then(|| name.to_string());
             let has_bytes = |old: &&FileNote| old.kind == note.kind && (old.digest == note.digest || old.id == note.id);
             // A dot is at only one name on a disk, or deleting either file would delete both.
             let equal = there.get(&*name).filter(|there| note.has_bytes_of(there)).map(dots_of);
             let equal = equal.filter(|dots| dots.iter().all(|dot| is_here(dot.0) && shown.insert(*dot)));
+            let has_metadata = |old: &&FileNote| old.has_mode(note.disk_mode) && !scanned.files[disk_name].is_backdated;
 
-            if let Some(old) = old.filter(has_bytes).filter(|old| old.has_mode(note.disk_mode)) {
+            if let Some(old) = old.filter(has_bytes).filter(has_metadata) {
                 note = FileNote { dots: old.dots.clone(), mode: old.mode, ..note };
-            } else if is_emptied(old, read) && self.handling == LossHandling::Wait {
+            } else if is_emptied(old, read) && self.handling_in(key) == LossHandling::Wait {
                 continue;
-            } else if is_emptied(old, read) && self.handling == LossHandling::Undo {
+            } else if is_emptied(old, read) && self.handling_in(key) == LossHandling::Undo {
                 // Without dots, the stored file replaces it.
             } else if let Some(dots) = equal {
                 self.remove(old);
                 note.dots = dots;
+            } else if !self.keeps_metadata
+                && let Some(stored) = origin.and_then(|(name, note)| note.stored_entry(name, self.layout))
+            {
+                // The stored root has the mode and the exact time that this disk has lost. Without a stamp, the next
+                // scan checks whether the user has set the date back.
+                note = FileNote { id: stored.content.id, stamp: None, ..note };
+                note.dots = self.write_file(id, &name, &stored.content, &note);
             } else if read.is_stored {
                 self.remove(old);
-                note.dots = self.write_file(id, &name, read, &note);
+                note.dots = self.write_file(id, &name, &read.content, &note);
             } else {
                 self.revisit.push(child_path(&scanned.path, disk_name));
                 continue;
@@ -265,8 +201,8 @@ impl<'a> CommitPlan<'a> {
         }
     }
 
-    fn write_file(&mut self, directory: Dot, name: &str, read: &ReadEntry, note: &FileNote) -> Vec<(Dot, Dot)> {
-        let content = EntryContent { id: note.id, mode: note.mode, ..read.content.clone() };
+    fn write_file(&mut self, directory: Dot, name: &str, content: &EntryContent, note: &FileNote) -> Vec<(Dot, Dot)> {
+        let content = EntryContent { id: note.id, mode: note.mode, ..content.clone() };
         vec![(directory, self.write.add_file(directory, name, content).dot)]
     }
 
@@ -280,15 +216,15 @@ impl<'a> CommitPlan<'a> {
         old.heads.iter().for_each(|head| self.write.revive(head));
         self.remove(Some(&old.note));
         let mut note = note_of(read, Some(&old.note));
-        note.dots = self.write_file(old.heads.first().map_or(Dot::TOP, |head| head.id), &old.name, read, &note);
+        note.dots =
+            self.write_file(old.heads.first().map_or(Dot::TOP, |head| head.id), &old.name, &read.content, &note);
         self.changes.push(RecordChange::Displaced(slot, Some(DisplacedFile { note, ..old.clone() }.into())));
     }
 
     /// Plans what is gone. Call it after [`add_found`](Self::add_found).
-    pub(super) fn add_losses(&mut self, losses: FolderLosses) {
+    pub(super) fn add_losses(&mut self) {
         let record = self.record;
-        let commits = self.handling == LossHandling::Commit;
-        let DeletionPlan { deleted, kept, .. } = losses.files.plan(self.handling);
+        let DeletionPlan { deleted, kept, .. } = mem::take(&mut self.losses.files).plan(self.handling);
         for (key, name) in &deleted {
             self.remove(record.file(*key, name));
         }
@@ -299,9 +235,10 @@ impl<'a> CommitPlan<'a> {
             _ => None,
         };
         let taken: HashSet<_> = self.changes.iter().filter_map(place).collect();
-        for (key, is_excused) in losses.directories {
+        for (key, is_excused) in mem::take(&mut self.losses.directories) {
             let note = &record.directory(key).note;
-            if self.handling != LossHandling::Wait {
+            let commits = self.handling_in(key) == LossHandling::Commit;
+            if self.handling_in(key) != LossHandling::Wait {
                 note.heads.iter().filter(|_| commits && !is_excused).for_each(|head| self.write.remove_directory(head));
                 self.changes.push(RecordChange::Directory(key, None));
             } else if taken.contains(&(note.parent, note.disk_name.clone())) {

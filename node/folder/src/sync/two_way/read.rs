@@ -26,11 +26,13 @@ use tokio::sync::watch;
 
 use super::{
     FolderDisk, OpenFolder, checkpoint, child_path,
+    dates::TouchedFile,
     disk::DirectoryCursor,
     entry::{DiskEntry, EntryDigest, locate_member},
     record::{DirectoryKey, FileNote, RecordChange},
     repository::{self, StoredObjects},
     scan::{DirectoryOnDisk, FolderScan, ScannedFile},
+    send::FoundChanges,
     swap::displaced_name,
 };
 use crate::sync::{busy::MAX_DISTRUSTED_BYTES, open_writers::OpenWriters, view::WorkerView};
@@ -90,15 +92,14 @@ impl EntryToRead {
 }
 
 impl OpenFolder {
-    /// Returns the files whose bytes or modes may differ from the record. A new time alone is only noted. The `closed`
-    /// files may have been written through a memory map, which no stamp shows.
-    pub(super) fn changed_files(
+    /// Finds the files whose bytes, modes or dates may differ from the record. The `closed` files may have been written
+    /// through a memory map, which no stamp shows.
+    pub(super) fn find_changed_files(
         &mut self,
-        scan: &FolderScan,
+        FoundChanges { scan, changed, touched, .. }: &mut FoundChanges,
         closed: &HashSet<TreePath>,
         layout: &StateLayout,
-    ) -> Vec<(usize, String)> {
-        let mut changed = Vec::new();
+    ) {
         for (index, scanned) in scan.directories.iter().enumerate().filter(|(_, scanned)| !scanned.files.is_empty()) {
             self.renew_unstored(scanned, layout);
             for (name, file) in &scanned.files {
@@ -112,12 +113,17 @@ impl OpenFolder {
                     continue;
                 };
                 let note = &self.record.files(key)[name];
-                if note.stamp != file.stamp || note.disk_mode != file.mode || note.is_hidden {
+                let has_date = self.disk.abilities.keeps_times && file.kind == StateKind::File && !note.is_hidden;
+                if note.stamp != file.stamp
+                    && has_date
+                    && let Some(stored) = note.stored_entry(name, layout)
+                {
+                    touched.push(TouchedFile { index, name: name.clone(), digest, root: stored.content.node });
+                } else if note.stamp != file.stamp || note.disk_mode != file.mode || note.is_hidden {
                     self.note_as_scanned(key, name, file, digest);
                 }
             }
         }
-        changed
     }
 
     /// Records how a file is on the disk, while its dots stay.
@@ -239,7 +245,11 @@ impl FileFeed for EntryFeed {
     fn step(&mut self, made: &mut Vec<Chunk>) -> Option<(String, File)> {
         let (job, reading) = match self.open.take() {
             Some((job, reading)) => (job, Ok(reading)),
-            None => self.waiting.pop_front().map(|job| (self.begin(&job), job)).map(|(reading, job)| (job, reading))?,
+            None => {
+                let mut job = self.waiting.pop_front()?;
+                let reading = self.begin(&mut job);
+                (job, reading)
+            }
         };
         self.view.send_modify(|view| view.show_work(self.waiting.len() as u64 + 1));
         let read = match reading {
@@ -281,12 +291,16 @@ impl FileFeed for EntryFeed {
 }
 
 impl EntryFeed {
-    fn begin(&mut self, job: &EntryToRead) -> io::Result<EntryInReading> {
+    fn begin(&mut self, job: &mut EntryToRead) -> io::Result<EntryInReading> {
         let directory = match job.place {
             ReadPlace::Scanned(index) => {
                 self.cursor.open(&self.disk, &self.directories[index].0, self.directories[index].1)?
             }
-            ReadPlace::Displaced(_) => self.disk.private.open_directory(".")?.into(),
+            ReadPlace::Displaced(slot) => {
+                let (place, name) = self.disk.find_displaced(slot);
+                job.name = name;
+                place.open_directory(".")?.into()
+            }
         };
         let mut entry =
             DiskEntry::inspect(&directory, &job.name, &|_| job.may_have_companions)?.ok_or(io::ErrorKind::NotFound)?;

@@ -1,7 +1,7 @@
 //! The second half of a round: brings the disk to the state, in batches. A file that cannot be written stops no other.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{HashMap, HashSet, hash_map::Entry},
     io,
     sync::Arc,
     time::{Duration, Instant},
@@ -19,9 +19,10 @@ use super::{
     disk::DirectoryCursor,
     entry::EntryDigest,
     fetch::{LocalSource, SlotWriter, WrittenMember},
+    metadata::Inheritance,
     overtake::LongTransfer,
     partial::PartialStem,
-    record::{FileNote, MIN_REUSED_BYTES, RecordChange},
+    record::{DirectoryKey, FileNote, MIN_REUSED_BYTES, RecordChange},
     round::TwoWayRound,
     small_files,
     swap::{FileSwap, displaced_name},
@@ -46,6 +47,7 @@ const TURN: Duration = Duration::from_secs(30);
 const TURN_PER_PLAN: u32 = 20;
 
 type LocalSources = HashMap<ContentId, Arc<LocalSource>>;
+type Inheritances = HashMap<DirectoryKey, Arc<Inheritance>>;
 
 /// A step whose new file, if it has one, waits in its slot.
 struct StagedStep {
@@ -182,6 +184,8 @@ impl TwoWayRound<'_> {
             Ok(folder.wanted_files(&layout, &targets, defers))
         });
         let wanted = plan.await;
+        let resent = std::mem::take(&mut lock(&self.folder.0).findings.resent);
+        self.apply_corrected_dates(resent).await?;
         self.search_time = self.search_time.max(began.elapsed());
         wanted
     }
@@ -195,8 +199,11 @@ impl TwoWayRound<'_> {
             }
         }
         // By now a moved file that could not wait is in the private directory, and its bytes are found there.
-        let checked = self.folder.with(|folder| folder.possible(untried).map(|batch| (folder.sources(&batch), batch)));
-        let (sources, batch) = checked.await?;
+        let checked = self.folder.with(|folder| {
+            let (batch, inheritances) = folder.possible(untried)?;
+            Ok((folder.sources(&batch), batch, inheritances))
+        });
+        let (sources, batch, inheritances) = checked.await?;
         if batch.is_empty() {
             return Ok(BatchEnd::Stuck);
         }
@@ -210,7 +217,7 @@ impl TwoWayRound<'_> {
             let replaces = lock(&self.folder.0).dots_at(&step);
             StagedStep { step, slot, replaces, digest: None }
         });
-        let fetching = self.fetch_all(steps.collect(), syncs, &sources);
+        let fetching = self.fetch_all(steps.collect(), syncs, &sources, &inheritances);
         let (fetched, overtaken) = self.let_others_pass(fetching, |_| LongTransfer::download(all, slots)).await?;
 
         let mut staged = Vec::new();
@@ -303,6 +310,7 @@ impl TwoWayRound<'_> {
         steps: Vec<StagedStep>,
         syncs: bool,
         sources: &LocalSources,
+        inheritances: &Inheritances,
     ) -> BoxFuture<'static, Vec<FetchedStep>> {
         let disk = lock(&self.folder.0).disk.clone();
         let mut done = Vec::new();
@@ -325,6 +333,7 @@ impl TwoWayRound<'_> {
                 partial: (!is_small && !is_overtaking).then(|| PartialStem::of(&staged.step)),
                 is_bulk: bytes >= SMALL_BYTES,
                 kind: content.kind,
+                inheritance: inheritances[&staged.step.directory].clone(),
                 slot: staged.slot,
                 syncs,
             };
@@ -418,8 +427,9 @@ impl OpenFolder {
         Ok(if space.total_bytes == 0 { u64::MAX } else { space.free_bytes.saturating_sub(RESERVE_BYTES) })
     }
 
-    /// Returns the steps that nothing is in the way of, so that no file is fetched in vain.
-    fn possible(&mut self, mut steps: Vec<WantedFile>) -> io::Result<Vec<WantedFile>> {
+    /// Returns the steps that nothing is in the way of, so that no file is fetched in vain, and what their
+    /// directories pass on to new files.
+    fn possible(&mut self, mut steps: Vec<WantedFile>) -> io::Result<(Vec<WantedFile>, Inheritances)> {
         let block_bytes = self.disk.private.disk_space()?.block_bytes;
         let bytes_of = |folder: &Self, step: &WantedFile| match step.size() {
             Some(size) if size < MIN_REUSED_BYTES => size + block_bytes,
@@ -434,15 +444,20 @@ impl OpenFolder {
         }
         let mut room = self.room()?;
         let mut cursor = DirectoryCursor::default();
+        let mut inheritances = Inheritances::new();
         steps.retain(|step| {
-            let checked = self.check_replaceable(step.directory, &step.disk_name, &mut cursor).and_then(|_| {
-                let rest = room.checked_sub(bytes_of(self, step));
-                room = rest.ok_or_else(|| io::Error::other("the disk has no space for it"))?;
-                Ok(())
-            });
+            let checked =
+                self.check_replaceable(step.directory, &step.disk_name, &mut cursor).and_then(|(above, _)| {
+                    if let Entry::Vacant(unknown) = inheritances.entry(step.directory) {
+                        unknown.insert(Inheritance::of(&above)?.into());
+                    }
+                    let rest = room.checked_sub(bytes_of(self, step));
+                    room = rest.ok_or_else(|| io::Error::other("the disk has no space for it"))?;
+                    Ok(())
+                });
             checked.inspect_err(|why| self.note_failed(step, why)).is_ok()
         });
-        Ok(steps)
+        Ok((steps, inheritances))
     }
 
     /// Finds the files on this disk that equal those of the `steps`.

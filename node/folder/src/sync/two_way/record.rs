@@ -10,12 +10,14 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
 };
 
 use p2p_node_content::scanner::{FolderFilter, PATTERN_FILE};
 use p2p_node_fs::tree::TreePath;
-use p2p_protocol::two_way::{ContentId, DirectoryHead, Dot, ShownDirectory, ShownFile, StateKind, VersionVector};
+use p2p_protocol::two_way::{
+    ContentId, DirectoryHead, Dot, ShownDirectory, ShownFile, StateFile, StateKind, StateLayout, VersionVector,
+};
 use serde::{Deserialize, Serialize};
 
 use self::rows::{DISPLACED, INTENT, RecordStorage, numbered};
@@ -94,6 +96,15 @@ impl FileNote {
         self.stands_for.as_deref().unwrap_or(disk_name)
     }
 
+    /// Returns its entry in the state, unless another machine has replaced or deleted that. A conflict copy is stored
+    /// under another name and has none, since sending it would end the conflict.
+    pub(super) fn stored_entry(&self, disk_name: &str, layout: &StateLayout) -> Option<Arc<StateFile>> {
+        self.dots.iter().find_map(|(directory, dot)| {
+            let namesakes = layout.state.directories.get(directory)?.named(self.name(disk_name));
+            namesakes.into_iter().find(|file| file.dot == *dot)
+        })
+    }
+
     /// Returns whether the disk shows no change of its mode.
     pub(super) fn has_mode(&self, disk_mode: Option<u32>) -> bool {
         self.disk_mode.zip(disk_mode).is_none_or(|(noted, found)| noted == found)
@@ -165,9 +176,11 @@ pub(super) struct NotedDirectory {
     counts: NotedCounts,
     /// By their names on the disk.
     pub(super) children: BTreeMap<String, DirectoryKey>,
-    /// The directory of a state whose files it is known to have. Not saved, nor is the count of its conflict copies.
+    /// The directory of a state whose files it is known to have. Not saved, nor are the next two.
     pub(super) applied: Option<ShownDirectory>,
     pub(super) conflicts: u64,
+    /// The names of the files whose modes could not be narrowed. The empty name is the directory itself.
+    pub(super) refused_modes: Vec<String>,
 }
 
 impl NotedDirectory {

@@ -21,6 +21,8 @@ use p2p_protocol::two_way::{StateKind, StateLayout, is_repository_name};
 
 use super::{
     OpenFolder, child_path,
+    cross_device::is_leftover,
+    disk::remove_all,
     entry::DiskEntry,
     read::ReadEntry,
     record::{DirectoryKey, FileNote, NotedFiles, TOP, TwoWayRecord},
@@ -36,6 +38,10 @@ pub(super) struct ScannedFile {
     pub(super) size: u64,
     pub(super) inode: u64,
     pub(super) mode: Option<u32>,
+    /// In Unix seconds.
+    pub(super) modified: i64,
+    /// Whether only its [date](super::dates) has changed.
+    pub(super) is_backdated: bool,
     /// `None` if it was written a moment ago.
     pub(super) stamp: Option<u64>,
     pub(super) is_busy: bool,
@@ -298,8 +304,8 @@ impl OpenFolder {
         let listing = DirectoryListing::read(directory)?;
         scanned.is_empty = listing.entries().is_empty();
         if scanned.only.is_none() {
-            let others = self.other_patterns(&scanned.path, scanned.key.or(expected))?;
-            self.scanner(directory, &scanned.path).read_patterns(&listing, &self.watcher.root, others)?;
+            let stored = self.stored_patterns(&scanned.path, scanned.key.or(expected))?;
+            self.scanner(directory, &scanned.path).read_patterns(&listing, &self.watcher.root, stored)?;
         }
         let stored = scanned.key.and_then(|key| layout.number_of(self.record.directory(key).note.id()));
         let stored = stored.or_else(|| layout.find(&composed_path(&scanned.path)));
@@ -309,6 +315,9 @@ impl OpenFolder {
         scanned.unsteady.extend(crate::sync::blind_spots::overlooked_in(&self.watcher.root, &scanned.path));
         for listed in listing.entries() {
             let name = &*listed.raw.to_string_lossy();
+            if is_leftover(name) {
+                let _tried_again_by_the_next_scan = remove_all(directory, &listed.raw);
+            }
             if !scanned.covers(name) || taken.contains(name) || is_two_way_directory(name) {
                 continue;
             }
@@ -485,6 +494,8 @@ impl OpenFolder {
             size: entry.size(),
             inode: entry.status().id.inode,
             mode: self.disk.mode(entry.status()),
+            modified: entry.status().modified.0,
+            is_backdated: false,
             stamp: entry.settled_stamp(&self.disk),
             is_busy: entry.was_written_within(BUSY),
             read: None,

@@ -25,9 +25,11 @@ use super::{
     FirstContact, OpenFolder,
     backlog::SendBacklog,
     child_path,
+    dates::TouchedFile,
     disk::DirectoryCursor,
+    losses::FolderLosses,
     overtake::{FinishedReads, LongTransfer},
-    plan::{CommitPlan, FolderLosses, has_moved},
+    plan::{CommitPlan, has_moved},
     read::{EntryFeed, EntryToRead, ReadEntry, ReadPlace},
     record::{RecordChange, RecordIntent},
     repository::{self, StoredObjects},
@@ -50,6 +52,8 @@ pub(super) struct FoundChanges {
     pub(super) scan: FolderScan,
     /// The entries to read, each with the index of its directory.
     pub(super) changed: Vec<(usize, String)>,
+    /// The files that have their recorded bytes under a new stamp, until their dates have been checked.
+    pub(super) touched: Vec<TouchedFile>,
     /// The displaced files to read.
     pub(super) changed_slots: Vec<u64>,
     /// The number of changes that are left for later, such as side effects that wait for a connection.
@@ -163,7 +167,7 @@ impl TwoWayRound<'_> {
         let reported = mem::take(&mut *lock(&self.worker.inbox.renames));
         let compared = self.folder.with(move |folder| {
             folder.track_renames(reported, &renames);
-            found.changed = folder.changed_files(&found.scan, &closed, &layout);
+            folder.find_changed_files(&mut found, &closed, &layout);
             if is_background {
                 found.unfinished = folder.unfinished_files(&found, &renames);
             }
@@ -175,7 +179,7 @@ impl TwoWayRound<'_> {
             folder.findings.unsent = (found.changed.len() + found.changed_slots.len() + gone) as u64;
             Ok(found)
         });
-        let found = compared.await?;
+        let found = self.find_corrected_dates(compared.await?).await?;
         self.search_time = self.search_time.max(began.elapsed());
         let found = self.settle_side_effects(found).await?;
         // Such a scan covers all that earlier rounds have left.
@@ -365,7 +369,7 @@ impl TwoWayRound<'_> {
         if found.has_more || found.scan.directories.is_empty() {
             return LossHandling::Wait;
         }
-        worker.guard.vanished = losses.count();
+        worker.guard.vanished = losses.files.describe();
         let handling = losses.files.handling(GuardFacts {
             left: losses.left,
             deleted_lately: worker.guard.deleted_lately(),
@@ -377,6 +381,7 @@ impl TwoWayRound<'_> {
             },
         });
         worker.record.deletions_wait = handling == LossHandling::Wait;
+        worker.record.may_be_partial &= worker.record.deletions_wait;
         handling
     }
 
@@ -392,9 +397,10 @@ impl TwoWayRound<'_> {
         }
         let layout = now.layout.clone();
         let renames = lock(&self.worker.intake).renames.clone();
+        let is_complete = !found.has_more && !self.worker.record.may_be_partial;
         let counted = self.folder.with(move |folder| {
             let renamed = folder.follow_renames(&mut found, &renames, &layout);
-            Ok((FolderLosses::of(&folder.record, &found.scan, &layout), found, renamed))
+            Ok((FolderLosses::of(&folder.record, &found.scan, &layout, is_complete), found, renamed))
         });
         let (mut losses, mut found, renamed) = counted.await?;
         if losses.count() > 0 {
@@ -405,7 +411,7 @@ impl TwoWayRound<'_> {
             let record = &lock(&self.folder.0).record;
             losses.hold_back_checkouts(record, &mut found.scan);
             // A file that has moved there must wait for its new name.
-            losses = FolderLosses::of(record, &found.scan, &now.layout);
+            losses = FolderLosses::of(record, &found.scan, &now.layout, is_complete);
         }
         let deleted = if handling == LossHandling::Commit { losses.count() } else { 0 };
         commit.sent = found.sent;
@@ -419,10 +425,11 @@ impl TwoWayRound<'_> {
             if yields && !scan.directories.iter().any(|scanned| has_moved(record, scan, scanned)) {
                 write.yield_to_base(rand::random());
             }
-            let mut plan = CommitPlan::new(record, &now.layout, write, handling);
+            let mut plan = CommitPlan::new(record, &now.layout, write, losses, handling);
+            plan.keeps_metadata = folder.disk.abilities.keeps_modes && folder.disk.abilities.keeps_times;
             plan.add_found(scan);
             found.displaced.iter().for_each(|(slot, read)| plan.add_displaced(*slot, read));
-            plan.add_losses(losses);
+            plan.add_losses();
             plan.changes.extend((!record.is_joined && !found.must_yield_later).then_some(RecordChange::Joined));
             folder.findings.revisit.extend(plan.revisit.clone());
             Ok((plan.write, plan.changes, plan.revisit))

@@ -1,16 +1,15 @@
-//! What a folder leaves out, and its network. They are noted in the folder itself, so that they outlast a stop, a move
-//! and a new data directory (`SPEC.md`, "The record of a two-way folder").
+//! A folder's options, its held patterns and its network. They are noted in the folder itself, so that they outlast the
+//! loss of the data directory (`SPEC.md`, "The record of a two-way folder").
 
 use std::{io, path::Path};
 
 use p2p_node_content::scanner::{PatternList, PatternMemory, TWO_WAY_DIRECTORY};
-use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::Dir;
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats};
 use serde::{Deserialize, Serialize};
 
-use super::pattern_files::AbsentPatterns;
-use crate::sync::{SyncOptions, one_way::patterns::PatternMemoryFile};
+use super::{pattern_files::AbsentPatterns, unblock};
+use crate::sync::{SyncOptions, memory_file::PatternMemoryFile};
 
 const PURPOSE: RecordPurpose =
     RecordPurpose { what: "what a folder leaves out", loss: "may send files that it left out" };
@@ -20,9 +19,9 @@ pub(crate) const FORMATS: StoredFormats = &[&FILE];
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct FolderSettings {
-    /// The given patterns, without the folder's own path.
-    pub(super) exclude: Vec<String>,
-    pub(super) only: Vec<TreePath>,
+    /// A copy of the daemon's. The patterns are without the folder's own path.
+    #[serde(flatten)]
+    pub(super) options: SyncOptions,
     pub(super) patterns: Vec<AbsentPatterns>,
     #[serde(skip_serializing_if = "PatternMemory::is_empty")]
     pub(super) remembered: PatternMemory,
@@ -33,7 +32,17 @@ pub(super) struct FolderSettings {
 
 /// Returns the mark of a folder's network, if it has one that can be read. Blocks.
 pub(in crate::sync) fn network_of(folder: &Path) -> Option<String> {
-    FolderSettingsFile::recall(folder).ok()?.network
+    FolderSettingsFile::recall(folder).ok()??.network
+}
+
+/// Returns the options with which a folder was last synced both ways. Damage is an error only if the folder
+/// `is_two_way` again, since a one-way backup of it may be the user's way to rescue it.
+pub(in crate::sync) async fn options_of(folder: &Path, is_two_way: bool) -> io::Result<Option<SyncOptions>> {
+    let folder = folder.to_owned();
+    match unblock(move || FolderSettingsFile::recall(&folder)).await {
+        Err(_) if !is_two_way => Ok(None),
+        settings => Ok(settings?.map(|settings| settings.options)),
+    }
 }
 
 /// Every method blocks.
@@ -58,20 +67,18 @@ impl FolderSettingsFile {
         Ok(Self { now: saved.clone(), saved, copy: None })
     }
 
-    /// Returns the settings of a folder that need not exist yet.
-    pub(super) fn recall(folder: &Path) -> io::Result<FolderSettings> {
+    /// Returns the settings of a folder, which need not exist yet.
+    fn recall(folder: &Path) -> io::Result<Option<FolderSettings>> {
         match Dir::open(&folder.join(TWO_WAY_DIRECTORY)) {
-            Err(why) if matches!(why.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-                Ok(FolderSettings::default())
-            }
-            private => Ok(Self::load(&private?)?.now),
+            Err(why) if matches!(why.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+            private => Ok(Some(Self::load(&private?)?.now).filter(|settings| *settings != FolderSettings::default())),
         }
     }
 
     pub(super) fn set_options(&mut self, options: &SyncOptions, folder: &Path) {
         let given = options.exclude.iter().filter(|pattern| !pattern.is_empty());
-        self.now.exclude = given.map(|pattern| PatternList::without_top(pattern, folder)).collect();
-        self.now.only.clone_from(&options.only);
+        let exclude = given.map(|pattern| PatternList::without_top(pattern, folder)).collect();
+        self.now.options = SyncOptions { exclude, ..options.clone() };
     }
 
     /// Makes the changes durable, if there are any.
@@ -80,13 +87,9 @@ impl FolderSettingsFile {
             return Ok(());
         }
         FILE.save_in(private, &self.now)?;
-        if let Some(copy) = &self.copy {
-            let mut memory = self.now.remembered.clone();
-            self.now.patterns.iter().for_each(|absent| absent.hold_in(&mut memory));
-            // A full data directory must not keep the folder from receiving.
-            if let Err(error) = copy.save(&memory) {
-                tracing::warn!(%error, "cannot keep a copy of what a folder leaves out");
-            }
+        // A full data directory must not keep the folder from receiving.
+        if let Some(Err(error)) = self.copy.as_ref().map(|copy| copy.save(&self.now.remembered)) {
+            tracing::warn!(%error, "cannot keep a copy of what a folder leaves out");
         }
         self.saved.clone_from(&self.now);
         Ok(())

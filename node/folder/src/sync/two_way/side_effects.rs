@@ -1,5 +1,5 @@
-//! A side effect yields to work: a new mode, a new empty file, a checkpoint or a `git fetch` takes no name from an
-//! edit, and undoes no deletion.
+//! A side effect yields to work: a new mode or date, a new empty file or a checkpoint takes no name from an edit, and
+//! undoes no deletion.
 //!
 //! The merge cannot tell the two apart. So the writer sends a side effect only after it has heard the other machines,
 //! and only if the entry that it has changed still stands.
@@ -12,7 +12,7 @@ use super::{
     OpenFolder, checkpoint,
     entry::{DiskEntry, EntryDigest},
     record::FileNote,
-    repository::{has_only_fetched, has_same_work},
+    repository::has_same_work,
     round::TwoWayRound,
     scan::DirectoryOnDisk,
     send::FoundChanges,
@@ -55,7 +55,7 @@ impl TwoWayRound<'_> {
                     return has_heard;
                 }
                 let (Some(key), Some(note)) = (scanned.key, folder.note_of_suspect(scanned, name)) else { return true };
-                let stands = still_stands(note, name, &layout);
+                let stands = note.stored_entry(name, &layout).is_some();
                 if stands && has_heard {
                     return true;
                 }
@@ -89,14 +89,6 @@ fn had_log(note: &FileNote) -> bool {
     note.digest.as_ref().is_some_and(checkpoint::is_marked)
 }
 
-fn still_stands(note: &FileNote, disk_name: &str, layout: &StateLayout) -> bool {
-    note.dots.iter().any(|(directory, dot)| {
-        let Some(stored) = layout.state.directories.get(directory) else { return false };
-        // A conflict copy is stored under another name. It counts as gone, since sending it would end the conflict.
-        stored.named(note.name(disk_name)).iter().any(|file| file.dot == *dot)
-    })
-}
-
 fn has_namesake(scanned: &DirectoryOnDisk, name: &str, layout: &StateLayout) -> bool {
     let Some(number) = layout.find(&composed_path(&scanned.path)) else { return false };
     let mut namesakes = layout.directories[number].parts.iter().flat_map(|part| part.named(&composed(name)));
@@ -116,7 +108,8 @@ impl OpenFolder {
         let file = &scanned.files[name];
         let note = self.record.file(scanned.key?, name)?;
         let is_alike = note.kind == file.kind && note.size == file.size && note.digest.is_some();
-        (had_log(note) || is_alike && (file.kind == StateKind::Repository || !note.has_mode(file.mode))).then_some(note)
+        let has_new_metadata = file.is_backdated || !note.has_mode(file.mode);
+        (had_log(note) || is_alike && (file.kind == StateKind::Repository || has_new_metadata)).then_some(note)
     }
 
     /// Reads a changed entry. In doubt it is an edit.
@@ -129,7 +122,6 @@ impl OpenFolder {
         match note.kind {
             _ if old == new => ChangeWeight::SideEffect(new),
             StateKind::File if checkpoint::has_same_pages(&old, &new) => ChangeWeight::SideEffect(new),
-            StateKind::Repository if has_only_fetched(&old, &new) => ChangeWeight::SideEffect(new),
             StateKind::Repository if has_same_work(&old, &new) => ChangeWeight::Upkeep,
             _ => ChangeWeight::Edit,
         }

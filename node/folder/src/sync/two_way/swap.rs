@@ -34,8 +34,10 @@ pub(super) struct FileSwap {
     pub(super) logs: Vec<DatabaseLog>,
 }
 
+pub(super) const DISPLACED_ENDING: &str = ".old";
+
 pub(super) fn displaced_name(slot: u64) -> String {
-    format!("{slot}.old")
+    format!("{slot}{DISPLACED_ENDING}")
 }
 
 impl OpenFolder {
@@ -120,17 +122,19 @@ impl OpenFolder {
 
         let is_single =
             swap.new.is_some() && swap.logs.is_empty() && old.as_ref().is_some_and(|old| old.companions().count() == 0);
-        let exchanged = is_single.then(|| private.exchange_with(&staged, &directory, name));
-        if let Some(exchanged) = exchanged.filter(|done| !done.as_ref().is_err_and(platform::is_unsupported)) {
+        let may_exchange = is_single && self.disk.has_group_of(&directory, &staged)?;
+        let exchanged = may_exchange.then(|| private.exchange_with(&staged, &directory, name));
+        let is_impossible = |why: &io::Error| platform::is_unsupported(why) || why.kind() == ErrorKind::CrossesDevices;
+        if let Some(exchanged) = exchanged.filter(|done| !done.as_ref().is_err_and(is_impossible)) {
             exchanged?;
             private.move_new(&staged, private, &displaced)?;
         } else {
             // A database goes first and comes last, so that no program finds it beside the log of another.
             for ending in old.iter().flat_map(|old| [""].into_iter().chain(old.companions())) {
-                directory.move_new(&[name, ending].concat(), private, &[&displaced, ending].concat())?;
+                self.disk.displace(&directory, name, swap.slot, ending)?;
             }
             for ending in swap.logs.iter().map(|log| log.ending()).chain(swap.new.as_ref().map(|_| "")) {
-                private.move_new(&[&staged, ending].concat(), &directory, &[name, ending].concat())?;
+                self.disk.place(&[&staged, ending].concat(), &directory, &[name, ending].concat())?;
             }
         }
         let Some((new, before)) = swap.new.clone().zip(before) else { return Ok(None) };
@@ -162,18 +166,19 @@ impl OpenFolder {
     fn settle_swap(&mut self, swap: &FileSwap) -> io::Result<()> {
         let private = &self.disk.private;
         let staged = swap.slot.to_string();
-        let displaced = displaced_name(swap.slot);
+        let (place, displaced) = self.disk.find_displaced(swap.slot);
         let exists = |name: &str| status_in(private, name).map(|status| status.is_some());
+        let is_vacated = || status_in(place, &displaced).map(|status| status.is_some());
         let had_old = self.record.file(swap.directory, &swap.disk_name).is_some();
         if let Some(new) = swap.new.as_ref().filter(|_| had_old && swap.logs.is_empty())
             && exists(&staged)?
-            && !exists(&displaced)?
+            && !is_vacated()?
             && !DiskEntry::at(private, &staged)?.map_or(Ok(false), |of| of.has_digest(private, &staged, new.digest))?
         {
             private.move_new(&staged, private, &displaced)?;
         }
         let is_placed = swap.new.is_some() && !exists(&staged)?;
-        let is_vacated = exists(&displaced)?;
+        let is_vacated = is_vacated()?;
         if !is_placed
             && (is_vacated || !had_old)
             && let Ok(directory) = self.open(swap.directory)
@@ -184,12 +189,10 @@ impl OpenFolder {
                 let log = [&swap.disk_name, ending].concat();
                 let is_new =
                     swap.logs.iter().any(|log| log.ending() == ending) && !exists(&[&staged, ending].concat())?;
-                if is_new || is_vacated && self.record.file(swap.directory, &log).is_none() {
-                    let _absent = directory.move_new(
-                        &log,
-                        private,
-                        &[if is_new { &staged } else { &displaced }, ending].concat(),
-                    );
+                if is_new {
+                    let _absent = directory.move_new(&log, private, &[&staged, ending].concat());
+                } else if is_vacated && self.record.file(swap.directory, &log).is_none() {
+                    let _absent = self.disk.displace(&directory, &swap.disk_name, swap.slot, ending);
                 }
             }
         }

@@ -8,10 +8,14 @@ use std::{
 use p2p_node_content::scanner::{PATTERN_FILE, is_two_way_directory};
 use p2p_node_fs::two_way::database_scraps;
 use p2p_node_platform::FileHandle as _;
-use p2p_protocol::two_way::{Dot, ShownFile, StateFile, StateKind, StateLayout};
+use p2p_protocol::{
+    dag::ChildLink,
+    two_way::{Dot, ShownFile, StateFile, StateKind, StateLayout},
+};
 
 use super::{
     OpenFolder,
+    dates::ResentFile,
     directories::DirectoryTargets,
     disk::RESERVED,
     record::{DirectoryKey, FileNote, RecordChange, dots_of},
@@ -82,7 +86,9 @@ impl OpenFolder {
             let steps = self.compare(*key, files);
             only_adds &= steps.iter().all(|step| self.record.file(*key, &step.disk_name).is_none());
             let is_done = steps.is_empty() && unwritten == self.findings.unwritten;
+            let refused_modes = self.refused_modes(*key, shown.mode());
             self.record.directories.entry(*key).and_modify(|noted| {
+                noted.refused_modes = refused_modes;
                 noted.applied = is_done.then(|| shown.clone());
                 noted.conflicts = conflicts;
             });
@@ -160,15 +166,19 @@ impl OpenFolder {
                         || noted.iter().flat_map(|(name, of)| of.dots.iter().map(move |dot| (*dot, name))).collect();
                     let names: &HashMap<_, _> = names_of_dots.get_or_insert_with(all);
                     match dots_of(&file).iter().all(|dot| names.get(dot).is_none_or(|other| *other == disk_name)) {
-                        true => updates.push((disk_name.clone(), FileNote::of(&file, &name, disk_name))),
+                        true => updates.push((
+                            disk_name.clone(),
+                            FileNote::of(&file, &name, disk_name),
+                            file.content().node,
+                        )),
                         false => self.findings.unwritten += 1,
                     }
                 }
                 file => steps.push(WantedFile { directory, disk_name: disk_name.clone(), file }),
             }
         }
-        for (disk_name, new) in updates {
-            if let Err(why) = self.update_note(directory, &disk_name, new) {
+        for (disk_name, new, root) in updates {
+            if let Err(why) = self.update_note(directory, &disk_name, new, root) {
                 self.note_unwritten(&path, &disk_name, &why);
             }
         }
@@ -176,8 +186,14 @@ impl OpenFolder {
         steps
     }
 
-    /// Gives a file whose bytes stay its new dots and mode.
-    fn update_note(&mut self, directory: DirectoryKey, disk_name: &str, new: FileNote) -> io::Result<()> {
+    /// Gives a file whose bytes stay its new dots and mode. Its date follows once its new `root` has been read.
+    fn update_note(
+        &mut self,
+        directory: DirectoryKey,
+        disk_name: &str,
+        new: FileNote,
+        root: ChildLink,
+    ) -> io::Result<()> {
         let old = self.record.file(directory, disk_name).ok_or(io::ErrorKind::NotFound)?;
         let mut note = FileNote { dots: new.dots, id: new.id, mode: new.mode, ..old.clone() };
         // A change or deletion that is not scanned yet must not replace dots that came after it.
@@ -187,6 +203,9 @@ impl OpenFolder {
             let file = above.open_file(disk_name)?;
             self.disk.set_mode(&file, new.mode)?;
             note.disk_mode = self.disk.mode(&file.status()?);
+        }
+        if note.dots != old.dots && note.kind == StateKind::File && self.disk.abilities.keeps_times {
+            self.findings.resent.push(ResentFile { directory, disk_name: disk_name.to_owned(), root });
         }
         self.record.change(RecordChange::File(directory, disk_name.to_owned(), Some(note)));
         Ok(())

@@ -79,7 +79,8 @@ pub(super) struct FolderWalk {
     engine_filter: FolderFilter,
     /// Set if the disk cannot spell every name.
     stand_ins: Option<Arc<RecordAccess>>,
-    data_directory: Vec<FileId>,
+    /// The data directory, and other synced folders that are mounted inside this one.
+    never_read: Vec<FileId>,
     scope: ChangedPaths,
     reading: Reading,
     progress: watch::Sender<JobProgress>,
@@ -151,17 +152,18 @@ impl FolderWalk {
             filter: FolderFilter::default(),
             engine_filter: view.filter.clone(),
             stand_ins: (record.is_two_way && !view.takes_all_names).then(|| view.record_access.clone()),
-            data_directory: Vec::new(),
+            never_read: Vec::new(),
             scope,
             reading,
             progress,
         };
-        let data_directory = deps.ingest.data_dir().map(ToOwned::to_owned);
+        let deps = deps.clone();
         let prepared = spawn_blocking(move || {
-            walk.data_directory.extend(data_directory.and_then(|path| platform::status(&path).ok()).map(|of| of.id));
+            walk.never_read.extend(deps.ingest.data_dir().and_then(|path| platform::status(path).ok()).map(|of| of.id));
             walk.filter.set_given(&record.options.exclude, &walk.top);
             walk.filter.set_synced();
             if record.is_two_way {
+                walk.never_read.extend(deps.folders_inside(&walk.top));
                 walk.filter.set_two_way(&record.options.only);
             }
             walk
@@ -323,7 +325,7 @@ impl FolderWalk {
     }
 
     fn scanner<'a>(&'a self, open: &'a OpenPair) -> EntryScanner<'a> {
-        EntryScanner::new(&open.directory, &open.path, &self.filter, &self.data_directory)
+        EntryScanner::new(&open.directory, &open.path, &self.filter, &self.never_read)
     }
 
     fn admit(&self, open: &OpenPair, name: &str, verdict: EntryVerdict) -> io::Result<Admitted> {

@@ -38,6 +38,8 @@ fn read_file(content: u8) -> ScannedFile {
         is_busy: false,
         has_other_names: false,
         has_companions: false,
+        modified: 0,
+        is_backdated: false,
         read,
     }
 }
@@ -59,12 +61,12 @@ fn scan(record: &TwoWayRecord, files: &Files) -> FolderScan {
 fn send(record: &mut TwoWayRecord, state: &mut Arc<TwoWayState>, files: &Files, handling: LossHandling) -> u64 {
     let layout = StateLayout::of(state.clone());
     let scan = scan(record, files);
-    let losses = FolderLosses::of(record, &scan, &layout);
+    let losses = FolderLosses::of(record, &scan, &layout, true);
     let count = losses.count();
     let writer = StateWriter { id: 1, label: String::new(), time: WriteTime::default() };
-    let mut plan = CommitPlan::new(record, &layout, StateWrite::new(state.clone(), writer), handling);
+    let mut plan = CommitPlan::new(record, &layout, StateWrite::new(state.clone(), writer), losses, handling);
     plan.add_found(&scan);
-    plan.add_losses(losses);
+    plan.add_losses();
     if let Some(next) = plan.write.finish() {
         *state = next.into();
     }

@@ -1,0 +1,190 @@
+//! Remembers the options of folders, so that a stop, a rename or a move never sends what was excluded, or sends it
+//! unencrypted (`SPEC.md`, "Local records of writers").
+//!
+//! One [`KnownFolder`] has all options of a folder, and [`recall`] is the one lookup that finds it.
+
+mod legacy;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use p2p_node_cluster::names::catalogue::{LiveChange, now_milliseconds};
+use p2p_node_content::scanner::PatternMemory;
+use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
+use p2p_node_util::plain_text::composed;
+use serde::{Deserialize, Serialize};
+use tokio::{sync::broadcast::error::RecvError, task::spawn_blocking};
+
+use super::{
+    Result, SyncDeps, SyncOptions, memory_file::PatternMemoryFile, options::with_relative_forms, record::SyncRecord,
+};
+
+/// By the hash of the path, and then the time of the stop.
+const STOPPED: RecordTable<KnownFolder> = RecordTable::json(RecordKind::KnownFolder);
+pub(crate) const FORMATS: StoredFormats = &[&STOPPED, &legacy::STOPPED];
+
+/// Records that are kept for one path. A path that is a link may lead to another directory every day.
+const MAX_PER_PATH: usize = 16;
+
+/// The options of a folder, with the three things by which it is recognised.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+struct KnownFolder {
+    /// In the system's encoding.
+    path: Vec<u8>,
+    /// Empty if its first command was refused, because the name may then be another folder's.
+    name: String,
+    /// See [`lasting_identity`](p2p_node_content::scanner::lasting_identity).
+    identity: Option<u64>,
+    options: SyncOptions,
+    /// The name of the file with its held patterns, which can be too large for a record.
+    held: String,
+    /// The time of its last version, in Unix milliseconds.
+    saved_at: u64,
+    /// When it was stopped, or another directory took its path, in Unix milliseconds. `None` while it is synced.
+    stopped_at: Option<u64>,
+}
+
+impl KnownFolder {
+    fn of(record: &SyncRecord) -> Self {
+        let path = record.path().into_os_string().into_encoded_bytes();
+        Self {
+            held: PatternMemoryFile::name_for(&path),
+            path,
+            name: composed(&record.name).into_owned(),
+            identity: record.identity,
+            options: record.options.clone(),
+            saved_at: record.time_milliseconds,
+            stopped_at: None,
+        }
+    }
+
+    /// Returns its options for a folder at `top`.
+    fn options_at(&self, top: &Path) -> SyncOptions {
+        let mut options = self.options.clone();
+        let old_top = PathBuf::from(p2p_node_platform::os_str(&self.path).into_owned());
+        if old_top != top {
+            options.exclude = with_relative_forms(&options.exclude, &old_top);
+        }
+        options
+    }
+}
+
+/// What the records that match a new folder have.
+pub(super) struct RecalledOptions {
+    /// The closest match first.
+    pub(super) matches: Vec<SyncOptions>,
+    pub(super) held: PatternMemory,
+}
+
+/// Finds the earlier options of a `new` folder, among the stopped folders and the `running` ones.
+///
+/// The latest record with its identity matches, as do the latest with its name and the latest with its path. Fails if
+/// one of those cannot be read, because the folder could then send files that were excluded.
+pub(super) async fn recall(deps: &SyncDeps, running: &[SyncRecord], new: &SyncRecord) -> Result<RecalledOptions> {
+    follow_renames(deps).await?;
+    STOPPED.list(&deps.store, &new.key_in(&STOPPED))?;
+    let own = KnownFolder::of(new);
+    let mut known = legacy::find(&deps.store, &own)?;
+    known.extend(STOPPED.list_readable(&deps.store, STOPPED.prefix())?.into_iter().map(|(_, folder)| folder));
+    known.extend(running.iter().map(KnownFolder::of));
+    let latest = |is_match: &dyn Fn(&KnownFolder) -> bool| {
+        known.iter().filter(|folder| is_match(folder)).max_by_key(|folder| folder.stopped_at.unwrap_or(u64::MAX))
+    };
+    let by_identity = latest(&|folder| own.identity.is_some() && folder.identity == own.identity);
+    let by_name = latest(&|folder| !own.name.is_empty() && folder.name == own.name);
+    let by_path = latest(&|folder| folder.path == own.path);
+    let mut found: Vec<_> = [by_identity, by_name, by_path].into_iter().flatten().collect();
+    // A legacy record has only some of the options, so it must not be the closest match.
+    found.sort_by_key(|folder| folder.stopped_at == legacy::STOPPED_AT);
+
+    let matches: Vec<_> = found.iter().map(|folder| folder.options_at(&new.path())).collect();
+    let files: Vec<_> = found.iter().map(|folder| PatternMemoryFile::named(deps, &folder.held)).collect();
+    let memories = blocking(move || files.iter().map(PatternMemoryFile::load).collect::<io::Result<Vec<_>>>()).await?;
+    let has_patterns = matches.iter().chain([&new.options]).any(|options| !options.exclude.is_empty());
+    let held = match memories.into_iter().flatten().reduce(PatternMemory::joined) {
+        Some(held) => held,
+        None if has_patterns => PatternMemory::default(),
+        None => legacy::unplaced_patterns(deps, &new.name)?,
+    };
+    Ok(RecalledOptions { matches, held })
+}
+
+/// Gives a folder that is not synced yet the patterns that are `held` in it.
+pub(super) async fn hand_over(deps: &SyncDeps, record: &SyncRecord, held: PatternMemory) -> Result<()> {
+    let file = PatternMemoryFile::of(deps, record);
+    blocking(move || file.save(&held)).await
+}
+
+/// Saves the options of a folder that is stopped, or whose path now leads to another directory.
+pub(super) async fn remember(deps: &SyncDeps, record: &SyncRecord) -> Result<()> {
+    let all = STOPPED.list_readable(&deps.store, STOPPED.prefix())?;
+    // The order of the records must not depend on the clock.
+    let stopped_at =
+        all.iter().filter_map(|(_, folder)| Some(folder.stopped_at? + 1)).fold(now_milliseconds(), u64::max);
+    let key = Bytes::from([&record.key_in(&STOPPED)[..], &stopped_at.to_be_bytes()].concat());
+    let held = PatternMemoryFile::name_for(&key);
+    let new = KnownFolder { held, stopped_at: Some(stopped_at), ..KnownFolder::of(record) };
+
+    let source = PatternMemoryFile::of(deps, record);
+    let target = PatternMemoryFile::named(deps, &new.held);
+    blocking(move || source.copy_to(&target)).await?;
+
+    let mut changes = vec![(key, Some(STOPPED.encode(&new)))];
+    let mut outdated_files = Vec::new();
+    let newest_first = all.into_iter().rev().filter(|(_, old)| old.path == new.path);
+    for (place, (key, old)) in newest_first.enumerate() {
+        if place + 1 >= MAX_PER_PATH || old.name == new.name && old.identity == new.identity {
+            changes.push((key, None));
+            outdated_files.push(PatternMemoryFile::named(deps, &old.held));
+        }
+    }
+    deps.store.change_records(changes).await?;
+    blocking(move || outdated_files.iter().try_for_each(PatternMemoryFile::remove)).await
+}
+
+/// Gives each stopped folder the name that `mv` has given to its stored folder.
+async fn follow_renames(deps: &SyncDeps) -> Result<()> {
+    for (key, mut folder) in STOPPED.list_readable(&deps.store, STOPPED.prefix())? {
+        let shared = deps.fs.writable(&folder.name);
+        // A rename from before the folder's last version was that of an earlier folder with this name.
+        let renamed = shared.timelines().iter().filter(|line| {
+            line.current().time_milliseconds >= folder.saved_at
+                && !line.is_active()
+                && deps.catalogue.rename_of(line).is_some()
+        });
+        if let Some(line) = renamed.min_by_key(|line| line.current().time_milliseconds)
+            && let Some(current) = deps.fs.renamed_to(line).await
+        {
+            folder.name = composed(&current.name.unwrap_or_default()).into_owned();
+            folder.saved_at = current.time_milliseconds;
+            STOPPED.put(&deps.store, &key, &folder).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Follows renames as they happen, because the catalogue forgets an old name after the trash period. Never returns.
+pub(super) async fn watch_renames(deps: SyncDeps) {
+    let mut changes = deps.catalogue.subscribe_live();
+    deps.catalogue.caught_up().await;
+    loop {
+        if let Err(error) = follow_renames(&deps).await {
+            tracing::warn!(%error, "cannot check whether the name of a stopped folder has changed");
+        }
+        loop {
+            match changes.recv().await {
+                Ok(LiveChange::Added(version)) if version.removed => break,
+                Ok(_) => {}
+                Err(RecvError::Lagged(_)) => break,
+                Err(RecvError::Closed) => std::future::pending().await,
+            }
+        }
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
+    Ok(spawn_blocking(work).await.map_err(io::Error::from)??)
+}

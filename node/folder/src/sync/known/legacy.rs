@@ -1,0 +1,61 @@
+//! Reads what releases 0.3 and 0.4 have kept of stopped folders. Nothing here is written any more.
+
+use bytes::Bytes;
+use p2p_node_content::scanner::{HoldCause, PatternMemory};
+use p2p_node_store::{RecordKind, RecordTable, Store, StoreError};
+
+use super::KnownFolder;
+use crate::sync::{SyncDeps, SyncOptions, memory_file::PatternMemoryFile};
+
+/// Exclude patterns, by the hash of a path, of a name or of an identity.
+pub(super) const STOPPED: RecordTable<Vec<String>> = RecordTable::json(RecordKind::StoppedFolder);
+/// Older than any record of this release, which therefore replaces these.
+pub(super) const STOPPED_AT: Option<u64> = Some(0);
+
+fn key(text: &[u8]) -> Bytes {
+    [STOPPED.prefix(), &blake3::hash(text).as_bytes()[..16]].concat().into()
+}
+
+/// Returns one record for each of the path, the name and the identity of `folder`.
+pub(super) fn find(store: &Store, folder: &KnownFolder) -> Result<Vec<KnownFolder>, StoreError> {
+    let under = |text: &[u8]| {
+        let exclude = STOPPED.get(store, &key(text))?.unwrap_or_default();
+        Ok::<_, StoreError>(KnownFolder {
+            options: SyncOptions { exclude, ..SyncOptions::default() },
+            held: PatternMemoryFile::name_for(text),
+            stopped_at: STOPPED_AT,
+            ..KnownFolder::default()
+        })
+    };
+    let mut found = vec![
+        KnownFolder { path: folder.path.clone(), ..under(&folder.path)? },
+        KnownFolder { name: folder.name.clone(), ..under(folder.name.as_bytes())? },
+    ];
+    if let Some(identity) = folder.identity {
+        let mut by_identity = KnownFolder { identity: Some(identity), ..under(format!("{identity}/").as_bytes())? };
+        by_identity.options.encrypt = STOPPED.get(store, &key(format!("{identity}/encrypted").as_bytes()))?.is_some();
+        found.push(by_identity);
+    }
+    Ok(found)
+}
+
+/// Holds the patterns of every folder that release 0.3 has stopped, if this machine has written `name` before.
+///
+/// That release kept them by the hash of the path alone, so any of them may be those of a folder that has moved.
+pub(super) fn unplaced_patterns(deps: &SyncDeps, name: &str) -> Result<PatternMemory, StoreError> {
+    let mut memory = PatternMemory::default();
+    if deps.fs.named(name).timeline_by(&deps.fs.local()).is_none() {
+        return Ok(memory);
+    }
+    // Release 0.4 has collected them in this record before it added any of its own.
+    let texts = match STOPPED.get_readable(&deps.store, &key(b"0/unplaced"))? {
+        Some(texts) => texts,
+        None => {
+            STOPPED.list_readable(&deps.store, STOPPED.prefix())?.iter().map(|(_, lines)| lines.join("\n")).collect()
+        }
+    };
+    for text in texts {
+        memory.hold(None, &[], text, HoldCause::Moved);
+    }
+    Ok(memory)
+}

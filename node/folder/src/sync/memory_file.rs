@@ -1,0 +1,79 @@
+//! Keeps a folder's held patterns in the data directory (`SPEC.md`, "Remembered patterns").
+//!
+//! Nothing is written into a one-way folder, so this is its only memory. For a two-way folder it is a copy.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use p2p_node_content::scanner::{FolderFilter, PatternMemory};
+use p2p_node_store::{LocalStateFile, RecordPurpose, Store, StoredFormats};
+
+use super::{SyncDeps, record::SyncRecord};
+
+const PURPOSE: RecordPurpose =
+    RecordPurpose { what: "what a folder leaves out", loss: "may send files that it left out" };
+const FILES: LocalStateFile<PatternMemory> = LocalStateFile::json("left-out", PURPOSE);
+pub(crate) const FORMATS: StoredFormats = &[&FILES];
+
+/// The file of one folder. Every method blocks.
+#[derive(Debug)]
+pub(super) struct PatternMemoryFile {
+    /// `None` on a node that lives in memory.
+    path: Option<PathBuf>,
+    store: Store,
+}
+
+impl PatternMemoryFile {
+    /// Returns the name of the file that belongs to `key`.
+    pub(super) fn name_for(key: &[u8]) -> String {
+        blake3::hash(key).to_hex()[..32].to_owned()
+    }
+
+    pub(super) fn named(deps: &SyncDeps, name: &str) -> Self {
+        Self { path: deps.ingest.data_dir().map(|top| top.join(FILES.name).join(name)), store: deps.store.clone() }
+    }
+
+    /// Returns the file of a folder that is being synced.
+    pub(super) fn of(deps: &SyncDeps, record: &SyncRecord) -> Self {
+        Self::named(deps, &Self::name_for(record.path().as_os_str().as_encoded_bytes()))
+    }
+
+    /// Fails if the file is damaged, because the folder could then expose files that must not leave it.
+    pub(super) fn load(&self) -> io::Result<Option<PatternMemory>> {
+        let Some(path) = &self.path else { return Ok(None) };
+        let loaded = FILES.load(path, self.store.unreadable());
+        loaded.map_err(|_| io::Error::other("the record of what it leaves out is unreadable"))
+    }
+
+    /// Reads the patterns of the folder at `top`, unless some are remembered.
+    pub(super) fn learn(&self, top: &Path, given: &[String]) -> io::Result<()> {
+        if self.load()?.unwrap_or_default().is_empty() { self.save(&FolderFilter::learn(top, given)) } else { Ok(()) }
+    }
+
+    pub(super) fn save(&self, memory: &PatternMemory) -> io::Result<()> {
+        let Some(path) = &self.path else { return Ok(()) };
+        if !memory.is_empty() || path.try_exists()? {
+            path.parent().map(fs::create_dir_all).transpose()?;
+            FILES.save(path, memory, self.store.unreadable())?;
+        }
+        Ok(())
+    }
+
+    /// Copies the bytes, if there are any, so that a damaged file still stops the folder that it is recalled for.
+    pub(super) fn copy_to(&self, target: &Self) -> io::Result<()> {
+        let (Some(from), Some(to)) = (&self.path, &target.path) else { return Ok(()) };
+        match fs::read(from) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(()),
+            bytes => p2p_node_store::replace_private_file(to, &bytes?),
+        }
+    }
+
+    pub(super) fn remove(&self) -> io::Result<()> {
+        match self.path.as_ref().map_or(Ok(()), fs::remove_file) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The options of a synced folder, and how those of commands and of earlier records are combined. Pure.
+
+use std::{cmp::Reverse, path::Path};
+
+use p2p_node_fs::tree::TreePath;
+use serde::{Deserialize, Serialize};
+
+/// How a folder is read and stored. The options are [remembered](super::known) as a whole, so a new field outlasts a
+/// stop and a move without further code.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SyncOptions {
+    /// Exclude patterns in `.gitignore` syntax.
+    pub exclude: Vec<String>,
+    /// Whether modes, times and attributes are stored. A new folder has that unless it has `no_preserve`.
+    pub preserve: bool,
+    /// Whether they are not, even if the name has them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_preserve: bool,
+    /// Whether the name is encrypted even if it was not.
+    pub encrypt: bool,
+    /// Number of copies, if not that of the name or the node.
+    pub replicas: Option<u8>,
+    /// The only paths that a two-way folder has on this machine, unless there are none.
+    pub only: Vec<TreePath>,
+}
+
+impl SyncOptions {
+    /// Returns the patterns that the `given` ones would replace. An empty pattern alone ends all on purpose.
+    pub(super) fn patterns_ended_by(&self, given: &Self) -> Vec<String> {
+        if given.exclude.iter().all(String::is_empty) {
+            return Vec::new();
+        }
+        self.exclude.iter().filter(|old| !old.is_empty() && !given.exclude.contains(old)).cloned().collect()
+    }
+
+    /// Returns its patterns with the `given` ones. The last match wins, so both keep their order.
+    pub(super) fn patterns_with(&self, given: &[String]) -> Vec<String> {
+        let mut all = self.exclude.clone();
+        let mut place = all.len();
+        for pattern in given.iter().rev() {
+            match all.iter().rposition(|known| known == pattern) {
+                Some(repeated) => place = repeated,
+                None => all.insert(place, pattern.clone()),
+            }
+        }
+        all
+    }
+
+    /// Returns its patterns with those of the `given` ones that take nothing in.
+    pub(super) fn patterns_narrowed_by(&self, given: &[String]) -> Vec<String> {
+        let narrows = |new: &&String| !new.is_empty() && (!new.starts_with('!') || self.exclude.contains(new));
+        let narrowing = Vec::from_iter(given.iter().filter(narrows).cloned());
+        // Without earlier patterns, a `!` is an exception to the given ones.
+        if self.exclude.is_empty() && !narrowing.is_empty() { given.to_vec() } else { self.patterns_with(&narrowing) }
+    }
+
+    /// Takes over the options that are set. A command that only asks for a scan must not end an exclusion.
+    pub(super) fn update(&mut self, given: Self) {
+        if !given.exclude.is_empty() {
+            self.exclude = given.exclude;
+        }
+        if !given.only.is_empty() {
+            self.only = if given.only.iter().any(Vec::is_empty) { Vec::new() } else { given.only };
+        }
+        if given.preserve || given.no_preserve {
+            (self.preserve, self.no_preserve) = (given.preserve, !given.preserve);
+        }
+        self.encrypt |= given.encrypt;
+        self.replicas = given.replicas.or(self.replicas);
+    }
+
+    /// Takes over the options of a command that was refused, as far as they keep data private.
+    pub(super) fn narrow(&mut self, given: &Self) {
+        self.exclude = self.patterns_narrowed_by(&given.exclude);
+        self.encrypt |= given.encrypt;
+    }
+
+    /// Combines the options of several records that match the folder at `top`, the closest match first.
+    ///
+    /// A path is excluded if any of them excludes it, and encryption and the highest number of copies win. Every other
+    /// option comes from the closest match.
+    pub(super) fn combine(matches: &[Self], top: &Path) -> Self {
+        let closest = matches.first().cloned().unwrap_or_default();
+        Self {
+            exclude: union(matches.iter().map(|options| &options.exclude[..]).collect(), top),
+            encrypt: matches.iter().any(|options| options.encrypt),
+            replicas: matches.iter().filter_map(|options| options.replicas).max(),
+            preserve: !closest.no_preserve,
+            ..closest
+        }
+    }
+
+    /// Lists the options that are in effect for a folder whose name wants so many `copies`.
+    pub(super) fn describe(&self, is_two_way: bool, copies: Option<u8>) -> String {
+        /// Patterns that are listed. `--exclude-from` may have given thousands.
+        const MAX_LISTED: usize = 10;
+        let mut parts = vec![if is_two_way { "two-way" } else { "one-way" }.to_owned()];
+        parts.extend(copies.map(|copies| format!("{copies} {}", if copies == 1 { "copy" } else { "copies" })));
+        parts.push(if self.encrypt { "encrypted" } else { "not encrypted" }.to_owned());
+        if self.no_preserve && !is_two_way {
+            parts.push("without times and modes (--preserve=false)".to_owned());
+        }
+        let patterns: Vec<_> = self.exclude.iter().filter(|pattern| !pattern.is_empty()).cloned().collect();
+        match patterns.split_at_checked(MAX_LISTED) {
+            Some((listed, rest @ [_, ..])) => {
+                parts.push(format!("excludes {} and {} more", listed.join(", "), rest.len()))
+            }
+            _ if patterns.is_empty() => {}
+            _ => parts.push(format!("excludes {}", patterns.join(", "))),
+        }
+        if !self.only.is_empty() {
+            let only = Vec::from_iter(self.only.iter().map(|path| path.join("/"))).join(", ");
+            parts.push(if is_two_way { format!("only {only}") } else { format!("all subfolders, not only {only}") });
+        }
+        format!("options in effect: {}", parts.join("; "))
+    }
+}
+
+/// Returns one list of patterns that excludes every path that any of the `lists` excludes.
+///
+/// The last matching pattern decides, so the `!` exceptions of only one list can be kept.
+fn union(mut lists: Vec<&[String]>, top: &Path) -> Vec<String> {
+    let is_exception = |pattern: &String| pattern.starts_with('!');
+    lists.sort_by_key(|list| Reverse((list.iter().any(is_exception), list.len())));
+    let mut all = lists.first().map(|first| first.to_vec()).unwrap_or_default();
+    for list in lists {
+        let both_forms = with_relative_forms(&all, top);
+        let has_all =
+            |patterns: &[String]| patterns.iter().filter(|own| is_exception(own) || list.contains(own)).eq(list);
+        if has_all(&all) || has_all(&both_forms) {
+            continue;
+        }
+        for pattern in list.iter().filter(|pattern| !is_exception(pattern)) {
+            all.retain(|earlier| earlier != pattern);
+            all.push(pattern.clone());
+        }
+    }
+    all
+}
+
+/// Returns the `patterns` of a folder that was at `top`, for use at another path.
+///
+/// A pattern that may start with `top` is repeated without it. Only the disk could tell which form was meant, and that
+/// may be gone.
+pub(super) fn with_relative_forms(patterns: &[String], top: &Path) -> Vec<String> {
+    let mut all = Vec::new();
+    for pattern in patterns {
+        all.push(pattern.clone());
+        let relative = pattern.trim_start_matches("./").trim_start_matches("../");
+        let mut ends = relative.rmatch_indices(std::path::is_separator).map(|(at, _)| relative.split_at(at));
+        let own = ends.find(|(start, rest)| !start.is_empty() && rest.len() > 1 && top.ends_with(start));
+        all.extend(own.map(|(_, rest)| rest.to_owned()).filter(|rest| !patterns.contains(rest)));
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_union_excludes_whatever_one_list_does() {
+        let split = |list: &str| Vec::from_iter(list.split_whitespace().map(str::to_owned));
+        for (one, other, expected) in [
+            ("a", "b", "a b"),
+            ("", "* !a", "* !a"),
+            ("*.key !pub.key", "*.key !pub.key diary", "*.key !pub.key diary"),
+            ("*.key", "*.key !pub.key", "!pub.key *.key"),
+            ("* !a", "b", "* !a b"),
+            ("* !a", "* !b", "!a *"),
+            ("/top/docs/a* !/ab", "/a* !/ab", "/top/docs/a* !/ab"),
+        ] {
+            let found = union(vec![&split(one), &split(other)], "/top/docs".as_ref());
+            assert_eq!(found, split(expected), "{one:?} and {other:?}");
+        }
+    }
+}

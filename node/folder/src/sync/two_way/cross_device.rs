@@ -1,0 +1,105 @@
+//! Moves entries in and out of the private directory where a rename cannot. Every function blocks.
+//!
+//! A pool of disks such as mergerfs looks like one file system, but refuses to rename a file into a directory that is
+//! only on another of its disks. An arriving entry is then copied beside its target, and renamed there. A displaced one
+//! goes to the folder's top, which every disk of the pool has. It is never copied, since a program may still write to
+//! it. In both places the name starts with `.p2p-sync-`, so no scan syncs it.
+
+use std::io::{self, ErrorKind};
+
+use p2p_node_content::scanner::{TWO_WAY_DIRECTORY, companion_endings, is_staged_name};
+use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind};
+
+use super::{
+    FolderDisk,
+    disk::{remove_all, status_in},
+    metadata::{Inheritance, inherited_group},
+    swap::{DISPLACED_ENDING, displaced_name},
+};
+
+/// Returns the name that an entry of the private directory has while it is outside.
+fn name_outside(name: &str) -> String {
+    format!("{TWO_WAY_DIRECTORY}-{name}")
+}
+
+/// Returns whether an entry of the folder is an unfinished copy that a crash has left.
+pub(super) fn is_leftover(name: &str) -> bool {
+    is_staged_name(name) && !name.contains(DISPLACED_ENDING)
+}
+
+impl FolderDisk {
+    /// Returns the directory and the name of the entry that was displaced by the swap with this `slot`.
+    pub(super) fn find_displaced(&self, slot: u64) -> (&Dir, String) {
+        let name = displaced_name(slot);
+        let outside = name_outside(&name);
+        if self.root.status_of(&outside).is_ok() { (&self.root, outside) } else { (&self.private, name) }
+    }
+
+    /// Moves `name` out of its `directory`: the entry of a `slot` itself, or its database log with this `ending`.
+    pub(super) fn displace(&self, directory: &Dir, name: &str, slot: u64, ending: &str) -> io::Result<()> {
+        let (place, displaced) = self.find_displaced(slot);
+        match directory.move_new(&[name, ending].concat(), place, &[&displaced, ending].concat()) {
+            Err(why) if why.kind() == ErrorKind::CrossesDevices => {}
+            moved => return moved,
+        }
+        // A database and its logs must end up in one place.
+        let inside = displaced_name(slot);
+        for earlier in companion_endings().chain([""]).map(|ending| [&inside, ending].concat()) {
+            if status_in(&self.private, &earlier)?.is_some() {
+                self.private.move_new(&earlier, &self.root, &name_outside(&earlier))?;
+            }
+        }
+        directory.move_new(&[name, ending].concat(), &self.root, &name_outside(&[&inside, ending].concat()))
+    }
+
+    /// Returns whether a `staged` entry has the group that `directory` passes on. Only a member can give a file to a
+    /// group, but the system does so for anyone who creates it there.
+    pub(super) fn has_group_of(&self, directory: &Dir, staged: &str) -> io::Result<bool> {
+        let Some(group) = inherited_group(&directory.status()?) else { return Ok(true) };
+        Ok(self.private.status_of(staged)?.owner.1 == group)
+    }
+
+    /// Moves the `staged` entry of the private directory to `name` in `directory`, and fails if that is taken.
+    pub(super) fn place(&self, staged: &str, directory: &Dir, name: &str) -> io::Result<()> {
+        if self.has_group_of(directory, staged)? {
+            match self.private.move_new(staged, directory, name) {
+                Err(why) if why.kind() == ErrorKind::CrossesDevices => {}
+                moved => return moved,
+            }
+        }
+        let beside = name_outside(staged);
+        let copied = self.copy((&self.private, staged), (directory, &beside), &Inheritance::of(directory)?);
+        if let Err(why) = copied.and_then(|()| directory.rename_new(&beside, name)) {
+            let _left_to_the_next_scan = remove_all(directory, beside.as_ref());
+            return Err(why);
+        }
+        directory.sync()?;
+        remove_all(&self.private, staged.as_ref())
+    }
+
+    /// Copies an entry durably, with all that is in it. Only its owner can open the copy before it is complete.
+    fn copy(&self, (from, name): (&Dir, &str), (to, new): (&Dir, &str), inheritance: &Inheritance) -> io::Result<()> {
+        let status = from.status_of(name)?;
+        match status.kind {
+            FileKind::Symlink => to.create_symlink(new, &from.read_link(name)?),
+            FileKind::Directory => {
+                to.create_directory(new, 0o700)?;
+                let source = from.open_directory(name)?;
+                let copy = to.open_directory(new)?;
+                for member in source.names()? {
+                    let member = member.to_string_lossy();
+                    self.copy((&source, &member), (&copy, &member), inheritance)?;
+                }
+                self.adopt(&copy, self.mode(&status), inheritance)?;
+                copy.sync()
+            }
+            _ => {
+                let mut copy = to.create_file(new, 0o600)?;
+                io::copy(&mut from.open_file(name)?, &mut copy)?;
+                self.adopt(&copy, self.mode(&status), inheritance)?;
+                let _out_of_the_disks_range = copy.set_time(status.modified);
+                platform::sync_file(&copy)
+            }
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Gives arriving entries their owner, group, ACL and mode. Every function blocks.
+//!
+//! A file is written in the private directory, so the system cannot apply the rules of the directory that it is meant
+//! for (acl(5), "Object creation and default ACLs"). They are applied here. Metadata that the disk refuses never blocks
+//! content: the record has the mode that was read back, so the refusal is not sent as a change either.
+
+use std::{io, path::Path};
+
+use p2p_node_platform::{self as platform, Dir, FileHandle, FileKind, FileStatus};
+
+use super::{
+    FolderDisk, OpenFolder,
+    record::{DirectoryKey, TwoWayRecord},
+};
+
+const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
+const SET_GROUP_ID: u32 = 0o2000;
+
+/// What a directory passes on to the entries that are created in it.
+#[derive(Clone, Default, Debug)]
+pub(super) struct Inheritance {
+    group: Option<u32>,
+    default_acl: Option<Vec<u8>>,
+}
+
+impl Inheritance {
+    pub(super) fn of(directory: &Dir) -> io::Result<Self> {
+        // Some FUSE drivers fail to list attributes, and have no ACLs either.
+        let default_acl = directory.extended_attributes().unwrap_or_default().remove(DEFAULT_ACL);
+        Ok(Self { group: inherited_group(&directory.status()?), default_acl })
+    }
+}
+
+/// Returns the group that a directory with this `status` gives to new entries. On macOS every directory gives its own.
+pub(super) fn inherited_group(status: &FileStatus) -> Option<u32> {
+    (status.mode & SET_GROUP_ID != 0 || cfg!(target_os = "macos")).then_some(status.owner.1)
+}
+
+impl FolderDisk {
+    /// Applies the nine permission bits that a peer has sent, if the disk allows it. The owner keeps those that syncing
+    /// needs.
+    pub(super) fn set_mode(&self, entry: &impl FileHandle, mode: Option<u32>) -> io::Result<()> {
+        let Some(mode) = mode.filter(|_| self.abilities.keeps_modes) else { return Ok(()) };
+        let status = entry.status()?;
+        let kept = if status.kind == FileKind::Directory { status.mode & 0o7000 | 0o700 } else { 0o400 };
+        let _reported_if_narrower = entry.set_mode(mode & 0o777 | kept);
+        Ok(())
+    }
+
+    /// Gives a new entry the folder's owner, and what it would get if it were created with `mode` in a directory with
+    /// this `inheritance`. Fails if the ACL cannot be set, because that may be all that keeps a user out.
+    pub(super) fn adopt(
+        &self,
+        entry: &impl FileHandle,
+        mut mode: Option<u32>,
+        inheritance: &Inheritance,
+    ) -> io::Result<()> {
+        // The entry has what the private directory passes on, which must be undone if its own directory does not.
+        let has_wrong_group = inheritance.group.is_none() && self.staging.group.is_some();
+        let own_group = self.owner.map(|(_, group)| group).or(has_wrong_group.then(platform::current_group));
+        if let Some(group) = inheritance.group.or(own_group) {
+            let status = entry.status()?;
+            let _disk_has_no_owners = entry.set_owner((self.owner.unwrap_or(status.owner).0, group));
+            if status.kind == FileKind::Directory && inheritance.group.is_some() == (inherited_group(&status).is_none())
+            {
+                let _disk_has_no_modes = entry.set_mode(status.mode ^ SET_GROUP_ID);
+            }
+        }
+        let acl = inheritance.default_acl.as_deref();
+        if acl.is_some() || self.staging.default_acl.is_some() {
+            let is_directory = entry.status()?.kind == FileKind::Directory;
+            let names = if is_directory { &[ACCESS_ACL, DEFAULT_ACL][..] } else { &[ACCESS_ACL] };
+            for name in names {
+                let changed = entry.set_extended_attribute(name, acl);
+                // Removing fails if the entry has none.
+                if acl.is_some() {
+                    changed?;
+                }
+            }
+            if acl.is_some() {
+                // The ACL has set the mode to the widest that a new entry may have.
+                mode = Some(mode.unwrap_or(if is_directory { 0o777 } else { 0o666 }) & entry.status()?.mode);
+            }
+        }
+        self.set_mode(entry, mode)
+    }
+}
+
+/// Returns whether an entry gives more access than the `wanted` mode does. The group's right to write is exempt, because
+/// a daemon that does not own a folder needs it.
+fn is_wider(on_disk: Option<u32>, wanted: Option<u32>) -> bool {
+    on_disk.zip(wanted).is_some_and(|(on_disk, wanted)| on_disk & !wanted & 0o057 != 0)
+}
+
+impl OpenFolder {
+    /// Returns the names of the files in a directory that have a wider mode than is stored, and that belong to another
+    /// user. The empty name is the directory itself, whose stored mode is `own_mode`.
+    pub(super) fn refused_modes(&self, key: DirectoryKey, own_mode: Option<u32>) -> Vec<String> {
+        let files = self.record.visible_files(key).filter(|(_, note)| is_wider(note.disk_mode, note.mode));
+        let mut names: Vec<_> = files.map(|(name, _)| name.clone()).collect();
+        if is_wider(self.record.directory(key).note.disk_mode, own_mode) {
+            names.insert(0, String::new());
+        }
+        if names.is_empty() || platform::is_superuser() {
+            return Vec::new();
+        }
+        let Ok(directory) = self.open(key) else { return names };
+        names.retain(|name| {
+            let status = if name.is_empty() { directory.status() } else { directory.status_of(name) };
+            status.is_ok_and(|status| status.owner.0 != platform::current_user())
+        });
+        names
+    }
+}
+
+/// Returns one warning for all [refused modes](OpenFolder::refused_modes) of the folder at `top`.
+pub(super) fn refused_modes_warning(record: &TwoWayRecord, top: &Path) -> Option<String> {
+    let mut all = record.directories.iter().flat_map(|(key, of)| of.refused_modes.iter().map(move |name| (*key, name)));
+    let (key, name) = all.next()?;
+    let first = top.join(record.path(key).join("/")).join(name);
+    let more = match all.count() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    Some(format!(
+        "cannot restrict the mode of {}{more} as on the other machines: only the owner can, with chmod",
+        first.components().as_path().display()
+    ))
+}
