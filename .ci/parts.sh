@@ -131,7 +131,12 @@ part_package() {
 part_clients() {
   need_root
   need_all
-  local clients=${conda_root:?}/clients/bin
+  local desktop clients=${conda_root:?}/clients/bin
+  desktop=$(current_nextcloudcmd)
+  "$desktop/nextcloudcmd" --version | sed -n 1p
+  PATH=$desktop:$PATH cargo nextest run --locked --profile gate "${slow_targets[@]}" \
+    --filterset 'binary(machines) & test(/^guests::/) - test(android)'
+
   if [[ ! -x $clients/restic ]]; then
     if ! is_installed micromamba; then
       echo "micromamba is not installed, so restic and rclone are tested in one version only"

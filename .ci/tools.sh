@@ -58,4 +58,24 @@ need() {
   fi
 }
 
+# current_nextcloudcmd: prints a directory with the `nextcloudcmd` of Debian 13, which is unpacked at the first call.
+# It runs with its own loader and libraries, so the host may be an older Debian.
+current_nextcloudcmd() {
+  local top=$conda_root/nextcloud libraries mirror
+  if [[ ! -x $top/bin/nextcloudcmd ]]; then
+    mirror=${DEBIAN_MIRROR:-http://deb.debian.org/debian}
+    rm -rf "$top" && mkdir -p "$top/bin"
+    mmdebstrap --quiet --variant=extract --include=nextcloud-desktop-cmd trixie "$top/root" "$mirror" >&2 || return
+    libraries=$(echo "$top"/root/usr/lib/*-linux-gnu)
+    cat >"$top/bin/nextcloudcmd" <<SCRIPT
+#!/bin/sh
+export QT_PLUGIN_PATH='$libraries/qt6/plugins'
+exec '$(echo "$libraries"/ld-linux*)' --library-path '$libraries:$libraries/libproxy' \\
+  '$top/root/usr/bin/nextcloudcmd' "\$@"
+SCRIPT
+    chmod +x "$top/bin/nextcloudcmd"
+  fi
+  echo "$top/bin"
+}
+
 need_all() { need "${!debian_packages[@]}" "${!conda_packages[@]}"; }

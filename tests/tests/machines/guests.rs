@@ -15,7 +15,7 @@ use crate::{NODE, trial_with};
 
 pub fn trials() -> Vec<Trial> {
     let trial = |name: &str, test: fn()| {
-        trial_with(name, &["nextcloudcmd", "rclone", "rsync", "sqlite3"], move || {
+        trial_with(name, &["nextcloudcmd", "rclone", "restic", "rsync", "sqlite3"], move || {
             test();
             Ok(())
         })
@@ -24,6 +24,7 @@ pub fn trials() -> Vec<Trial> {
         trial("guests::edits_renames_conflicts_and_odd_names_go_both_ways", both_ways),
         trial("guests::large_file_outlasts_kills_of_either_side", kills),
         trial("guests::full_store_reader_and_removed_name_cost_the_guest_nothing", refusals),
+        trial("guests::unsent_work_survives_each_reason_for_a_read_only_folder", read_only_folders),
         trial("guests::restored_machine_gets_the_guests_newer_work_back", restored),
         trial("guests::log_of_an_open_database_does_not_reach_the_members", database),
         trial("guests::random_edits_under_faults_lose_no_saved_content", random::run),
@@ -178,6 +179,56 @@ fn refusals() {
     bench.sync();
     assert_eq!(home.fields("ls", &["cid"]), before);
     home.shell("grep -r edited guest/docs; grep added guest/docs/new; test -s guest/docs/small");
+}
+
+/// From version 3.16 on, the client deletes new files in a folder whose permissions forbid creating them.
+fn read_only_folders() {
+    let mut bench = GuestBench::new(NODE.daemon());
+    let home = &bench.home;
+    let desk = UserHome::new(NODE.daemon().bootstrap(&home.node).start(), "");
+    desk.node.wait_for_peers(1);
+    home.shell("mkdir -p backup claimed docs/.git; for top in backup claimed docs/.git; do echo old >$top/old; done");
+    home.run("sync backup").ok();
+    home.run("sync docs").ok();
+    home.run("add --name claimed claimed").ok();
+    wait_until("the other machine has claimed the folder", TIMEOUT, || {
+        let status = DriveClient::new(&desk.node).request("PUT", "/dav/claimed/old", &[], b"theirs").status;
+        check(status == 204, format!("status {status}"))
+    });
+    wait_until("the claim has arrived", TIMEOUT, || check(home.text("cat claimed/old") == "theirs", "not yet"));
+    let restic = format!(
+        "rest:http://me:{}@{}/restic/repository/",
+        home.text("web --password restic"),
+        DriveClient::new(&home.node).address
+    );
+    home.shell(&format!("RESTIC_PASSWORD=secret restic --no-cache -r {restic} init"));
+
+    let names = "--only docs --only backup --only claimed --only repository";
+    for (reason, limits, folder, existing) in [
+        ("the login", "--only docs --read-only", "docs", Some("a.txt")),
+        ("a one-way folder", names, "backup", Some("old")),
+        ("another machine's claim", names, "claimed", Some("old")),
+        ("a git repository", names, "docs/.git", Some("old")),
+        ("a restic repository", names, "repository", Some("config")),
+        ("the top of the drive", names, ".", None),
+    ] {
+        bench.password = bench.home.text(&format!("web --new-password laptop {limits}"));
+        bench.home.shell("rm -rf guest; mkdir guest");
+        bench.sync().ok();
+        let stored = bench.home.fields("ls", &["cid"]);
+        let place = format!("cd guest/{folder}");
+        bench.home.shell(&format!("{place}; echo unsent >new; mkdir album; echo unsent >album/photo"));
+        if let Some(file) = existing {
+            bench.home.shell(&format!("{place}; chmod u+w {file}; echo 'an unsent edit' >{file}"));
+        }
+        // The second run acts on what the first has recorded.
+        bench.sync();
+        bench.sync();
+        let kept = bench.home.shell(&format!("{place}; cat new album/photo; grep -rh 'unsent edit' . || true"));
+        let expected = if existing.is_some() { "unsent\nunsent\nan unsent edit" } else { "unsent\nunsent" };
+        assert_eq!(kept, expected, "{reason}");
+        assert_eq!(bench.home.fields("ls", &["cid"]), stored, "{reason}");
+    }
 }
 
 fn restored() {
