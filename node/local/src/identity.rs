@@ -3,6 +3,7 @@
 //!
 //! The file uses libp2p's protobuf encoding (libp2p peer-ids spec), so other libp2p tools can read it.
 
+pub mod browser_code;
 pub mod epoch;
 pub mod logins;
 pub(crate) mod meter;

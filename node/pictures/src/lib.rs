@@ -6,6 +6,7 @@
 
 mod boxes;
 mod convert;
+mod dimensions;
 mod excerpts;
 mod format;
 mod heif;
@@ -24,6 +25,7 @@ mod tiff_pixels;
 
 pub use self::{
     convert::{BACKGROUND_NICENESS, Conversion, Converter, ThumbnailUrgency},
+    dimensions::PictureDimensions,
     excerpts::{EXCERPT_BYTES, FileExcerpts, MAX_EXCERPTS, MissingExcerpt},
     format::{MediaFormat, is_picture, is_video},
     metadata::CaptureFacts,

@@ -52,6 +52,20 @@ fn all_eight_orientations_come_out_upright() {
 }
 
 #[test]
+fn dimensions_are_those_of_the_displayed_picture() {
+    let dimensions = |file: &[u8]| parse(file, PictureDimensions::of).map(|size| (size.width, size.height));
+    for format in [ImageFormat::Jpeg, ImageFormat::Png, ImageFormat::Gif, ImageFormat::WebP, ImageFormat::Bmp] {
+        assert_eq!(dimensions(&encode(&marked(64, 32), format)), Some((64, 32)), "{format:?}");
+    }
+    for (orientation, expected) in [(3, (64, 32)), (6, (32, 64)), (8, (32, 64))] {
+        assert_eq!(dimensions(&with_exif(Tag::Orientation, Value::Short(vec![orientation]))), Some(expected));
+    }
+    for damaged in [&b""[..], b"text", b"\xff\xd8\xff\xe1\xff\xff and no more bytes"] {
+        assert_eq!(dimensions(damaged), None);
+    }
+}
+
+#[test]
 fn each_format_is_scaled_down() {
     let grey = encode(&marked(2048, 16).to_luma8().into(), ImageFormat::Jpeg);
     let formats = [ImageFormat::Jpeg, ImageFormat::Png, ImageFormat::Gif, ImageFormat::WebP, ImageFormat::Bmp];

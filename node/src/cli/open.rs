@@ -10,10 +10,11 @@ use std::{
 };
 
 use clap::Args;
-use p2p_node_api::{client::ApiClient, commands::web::LinkRequest};
+use p2p_node_api::client::ApiClient;
 use p2p_node_local::{
     error::{Kind, Result},
     first_run,
+    identity::browser_code::single_use_link,
     settings::{PartialSettings, Settings},
     system_service,
 };
@@ -24,8 +25,9 @@ use self::launch::DaemonLauncher;
 use super::{
     daemon::make_private,
     global::{GlobalOptions, data_dir},
-    output::{self, CliFailure, Printer, single_result},
+    output::{self, CliFailure, Printer},
     starting,
+    web::DashboardLinks,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -43,6 +45,9 @@ pub struct OpenArgs {
 struct OpenedPage {
     /// The link, which logs a browser in.
     url: String,
+    /// The same page, without the token.
+    #[serde(skip)]
+    for_browser: String,
     /// Whether this machine has no network yet, so that the page asks for one.
     new: bool,
 }
@@ -69,7 +74,7 @@ pub(super) async fn run(
                 "Open this link in a browser on this machine. From another one, forward its port with ssh -L.",
             );
         }
-    } else if let Err(why) = desktop::open_browser(&page.url) {
+    } else if let Err(why) = desktop::open_browser(&page.for_browser) {
         let message = format!("No browser can be opened: {why}");
         output::warn(&message);
         tell_desktop(format!("{message}. In a terminal, `p2p-node open` prints the link.")).await;
@@ -103,11 +108,13 @@ async fn prepare(client: &ApiClient, global: &GlobalOptions) -> Result<OpenedPag
             make_private(directory)?;
             let _turn = launcher.take_turn().await?;
             if first_run::is_new(&settings) && !starting::is_starting(directory) {
-                return Ok(OpenedPage { url: question::link(&launcher).await?, new: true });
+                let url = question::link(&launcher).await?;
+                return Ok(OpenedPage { for_browser: single_use_link(&url), url, new: true });
             }
             launcher.start_daemon(None).await?;
         }
         checked => checked?,
     }
-    Ok(OpenedPage { url: single_result(client.call(&LinkRequest {}).await?, |_| {}).await?.url, new: false })
+    let DashboardLinks { link, for_browser } = DashboardLinks::fetch(client).await?;
+    Ok(OpenedPage { url: link.url, for_browser, new: false })
 }

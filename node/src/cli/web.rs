@@ -12,7 +12,7 @@ use p2p_node_api::{
 };
 use p2p_node_local::{
     error::Error,
-    identity::scope::LoginScope,
+    identity::{browser_code::single_use_link, scope::LoginScope},
     report::{DashboardLink, LoginKind},
     settings::units::{human_duration, human_size, parse_duration, parse_size},
 };
@@ -92,6 +92,25 @@ pub enum PasswordScope {
     Api,
 }
 
+/// The ways to log a browser in to a running daemon.
+pub(super) struct DashboardLinks {
+    /// Contains the token, so it is only ever printed.
+    pub(super) link: DashboardLink,
+    /// The link for a browser's command line, which other users can read.
+    pub(super) for_browser: String,
+}
+
+impl DashboardLinks {
+    pub(super) async fn fetch(client: &ApiClient) -> Result<Self, Error> {
+        let response = client.call(&LinkRequest {}).await?;
+        // A daemon that has not been restarted since an upgrade may accept only the token.
+        let accepts_codes = response.version_difference().is_none();
+        let link: DashboardLink = single_result(response, |_| {}).await?;
+        let for_browser = if accepts_codes { single_use_link(&link.url) } else { link.url.clone() };
+        Ok(Self { link, for_browser })
+    }
+}
+
 /// Prints the link.
 pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer) -> Result<(), CliFailure> {
     let scope = LoginScope {
@@ -127,9 +146,9 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
             return if output.is_json() { output.json(&replaced) } else { Ok(()) };
         }
     }
-    let link: DashboardLink = single_result(client.call(&LinkRequest {}).await?, |_| {}).await?;
+    let DashboardLinks { link, for_browser } = DashboardLinks::fetch(client).await?;
     if args.open {
-        p2p_node_platform::desktop::open_browser(&link.url).map_err(|why| {
+        p2p_node_platform::desktop::open_browser(&for_browser).map_err(|why| {
             Error::failed(format!("No browser can be opened: {why}")).hint("open the link that `p2p-node web` prints")
         })?;
     }

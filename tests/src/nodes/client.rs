@@ -91,6 +91,11 @@ pub enum Login<'a> {
     App(&'a str),
     /// Such a password, given by rclone.
     Rclone(&'a str),
+    /// A device's password, sent with this `User-Agent`.
+    Agent {
+        password: &'a str,
+        agent: &'a str,
+    },
     /// None.
     Friend,
 }
@@ -179,7 +184,7 @@ impl Client {
         let authorization = match login {
             Login::Dashboard => format!("Bearer {}", *self.access().token),
             Login::Friend | Login::Phone(_) => String::new(),
-            Login::App(password) | Login::Rclone(password) => basic(password),
+            Login::App(password) | Login::Rclone(password) | Login::Agent { password, .. } => basic(password),
             Login::Drive => basic(&self.access().drive_password()),
             Login::Restic => basic(&self.access().restic_password()),
         };
@@ -191,6 +196,9 @@ impl Client {
         }
         if let Login::Rclone(_) = login {
             request = request.header(header::USER_AGENT, "rclone");
+        }
+        if let Login::Agent { agent, .. } = login {
+            request = request.header(header::USER_AGENT, agent);
         }
         if words[0] == "PROPFIND" {
             request = request.header("depth", "1");

@@ -7,7 +7,10 @@ use std::{
     thread,
 };
 
-use p2p_tests::process::{CommandOutput, TIMEOUT, newcomer::Newcomer, wait::check, wait_until};
+use p2p_tests::{
+    http::request,
+    process::{CommandOutput, TIMEOUT, newcomer::Newcomer, wait::check, wait_until},
+};
 
 use crate::NODE;
 
@@ -25,6 +28,23 @@ fn answer(link: &str, headers: &str, start_at_login: bool) -> String {
 }
 
 const OWN: &str = "Host: ADDRESS\nAuthorization: Bearer TOKEN\nContent-Type: application/json";
+
+/// Runs `command` as a menu entry would, and checks that the browser gets a link without the token that works once.
+fn check_browser_link(machine: &mut Newcomer, command: &str, lasting_link: &str) {
+    let (origin, token) = lasting_link.split_once("/login?token=").expect("a link");
+    machine.write(".opened", "");
+    let mut from_menu = machine.command(command);
+    from_menu.env("DISPLAY", ":99");
+    let printed = CommandOutput::run(from_menu).ok().stdout;
+    assert!(command != "open" || printed.is_empty(), "the link is not logged");
+    wait_until("a browser has it", TIMEOUT, || check(machine.read(".opened").ends_with('\n'), "not yet"));
+    let opened = machine.read(".opened");
+    assert!(!opened.contains(token), "{opened}");
+    let address = origin.trim_start_matches("http://").parse().expect("an address");
+    let follow = || request(address, "GET", opened.trim().strip_prefix(origin).expect(&opened), &[], b"");
+    assert!(follow().header("set-cookie").contains(token));
+    assert_eq!(follow().status, 403);
+}
 
 fn wait_for_processes(machine: &mut Newcomer, count: usize) {
     wait_until("the others have ended", TIMEOUT, || check(machine.count_processes() == count, "not yet"));
@@ -47,10 +67,7 @@ fn question_is_served_once_behind_the_guard_until_it_is_stopped() {
     ] {
         assert_eq!(answer(&link, &headers, false), status, "{headers}");
     }
-    let mut from_menu = machine.command("open");
-    from_menu.env("DISPLAY", ":99");
-    assert!(CommandOutput::run(from_menu).ok().stdout.is_empty(), "the link is not logged");
-    wait_until("a browser has it", TIMEOUT, || check(machine.read(".opened").trim() == link, "not yet"));
+    check_browser_link(&mut machine, "open", &link);
     assert!(machine.run("status").expect_code(3).stderr.contains("answer the question"));
     machine.run("stop").ok();
     wait_for_processes(&mut machine, 0);
@@ -64,6 +81,9 @@ fn network_from_a_terminal_ends_the_question_and_open_starts_its_daemon() {
     machine.run("network create home").ok();
     wait_for_processes(&mut machine, 0);
     assert_eq!(machine.open(), link);
+    for command in ["open", "web --open"] {
+        check_browser_link(&mut machine, command, &link);
+    }
     machine.run("ls").ok();
     machine.run("stop").ok();
     machine.write(".data/identity.key", "damaged");

@@ -31,6 +31,7 @@ mod mounts;
 mod newcomers;
 mod nextcloud;
 mod office;
+mod phone_apps;
 mod renames;
 mod requests;
 mod rescue;

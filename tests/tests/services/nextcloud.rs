@@ -25,7 +25,8 @@ impl SyncClient {
     }
 
     async fn send(&self, line: &str, body: &str) -> Answer<String> {
-        self.0.http(Login::App(&self.1), &line.replace('~', FILES).replace('^', UPLOADS), body.to_owned()).await
+        let login = Login::Agent { password: &self.1, agent: "Mozilla/5.0 (Linux) mirall/3.16.7" };
+        self.0.http(login, &line.replace('~', FILES).replace('^', UPLOADS), body.to_owned()).await
     }
 
     /// Returns a property of a folder and of all that is in it.
@@ -186,6 +187,7 @@ async fn parts_are_sealed_private_counted_and_end_after_a_day() {
 
     guest.send("MKCOL ^/b", "").await.unwrap();
     assert_eq!(status(guest.send("PUT ^/b/1", &"x".repeat(40)).await), 507);
+    guest.send("MKCOL ^/b", "").await.expect("the refusal has ended the upload");
     guest.send("PUT ^/b/1", "forgotten").await.unwrap();
     tokio::time::advance(Duration::from_secs(24 * 3600)).await;
     until("the part is deleted", async || on_disk().is_empty()).await;

@@ -3,5 +3,6 @@
 pub(crate) mod body;
 pub mod commands;
 pub mod content;
+pub mod file_parts;
 pub mod files;
 pub mod range;

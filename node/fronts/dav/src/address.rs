@@ -18,9 +18,22 @@ const MAX_TOP_BYTES: usize = 1024;
 /// Characters that are percent-encoded in a path: all but the unreserved (RFC 3986, 2.3).
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The decoded components of the path at which a client finds the top of the drive.
+/// Translates between a client's addresses and paths on the drive.
 #[derive(Clone)]
-pub(super) struct DriveAddress(Vec<String>);
+pub(super) struct DriveAddress {
+    /// The decoded components of the path at which the client finds the top of the drive.
+    top: Vec<String>,
+    alias: Option<FolderAlias>,
+}
+
+/// A second name under which a client can address a stored folder.
+#[derive(Clone)]
+struct FolderAlias {
+    alias: &'static str,
+    folder: String,
+    /// Whether the request used it. Clients expect the addresses in the response to begin like their own.
+    is_requested: bool,
+}
 
 /// Returns the components of the path of a URL or path, still encoded. The host is ignored, because proxies change it.
 pub(super) fn components(address: &str) -> impl Iterator<Item = &str> {
@@ -51,26 +64,49 @@ impl DriveAddress {
         if top.iter().map(|part| part.len() + 1).sum::<usize>() > MAX_TOP_BYTES {
             return Err(failure(StatusCode::BAD_REQUEST, format!("the proxy's prefix has over {MAX_TOP_BYTES} bytes")));
         }
-        Ok(Self(top))
+        Ok(Self { top, alias: None })
+    }
+
+    /// Lets `alias` stand for `folder`, and translates the request's `path` accordingly.
+    pub(super) fn add_alias(&mut self, alias: &'static str, folder: &str, path: &mut [String]) {
+        let is_requested = path.first().is_some_and(|first| first == alias);
+        self.alias = Some(FolderAlias { alias, folder: folder.to_owned(), is_requested });
+        self.resolve_alias(path);
+    }
+
+    fn resolve_alias(&self, path: &mut [String]) {
+        if let (Some(known), Some(first)) = (&self.alias, path.first_mut())
+            && first == known.alias
+        {
+            first.clone_from(&known.folder);
+        }
     }
 
     /// Writes the address of a path.
     pub(super) fn href(&self, path: &[String], is_folder: bool) -> String {
         let encode = |name| format!("/{}", utf8_percent_encode(name, ENCODE_SET));
-        let parts: String = self.0.iter().chain(path).map(String::as_str).map(encode).collect();
+        let mut names = Vec::from_iter(path.iter().map(String::as_str));
+        if let (Some(known), Some(first)) = (&self.alias, names.first_mut())
+            && known.is_requested
+        {
+            *first = known.alias;
+        }
+        let parts: String = self.top.iter().map(String::as_str).chain(names).map(encode).collect();
         format!("<D:href>{parts}{}</D:href>", if is_folder { "/" } else { "" })
     }
 
     /// Returns the path on the drive that a header names. Some proxies remove their prefix from headers too.
     pub(super) fn path_of(&self, address: &str) -> HttpResult<Vec<String>> {
         let whole = decoded(address);
-        let own = [&self.0[..], &["dav".to_owned()]].into_iter().find(|top| whole.starts_with(top)).map(<[_]>::len);
+        let own = [&self.top[..], &["dav".to_owned()]].into_iter().find(|top| whole.starts_with(top)).map(<[_]>::len);
         let is_files = |(area, top)| (area == RemoteArea::Files).then_some(top);
         let Some(top) = own.or_else(|| RemoteArea::of(&whole).and_then(is_files)) else {
             let why =
                 format!("{address:.255} is not on this drive; a proxy must name its prefix in X-Forwarded-Prefix");
             return Err(failure(StatusCode::BAD_GATEWAY, why));
         };
-        decode_path(components(address).skip(top))
+        let mut path = decode_path(components(address).skip(top))?;
+        self.resolve_alias(&mut path);
+        Ok(path)
     }
 }

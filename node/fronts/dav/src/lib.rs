@@ -6,6 +6,7 @@
 //! length, and never lets a lock expire.
 
 mod address;
+pub mod clients;
 #[doc(hidden)]
 pub mod conditions;
 mod failed_uploads;
@@ -41,7 +42,13 @@ use p2p_node_fs::{Fs, FsEntry, View};
 use p2p_node_local::{identity::scope::LoginScope, node::LocalNode, report::LoginLine};
 use p2p_protocol::catalogue::ContentKind;
 
-use self::{address::DriveAddress, failed_uploads::FailedUploads, locks::DavLocks, nextcloud::NextcloudState};
+use self::{
+    address::DriveAddress,
+    clients::{ClientKind, ClientProfile},
+    failed_uploads::FailedUploads,
+    locks::DavLocks,
+    nextcloud::NextcloudState,
+};
 
 const METHODS: &str = "OPTIONS, GET, HEAD, PUT, DELETE, MKCOL, COPY, MOVE, PROPFIND, PROPPATCH, LOCK, UNLOCK";
 /// The start of the year 1, before which HTTP has no dates.
@@ -55,6 +62,7 @@ struct DavCall {
     request: Parts,
     body: IncomingBody,
     address: DriveAddress,
+    client: ClientProfile,
     scope: LoginScope,
     /// The name, then the path in it. The top of the drive has neither.
     path: Vec<String>,
@@ -106,6 +114,7 @@ impl DavServer {
             api,
             locks: self.locks.clone(),
             failed_uploads: self.failed_uploads.clone(),
+            client: ClientProfile::of(&request.headers),
             request,
             body,
             address,
@@ -236,7 +245,7 @@ impl DavCall {
     }
 
     fn is_rclone(&self) -> bool {
-        self.header("user-agent").is_some_and(|agent| agent.starts_with("rclone"))
+        self.client.kind == ClientKind::Rclone
     }
 
     fn number(&self, header: &str) -> Option<u64> {

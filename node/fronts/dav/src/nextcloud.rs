@@ -28,13 +28,14 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 pub(crate) use self::listing::SyncFacts;
 use self::{
-    ids::{ListedPictures, file_id},
+    ids::{ListedMedia, file_id},
     tags::FolderTags,
     uploads::PartedUploads,
 };
 use crate::{
     DavCall, DavServer,
     address::{components, decoded},
+    clients::ClientProfile,
     http_date, not_found, parse_http_date,
     xml::{self, DECLARATION, escape},
 };
@@ -47,7 +48,7 @@ type PutContent = Box<dyn AsyncRead + Send + Unpin>;
 pub struct NextcloudState {
     pub(crate) epoch: RestoreEpoch,
     tags: FolderTags,
-    pictures: ListedPictures,
+    media: ListedMedia,
     uploads: Arc<PartedUploads>,
 }
 
@@ -79,7 +80,8 @@ pub(crate) async fn serve(
     Extension(scope): Extension<LoginScope>,
     request: Request,
 ) -> Response {
-    route(server, scope, request).await.unwrap_or_else(explain)
+    let client = ClientProfile::of(request.headers());
+    route(server, scope, request).await.unwrap_or_else(|why| explain(client.adapt(why)))
 }
 
 async fn route(server: DavServer, scope: LoginScope, request: Request) -> HttpResult {
@@ -88,7 +90,11 @@ async fn route(server: DavServer, scope: LoginScope, request: Request) -> HttpRe
         .ok_or_else(|| failure(StatusCode::NOT_FOUND, "this server has only files"))?;
     let path = decode_path(components(address).skip(top))?;
     let state = server.nextcloud.clone();
-    let call = DavCall { nextcloud: Some(state.clone()), ..server.call(scope, request, path)? };
+    let mut call = DavCall { nextcloud: Some(state.clone()), ..server.call(scope, request, path)? };
+    // An app starts to upload as soon as its switch is on, and does not send those photos again to a chosen folder.
+    if let (Some(alias), [only]) = (call.client.default_folder, &call.scope.only[..]) {
+        call.address.add_alias(alias, only, &mut call.path);
+    }
     match area {
         RemoteArea::Files => state.serve_files(&call).await,
         RemoteArea::Uploads => state.serve_uploads(call).await,
@@ -126,14 +132,14 @@ impl NextcloudState {
         Self {
             tags: FolderTags::new(node, epoch.id()),
             epoch,
-            pictures: ListedPictures::default(),
+            media: ListedMedia::default(),
             uploads: PartedUploads::start(node),
         }
     }
 
-    /// Returns the path of a picture or video that was listed lately, to any login.
-    pub fn picture_path(&self, id: u64) -> Option<String> {
-        self.pictures.find(id)
+    /// Returns the path of a picture, video or audio file that was recently listed to any login.
+    pub fn media_path(&self, id: u64) -> Option<String> {
+        self.media.find(id)
     }
 
     async fn serve_files(&self, call: &DavCall) -> HttpResult {
@@ -146,6 +152,10 @@ impl NextcloudState {
             // The Android app takes 403 for a file that it need not upload.
             if method == Method::HEAD && call.check_scope(&call.path).await.is_err() {
                 return Err(not_found(&call.path));
+            }
+            // A login with several folders has no alias. Its app should keep the photo until a folder is chosen.
+            if method != "PROPFIND" && call.client.default_folder == Some(name) {
+                call.check_scope(&call.path).await.map_err(HttpFailure::temporary)?;
             }
         }
         let destination = call.header("destination").and_then(|to| call.address.path_of(to).ok());

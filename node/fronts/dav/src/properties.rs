@@ -53,6 +53,9 @@ pub(super) struct DavAttributes {
     /// The header `OC-Checksum`, such as `SHA1:` and the digest, then a space and the same for MD5.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) checksum: Option<String>,
+    /// The header `X-OC-Ctime`: when the file was created on the device, in Unix seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) created: Option<i64>,
     /// Each with its content as XML.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     properties: Vec<(PropertyName, String)>,
@@ -79,7 +82,7 @@ impl DavAttributes {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let is_empty = self.checksum.is_none() && self.properties.is_empty();
+        let is_empty = self.checksum.is_none() && self.created.is_none() && self.properties.is_empty();
         serde_json::to_vec(self).ok().filter(|_| !is_empty).unwrap_or_default().into()
     }
 }
@@ -129,8 +132,8 @@ pub(super) struct PropertyQuery {
 }
 
 impl PropertyQuery {
-    pub(super) fn asks_for_checksums(&self) -> bool {
-        self.names.iter().flatten().any(|(namespace, name)| namespace == OWNCLOUD && name == "checksums")
+    pub(super) fn asks_for(&self, namespace: &str, name: &str) -> bool {
+        self.names.iter().flatten().any(|asked| asked.0 == namespace && asked.1 == name)
     }
 
     fn value(&self, of: &DavResource, wanted: &PropertyName) -> Option<String> {
@@ -250,7 +253,7 @@ impl DavCall {
         let query = self.property_query().await?;
         let with_members = self.header("depth") != Some("0");
         let resources = match &self.nextcloud {
-            Some(state) => state.resources(self, with_members, query.asks_for_checksums()).await?,
+            Some(state) => state.resources(self, with_members, &query).await?,
             None => self.resources(with_members).await?,
         };
         Ok(query.respond(resources))

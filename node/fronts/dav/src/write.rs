@@ -123,7 +123,7 @@ impl DavCall {
         // A client that waits for this answer then sends nothing in vain.
         self.fs().check_announced(self.number("content-length").unwrap_or(0))?;
 
-        let given_time = self.header("x-oc-mtime").and_then(|time| time.split('.').next()?.parse().ok());
+        let given_time = self.unix_seconds("x-oc-mtime");
         let seconds = given_time.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed());
         let metadata = FileMetadata { mode: self.inherited_mode(existing.as_ref()).await?, mtime: Some((seconds, 0)) };
         // rclone sends SHA-1 and compares MD5, because ownCloud computes that too.
@@ -136,6 +136,7 @@ impl DavCall {
         }
         let (claimed_md5, computed) = (self.checksum_of("MD5"), md5.clone());
         let mut attributes = existing.as_ref().map(DavAttributes::of).unwrap_or_default();
+        attributes.created = self.unix_seconds("x-oc-ctime");
         let annotation = move || {
             attributes.checksum = None;
             if let Some(given) = checksum {
@@ -168,6 +169,11 @@ impl DavCall {
         // The validators must be those of this content, which another request may have replaced by now.
         let stored = self.entry(&self.path).await.ok().flatten().filter(|stored| stored.link.cid == root);
         Ok(stored.iter().fold(response, with_validators))
+    }
+
+    /// Reads a time from a header. The iOS app sends fractions of a second.
+    fn unix_seconds(&self, header: &str) -> Option<i64> {
+        self.header(header)?.split('.').next()?.parse().ok()
     }
 
     /// Returns the digest that the request gives for a hash function.

@@ -12,6 +12,7 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
 
 use axum::{
@@ -30,10 +31,12 @@ use p2p_node_api::{
     },
     server::{Caller, OverTls},
 };
+use p2p_node_dav::clients::ClientKind;
 use p2p_node_local::{
     error::Error,
     https::HttpsCertificate,
     identity::{
+        browser_code::BrowserCodes,
         logins::{DeviceLogins, LOGIN_SECONDS},
         scope::LoginScope,
         web::{DashboardAccess, ReplacedAccess, machine_hosts, password_as_made},
@@ -101,6 +104,7 @@ pub struct DashboardGuard {
     cookie: String,
     listen_ip: IpAddr,
     logins: Option<Arc<DeviceLogins>>,
+    browser_codes: BrowserCodes,
     /// As [`MachineInfo::has_guests`](crate::MachineInfo::has_guests).
     has_guests: bool,
     names: DashboardNames,
@@ -116,6 +120,7 @@ impl DashboardGuard {
             cookie: format!("p2p-node-{}", address.port()),
             listen_ip: address.ip(),
             logins: None,
+            browser_codes: BrowserCodes::new(Duration::ZERO),
             has_guests: true,
             names,
             https: None,
@@ -130,7 +135,14 @@ impl DashboardGuard {
 
     pub(super) fn serving(self, node: &LocalNode, has_guests: bool) -> Self {
         let outside = node.options().outside_address;
-        Self { logins: Some(node.logins().clone()), has_guests, https: node.https().cloned(), outside, ..self }
+        Self {
+            logins: Some(node.logins().clone()),
+            browser_codes: BrowserCodes::new(node.uptime()),
+            has_guests,
+            https: node.https().cloned(),
+            outside,
+            ..self
+        }
     }
 
     /// Says what `secret` is to a request for `front`, or for the dashboard.
@@ -204,6 +216,21 @@ impl DashboardGuard {
 
     pub(super) fn is_token(&self, secret: &str) -> bool {
         self.recognise(secret.as_bytes(), None).is_some()
+    }
+
+    /// Exchanges a single-use code of `open` for the token.
+    pub(super) fn redeem_browser_code(&self, code: &str) -> Option<String> {
+        let token = self.access().token;
+        self.browser_codes.redeem(&token, code).then(|| token.to_string())
+    }
+
+    /// Returns what the credentials in `headers` may read on the drive, or `None` if they are not valid.
+    pub(super) fn drive_scope(&self, headers: &HeaderMap) -> Option<LoginScope> {
+        let front = Some(PasswordFront::Drive);
+        match self.authenticate(headers, front) {
+            Some(_) => Some(LoginScope::default()),
+            None => Some(self.device(headers, front)?.scope()),
+        }
     }
 
     /// Trades a code for the secret of a device. Blocks.
@@ -331,7 +358,7 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Req
     } else if request.method() == Method::OPTIONS && path == "/" {
         // Explorer asks this first, and without a password.
         p2p_node_dav::capabilities()
-    } else if path == "/" && crate::nextcloud::is_desktop_client(headers) {
+    } else if path == "/" && ClientKind::of(headers) == ClientKind::Desktop {
         // It takes a demand for a password here for a proxy's, and would not offer the login page.
         StatusCode::NO_CONTENT.into_response()
     } else if accepted_credentials(&request).contains(&Credential::Nothing) {

@@ -16,7 +16,6 @@ mod diagnostics;
 mod entry;
 #[doc(hidden)]
 pub mod events;
-mod file_parts;
 pub mod first_network;
 mod first_run;
 mod folders;
@@ -152,7 +151,7 @@ pub fn router(
         .merge(first_run::routes(api.node.clone()))
         .merge(remedies::routes(api.clone()))
         .merge(p2p_node_dav::routes(api.clone(), apps.clone()))
-        .merge(nextcloud::routes(api.node.clone(), guard.clone(), apps))
+        .merge(nextcloud::routes(api.clone(), guard.clone(), apps))
         .merge(https::routes(certificate.clone()))
         .merge(p2p_node_restic::routes(api.clone(), machine.append_only))
         .merge(diagnostics::routes(machine))

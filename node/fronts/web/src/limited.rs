@@ -54,6 +54,7 @@ const SELF_CHECKING: &[&str] = &[
     "/index.php/apps/files/api/v1/thumbnail/{width}/{height}/{*path}",
     "/index.php/core/preview",
     "/index.php/core/preview.png",
+    "/ocs/{version}/apps/dav/api/v1/direct",
     "/ocs/{version}/cloud/capabilities",
     "/ocs/{version}/cloud/user",
     "/remote.php/{*path}",

@@ -23,6 +23,7 @@ const OPEN_BUTTON: &str = "<p><a class=\"button primary\" href=\"/\">Open the fi
 #[serde(untagged)]
 pub(super) enum LoginQuery {
     Owner { token: String },
+    OwnerOnce { once: String },
     Device { code: String },
 }
 
@@ -46,6 +47,10 @@ pub(super) async fn follow_link(
                 "this link belongs to another node, or its token was replaced: run `p2p-node web` again",
             );
         }
+        LoginQuery::OwnerOnce { once } => match guard.redeem_browser_code(&once) {
+            Some(token) => token,
+            None => return refusal(&headers, "this link has been used or has expired: run `p2p-node open` again"),
+        },
         LoginQuery::Device { code } => {
             let label = device_label(header_text(&headers, "user-agent").unwrap_or_default());
             let guard = guard.clone();

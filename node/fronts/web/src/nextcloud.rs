@@ -1,5 +1,7 @@
-//! What Nextcloud's apps ask beside WebDAV: what the server is, who they are, a [`login_flow`], and [`previews`].
+//! What Nextcloud's apps ask beside WebDAV: what the server is, who they are, a [`login_flow`], [`previews`], and
+//! [`direct`] links for streaming.
 
+mod direct;
 mod login_flow;
 mod previews;
 
@@ -12,33 +14,57 @@ use axum::{
     routing::get,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use p2p_node_api::{commands::logins::ANY_USER, http::files::header_text};
+use p2p_node_api::{
+    commands::logins::ANY_USER,
+    http::files::{HttpFailure, HttpResult, failure, header_text},
+    routes::ApiState,
+};
 use p2p_node_dav::nextcloud::NextcloudState;
-use p2p_node_local::node::LocalNode;
+use p2p_node_fs::{FsEntry, View};
+use p2p_node_local::{identity::scope::LoginScope, node::LocalNode};
+use p2p_protocol::catalogue::ContentKind;
 use serde_json::{Value, json};
 
 use crate::{guard::DashboardGuard, session::Visitor};
 
-/// The apps refuse a server that claims too old a release, and choose their requests by it.
+/// The apps choose their requests by this number. From 33 on, they expect a `PUT` with `X-NC-WebDAV-Auto-Mkcol` to
+/// create missing folders, which is not implemented. `extendedSupport` stops Android's warning about an old release.
 const CLAIMED_RELEASE: u32 = 31;
 const PRODUCT: &str = "p2p-node";
 /// Stands for a quota without a limit.
 const UNLIMITED: i64 = -3;
+const MAX_FORM_BYTES: usize = 4096;
 
-pub(crate) fn routes(node: LocalNode, guard: Arc<DashboardGuard>, state: Arc<NextcloudState>) -> Router {
+pub(crate) fn routes(api: ApiState<LocalNode>, guard: Arc<DashboardGuard>, state: Arc<NextcloudState>) -> Router {
     Router::new()
         .route("/status.php", get(status))
         // Without this, Android takes the network for a captive portal and uploads nothing.
         .route("/index.php/204", get(StatusCode::NO_CONTENT))
         .route("/ocs/{version}/cloud/capabilities", get(capabilities))
         .route("/ocs/{version}/cloud/user", get(user))
-        .with_state(node.clone())
-        .merge(login_flow::routes(guard))
-        .merge(previews::routes(node, state))
+        .with_state(api.node.clone())
+        .merge(login_flow::routes(guard.clone()))
+        .merge(previews::routes(api.node.clone(), state.clone()))
+        .merge(direct::routes(api, guard, state))
 }
 
-pub(crate) fn is_desktop_client(headers: &HeaderMap) -> bool {
-    header_text(headers, "user-agent").is_some_and(|agent| agent.contains(" mirall/"))
+fn form_field(form: &[u8], wanted: &str) -> Option<String> {
+    Some(url::form_urlencoded::parse(form).find(|(name, _)| name == wanted)?.1.trim().to_ascii_lowercase())
+}
+
+/// The response is the same for a missing file and for another login's, because anyone can compute an id.
+fn no_such_file() -> HttpFailure {
+    failure(StatusCode::NOT_FOUND, "there is no such file")
+}
+
+/// Returns the file at `path`, if the login may read it.
+async fn find_file(node: &LocalNode, scope: &LoginScope, path: &str) -> HttpResult<(View, FsEntry)> {
+    let path = Vec::from_iter(path.split('/').filter(|name| !name.is_empty()).map(str::to_owned));
+    let (name, inside) = path.split_first().ok_or_else(no_such_file)?;
+    scope.check_new(node.fs(), name).await.map_err(|_| no_such_file())?;
+    let view = node.fs().view(name).await?;
+    let file = view.lookup(inside).await?.filter(|entry| entry.kind == ContentKind::File).ok_or_else(no_such_file)?;
+    Ok((view, file))
 }
 
 async fn status() -> Json<Value> {
@@ -50,7 +76,7 @@ async fn status() -> Json<Value> {
         "versionstring": format!("{CLAIMED_RELEASE}.0.0"),
         "edition": "",
         "productname": PRODUCT,
-        "extendedSupport": false,
+        "extendedSupport": true,
     }))
 }
 
@@ -66,7 +92,14 @@ fn envelope(version: &str, data: &Value) -> Result<Json<Value>, StatusCode> {
 async fn capabilities(Path(version): Path<String>) -> Result<Json<Value>, StatusCode> {
     let release = format!("{CLAIMED_RELEASE}.0.0");
     let data = json!({
-        "version": { "major": CLAIMED_RELEASE, "minor": 0, "micro": 0, "string": release, "edition": "" },
+        "version": {
+            "major": CLAIMED_RELEASE,
+            "minor": 0,
+            "micro": 0,
+            "string": release,
+            "edition": "",
+            "extendedSupport": true,
+        },
         "capabilities": {
             "core": { "pollinterval": 60, "webdav-root": "remote.php/webdav" },
             "dav": { "chunking": "1.0" },

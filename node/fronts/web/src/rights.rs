@@ -64,6 +64,7 @@ const GRANTS: &[Grant] = &[
         to: ANYONE,
         routes: &[
             "/index.php/204",
+            "/index.php/direct/{secret}",
             "/index.php/login/v2",
             "/index.php/login/v2/flow/{id}",
             "/index.php/login/v2/poll",
@@ -76,6 +77,7 @@ const GRANTS: &[Grant] = &[
             "/index.php/apps/files/api/v1/thumbnail/{width}/{height}/{*path}",
             "/index.php/core/preview",
             "/index.php/core/preview.png",
+            "/ocs/{version}/apps/dav/api/v1/direct",
             "/ocs/{version}/cloud/capabilities",
             "/ocs/{version}/cloud/user",
             "/remote.php/{*path}",

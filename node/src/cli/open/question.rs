@@ -92,15 +92,16 @@ pub(super) async fn serve(settings: &Settings) -> Result<()> {
         failure: None,
     };
     let _absent = fs::remove_file(settings.data_dir.join(END_FILE));
-    let mark = ProcessMark::set(settings.data_dir.join(MARK_FILE));
     let stop = ServerShutdown::default();
     let asking = async {
+        // This runs after the server has started, which refuses login codes from before its start.
+        let mark = ProcessMark::set(settings.data_dir.join(MARK_FILE));
         let turn = wait_for_answer(settings, &launcher, choices).await;
         stop.stopping.cancel();
-        turn
+        (mark, turn)
     };
-    let ((), turn) =
-        tokio::join!(first_network::serve(listener, access.clone(), question.clone(), stop.clone()), asking);
+    let ((), (mark, turn)) =
+        tokio::join!(biased; first_network::serve(listener, access.clone(), question.clone(), stop.clone()), asking);
     drop(mark);
     let Some(_turn) = turn else { return Ok(()) };
     // The browser waits at this port, and a setting for any free one would move it.

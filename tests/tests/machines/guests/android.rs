@@ -15,6 +15,9 @@ const LISTING: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
     <D:creationdate/><D:getetag/><D:getcontentlength/><D:resourcetype/><O:permissions/><O:id/><O:fileid/><O:size/>
     <O:favorite/><N:has-preview/><N:is-encrypted/></D:prop></D:propfind>"#;
 const PARTS: &str = r#"<propfind xmlns="DAV:"><prop><resourcetype/><getcontentlength/></prop></propfind>"#;
+const DETAILS: &str = r#"<propfind xmlns="DAV:" xmlns:N="http://nextcloud.org/ns"><prop>
+    <N:creation_time/><N:metadata-photos-size/></prop></propfind>"#;
+const AGENT: (&str, &str) = ("User-Agent", "Mozilla/5.0 (Android) Nextcloud-android/3.35.0");
 const PART_BYTES: usize = 10_240_000;
 
 #[track_caller]
@@ -22,7 +25,7 @@ fn ask(app: &DriveClient, line: &str, headers: &[(&str, &str)], body: &[u8], sta
     let line =
         line.replace('~', "/remote.php/dav/files/anyone").replace('^', "/remote.php/dav/uploads/anyone/9e107d9d");
     let (method, path) = line.split_once(' ').expect("a method and a path");
-    let response = app.request(method, path, headers, body);
+    let response = app.request(method, path, &[headers, &[AGENT]].concat(), body);
     assert_eq!(response.status, status, "{line}: {}", response.text());
     response
 }
@@ -44,6 +47,7 @@ fn log_in(bench: &GuestBench) -> DriveClient {
     // GetStatusRemoteOperation, DetectAuthenticationMethodOperation and ConnectivityServiceImpl
     let status = request(address, "GET", "/status.php", &[], b"").json_lines().remove(0);
     assert!(status["installed"] == true && text(&status["version"]).split('.').count() == 4);
+    assert_eq!(status["extendedSupport"], true);
     assert!(request(address, "HEAD", "/remote.php/dav", &[], b"").header("www-authenticate").starts_with("Basic"));
     assert_eq!(request(address, "GET", "/index.php/204", &[], b"").status, 204);
 
@@ -60,6 +64,7 @@ fn log_in(bench: &GuestBench) -> DriveClient {
     let all = ocs("capabilities");
     for field in [
         "version/edition",
+        "version/extendedSupport",
         "version/micro",
         "capabilities/core/pollinterval",
         "capabilities/files/bigfilechunking",
@@ -75,14 +80,21 @@ fn photo(bench: &GuestBench, app: &DriveClient) {
     let mut jpeg = Cursor::new(Vec::new());
     image::RgbImage::new(64, 48).write_to(&mut jpeg, image::ImageFormat::Jpeg).expect("it is in memory");
     // UploadFileOperation takes 403 for a file that is there.
-    for absent in ["InstantUpload/a.jpg", "taxes", "docs/2026/05/"] {
+    for absent in ["InstantUpload/a.jpg", "Photos/a.txt", "taxes", "docs/2026/05/"] {
         ask(app, &format!("HEAD ~/{absent}"), &[], b"", 404);
     }
     for (folder, status) in [("2026/05/", 409), ("2026/", 201), ("2026/05/", 201), ("2026/", 405)] {
         ask(app, &format!("MKCOL ~/docs/{folder}"), &[], b"", status);
     }
-    let put = ask(app, "PUT ~/docs/2026/05/IMG_0001.jpg", &[("X-OC-Mtime", "1777777777")], jpeg.get_ref(), 201);
+    let times = [("X-OC-Mtime", "1777777777"), ("X-OC-Ctime", "1777777770")];
+    let put = ask(app, "PUT ~/docs/2026/05/IMG_0001.jpg", &times, jpeg.get_ref(), 201);
     bench.home.wait_for("[ $(stat -c %Y docs/2026/05/IMG_0001.jpg) = 1777777777 ]");
+
+    // RemoteFile.isSame compares these after a reinstallation.
+    let details = ask(app, "PROPFIND ~/docs/2026/05/IMG_0001.jpg", &[("Depth", "0")], DETAILS.as_bytes(), 207).text();
+    for part in ["<nc:creation_time>1777777770<", "<nc:metadata-photos-size><width>64</width><height>48</height><"] {
+        assert!(details.contains(part), "{part} in {details}");
+    }
 
     // WebdavEntry reads the first group of properties.
     let listing = ask(app, "PROPFIND ~/docs/2026/05/", &[("Depth", "1")], LISTING.as_bytes(), 207).text();
@@ -123,7 +135,17 @@ fn video(bench: &mut GuestBench, app: &DriveClient) {
     assert!(listing.contains("/000001<") && listing.contains(">10240000<"), "{listing}");
     ask(app, "PUT ^/000002", &[to], &video[PART_BYTES..], 201);
     ask(app, "MOVE ^/.file", &[to, ("If", &format!("<{address}> ([\"other\"])"))], b"", 412);
-    ask(app, "MOVE ^/.file", &[to, ("Overwrite", "T"), ("X-OC-Mtime", "1777777777")], b"", 201);
+    let moved = ask(app, "MOVE ^/.file", &[to, ("Overwrite", "T"), ("X-OC-Mtime", "1777777777")], b"", 201);
+
+    // StreamMediaFileOperation. The player sends no password.
+    ask(app, "PROPFIND ~/docs/", &[("Depth", "1")], LISTING.as_bytes(), 207);
+    let form = format!("fileId={}", moved.header("oc-fileid"));
+    let direct = ask(app, "POST /ocs/v2.php/apps/dav/api/v1/direct?format=json", &[], form.as_bytes(), 200);
+    let url = text(&direct.json_lines()[0]["ocs"]["data"]["url"]).to_owned();
+    let played =
+        request(app.address, "GET", url.strip_prefix(&bench.server).expect(&url), &[("Range", "bytes=5-9")], b"");
+    assert_eq!((played.status, &played.body[..]), (206, &video[5..10]));
+
     // The other clients say more about the whole.
     for wrong in [("OC-Checksum", "SHA1:00"), ("OC-Total-Length", "10241000")] {
         begin();

@@ -50,14 +50,25 @@ pub struct HttpFailure {
     pub status: StatusCode,
     /// The cause, for people.
     pub message: String,
+    /// Whether the same request may succeed later, for example after space is freed or another machine stops writing.
+    pub is_temporary: bool,
+}
+
+impl HttpFailure {
+    /// Marks the failure as temporary, whatever its status.
+    #[must_use]
+    pub fn temporary(self) -> Self {
+        Self { is_temporary: true, ..self }
+    }
 }
 
 /// The outcome of a request.
 pub type HttpResult<T = Response> = Result<T, HttpFailure>;
 
-/// Makes a failure.
+/// Creates a failure, which is temporary if the status is a server error or 423.
 pub fn failure(status: StatusCode, message: impl Into<String>) -> HttpFailure {
-    HttpFailure { status, message: message.into() }
+    let is_temporary = status.is_server_error() || status == StatusCode::LOCKED;
+    HttpFailure { status, message: message.into(), is_temporary }
 }
 
 impl IntoResponse for HttpFailure {
@@ -86,7 +97,17 @@ impl From<FsError> for HttpFailure {
             FsError::Add(AddError::Stream(why)) => {
                 return failure(StatusCode::BAD_REQUEST, format!("nothing was stored: {why}"));
             }
-            FsError::Read(ReadError::Ambiguous { .. }) => StatusCode::CONFLICT,
+            // The folder's owner can resolve each of these, and the file is then accepted.
+            FsError::Read(ReadError::Ambiguous { .. }) => {
+                return failure(StatusCode::CONFLICT, Error::from(error).to_string()).temporary();
+            }
+            FsError::OtherWriter { .. }
+            | FsError::SyncedHere { .. }
+            | FsError::SyncedOneWay { .. }
+            | FsError::TwoWay(_)
+            | FsError::NoKey(_)
+            | FsError::OldKey(_)
+            | FsError::Unsealed(_) => return Self::from(Error::from(error)).temporary(),
             FsError::OldVersion { .. } | FsError::IntoItself(_) => StatusCode::FORBIDDEN,
             // Clients take "not found" for a deletion.
             FsError::Read(ReadError::Missing { .. } | ReadError::Stopped(_))

@@ -15,22 +15,30 @@ pub(super) fn file_id(path: &[String]) -> u64 {
     hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes) >> (u64::BITS - ID_BITS)
 }
 
-/// The paths for which an app may ask for a preview by id.
-#[derive(Default)]
-pub(super) struct ListedPictures(Mutex<PictureGenerations>);
+/// The paths of the files that an app may request by id, to show a thumbnail or to stream them.
+pub(super) struct ListedMedia(Mutex<MediaGenerations>);
 
 #[derive(Default)]
-struct PictureGenerations {
+struct MediaGenerations {
     new: HashMap<u64, String>,
     new_bytes: usize,
     old: HashMap<u64, String>,
+    /// Changes whenever paths are forgotten.
+    stamp: u64,
 }
 
-impl ListedPictures {
+impl Default for ListedMedia {
+    fn default() -> Self {
+        Self(Mutex::new(MediaGenerations { stamp: rand::random(), ..MediaGenerations::default() }))
+    }
+}
+
+impl ListedMedia {
     pub(super) fn note(&self, path: &[String]) {
         let mut known = lock(&self.0);
         if known.new_bytes > MAX_BYTES {
-            known.old = std::mem::take(&mut *known).new;
+            let old = std::mem::take(&mut known.new);
+            *known = MediaGenerations { old, stamp: rand::random(), ..MediaGenerations::default() };
         }
         let joined = path.join("/");
         let bytes = ENTRY_BYTES + joined.len();
@@ -42,5 +50,11 @@ impl ListedPictures {
     pub(super) fn find(&self, id: u64) -> Option<String> {
         let known = lock(&self.0);
         known.new.get(&id).or(known.old.get(&id)).cloned()
+    }
+
+    /// Returns a number that differs after a restart or an eviction. It is part of the folder tags of clients that use
+    /// ids, so that they list each folder again, which records its paths.
+    pub(super) fn stamp(&self) -> u64 {
+        lock(&self.0).stamp
     }
 }

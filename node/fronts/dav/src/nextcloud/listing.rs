@@ -3,14 +3,15 @@
 use std::collections::HashMap;
 
 use axum::http::StatusCode;
-use p2p_node_api::http::files::HttpResult;
+use p2p_node_api::http::{file_parts::parse_headers, files::HttpResult};
 use p2p_node_fs::{FsEntry, View};
+use p2p_node_pictures::{PictureDimensions, is_picture};
 use p2p_protocol::catalogue::{ContentKind, WriterKind};
 
 use super::{NextcloudState, checksums::missing_checksums, client_date, ids::file_id, unavailable};
 use crate::{
     DavCall, dated_entry, not_found,
-    properties::{DavResource, DavResources},
+    properties::{DavResource, DavResources, PropertyQuery},
     xml::{DAV, NEXTCLOUD, OWNCLOUD},
 };
 
@@ -19,6 +20,11 @@ pub(crate) struct SyncFacts {
     is_writable: bool,
     /// Those of a folder are about the size of all that is in it.
     bytes: u64,
+    dimensions: Option<PictureDimensions>,
+}
+
+fn is_media(name: &str) -> bool {
+    has_preview(name) || mime_guess::from_path(name).iter().any(|kind| kind.type_() == "audio")
 }
 
 fn has_preview(name: &str) -> bool {
@@ -33,6 +39,11 @@ impl SyncFacts {
             (OWNCLOUD, "size") => of.size.unwrap_or(self.bytes).to_string(),
             (OWNCLOUD, "permissions") => self.permissions(of).to_owned(),
             (NEXTCLOUD, "has-preview") => (of.size.is_some() && has_preview(of.path.last()?)).to_string(),
+            (NEXTCLOUD, "creation_time") => of.attributes.created?.to_string(),
+            (NEXTCLOUD, "metadata-photos-size") => {
+                let PictureDimensions { width, height } = self.dimensions?;
+                format!("<width>{width}</width><height>{height}</height>")
+            }
             _ => return None,
         })
     }
@@ -66,11 +77,11 @@ impl NextcloudState {
         &self,
         call: &DavCall,
         with_members: bool,
-        with_checksums: bool,
+        query: &PropertyQuery,
     ) -> HttpResult<DavResources> {
         let listed = match call.path.first() {
             None => self.top(call, with_members).await.map(Some),
-            Some(name) => self.inside(call, name, with_members, with_checksums).await,
+            Some(name) => self.inside(call, name, with_members, query).await,
         };
         match listed {
             Ok(found) => found.ok_or_else(|| not_found(&call.path)),
@@ -80,7 +91,10 @@ impl NextcloudState {
     }
 
     async fn folder_tag(&self, call: &DavCall, view: &View, path: &[String], is_writable: bool) -> HttpResult<String> {
-        let state = format!("{is_writable} {}", view.change_tag(&path[1..]).await?);
+        let mut state = format!("{is_writable} {}", view.change_tag(&path[1..]).await?);
+        if call.client.uses_ids {
+            state.push_str(&format!(" {}", self.media.stamp()));
+        }
         Ok(self.tags.tag(call.login(), path, &state))
     }
 
@@ -100,7 +114,7 @@ impl NextcloudState {
             bytes = name.sync.get_or_insert_default().bytes.saturating_add(bytes);
             state.update(format!("{:?}{:?}", name.path, name.tag).as_bytes());
         }
-        all[0].sync = Some(SyncFacts { is_writable: false, bytes });
+        all[0].sync = Some(SyncFacts { is_writable: false, bytes, dimensions: None });
         all[0].tag = Some(self.tags.tag(call.login(), &[], &state.finalize().to_hex()));
         Ok(Box::new(all.into_iter().take(if with_members { usize::MAX } else { 1 })))
     }
@@ -114,7 +128,7 @@ impl NextcloudState {
         } else {
             name.tag = Some(self.folder_tag(call, &view, &name.path, is_writable).await?);
         }
-        name.sync = Some(SyncFacts { is_writable, bytes: view.tree().head.size });
+        name.sync = Some(SyncFacts { is_writable, bytes: view.tree().head.size, dimensions: None });
         Ok(())
     }
 
@@ -124,7 +138,7 @@ impl NextcloudState {
         call: &DavCall,
         name: &str,
         with_members: bool,
-        with_checksums: bool,
+        query: &PropertyQuery,
     ) -> HttpResult<Option<DavResources>> {
         let view = match call.fs().merged_view(name).await {
             Err(why) if why.is_unused_name() => return Ok(None),
@@ -143,6 +157,12 @@ impl NextcloudState {
         if inside.is_empty() {
             own.link.tsize = view.tree().head.size;
         }
+        // Android asks about a single file to decide whether it has uploaded that photo before. In the listing of a
+        // folder, dimensions would cost a read for each picture.
+        let mut dimensions = None;
+        if own.kind == ContentKind::File && is_picture(&own.name) && query.asks_for(NEXTCLOUD, "metadata-photos-size") {
+            dimensions = parse_headers(call.fs(), &own, PictureDimensions::of).await.ok().flatten().flatten();
+        }
         entries.insert(0, own);
         let above = call.path.clone();
         let path_of = move |at: usize, entry: &FsEntry| match at {
@@ -154,16 +174,17 @@ impl NextcloudState {
         for (at, entry) in entries.iter().enumerate() {
             if entry.kind == ContentKind::Directory {
                 tags.insert(at, self.folder_tag(call, &view, &path_of(at, entry), may_write).await?);
-            } else if has_preview(&entry.name) {
-                self.pictures.note(&path_of(at, entry));
+            } else if is_media(&entry.name) {
+                self.media.note(&path_of(at, entry));
             }
         }
         let fs = call.fs().clone();
+        let with_checksums = query.asks_for(OWNCLOUD, "checksums");
         let checksums = if with_checksums { missing_checksums(&fs, &entries).await } else { HashMap::new() };
         let describe = move |(at, entry): (usize, FsEntry)| {
             let mut resource = DavResource::of(path_of(at, &entry), &entry);
             let is_writable = may_write && fs.check_limited_path(&resource.path[1..]).is_ok();
-            resource.sync = Some(SyncFacts { is_writable, bytes: entry.link.tsize });
+            resource.sync = Some(SyncFacts { is_writable, bytes: entry.link.tsize, dimensions });
             resource.tag = resource.tag.or(tags.remove(&at));
             if let Some(checksum) = checksums.get(&entry.content.cid) {
                 resource.attributes.add_checksums(checksum);

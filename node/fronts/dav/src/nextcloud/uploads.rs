@@ -156,12 +156,23 @@ impl PartedUploads {
         (parts().count(), parts().filter_map(UploadPart::bytes).sum())
     }
 
+    /// Stores a part. If it is refused, the whole upload ends: Android never deletes a failed upload, whose earlier
+    /// parts would use up the quota for a day. After a broken connection the upload stays, and can be resumed.
     async fn receive(&self, call: &DavCall, key: &UploadKey, name: &str) -> HttpResult<()> {
+        let stored = self.store_part(call, key, name).await;
+        if stored.as_ref().is_err_and(|why| why.is_temporary) {
+            lock(&self.open).remove(key);
+        }
+        stored
+    }
+
+    async fn store_part(&self, call: &DavCall, key: &UploadKey, name: &str) -> HttpResult<()> {
         let number = number_of(name)?;
         let offset = call.number("oc-chunk-offset").or(name.contains('-').then_some(number));
         let part = |content| UploadPart { name: name.to_owned(), offset, content };
         if self.waiting(&key.0).0 >= MAX_PARTS {
-            return Err(failure(StatusCode::PAYLOAD_TOO_LARGE, format!("a device can have {MAX_PARTS} parts waiting")));
+            let why = format!("a device can have {MAX_PARTS} parts waiting");
+            return Err(failure(StatusCode::PAYLOAD_TOO_LARGE, why).temporary());
         }
         self.with(key, |upload| upload.parts.insert(number, part(None)))?;
         let (_, waiting_bytes) = self.waiting(&key.0);

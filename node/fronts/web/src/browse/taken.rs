@@ -4,6 +4,7 @@ use std::{cmp::Reverse, collections::HashMap, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use jiff::tz::TimeZone;
+use p2p_node_api::http::file_parts::parse_headers;
 use p2p_node_fs::{ViewedEntry, tree::join_path};
 use p2p_node_local::node::LocalNode;
 use p2p_node_pictures::CaptureFacts;
@@ -15,7 +16,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{FolderRow, calendar::clock_seconds};
-use crate::{file_parts::parse_headers, preview_cache::PreviewSlot};
+use crate::preview_cache::PreviewSlot;
 
 /// How long the first page waits for the right order.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);

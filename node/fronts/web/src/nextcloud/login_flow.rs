@@ -20,12 +20,12 @@ use p2p_node_util::lock;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::{MAX_FORM_BYTES, form_field};
 use crate::{guard::DashboardGuard, html::notice};
 
 /// Anyone can begin a login, so the oldest gives way.
 const MAX_WAITING: usize = 32;
 const LIFETIME: Duration = Duration::from_secs(600);
-const MAX_FORM_BYTES: usize = 4096;
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 const FORM: &str = "<form method=post><p><label>The password of this device<br>\
     <input name=password type=password autocomplete=off required autofocus></label></p>\
@@ -74,10 +74,6 @@ impl LoginFlow {
     }
 }
 
-fn field(form: &[u8], wanted: &str) -> Option<String> {
-    Some(url::form_urlencoded::parse(form).find(|(name, _)| name == wanted)?.1.trim().to_ascii_lowercase())
-}
-
 async fn begin(State(flow): State<LoginFlow>, headers: HeaderMap, connection: Extensions) -> Json<Value> {
     let token = format!("{:032x}", rand::random::<u128>());
     let id = blake3::hash(token.as_bytes());
@@ -94,7 +90,7 @@ async fn ask(State(flow): State<LoginFlow>, Path(id): Path<String>) -> Response 
 
 async fn answer(State(flow): State<LoginFlow>, Path(id): Path<String>, form: Bytes) -> Response {
     flow.on_page(&id, |login| {
-        let typed = field(&form, "password").and_then(|typed| password_as_made(typed.as_bytes()));
+        let typed = form_field(&form, "password").and_then(|typed| password_as_made(typed.as_bytes()));
         login.password = typed.filter(|password| flow.guard.is_drive_password(password));
         match login.password {
             Some(_) => notice(StatusCode::OK, "The app is logged in", "<p>You can close this page.</p>"),
@@ -111,7 +107,7 @@ async fn poll(
     connection: Extensions,
     form: Bytes,
 ) -> Result<Json<Value>, StatusCode> {
-    let token = field(&form, "token").or_else(|| field(query?.as_bytes(), "token"));
+    let token = form_field(&form, "token").or_else(|| form_field(query?.as_bytes(), "token"));
     let id = token.map(|token| blake3::hash(token.as_bytes()));
     let mut waiting = flow.waiting();
     let at = waiting.iter().position(|login| Some(login.id) == id && login.password.is_some());

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use axum::{
     Extension, Router,
     extract::{Path, State},
-    http::StatusCode,
+    http::{HeaderMap, StatusCode},
     routing::get,
 };
-use p2p_node_api::http::files::{HttpFailure, HttpResult, failure};
-use p2p_node_dav::nextcloud::NextcloudState;
+use p2p_node_api::http::files::{HttpResult, failure};
+use p2p_node_dav::{clients::adapt_failure, nextcloud::NextcloudState};
 use p2p_node_local::{identity::scope::LoginScope, node::LocalNode};
 use serde::Deserialize;
 
+use super::{find_file, no_such_file};
 use crate::{
     answer::{SentQuery, query},
     thumbnails::{self, AskedSize},
@@ -40,35 +41,28 @@ pub(super) fn routes(node: LocalNode, state: Arc<NextcloudState>) -> Router {
         .with_state(node)
 }
 
-/// It is the same for what is absent and for what is another login's: anyone can work out an id.
-fn no_preview() -> HttpFailure {
-    failure(StatusCode::NOT_FOUND, "there is no such preview")
-}
-
 async fn by_query(
     State((node, state)): State<(LocalNode, Arc<NextcloudState>)>,
     Extension(scope): Extension<LoginScope>,
+    headers: HeaderMap,
     sent: SentQuery<PreviewQuery>,
 ) -> HttpResult {
     let PreviewQuery { id, file, x } = query(sent)?;
-    let path = id.map_or(Some(file), |id| state.picture_path(id)).ok_or_else(no_preview)?;
-    respond(&node, &scope, &path, x).await
+    let path = id.map_or(Some(file), |id| state.media_path(id)).ok_or_else(no_such_file)?;
+    respond(&node, &scope, &path, x).await.map_err(|why| adapt_failure(&headers, why))
 }
 
 async fn by_path(
     State(node): State<LocalNode>,
     Extension(scope): Extension<LoginScope>,
     Path((width, _, path)): Path<(f64, String, String)>,
+    headers: HeaderMap,
 ) -> HttpResult {
-    respond(&node, &scope, &path, width).await
+    respond(&node, &scope, &path, width).await.map_err(|why| adapt_failure(&headers, why))
 }
 
 async fn respond(node: &LocalNode, scope: &LoginScope, path: &str, width: f64) -> HttpResult {
-    let path = Vec::from_iter(path.split('/').filter(|name| !name.is_empty()).map(str::to_owned));
-    let (name, inside) = path.split_first().ok_or_else(no_preview)?;
-    scope.check_new(node.fs(), name).await.map_err(|_| no_preview())?;
-    let view = node.fs().view(name).await?;
-    let file = view.lookup(inside).await?.ok_or_else(no_preview)?;
+    let (view, file) = find_file(node, scope, path).await?;
     let size = if width > MAX_TILE_PIXELS.into() { AskedSize::Large } else { AskedSize::Small };
     match thumbnails::respond(node, &file, view.tree().content_key(), size).await {
         Err(why) if why.status == StatusCode::UNSUPPORTED_MEDIA_TYPE => {

@@ -25,10 +25,11 @@ function certificateStep({ fingerprint }) {
  */
 const phoneSteps = (made, folder) => [
   h('li', {}, 'Install the Nextcloud app, choose Log in, and scan this code in it.',
+    made.fingerprint ? ' On an iPhone, first type the address below, accept the certificate, and go back.' : null,
     h('img', { class: 'login-code', src: made.qr, alt: 'The address and the password as a QR code' })),
   certificateStep(made),
-  made.read_only ? null : h('li', {}, 'In its settings, turn on Auto upload, and choose ', h('strong', {}, folder),
-    ' as the remote folder. Let it keep the originals.'),
+  made.read_only ? null : h('li', {}, 'In its settings, choose ', h('strong', {}, folder),
+    ' as the remote folder for Auto upload, and turn that on. Let it keep the originals.'),
 ];
 
 /** @param {DevicePassword} made */

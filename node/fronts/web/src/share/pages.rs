@@ -5,7 +5,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use jiff::{Timestamp, tz::TimeZone};
-use p2p_node_api::http::{content::safe_content_type, files::HttpResult};
+use p2p_node_api::http::{content::safe_content_type, file_parts::read_into, files::HttpResult};
 use p2p_node_fs::ViewedEntry;
 use p2p_node_local::{node::LocalNode, settings::units::human_size};
 use p2p_node_util::plain_text;
@@ -13,7 +13,6 @@ use p2p_protocol::catalogue::ContentKind;
 
 use crate::{
     browse::{FolderPage, FolderRow, OpenFolders, PageRequest, RowOrder, calendar::month_of},
-    file_parts::read_into,
     html::{document, encode_segment, escape_html, notice},
 };
 

@@ -3,7 +3,10 @@
 use std::{num::NonZero, sync::LazyLock, thread, time::Duration};
 
 use axum::http::StatusCode;
-use p2p_node_api::http::files::{HttpResult, failure};
+use p2p_node_api::http::{
+    file_parts::{parse_headers, read_into},
+    files::{HttpResult, failure},
+};
 use p2p_node_fs::{Fs, FsEntry};
 use p2p_node_local::node::LocalNode;
 use p2p_node_pictures::{
@@ -17,7 +20,6 @@ use tokio::{
 };
 
 use super::refusal;
-use crate::file_parts::{parse_headers, read_into};
 
 /// The most that is read of one file, and also the most bytes of all files that are in memory.
 const MAX_FILE_BYTES: u32 = 64 << 20;

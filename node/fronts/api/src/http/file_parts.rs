@@ -3,12 +3,13 @@
 use std::ops::Range;
 
 use futures::TryStreamExt as _;
-use p2p_node_api::http::files::HttpResult;
 use p2p_node_fs::{Fs, FsEntry};
 use p2p_node_pictures::{EXCERPT_BYTES, FileExcerpts, MAX_EXCERPTS, MissingExcerpt};
 
+use super::files::HttpResult;
+
 /// Appends a range within a file to `bytes`.
-pub(crate) async fn read_into(bytes: &mut Vec<u8>, fs: &Fs, file: &FsEntry, range: Range<u64>) -> HttpResult<()> {
+pub async fn read_into(bytes: &mut Vec<u8>, fs: &Fs, file: &FsEntry, range: Range<u64>) -> HttpResult<()> {
     let mut pieces = fs.open(file, range.start, range.end - range.start).await?;
     while let Some(piece) = pieces.try_next().await? {
         bytes.extend_from_slice(&piece);
@@ -17,7 +18,7 @@ pub(crate) async fn read_into(bytes: &mut Vec<u8>, fs: &Fs, file: &FsEntry, rang
 }
 
 /// Gives `parse` the parts that it asks for. Returns `None` if those are too many. The first part may be unverified.
-pub(crate) async fn parse_headers<T>(
+pub async fn parse_headers<T>(
     fs: &Fs,
     file: &FsEntry,
     parse: impl Fn(&FileExcerpts) -> Result<T, MissingExcerpt>,
