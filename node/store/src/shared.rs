@@ -18,7 +18,7 @@ use super::{
     StoreError, StoreUsage, UnreadableRecords,
     change_set::ChunkCounters,
     disk::Disk,
-    health::{DiskHealth, DiskState, DiskStatus, WriteFault},
+    health::{DiskHealth, DiskStatus, WriteFault},
     index::table::{IndexTable, IndexedChunk, IndexedValue},
     range_read::OutboardCache,
     read::{BlockingMode, PayloadSource},
@@ -325,7 +325,7 @@ impl StoreState {
         let on_disk = match &self.volume {
             Some(volume) if self.health().is_writable(Instant::now()) => volume.cached_free_bytes(),
             Some(_) => 0,
-            None if self.last_disk_status().state == DiskState::Failing => 0,
+            None if !self.last_disk_status().writable => 0,
             None => u64::MAX,
         };
         let free_bytes = under_capacity.min(on_disk);

@@ -47,6 +47,8 @@ pub struct WantedRevision {
     catalogue: Fingerprint,
     /// A name's number of copies can change without a new publication. The indexer then replays the catalogue.
     replays: u64,
+    /// Whether the catalogue has versions that are not on disk yet, which a reading of its pages misses.
+    pub has_unsaved: bool,
 }
 
 /// That revision and the count of peer changes. A result is valid for one revision.
@@ -195,7 +197,12 @@ impl CopyCheck {
 
     /// Returns the revision for which a reading of the catalogue that begins now is valid.
     pub fn wanted_revision(&self) -> WantedRevision {
-        WantedRevision { catalogue: self.deps.catalogue.fingerprint(), replays: self.repair.replays() }
+        let catalogue = &self.deps.catalogue;
+        WantedRevision {
+            catalogue: catalogue.fingerprint(),
+            replays: self.repair.replays(),
+            has_unsaved: catalogue.has_unsaved(),
+        }
     }
 
     /// Reads from the catalogue how many copies are wanted.

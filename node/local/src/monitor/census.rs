@@ -87,7 +87,8 @@ pub(crate) async fn take_census(node: &LocalNode, facts: &Facts, deadline: Insta
     }
     let state = shared.borrow();
     let last = state.result(&terms, scope).filter(|last| last.at.elapsed() < MAX_AGE)?;
-    Some(CensusFacts { is_outdated: last.catalogue != catalogue, ..last.facts.clone() })
+    let is_outdated = last.catalogue != catalogue || catalogue.has_unsaved;
+    Some(CensusFacts { is_outdated, ..last.facts.clone() })
 }
 
 fn start(node: &LocalNode, mut counts: CopyCensus, terms: CensusTerms, scope: u8) {
