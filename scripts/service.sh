@@ -205,7 +205,7 @@ installation() {
     check "its service is confined" nas systemd-analyze security --no-pager --threshold=20 p2p-node.service
     check "the service starts" nas systemctl enable --now p2p-node
     nas adduser --quiet ann p2p-node
-    check "a member of the group uses it" prints 'home' as ann p2p-node status
+    check "a member of the group uses it" prints 'home' as ann p2p-node status --all
     check "and opens its dashboard" prints '^http://.*token=' as ann p2p-node web
     check "another user is told how to join the group" exits_with 6 'adduser' as bob p2p-node status
     check "a user's own service starts" start_user_service
@@ -245,7 +245,7 @@ first_run() {
 login_service() {
     nas adduser --quiet --disabled-password --gecos '' cy
     cy=$(nas id -u cy)
-    check "service install needs a login" exits_with 1 'login of your own' own service install
+    check "service install needs a login" exits_with 1 'your own login session' own service install
     nas loginctl enable-linger cy
     nas systemctl start "user@$cy"
     own daemon --label air --replicas 2 --no-mdns >/dev/null 2>&1 &
@@ -312,7 +312,7 @@ backing_up() {
     before=$(count_snapshots)
     plug_in
     eventually "the service writes it when the disk is back" has_more_snapshots "$before"
-    check "and reads it back" prints 'is whole' as ann p2p-node backup verify usb
+    check "and reads it back" prints 'is intact' as ann p2p-node backup verify usb
     check "root ends the backup" nas p2p-node backup rm usb
     nas umount /media/usb
     nas rm -r /srv/usb

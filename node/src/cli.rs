@@ -4,6 +4,7 @@
 //! bars, [`text`] escapes untrusted text, and [`logging`] and [`mod@panic`] set up diagnostics.
 
 pub mod args;
+mod colour;
 mod columns;
 mod global;
 mod help;
@@ -94,8 +95,8 @@ pub fn main() -> ExitCode {
     }
     let json = wants_json(&args);
     let code = std::panic::catch_unwind(AssertUnwindSafe(|| run(&args))).unwrap_or_else(|_| {
-        let error = Error::failed("The program failed in an unexpected way")
-            .hint("this is a bug: please report it with what you did and what the log says");
+        let error = Error::failed("The program failed unexpectedly")
+            .hint("this is a bug: please report it with the command you ran and the log");
         // Standard output may be in any state after a panic, so only the error is reported.
         output::report(json, &error)
     });
@@ -247,7 +248,7 @@ fn dispatch(
             && error.kind == Kind::NoDaemon
             && open::question::is_open(client()?.data_dir())
         {
-            error.hint = Some("answer the question on the page of `p2p-node open`".to_owned());
+            error.hint = Some("run `p2p-node open` and finish the setup in the browser".to_owned());
         }
         let may_be_outdated = match &outcome {
             Ok(()) => shows_network && global.quiet == 0,

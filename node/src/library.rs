@@ -147,7 +147,7 @@ impl Node {
     }
 
     async fn run_single<V: ApiCommand>(&self, command: V, content: Option<RequestContent>) -> Result<V::Answer> {
-        let nothing = || Error::failed("The node gave no answer");
+        let nothing = || Error::failed("The node did not respond");
         self.run_command(command, content)
             .and_then(|mut items| async move { items.next().await.ok_or_else(nothing)? })
             .await

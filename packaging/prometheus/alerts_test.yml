@@ -15,8 +15,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: nas, job: p2p-node}
             exp_annotations:
-              summary: "nas does not answer"
-              description: "Its copies are replaced automatically. Keep the other machines running until that is done."
+              summary: "nas is not responding"
+              description: "Its copies will be replaced automatically. Keep the other machines running until then."
       - {alertname: P2pNodeDown, eval_time: 131m}
   - name: one of four machines is lost, and its copies are replaced after three hours
     interval: 1m
@@ -32,7 +32,7 @@ tests:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
               summary: "nas has had files with too few copies for two hours"
-              description: "Run `p2p-node status` there, and check that the other machines are on and have space."
+              description: "Run `p2p-node status` on it. Check that the other machines are online and not full."
       - {alertname: P2pNodeCopiesMissing, eval_time: 191m}
   - name: two machines, and three copies are wanted
     interval: 1m
@@ -56,7 +56,7 @@ tests:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
               summary: "nas cannot fetch the copies that it should hold"
-              description: "The machines that have them are unreachable. Run `p2p-node peers` there for details."
+              description: "The machines that have the data are unreachable. For details, run `p2p-node peers` on it."
       - {alertname: P2pNodeBehind, eval_time: 255m}
   - name: a disk turns read-only for ten minutes
     interval: 1m
@@ -70,7 +70,7 @@ tests:
           - exp_labels: {severity: critical, instance: nas}
             exp_annotations:
               summary: "nas cannot write to its disk"
-              description: "The disk is read-only, failing or full. Run `p2p-node status` there (docs/trouble/disk-dies.md)."
+              description: "The disk is read-only, failing or full. Run `p2p-node status` (docs/trouble/disk-dies.md)."
       - {alertname: P2pNodeDiskNotWritable, eval_time: 21m}
   - name: a disk reports an I/O error
     interval: 1m
@@ -83,7 +83,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: nas}
             exp_annotations:
-              summary: "The disk of nas reports I/O errors"
+              summary: "The disk on nas is reporting I/O errors"
               description: "Other machines have copies of its files. Replace the disk soon (docs/trouble/disk-dies.md)."
       - {alertname: P2pNodeDiskErrors, eval_time: 75m}
   - name: other programs fill a disk and free the space again
@@ -98,8 +98,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
-              summary: "nas has less than 5% of its disk free"
-              description: "Free some space, or move the data directory to a larger disk. The capacity adjusts itself."
+              summary: "nas has less than 5% free disk space"
+              description: "Free space or move the data directory to a larger disk. Capacity adjusts automatically."
       - {alertname: P2pNodeDiskFilling, eval_time: 41m}
   - name: a damaged chunk is not repaired for half an hour
     interval: 1m
@@ -112,8 +112,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: nas}
             exp_annotations:
-              summary: "The disk of nas has damaged chunks that were not repaired"
-              description: "Run `p2p-node verify` there. Replace the disk if this happens again (docs/trouble/disk-dies.md)."
+              summary: "The disk on nas has damaged chunks that were not repaired"
+              description: "Run `p2p-node verify` on it. Replace the disk if this recurs (docs/trouble/disk-dies.md)."
       - {alertname: P2pNodeDiskDamages, eval_time: 41m}
   - name: a disk fills up, and then files are removed
     interval: 1m
@@ -130,7 +130,7 @@ tests:
               summary: "nas has used 90% of its capacity"
               description: "Raise --capacity, add a machine, or remove files that are no longer needed."
       - {alertname: P2pNodeNearlyFull, eval_time: 101m}
-  - name: the other machines are away for two hours
+  - name: the other machines are offline for two hours
     interval: 1m
     input_series:
       - {series: 'p2p_node_storing_peers{instance="nas"}', values: "2x9 0x119 2x60"}
@@ -142,8 +142,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
-              summary: "nas sees no other machine that stores files"
-              description: "Files added there have no copy elsewhere."
+              summary: "nas is not connected to any other machine that stores copies"
+              description: "Files added on this machine have no second copy."
       - {alertname: P2pNodeAlone, eval_time: 131m}
   - name: a worker panics, and the daemon is restarted
     interval: 1m
@@ -171,7 +171,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
-              summary: "The catalogue of nas is full"
+              summary: "The catalogue on nas is full"
               description: "Restart every daemon with a higher value for --catalogue-entries."
       - {alertname: P2pNodeCatalogueFull, eval_time: 101m}
   - name: the deletions of a synced folder wait until they are confirmed
@@ -186,6 +186,6 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: nas}
             exp_annotations:
-              summary: "Changes on nas are not saved"
-              description: "Run `p2p-node status` there to see why."
+              summary: "Changes on nas are not being saved"
+              description: "Run `p2p-node status` on that machine to see why."
       - {alertname: P2pNodeChangesWait, eval_time: 101m}

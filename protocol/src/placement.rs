@@ -13,6 +13,25 @@ use crate::{key::Key, ranking::Ranking, replication::PeerFlags};
 
 /// Maximum number of copies that a publication may want.
 pub const MAX_REPLICAS: u8 = 16;
+
+/// How many copies are enough in a network of exactly two storing machines.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum PairPolicy {
+    /// Two copies satisfy content that asks for three, which is the default. The stored count stays, so a third
+    /// machine fills itself.
+    #[default]
+    TwoAreEnough,
+    /// The user has set three or more copies, and is told that they are missing.
+    Strict,
+}
+
+impl PairPolicy {
+    /// Returns the copies with which content that asks for `wanted` is complete among so many storing `machines`.
+    pub fn required(self, wanted: u8, machines: usize) -> u8 {
+        if self == Self::TwoAreEnough && machines == 2 && wanted == 3 { 2 } else { wanted }
+    }
+}
+
 /// Number of peers beyond the k nearest that are asked early for a chunk, and always keep a row for it.
 pub const EXTRA_CANDIDATES: usize = 4;
 /// Number of peers beyond the k nearest that may stand in for a full or broken one. A further one must have indexed all

@@ -210,6 +210,14 @@ impl Browser {
         self.click("nav a, .popup a", title);
     }
 
+    /// Opens the dashboard's banner, and waits like [`wait_for_text`](Self::wait_for_text).
+    #[track_caller]
+    pub fn wait_in_banner(&self, selector: &str, text: &str) {
+        // The banner closes whenever it has no details, so every attempt opens it again.
+        let open = "document.querySelector('#banner details:not([open], [hidden]) summary')?.click()";
+        self.wait(&format!("{selector} shows {text}"), &format!("({open}, !!{})", find_script(selector, text)));
+    }
+
     /// Runs a JavaScript function body in the page and returns its result.
     #[track_caller]
     pub fn run(&self, script: &str) -> Value {

@@ -115,7 +115,7 @@ pub(crate) async fn run_job<T: Send + 'static>(
         // The job then reads the runtime's clock.
         let runtime = bridge.runtime.clone();
         let _entered = runtime.enter();
-        let panicked = |_| Err(BackupError::Internal("an internal error has ended it; see the log".to_owned()));
+        let panicked = |_| Err(BackupError::Internal("it was stopped by an internal error; see the log".to_owned()));
         let _not_awaited = sender.send(catch_unwind(AssertUnwindSafe(|| work(bridge))).unwrap_or_else(panicked));
         #[cfg(feature = "simulated")]
         clock.end();

@@ -108,7 +108,7 @@ pub(crate) fn check_listings(job: &BackupJob, session: &RepositorySession) -> Re
     }
     if let Err(BackupError::Damaged(what)) = found {
         return Err(BackupError::Damaged(format!(
-            "{what}. Another program may have made it, so it stays until you delete it"
+            "{what}. Another program may have created it, so it is kept until you delete it"
         )));
     }
     found?;
@@ -217,7 +217,7 @@ impl<'a> BackupCheck<'a> {
         })?;
         match stored {
             Some(stored) if stored.concat() != restored => {
-                Err(BackupError::Damaged(format!("a file of {} differs from the stored one", current.shown())))
+                Err(BackupError::Damaged(format!("a file in {} differs from the stored one", current.shown())))
             }
             Some(_) => {
                 self.outcome.compared_files += 1;

@@ -10,34 +10,34 @@ pub enum BackupError {
     BadName(String),
     #[error("The target cannot be used: {0}")]
     BadTarget(String),
-    #[error("{0} names no remote, so rclone would write to a folder on this machine")]
+    #[error("{0} does not specify a remote, so rclone would write to a folder on this machine")]
     NoRemote(String),
     #[error("{target} is inside {place}, so the backup would contain itself or be lost with the files")]
     TargetInside { target: String, place: String },
-    #[error("This machine writes no backup called {0}")]
+    #[error("This machine has no backup called {0}")]
     Unknown(String),
-    #[error("The backup {name} goes to {target} already")]
+    #[error("The backup {name} already exists, with the target {target}")]
     Exists { name: String, target: String },
-    #[error("This machine writes {0} backups already")]
+    #[error("This machine already has {0} backups")]
     TooMany(usize),
     #[error("{0} is not plugged in")]
     NotPluggedIn(String),
     #[error("There is no restic repository at {0}")]
     NoRepository(String),
-    #[error("{0} has other files, and no restic repository")]
+    #[error("{0} is not empty, and is not a restic repository")]
     NotEmpty(String),
-    #[error("{0} has the files of a restic repository, but not its file `config`")]
+    #[error("{0} looks like a restic repository, but its `config` file is missing")]
     NoConfig(String),
     #[error("{0} has a restic repository, which needs its password")]
     NeedsPassword(String),
-    #[error("The password does not open the repository at {0}")]
+    #[error("Wrong password for the repository at {0}")]
     WrongPassword(String),
-    #[error("{0} has another repository than this backup's")]
+    #[error("The repository at {0} is not the one that this backup uses")]
     OtherRepository(String),
     #[error("{target} cannot be used now: {why}")]
     Unreachable { target: String, why: String },
     /// The target delivers other files.
-    #[error("{target} does not deliver its file {file}: {why}")]
+    #[error("Cannot read the file {file} from {target}: {why}")]
     BadFile { target: String, file: String, why: String },
     #[error("The certificate of {target} is not trusted: {why}")]
     Untrusted { target: String, why: String },
@@ -45,7 +45,7 @@ pub enum BackupError {
     Redirected { target: String, place: String },
     #[error("The password of the repository at {0} has been changed")]
     PasswordChanged(String),
-    #[error("The repository's file {0} cannot be read, and may be the lock of a program that is running")]
+    #[error("The repository file {0} cannot be read, and may be the lock of a running program")]
     UnreadableLock(String),
     #[error("{target} refuses access: {why}")]
     Refused { target: String, why: String },
@@ -53,26 +53,26 @@ pub enum BackupError {
     AppendOnly(String),
     #[error("{target} is full: {why}")]
     Full { target: String, why: String },
-    #[error("{0} is full, and has no room for what must be written before more can be deleted")]
+    #[error("{0} is full, and pruning needs some free space before it can delete more")]
     FullForPrune(String),
     #[error("rclone cannot be started: {0}")]
     NoRclone(String),
     #[error("The repository is locked by process {pid} on {host}")]
     Locked { host: String, pid: u32 },
-    #[error("Process {pid} on {host} has left a lock in the repository")]
+    #[error("Process {pid} on {host} left a stale lock in the repository")]
     StaleLock { host: String, pid: u32 },
-    #[error("Another program has removed this machine's lock, and may have changed the repository meanwhile")]
+    #[error("Another program removed this machine's lock, and may have changed the repository since")]
     LockLost,
     #[error("The backup is damaged: {0}")]
     Damaged(String),
     /// Damage that a repair has left.
     #[error("The backup is damaged: {0}")]
     Unmendable(String),
-    #[error("The repository has no snapshot that p2p-node has made{0}")]
+    #[error("The repository has no p2p-node snapshot{0}")]
     NoSnapshot(String),
-    #[error("{0} exists in this network, with other content than in the backup")]
+    #[error("{0} already exists in this network, and its content differs from the backup")]
     NameInUse(String),
-    #[error("{0} is whole in this network, and newer than in the backup")]
+    #[error("{0} is intact in this network, and newer than in the backup")]
     NewerHere(String),
     #[error("cannot use {path}: {why}")]
     Record { path: String, why: String },

@@ -65,7 +65,7 @@ impl TargetConnection {
         };
         Err(BackupError::Damaged(match faults.len() {
             1 => format!("its file {file} {what}"),
-            count => format!("its file {file} {what}, and {count} have faults in all"),
+            count => format!("its file {file} {what}, and {count} files are affected in total"),
         }))
     }
 
@@ -110,7 +110,7 @@ pub(crate) fn leave_suspects(deps: &BackupDeps, key: &MasterKey, faults: &FileFa
     for pack in faults.files().into_iter().filter(|file| file.part == RepositoryPart::Data) {
         let note = || fs::write(directory.join(pack.id.to_hex().as_str()), []);
         if let Err(error) = create_private_directory(&directory).and_then(|()| note()) {
-            tracing::warn!(%error, "cannot note that the file {pack} of a backup is damaged");
+            tracing::warn!(%error, "cannot record that the backup file {pack} is damaged");
         }
     }
 }

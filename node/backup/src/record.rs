@@ -21,19 +21,19 @@ pub(crate) const SETTINGS_FILE: LocalStateFile<BackupSettings> =
     LocalStateFile::indented_json("settings.json", ONE_BACKUP);
 pub(crate) const ONE_BACKUP: RecordPurpose = RecordPurpose {
     what: "a backup",
-    loss: "ends that backup until you add it again with its password (its target stays as it is)",
+    loss: "stops that backup until you add it again with its password (its target is not changed)",
 };
 pub(crate) const STATE_FILE: LocalStateFile<BackupLedger> = LocalStateFile::indented_json(
     "state.json",
     RecordPurpose {
         what: "the last runs of a backup",
-        loss: "forgets the ages of its snapshots and what its checks have found",
+        loss: "forgets the ages of its snapshots and the results of its checks",
     },
 );
 /// That of the directory which has one for each backup.
 pub(crate) const ALL_BACKUPS: RecordPurpose = RecordPurpose {
     what: "its backups",
-    loss: "ends them until you add them again with their passwords (their targets stay as they are)",
+    loss: "stops those backups until you add them again with their passwords (their targets are not changed)",
 };
 pub(crate) const FORMATS: StoredFormats = &[&SETTINGS_FILE, &STATE_FILE];
 pub(crate) const CACHE_DIRECTORY: &str = "cache";
@@ -143,10 +143,10 @@ impl BackupLedger {
     /// Says what a repair has left. It names no stored file.
     pub(crate) fn remaining_damage(&self) -> Option<String> {
         if !self.unmendable.is_empty() {
-            return Some("it has lost something that no connected machine has".to_owned());
+            return Some("it has lost data that no connected machine has".to_owned());
         }
         let file = self.set_aside.first()?;
-        Some(format!("its file {file} is replaced, and stays until a run is allowed to delete it"))
+        Some(format!("its file {file} was replaced, and is kept until a run is allowed to delete it"))
     }
 }
 
@@ -178,7 +178,7 @@ impl BackupDeps {
             let path = self.directory().join(name).join(file);
             let moved = self.store.set_aside_file(&path, &self.data_dir).map_err(|why| record_error(&path, &why))?;
             if let Some(moved) = moved {
-                tracing::warn!("the unreadable {} is now {}", path.display(), moved.display());
+                tracing::warn!("moved the unreadable {} to {}", path.display(), moved.display());
             }
         }
         Ok(())

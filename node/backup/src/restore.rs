@@ -133,7 +133,9 @@ pub(crate) fn restore(
         name: RepositoryPart::Snapshots.file(*id).to_string(),
         time: 0,
         namesakes: Vec::new(),
-        outcome: Err(unreadable("this snapshot cannot be read, so one name may be missing or older".to_owned())),
+        outcome: Err(unreadable(
+            "this snapshot cannot be read, so one stored folder or file may be missing or out of date".to_owned(),
+        )),
     }));
     let restore =
         BackupRestore { deps, bridge, options, snapshots: &snapshots, blobs: BlobReader::open(&session)?, progress };

@@ -114,7 +114,7 @@ pub(crate) fn run(
 ) -> Result<RunOutcome> {
     let lacking = selection.unknown.iter().map(|name| (name.clone(), 0)).collect();
     let lacking_paths =
-        selection.unknown.iter().map(|name| format!("{name} (no name is called so any more)")).collect();
+        selection.unknown.iter().map(|name| format!("{name} (nothing is stored under that name any more)")).collect();
     let outcome = RunOutcome { lacking, lacking_paths, forked: selection.forked.clone(), ..RunOutcome::default() };
     let mut index = session.fingerprint()?;
     let ledger = job.ledger();

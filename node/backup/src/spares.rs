@@ -175,7 +175,7 @@ impl SpareFiles<'_> {
         };
         match written {
             Ok(()) => {
-                tracing::warn!("wrote the file {file} of the backup {} again", self.job.name);
+                tracing::warn!("rewrote the file {file} of the backup {}", self.job.name);
                 self.job.faults.retain(|other| *other != file);
                 Ok(())
             }

@@ -44,10 +44,10 @@ impl BackupTarget {
             "rclone" if rest.is_empty() => invalid("a remote must follow rclone:"),
             "rclone" => Ok(Self::Rclone(rest.to_owned())),
             "local" => Ok(Self::Directory(directory.join(rest).components().collect())),
-            other if OTHER_SCHEMES.contains(&other) => invalid("such storage is reached as rclone:REMOTE:PATH"),
+            other if OTHER_SCHEMES.contains(&other) => invalid("use rclone:REMOTE:PATH for this kind of storage"),
             // One letter is a drive of Windows.
             other if other.len() > 1 && !other.contains(['/', '\\']) => {
-                invalid("write rest:URL, rclone:REMOTE:PATH, or ./ before a directory that has a colon")
+                invalid("use rest:URL or rclone:REMOTE:PATH, or put ./ before a directory that contains a colon")
             }
             _ => Ok(Self::Directory(directory.join(typed).components().collect())),
         }

@@ -34,10 +34,10 @@ pub(super) enum SessionError {
     #[error("the machine did not answer in time")]
     Timeout,
     /// The session exceeded a limit.
-    #[error("the session took more {0} than allowed")]
+    #[error("the session used more {0} than allowed")]
     LimitExceeded(&'static str),
     /// One side is too old to understand the other.
-    #[error("the machine uses another protocol version")]
+    #[error("the machine uses a different protocol version")]
     Unsupported,
     /// This node cannot continue: it is starting or stopping, or has lost the data in question.
     #[error("{0}")]
@@ -235,7 +235,7 @@ fn check_greeting<T: SessionFrame>(first: SessionFrameRead<T>) -> Result<u64, Se
     match first.frame.map(|frame| frame.as_greeting()) {
         Ok(Some(hello)) if first.request == 0 => Ok(hello.features),
         Err(error @ (SessionFrameError::Frame(_) | SessionFrameError::Malformed(_))) => Err(error.into()),
-        _ => Err(SessionError::Hostile("it did not begin with a greeting".to_owned())),
+        _ => Err(SessionError::Hostile("it did not begin with a handshake".to_owned())),
     }
 }
 

@@ -47,7 +47,7 @@ pub use p2p_node_platform::sync_file;
 use p2p_node_util::{
     blocking::{BlockingError, BlockingPool},
     boxed,
-    io_reason::{SkippedEntry, SkippedList, reason},
+    io_reason::{SkipCause, SkippedEntry, SkippedList, reason},
     progress::JobProgress,
 };
 use p2p_protocol::{
@@ -606,7 +606,7 @@ impl<S: ChunkSource> ExportJob<S> {
     /// Records an entry that could not be written unchanged.
     fn record_skipped(&self, path: String, reason: impl Into<String>) {
         let mut stats = self.stats.lock().unwrap_or_else(PoisonError::into_inner);
-        stats.skipped.push(path, reason.into());
+        stats.skipped.push(path, reason.into(), SkipCause::Other);
     }
 
     /// Records an entry that is written under a substitute name.

@@ -49,9 +49,9 @@ pub enum ImportError {
     Refused { shown: String, why: CarError },
     #[error("cannot import {shown}: it is damaged; block {cid} does not match its hash")]
     Damaged { shown: String, cid: Cid },
-    #[error("cannot import {shown}: it is incomplete and lacks {cid} of {root}")]
+    #[error("cannot import {shown}: it is incomplete; block {cid} of {root} is missing")]
     Missing { shown: String, root: Cid, cid: Cid },
-    #[error("cannot import {0}: it names no root")]
+    #[error("cannot import {0}: it does not specify a root")]
     NoRoots(String),
     #[error("cannot import {shown}: it has over {most} {what}")]
     TooMany { shown: String, most: usize, what: &'static str },

@@ -51,7 +51,7 @@ use p2p_node_util::{
     blocking::BlockingPool,
     boxed,
     io_reason::{SkippedEntry, reason},
-    progress::JobProgress,
+    progress::{JobProgress, PendingBytes},
 };
 use p2p_protocol::{
     Chunk, Cid,
@@ -330,7 +330,7 @@ impl IngestService {
         progress: &watch::Sender<JobProgress>,
     ) -> Result<IngestOutcome> {
         self.replicate.check_disk().map_err(|why| store_error(shown, &why))?;
-        let job = self.replicate.begin(plan.replication).await;
+        let job = self.replicate.begin(plan.replication).await.with_meter(progress);
         let scratch = scratch(self.data_dir.as_deref());
         let (chunk_set, blocking) = (IngestChunkSet::new(DistinctChunks::new(&scratch)), &self.blocking);
         let read = submit_content(reader, &job, chunk_set, (shown, previous), progress, blocking).await?;
@@ -561,7 +561,9 @@ async fn submit_content<R: BatchReader, S: ChunkSink>(
                     let bytes: usize = chunks.iter().map(Chunk::len).sum();
                     in_flight_chunks += count;
                     in_flight_bytes += bytes;
+                    let queued = PendingBytes::new(progress, bytes as u64);
                     in_flight.push(async move {
+                        let _queued = queued;
                         let new = if are_nodes { sink.submit_nodes(chunks).await } else { sink.submit_all(chunks).await };
                         (count, bytes, new)
                     });

@@ -76,7 +76,6 @@ use self::{
 pub use self::{
     options::SyncOptions,
     plan::VanishedFiles,
-    room::NO_ROOM,
     save_watch::{WaitCause, WaitingFile},
     two_way::{BatchLimit, FirstContact, WithheldEntries},
     verify::{Difference, DifferenceKind, FolderComparison},
@@ -103,27 +102,31 @@ pub enum FolderSyncError {
     InMount(PathBuf),
     #[error("{} is not synced", .0.display())]
     Unknown(PathBuf),
-    #[error("{} is synced as {name} already", path.display())]
+    #[error("{} is already synced as {name}", path.display())]
     Taken { path: PathBuf, name: String },
-    #[error("one machine syncs at most {MAX_FOLDERS} folders")]
+    #[error("a machine can sync at most {MAX_FOLDERS} folders")]
     TooMany,
     #[error(
-        "{0} is stored anew, with a new key or after a loss, and files that are missing or unreadable now cannot be carried over"
+        "{0} must be stored again, with a new key or after a loss, and missing or unreadable files cannot be carried \
+         over"
     )]
     NewKey(String),
-    #[error("{} and {} lie one inside the other, and one of them is synced in both directions", path.display(), other.display())]
+    #[error("{} and {} are nested, and one of them is synced in both directions", path.display(), other.display())]
     Nested { path: PathBuf, other: PathBuf },
     #[error("{} is not synced in both directions, so nothing is fetched into it", .0.display())]
     OneWay(PathBuf),
-    #[error("{0} is synced in both directions: it always has times and modes, and no folder replaces the others")]
+    #[error(
+        "{0} is synced in both directions: times and modes are always preserved, and one folder cannot replace the \
+         others"
+    )]
     NotOneWay(String),
-    #[error("the given patterns would replace these: {}", .0.join(", "))]
+    #[error("the new patterns would replace these: {}", .0.join(", "))]
     EndsPatterns(Vec<String>),
-    #[error("{} and the stored {name} both have files: {counts}", path.display())]
+    #[error("{} and the stored folder {name} both have files: {counts}", path.display())]
     Differs { path: PathBuf, name: String, counts: FirstContact },
     #[error("{} is missing", .0.display())]
     Missing(PathBuf),
-    #[error("{} lacks its record in .p2p-sync; its disk may not be mounted", .0.display())]
+    #[error("the record of {} in .p2p-sync is missing; its disk may not be mounted", .0.display())]
     NoRecord(PathBuf),
     #[error("the record of {} in .p2p-sync is damaged", .0.display())]
     DamagedRecord(PathBuf),
@@ -131,13 +134,13 @@ pub enum FolderSyncError {
     OtherNetwork(PathBuf),
     #[error("cannot use the folder: {0}")]
     Disk(String),
-    #[error("no machine that stores copies is reachable; the changes are sent when one is back")]
+    #[error("no machine that stores copies is reachable; the changes will be sent when one is back online")]
     Offline,
-    #[error("it has made no progress for {STALL_MINUTES} minutes; its disk may not be answering")]
+    #[error("it has made no progress for {STALL_MINUTES} minutes; its disk may not be responding")]
     Stalled,
     #[error("no machine has a version of {0} any more")]
     Lost(String),
-    #[error("an internal error has interrupted it")]
+    #[error("it was interrupted by an internal error")]
     Panicked,
     #[error("syncing was stopped")]
     Stopped,
@@ -519,7 +522,7 @@ impl SyncService {
             if outcome.as_ref().is_err_and(|why| !matches!(why, FolderSyncError::Stopped))
                 && let Err(error) = service.keep_refused(&path, given).await
             {
-                tracing::warn!(%error, "cannot note the patterns of a refused folder");
+                tracing::warn!(%error, "cannot save the patterns of a folder that was refused");
             }
             outcome
         });

@@ -16,9 +16,9 @@ pub enum FsError {
     OldVersion { reference: String, newest: String },
     #[error("{0} is encrypted, and this machine does not have its key")]
     NoKey(String),
-    #[error("{0} is encrypted with a key from before the last key rotation, which an excluded machine may know")]
+    #[error("{0} is encrypted with a key from before the last key rotation, which a locked-out machine may know")]
     OldKey(String),
-    #[error("{0} is an encrypted name, and its current version is from before the encryption")]
+    #[error("{0} is encrypted, but its current version was stored before encryption was enabled")]
     Unsealed(String),
     #[error("{name} is {} on {machine}, and can be changed only {}", role(*kind), if *is_local { "in that way" } else { "there" })]
     OtherWriter { name: String, kind: WriterKind, machine: String, is_local: bool },
@@ -28,7 +28,7 @@ pub enum FsError {
     TwoWay(String),
     #[error("{0} cannot be moved: the folders that are synced with it in both directions would stop")]
     MovesTwoWay(String),
-    #[error("{name} is a backup of a folder on {machine}, which gets no changes from other machines")]
+    #[error("{name} is a backup of a folder on {machine}, which does not receive changes from other machines")]
     SyncedOneWay { name: String, machine: String },
     #[error(
         "syncing in both directions needs a private network: in an open one, any machine could write into the folder"
@@ -38,9 +38,9 @@ pub enum FsError {
     BadState(String),
     #[error("the name {name:?} cannot be used: {why}")]
     BadName { name: String, why: p2p_protocol::catalogue::NameError },
-    #[error("{shown} {} empty, and {name} has content: it was left unchanged", if shown == "Standard input" { "was" } else { "is" })]
+    #[error("{shown} {} empty, but {name} is not, so it was left unchanged", if shown == "Standard input" { "was" } else { "is" })]
     Emptied { shown: String, name: String },
-    #[error("This name is encrypted, and the content is not")]
+    #[error("This name is encrypted, but the content is not")]
     NotSealed,
     #[error("Convergent encryption reads the content twice, which is not possible with standard input")]
     ConvergentStream,
@@ -50,46 +50,46 @@ pub enum FsError {
     LogOfOther { log: String, database: String },
     #[error("there is no conflict copy of {0}")]
     NoConflict(String),
-    #[error("no side of {path} is from {machine}: it was changed on {}", machines.join(" and on "))]
+    #[error("no conflicting version of {path} is from {machine}: it was changed on {}", machines.join(" and on "))]
     NoConflictSide { path: String, machine: String, machines: Vec<String> },
-    #[error("several sides of {path} are from {machine}: {}", names.join("; "))]
+    #[error("several conflicting versions of {path} are from {machine}: {}", names.join("; "))]
     SeveralConflictSides { path: String, machine: String, names: Vec<String> },
     #[error("{0} cannot be moved: without a trash, its earlier versions would be lost")]
     MovesHistory(String),
     #[error("{0} cannot be moved into another folder here: its earlier versions would go to the trash")]
     EndsHistory(String),
-    #[error("{0} names one version, but all versions have the same number of copies")]
+    #[error("{0} refers to one version, but all versions have the same number of copies")]
     CopiesOfOneVersion(String),
     #[error("the number of copies cannot be set until these machines have connected with this version: {}", .0.join(", "))]
     CopiesNeedUpgrade(Vec<String>),
     #[error("Several files called {0} are in the trash")]
     SeveralInTrash(String),
-    #[error("the backup would have no second copy{reasons}")]
+    #[error("the backup would not have a second copy{reasons}")]
     NoSecondCopy { are_full: bool, reasons: String },
-    #[error("{0} was written and is lost, so the backup would be incomplete")]
+    #[error("{0} was lost after it was written, so the backup would be incomplete")]
     AfterLoss(String),
     #[error("{0}")]
     Pin(String),
-    #[error("there is no {0}")]
+    #[error("{0} does not exist")]
     NotFound(String),
-    #[error("no version that is kept has {0}")]
+    #[error("no stored version contains {0}")]
     NeverHad(String),
     #[error("{0} was not removed")]
     NotRemoved(String),
     #[error("{0} is a CID, which has no current version to compare it with")]
     NoCurrent(String),
-    #[error("{0} is encrypted with another key than the current version")]
+    #[error("{0} is encrypted with a different key from the current version")]
     OtherKey(String),
     /// `folder` is where the entry belongs, if the name is synced on this machine.
     #[error(
-        "{name} is a backup of a folder on {machine}, so a file must go back into that folder; nothing was changed"
+        "{name} is a backup of a folder on {machine}, so files must be restored into that folder; nothing was changed"
     )]
     RestoreIntoFolder { name: String, reference: String, folder: Option<std::path::PathBuf>, machine: String },
-    #[error("{0} names one version, but versions are forgotten by their date")]
+    #[error("{0} refers to one version, but versions can only be forgotten by date")]
     ForgetsOneVersion(String),
     #[error("the versions of {0} cannot be dropped until this machine knows that all others are upgraded")]
     NotUpgraded(String),
-    #[error("there is no folder {0}")]
+    #[error("the folder {0} does not exist")]
     NoFolder(String),
     #[error("{0} is not a folder")]
     NotFolder(String),
@@ -101,25 +101,25 @@ pub enum FsError {
     Protected(String),
     #[error("This login cannot change {0} as a whole: removing or renaming it would stop its sync on every machine")]
     TopFolder(String),
-    #[error("There is no room for this: {0}")]
+    #[error("Not enough space: {0}")]
     NoRoomForLogin(String),
-    #[error("An upload can have at most {} TiB", crate::file::patch::MAX_FILE_BYTES >> 40)]
+    #[error("An upload can be at most {} TiB", crate::file::patch::MAX_FILE_BYTES >> 40)]
     HugeUpload,
     #[error("{0} is not empty")]
     NotEmpty(String),
-    #[error("only folders can be made or changed at the top of the drive: put files into one")]
+    #[error("only folders can be created or changed at the top level of the drive: put files in a folder")]
     AtTop,
     #[error("{0} is in an earlier version, which cannot be changed")]
     InVersion(String),
-    #[error("cannot read {0}: the other machines do not answer")]
+    #[error("cannot read {0}: the other machines are not responding")]
     Unanswered(String),
     #[error("{0} cannot be moved into itself")]
     IntoItself(String),
-    #[error("cannot make {path}: {why}")]
+    #[error("cannot create {path}: {why}")]
     BadPath { path: String, why: String },
     #[error("{0} was changed or removed in the meantime")]
     Changed(String),
-    #[error("cannot change {0}: some of the new content is on no reachable machine")]
+    #[error("cannot change {0}: some of the new content is not on any reachable machine")]
     Unavailable(String),
     #[error("cannot change {0}: too many folders and files are involved")]
     TooLarge(String),

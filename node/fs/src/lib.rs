@@ -83,6 +83,7 @@ use p2p_node_content::{
 use p2p_node_net::{Keyring, Network};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
+use p2p_protocol::placement::PairPolicy;
 
 pub use p2p_node_content::scanner::is_log_header;
 
@@ -109,7 +110,7 @@ pub use self::{
     reference::TypedReference,
     remove::RemovalTarget,
     repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
-    rewrites::{RewriteUndo, VersionMark},
+    rewrites::{RewriteUndo, VersionMark, text::is_ordinary_text},
     save_state::{GapKind, Proof, SaveCheck, SaveGap, SaveState},
     side_effects::is_side_effect,
     transaction::{
@@ -148,6 +149,7 @@ pub struct FsDeps {
     pub keyring: Option<Keyring>,
     /// Copies of a new name.
     pub replicas: u8,
+    pub pair_policy: PairPolicy,
     /// How long this node keeps what was removed.
     pub trash_period: Duration,
     /// How long a chunk stays after its last reference.
@@ -192,6 +194,11 @@ impl fmt::Debug for Fs {
 }
 
 impl Fs {
+    /// Returns whether this machine takes two machines for a complete network.
+    pub fn pair_policy(&self) -> PairPolicy {
+        self.deps.pair_policy
+    }
+
     /// Starts the file system, and takes up the writes that an earlier run left.
     ///
     /// # Errors

@@ -258,7 +258,7 @@ pub fn format_failures(failures: &[(PeerId, String)], away: &[PeerId], name: imp
         if reason.contains(&id) { reason.replace(&id, &name(peer)) } else { format!("{}: {reason}", name(peer)) }
     });
     let away = away.iter().filter(|peer| failures.iter().all(|(failed, _)| failed != *peer));
-    let away = away.take(MAX_NAMED).map(|peer| format!("{} is away", name(peer)));
+    let away = away.take(MAX_NAMED).map(|peer| format!("{} is offline", name(peer)));
     let reasons: Vec<String> = failed.chain(away).collect();
     if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join("; ")) }
 }

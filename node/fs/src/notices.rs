@@ -83,29 +83,36 @@ impl std::fmt::Display for FsNotice {
         match self {
             Self::Conflict { name } => write!(f, "{name} has a conflict: it was changed here and on another machine"),
             Self::Unsaved { name, saved_as } => {
-                write!(f, "{name} changed while files were written to it: they are in \"{saved_as}\"")
+                write!(
+                    f,
+                    "{name} changed while files were being written to it: those files were saved in \"{saved_as}\""
+                )
             }
             Self::Revived { name } => {
-                write!(f, "{name} was removed on another machine: it has only what was added here")
+                write!(f, "{name} was removed on another machine: it now contains only what was added here")
             }
             Self::LinkEnded { path, .. } => {
-                write!(f, "The link to {path} has ended, because something else seems to have taken that path")
+                write!(
+                    f,
+                    "The link to {path} was revoked, because a different file or folder seems to be at that path now"
+                )
             }
             Self::OnlyInBackup { name, time } => {
-                write!(f, "Some changes of {name} are only in the backup's snapshot of {time}")
+                write!(f, "Some changes to {name} are only in the backup snapshot from {time}")
             }
-            Self::Lost { path, .. } => write!(f, "{path} was written, and its content is lost"),
+            Self::Lost { path, .. } => write!(f, "The content of {path} was lost after it was written"),
             Self::Forgetting { name, machine } => {
                 write!(
                     f,
-                    "Another machine has asked to forget versions of {name}, which {machine} drops after its trash period"
+                    "Another machine asked to forget versions of {name}; {machine} will delete them after its trash \
+                     period"
                 )
             }
             Self::Dropped { name, machine } => write!(f, "{machine} dropped versions of {name}"),
             Self::Rewritten { name, machine, files, device, are_deleted, .. } => {
                 let verb = if *are_deleted { "deleted" } else { "rewritten" };
                 let author = device.as_ref().map_or_else(|| "on".to_owned(), |device| format!("by {device} through"));
-                write!(f, "At least {files} files of {name} were {verb} {author} {machine} within minutes")
+                write!(f, "At least {files} files in {name} were {verb} {author} {machine} within minutes")
             }
         }
     }

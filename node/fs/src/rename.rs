@@ -59,7 +59,7 @@ impl Fs {
             catalogue.set_copies(renamed, Some(current.replicas)).await?;
         }
         if let Err(error) = self.past().carry_trash(line.current(), &current).await {
-            tracing::warn!(%error, "cannot move the deleted files along, so they stay with the former name");
+            tracing::warn!(%error, "cannot move the deleted files to the new name, so they remain under the old one");
         }
         drop(publisher);
 

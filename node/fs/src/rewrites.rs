@@ -5,7 +5,7 @@
 //! [`text`] as text does not count.
 
 mod files;
-mod text;
+pub(crate) mod text;
 
 use std::{collections::HashSet, future::ready, path::PathBuf};
 
@@ -266,7 +266,7 @@ impl RewriteWatch<'_> {
             let volume = fs.volume(self.name);
             let _publisher = volume.publisher.lock().await;
             if let Err(error) = fs.past().keep_for_trash_period(self.name, &version).await {
-                tracing::warn!(%error, "the version from before many files were rewritten may stay for only a day");
+                tracing::warn!(%error, "the last version before many files were rewritten may be kept for only a day");
             }
         }
         Ok(())

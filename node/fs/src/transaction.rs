@@ -442,9 +442,8 @@ impl Fs {
         if usize::from(copies) >= locate.seen().min(wanted.min(MIN_REPOSITORY_COPIES).into()) {
             return Ok(());
         }
-        let lacks_space = |peer: &_| report.failures.iter().any(|(of, why)| of == peer && why.contains("space"));
-        let are_full = locate.missing().is_empty()
-            && locate.storing().iter().any(|(peer, _, flags)| flags.full && !flags.failing || lacks_space(peer));
+        let has_full_peer = locate.storing().iter().any(|(_, _, flags)| flags.full && !flags.failing);
+        let are_full = locate.missing().is_empty() && (has_full_peer || report.met_full_peer);
         Err(FsError::NoSecondCopy { are_full, reasons: self.describe_failures(&report.failures) })
     }
 

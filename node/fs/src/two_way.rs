@@ -261,7 +261,7 @@ impl TwoWayName {
             let keys = [key, Some(now.reader.key()?)];
             if let Err(error) = self.0.reseal(&mut state, &now.layout.state, keys, now.replicas).await {
                 // The old content may be freed for good, and a first contact loses no file.
-                tracing::warn!(%error, "cannot tell which files a folder had before, so deleted ones may return");
+                tracing::warn!(%error, "cannot tell which files a folder had before, so deleted files may reappear");
                 return None;
             }
         }

@@ -111,7 +111,7 @@ impl Fs {
                 let name = Some(place::name_for(file_name)).filter(|name| check_name(name).is_ok());
                 whole(name, TreeParent::Everything).await?
             }
-            _ => return Err(FsError::BadPath { path: path.join("/"), why: "it is not one file name".to_owned() }),
+            _ => return Err(FsError::BadPath { path: path.join("/"), why: "it is not a single file name".to_owned() }),
         };
         let replicas = transaction.replicas();
         let cuts = match target {
@@ -252,7 +252,7 @@ impl UploadStage {
 
     fn link(&mut self, inside: &[String], link: ChildLink) -> Result<()> {
         let path = join_path(&self.nodes.name, inside);
-        let twice = || FsError::BadPath { path: path.clone(), why: "the upload has it twice".to_owned() };
+        let twice = || FsError::BadPath { path: path.clone(), why: "it appears twice in the upload".to_owned() };
         let Some((name, above)) = inside.split_last() else {
             return self.root.replace(link).map_or(Ok(()), |_| Err(twice()));
         };

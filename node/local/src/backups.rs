@@ -83,9 +83,8 @@ impl NodeBackups<'_> {
         let only = as_names(&only);
         for name in &only {
             if self.node.fs().current_named(name).await.is_none() {
-                return Err(
-                    Error::not_found(format!("No stored name is called {name}")).hint("`p2p-node ls` lists them")
-                );
+                return Err(Error::not_found(format!("No stored file or folder is called {name}"))
+                    .hint("`p2p-node ls` lists them"));
             }
         }
         let new = NewBackup {
@@ -127,7 +126,7 @@ impl NodeBackups<'_> {
         warnings.extend(vanished_warning(&outcome.vanished));
         warnings.extend(outcome.forked.iter().map(|(name, time)| {
             format!(
-                "the backup keeps changes of {name} that have never reached this machine: restore it with --at {}",
+                "the backup has changes to {name} that never reached this machine: restore them with --at {}",
                 snapshot_date(*time)
             )
         }));
@@ -196,8 +195,8 @@ impl NodeBackups<'_> {
     fn own(&self, name: &str) -> Result<BackupLine> {
         match self.list().into_iter().find(|line| line.name == composed(name.trim())) {
             Some(line) if line.peer_id == self.node.fs().local().to_string() => Ok(line),
-            Some(BackupLine { label, .. }) => Err(Error::refused(format!("{label} writes the backup {name}"))
-                .hint(format!("run the command on {label}, which alone has its password"))),
+            Some(BackupLine { label, .. }) => Err(Error::refused(format!("The backup {name} is written by {label}"))
+                .hint(format!("run the command on {label}, the only machine that has the backup's password"))),
             None => Err(BackupError::Unknown(name.to_owned()).into()),
         }
     }
@@ -235,13 +234,16 @@ fn advise(why: BackupError, name: &str) -> Error {
     let name = shlex::try_quote(name).unwrap_or(name.into());
     let hint = match why {
         BackupError::Damaged(_) | BackupError::BadFile { .. } => {
-            format!("`p2p-node backup run {name}` stores again what is lost; then `p2p-node backup verify {name}`")
+            format!(
+                "run `p2p-node backup run {name}` to store the lost data again, then `p2p-node backup verify {name}`"
+            )
         }
         BackupError::Unmendable(_) => format!(
-            "`p2p-node backup prune {name}` gives that up, and keeps the rest; then `p2p-node backup verify {name}`"
+            "run `p2p-node backup prune {name}` to discard the damaged data and keep the rest, then `p2p-node backup \
+             verify {name}`"
         ),
         BackupError::PasswordChanged(_) => {
-            format!("give the new one with `p2p-node backup add {name} TARGET --password-file FILE`")
+            format!("set the new password with `p2p-node backup add {name} TARGET --password-file FILE`")
         }
         _ => return why.into(),
     };
@@ -251,8 +253,8 @@ fn advise(why: BackupError, name: &str) -> Error {
 fn vanished_warning(spares: &[PathBuf]) -> Option<String> {
     let directory = spares.first()?.parent()?.display();
     Some(format!(
-        "{} of the backup's snapshots went missing. Unless restic has removed them, copy the files in {directory} into \
-         its folder `snapshots`. `p2p-node backup prune` gives them up",
+        "{} of the backup's snapshots went missing. Unless restic removed them, copy the files in {directory} into \
+         the backup's `snapshots` folder. `p2p-node backup prune` discards them permanently",
         spares.len()
     ))
 }
@@ -298,11 +300,12 @@ impl From<BackupError> for Error {
         match error {
             BackupError::Fs(why) => why.into(),
             BackupError::BadName(_) => Self::usage(message),
-            BackupError::BadTarget(_) => Self::usage(message).hint("give a directory, rest:URL or rclone:REMOTE:PATH"),
+            BackupError::BadTarget(_) => Self::usage(message).hint("use a directory, rest:URL or rclone:REMOTE:PATH"),
             BackupError::NoRemote(_) => Self::usage(message).hint(
-                "write rclone:REMOTE:PATH, with two colons; a backup that has this target needs `p2p-node backup rm` first",
+                "use rclone:REMOTE:PATH, with two colons; if a backup already has this target, run `p2p-node backup \
+                 rm` first",
             ),
-            BackupError::TargetInside { .. } => Self::refused(message).hint("choose a disk or a server of its own"),
+            BackupError::TargetInside { .. } => Self::refused(message).hint("choose a separate disk or server"),
             BackupError::Unknown(_) => Self::not_found(message).hint("`p2p-node backup` lists the backups"),
             BackupError::Exists { .. } => {
                 Self::refused(message).hint("choose another name and target, or run `p2p-node backup rm` first")
@@ -310,33 +313,42 @@ impl From<BackupError> for Error {
             BackupError::TooMany(_) => Self::refused(message).hint("run `p2p-node backup rm` for one of them"),
             BackupError::NotPluggedIn(_) => Self::not_found(message).hint("plug the disk in and mount it there"),
             BackupError::NoRepository(_) | BackupError::NoSnapshot(_) => Self::not_found(message),
-            BackupError::NotEmpty(_) => Self::refused(message).hint("give a new or an empty directory"),
-            BackupError::NeedsPassword(_) => Self::usage(message).hint("give it with --password-file"),
+            BackupError::NotEmpty(_) => Self::refused(message).hint("use a new or empty directory"),
+            BackupError::NeedsPassword(_) => Self::usage(message).hint("pass the password with --password-file"),
             BackupError::WrongPassword(_) | BackupError::AppendOnly(_) => Self::refused(message),
             BackupError::Refused { target, .. } if !std::path::Path::new(&target).is_absolute() => {
-                Self::refused(message).hint("check the login, and that it may write there")
+                Self::refused(message).hint("check the login and its write permission")
             }
             BackupError::Refused { .. } => Self::refused(message).hint(
                 "check that the daemon's user may write there; the packaged service needs \
                  ReadWritePaths= outside /media and /mnt",
             ),
-            BackupError::Full { .. } => Self::refused(message).hint("free space there, or run `p2p-node backup prune`"),
+            BackupError::Full { .. } => {
+                Self::refused(message).hint("free some space on the target, or run `p2p-node backup prune`")
+            }
             BackupError::FullForPrune(_) => {
                 Self::refused(message).hint("move other files off it, or raise its quota; then try again")
             }
             BackupError::NoRclone(_) => Self::failed(message).hint("install rclone on the daemon's machine"),
             BackupError::Locked { .. } | BackupError::StaleLock { .. } => {
-                Self::failed(message).hint("try again later, or run `restic unlock` if that process has ended")
+                Self::failed(message).hint("try again later, or run `restic unlock` if that process has exited")
             }
-            BackupError::NameInUse(_) => {
-                Self::refused(message).hint("it is whole, and stays. To have the backup's files too, rename it with `p2p-node mv`, and restore again")
-            }
+            BackupError::NameInUse(_) => Self::refused(message).hint(
+                "it is intact and was not changed. To restore the backup's files too, rename it with `p2p-node mv` \
+                 and restore again",
+            ),
             BackupError::Untrusted { .. } => {
-                Self::failed(message).hint("if you know the server, give its current certificate with --cacert")
+                Self::failed(message).hint("if you trust the server, pass its current certificate with --cacert")
             }
-            BackupError::NewerHere(_) => Self::refused(message).hint("with --at, the older files get a name beside it"),
-            BackupError::Redirected { .. } => Self::refused(message).hint("give the repository's address there"),
-            BackupError::UnreadableLock(_) => Self::failed(message).hint("try again in half an hour, or delete that file"),
+            BackupError::NewerHere(_) => {
+                Self::refused(message).hint("use --at to restore the older files under a separate name")
+            }
+            BackupError::Redirected { .. } => {
+                Self::refused(message).hint("use the repository's address on that server")
+            }
+            BackupError::UnreadableLock(_) => {
+                Self::failed(message).hint("try again in half an hour, or delete that file")
+            }
             BackupError::BadFile { .. } => Self::failed(message).hint("try again"),
             BackupError::Damaged(_)
             | BackupError::Unmendable(_)

@@ -111,3 +111,45 @@ impl std::error::Error for Error {}
 
 /// The result of a command.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// A refusal that a terminal or the dashboard turns into a question.
+///
+/// [`Error`] is part of the stable library and cannot get a field for this. Each variant therefore has a hint of its
+/// own, which only this type knows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FollowUp {
+    /// A folder differs from the stored folder of the same name.
+    Merge,
+    /// A folder had exclude patterns that the command does not repeat.
+    DropPatterns,
+    /// The dashboard listens only on the loopback address.
+    AllowPhones,
+}
+
+impl FollowUp {
+    fn hint(self) -> &'static str {
+        match self {
+            Self::Merge => {
+                "--yes merges them: nothing is deleted, and each local file that differs becomes a conflict copy. To \
+                 store this folder separately, choose another name with --name"
+            }
+            Self::DropPatterns => "repeat them, or pass --yes",
+            Self::AllowPhones => {
+                "turn on Phone access under This machine in the dashboard; or start the daemon with \
+                 `--http 0.0.0.0:4280`, or behind a proxy with --http-origin"
+            }
+        }
+    }
+
+    /// Creates the refusal that leads to this question.
+    pub fn refusal(self, message: impl Into<String>) -> Error {
+        Error::refused(message).hint(self.hint())
+    }
+
+    /// Returns the question that `error` leads to, if any.
+    pub fn of(error: &Error) -> Option<Self> {
+        let all = [Self::Merge, Self::DropPatterns, Self::AllowPhones];
+        all.into_iter().find(|question| error.hint.as_deref() == Some(question.hint()))
+    }
+}

@@ -69,7 +69,7 @@ pub fn pasted_network(pasted: &str) -> Result<SavedNetwork> {
         JoinCode::parse(after_option).or_else(|why| words.find_map(|word| JoinCode::parse(word).ok()).ok_or(why));
     let code = code.map_err(|why| {
         let why = if RecoveryCode::parse(pasted).is_ok() { "it is the recovery code".into() } else { why.to_string() };
-        Error::usage(format!("This code does not work: {why}"))
+        Error::usage(format!("This code cannot be used: {why}"))
             .hint("copy it again on a machine of your network, under Machines, Add another machine")
     })?;
     Ok(SavedNetwork { admission: Admission::Invited(code), founded: false })
@@ -82,7 +82,7 @@ pub fn pasted_network(pasted: &str) -> Result<SavedNetwork> {
 #[boxed]
 pub async fn choose_network(settings: &Settings, joined: Option<SavedNetwork>) -> Result<()> {
     if !is_new(settings) {
-        return Err(Error::refused("This machine has a network already").hint("open p2p-node again"));
+        return Err(Error::refused("This machine is already in a network").hint("open p2p-node again"));
     }
     let file = settings.data_dir.join(OPEN_QUESTIONS_FILE);
     fs::write(&file, "").map_err(|why| unwritable(&file, &why))?;

@@ -189,8 +189,8 @@ impl HttpsCertificate {
         let problem = lock(&self.problem).clone();
         let Some(pair) = self.pair() else {
             let hint = match self.own() {
-                Some(_) => "`p2p-node web --new-certificate` makes one",
-                None => "mend the files of --https-cert and --https-key; no restart is needed",
+                Some(_) => "run `p2p-node web --new-certificate` to create one",
+                None => "fix the --https-cert and --https-key files; no restart is needed",
             };
             return Err(Error::failed(format!("HTTPS has no certificate: {}", problem.unwrap_or_default())).hint(hint));
         };
@@ -209,7 +209,7 @@ impl HttpsCertificate {
     /// Fails if the certificate comes from files, or cannot be stored.
     pub fn replace(&self) -> Result<CertificateReport> {
         let own = self.own().ok_or_else(|| {
-            Error::refused("The certificate comes from --https-cert").hint("renew it with the program that made it")
+            Error::refused("The certificate comes from --https-cert").hint("renew it with the program that created it")
         })?;
         let in_order = lock(&self.files);
         own.replace().map_err(Error::failed)?;

@@ -124,11 +124,11 @@ fn restrict_permissions(directory: &Path) {
     let (files, place) = (changed.join(", "), directory.display());
     if modes & 0o007 != 0 {
         tracing::warn!(
-            "every user of this machine could read the secrets in {place} ({files}); only their owner can now. \
-             If other people use this machine, give the network a new key: p2p-node network rotate"
+            "every user of this machine could read the secrets in {place} ({files}); now only their owner can. If \
+             other people use this machine, change the network's key: p2p-node network rotate"
         );
     } else if modes != 0 {
-        tracing::warn!("the group of {place} could read the secrets in it ({files}); only their owner can now");
+        tracing::warn!("the group of {place} could read the secrets in it ({files}); now only their owner can");
     }
 }
 

@@ -15,7 +15,7 @@ use p2p_node_util::blocking::BlockingError;
 use p2p_protocol::admission::InvalidRotation;
 
 use crate::{
-    error::{Error, Kind},
+    error::{Error, FollowUp, Kind},
     identity::IdentityError,
     node::NodeError,
 };
@@ -51,16 +51,16 @@ impl From<ReadError> for Error {
     fn from(error: ReadError) -> Self {
         let message = error.to_string();
         match error {
-            ReadError::EmptyReference(_) => {
-                Self::usage(message).hint("give a CID, CID/path/inside, NAME, NAME@VERSION or PEER/NAME; a path on the disk works only in a synced folder")
-            }
+            ReadError::EmptyReference(_) => Self::usage(message).hint(
+                "use a CID, CID/path/inside, NAME, NAME@VERSION or PEER/NAME; a path on the disk works only in a \
+                 synced folder",
+            ),
             ReadError::BadCid { .. } | ReadError::DotComponent { .. } | ReadError::TooLong { .. } => {
                 Self::usage(message)
             }
             ReadError::NotCidOrName(_) => Self::usage(message).hint("check that all of it was copied"),
-            ReadError::Sealed(_) => Self::refused(message).hint(
-                "write CID#KEY (or NAME#KEY), as `p2p-node add --encrypt` printed it on the machine that added it",
-            ),
+            ReadError::Sealed(_) => Self::refused(message)
+                .hint("use CID#KEY (or NAME#KEY), as printed by `p2p-node add --encrypt` on the machine that added it"),
             ReadError::WrongKey(_) => Self::refused(message).hint("check that all of CID#KEY was copied"),
             ReadError::OnlyPeer(_) => {
                 Self::usage(message).hint("use PEER/NAME; `p2p-node ls` shows what each machine added")
@@ -77,38 +77,42 @@ impl From<ReadError> for Error {
             ReadError::AddedAgain { name, version } => {
                 let reference = p2p_node_platform::shell::quote(format!("{name}@{version}").as_ref());
                 Self::usage(message)
-                    .hint(format!("`p2p-node restore {reference}` makes the removed one its next version"))
+                    .hint(format!("`p2p-node restore {reference}` restores the removed one as the next version"))
             }
             ReadError::PathOrName { .. } => Self::usage(message),
             ReadError::UnknownRoot(_) => Self::not_found(message).hint("`p2p-node ls` lists the files and folders"),
             ReadError::Removal { .. } => {
                 Self::not_found(message).hint("`p2p-node history` shows which versions are kept")
             }
-            ReadError::FreshRoot(_) => Self::usage(message).hint("leave --fresh out"),
+            ReadError::FreshRoot(_) => Self::usage(message).hint("omit --fresh"),
             ReadError::NotFresh { .. } => Self::not_found(message).hint(
-                "try again when they are back; for PEER/NAME only that machine has to answer; without --fresh the \
-                 newest version known on this machine is used",
+                "try again when they are back online; for PEER/NAME only that machine has to respond; without \
+                 --fresh the newest version known on this machine is used",
             ),
-            ReadError::NoVersion { .. } => Self::not_found(message).hint("`p2p-node history` shows which are kept"),
+            ReadError::NoVersion { .. } => {
+                Self::not_found(message).hint("`p2p-node history` shows which versions are kept")
+            }
             ReadError::BeforeFirstVersion { .. } => Self::not_found(message).hint(
-                "`p2p-node history` shows which are kept, and `p2p-node get NAME@VERSION/path` gives a file of one",
+                "`p2p-node history` shows which versions are kept, and `p2p-node get NAME@VERSION/path` fetches a \
+                 file from one",
             ),
-            ReadError::PathNotAllowed(_) => Self::usage(message).hint("give its name as `p2p-node ls` shows it"),
+            ReadError::PathNotAllowed(_) => Self::usage(message).hint("use its name as shown by `p2p-node ls`"),
             ReadError::RemoveOneVersion(_) => Self::usage(message)
-                .hint("drop earlier versions with `p2p-node forget`, or remove all with `p2p-node rm NAME`"),
+                .hint("delete earlier versions with `p2p-node forget`, or remove all versions with `p2p-node rm NAME`"),
             ReadError::HistoryOfOneVersion { name, .. } => {
                 Self::usage(message).hint(format!("run `p2p-node history {name}`"))
             }
             ReadError::OtherPublisher { .. } => Self::refused(message)
                 .hint("run the same command on that machine: in an open network, names are not shared"),
             ReadError::OnlyEarlier { .. } => {
-                Self::not_found(message).hint("drop earlier versions with `p2p-node add --keep`")
+                Self::not_found(message).hint("delete earlier versions with `p2p-node add --keep`")
             }
             ReadError::NoEntry { .. } => Self::not_found(message)
                 .hint("list the folder with `p2p-node ls`, or what was deleted with `p2p-node ls --removed NAME`"),
             ReadError::InFile { .. } | ReadError::ThroughLink { .. } => Self::not_found(message),
-            ReadError::Missing { .. } => Self::not_found(message)
-                .hint("`p2p-node peers` shows the connected machines; try again when a machine with a copy is back"),
+            ReadError::Missing { .. } => Self::not_found(message).hint(
+                "`p2p-node peers` shows the connected machines; try again when a machine with a copy is back online",
+            ),
             ReadError::NoSpace { .. } => Self::refused(message).hint(FREE_SPACE),
             ReadError::Store { .. }
             | ReadError::Stopped(_)
@@ -116,12 +120,12 @@ impl From<ReadError> for Error {
             | ReadError::Scratch { .. }
             | ReadError::Unfinished(_) => Self::failed(message),
             ReadError::TooDeep { .. } => Self::refused(message),
-            ReadError::TooWide { .. } => Self::refused(message).hint("name a folder inside"),
+            ReadError::TooWide { .. } => Self::refused(message).hint("specify a subfolder"),
             ReadError::TooManyEntries { .. } => {
-                Self::refused(message).hint("name a folder or a file inside, or `p2p-node get` it")
+                Self::refused(message).hint("specify a subfolder or a file, or use `p2p-node get`")
             }
             ReadError::TooManyChunks { .. } => {
-                Self::refused(message).hint("leave --chunks out, or use --no-placement with --json")
+                Self::refused(message).hint("omit --chunks, or use --no-placement with --json")
             }
         }
     }
@@ -133,84 +137,93 @@ impl From<FsError> for Error {
         match error {
             FsError::Unnamed(_) => Self::usage(message).hint("`p2p-node add --name` gives it a name"),
             FsError::OldVersion { .. } => Self::usage(message)
-                .hint("change that one, or first bring the earlier one back with `p2p-node restore`"),
+                .hint("change the newest version, or first restore the earlier one with `p2p-node restore`"),
             FsError::NoKey(_) => Self::refused(message).hint("get it with its key, change it, and add it again"),
             FsError::OldKey(_) | FsError::Unsealed(_) => Self::refused(message)
                 .hint("`p2p-node get` it and add it once with `p2p-node add --name`, which gives it a new key"),
             FsError::NotFound(_) => Self::not_found(message).hint("list the folder with `p2p-node ls`"),
-            FsError::NeverHad(_) => {
-                Self::not_found(message).hint("`p2p-node find --removed` searches what was deleted")
-            }
-            FsError::NotRemoved(_) => Self::usage(message).hint(
-                "NAME@VERSION/path brings an earlier version of it back; `p2p-node history NAME/path` lists them",
-            ),
-            FsError::NoCurrent(_) => Self::usage(message).hint("give two references"),
+            FsError::NeverHad(_) => Self::not_found(message).hint("`p2p-node find --removed` searches deleted files"),
+            FsError::NotRemoved(_) => Self::usage(message)
+                .hint("use NAME@VERSION/path to restore an earlier version; `p2p-node history NAME/path` lists them"),
+            FsError::NoCurrent(_) => Self::usage(message).hint("specify two references"),
             FsError::OtherKey(_) => Self::refused(message).hint("`p2p-node get` it, and add it with --into"),
             FsError::RestoreIntoFolder { reference, folder, machine, .. } => {
                 Self::refused(message).hint(get_into_folder(&reference, folder.as_deref(), &machine))
             }
-            FsError::ForgetsOneVersion(_) => Self::usage(message).hint("give the name alone, and --before DATE"),
-            FsError::NotUpgraded(_) => Self::refused(message).hint("`p2p-node status` names the machines"),
-            FsError::NoFolder(_) => Self::not_found(message).hint("`p2p-node mkdir -p` makes it"),
+            FsError::ForgetsOneVersion(_) => {
+                Self::usage(message).hint("use the name without a version, and --before DATE")
+            }
+            FsError::NotUpgraded(_) => Self::refused(message).hint("`p2p-node status` lists the machines"),
+            FsError::NoFolder(_) => Self::not_found(message).hint("create it with `p2p-node mkdir -p`"),
             FsError::Exists(_) | FsError::Irreplaceable(_) => {
                 Self::failed(message).hint("choose another name, or remove it first")
             }
             FsError::NotFolder(_) => Self::failed(message),
             FsError::NotEmpty(_) | FsError::AtTop | FsError::InVersion(_) => Self::refused(message),
             FsError::HugeUpload => Self::refused(message),
-            FsError::Protected(_) | FsError::TopFolder(_) | FsError::NoRoomForLogin(_) => Self::refused(message).hint("ask the owner of the folder"),
+            FsError::Protected(_) | FsError::TopFolder(_) | FsError::NoRoomForLogin(_) => {
+                Self::refused(message).hint("ask the owner of the folder")
+            }
             FsError::Unanswered(_) => Self::not_found(message),
             FsError::Joining => Self::not_found(message).hint(
-                "switch another machine on, and try again; if all are gone for good, run `p2p-node network forget` \
-                 for them, or found a new network",
+                "bring another machine online and try again; if all are permanently gone, run `p2p-node network \
+                 forget` for them, or create a new network",
             ),
             FsError::IntoItself(_) | FsError::BadPath { .. } => Self::usage(message),
             FsError::Changed(_) | FsError::Busy => Self::failed(message).hint("try again"),
-            FsError::Unavailable(_) => Self::not_found(message).hint("try again when a machine with a copy is back"),
-            FsError::TooLarge(_) => Self::refused(message).hint("change less at once, or add the whole folder again"),
+            FsError::Unavailable(_) => {
+                Self::not_found(message).hint("try again when a machine with a copy is back online")
+            }
+            FsError::TooLarge(_) => {
+                Self::refused(message).hint("make fewer changes at once, or add the whole folder again")
+            }
             FsError::SyncedHere { .. } => Self::refused(message).hint("make the change in that folder"),
-            FsError::TwoWay(_) => Self::refused(message)
-                .hint("`p2p-node sync --two-way DIR` keeps a folder the same as it; for anything else, use another name (--name)"),
+            FsError::TwoWay(_) => Self::refused(message).hint(
+                "use `p2p-node sync --two-way DIR` to keep a folder in sync with it; for anything else, use another \
+                 name (--name)",
+            ),
             FsError::SyncedOneWay { name, machine } => {
                 let name = p2p_node_platform::shell::quote(name.as_ref());
                 Self::refused(message).hint(format!(
-                    "first run `p2p-node sync --two-way {name}` on {machine}, or if that is gone `p2p-node release {name}`"
+                    "first run `p2p-node sync --two-way {name}` on {machine}, or `p2p-node release {name}` if that \
+                     machine is gone"
                 ))
             }
-            FsError::MovesTwoWay(_) => Self::refused(message).hint("stop each folder, and sync it again with --name; its history stays under the old name"),
-            FsError::TwoWayInOpenNetwork => Self::refused(message).hint("leave --two-way out"),
+            FsError::MovesTwoWay(_) => Self::refused(message)
+                .hint("stop syncing each folder, and sync it again with --name; the history stays under the old name"),
+            FsError::TwoWayInOpenNetwork => Self::refused(message).hint("omit --two-way"),
             FsError::BadState(_) => Self::failed(message),
             FsError::BadName { .. } => Self::usage(message),
             FsError::Emptied { .. } => Self::refused(message)
-                .hint("`p2p-node get` fetches the content, and --allow-empty makes an empty version"),
+                .hint("`p2p-node get` fetches the content, and --allow-empty creates an empty version"),
             FsError::NotSealed => {
                 Self::refused(message).hint("choose another name, or add the files with `p2p-node add --encrypt`")
             }
-            FsError::ConvergentStream => Self::usage(message).hint("leave =convergent out, or add a file"),
+            FsError::ConvergentStream => Self::usage(message).hint("omit =convergent, or add a file"),
             FsError::MovesConflict(_) => {
                 Self::refused(message).hint("first choose a version with `p2p-node restore NAME@VERSION`")
             }
             FsError::LogOfOther { database, .. } => {
                 let database = p2p_node_platform::shell::quote(database.as_ref());
-                Self::refused(message).hint(format!("`p2p-node restore {database}` brings both back"))
+                Self::refused(message).hint(format!("`p2p-node restore {database}` restores both"))
             }
-            FsError::NoConflict(_) => Self::not_found(message).hint("`p2p-node conflicts` lists those there are"),
-            FsError::NoConflictSide { .. } => Self::not_found(message).hint("give one of these to --keep"),
-            FsError::SeveralConflictSides { .. } => Self::usage(message).hint("give the path of the one to keep"),
+            FsError::NoConflict(_) => Self::not_found(message).hint("`p2p-node conflicts` lists the current conflicts"),
+            FsError::NoConflictSide { .. } => Self::not_found(message).hint("pass one of these to --keep"),
+            FsError::SeveralConflictSides { .. } => Self::usage(message).hint("specify the path of the one to keep"),
             FsError::MovesHistory(_) => Self::refused(message).hint("`p2p-node get` it, and add it under the new name"),
             FsError::EndsHistory(_) => Self::refused(message).hint("copy it instead, or move it with `p2p-node mv`"),
-            FsError::CopiesOfOneVersion(_) => Self::usage(message).hint("give the name alone"),
+            FsError::CopiesOfOneVersion(_) => Self::usage(message).hint("use the name without a version"),
             FsError::CopiesNeedUpgrade(_) => Self::refused(message)
-                .hint("upgrade and start each, or run `p2p-node network forget` for one that is gone"),
-            FsError::SeveralInTrash(_) => {
-                Self::usage(message).hint("give the CID that `p2p-node ls --removed -l` shows")
-            }
+                .hint("upgrade and start each machine, or run `p2p-node network forget` for one that is gone"),
+            FsError::SeveralInTrash(_) => Self::usage(message).hint("use the CID shown by `p2p-node ls --removed -l`"),
             FsError::AfterLoss(_) => Self::refused(message)
                 .hint("run `p2p-node status --dismiss`, then `restic repair index`, and back up again"),
             FsError::NoSecondCopy { .. } | FsError::Pin(_) => Self::failed(message),
             FsError::OtherWriter { name, machine, .. } => {
                 let name = p2p_node_platform::shell::quote(name.as_ref());
-                Self::refused(message).hint(format!("choose another folder. If {machine} no longer writes this one, run `p2p-node release {name}`"))
+                Self::refused(message).hint(format!(
+                    "choose another folder. If {machine} no longer writes to this one, run `p2p-node release {name}`"
+                ))
             }
             FsError::Add(why) => why.into(),
             FsError::Read(why) => why.into(),
@@ -221,23 +234,19 @@ impl From<FsError> for Error {
     }
 }
 
-/// The hint of a refusal that a terminal turns into a question.
-pub const ENDED_PATTERNS_HINT: &str = "repeat them, or give --yes";
-/// Likewise.
-pub const FIRST_CONTACT_HINT: &str = "--yes merges them: nothing is deleted, and a file of the folder that differs becomes a conflict copy. \
-     To store this folder on its own, give it another --name";
-
 impl From<FolderSyncError> for Error {
     fn from(error: FolderSyncError) -> Self {
         let message = error.to_string();
         match error {
             FolderSyncError::Unreadable { .. } | FolderSyncError::Stopped => Self::failed(message),
-            FolderSyncError::NotFolder(_) => Self::usage(message).hint("sync the folder that it is in"),
+            FolderSyncError::NotFolder(_) => Self::usage(message).hint("sync the folder that contains it"),
             FolderSyncError::InMount(_) => Self::refused(message)
-                .hint("sync a folder on a disk, or keep a whole copy here with `p2p-node pin NAME`"),
+                .hint("sync a folder on a disk, or keep a full copy on this machine with `p2p-node pin NAME`"),
             FolderSyncError::Unknown(_) => Self::not_found(message).hint("`p2p-node sync` lists the folders"),
-            FolderSyncError::Taken { .. } => Self::refused(message)
-                .hint("a folder has one name, and a name one folder; `p2p-node sync --stop` ends that"),
+            FolderSyncError::Taken { .. } => Self::refused(message).hint(
+                "a local folder can be synced with only one stored folder, and vice versa; run `p2p-node sync \
+                 --stop` first",
+            ),
             FolderSyncError::TooMany => Self::refused(message).hint("sync a folder that contains several of them"),
             FolderSyncError::NewKey(_) => {
                 Self::failed(message).hint("`p2p-node sync --confirm` saves the folder without them")
@@ -247,12 +256,16 @@ impl From<FolderSyncError> for Error {
                 Self::not_found(message).hint("to store the folder's files again, add --confirm")
             }
             FolderSyncError::Stalled => Self::failed(message).hint("check the disk, and then restart the daemon"),
-            FolderSyncError::Panicked => Self::failed(message).hint("the daemon tries again; please report its log"),
-            FolderSyncError::Nested { .. } => Self::refused(message).hint("`p2p-node sync --stop` ends one of them"),
+            FolderSyncError::Panicked => {
+                Self::failed(message).hint("the daemon will retry; please report this with its log")
+            }
+            FolderSyncError::Nested { .. } => {
+                Self::refused(message).hint("stop syncing one of them with `p2p-node sync --stop`")
+            }
             FolderSyncError::OneWay(_) => Self::usage(message).hint("--only and --undo need --two-way"),
-            FolderSyncError::NotOneWay(_) => Self::usage(message).hint("leave --replace and --preserve=false out"),
-            FolderSyncError::EndsPatterns(_) => Self::refused(message).hint(ENDED_PATTERNS_HINT),
-            FolderSyncError::Differs { .. } => Self::refused(message).hint(FIRST_CONTACT_HINT),
+            FolderSyncError::NotOneWay(_) => Self::usage(message).hint("omit --replace and --preserve=false"),
+            FolderSyncError::EndsPatterns(_) => FollowUp::DropPatterns.refusal(message),
+            FolderSyncError::Differs { .. } => FollowUp::Merge.refusal(message),
             FolderSyncError::DamagedRecord(_) => {
                 Self::failed(message).hint("check the disk, and start over with --confirm, which deletes nothing")
             }
@@ -263,8 +276,8 @@ impl From<FolderSyncError> for Error {
                 Self::failed(message).hint("mount it, or start over with --confirm, which deletes nothing")
             }
             FolderSyncError::OtherNetwork(_) => Self::refused(message).hint(
-                "sync a copy without its .p2p-sync; or add --confirm, which moves it into this network, and ends \
-                 its syncing in the other",
+                "sync a copy without its .p2p-sync; or add --confirm, which moves it into this network and stops \
+                 syncing it in the other",
             ),
             FolderSyncError::Tree(why) => why.into(),
         }
@@ -299,12 +312,12 @@ impl From<ExportError> for Error {
         match error {
             ExportError::Read(why) => why.into(),
             ExportError::Incomplete { partial, .. } => Self::not_found(message).hint(format!(
-                "try again when a machine with a copy is back; the partial download is kept in {partial} and will \
-                 be resumed"
+                "try again when a machine with a copy is back online; the partial download is kept in {partial} and \
+                 will be resumed"
             )),
             ExportError::LostEntry { partial, .. } => Self::not_found(message).hint(format!(
-                "use --keep-going to get all other files, or try again when a machine with a copy is back; the \
-                 partial download is kept in {partial} and will be resumed"
+                "use --keep-going to get all other files, or try again when a machine with a copy is back online; \
+                 the partial download is kept in {partial} and will be resumed"
             )),
             ExportError::AlreadyExists(_) | ExportError::Changed { .. } => Self::failed(message).hint(
                 "choose another path with -o, use --merge to write into the folder and keep its other files, \
@@ -332,10 +345,10 @@ impl From<ExportError> for Error {
                 .hint(format!("remove {partial}; if you trust the tree, get the folders inside it one by one")),
             ExportError::TooDeep { .. } => Self::refused(message),
             ExportError::IsDirectory(_) => {
-                Self::failed(message).hint("use `p2p-node get`, or name a file inside; `p2p-node ls` lists the files")
+                Self::failed(message).hint("name a file inside it, or copy it to a new path with `p2p-node get`")
             }
             ExportError::Sealed(_) => Self::refused(message).hint("use `p2p-node get`, which decrypts it"),
-            ExportError::IsLink(_) => Self::failed(message).hint("use `p2p-node get`"),
+            ExportError::IsLink(_) => Self::failed(message).hint("copy it to a new path with `p2p-node get`"),
             ExportError::Directory { .. }
             | ExportError::Io { .. }
             | ExportError::Scratch(_)
@@ -371,7 +384,7 @@ impl From<AddError> for Error {
             AddError::DeadLink { .. } => Self::failed(message).hint("--no-dereference adds the link itself"),
             AddError::BadPattern { .. } => Self::usage(message).hint("patterns are written as in .gitignore"),
             AddError::PreviousVersion { .. } => {
-                Self::failed(message).hint("try again when the machines that have it are back")
+                Self::failed(message).hint("try again when the machines that have it are back online")
             }
             AddError::Full { .. } => {
                 Self::refused(message).hint("free some space or start the daemon with a larger --capacity")
@@ -389,13 +402,13 @@ impl From<PublishError> for Error {
         match error {
             PublishError::QuotaExceeded(_) => Self::refused(message).hint(
                 "remove unneeded content with `p2p-node rm --now`, keep fewer versions with `add --keep`, or, if all \
-                 machines are trusted, start each daemon with more `--catalogue-entries`",
+                 machines are trusted, start each daemon with a higher `--catalogue-entries`",
             ),
             PublishError::Outdated(_) => Self::failed(message).hint("try again"),
             PublishError::Invalid { .. } => Self::usage(message),
             PublishError::NotFound => Self::not_found(message).hint("`p2p-node ls` lists the files and folders"),
             PublishError::NotRemoved(_) => Self::usage(message)
-                .hint("NAME@VERSION brings an earlier version back; `p2p-node history` shows which are kept"),
+                .hint("use NAME@VERSION to restore an earlier version; `p2p-node history` shows which are kept"),
             PublishError::DuplicateIdentity => Self::refused(message).hint(NEW_IDENTITY),
             PublishError::Store(why) => why.into(),
         }
@@ -421,7 +434,7 @@ impl From<RepairError> for Error {
             RepairError::NoPeers => Self::failed(message)
                 .hint("connect another machine with `p2p-node connect`; this machine keeps draining"),
             RepairError::NoRoom => {
-                Self::failed(message).hint("add a machine or raise one's --capacity, and run `p2p-node drain` again")
+                Self::failed(message).hint("add a machine or raise --capacity on one, and run `p2p-node drain` again")
             }
             RepairError::DrainCancelled | RepairError::Unpinnable => Self::failed(message),
             RepairError::TooManyPins => {
@@ -440,16 +453,17 @@ impl From<PinError> for Error {
             PinError::Repair(why) => why.into(),
             PinError::Blocking(why) => why.into(),
             PinError::NoSpace { .. } => {
-                Self::refused(message).hint("free some space, or give the daemon a larger --capacity")
+                Self::refused(message).hint("free some space, or start the daemon with a larger --capacity")
             }
             PinError::Full { .. } => {
                 Self::refused(message).hint("the rest is fetched when there is space; `p2p-node unpin` cancels the pin")
             }
-            PinError::Missing { .. } => Self::not_found(message)
-                .hint("the rest is fetched when a machine with a copy is back; `p2p-node unpin` cancels the pin"),
+            PinError::Missing { .. } => Self::not_found(message).hint(
+                "the rest is fetched when a machine with a copy is back online; `p2p-node unpin` cancels the pin",
+            ),
             PinError::Ended(_) => Self::failed(message),
             PinError::NotPinned(_) => Self::not_found(message).hint("`p2p-node ls --pinned` lists the pins"),
-            PinError::ByName { .. } => Self::not_found(message).hint("unpin the name"),
+            PinError::ByName { .. } => Self::not_found(message).hint("unpin it by name"),
         }
     }
 }
@@ -459,44 +473,46 @@ impl From<NodeError> for Error {
         let message = error.to_string();
         match error {
             NodeError::Directory { .. } => Self::failed(message).hint("choose another with --data-dir"),
-            NodeError::NotClosed => Self::failed(message)
-                .hint("no confirmed data is lost: it is recovered at the next start"),
+            NodeError::NotClosed => {
+                Self::failed(message).hint("no confirmed data is lost: it is recovered at the next start")
+            }
             NodeError::Opening | NodeError::Copies(_) => Self::failed(message),
             NodeError::NoIdentity(_) => Self::refused(message)
                 .hint("an identity is created at the first start; use --data-dir to choose another folder"),
             NodeError::Rotation(InvalidRotation::WrongSigner) => {
-                Self::refused(message).hint("give the recovery code that was shown when this network was created")
+                Self::refused(message).hint("use the recovery code that was shown when this network was created")
             }
-            NodeError::LightArchive => {
-                Self::refused(message).hint("to give up what only this machine holds, start it with --archive=false")
-            }
+            NodeError::LightArchive => Self::refused(message)
+                .hint("to discard the data held only by this machine, start it with --archive=false"),
             NodeError::Rotation(_) => Self::refused(message),
             NodeError::OtherNetwork { path, .. } => Self::refused(message).hint(format!(
-                "to take the content along into a private network, whose machines can then read it, run `p2p-node \
+                "to move the content into a private network, whose machines can then read it, run `p2p-node \
                  --data-dir {} network join CODE --keep-content` (`network create` has that option too); to leave it \
-                 where it is, give the other network another --data-dir",
+                 where it is, use a different --data-dir for the other network",
                 p2p_node_platform::shell::quote(&path)
             )),
             NodeError::UnknownNetwork { path, .. } => Self::failed(message).hint(format!(
-                "run `p2p-node --data-dir {} network join CODE` with a join code of that network, or with its recovery \
-                 code (for an open network, start with --network NAME); if you have neither, `network create \
-                 --keep-content` takes the files into a new network",
+                "run `p2p-node --data-dir {} network join CODE` with a join code of that network, or with its \
+                 recovery code (for an open network, start with --network NAME); if you have neither, `network \
+                 create --keep-content` moves the files into a new network",
                 p2p_node_platform::shell::quote(&path)
             )),
             NodeError::SealedName(_) => Self::refused(message).hint(
-                "nothing was changed: run `p2p-node network join CODE` with its join code or recovery code, or give \
-                 the encrypted files up with --allow-incomplete",
+                "nothing was changed: run `p2p-node network join CODE` with its join code or recovery code, or use \
+                 --allow-incomplete to continue and lose the encrypted files",
             ),
             NodeError::Incomplete { .. } => Self::refused(message).hint(
-                "nothing was changed: fetch each with `p2p-node pin REF` while the daemon runs in the old network, leave \
-                 out the entries of other machines with --keep-content=own, or move without the missing parts with \
+                "nothing was changed: fetch each with `p2p-node pin REF` while the daemon runs in the old network, \
+                 exclude other machines' entries with --keep-content=own, or move without the missing parts with \
                  --allow-incomplete",
             ),
             NodeError::NotMoved(_) => Self::failed(message).hint("check the disk and its free space, then try again"),
             NodeError::Store(why) => why.into(),
             NodeError::Identity(why) => why.into(),
             NodeError::Net(why) => why.into(),
-            NodeError::Catalogue(CatalogueStartError::Load(_) | CatalogueStartError::Join { .. }) => Self::failed(message),
+            NodeError::Catalogue(CatalogueStartError::Load(_) | CatalogueStartError::Join { .. }) => {
+                Self::failed(message)
+            }
         }
     }
 }
@@ -518,7 +534,8 @@ impl From<IdentityError> for Error {
             IdentityError::Rotations { .. } => Self::failed(message)
                 .hint("restore that file from a backup, or move it away; another machine then sends the keys again"),
             IdentityError::NotEphemeral(_) => Self::refused(message).hint(
-                "give --ephemeral an empty data directory, and --join with the code from `p2p-node network code`",
+                "use --ephemeral with an empty data directory, and pass the code from `p2p-node network code` to \
+                 --join",
             ),
             IdentityError::Encoding(_) => Self::failed(message),
             IdentityError::Io { .. } => {
@@ -539,7 +556,7 @@ impl From<StoreError> for Error {
         let message = error.to_string();
         match error {
             StoreError::NoSpace { reason, .. } => Self::refused(format!("this machine has no space left: {reason}"))
-                .hint("free some space on this disk, or give the daemon a larger --capacity"),
+                .hint("free some space on this disk, or start the daemon with a larger --capacity"),
             StoreError::ReadOnly => Self::failed(message).hint(READ_ONLY),
             StoreError::Locked(_) => {
                 Self::failed(message).hint("use the running daemon, stop it first, or choose another --data-dir")
@@ -551,7 +568,9 @@ impl From<StoreError> for Error {
             StoreError::Io { .. } | StoreError::Index(_) => {
                 Self::failed(message).hint("check the disk and its permissions, then try again")
             }
-            StoreError::Unreadable(_) => Self::failed(message).hint("`p2p-node status` says how to go on without it"),
+            StoreError::Unreadable(_) => {
+                Self::failed(message).hint("`p2p-node status --all` shows how to continue without it")
+            }
             StoreError::Closed => Self::failed("the daemon is stopping"),
         }
     }

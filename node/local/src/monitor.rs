@@ -64,7 +64,7 @@ const FILE: LocalStateFile<MonitorRecord> = LocalStateFile::json(
     "monitor.json",
     RecordPurpose {
         what: "alerts and other machines",
-        loss: "forgets unsent alerts and the absent machines that no other machine knows",
+        loss: "discards unsent alerts and forgets the offline machines that no other machine knows",
     },
 );
 pub(crate) const FORMATS: StoredFormats = &[&FILE];

@@ -113,7 +113,7 @@ pub enum NodeError {
     #[error("opening the store failed")]
     Opening,
     /// The data directory has content and belongs to a different network than the requested one.
-    #[error("{} has content of {kept}, so it cannot join {wanted}", path.display())]
+    #[error("{} has content from {kept}, so it cannot join {wanted}", path.display())]
     OtherNetwork {
         /// The directory.
         path: PathBuf,
@@ -123,7 +123,10 @@ pub enum NodeError {
         wanted: String,
     },
     /// The data directory was in a network, and no longer says in which.
-    #[error("This machine does not know its network, because {} {why}. Its files are untouched", path.join(identity::network::FILE).display())]
+    #[error(
+        "This machine cannot identify its network, because {} {why}. Its files are untouched",
+        path.join(identity::network::FILE).display()
+    )]
     UnknownNetwork {
         /// The directory.
         path: PathBuf,
@@ -137,7 +140,8 @@ pub enum NodeError {
     SealedName(String),
     /// Part of the content to migrate to another network is missing on this machine.
     #[error(
-        "This machine lacks parts of the content, which the other network could not read: {} (incomplete versions: {versions})",
+        "This machine is missing parts of the content, so the other network could not read them: {} (incomplete \
+         versions: {versions})",
         examples.join(", ")
     )]
     Incomplete {
@@ -409,6 +413,7 @@ impl LocalNode {
             scrub_period: settings.scrub_period,
             trash_period: settings.trash_period,
             replicas: settings.replicas,
+            pair_policy: options.pair_policy,
             limits: CatalogueLimits::with_total(settings.catalogue_entries.unwrap_or(default_entries)),
             keyring: Some(keyring.clone()),
             data_dir: Some(settings.data_dir.as_path()),
@@ -753,11 +758,11 @@ fn open(settings: &Settings, store: Store) -> Result<OpenedDataDir> {
     let is_used = !known.is_empty() || store.usage().bytes > 0;
     if roster::was_ephemeral(&store, &keypair.public().to_peer_id())? {
         // A restart without the option must not give a container copies to keep.
-        tracing::info!("This data directory is that of an ephemeral machine, which holds no copies.");
+        tracing::info!("This data directory belongs to an ephemeral machine, which holds no copies.");
         store.make_ephemeral();
     } else if store.is_ephemeral() && is_used && network_state.membership.is_private() {
         // Its folders, copies and alerts would no longer be missed.
-        return Err(IdentityError::NotEphemeral("it is a lasting member of its network").into());
+        return Err(IdentityError::NotEphemeral("it is a permanent member of its network").into());
     }
     let port = PORT.get_readable(&store, PORT.prefix())?;
     Ok(OpenedDataDir { store, keypair, network_state, known, port })

@@ -41,8 +41,8 @@ pub use self::{
     },
     past::{DiffLine, DiskUsageReport, ForgetReport, PathEvent, RemovedPathLine, UsageLine, VersionChanges},
     status::{
-        MachineReport, MachineState, ReplicationStatus, SafetyLevel, SafetyReport, StatusReport, TaskReport,
-        TransferTotals, UnreadableLine,
+        MachineReport, MachineState, ReplicationStatus, SafetyLevel, SafetyReport, StatusOverview, StatusReport,
+        TaskReport, TransferTotals, UnreadableLine,
     },
     sync::{
         ConflictCopyLine, ConflictLine, ConflictResolution, SyncLine, SyncState, SyncVerifyReport, WaitingLine,
@@ -214,18 +214,21 @@ pub struct SkippedFile {
 impl SkippedFile {
     /// Converts from the service's type.
     pub fn of(skipped: p2p_node_util::io_reason::SkippedEntry) -> Self {
-        let p2p_node_util::io_reason::SkippedEntry { path, reason } = skipped;
+        let p2p_node_util::io_reason::SkippedEntry { path, reason, .. } = skipped;
         Self { path, reason }
     }
 }
 
-/// Progress of a command such as `add` or `get`. Counters never decrease.
+/// Progress of a command such as `add` or `get`. Except for `pending_bytes`, the counters never decrease.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct ProgressReport {
     /// Content bytes read (`add`) or written (`get`) so far.
     pub bytes: u64,
     /// Total content bytes; `null` if unknown.
     pub total_bytes: Option<u64>,
+    /// The part of `bytes` that other machines have yet to confirm. Omitted if 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub pending_bytes: u64,
     /// Number of chunks processed.
     pub chunks: u64,
     /// Number of chunk copies confirmed by other machines.
@@ -234,11 +237,16 @@ pub struct ProgressReport {
     pub current: Option<String>,
 }
 
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
 impl ProgressReport {
     /// Converts from the service's type.
     pub fn of(now: &p2p_node_util::progress::JobProgress) -> Self {
-        let p2p_node_util::progress::JobProgress { bytes, total_bytes, chunks, copies, current } = now.clone();
-        Self { bytes, total_bytes, chunks, copies, current }
+        let p2p_node_util::progress::JobProgress { bytes, total_bytes, pending_bytes, chunks, copies, current } =
+            now.clone();
+        Self { bytes, total_bytes, pending_bytes, chunks, copies, current }
     }
 }
 

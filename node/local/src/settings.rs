@@ -425,7 +425,7 @@ impl Settings {
         let file = match &named {
             Some(path) => file::read(path)?.ok_or_else(|| {
                 Error::usage(format!("The settings file {} does not exist", path.display()))
-                    .hint("give the path of an existing file, or leave --config out")
+                    .hint("use the path of an existing file, or omit --config")
             })?,
             None => file::read(&data_dir.join(CONFIG_FILE))?.unwrap_or_default(),
         };
@@ -515,35 +515,35 @@ impl Settings {
         };
         for (option, rate) in [("--upload-rate", settings.upload_rate), ("--download-rate", settings.download_rate)] {
             if (1..MIN_RATE).contains(&rate) {
-                return Err(Error::usage(format!("{rate} bytes a second are too few to keep connections alive"))
-                    .hint(format!("give {option} at least {}, or 0 for no limit", units::write_size(MIN_RATE))));
+                return Err(Error::usage(format!("{rate} bytes per second is too slow to keep connections alive"))
+                    .hint(format!("set {option} to at least {}, or to 0 for no limit", units::write_size(MIN_RATE))));
             }
         }
         settings.listen.iter().try_for_each(check_listen)?;
         settings.bootstrap.iter().try_for_each(check_dial)?;
         if !(1..=MAX_REPLICAS).contains(&settings.replicas) {
             return Err(Error::usage(format!("{} is not a valid number of copies", settings.replicas))
-                .hint(format!("give --replicas a number from 1 to {MAX_REPLICAS}")));
+                .hint(format!("set --replicas to a number from 1 to {MAX_REPLICAS}")));
         }
         if settings.duty.repair_bytes_per_second == 0 {
-            return Err(Error::usage("The repair rate cannot be 0").hint("give --repair-rate a size, such as 64MiB"));
+            return Err(Error::usage("The repair rate cannot be 0").hint("set --repair-rate to a size, such as 64MiB"));
         }
         if settings.duty.audit_interval.is_zero() {
             return Err(
-                Error::usage("The audit interval cannot be 0").hint("give --audit-interval a duration, such as 10m")
+                Error::usage("The audit interval cannot be 0").hint("set --audit-interval to a duration, such as 10m")
             );
         }
         if settings.duty.grace.is_zero() {
             return Err(Error::usage(
-                "The grace period cannot be 0: new files would be freed before they are published",
+                "The grace period cannot be 0: new files would be deleted before they are published",
             )
-            .hint("give --gc-grace a duration, such as 24h"));
+            .hint("set --gc-grace to a duration, such as 24h"));
         }
         if let Some(entries) = settings.catalogue_entries
             && !CATALOGUE_ENTRIES.contains(&entries)
         {
             return Err(Error::usage(format!("A catalogue cannot have {entries} entries")).hint(format!(
-                "give --catalogue-entries a number from {} to {}",
+                "set --catalogue-entries to a number from {} to {}",
                 CATALOGUE_ENTRIES.start(),
                 CATALOGUE_ENTRIES.end()
             )));
@@ -556,16 +556,16 @@ impl Settings {
 fn share_of_disk(data_dir: &Path, percent: u8) -> Result<u64> {
     let space = data_dir.ancestors().find_map(|path| p2p_node_platform::disk_space(path).ok());
     let total = space.map(|space| space.total_bytes).filter(|total| *total > 0).ok_or_else(|| {
-        Error::usage(format!("The disk of {} does not tell its size", data_dir.display()))
-            .hint("give --capacity a size, such as 500GiB")
+        Error::usage(format!("The disk of {} does not report its size", data_dir.display()))
+            .hint("set --capacity to a size, such as 500GiB")
     })?;
     Ok(total / 100 * u64::from(percent))
 }
 
 fn warnings(partial: &PartialSettings) -> Vec<String> {
-    let rate = |option| format!("{option} is read as bytes a second. Write 10MB for bytes, and 10Mbit for bits.");
+    let rate = |option| format!("{option} is read as bytes per second. Write 10MB for bytes, and 10Mbit for bits.");
     let capacity = partial.capacity_bytes.filter(|bytes| (1..MIN_LIKELY_CAPACITY).contains(bytes));
-    let capacity = capacity.map(|bytes| format!("capacity is only {bytes} bytes. A size takes a unit, as in 500GiB."));
+    let capacity = capacity.map(|bytes| format!("capacity is only {bytes} bytes. Add a unit, as in 500GiB."));
     partial.doubtful_rates.iter().map(rate).chain(capacity).collect()
 }
 
@@ -576,7 +576,7 @@ fn warnings(partial: &PartialSettings) -> Vec<String> {
 pub fn admission(open: Option<&str>, join: Option<&str>) -> std::result::Result<Option<Admission>, String> {
     match (open, join) {
         (None, None) => Ok(None),
-        (Some(_), Some(_)) => Err("give an open network or a join code, not both".to_owned()),
+        (Some(_), Some(_)) => Err("specify an open network or a join code, not both".to_owned()),
         // The name goes into protocol names (`/p2p-node/<network>/…`), so it must not hold a slash or a space.
         (Some(name), None) if is_network_name(name) && name.len() <= MAX_NETWORK_BYTES => {
             Ok(Some(Admission::Open(name.to_owned())))
@@ -622,7 +622,7 @@ fn check_label(text: &str) -> Result<Label> {
         return Ok(label);
     }
     Err(Error::usage(format!("\"{}\" cannot be the label of a machine", text.escape_debug())).hint(format!(
-        "use up to {MAX_LABEL_BYTES} bytes of text, without control characters and without spaces at its ends"
+        "use up to {MAX_LABEL_BYTES} bytes of text, without control characters or leading or trailing spaces"
     )))
 }
 
@@ -638,7 +638,7 @@ fn check_listen(address: &Multiaddr) -> Result<()> {
         return Ok(());
     }
     Err(Error::usage(format!("A node cannot listen on \"{address}\""))
-        .hint("give an address such as /ip4/0.0.0.0/tcp/4242 or /ip6/::/udp/4242/quic-v1"))
+        .hint("use an address such as /ip4/0.0.0.0/tcp/4242 or /ip6/::/udp/4242/quic-v1"))
 }
 
 /// Checks that `address` is an IP address or DNS name with TCP or QUIC, optionally followed by a peer id.
@@ -659,8 +659,10 @@ pub fn check_dial(address: &Multiaddr) -> Result<()> {
     if host_fits && rest_fits {
         return Ok(());
     }
-    Err(Error::usage(format!("No peer can be reached at \"{address}\""))
-        .hint("give an address such as /ip4/192.0.2.1/tcp/4242 or /dns/example.org/udp/4242/quic-v1, with or without /p2p/PEER at the end"))
+    Err(Error::usage(format!("No peer can be reached at \"{address}\"")).hint(
+        "use an address such as /ip4/192.0.2.1/tcp/4242 or /dns/example.org/udp/4242/quic-v1, with or without \
+         /p2p/PEER at the end",
+    ))
 }
 
 /// Parses a multiaddr, or `HOST:PORT` for TCP, with a user-facing error.

@@ -33,7 +33,7 @@ use crate::{
 /// In the data directory. If it is lost, the links come back from the peers.
 const FILE: LocalStateFile<SavedShares> = LocalStateFile::json(
     "shares.json",
-    RecordPurpose { what: "the shared links", loss: "ends the links that no other machine knows" },
+    RecordPurpose { what: "the shared links", loss: "revokes the links that no other machine knows" },
 );
 pub(crate) const FORMATS: StoredFormats = &[&FILE];
 
@@ -121,16 +121,16 @@ impl LocalNode {
     #[boxed]
     pub async fn share(&self, reference: &str, lifetime: Duration) -> Result<ShareLine> {
         if !(1..=MAX_DAYS * DAY).contains(&lifetime.as_secs()) {
-            return Err(Error::usage(format!("A link lasts from 1 second to {MAX_DAYS} days")));
+            return Err(Error::usage(format!("A link must last between 1 second and {MAX_DAYS} days")));
         }
         let (origin, reach) = self.share_origin().ok_or_else(|| {
-            Error::refused("This machine serves no links")
+            Error::refused("This machine does not serve links")
                 .hint("start the daemon with --share-listen, or without `--http off`")
         })?;
         let (anchor, reference) = self.fs().anchor(reference).await?;
         if self.shares().table.borrow().is_full(unix_seconds(), self.key_version()) {
-            return Err(Error::refused(format!("There are too many links: {MAX_LINKS} can be open"))
-                .hint("`p2p-node share` lists them, and `p2p-node share --stop` ends one"));
+            return Err(Error::refused(format!("There are too many links: at most {MAX_LINKS} can be active"))
+                .hint("`p2p-node share` lists them, and `p2p-node share --stop` revokes one"));
         }
         let secret = format!("{:032x}", rand::random::<u128>());
         let link = ShareLink { secret, reference, anchor, key_version: self.key_version() };
@@ -141,7 +141,7 @@ impl LocalNode {
         line.warnings.extend(self.unsaved_warning(&link.anchor).await);
         line.warnings.extend(self.monitor().older_server(&origin).map(|peer| {
             let machine = self.fs().machine_name(&peer);
-            format!("Until you upgrade {machine}, the link also opens what later takes the place of a deleted file.")
+            format!("Until you upgrade {machine}, the link also opens any file that later replaces a deleted one.")
         }));
         if !self.fs().shares_names() {
             line.warnings.push("In an open network only this machine serves the link.".to_owned());
@@ -161,10 +161,13 @@ impl LocalNode {
         };
         Some(match kind {
             GapKind::Changed | GapKind::Sending | GapKind::Blocked => {
-                format!("The link opens the last save of {name}, with what you have deleted since. Its state: {reason}")
+                format!(
+                    "The link opens the last saved version of {name}, including files you have since deleted. Folder \
+                     state: {reason}"
+                )
             }
             GapKind::Journal | GapKind::StuckJournal | GapKind::Unacknowledged => {
-                format!("The last changes to {name} are only on this machine, so the link needs it: {reason}")
+                format!("The last changes to {name} are only on this machine, so the link needs this machine: {reason}")
             }
         })
     }
@@ -204,14 +207,17 @@ impl LocalNode {
         let secret = typed.split_once("/s/").and_then(|(_, rest)| rest.trim().split(['/', '?', '#']).next());
         let id = secret.map_or_else(|| typed.trim().to_ascii_lowercase(), id_of);
         let line = self.list_shares().await.into_iter().find(|line| line.id == id);
-        let unknown = || Error::not_found(format!("{typed:.100} is no open link")).hint("`p2p-node share` lists them");
+        let unknown =
+            || Error::not_found(format!("There is no active link {typed:.100}")).hint("`p2p-node share` lists them");
         let mut line = ShareLine { warnings: Vec::new(), ..line.ok_or_else(unknown)? };
         let stopped = self.shares().table.borrow().stopping(|link| id_of(&link.secret) == id);
         line.warnings.extend(self.take_shares(stopped).await.err().map(|why| why.message));
         let untold: Vec<_> = monitor::tell_all(self).await.iter().map(|peer| self.fs().machine_name(peer)).collect();
         if !untold.is_empty() {
-            line.warnings
-                .push(format!("Not reached: {}. The link ends there with the next contact.", untold.join(", ")));
+            line.warnings.push(format!(
+                "Could not reach {}. The link will be revoked there at the next connection.",
+                untold.join(", ")
+            ));
         }
         Ok(ShareLine { until: rfc3339(unix_seconds() * 1000), ..line })
     }
@@ -319,9 +325,9 @@ fn share_line(origin: &str, link: &ShareLink, until: u64) -> ShareLine {
 fn reach_warning(reach: LinkReach) -> String {
     let place = match reach {
         LinkReach::Machine => "on this machine",
-        LinkReach::Network => "where its address is reachable, such as in your home",
+        LinkReach::Network => "where its address is reachable, such as on your home network",
     };
-    format!("The link works only {place}. For more, give one daemon --share-listen and --share-origin.")
+    format!("The link works only {place}. To share more widely, set --share-listen and --share-origin on one daemon.")
 }
 
 /// Ends the links that would open a namesake of what they were made for, before thinning removes the evidence.

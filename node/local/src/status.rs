@@ -35,8 +35,8 @@ use crate::{
     monitor,
     node::{LocalNode, Services},
     report::{
-        DiskStatus, IdentityFault, LabelledPeer, NoticeLine, ReplicationStatus, SafetyReport, StatusReport,
-        TransferTotals,
+        DiskStatus, IdentityFault, LabelledPeer, NoticeLine, ReplicationStatus, SafetyReport, StatusOverview,
+        StatusReport, TransferTotals,
     },
     verdict::{Facts, Finding, Voice, judge, listed},
 };
@@ -142,6 +142,7 @@ impl NodeStatus<'_> {
             drill: node.monitor().last_drill(),
             recovery_file: self.recovery_file(),
             safety: None,
+            overview: None,
             machines: Vec::new(),
         }
     }
@@ -156,10 +157,18 @@ impl NodeStatus<'_> {
         let facts = self.all_facts().await;
         let verdict = judge(&facts, Voice::ThisMachine);
         let mut safety = verdict.summary();
-        safety.notes.extend(upgrade_notes(self.services));
+        let mut overview = verdict.overview(&facts);
+        let upgrades = upgrade_notes(self.services);
+        if !overview.is_routine {
+            overview.others.extend(upgrades.clone());
+        }
+        safety.notes.extend(upgrades);
+        let for_devices = verdict.for_devices();
+        let offers_archive = facts.offers_archive();
         JudgedStatus {
-            status: StatusReport { safety: Some(safety), offers_archive: facts.offers_archive(), ..facts.status },
-            for_devices: verdict.summary_for_devices(),
+            for_devices: for_devices.summary(),
+            overview_for_devices: for_devices.overview(&facts),
+            status: StatusReport { safety: Some(safety), overview: Some(overview), offers_archive, ..facts.status },
             findings: verdict.findings().cloned().collect(),
         }
     }
@@ -220,6 +229,8 @@ pub struct JudgedStatus {
     pub status: StatusReport,
     /// Its verdict for a phone or a guest.
     pub for_devices: SafetyReport,
+    /// The short form of that.
+    pub overview_for_devices: StatusOverview,
     /// The findings.
     pub findings: Vec<Finding>,
 }
@@ -241,7 +252,7 @@ fn upgrade_notes(services: &Services) -> Vec<String> {
     if !older.is_empty() {
         let names = listed(older);
         notes.push(if services.rollout.has_begun() {
-            format!("Upgrade p2p-node on {names}: the version there cannot see new files, and its copies do not count.")
+            format!("Upgrade p2p-node on {names}: that version cannot see new files, so its copies do not count.")
         } else {
             format!("Adding a folder again gets faster once p2p-node is upgraded on {names}.")
         });

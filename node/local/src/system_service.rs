@@ -3,7 +3,11 @@
 //! The service has its own user (`packaging/systemd/p2p-node.service`) and cannot read files that root creates in its
 //! data directory. Root therefore acts there only as that user.
 
-use std::{fs, path::Path, process::Command};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use p2p_node_platform::{
     current_user, is_writable, link_status, shell, status,
@@ -76,11 +80,20 @@ pub fn start_command(data_dir: &Path) -> String {
     if service && has_unit() {
         return format!("{}systemctl start {NAME}", sudo());
     }
+    if owner.is_none() && default_data_dir().is_some_and(|default| default == data_dir) {
+        return "p2p-node daemon".to_owned();
+    }
     let daemon = format!("p2p-node daemon --data-dir {}", shell::quote(data_dir));
     match owner {
         Some(owner) => format!("sudo -u {} {daemon}", sudo_name(owner)),
         None => daemon,
     }
+}
+
+/// Returns this user's data directory when none is named, or `None` without a home directory.
+pub fn default_data_dir() -> Option<PathBuf> {
+    // On Windows the other data directory roams, which would copy this machine's identity to others.
+    Some(directories::BaseDirs::new()?.data_local_dir().join("p2p-node"))
 }
 
 /// Returns a hint on reaching the system service, or an empty string if there is none or `data_dir` is its directory.
@@ -104,7 +117,7 @@ pub fn access_denied(data_dir: &Path) -> Error {
     let shown_dir = data_dir.display();
     let Some(meta) = status(data_dir).ok().filter(|_| HAS_SYSTEM_SERVICE) else {
         return Error::refused(format!("This user cannot access the data directory {shown_dir}"))
-            .hint("run this command as the user that runs the daemon, or give your own --data-dir");
+            .hint("run this command as the user that runs the daemon, or use your own --data-dir");
     };
     let (uid, gid) = meta.owner;
     let owner = user_name(uid);
@@ -123,7 +136,8 @@ pub fn access_denied(data_dir: &Path) -> Error {
     }
     if is_group_member(current_user(), gid) {
         return refused.hint(format!(
-            "you are in the group {group}, but logged in before that: log out and in again (or type `newgrp {group}` here)"
+            "you were added to the group {group} after you logged in: log out and in again (or type `newgrp {group}` \
+             here)"
         ));
     }
     refused.hint(format!("run `sudo adduser $USER {group}`, then log out and in again"))
@@ -162,7 +176,7 @@ pub fn act_as_owner(data_dir: &Path, subcommand: &str) -> Result<()> {
             return Ok(());
         }
         let text = format!("The node in {} belongs to {name}", data_dir.display());
-        let hint = format!("run `{}`, or give --data-dir for a node of your own", sudo_command(data_dir, subcommand));
+        let hint = format!("run `{}`, or use --data-dir for a node of your own", sudo_command(data_dir, subcommand));
         return Err(Error::refused(text).hint(hint));
     }
     let group = user_ids(&name).map(|(_, group)| group).or_else(|| Some(status(data_dir).ok()?.owner.1));
@@ -195,7 +209,7 @@ pub fn prepare_data_dir() -> Result<()> {
     }
     // The mode matches `StateDirectoryMode=`.
     users::give_directory(directory, 0o750, user, group)
-        .map_err(|why| Error::failed(format!("The directory {DATA_DIR} cannot be given to {NAME}: {why}")))
+        .map_err(|why| Error::failed(format!("Cannot change the owner of {DATA_DIR} to {NAME}: {why}")))
 }
 
 /// Returns a `chown` hint if `data_dir` contains another user's file, as happens after root ran the daemon there.

@@ -14,6 +14,7 @@ mod machines;
 mod names;
 mod obstacles;
 pub(crate) mod outage;
+mod overview;
 mod own;
 mod records;
 mod remedy;
@@ -33,6 +34,7 @@ use jiff::Timestamp;
 use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_node_fs::{CensusOutcome, SaveGap};
 use p2p_node_util::worker::{Stall, WorkerSnapshot};
+use p2p_protocol::placement::PairPolicy;
 
 use self::finding::report;
 pub use self::{
@@ -48,14 +50,12 @@ pub(crate) use self::{
 };
 use crate::{
     monitor::WEEK,
-    report::{MachineReport, MachineState, SafetyLevel, SafetyReport, StatusReport, SyncState},
-    settings::MachineRole,
+    report::{MachineReport, MachineState, SafetyLevel, SafetyReport, StatusOverview, StatusReport, SyncState},
+    settings::{DEFAULT_REPLICAS, MachineRole},
 };
 
 /// Findings that a status spells out. An open network can miss hundreds of machines.
 const MAX_SHOWN: usize = 40;
-/// Stands in a summary between a folder and its reason or question.
-pub(crate) const NEEDS_ATTENTION: &str = " needs attention";
 
 /// All that a verdict rests on.
 #[derive(Default)]
@@ -91,6 +91,11 @@ pub(crate) struct Facts {
     pub(crate) unreadable_names: BTreeSet<String>,
     /// The keys of the alarms that a person has dismissed.
     pub(crate) dismissed: BTreeSet<String>,
+    pub(crate) pair_policy: PairPolicy,
+    /// Whether a known machine has refused this one's network key since the last connection.
+    pub(crate) is_refused: bool,
+    /// The configured listen addresses that this machine does not have yet.
+    pub(crate) awaited_listen: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Default, Debug)]
@@ -108,6 +113,7 @@ pub(crate) struct OverruledVersion {
     pub(crate) current: String,
 }
 
+#[derive(Clone)]
 pub(crate) struct Verdict {
     /// Whether there are enough copies. Never empty, and the only source of "Safe".
     copies: Vec<Finding>,
@@ -183,6 +189,27 @@ impl Facts {
     /// Returns the connected machines whose copies count.
     pub(crate) fn keepers(&self) -> Vec<&MachineReport> {
         self.in_state(&[MachineState::Online, MachineState::Copying, MachineState::Full])
+    }
+
+    /// Returns the copies with which content that asks for `wanted` is complete in this network.
+    fn required_copies(&self, wanted: u8) -> u8 {
+        let most = self.check.as_ref().and_then(|check| check.wanted.counts.last().copied()).unwrap_or(wanted);
+        let storing = self.storing_machines();
+        // If anything asks for more than a pair may lack, the network is too small for its user.
+        if self.pair_policy.required(most, storing) > 2 { wanted } else { self.pair_policy.required(wanted, storing) }
+    }
+
+    /// Counts the machines that store copies, online or not. One that has left counts while chunks are assigned to it.
+    fn storing_machines(&self) -> usize {
+        let stores =
+            |machine: &&MachineReport| !matches!(machine.state, MachineState::NotStoring | MachineState::Excluded);
+        let members = self.status.machines.iter().filter(stores).map(|machine| machine.peer_id.clone());
+        let assigned = self.check.iter().flat_map(|check| check.local.repair_at.keys()).map(ToString::to_string);
+        BTreeSet::from_iter(members.chain(assigned)).len()
+    }
+
+    fn is_complete_pair(&self) -> bool {
+        self.required_copies(DEFAULT_REPLICAS) < DEFAULT_REPLICAS
     }
 
     /// Returns the number of machines that still have chunks assigned, and are away, excluded or no longer storing.
@@ -289,33 +316,51 @@ impl Verdict {
 
     /// Returns the most serious finding, with the others as its notes.
     pub(crate) fn summary(&self) -> SafetyReport {
-        self.summary_of(self.findings())
+        combine(self.weighed().into_iter().map(|finding| finding.report).collect())
     }
 
-    /// Leaves out the notices about what an owner has done. They are no danger to current files, and no device's
-    /// business.
-    pub(crate) fn summary_for_devices(&self) -> SafetyReport {
-        self.summary_of(self.findings().filter(|finding| finding.shared_notice().is_none()))
+    /// Returns the same in brief.
+    pub(crate) fn overview(&self, facts: &Facts) -> StatusOverview {
+        overview::overview(facts, self.weighed())
     }
 
-    fn summary_of<'a>(&self, findings: impl Iterator<Item = &'a Finding>) -> SafetyReport {
+    /// Omits the notices about what an owner has done. They do not endanger current files, and do not concern a guest.
+    pub(crate) fn for_devices(&self) -> Self {
+        let mut verdict = self.clone();
+        for findings in [&mut verdict.own, &mut verdict.others] {
+            findings.retain(|finding| finding.shared_notice().is_none());
+        }
+        verdict
+    }
+
+    /// Returns the findings with the levels that they have in each other's presence. "Safe" comes first, and only if
+    /// nothing else is more serious.
+    fn weighed(&self) -> Vec<Finding> {
+        let mut findings = Vec::from_iter([&self.own, &self.names, &self.others].into_iter().flatten().cloned());
         let has_all_copies = self.summary_of_copies().level == SafetyLevel::Safe;
-        let mut reports = Vec::new();
-        if has_all_copies {
-            reports.push(self.copies[0].report.clone());
+        for finding in &mut findings {
+            // A full machine is not a danger while all copies exist.
+            if has_all_copies && finding.is_about("disk", "full") {
+                finding.report.level = SafetyLevel::Safe;
+            }
         }
-        for finding in findings {
-            // A machine without room is no danger while all copies exist.
-            let is_harmless = has_all_copies && finding.is_about("disk", "full");
-            let level = if is_harmless { SafetyLevel::Safe } else { finding.report.level };
-            reports.push(SafetyReport { level, ..finding.report.clone() });
+        self.with_copies(findings)
+    }
+
+    fn with_copies(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
+        let is_safe = |finding: &Finding| finding.report.level == SafetyLevel::Safe;
+        // In that case, the first finding about the copies says on how many machines they are.
+        let claims_safety = self.copies.iter().all(is_safe);
+        if claims_safety && findings.iter().all(is_safe) {
+            findings.insert(0, self.copies[0].clone());
         }
-        combine(reports)
+        findings.extend(self.copies.iter().skip(claims_safety.into()).cloned());
+        findings
     }
 
     /// Returns what another machine [borrows](Facts::borrowed).
     pub(crate) fn summary_of_copies(&self) -> SafetyReport {
-        combine(self.names.iter().chain(&self.copies).map(|finding| finding.report.clone()).collect())
+        combine(self.with_copies(self.names.clone()).into_iter().map(|finding| finding.report).collect())
     }
 }
 
@@ -330,17 +375,19 @@ fn combine(mut reports: Vec<SafetyReport>) -> SafetyReport {
     let mut said = BTreeSet::from([sentence(&all.summary)]);
     let left_out = reports.len().saturating_sub(MAX_SHOWN);
     for report in reports.into_iter().take(MAX_SHOWN) {
-        if all.level != SafetyLevel::Safe && report.summary.starts_with(copies::SAFE_ON) {
-            continue;
-        }
         let sentences = [sentence(&report.summary)].into_iter().chain(report.notes);
         all.notes.extend(sentences.filter(|note| said.insert(note.clone())));
         all.advice.extend(report.advice.into_iter().filter(|advice| said.insert(advice.clone())));
     }
     if left_out > 0 {
-        all.notes.push(format!("Further findings: {left_out}."));
+        all.notes.push(format!("{left_out} more findings are not shown."));
     }
     all
+}
+
+/// Returns the date of an RFC 3339 time.
+fn date_of(time: &str) -> &str {
+    time.split('T').next().unwrap_or_default()
 }
 
 /// Ends a summary with a full stop, unless it is a question.

@@ -130,7 +130,7 @@ impl Keyring {
     ) -> io::Result<bool> {
         let membership = self.current();
         if !self.is_entitled(&membership, peer) {
-            return Err(io::Error::other("the network's new key is not for this peer"));
+            return Err(io::Error::other("this peer is not entitled to the network's new key"));
         }
         self.exchange_as(&membership, stream).await
     }

@@ -92,6 +92,10 @@ pub async fn start_tuned(config: NetConfig, tuning: NetTuning) -> Result<(Networ
         suspend: SuspendDetector::default(),
         tuning,
     };
+    for address in &plan.awaited {
+        tracing::warn!("this machine does not have the address of {address} yet; listening there as soon as it does");
+    }
+    driver.peers.set_awaited_listen(plan.awaited.clone());
     let opened = listen::open(&mut driver.swarm, plan).await?;
     opened.events.into_iter().for_each(|event| driver.on_event(event));
     driver.listeners = opened.listeners;
@@ -392,12 +396,24 @@ impl SwarmLoop {
                 self.reachability.on_clock_jump();
             }
         }
+        self.retry_listening();
         self.check_connections(now);
         self.peers.forget_old(now);
         self.bans.tick(&mut self.swarm.behaviour_mut().blocked, now);
         self.dials.tick(now);
         self.port_mapper.tick(self.swarm.listeners(), now);
         p2p_node_util::buffers::trim();
+    }
+
+    fn retry_listening(&mut self) {
+        let mut awaited = self.peers.awaited_listen().to_vec();
+        awaited.retain(|address| {
+            let Some(listener) = listen::retry(&mut self.swarm, address) else { return true };
+            tracing::info!("now listening on {address}");
+            self.listeners.push(listener);
+            false
+        });
+        self.peers.set_awaited_listen(awaited);
     }
 
     /// Closes dead and surplus connections, and pings suspect ones.

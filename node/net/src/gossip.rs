@@ -88,7 +88,7 @@ impl Gossip {
         let refused = |reason: &str| NetError::Unreachable { subject: topic.to_owned(), reason: reason.to_owned() };
         let name = IdentTopic::new(topic);
         if self.topics.get(&name.hash()).is_some_and(|subscriber| !subscriber.is_closed()) {
-            return Err(refused("it has a subscriber already"));
+            return Err(refused("it already has a subscriber"));
         }
         if self.topics.len() >= MAX_TOPICS && !self.topics.contains_key(&name.hash()) {
             return Err(refused("too many topics"));

@@ -31,6 +31,7 @@ mod providers;
 mod quic;
 mod rate_limit;
 mod reachability;
+mod resolve;
 #[cfg(any(test, feature = "simulated"))]
 pub mod simulated;
 mod streams;
@@ -86,7 +87,8 @@ pub struct NetConfig {
 /// Where a node listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Listen {
-    /// Exactly these addresses; an address in use is an error. Port 0 picks a free port.
+    /// Exactly these addresses; an address in use is an error, and one that does not exist yet is retried. Port 0 picks
+    /// a free port.
     Exact(Vec<Multiaddr>),
     /// TCP and QUIC on all IPv4 and IPv6 interfaces. Falls back to another port if `port` is in use.
     Default {
@@ -189,6 +191,8 @@ pub struct PeerTable {
     pub peers: BTreeMap<PeerId, Arc<PeerInfo>>,
     /// This node's listen addresses, with the bound ports and without `/p2p/…`.
     pub listen: Vec<Multiaddr>,
+    /// Configured listen addresses that this machine does not have yet. They are retried every second.
+    pub awaited_listen: Vec<Multiaddr>,
     /// Whether the first discovery round is over (bootstrap and remembered peers, mDNS, self-lookup).
     pub discovered: bool,
     /// Whether `peers` can hold the whole network, because no Kademlia bucket is full.
@@ -197,7 +201,7 @@ pub struct PeerTable {
     pub foreign_peers: usize,
     /// Whether any peer of this network has connected since the start.
     pub ever_connected: bool,
-    /// The first configured or remembered address that refused this node's network key.
+    /// The first configured or remembered address that has refused this node's network key since the last connection.
     pub refused_by: Option<Multiaddr>,
 }
 

@@ -32,6 +32,8 @@ const PORT_ATTEMPTS: usize = 16;
 pub(super) struct ListenPlan {
     /// The sets in order of preference. If all fail, the last error is returned.
     pub sets: Vec<Vec<Multiaddr>>,
+    /// Configured addresses that this machine does not have yet, such as that of a VPN.
+    pub awaited: Vec<Multiaddr>,
 }
 
 impl ListenPlan {
@@ -46,6 +48,7 @@ impl ListenPlan {
             }
             set.retain(|wanted| !address::is_udp(wanted));
         }
+        self.awaited.retain(|wanted| !address::is_udp(wanted));
         Ok(self)
     }
 }
@@ -64,13 +67,19 @@ pub(super) fn plan(listen: &Listen, transport: TransportKind) -> Result<ListenPl
 fn free_addresses(listen: &Listen, transport: TransportKind) -> Result<ListenPlan, NetError> {
     match (listen, transport) {
         (Listen::Exact(addresses), _) => {
+            let mut present = Vec::new();
+            let mut awaited = Vec::new();
             for address in addresses {
-                probe(address).map_err(|error| bind_error(address, &error))?;
+                match probe(address) {
+                    Ok(()) => present.push(address.clone()),
+                    Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => awaited.push(address.clone()),
+                    Err(error) => return Err(bind_error(address, &error)),
+                }
             }
-            Ok(ListenPlan { sets: vec![addresses.clone()] })
+            Ok(ListenPlan { sets: vec![present], awaited })
         }
         (Listen::Default { .. }, TransportKind::Memory) => {
-            Ok(ListenPlan { sets: vec![vec![Multiaddr::empty().with(Protocol::Memory(0))]] })
+            Ok(ListenPlan { sets: vec![vec![Multiaddr::empty().with(Protocol::Memory(0))]], awaited: Vec::new() })
         }
         (Listen::Default { port }, TransportKind::Real) => {
             let hosts = wildcard_ips();
@@ -88,7 +97,7 @@ fn free_addresses(listen: &Listen, transport: TransportKind) -> Result<ListenPla
                 }
             }
             sets.push(addresses_for_port(&hosts, 0));
-            Ok(ListenPlan { sets })
+            Ok(ListenPlan { sets, awaited: Vec::new() })
         }
     }
 }
@@ -106,9 +115,13 @@ pub(super) async fn open(swarm: &mut Swarm<Behaviour>, plan: ListenPlan) -> Resu
     let mut refused = None;
     'sets: for set in plan.sets {
         let mut listeners = Vec::new();
+        let mut missing = Vec::new();
         for wanted in set {
             match swarm.listen_on(wanted.clone()) {
-                Ok(id) => listeners.push(id),
+                Ok(id) => {
+                    listeners.push(id);
+                    missing.extend(has_interface(&wanted).then_some(id));
+                }
                 Err(error) => {
                     refused = Some(listen_error(&wanted, error));
                     for id in listeners {
@@ -120,7 +133,7 @@ pub(super) async fn open(swarm: &mut Swarm<Behaviour>, plan: ListenPlan) -> Resu
         }
         let wait = if listeners.is_empty() { Duration::ZERO } else { LISTEN_TIMEOUT };
         let until = Instant::now() + wait;
-        let (mut events, mut missing) = (Vec::new(), listeners.clone());
+        let mut events = Vec::new();
         loop {
             let quiet = if missing.is_empty() { SETTLE_TIME } else { wait };
             let until = until.min(Instant::now() + quiet);
@@ -133,6 +146,20 @@ pub(super) async fn open(swarm: &mut Swarm<Behaviour>, plan: ListenPlan) -> Resu
         return Ok(BoundListeners { listeners, events });
     }
     refused.map_or(Ok(BoundListeners { listeners: Vec::new(), events: Vec::new() }), Err)
+}
+
+/// Returns whether a listener on `wanted` will report an address at once. A wildcard reports none while no interface
+/// has an address of its family, as when IPv6 is turned off.
+fn has_interface(wanted: &Multiaddr) -> bool {
+    let Some(wildcard) = address::ip(wanted).filter(IpAddr::is_unspecified) else { return true };
+    let Ok(interfaces) = if_addrs::get_if_addrs() else { return true };
+    interfaces.iter().any(|interface| interface.ip().is_ipv4() == wildcard.is_ipv4())
+}
+
+/// Listens on an [awaited](ListenPlan::awaited) address, if that has become possible.
+pub(super) fn retry(swarm: &mut Swarm<Behaviour>, address: &Multiaddr) -> Option<ListenerId> {
+    probe(address).ok()?;
+    swarm.listen_on(address.clone()).ok()
 }
 
 fn listen_error(address: &Multiaddr, error: TransportError<io::Error>) -> NetError {
@@ -260,7 +287,8 @@ mod tests {
         let both = addresses_for_port(&[Ipv4Addr::LOCALHOST.into()], 4242);
         let (quic, tcp) = both.split_at(1);
         let why = io::ErrorKind::Unsupported.into();
-        let reduced = |set: &[Multiaddr]| ListenPlan { sets: vec![set.to_vec()] }.without_quic(&why);
+        let reduced =
+            |set: &[Multiaddr]| ListenPlan { sets: vec![set.to_vec()], awaited: Vec::new() }.without_quic(&why);
         assert_eq!(reduced(&both).expect("TCP remains").sets, [tcp]);
         assert!(reduced(&[]).is_ok(), "a node need not listen");
         let error = reduced(quic).expect_err("nothing remains");
@@ -268,9 +296,10 @@ mod tests {
     }
 
     #[test]
-    fn non_local_address_is_reported() {
-        let named: Multiaddr = "/ip4/192.0.2.1/tcp/4242".parse().expect("a multiaddr");
-        let error = plan(&Listen::Exact(vec![named]), TransportKind::Real).expect_err("not ours");
-        assert!(error.to_string().contains("no such address"), "{error}");
+    fn address_that_does_not_exist_yet_is_awaited() {
+        let addresses = ["/ip4/127.0.0.1/tcp/0", "/ip4/192.0.2.1/tcp/4242"];
+        let [present, absent] = addresses.map(|text| text.parse::<Multiaddr>().expect("a multiaddr"));
+        let planned = plan(&Listen::Exact(vec![present.clone(), absent.clone()]), TransportKind::Real);
+        assert_eq!(planned.expect("it starts"), ListenPlan { sets: vec![vec![present]], awaited: vec![absent] });
     }
 }

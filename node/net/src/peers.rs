@@ -247,6 +247,7 @@ impl PeerTracker {
         if old != Some(&entry) {
             self.table.peers.insert(peer, Arc::new(entry));
             self.table.ever_connected = true;
+            self.table.refused_by = None;
             self.changed = true;
         }
         self.disconnected.remove(&peer);
@@ -443,6 +444,17 @@ impl PeerTracker {
             self.table.listen.sort_by_key(address::is_loopback);
         }
         self.changed = true;
+    }
+
+    /// Returns [`PeerTable::awaited_listen`].
+    pub fn awaited_listen(&self) -> &[Multiaddr] {
+        &self.table.awaited_listen
+    }
+
+    /// Replaces [`PeerTable::awaited_listen`].
+    pub fn set_awaited_listen(&mut self, addresses: Vec<Multiaddr>) {
+        self.changed |= self.table.awaited_listen != addresses;
+        self.table.awaited_listen = addresses;
     }
 
     /// Publishes the table if anything changed.

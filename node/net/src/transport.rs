@@ -3,7 +3,6 @@
 //! Every connection passes [`admission`](super::admission) before the swarm sees it.
 
 use std::{
-    io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -18,11 +17,10 @@ use libp2p::{
         muxing::{StreamMuxer, StreamMuxerBox},
         transport::{
             Boxed, DialOpts, ListenerId, MemoryTransport, OrTransport, PortUse, TransportError, TransportEvent,
-            dummy::DummyTransport, timeout::TransportTimeout,
+            timeout::TransportTimeout,
         },
         upgrade::{SelectUpgrade, Version},
     },
-    dns,
     identity::Keypair,
     noise, relay, swarm, tcp,
 };
@@ -37,6 +35,7 @@ use super::{
     liveness::{LivenessTracker, TrackedMuxer, TrackingUpgrade},
     muxer::Yamux,
     quic::{self, QuicTransport},
+    resolve::ResolvingTransport,
     tls::{self, Tls},
 };
 
@@ -90,7 +89,7 @@ pub(super) fn build_swarm(
 /// limits dials.
 ///
 /// # Errors
-/// [`NetError::Unreachable`] if the certificate or DNS resolver cannot be created.
+/// [`NetError::Unreachable`] if the certificate cannot be created.
 pub fn build_transport(
     keypair: &Keypair,
     keyring: &Keyring,
@@ -133,7 +132,7 @@ pub fn build_transport(
             let inner = paced.boxed();
             // The limits apply below the resolver, because a name can resolve to any host.
             let limited = DialLimitTransport { inner, limiter: limiter.clone() }.boxed();
-            with_dns(limited, dns::tokio::Transport::system(DummyTransport::<()>::new()).err())?
+            ResolvingTransport::new(limited).boxed()
         }
         TransportKind::Memory => admission.wrap(secure(MemoryTransport::new(), keypair, tracker)?),
     };
@@ -214,17 +213,6 @@ where
         .multiplex(Yamux))
 }
 
-/// Adds DNS resolution to a transport. `config_error` is the failure to read the system's name servers, if any.
-fn with_dns<T: 'static>(transport: Boxed<T>, config_error: Option<io::Error>) -> Result<Boxed<T>, NetError> {
-    // A missing /etc/resolv.conf must break only name resolution, not the node.
-    if let Some(error) = config_error {
-        tracing::warn!("cannot resolve host names: {error}");
-        let (servers, options) = (dns::ResolverConfig::default(), dns::ResolverOpts::default());
-        return Ok(dns::tokio::Transport::custom(transport, servers, options).boxed());
-    }
-    Ok(dns::tokio::Transport::system(transport).map_err(setup_error)?.boxed())
-}
-
 fn setup_error(error: impl std::fmt::Display) -> NetError {
     NetError::Unreachable { subject: "the network".to_owned(), reason: error.to_string() }
 }
@@ -284,28 +272,5 @@ where
         context: &mut Context<'_>,
     ) -> Poll<TransportEvent<Self::ListenerUpgrade, Self::Error>> {
         Pin::new(&mut self.inner).poll(context)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _};
-    use libp2p::core::Endpoint;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn machine_without_name_servers_connects_by_address() {
-        let no_config = Some(io::ErrorKind::NotFound.into());
-        let mut transport = with_dns(MemoryTransport::new().boxed(), no_config).expect("the transport is built");
-        transport.listen_on(ListenerId::next(), "/memory/0".parse().expect("a multiaddr")).expect("listen");
-        let address = transport.select_next_some().await.into_new_address().expect("a listen address");
-        let options = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };
-        let mut outbound = transport.dial(address, options).expect("a supported address").await.expect("connect");
-        outbound.write_all(b"hello").await.expect("write");
-        let (inbound, _) = transport.select_next_some().await.into_incoming().expect("a connection");
-        let mut received = [0; 5];
-        inbound.await.expect("accept").read_exact(&mut received).await.expect("read");
-        assert_eq!(&received, b"hello");
     }
 }

@@ -55,7 +55,7 @@ pub enum ConverterFailure {
     #[error("took too long to read it")]
     TooSlow,
     /// A signal ended it, or it got no more memory.
-    #[error("crashed, or needed more memory or time than a thumbnail may take")]
+    #[error("crashed, or exceeded the memory or time limit for a thumbnail")]
     Stopped,
     /// The system refused to start it, or to store its files.
     #[error("could not be run ({0})")]

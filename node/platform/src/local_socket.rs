@@ -51,8 +51,8 @@ fn foreign_listener(path: &Path) -> PlatformError {
 }
 
 fn already_served(path: &Path) -> PlatformError {
-    PlatformError::failed(format!("Another daemon already answers on {}", path.display()))
-        .hint("stop it first, or give this one its own --data-dir")
+    PlatformError::failed(format!("Another daemon is already listening on {}", path.display()))
+        .hint("stop it first, or use a different --data-dir for this one")
 }
 
 #[cfg(test)]

@@ -51,5 +51,5 @@ pub async fn run_helper(path: PathBuf, arguments: Vec<String>, input: String) ->
         let _not_read = stdin.write_all(input.as_bytes()).await;
     }
     let status = child.wait().await.map_err(|why| why.to_string())?;
-    if status.success() { Ok(()) } else { Err(format!("{command} ended with {status}")) }
+    if status.success() { Ok(()) } else { Err(format!("{command} failed with {status}")) }
 }

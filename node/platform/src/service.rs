@@ -67,7 +67,7 @@ impl StartedService {
         let cause = text.lines().next_back().and_then(|line| line.strip_prefix("error: "));
         let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
         PlatformError::failed(format!("The daemon did not start{cause}"))
-            .hint(format!("the end of {} says more", log.display()))
+            .hint(format!("see the end of {} for details", log.display()))
     }
 }
 

@@ -58,18 +58,18 @@ pub struct AddArgs {
     #[arg(long, value_name = "NAME/path")]
     #[arg(conflicts_with_all = ["name", "keep", "replace", "replicas", "encrypt", "only_hash"])]
     pub into: Option<String>,
-    /// With --into, number a file whose name is taken by other content, as in "image (2).jpg"
+    /// With --into, add a number if a different file has the same name, as in "image (2).jpg"
     #[arg(long, requires = "into", conflicts_with = "name")]
     pub keep_both: bool,
     /// How to split files: size-N cuts every N bytes (1KiB to 2MiB); fastcdc cuts by content, so that versions of a
     /// file share chunks
     #[arg(long, value_name = "size-N|fastcdc", value_parser = parse_chunker, default_value = "size-1048576")]
     pub chunker: ChunkerChoice,
-    /// Also store permissions, times, owners, hard links and extended attributes (changes the CID);
-    /// later versions of the name do so too
+    /// Also store permissions, times, owners, hard links and extended attributes (changes the CID); also applies to
+    /// later versions
     #[arg(long)]
     pub preserve: bool,
-    /// Store none of these, even if the name has them
+    /// Do not store this metadata, even if the previous version has it
     #[arg(long, conflicts_with = "preserve")]
     pub no_preserve: bool,
     /// Print the CID without storing anything (needs no daemon)
@@ -97,7 +97,7 @@ pub struct AddArgs {
     /// Skip unreadable files and exit with code 7; with --name, they are kept from the previous version
     #[arg(long, conflicts_with = "only_hash")]
     pub keep_going: bool,
-    /// Allow an empty file, folder or input as the next version of a name that has content
+    /// Allow an empty file, folder or input to replace a non-empty version
     #[arg(long)]
     pub allow_empty: bool,
     /// List the files that would be added, without storing anything
@@ -139,7 +139,7 @@ pub(super) fn exclude_patterns(given: &[String], files: &[PathBuf]) -> Result<Ve
         let read =
             std::fs::File::open(file).and_then(|file| file.take(MAX_PATTERN_FILE_BYTES + 1).read_to_end(&mut bytes));
         if read.map_err(|why| cannot(&reason(&why)))? as u64 > MAX_PATTERN_FILE_BYTES {
-            return Err(cannot("it has more than 1 MiB"));
+            return Err(cannot("the file is larger than 1 MiB"));
         }
         let text = plain_text::decode(&bytes).ok_or_else(|| cannot("it is not UTF-8 or UTF-16 text"))?;
         exclude.extend(scanner::PatternList::lines(&text).map(str::to_owned));
@@ -147,7 +147,7 @@ pub(super) fn exclude_patterns(given: &[String], files: &[PathBuf]) -> Result<Ve
     // The last match wins, so the command line overrides the files, as in git.
     exclude.extend(given.iter().map(|pattern| with_home(pattern)));
     if exclude.iter().map(String::len).sum::<usize>() > MAX_PATTERN_BYTES {
-        return Err(Error::usage("The exclude patterns exceed 16 KiB").hint("put them into .p2pignore files"));
+        return Err(Error::usage("The exclude patterns exceed 16 KiB").hint("move them to .p2pignore files"));
     }
     Ok(exclude)
 }
@@ -173,7 +173,7 @@ pub struct PublishArgs {
     /// Number of versions to keep, including this one; 0 keeps all [default: 10]
     #[arg(long, value_name = "N", requires = "name")]
     pub keep: Option<u64>,
-    /// Do not ask before a lower --keep drops versions
+    /// Do not ask before a lower --keep deletes versions
     #[arg(short, long)]
     pub yes: bool,
     /// Make this the next version of NAME, even if other machines have changed it or use it for something else
@@ -214,7 +214,7 @@ fn parse_encryption(text: &str) -> Result<Encryption, String> {
     match text {
         "random" => Ok(Encryption::Random),
         "convergent" => Ok(Encryption::Convergent),
-        _ => Err("give --encrypt alone, or --encrypt=convergent".to_owned()),
+        _ => Err("use --encrypt alone, or --encrypt=convergent".to_owned()),
     }
 }
 
@@ -223,7 +223,7 @@ fn parse_chunker(text: &str) -> Result<ChunkerChoice, String> {
     if text == "fastcdc" {
         return Ok(ChunkerChoice::Fastcdc);
     }
-    let size = text.strip_prefix("size-").ok_or("give size-N, such as size-1048576, or fastcdc")?;
+    let size = text.strip_prefix("size-").ok_or("use size-N, such as size-1048576, or fastcdc")?;
     match parse_size(size)? {
         bytes if CHUNK_SIZES.contains(&bytes) => Ok(ChunkerChoice::Size(bytes as u32)),
         _ => Err("N must be from 1KiB to 2MiB (1024 to 2097152)".to_owned()),
@@ -242,7 +242,7 @@ pub(super) async fn run(
         return Err(Error::usage("Standard input (-) can be added only once").into());
     }
     if args.publish.name.is_some() && args.paths.len() > 1 {
-        return Err(Error::usage("One name cannot be given to several paths")
+        return Err(Error::usage("--name cannot be used with several paths")
             .hint("add each path with its own --name, or put them into one folder")
             .into());
     }
@@ -270,6 +270,7 @@ pub(super) async fn run(
         let failed = match &client {
             Some(client) => {
                 let meter = ProgressMeter::new("add", &shown, global);
+                meter.measure(&absolute(path)?, read_options(&options, true), client.data_dir());
                 // A daemon that read its own mount could wait for itself.
                 let is_mounted =
                     std::path::absolute(path).is_ok_and(|path| p2p_node_platform::is_in_store_mount(&path));
@@ -326,7 +327,7 @@ fn warn_of_left_logs(paths: &[PathBuf]) {
     for path in paths {
         for log in p2p_node_content::scanner::logs_beside(path).iter().filter(|log| !given.contains(log)) {
             output::warn(&super::text::escape(&format!(
-                "The database {} is not whole without {}. Add their folder, or both with --into.",
+                "The database {} is incomplete without {}. Add their folder, or both with --into.",
                 path.display(),
                 log.display()
             )));

@@ -52,7 +52,7 @@ Results go to standard output; progress, hints and logs go to standard error.
 Examples:
   p2p-node daemon                     start; run this on each machine
   p2p-node add --name photos photos/  keep a folder on three machines
-  p2p-node sync --two-way documents/  keep a folder the same on several machines
+  p2p-node sync --two-way documents/  keep a folder in sync across machines
   p2p-node ls                         list the stored files and folders
   p2p-node get photos                 download the folder on any machine
   p2p-node status                     check that everything is safe
@@ -90,13 +90,13 @@ pub enum CliCommand {
     /// Open your files in the browser; on a new machine, set it up there
     #[command(after_help = exit_codes(), after_long_help = OPEN)]
     Open(OpenArgs),
-    /// Keep this machine in the network; runs until Ctrl-C or SIGTERM
+    /// Run this machine's node until Ctrl-C or SIGTERM
     #[command(after_help = exit_codes(), after_long_help = DAEMON)]
     Daemon(Box<DaemonArgs>),
     /// Add files and folders, and copy them to other machines
     #[command(after_help = exit_codes(), after_long_help = ADD, aliases = ["put", "upload"])]
     Add(AddArgs),
-    /// Keep a folder the same on several machines, or back it up
+    /// Keep a folder in sync across machines, or back it up
     #[command(after_help = exit_codes(), after_long_help = SYNC)]
     Sync(SyncArgs),
     /// List the files that were changed on several machines at once
@@ -117,40 +117,40 @@ pub enum CliCommand {
     /// List the stored files and folders, or the files in a folder
     #[command(after_help = exit_codes(), after_long_help = LS, aliases = ["list", "dir"])]
     Ls(LsArgs),
-    /// Find files and folders by words of their path
+    /// Find files and folders by words in their path
     #[command(after_help = exit_codes(), after_long_help = FIND, alias = "search")]
     Find(FindArgs),
     /// Show the size of a file or folder and where its copies are
     #[command(after_help = exit_codes(), after_long_help = STAT)]
     Stat(StatArgs),
-    /// Make a folder
+    /// Create a folder
     #[command(after_help = exit_codes(), after_long_help = MKDIR)]
     Mkdir(MkdirArgs),
     /// Move or rename stored files and folders
     #[command(after_help = exit_codes(), after_long_help = MV, aliases = ["move", "rename"])]
     Mv(MvArgs),
-    /// Show or set how many machines store a name
+    /// Show or set how many machines store a folder or file
     #[command(after_help = exit_codes(), after_long_help = COPIES)]
     Copies(CopiesArgs),
-    /// Let any machine change a name that one machine has been writing
+    /// Let any machine change a folder that only one machine could write to
     #[command(after_help = exit_codes(), after_long_help = RELEASE)]
     Release(ReleaseArgs),
     /// Remove files and folders on all machines
     #[command(after_help = exit_codes(), after_long_help = RM, aliases = ["remove", "delete"])]
     Rm(RmArgs),
-    /// Undo a removal, or restore an earlier version of a name or of one file
+    /// Undo a removal, or restore an earlier version of a folder or file
     #[command(after_help = exit_codes(), after_long_help = RESTORE)]
     Restore(RestoreArgs),
-    /// List the stored versions of a name, or of one file
+    /// List the stored versions of a folder or file
     #[command(after_help = exit_codes(), after_long_help = HISTORY)]
     History(HistoryArgs),
     /// List the files that differ between two versions
     #[command(after_help = exit_codes(), after_long_help = DIFF)]
     Diff(DiffArgs),
-    /// Show the space of current versions, earlier ones and the trash
+    /// Show the space used by current versions, old versions and the trash
     #[command(after_help = exit_codes(), after_long_help = DU)]
     Du(DuArgs),
-    /// Drop the versions of a name from before a date, to free their space
+    /// Delete a folder's versions from before a date, to free space
     #[command(after_help = exit_codes(), after_long_help = FORGET)]
     Forget(ForgetArgs),
     /// Keep a full copy on this machine for offline use
@@ -159,10 +159,10 @@ pub enum CliCommand {
     /// Stop keeping a full copy on this machine
     #[command(after_help = exit_codes(), after_long_help = UNPIN)]
     Unpin(UnpinArgs),
-    /// Free the space of removed files whose time for restoring is over
+    /// Free the space of removed files that can no longer be restored
     #[command(after_help = exit_codes(), after_long_help = GC)]
     Gc(GcArgs),
-    /// Save this machine's folders and hand its copies to the others, before retiring it
+    /// Save this machine's folders and move its copies to the others before retiring it
     #[command(after_help = exit_codes(), after_long_help = DRAIN)]
     Drain(DrainArgs),
     /// Print additions, updates and removals as they happen
@@ -177,16 +177,16 @@ pub enum CliCommand {
     /// Create, join, show or manage a private network
     #[command(after_help = exit_codes(), after_long_help = NETWORK)]
     Network(NetworkArgs),
-    /// Show whether everything is safe, and which machines are away
+    /// Show whether everything is safe, and which machines are offline
     #[command(after_help = exit_codes())]
     Status(StatusArgs),
-    /// Say what would be lost or copied if these machines died now
+    /// Show what would be lost or copied if these machines failed now
     #[command(after_help = exit_codes(), after_long_help = WHAT_IF)]
     WhatIf(WhatIfArgs),
-    /// Keep an encrypted copy of everything outside the network, or list such backups
+    /// Manage encrypted backups of everything, stored outside the network
     #[command(after_help = exit_codes(), after_long_help = BACKUP)]
     Backup(BackupArgs),
-    /// Start the daemon at each login, or end that
+    /// Install or remove the login service
     #[command(after_help = exit_codes(), after_long_help = SERVICE)]
     Service(ServiceArgs),
     /// Stop the daemon; a service starts it again at the next login
@@ -200,10 +200,10 @@ pub enum CliCommand {
     /// Print the login link for the dashboard, or the password for WebDAV and restic
     #[command(after_help = exit_codes(), after_long_help = WEB)]
     Web(WebArgs),
-    /// Make a link that opens a file or folder in any browser
+    /// Create a link that opens a file or folder in any browser
     #[command(after_help = exit_codes(), after_long_help = SHARE)]
     Share(ShareArgs),
-    /// Show the stored files in a directory, and fetch them when they are read
+    /// Mount the stored files on a directory, and fetch them on demand
     #[command(after_help = exit_codes(), after_long_help = MOUNT)]
     Mount(MountArgs),
     /// Print a completion script for a shell
@@ -216,8 +216,8 @@ pub enum CliCommand {
 
 const VERIFY: &str = "\
 Files are stored in pieces, called chunks. This command checks every chunk on this machine at full disk speed. \
-Damaged and missing chunks are fetched from other machines, and the command waits for as long as that \
-makes progress. After Ctrl-C, the repair continues in the background.
+Damaged and missing chunks are fetched from other machines, and the command waits for as long as the repair makes \
+progress. After Ctrl-C, the repair continues in the background.
 The daemon also runs this check slowly in the background, once per --scrub-period.
 
 With a REF, walks that content, compares it with its index (the list of its chunks), queries the machines \
@@ -230,48 +230,50 @@ Examples:
   p2p-node verify CID --json
   p2p-node verify --drill
 
-Exit codes: 0 everything is intact; 1 the drill failed, chunks are still damaged or missing, or the index \
-is wrong (standard error says what to do); 2 usage; 3 no daemon; 4 the REF does not exist, or \
-no reachable machine has its root.";
+Exit codes: 0 everything is intact; 1 the restore test failed, chunks are still damaged or missing, or the index is \
+wrong (standard error says what to do); 2 usage; 3 no daemon; 4 the REF does not exist, or no reachable machine has \
+its root.";
 
 const WHAT_IF: &str = "\
-Asks the other machines which copies they have now, of all versions and of the trash, and changes nothing. Machines \
-that are offline count as lost too. Synced folders do not count as copies, and their unsaved changes are named.
+Asks the other machines which copies they currently have, including old versions and the trash, and changes nothing. \
+Machines that are offline count as lost too. Synced folders do not count as copies, and their unsaved changes are \
+listed.
 
 Examples:
   p2p-node what-if nas
   p2p-node what-if nas desk --json
 
-Exit codes: 0 done, whatever the answer; 1 failed; 2 usage (also: unknown machine); 3 no daemon.";
+Exit codes: 0 done, whatever the result; 1 failed; 2 usage (also: unknown machine); 3 no daemon.";
 
 const BACKUP: &str = "\
-A backup is an ordinary restic repository, which restic restores without p2p-node. The machine on which you add it \
-writes it every hour and checks it every week. All machines show how it stands, and raise an alert if it falls behind. \
-The login of a REST server can be given in RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD.
+A backup is an ordinary restic repository, which restic can restore without p2p-node. The machine where you add it \
+updates it every hour and checks it every week. All machines show its status and raise an alert if it falls behind. \
+For a REST server that needs a login, set RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD.
 
 Examples:
-  p2p-node backup add usb /media/usb/backup      prints a password: keep it outside the house
+  p2p-node backup add usb /media/usb/backup      prints a password: keep it off-site
   p2p-node backup add cloud rclone:b2:bucket
   p2p-node backup run usb
   p2p-node backup
   p2p-node backup restore /media/usb/backup --password-file password.txt
 
-Exit codes: 0 done; 1 failed (also: the backup is damaged); 2 usage; 3 no daemon; 4 unknown backup, or its disk is not \
-plugged in; 5 the run left files or unsaved changes out; 6 wrong password, or the target is full or refuses; 7 some names were not \
-restored in full.";
+Exit codes: 0 done; 1 failed (also: the backup is damaged); 2 usage; 3 no daemon; 4 unknown backup, or its disk is \
+not plugged in; 5 the backup is missing files or unsaved changes; 6 wrong password, or the target is full or denies \
+access; 7 some folders were not fully restored.";
 
 const OPEN: &str = "\
-Starts the daemon in the background if none runs, and opens the dashboard. Without a display it prints the link, which \
-is a secret. On a new machine the page first asks whether to start a network or to join one, and nothing is founded \
-before the answer. `p2p-node stop` ends what this has started. Its log is daemon.log in the data directory.
+Starts the daemon in the background if it is not running, and opens the dashboard. Without a display it prints the \
+link, which you must keep secret. On a new machine the page first asks whether to create a network or join one; no \
+network is created until you choose. `p2p-node stop` stops the background process. Its log is daemon.log in the data \
+directory.
 
-Exit codes: 0 done; 1 failed (also: the daemon did not start); 2 usage (also: invalid setting); 3 the system's service \
+Exit codes: 0 done; 1 failed (also: the daemon did not start); 2 usage (also: invalid setting); 3 the system service \
 is stopped; 6 the node belongs to another user.";
 
 const SERVICE: &str = "\
-Installs a service of your own user, and needs no root or administrator rights. It replaces a daemon that you started \
-by hand, and saves that one's options in config.toml in the data directory. The service reads no others. \
-Install again to restart it, after an upgrade or a change of that file.
+Installs a service for your user account, without root or administrator rights. It replaces a daemon that you started \
+by hand, and saves that daemon's options in config.toml in the data directory. The service reads its settings only \
+from that file. After upgrading or editing the file, install again to restart the service.
 
 Examples:
   p2p-node service install
@@ -286,8 +288,8 @@ Keep the link secret: it gives the same access as this command line. The browser
 The link works on this machine. If the daemon listens on the network (--http 0.0.0.0:4280) or is behind a \
 proxy (--http-origin), links for other machines are printed on standard error; JSON has all links in \"urls\".
 Otherwise, run ssh -L 4280:localhost:4280 THIS_MACHINE on the other machine and open the link there.
-The same address serves WebDAV at /dav/ and restic at /restic/NAME, for any user name. Each has a password that \
-opens nothing else. Nextcloud's apps take the address itself, with a password from --new-password.
+The same address serves WebDAV at /dav/ and restic at /restic/NAME, for any user name. Each has its own password, \
+which gives no other access. In a Nextcloud app, enter the address itself and a password from --new-password.
 
 Examples:
   p2p-node web --phone
@@ -300,10 +302,10 @@ Examples:
   p2p-node web --new-token
   p2p-node web --json
 
-Exit codes: 0 printed; 1 the daemon serves no dashboard; 3 no daemon.";
+Exit codes: 0 printed; 1 the daemon is not serving the dashboard; 3 no daemon.";
 
 const DAEMON: &str = "\
-When it is ready, the daemon names the connected machines on a terminal. Elsewhere it prints one line on \
+When it is ready, the daemon lists the connected machines if it runs in a terminal. Otherwise it prints one line on \
 standard output:
   ready peer=PEER listen=MULTIADDR[,MULTIADDR...]
 
@@ -348,14 +350,14 @@ If the node is installed as a system service, join like this, before its first s
 
   sudo p2p-node network join CODE
 
-Treat the code like a password: anyone who has it can join. A machine that holds content can change \
-networks only by taking that content along, which lets the machines of the new network read it:
+Treat the code like a password: anyone who has it can join. A machine that holds content can change networks only by \
+migrating that content, which lets the machines of the new network read it:
 
   p2p-node network join CODE --keep-content
 
-If a machine is dead, `forget` ends the wait for it. If it is stolen, `rotate` gives all others a new key. \
-Both need the recovery code, which `create` \
-prints and a first start saves as recovery.txt in the data directory:
+If a machine is permanently gone, `forget` stops waiting for it. If it is stolen, `rotate` gives all other machines a \
+new key. Both need the recovery code, which `create` prints and the first start saves as recovery.txt in the data \
+directory:
 
   p2p-node network forget nas                a label or id from `p2p-node network show`
   sudo cat recovery.txt | p2p-node network rotate --without nas
@@ -367,11 +369,11 @@ code is damaged); 3 no daemon; 6 the machine has content of another network, you
 network is open and has no code.";
 
 const ADD: &str = "\
-Prints one CID per PATH, in order, and returns once the copies are on disk. If the network has fewer \
-machines than the requested number of copies, the content is stored with a warning, and the missing \
-copies are made automatically when more machines join.
-Folders are added recursively, including dotfiles, symbolic links (as links) and empty folders. \
-Sockets, named pipes, devices and the data directory are left out.
+Prints one CID per PATH, in order, and returns once the copies are on disk. If the network has fewer machines than \
+the requested number of copies, the content is stored with a warning, and the missing copies are created \
+automatically when more machines join.
+Folders are added recursively, including dotfiles, symbolic links (as links) and empty folders. Sockets, named pipes, \
+devices and the data directory are skipped.
 A PATH that fails does not stop the others; the exit code is that of the first failure.
 
 Examples:
@@ -382,48 +384,47 @@ Examples:
   p2p-node add --encrypt taxes               (prints the CID#KEY needed to read it)
   p2p-node add --only-hash report.pdf        (needs no daemon)
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 the name of --into is unknown; \
-5 stored and CID printed, but some copies were not confirmed; \
-6 out of space, the folder may not be changed, or this machine's share of the catalogue is full; \
-7 stored, but some files could not be read (--keep-going).";
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 the --into folder is unknown; 5 stored and CID printed, but \
+some copies were not confirmed; 6 out of space, the folder may not be changed, or this machine's share of the \
+catalogue is full; 7 stored, but some files could not be read (--keep-going).";
 
 const SYNC: &str = "\
 Saves the folder now and prints its state. From then on the daemon saves each change within seconds, also after a \
-restart. With --two-way it also writes the changes of other machines into the folder; without, it never changes the \
-folder. Every version stays for a day, then one a day for 31 days with \
-changes, then one a month. What cannot be read, or is excluded later, stays as it was. If many files vanish, they stay \
-in the store until --confirm. The options are remembered.
+restart. With --two-way it also writes the changes of other machines into the folder; otherwise it never changes the \
+folder. Every version is kept for a day, then one per day for the last 31 days that had changes, then one per month. \
+Files that cannot be read, or are excluded later, keep their last stored content. If many files are deleted at once, \
+they stay in the store until you run --confirm. The options are remembered.
 
 Examples:
-  p2p-node sync --two-way ~/Documents        on each machine that is to have it
+  p2p-node sync --two-way ~/Documents        on each machine that should have it
   p2p-node sync ~/Mail                       a backup
   p2p-node sync                              the state of each folder
   p2p-node get Documents@2026-05-03 old      as it was on that day
   p2p-node sync --verify ~/Documents         read every file, and compare it with the store
-  p2p-node sync --stop ~/Documents           or its name
+  p2p-node sync --stop ~/Documents           also accepts the stored name
 
 Exit codes: 0 saved, or paused; 1 failed; 2 usage; 3 no daemon; 4 DIR is not synced; 5 saved here, but other machines \
-have not confirmed their copies; 6 out of space, the folder asks a question, the name is removed or has another \
-writer, a first sync needs --yes, or the daemon runs as another user; 7 some files could not be read or written, or \
-differ from the store.";
+have not confirmed their copies; 6 out of space, a change needs approval, the stored folder was removed or has \
+another writer, a first sync needs --yes, or the daemon runs as another user; 7 some files could not be read or \
+written, or differ from the store.";
 
 const MOUNT: &str = "\
-Every program can read and write there. A file is on this machine's disk once it is closed, and on the others seconds \
-later. The hidden folder .versions at the top of each name has its past.
-It needs Linux with the package fuse3, and runs until Ctrl-C or `fusermount3 -u DIR`.
+Any program can read and write the mounted files. A file is saved on this machine when it is closed, and on the other \
+machines seconds later. The hidden folder .versions at the top of each stored folder contains its history.
+This command needs Linux with the fuse3 package, and runs until Ctrl-C or `fusermount3 -u DIR`.
 
 Examples:
   p2p-node mount ~/Store --cache 20GiB
   p2p-node mount ~/Films Films
   p2p-node mount /tmp/then Documents@yesterday
 
-Exit codes: 0 unmounted; 1 failed; 2 usage; 3 no daemon; 4 no such folder; 6 DIR is not empty, or is mounted already.";
+Exit codes: 0 unmounted; 1 failed; 2 usage; 3 no daemon; 4 no such folder; 6 DIR is not empty, or is already mounted.";
 
 const SHARE: &str = "\
-Whoever has the link can read that file or folder without a login, and nothing else. It shows later changes too, \
-unless REF has a version. With ?download=1 it gives the file itself, or a folder as ZIP.
-Every machine of the network serves it. For friends outside your home, give one daemon --share-listen and \
---share-origin.
+Anyone with the link can read that file or folder without a login, and nothing else. The link also shows later \
+changes, unless REF specifies a version. Append ?download=1 to download the file itself, or a folder as ZIP.
+Every machine in the network serves the link. To share outside your local network, set --share-listen and \
+--share-origin on one daemon.
 
 Examples:
   p2p-node share Photos/2026 --for 30d
@@ -433,10 +434,10 @@ Examples:
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 no such file or link; 6 no listener, or too many links.";
 
 const CONFLICTS: &str = "\
-If two machines change the same file of a two-way folder, one content keeps the name, and the other becomes a conflict \
-copy beside it. --keep and --keep-both end the conflict on all machines, in one version. A database is \
-kept with its log, and a git repository as a whole. PATH is the file or a copy; if a machine has several sides, PATH \
-chooses among them.
+If two machines change the same file of a two-way folder, one version keeps the file name, and the other becomes a \
+conflict copy beside it. --keep and --keep-both resolve the conflict on all machines, in one version. A database is \
+kept with its log, and a git repository as a whole. PATH is the file or a copy; if one machine has several \
+conflicting versions, PATH selects one.
 
 Examples:
   p2p-node conflicts
@@ -444,26 +445,26 @@ Examples:
   p2p-node conflicts Documents/notes.txt --keep desk
   p2p-node conflicts ~/Documents/notes.txt --keep-both
 
-Exit codes: 0 done, with or without conflicts; 1 failed; 2 usage; 3 no daemon; 4 no such name, conflict or side; \
-5 kept, but short of copies.";
+Exit codes: 0 done, with or without conflicts; 1 failed; 2 usage; 3 no daemon; 4 no such folder, conflict or version; \
+5 resolved, but some copies were not confirmed.";
 
 const COPIES: &str = "\
-Sets the copies of all versions of a name, and of those to come. It works on any machine and downloads nothing: the \
-storing machines make the missing copies among themselves. Another machine obeys a lower number after its trash \
-period, or when you repeat the command there. New names get the daemon's --replicas.
+Sets the number of copies for all existing and future versions of a stored folder or file. It works on any machine \
+and downloads nothing: the storage machines create the missing copies among themselves. Other machines apply a lower \
+number after their trash period, or when you repeat the command on them. New folders use the daemon's --replicas.
 
 Examples:
   p2p-node copies Photos
   p2p-node copies Photos 3
   p2p-node copies --all 2
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 set, but too few machines know it yet; 6 a \
-storing machine is not upgraded, or another machine of an open network added the name.";
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 set, but too few machines confirmed it; 6 a \
+storage machine needs an upgrade, or another machine of an open network added the name.";
 
 const RELEASE: &str = "\
-A name that is synced, or written by restic or as a drive, can be changed only on that machine. Release it when that \
-machine is lost, or before you write on another. The content stays as it is. A machine that goes on writing takes the \
-name back.
+A stored folder that is synced, or written by restic or as a drive, can be changed only on the machine that writes \
+it. Release it when that machine is lost, or before you write from another machine. The content does not change. If \
+the original machine keeps writing, it takes the folder back.
 
 Example:
   p2p-node release backups
@@ -508,9 +509,8 @@ name, or parts are unavailable; 6 out of space. If 4 or 6 interrupts a download,
 that the pin remains, and the rest is fetched when possible.";
 
 const UNPIN: &str = "\
-Prints the CID. Give the name if the content was pinned by name, and otherwise its CID. The local copy is \
-not deleted at once. Unless the files were removed, it stays until its space is \
-needed; otherwise it is freed after --gc-grace.
+Prints the CID. Pass the name if the content was pinned by name, and otherwise its CID. The local copy is not deleted \
+at once. Unless the files were removed, it stays until its space is needed; otherwise it is freed after --gc-grace.
 
 Examples:
   p2p-node unpin photos
@@ -525,28 +525,29 @@ of the removal. This command frees it now and reports how much must still wait. 
 empties the cache. The daemon stays available.
 
 In a private network nothing is freed while a stored version cannot be read, because this machine may have the only \
-copy of its files. `p2p-node status` names it. Use --give-up only if the machines with the rest are gone for good.
+copy of its files. `p2p-node status` shows which version. Use --give-up only if the machines that hold the missing \
+data are permanently gone.
 
 Examples:
   p2p-node gc
   p2p-node gc --json
   p2p-node gc --give-up Scratch
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 nothing waits for that name.";
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 that name is not blocking garbage collection.";
 
 const DRAIN: &str = "\
-Announces that this machine is leaving. The other machines fetch its copies at their own --repair-rate and \
-stop relying on it. The command returns once they have confirmed all copies. The machine can then be \
-switched off for good without causing further transfers. Removed content is not handed over. The command \
-can be interrupted and repeated: the machine keeps draining, even after a restart, until --cancel. \
-While draining, it can still read and add content, but accepts no new copies.
+Announces that this machine is leaving. The other machines fetch its copies at their own --repair-rate and stop \
+relying on it. The command returns once they have confirmed all copies. The machine can then be switched off \
+permanently without causing further transfers. Removed content is not handed over. The command can be interrupted and \
+repeated: the machine keeps draining, even after a restart, until --cancel. While draining, it can still read and add \
+content, but accepts no new copies.
 
 Examples:
   p2p-node drain
   p2p-node drain --cancel                    stop draining
 
 Exit codes: 0 done; 1 failed (also: there is no other machine); 2 usage; 3 no daemon; 7 some files are lost, and \
-standard error names them.";
+standard error lists them.";
 
 const CAT: &str = "\
 Examples:
@@ -606,14 +607,13 @@ Examples:
   p2p-node stat bafy... --json --no-placement
   p2p-node stat --local                      every chunk on this machine
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 its key is missing or wrong, or \
-it is too deep, or has too many chunks to \
-list each (--no-placement leaves them out).";
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 its key is missing or wrong, or it is too deep, or \
+has too many chunks to list each (--no-placement omits them).";
 
 const FIND: &str = "\
-Each word must be in the path, and one of them in the name itself. \
-Prints a REF for each match; that of a folder ends in a slash. Searches the current version of everything that is \
-stored, including encrypted names. The first search reads all folders, and later ones only those that have changed.
+Each word must be in the path, and at least one in the file or folder name. Prints a REF for each match, with a \
+trailing slash for folders. Searches the current version of everything that is stored, including encrypted folders. \
+The first search reads all folders, and later ones only those that have changed.
 
 Examples:
   p2p-node find \"taxes 2025\"
@@ -621,22 +621,23 @@ Examples:
   p2p-node find --removed letter             among deleted files
   p2p-node find letter documents@3           in an earlier version
 
-Exit codes: 0 done, with or without matches; 1 failed; 2 usage; 3 no daemon; 4 REF not found; 6 its key is missing \
-or wrong; 7 some folders could not be read, and standard error names them.";
+Exit codes: 0 done, with or without matches; 1 failed; 2 usage; 3 no daemon; 4 REF not found; 6 its key is missing or \
+wrong; 7 some folders could not be read, and standard error lists them.";
 
 const MKDIR: &str = "\
-Makes one new version of each name, prints its CID, and returns once the copies are on disk.
+Creates one new version of each stored folder, prints its CID, and returns once the copies are on disk.
 
 Examples:
-  p2p-node mkdir documents                   a new, empty name
+  p2p-node mkdir documents                   a new, empty stored folder
   p2p-node mkdir -p documents/2026/tax
 
-Exit codes: 0 done; 1 failed (also: it exists); 2 usage; 3 no daemon; 4 the folder above does not exist; 5 made, but \
-some copies were not confirmed; 6 another machine of an open network added the name, or its key cannot be used.";
+Exit codes: 0 done; 1 failed (also: it exists); 2 usage; 3 no daemon; 4 the parent folder does not exist; 5 created, \
+but some copies were not confirmed; 6 another machine of an open network added the name, or its key cannot be used.";
 
 const MV: &str = "\
-Makes one new version of each name, prints its CID, and returns once the copies are on disk. No file is read or sent \
-again. A renamed NAME keeps its earlier versions. If a whole NAME moves into a folder, they go to the trash.
+Creates one new version of each stored folder, prints its CID, and returns once the copies are on disk. No file is \
+read or sent again. A renamed NAME keeps its earlier versions. If a whole NAME moves into a folder, its earlier \
+versions go to the trash.
 
 Examples:
   p2p-node mv documents/draft.txt documents/letter.txt
@@ -644,17 +645,17 @@ Examples:
   p2p-node mv documents papers
 
 Exit codes: 0 done; 1 failed (also: DEST exists); 2 usage; 3 no daemon; 4 not found; 5 moved, but some copies were \
-not confirmed; 6 another machine of an open network added the name, its key cannot be used, or the names are not \
-encrypted alike.";
+not confirmed; 6 another machine of an open network added the name, its key cannot be used, or the source and \
+destination are encrypted differently.";
 
 const RM: &str = "\
-Prints the CID of each removed entry and returns once the machines responsible for the entry have \
-recorded the removal. The entry disappears on all machines; offline machines catch up when they return. \
-It stays in the trash for --trash-period, and `restore` on any machine brings it back with all its versions. \
-After that, data that no other entry or pin uses is freed. Where machines use one NAME or CID independently, \
-this machine's own is removed. If one REF cannot be removed, none is. An open network has no trash, and each \
-machine removes only what it added.
-Removing NAME/path makes a new version of NAME and prints its CID. The earlier versions still have the path.
+Prints the CID of each removed entry and returns once the machines responsible for the entry have recorded the \
+removal. The entry disappears on all machines; offline machines catch up when they return. It stays in the trash for \
+--trash-period, and `restore` on any machine brings it back with all its versions. After that, data that no other \
+entry or pin uses is freed. If several machines use the same NAME or CID independently, this machine's entry is \
+removed. If any REF cannot be removed, nothing is removed. An open network has no trash, and each machine removes \
+only what it added.
+Removing NAME/path creates a new version of NAME and prints its CID. Earlier versions still contain the path.
 
 Examples:
   p2p-node rm laptop
@@ -665,23 +666,22 @@ Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name, path or CID;
 too few machines confirmed it; 6 another machine of an open network added it.";
 
 const RESTORE: &str = "\
-Prints the CID. The removed content, or the earlier version, becomes the newest version of its name. Where machines \
-changed a name apart, NAME@VERSION chooses between them.
+Prints the CID. The removed content, or the earlier version, becomes the newest version of its name. If several \
+machines changed a folder independently, NAME@VERSION selects the version to keep.
 
 Examples:
   p2p-node restore laptop            undoes p2p-node rm laptop
   p2p-node restore laptop@3          makes version 3 the newest
-  p2p-node restore laptop@3/a.txt    only this file, as version 3 has it
+  p2p-node restore laptop@3/a.txt    only this file, from version 3
   p2p-node restore laptop/old        a deleted folder, from the last version that had it
 
-Exit codes: 0 done; 1 failed; 2 usage (also: it was not removed); 3 no daemon; 4 unknown name, \
-version or CID, or no reachable machine has it; 5 restored, but too few machines \
-confirmed it; 6 another machine of an open network added it, or the path is in a synced folder (standard error has the \
-get command for it).";
+Exit codes: 0 done; 1 failed; 2 usage (also: it was not removed); 3 no daemon; 4 unknown name, version or CID, or no \
+reachable machine has it; 5 restored, but too few machines confirmed it; 6 another machine of an open network added \
+it, or the path is in a synced folder (standard error shows the get command to use instead).";
 
 const HISTORY: &str = "\
 Lists the newest first: version, size, local time, machine, and what it changed. With a path, lists only the versions \
-in which that changed. Set the number of versions to keep with p2p-node add --keep.
+in which that path changed. Set the number of versions to keep with p2p-node add --keep.
 
 Examples:
   p2p-node history laptop
@@ -692,8 +692,8 @@ Exit codes: 0 done; 1 failed; 2 usage (also: NAME@VERSION given, or several mach
 4 unknown name or path.";
 
 const DIFF: &str = "\
-Prints what was added, changed, deleted or moved. A new mode or time is a change, and a new owner is not. Only the \
-folders that differ are read, and no file.
+Prints what was added, changed, deleted or moved. Changed permissions and times are reported, but changed owners are \
+not. Only the folders that differ are read, and file contents are never read.
 
 Examples:
   p2p-node diff laptop@yesterday             what has changed since then
@@ -702,8 +702,8 @@ Examples:
 Exit codes: 0 done, with or without differences; 1 failed; 2 usage; 3 no daemon; 4 not found; 6 a key is missing.";
 
 const DU: &str = "\
-Prints the size of one copy of each name. What several versions share counts once. What several names share counts for \
-each, and is stored once.
+Prints the size of one copy of each stored folder or file. Data shared between versions is counted once. Data shared \
+between folders is counted for each folder, but stored only once.
 
 Examples:
   p2p-node du
@@ -712,16 +712,17 @@ Examples:
 Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name.";
 
 const FORGET: &str = "\
-Drops the versions and snapshots that were made before DATE, and the files that were removed before it. The current \
-version always stays. On a terminal it asks first. Until --gc-grace is over, `restore NAME@VERSION` brings a version \
-back on any machine; then the space is free. Versions that another machine wrote go after that machine's --trash-period.
+Deletes the versions and snapshots that were created before DATE, and the files that were removed before it. The \
+current version is always kept. On a terminal it asks first. Until --gc-grace has passed, `restore NAME@VERSION` on \
+any machine recovers a version; after that, the space is freed. Versions that another machine wrote are deleted after \
+that machine's --trash-period.
 
 Examples:
   p2p-node forget laptop --before 2026-01-01
   p2p-node forget laptop --before now        all but the current version
 
-Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 done, but too few machines confirmed it; \
-6 another machine of an open network added it, or a machine is not upgraded.";
+Exit codes: 0 done; 1 failed; 2 usage; 3 no daemon; 4 unknown name; 5 done, but too few machines confirmed it; 6 \
+another machine of an open network added it, or a machine needs an upgrade.";
 
 const WATCH: &str = "\
 Prints the local time, the event, the name, the size and the machine.

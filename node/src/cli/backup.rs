@@ -43,59 +43,59 @@ pub struct BackupArgs {
 /// The commands of `backup`.
 #[derive(Subcommand, Clone, Debug)]
 pub enum BackupCommand {
-    /// Keep an encrypted copy of everything on a disk or a server; repeat it to change the options
+    /// Set up an encrypted backup of everything to a disk or server; repeat to change its options
     Add {
-        /// What to call the backup
+        /// Name of the backup
         name: String,
         /// Where it goes.
         #[command(flatten)]
         location: BackupLocationArgs,
-        /// Time between two runs [default: 1h]
+        /// Interval between runs [default: 1h]
         #[arg(long, value_name = "DURATION", value_parser = parse_period)]
         every: Option<Duration>,
         /// Raise an alert after this long without a complete run [default: 3d, or twice --every]
         #[arg(long, value_name = "DURATION", value_parser = parse_period)]
         warn_after: Option<Duration>,
-        /// Back up only this stored name; can be repeated
+        /// Back up only this stored folder; may be repeated
         #[arg(long, value_name = "NAME")]
         only: Vec<String>,
     },
-    /// Bring a backup up to date now, and wait for that
+    /// Bring a backup up to date now, and wait until it finishes
     Run {
-        /// The backup
+        /// Name of the backup
         name: String,
     },
-    /// Read all of a backup back, and check it
+    /// Read a whole backup and check it for damage
     Verify {
-        /// The backup
+        /// Name of the backup
         name: String,
     },
-    /// Free the space of old snapshots and of removed names, and give up what the backup has lost
+    /// Delete old snapshots, those of removed folders, and references to lost data
     Prune {
-        /// The backup
+        /// Name of the backup
         name: String,
-        /// Print what would go, and change nothing
+        /// Print what would be deleted, and change nothing
         #[arg(short = 'n', long)]
         dry_run: bool,
-        /// Do not ask on a terminal
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
     /// Stop writing a backup; nothing in it is deleted
     #[command(alias = "remove")]
     Rm {
-        /// The backup
+        /// Name of the backup
         name: String,
     },
-    /// Bring back lost files and names from a backup; repeat it to go on after an interruption
+    /// Restore lost files and folders from a backup; repeat to resume after an interruption
     Restore {
         /// Where it is.
         #[command(flatten)]
         location: BackupLocationArgs,
-        /// Restore the names as they were at this date, such as 2026-05-03 or yesterday
+        /// Restore the folders as they were on this date, such as 2026-05-03 or yesterday
         #[arg(long, value_name = "DATE")]
         at: Option<String>,
-        /// Restore only this name; can be repeated
+        /// Restore only this stored folder; may be repeated
         #[arg(long, value_name = "NAME")]
         only: Vec<String>,
     },
@@ -142,7 +142,7 @@ pub(super) async fn run(
             let choices = BackupChoices { every, warn_after, only };
             let added = backups.call(&BackupAddRequest { name, location: location.read()?, choices }, "").await?;
             if added.shares_disk {
-                output::warn("the backup is on the same disk as the data directory. Is its own disk mounted?");
+                output::warn("the backup is on the same disk as the data directory. Is the backup disk mounted?");
             }
             backups.print(&added, words::added)
         }
@@ -216,7 +216,7 @@ impl BackupClient<'_> {
     async fn list(&mut self) -> Result<(), CliFailure> {
         let lines = self.call_for_all(&BackupListRequest {}).await?;
         if lines.is_empty() && !self.global.json && self.global.quiet == 0 {
-            output::note("there is no backup outside the network. `p2p-node backup add NAME TARGET` makes one");
+            output::note("there is no backup outside the network. Create one with `p2p-node backup add NAME TARGET`");
         }
         lines.iter().try_for_each(|line| self.print(line, |line| vec![words::standing(line)]))
     }
@@ -227,20 +227,24 @@ impl BackupClient<'_> {
         report.warnings.iter().for_each(|warning| output::warn(warning));
         if !report.backup.lost.is_empty() {
             let lost = text::escape(&report.backup.lost.join(", ")).to_string();
-            output::warn(&format!("the backup has lost {lost}. `p2p-node backup prune` gives that up"));
+            output::warn(&format!(
+                "the backup has lost {lost}. Run `p2p-node backup prune` to remove the lost data from its snapshots"
+            ));
         } else if report.backup.state == BackupState::Damaged {
-            output::warn("the backup counts as damaged until `p2p-node backup verify` has passed");
+            output::warn("the backup is marked as damaged until `p2p-node backup verify` passes");
         }
         if report.lacking.is_empty() && report.unsaved.is_empty() {
             return Ok(());
         }
         if report.lacking.is_empty() {
-            let missed = format!("The backup lacks the unsaved changes in {}", report.unsaved.join(", "));
-            return self.fail(&Error::new(Kind::UnderReplicated, missed).hint("`p2p-node sync` shows why they wait"));
+            let missed = format!("The backup is missing the unsaved changes in {}", report.unsaved.join(", "));
+            return self.fail(
+                &Error::new(Kind::UnderReplicated, missed).hint("`p2p-node sync` shows why they are not saved yet"),
+            );
         }
-        self.fail(&Error::new(Kind::UnderReplicated, "The backup is incomplete; its earlier snapshots stay").hint(
-            "start the machines that are off and run it again; `p2p-node verify NAME` shows which files are lost. If a \
-             name was removed, give `backup add` the others with --only",
+        self.fail(&Error::new(Kind::UnderReplicated, "The backup is incomplete; its earlier snapshots are kept").hint(
+            "start the offline machines and run the backup again; `p2p-node verify NAME` shows which files are lost. \
+             If a folder was removed, repeat `backup add` with --only for the remaining folders",
         ))
     }
 
@@ -251,13 +255,13 @@ impl BackupClient<'_> {
         if count == 0 {
             return Ok(());
         }
-        let mut failure = Error::new(Kind::Incomplete, format!("{count} of {} were not restored in full", lines.len()));
+        let mut failure = Error::new(Kind::Incomplete, format!("{count} of {} were not fully restored", lines.len()));
         if let Some(lost) = lines.iter().find(|line| line.still_lost) {
             let name = p2p_node_platform::shell::quote(lost.name.as_ref());
             let resume = format!("`p2p-node sync {name} --resume`");
-            failure = failure.hint(format!("a machine that syncs the folder sends newer files with {resume}"));
+            failure = failure.hint(format!("to upload newer files, run {resume} on a machine that syncs the folder"));
         } else if lines.iter().any(|line| !line.lacking.is_empty()) {
-            failure = failure.hint("the backup may be damaged; another one, or an earlier --at, may have these files");
+            failure = failure.hint("the backup may be damaged; try another backup, or an earlier date with --at");
         }
         self.fail(&failure)
     }

@@ -59,7 +59,7 @@ pub(super) async fn warn_of_logs(client: &ApiClient, reference: &str) {
     let Ok(Some(found)) = database_logs(client, reference).await else { return };
     let names = Vec::from_iter(found.logs.iter().filter_map(|log| log.reference.rsplit('/').next()));
     output::warn(&text::escape(&format!(
-        "This database is not whole without {}. `p2p-node get` into a folder writes them together.",
+        "This database is incomplete without {}. Use `p2p-node get` to download them together into a folder.",
         names.join(" and ")
     )));
 }

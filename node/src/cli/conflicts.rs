@@ -19,13 +19,13 @@ use super::{
 /// Arguments of `conflicts`.
 #[derive(Args, Clone, Debug)]
 pub struct ConflictsArgs {
-    /// Name, a folder or file in it, or a path in a synced folder [default: all two-way names]
+    /// Stored folder, a path inside it, or a path in a synced folder [default: all two-way folders]
     #[arg(value_name = "PATH")]
     pub reference: Option<String>,
-    /// End the conflict of the file PATH: keep the side of this machine (its label or id), and remove the others
+    /// Resolve the conflict in PATH: keep the version from MACHINE (a label or id), and remove the others
     #[arg(long, value_name = "MACHINE", requires = "reference")]
     pub keep: Option<String>,
-    /// End it and keep every side: each copy is named after its machine, as in "notes (desk).txt"
+    /// Resolve it by keeping all versions: each copy is named after its machine, as in "notes (desk).txt"
     #[arg(long, requires = "reference", conflicts_with = "keep")]
     pub keep_both: bool,
 }
@@ -46,7 +46,8 @@ pub(super) async fn run(
     let mut note = "There are no conflicts.";
     let mut has_repository = false;
     while let Some(line) = lines.next(|_| {}).await? {
-        note = "To end a conflict on all machines, run `p2p-node conflicts PATH --keep MACHINE`, or --keep-both.";
+        note =
+            "To resolve a conflict on all machines, run `p2p-node conflicts PATH --keep MACHINE`, or use --keep-both.";
         has_repository |= line.path.rsplit('/').next() == Some(".git");
         let copies: Vec<_> = line.copies.iter().filter_map(|copy| copy.path.rsplit('/').next()).collect();
         match output.is_json() {
@@ -59,7 +60,8 @@ pub(super) async fn run(
         output::note(note);
         if has_repository {
             output::note(
-                "A copy of .git has commits: `git fetch ./COPY 'refs/heads/*:refs/remotes/copy/*'` saves them before you delete it.",
+                "Before you delete a conflict copy of .git, save its commits with `git fetch ./COPY \
+                 'refs/heads/*:refs/remotes/copy/*'`.",
             );
         }
     }
@@ -96,8 +98,8 @@ fn describe(ConflictResolution { changed, path, label, beside, before }: &Confli
     let from = label.as_ref().map(|label| format!(" from {label}")).unwrap_or_default();
     let kept = format!("Kept {}/{path}{from}", changed.name);
     match before {
-        _ if !beside.is_empty() => format!("{kept}, and beside it {}.", beside.join(" and ")),
-        Some(before) => format!("{kept}. {before} still has every side."),
+        _ if !beside.is_empty() => format!("{kept}, along with {}.", beside.join(" and ")),
+        Some(before) => format!("{kept}. {before} still has all conflicting versions."),
         None => format!("{kept}."),
     }
 }

@@ -22,7 +22,7 @@ pub struct CopiesArgs {
     /// Number of machines that should store it, 1 to 16 [default: show the number]
     #[arg(value_name = "K")]
     pub copies: Option<u8>,
-    /// Show the copies of every name, or set them to K
+    /// Show the number of copies of everything, or set it to K
     #[arg(long, value_name = "K", conflicts_with = "reference")]
     pub all: Option<Option<u8>>,
 }
@@ -54,13 +54,15 @@ pub(super) async fn run(
     if !output.is_json() && global.quiet == 0 {
         match (request.copies, is_lowered) {
             (Some(_), true) => output::note(
-                "each other machine keeps to the higher number for its trash period, or until you repeat this there",
+                "other machines keep the higher number for their trash period, or until you repeat this command on \
+                 them",
             ),
             (Some(_), false) => {
-                output::note("missing copies are made in the background; `p2p-node status` shows how far that is")
+                output::note("missing copies are created in the background; `p2p-node status` shows the progress")
             }
             (None, true) => output::note(
-                "another machine has lowered the number; this one obeys after its trash period, or when you set it here",
+                "another machine has lowered the number; this machine applies it after its trash period, or when you \
+                 set it here",
             ),
             (None, false) => {}
         }

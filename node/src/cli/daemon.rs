@@ -76,11 +76,12 @@ pub struct DaemonArgs {
     /// from outside or over a VPN]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub relay: Option<bool>,
-    /// Hold all files with all their versions, and keep what other machines withdraw for this machine's trash period.
-    /// Remembered until --archive=false, which gives those versions up
+    /// Hold all files with all their versions, and keep versions that other machines delete for this machine's trash
+    /// period. Remembered until --archive=false, which deletes those versions
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub archive: Option<bool>,
-    /// For containers and CI: be a light machine that leaves the network when it stops, or an hour after it is killed
+    /// For containers and CI: run as a light machine that leaves the network when it stops, or an hour after it is
+    /// killed
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub ephemeral: Option<bool>,
     /// Number of copies of content added on this machine, 1 to 16 [default: 3]
@@ -89,30 +90,34 @@ pub struct DaemonArgs {
     /// Make every `add` skip unreadable files, as with `add --keep-going`
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub keep_going: Option<bool>,
-    /// Let restic delete nothing but its locks; give its clients the password from `p2p-node web --password restic`
+    /// Prevent restic from deleting anything except its locks; give its clients the password from `p2p-node web
+    /// --password restic`
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub append_only: Option<bool>,
-    /// light holds no copies for the others: only its pins, unsent writes and a cache, within --capacity [default:
-    /// full]
+    /// A light machine stores no copies for others: only its pins, unsent writes and a cache, within --capacity
+    /// [default: full]
     #[arg(long, value_name = "full|light")]
     pub role: Option<MachineRole>,
     /// Maximum disk space for stored content, such as 500GiB, or 80% of the disk's size [default: 80 % of the free
     /// space, adjusted as that changes]
     #[arg(long, value_name = "SIZE")]
     pub capacity: Option<TypedCapacity>,
-    /// Bytes a second to all machines outside the local network, at least 32KiB [default: 0, no limit]
+    /// Total upload limit in bytes per second to machines outside the local network, at least 32KiB [default: 0, no
+    /// limit]
     #[arg(long, value_name = "SIZE")]
     pub upload_rate: Option<TypedRate>,
-    /// Bytes a second from all machines outside the local network, at least 32KiB [default: 0, no limit]
+    /// Total download limit in bytes per second from machines outside the local network, at least 32KiB [default: 0, no
+    /// limit]
     #[arg(long, value_name = "SIZE")]
     pub download_rate: Option<TypedRate>,
-    /// Run this program, without a shell, when trouble begins or ends; it gets one line of JSON on standard input
+    /// Run this program, without a shell, when an alert is raised or cleared; it receives one line of JSON on standard
+    /// input
     #[arg(long, value_name = "COMMAND")]
     pub on_alert: Option<AlertCommand>,
-    /// Post alerts as JSON to this address, such as a topic of ntfy or a webhook of Slack or Discord
+    /// Post alerts as JSON to this address, such as an ntfy topic or a Slack or Discord webhook
     #[arg(long, value_name = "URL")]
     pub alert_url: Option<AlertUrl>,
-    /// Request this address every five minutes while all is well, so that a service outside notices silence
+    /// Request this URL every five minutes while healthy, so that an external monitor can detect an outage
     #[arg(long, value_name = "URL")]
     pub heartbeat_url: Option<AlertUrl>,
     /// Show alerts as notifications, if there is a desktop [default: true]
@@ -132,7 +137,7 @@ pub struct DaemonArgs {
     /// How long removed files and folders stay in the trash, with all their versions [default: 30d]
     #[arg(long, value_name = "DURATION", value_parser = parse_period)]
     pub trash_period: Option<Duration>,
-    /// How long data that nothing needs is kept before its space is freed [default: 24h]
+    /// How long unreferenced data is kept before its space is freed [default: 24h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub gc_grace: Option<Duration>,
     /// How often all local data and synced folders are reread to detect damage; 0 disables this [default: 30d]
@@ -163,18 +168,17 @@ pub struct DaemonArgs {
     /// this machine's addresses and names]
     #[arg(long, value_name = "URL")]
     pub http_origin: Vec<HttpOrigin>,
-    /// Speak HTTPS at --http too, and nothing else to other machines; without --https-cert, this machine makes a
+    /// Also serve HTTPS at --http, and require it from other machines; without --https-cert, this machine creates a
     /// certificate, which `p2p-node web --certificate` shows
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_parser = BoolishValueParser::new())]
     pub https: Option<bool>,
-    /// Certificate chain in PEM for HTTPS, also at --share-listen; it is read again every minute [default: none]
+    /// PEM certificate chain for HTTPS, also used at --share-listen; reloaded every minute [default: none]
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub https_cert: Option<PathBuf>,
-    /// Its private key in PEM [default: none]
+    /// PEM private key for --https-cert [default: none]
     #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     pub https_key: Option<PathBuf>,
-    /// URL under which the dashboard is reached from the internet; codes for devices and links for friends use it
-    /// [default: none]
+    /// Public URL of the dashboard; used in device login codes and share links [default: none]
     #[arg(long, value_name = "URL", value_parser = HttpOrigin::parse_outside)]
     pub outside_address: Option<HttpOrigin>,
     /// Address of an IPFS gateway, or off; anyone who can reach it can read any content whose CID they know [default:
@@ -187,11 +191,11 @@ pub struct DaemonArgs {
     /// Address for Prometheus metrics (/metrics), or off; needs no token [default: off]
     #[arg(long, value_name = "ADDR|off")]
     pub metrics: Option<ListenSetting>,
-    /// Address that serves the links of `p2p-node share` and nothing else, or off; it may be public [default: off]
+    /// Address that serves only the links from `p2p-node share`, or off; it may be public [default: off]
     #[arg(long, value_name = "ADDR|off")]
     pub share_listen: Option<ListenSetting>,
-    /// URL under which friends reach that address, such as `https://share.example.org`; all machines put it into their
-    /// links [default: that of another machine, or else this machine's address]
+    /// Public URL of --share-listen, such as `https://share.example.org`; all machines use it in their links [default:
+    /// another machine's setting, or else this machine's address]
     #[arg(long, value_name = "URL")]
     pub share_origin: Option<HttpOrigin>,
     /// Log format: text, or json with one object per line [default: text]
@@ -345,14 +349,14 @@ fn own_data_dir(global: &GlobalOptions, joins: bool) -> Result<PathBuf> {
     if !std::io::stderr().is_terminal() {
         return Ok(own);
     }
-    let text = format!("This machine has a node already: the system service, in {}", target.display());
+    let text = format!("This machine already has a node: the system service, in {}", target.display());
     let advice = if joins {
         format!("join it to the network with `{}`", system_service::sudo_command(&target, "network join CODE"))
     } else {
         format!("start it with `{}`, and use it with the other commands", system_service::start_command(&target))
     };
     Err(Error::refused(text).hint(format!(
-        "{advice}; for a node of your own, which your commands then talk to, give --data-dir {}",
+        "{advice}; to run your own node, which your commands will then use, pass --data-dir {}",
         shell::quote(&own)
     )))
 }
@@ -420,8 +424,8 @@ async fn daemon(
         };
         let name = network.admission.name().to_owned();
         match node::enter_network(&settings.data_dir, network).await {
-            Ok(()) => tracing::info!("this machine joins the network \"{name}\""),
-            Err(error) => tracing::warn!("this machine stays in its network: {}", Error::from(error)),
+            Ok(()) => tracing::info!("this machine is joining the network \"{name}\""),
+            Err(error) => tracing::warn!("this machine could not change networks: {}", Error::from(error)),
         }
     }
 }
@@ -498,7 +502,7 @@ async fn serve_node(
 async fn save_after_signal(node: &LocalNode) -> Result<(), CliFailure> {
     let saving = tokio::time::timeout(Duration::from_secs(5), node.status().prepare_to_stop());
     let saved = saving.await.unwrap_or_else(|_| Err(Error::failed("The synced folders were not saved in time")));
-    let unsaved = saved.map_err(|why| why.hint("start the daemon again, and end it with `p2p-node stop`"))?;
+    let unsaved = saved.map_err(|why| why.hint("start the daemon again, and stop it with `p2p-node stop`"))?;
     if !unsaved.is_empty() {
         tracing::info!("{}", super::stop::unsaved_warning(&unsaved));
     }
@@ -535,7 +539,7 @@ async fn serve_all(
             &settings.http_origin,
         ) {
             Ok(web) => web,
-            Err(error) => return tracing::warn!("there is no dashboard: {error}"),
+            Err(error) => return tracing::warn!("the dashboard is unavailable: {error}"),
         };
         let names = DashboardNames::new([host_name().as_str(), settings.label.as_str()], settings.http_origin.clone());
         let machine = MachineInfo {
@@ -584,11 +588,11 @@ async fn serve_all(
     );
 }
 
-/// Adds a `chown` hint to a permission error if the data directory contains another user's files, typically root's.
+/// Adds a `chown` hint to a failed start if the data directory contains another user's files, typically root's.
 fn with_ownership_hint(error: Error, data_dir: &Path) -> Error {
     match system_service::foreign_files_hint(data_dir) {
-        Some(hint) if error.message.contains("Permission denied") => Error { hint: Some(hint), ..error },
-        _ => error,
+        Some(hint) => Error::new(error.kind, error.to_string()).hint(hint),
+        None => error,
     }
 }
 

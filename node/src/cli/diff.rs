@@ -43,9 +43,9 @@ pub(super) async fn run(
     }
     if is_empty && !output.is_json() && global.quiet == 0 {
         output::note(if is_current {
-            "that is the current version; NAME@VERSION names another"
+            "that is the current version; use NAME@VERSION to select an earlier one"
         } else {
-            "no file differs"
+            "no files differ"
         });
     }
     Ok(())

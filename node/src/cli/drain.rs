@@ -48,8 +48,8 @@ pub(super) async fn run(
     if !drained.awaited.is_empty() {
         let names = Vec::from_iter(drained.awaited.iter().map(|of| text::machine(&of.peer_id, of.label.as_deref())));
         warn(&format!(
-            "This machine still counts for --fresh, because too few others answered. Run `p2p-node drain` again with \
-             {} on and caught up, or `p2p-node network forget` for this machine once it is off.",
+            "This machine still counts for --fresh, because too few others responded. Run `p2p-node drain` again with \
+             {} online and up to date, or run `p2p-node network forget` for this machine once it is off.",
             names.join(", ")
         ));
     }
@@ -59,21 +59,27 @@ pub(super) async fn run(
     check_saved(&drained.unsaved)?;
     if !drained.folders.is_empty() {
         warn(&format!(
-            "This machine still syncs {}, so the others will miss it. `p2p-node sync --stop DIR` ends that.",
+            "This machine still syncs {}, so the others will still expect it online. Stop syncing with `p2p-node sync \
+             --stop DIR`.",
             drained.folders.join(", ")
         ));
     }
     if !drained.backups.is_empty() {
         let names = drained.backups.join(", ");
-        warn(&format!("This machine writes the backup {names}. Add that on another machine, and remove it here."));
+        warn(&format!(
+            "This machine writes the backup {names}. Add the backup on another machine, and remove it here."
+        ));
     }
     if !drained.devices.is_empty() {
         warn(&format!("These devices need a login on another machine: {}.", drained.devices.join(", ")));
     }
     if !drained.lost.is_empty() {
-        let lost = format!("The connected machines have all that could be read, but lack {}", drained.lost.join(", "));
+        let lost = format!(
+            "All readable data was handed over, but the connected machines are missing {}",
+            drained.lost.join(", ")
+        );
         return Err(Error::new(Kind::Incomplete, lost)
-            .hint("`p2p-node status` says how to get lost files back")
+            .hint("`p2p-node status --all` shows how to recover lost files")
             .into());
     }
     if output.is_json() {
@@ -93,7 +99,9 @@ async fn explain_wait(client: &ApiClient) -> Infallible {
     for machine in machines.iter().filter(|machine| machine.state == MachineState::Away) {
         if let Some(time) = machine.repair_at.as_deref().map(local_time::format) {
             let name = text::machine(&machine.peer_id, machine.label.as_deref());
-            warn(&format!("{name} is away. Unless it is switched on or forgotten, the drain may wait until {time}."));
+            warn(&format!(
+                "{name} is offline. Unless it is switched on or forgotten, the drain may wait until {time}."
+            ));
         }
     }
     std::future::pending().await
@@ -102,7 +110,7 @@ async fn explain_wait(client: &ApiClient) -> Infallible {
 /// Describes the result. `others` is the number of other machines in the network, if known.
 fn summary(drained: &DrainReport, others: Option<usize>) -> String {
     if !drained.draining {
-        return "Draining is cancelled. This machine accepts copies again.".to_owned();
+        return "Draining was cancelled. This machine accepts copies again.".to_owned();
     }
     let state = match drained.replicas {
         None if drained.chunks == 0 => "There was nothing to hand over".to_owned(),
@@ -115,13 +123,13 @@ fn summary(drained: &DrainReport, others: Option<usize>) -> String {
             } else if others == Some(min.into()) {
                 format!(" ({wanted} were wanted, there {verb} only {min})")
             } else {
-                format!(" ({wanted} were wanted, no other can take a copy now)")
+                format!(" ({wanted} were wanted, no other machine can accept a copy now)")
             };
             format!("Everything is on {min} other {noun}{shortfall}")
         }
     };
     let outlook =
-        if drained.awaited.is_empty() { "can be switched off for good" } else { "has not left the network yet" };
+        if drained.awaited.is_empty() { "can be switched off permanently" } else { "has not left the network yet" };
     format!("{state}.\nThis machine {outlook}.")
 }
 
@@ -135,7 +143,12 @@ mod tests {
         for (chunks, replicas, others, expected) in [
             (9, copies(3, 3), 4, "Everything is on 3 other machines."),
             (9, copies(3, 1), 1, "Everything is on 1 other machine (3 were wanted, there is only 1)."),
-            (9, copies(3, 2), 3, "Everything is on 2 other machines (3 were wanted, no other can take a copy now)."),
+            (
+                9,
+                copies(3, 2),
+                3,
+                "Everything is on 2 other machines (3 were wanted, no other machine can accept a copy now).",
+            ),
             (9, None, 3, "Everything is on other machines."),
             (0, None, 3, "There was nothing to hand over."),
         ] {

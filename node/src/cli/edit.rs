@@ -19,10 +19,10 @@ use super::{
 /// Arguments of `mkdir`.
 #[derive(Args, Clone, Debug)]
 pub struct MkdirArgs {
-    /// Folder to make: NAME/path, or a new NAME
+    /// Folder to create: NAME/path, or a new NAME
     #[arg(value_name = "REF", required = true)]
     pub references: Vec<String>,
-    /// Also make missing folders above it, and accept a folder that exists
+    /// Create missing parent folders, and do not fail if the folder exists
     #[arg(short, long)]
     pub parents: bool,
 }
@@ -36,7 +36,7 @@ pub struct MvArgs {
     /// An existing folder to move into, or else the new path or name
     #[arg(value_name = "DEST")]
     pub destination: String,
-    /// Let a file replace a file
+    /// Overwrite an existing file
     #[arg(short, long)]
     pub force: bool,
 }
@@ -44,7 +44,7 @@ pub struct MvArgs {
 /// Arguments of `release`.
 #[derive(Args, Clone, Debug)]
 pub struct ReleaseArgs {
-    /// Name that one machine syncs, or writes for restic or as a drive
+    /// Stored folder that one machine syncs, or writes for restic or as a drive
     #[arg(value_name = "NAME")]
     pub reference: String,
 }
@@ -56,7 +56,7 @@ pub(super) async fn release(
     global: &GlobalOptions,
     output: &mut Printer,
 ) -> Result<(), CliFailure> {
-    let describe = |changed: Changed| (format!("Any machine can change {} now.", changed.name), changed);
+    let describe = |changed: Changed| (format!("Any machine can now change {}.", changed.name), changed);
     apply_change(&ReleaseRequest { reference }, describe, client, global, output).await
 }
 

@@ -58,7 +58,7 @@ pub(super) async fn run(args: ExportArgs, client: &ApiClient) -> Result<(), CliF
     if let Some(into) = special_file::open(path)? {
         if into.is_terminal() {
             return Err(Error::usage("A CAR archive is binary and is not written to a terminal")
-                .hint("give -o FILE, or redirect the output")
+                .hint("use -o FILE, or redirect the output")
                 .into());
         }
         into.write(send_request(client, &request).await?).await?;

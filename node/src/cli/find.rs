@@ -25,7 +25,7 @@ pub struct FindArgs {
     /// Folder to search [default: everything that is stored]
     #[arg(value_name = "REF")]
     pub reference: Option<String>,
-    /// Search the files and folders that were deleted inside names, and can be restored
+    /// Search the restorable files and folders that were deleted from stored folders
     #[arg(long)]
     pub removed: bool,
     /// Stop after N matches, 1 to 100000

@@ -16,7 +16,7 @@ use super::{
 /// Arguments of `gc`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct GcArgs {
-    /// Stop waiting for the versions of NAME that cannot be read, and free what this machine has of them
+    /// Stop waiting for unreadable versions of NAME, and delete their data from this machine
     #[arg(long, value_name = "NAME", num_args = 1..)]
     give_up: Vec<String>,
 }
@@ -38,7 +38,10 @@ pub(super) async fn run(
         && let Ok(mut trash) = client.call(&LsRemovedRequest::default()).await
         && let Ok(Some(_)) = trash.next(|_| {}).await
     {
-        note("the trash is not freed: `p2p-node ls --removed` lists it, and `p2p-node rm --now NAME` ends the wait");
+        note(
+            "gc does not empty the trash: list it with `p2p-node ls --removed`, and delete an entry early with \
+             `p2p-node rm --now NAME`",
+        );
     }
     if output.is_json() { output.json(&freed.report) } else { output.line(&summary(&freed)) }
 }
@@ -56,7 +59,7 @@ fn summary(GcResponse { report, bytes_in_grace, next_expiry, bytes_overdue, held
         text += &format!(" {size} of removed or unused files is kept until at least {time}.");
     }
     if *bytes_overdue > 0 {
-        text += &format!(" {} is freed once the other machines know of the removal.", human_size(*bytes_overdue));
+        text += &format!(" {} will be freed once the other machines know of the removal.", human_size(*bytes_overdue));
     }
     text.extend(held.iter().map(|holder| format!("\n{holder}")));
     text
@@ -76,7 +79,7 @@ mod tests {
         (response.report.bytes_freed, response.bytes_overdue) = (0, 5);
         assert_eq!(
             summary(&response),
-            "Nothing to free yet. 5 B is freed once the other machines know of the removal."
+            "Nothing to free yet. 5 B will be freed once the other machines know of the removal."
         );
     }
 }

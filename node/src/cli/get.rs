@@ -49,10 +49,10 @@ pub struct GetArgs {
     /// Merge into an existing folder, keeping its other files; replaced files are moved aside
     #[arg(long, conflicts_with = "force")]
     pub merge: bool,
-    /// Write every file that can be read, and name the others (exit code 7)
+    /// Write every file that can be read, and list the others (exit code 7)
     #[arg(long)]
     pub keep_going: bool,
-    /// Make the folders above DEST if they are missing, and DEST itself if it ends in a slash
+    /// Create missing parent folders of DEST, and DEST itself if it ends in a slash
     #[arg(long)]
     pub parents: bool,
     #[arg(long, help = help::FRESH)]
@@ -87,7 +87,7 @@ pub(super) async fn run(
             path.parent().unwrap_or(path)
         };
         std::fs::create_dir_all(folder).map_err(|why| {
-            Error::failed(format!("Cannot make {}: {}", folder.display(), p2p_node_util::io_reason::reason(&why)))
+            Error::failed(format!("Cannot create {}: {}", folder.display(), p2p_node_util::io_reason::reason(&why)))
         })?;
     }
     let umask = Some(umask());
@@ -138,13 +138,7 @@ async fn stream_to_special(
     let request = CatRequest { reference: reference.clone(), offset: 0, length: None, fresh };
     let content = client.content(&request).await?;
     warn_version_mismatch(content.version_difference());
-    let size = special.write(content).await.map_err(|failure| match failure {
-        // The daemon's hint is meant for `cat`.
-        CliFailure::Error(error) if error.message.starts_with("cannot print") => error
-            .hint("only a file can be written to a pipe or a device: give a new path, or use `p2p-node export`")
-            .into(),
-        failure => failure,
-    })?;
+    let size = special.write(content).await?;
     super::cat::warn_of_logs(client, &reference).await;
     others::warn(&others::query(client, &reference).await);
     let Some(path) = special.path else { return Ok(()) };

@@ -15,7 +15,7 @@ use super::text;
 #[derive(Args, Clone, Debug, Default)]
 pub struct GlobalOptions {
     /// Where this machine keeps its data [env: P2P_NODE_DATA_DIR] [default: p2p-node in the user's data directory; if
-    /// no node is there, the system service's /var/lib/p2p-node]
+    /// that has no node, the system service's /var/lib/p2p-node]
     #[arg(long, global = true, value_name = "DIR", help_heading = "Global options", value_hint = clap::ValueHint::DirPath)]
     pub data_dir: Option<PathBuf>,
     /// Print results as JSON, one object per line; errors are printed as {"error":{"kind","message"}}
@@ -37,14 +37,10 @@ pub(super) fn data_dir(global: &GlobalOptions) -> Result<PathBuf> {
         .or_else(|| std::env::var_os(DATA_DIR_VARIABLE).filter(|value| !value.is_empty()).map(PathBuf::from));
     let dir = match named {
         Some(dir) => dir,
-        None => directories::BaseDirs::new()
-            .ok_or_else(|| {
-                Error::usage("This user has no home directory, so there is no default data directory")
-                    .hint(format!("give --data-dir, or set {DATA_DIR_VARIABLE}"))
-            })?
-            // On Windows the other one roams, which would copy this machine's identity to others.
-            .data_local_dir()
-            .join("p2p-node"),
+        None => system_service::default_data_dir().ok_or_else(|| {
+            Error::usage("This user has no home directory, so there is no default data directory")
+                .hint(format!("pass --data-dir, or set {DATA_DIR_VARIABLE}"))
+        })?,
     };
     absolute(&dir)
 }
@@ -69,6 +65,6 @@ pub(super) fn is_data_dir_explicit(global: &GlobalOptions) -> bool {
 pub(super) fn absolute(path: &std::path::Path) -> Result<PathBuf> {
     std::path::absolute(path).map_err(|error| {
         Error::new(Kind::Usage, format!("The path \"{}\" cannot be used: {error}", text::path(path)))
-            .hint("give a non-empty path in a directory that exists")
+            .hint("use a non-empty path in a directory that exists")
     })
 }

@@ -20,7 +20,7 @@ const MAX_WIDTH: usize = 110;
 /// The headings of the top-level help with their commands. All other commands come last, as "Advanced".
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Store and fetch", &["daemon", "add", "get", "ls"]),
-    ("Every day", &["open", "status", "sync", "find", "restore"]),
+    ("Everyday use", &["open", "status", "sync", "find", "restore"]),
     ("Files", &["cat", "mkdir", "mv", "rm", "pin", "unpin"]),
     ("Access", &["mount", "share", "web"]),
     ("Versions", &["history", "diff", "conflicts", "du", "forget", "backup"]),
@@ -45,7 +45,7 @@ const MEANT: [(&[&str], &str); 9] = [
 const SHORT_FOOTER: &str = "\
 Start with `p2p-node daemon`, or with `p2p-node open` to set up in a browser.
 `p2p-node --help` lists all commands.
-`p2p-node COMMAND --help` has all options, examples and exit codes.";
+`p2p-node COMMAND --help` shows all options, examples and exit codes.";
 
 /// Parses a command line.
 ///
@@ -81,9 +81,9 @@ pub(super) const FRESH: &str = "Ask a majority of the machines (for PEER/NAME, t
 
 /// The meaning of each exit code but 0, for the help, the manual pages and the reference.
 pub(super) const FAILURES: [(Kind, &str); 7] = [
-    (Kind::Failed, "failure that has no other code"),
+    (Kind::Failed, "any other failure"),
     (Kind::Usage, "usage: invalid option, CID, address or name"),
-    (Kind::NoDaemon, "no daemon answers on this data directory"),
+    (Kind::NoDaemon, "no daemon is responding for this data directory"),
     (Kind::NotFound, "not found: no reachable machine has it, or the path does not exist"),
     (Kind::UnderReplicated, "stored, but with fewer confirmed copies than requested; for status: not safe"),
     (Kind::Refused, "refused: out of space, over quota, no valid key, or not permitted"),

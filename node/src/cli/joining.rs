@@ -34,8 +34,8 @@ use super::{
 /// Options for migrating content when a machine changes networks.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct ContentArgs {
-    /// Take the content along, with its names, versions and pins; all machines of the new network can then read it;
-    /// works while the daemon runs [without a value: all]
+    /// Migrate the content, with its names, versions and pins; all machines of the new network can then read it; works
+    /// while the daemon runs [without a value: all]
     #[arg(long, value_name = "WHOSE", num_args = 0..=1, require_equals = true, default_missing_value = "all")]
     #[arg(value_parser = keep_content_parser())]
     pub keep_content: Option<KeepContent>,
@@ -127,7 +127,7 @@ impl JoinTarget {
                 };
                 if node::is_excluded(&directory)? {
                     output::warn(&format!(
-                        "this machine was excluded from \"{}\" and cannot connect: run `p2p-node network \
+                        "this machine was locked out of \"{}\" and cannot connect: run `p2p-node network \
                          new-identity` on it",
                         text::escape(&name)
                     ));
@@ -146,25 +146,25 @@ impl JoinTarget {
 fn print_migrated(content: &MigratedContent) {
     let entries = |count: u64| format!("{count} {}", if count == 1 { "entry" } else { "entries" });
     let versions = |count: u64| format!("{count} {}", if count == 1 { "version" } else { "versions" });
-    output::note(&format!("took along {} with {}", entries(content.entries), versions(content.versions)));
+    output::note(&format!("migrated {} with {}", entries(content.entries), versions(content.versions)));
     if content.adopted > 0 {
         output::note(&format!(
-            "this machine now publishes {} of other machines; of two unrelated folders with one name, one is \
-             NAME-from-MACHINE",
+            "this machine now publishes {} from other machines; if two unrelated folders have the same name, one is \
+             renamed NAME-from-MACHINE",
             entries(content.adopted)
         ));
     }
     if content.left > 0 {
         output::warn(&format!(
-            "left {} of other machines in the old network ({}); this machine frees its copies after --gc-grace, unless \
-             another brings them along",
+            "left {} from other machines in the old network ({}); this machine frees its copies after --gc-grace, \
+             unless another machine migrates them",
             entries(content.left),
             text::escape(&content.left_examples.join(", "))
         ));
     }
     if !content.absent.is_empty() {
         output::warn(&format!(
-            "these machines are away and may have later saves, so let them join with --keep-content, and not with \
+            "these machines are offline and may have newer versions, so join them with --keep-content, not \
              --keep-content=own: {}",
             text::escape(&content.absent.join(", "))
         ));
@@ -172,13 +172,13 @@ fn print_migrated(content: &MigratedContent) {
     for name in &content.left_folders {
         output::note(&format!(
             "the versions of {} stay in the old network, because this machine does not store them; its folder keeps \
-             its files, and `p2p-node sync` says how it goes on",
+             its files, and `p2p-node sync` shows what to do next",
             text::escape(name)
         ));
     }
     if content.incomplete > 0 {
         output::warn(&format!(
-            "{} cannot be read in full until machines with the missing parts join too: {}",
+            "{} cannot be fully read until machines with the missing parts join too: {}",
             versions(content.incomplete),
             text::escape(&content.incomplete_examples.join(", "))
         ));

@@ -38,7 +38,7 @@ pub struct LsArgs {
     /// List the content pinned on this machine
     #[arg(long, conflicts_with_all = ["reference", "fresh"])]
     pub pinned: bool,
-    /// List what can be restored, and until when: removed names, deleted files and dropped versions; with a REF, only
+    /// List what can be restored, and until when: removed folders, deleted files and deleted versions; with a REF, only
     /// those inside it
     #[arg(long, conflicts_with_all = ["fresh", "pinned"])]
     pub removed: bool,
@@ -129,10 +129,10 @@ async fn list_removed(long: bool, client: &ApiClient, output: &mut Printer) -> R
         let until = local_time::format(&line.until);
         let state = match line.scope {
             RemovalScope::Name if is_ahead(&line.until) => format!("kept until {until} by {}", machines.join(", ")),
-            RemovalScope::Name => format!("waits for {}", machines.join(", ")),
+            RemovalScope::Name => format!("waiting for {}", machines.join(", ")),
             RemovalScope::Version => {
                 let machine = text::machine(&line.publisher, line.publisher_label.as_deref());
-                format!("{}kept until {until}; dropped by {machine}", saved(&line))
+                format!("{}kept until {until}; deleted by {machine}", saved(&line))
             }
             RemovalScope::Path => fate(&line.until),
         };
@@ -162,7 +162,7 @@ fn fate(until: &str) -> String {
     if is_ahead(until) {
         format!("kept until {}", local_time::format(until))
     } else {
-        "goes with its version".to_owned()
+        "expires with its version".to_owned()
     }
 }
 
@@ -208,7 +208,7 @@ async fn list_removed_inside(
         }
     }
     if is_empty && !output.is_json() && global.quiet == 0 {
-        note("the versions that are kept have nothing that was deleted");
+        note("no deleted files were found in the stored versions");
     }
     Ok(columns)
 }

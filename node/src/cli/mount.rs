@@ -14,16 +14,16 @@ pub(super) use self::linux::run;
 /// Arguments of `mount`.
 #[derive(Args, Clone, Debug)]
 pub struct MountArgs {
-    /// Empty directory in which the files appear; it is made if it is missing
+    /// Empty directory in which the files appear; created if it is missing
     #[arg(value_name = "DIR")]
     pub directory: PathBuf,
-    /// Folder to show: NAME, NAME/path, or read-only NAME@VERSION [default: all names]
+    /// Folder to show: NAME, NAME/path, or read-only NAME@VERSION [default: all stored folders]
     #[arg(value_name = "REF")]
     pub reference: Option<String>,
     /// Refuse all changes
     #[arg(long)]
     pub read_only: bool,
-    /// Disk space for what was read from other machines [default: a light machine's capacity, or 2GiB]
+    /// Size of the disk cache for data read from other machines [default: a light machine's capacity, or 2GiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub cache: Option<u64>,
 }

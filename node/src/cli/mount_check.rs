@@ -15,7 +15,10 @@ pub(super) fn check(marker: &Path, data_dir: &Path) -> Result<()> {
         return Ok(());
     }
     // A usage error keeps the service manager from retrying, as with invalid settings.
-    let message = format!("The disk of the data directory {} is not mounted: it has no network", data_dir.display());
+    let message = format!(
+        "The disk of the data directory {} is not mounted: the directory has no network configuration",
+        data_dir.display()
+    );
     Err(Error::usage(message)
         .hint(format!("mount it and start again; if the disk is new, remove {}", marker.display())))
 }

@@ -78,7 +78,7 @@ pub enum NetworkCommand {
     },
     /// Print the join code; anyone who has it can join
     Code,
-    /// Stop waiting for machines that are dead; the key and the join code stay
+    /// Stop waiting for machines that are permanently gone; the key and join code do not change
     Forget {
         /// Label or id of a machine that is not connected
         #[arg(value_name = "MACHINE", required = true)]
@@ -87,17 +87,17 @@ pub enum NetworkCommand {
         #[arg(long, value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
         recovery_file: Option<PathBuf>,
     },
-    /// Replace the network key, optionally excluding stolen machines
+    /// Replace the network key, optionally locking out stolen machines
     Rotate(RotateArgs),
     /// Give this machine a new identity and keep its content; use it after copying a data directory, or to rejoin after
-    /// being excluded
+    /// being locked out
     NewIdentity,
 }
 
 /// Arguments of `network rotate`.
 #[derive(Args, Debug)]
 pub struct RotateArgs {
-    /// Machine to exclude, by id or label; may be repeated
+    /// Machine to lock out, by id or label; may be repeated
     #[arg(long, value_name = "PEER")]
     pub without: Vec<String>,
     /// Read the recovery code from FILE; - reads standard input [default: piped input, or else a prompt]
@@ -188,7 +188,8 @@ pub(super) async fn run(
             output.line(&rotation_line(&rotated))?;
             output.flush()?;
             output::note(
-                "a machine that is away gets the key when it is back; the join code has changed, and links for friends have ended",
+                "offline machines receive the key when they reconnect; the join code has changed, and all share links \
+                 were revoked",
             );
             for warning in &rotated.warnings {
                 output::warn(warning);
@@ -213,14 +214,14 @@ async fn forget(
         return output.json(&report);
     }
     for machine in &report.forgotten {
-        output.line(&format!("{} no longer counts.", text::machine(&machine.peer_id, machine.label.as_deref())))?;
+        output.line(&format!("Forgot {}.", text::machine(&machine.peer_id, machine.label.as_deref())))?;
     }
     output.flush()?;
     for warning in &report.warnings {
         output::warn(&text::escape(warning));
     }
     let hint =
-        "a forgotten machine keeps its key and can come back; lock a stolen one out with `network rotate --without`";
+        "a forgotten machine keeps its key and can come back; lock out a stolen one with `network rotate --without`";
     print_hint(global, Some(hint.to_owned()));
     Ok(())
 }
@@ -248,8 +249,8 @@ async fn create(
     output.line(&recovery)?;
     output::note("the first line is the join code for other machines: p2p-node daemon --join CODE");
     output::note(
-        "the second is the recovery code, which is not shown again: keep it away from these machines; you need it \
-         to lock a lost machine out",
+        "the second is the recovery code, which is not shown again: do not store it on these machines; you need it to \
+         lock out a lost machine",
     );
     Ok(())
 }
@@ -265,13 +266,13 @@ async fn join(
     let mut code = Zeroizing::new(code);
     if *code == "-" {
         code = read_code(std::io::stdin())
-            .map_err(|error| Error::usage(format!("No join code can be read from standard input: {error}")))?;
+            .map_err(|error| Error::usage(format!("Cannot read a join code from standard input: {error}")))?;
     }
     let admission = match network::recover(&daemon_dir(global)?, &code) {
         Some(recovered) => Some(recovered),
         None => settings::admission(None, Some(&code)).map_err(Error::usage)?,
     };
-    let admission = admission.ok_or_else(|| Error::usage("There is no join code"))?;
+    let admission = admission.ok_or_else(|| Error::usage("No join code was provided"))?;
     let name = admission.name().to_owned();
     let content = target.join(SavedNetwork { admission, founded: false }, content).await?;
     if output.is_json() { output.json(&JoinReport { name: &name, content }) } else { output.line(&name) }
@@ -306,8 +307,8 @@ fn rotation_line(rotated: &RotatedKey) -> String {
 /// Returns the reminder to move the recovery code off this machine.
 pub(super) fn recovery_note(path: &str) -> String {
     format!(
-        "the network's recovery code is in {} on this machine: you need it to lock a lost machine out, so keep it \
-         elsewhere, and remove the file",
+        "the network's recovery code is in {} on this machine: you need it to lock out a lost machine, so store it \
+         elsewhere and delete the file",
         text::escape(path)
     )
 }
@@ -326,7 +327,7 @@ fn read_recovery_code(file: Option<&Path>) -> Result<Zeroizing<String>> {
         // Reading stops at the end of the code, because the writer may keep the pipe open.
         for line in BufReader::new(std::io::stdin().take(MAX_CODE_INPUT)).lines() {
             let line = line.map(Zeroizing::new);
-            let cannot = |why| Error::usage(format!("No recovery code can be read from standard input: {why}"));
+            let cannot = |why| Error::usage(format!("Cannot read a recovery code from standard input: {why}"));
             code.push_str(&line.map_err(cannot)?);
             if RecoveryCode::parse(&code).is_ok() {
                 break;
@@ -339,7 +340,7 @@ fn read_recovery_code(file: Option<&Path>) -> Result<Zeroizing<String>> {
     } else if let Some(path) = file {
         return File::open(path)
             .and_then(read_code)
-            .map_err(|error| Error::usage(format!("No recovery code can be read from {}: {error}", path.display())));
+            .map_err(|error| Error::usage(format!("Cannot read a recovery code from {}: {error}", path.display())));
     }
     let none = |error: std::io::Error| {
         Error::usage(format!("There is no terminal to ask for the recovery code: {error}"))
@@ -369,7 +370,7 @@ fn format_network(page: &NetworkReport, long: bool) -> String {
         let line = format!("{}, {state}", name(&member.peer_id, member.label.as_deref()));
         rows.push((if index == 0 { "Machines" } else { "" }, line));
     }
-    for (title, machines) in [("Left", &page.left), ("Excluded", &page.shut_out)] {
+    for (title, machines) in [("Left", &page.left), ("Locked out", &page.shut_out)] {
         for (index, machine) in machines.iter().enumerate() {
             rows.push((if index == 0 { title } else { "" }, name(&machine.peer_id, machine.label.as_deref())));
         }

@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Arguments of `open`.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct OpenArgs {
-    /// Serve the first question until it is answered; `open` runs this in the background
+    /// Serve the setup page until setup is complete; `open` runs this in the background
     #[arg(long, hide = true)]
     pub serve_question: bool,
 }
@@ -71,13 +71,13 @@ pub(super) async fn run(
     if !desktop::has_display() {
         if global.quiet == 0 && !output.is_json() {
             output::note(
-                "Open this link in a browser on this machine. From another one, forward its port with ssh -L.",
+                "Open this link in a browser on this machine. From another machine, forward the port with ssh -L.",
             );
         }
     } else if let Err(why) = desktop::open_browser(&page.for_browser) {
-        let message = format!("No browser can be opened: {why}");
+        let message = format!("Cannot open a browser: {why}");
         output::warn(&message);
-        tell_desktop(format!("{message}. In a terminal, `p2p-node open` prints the link.")).await;
+        tell_desktop(format!("{message}. Run `p2p-node open` in a terminal to print the link.")).await;
     } else if !output.is_json() && !io::stdout().is_terminal() {
         // A desktop writes the output of a menu entry into a log, and the link is a secret.
         return Ok(());

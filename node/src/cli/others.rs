@@ -23,6 +23,9 @@ pub(super) async fn query(client: &ApiClient, reference: &str) -> Vec<OtherVersi
 pub(super) fn warn(others: &[OtherVersion]) {
     if !others.is_empty() {
         let references: Vec<_> = others.iter().map(|other| text::escape(&other.reference)).collect();
-        output::warn(&format!("The current version lacks the changes made in {}.", references.join(" and ")));
+        output::warn(&format!(
+            "The current version does not include the changes made in {}.",
+            references.join(" and ")
+        ));
     }
 }

@@ -11,7 +11,7 @@ use p2p_node_platform::console;
 use serde::{Serialize, de::DeserializeOwned};
 use tracing::Level;
 
-use super::{journald, text};
+use super::{colour::Tone, journald, text};
 
 /// The reason why a command ended early.
 #[derive(Debug)]
@@ -116,7 +116,7 @@ impl Printer {
 
     /// Reports an error in the middle of a command: on stderr, and in JSON mode also after the results so far.
     pub(super) fn print_error(&mut self, error: &Error) -> Result<(), CliFailure> {
-        print_to_stderr("error", &error.to_string());
+        print_error(error);
         if self.json {
             self.json(&JsonError::of(error))?;
         }
@@ -125,7 +125,7 @@ impl Printer {
 
     /// Reports an error on stderr only, because the printed result already includes it.
     pub(super) fn print_error_to_stderr(&self, error: &Error) {
-        print_to_stderr("error", &error.to_string());
+        print_error(error);
     }
 
     /// Flushes standard output.
@@ -139,7 +139,7 @@ pub(super) async fn single_result<T: DeserializeOwned>(
     mut answer: EventStream<T>,
     mut progress: impl FnMut(&ProgressReport),
 ) -> Result<T> {
-    let unread = || Error::failed("The daemon's answer cannot be read: it holds no result");
+    let unread = || Error::failed("The daemon's response contains no result");
     let result = answer.next(&mut progress).await?.ok_or_else(unread)?;
     match answer.next(&mut progress).await? {
         None => Ok(result),
@@ -176,7 +176,7 @@ impl JsonError {
         Self { error: JsonErrorBody { kind, message } }
     }
 
-    /// The message is escaped as on stderr, so that both match.
+    /// The message is escaped as it is on stderr.
     fn of(error: &Error) -> Self {
         Self::new(error.kind, text::escape_lines(&error.to_string()))
     }
@@ -184,7 +184,7 @@ impl JsonError {
 
 /// Prints the error that ends the program and returns its exit code.
 pub(super) fn report(json: bool, error: &Error) -> u8 {
-    print_to_stderr("error", &error.to_string());
+    print_error(error);
     if json {
         let mut output = Printer::new(true);
         // A write error cannot be reported anywhere.
@@ -216,12 +216,12 @@ pub(super) fn usage(error: &clap::Error, json: bool) -> u8 {
 
 /// Prints a warning to stderr.
 pub(super) fn warn(message: &str) {
-    print_to_stderr("warning", message);
+    print_to_stderr(MessageLevel::Warning, message);
 }
 
 /// Prints an informational note to stderr.
 pub(super) fn note(message: &str) {
-    print_to_stderr("note", message);
+    print_to_stderr(MessageLevel::Note, message);
 }
 
 /// Prints the version mismatch warning, if there is one.
@@ -231,14 +231,37 @@ pub(super) fn warn_version_mismatch(difference: Option<String>) {
     }
 }
 
-fn print_to_stderr(level: &str, message: &str) {
-    let text = format!("{level}: {}\n", text::escape_lines(message));
-    let text = match level {
-        _ if !console::is_journal() => text,
-        "error" => journald::with_priority(Level::ERROR, &text),
-        "warning" => journald::with_priority(Level::WARN, &text),
-        _ => journald::with_priority(Level::INFO, &text),
+/// Prints the hint on a line of its own for a person. A log keeps each error on one line, except for the most common
+/// one, whose hint is a command to copy.
+fn print_error(error: &Error) {
+    match &error.hint {
+        Some(hint) if io::stderr().is_terminal() || error.kind == Kind::NoDaemon => {
+            print_to_stderr(MessageLevel::Error, &error.message);
+            print_to_stderr(MessageLevel::Hint, hint);
+        }
+        _ => print_to_stderr(MessageLevel::Error, &error.to_string()),
+    }
+}
+
+#[derive(Clone, Copy)]
+enum MessageLevel {
+    Error,
+    Hint,
+    Warning,
+    Note,
+}
+
+fn print_to_stderr(level: MessageLevel, message: &str) {
+    let (label, tone, priority) = match level {
+        MessageLevel::Error => ("error:", Tone::Bad, Level::ERROR),
+        MessageLevel::Hint => ("hint:", Tone::Neutral, Level::ERROR),
+        MessageLevel::Warning => ("warning:", Tone::Warning, Level::WARN),
+        MessageLevel::Note => ("note:", Tone::Neutral, Level::INFO),
     };
+    let mut text = format!("{} {}\n", tone.on_stderr(label), text::escape_lines(message));
+    if console::is_journal() {
+        text = journald::with_priority(priority, &text);
+    }
     // A write error cannot be reported anywhere.
     let _unread = io::stderr().write_all(text.as_bytes());
 }

@@ -3,10 +3,13 @@
 use std::{
     cell::{Cell, RefCell},
     io::{self, IsTerminal as _, Write as _},
+    path::Path,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use p2p_node_content::ingest::{ReadOptions, dry_run_add};
 use p2p_node_local::{report::ProgressReport, settings::units::human_size};
 
 use super::{global::GlobalOptions, text};
@@ -25,6 +28,8 @@ pub(super) struct ProgressMeter {
     command: &'static str,
     subject: String,
     mode: MeterMode,
+    /// The size of a folder, once [`measure`](Self::measure) has found it.
+    measured_bytes: Arc<OnceLock<u64>>,
 }
 
 enum MeterMode {
@@ -45,7 +50,23 @@ impl ProgressMeter {
             let now = Instant::now();
             MeterMode::Lines(RefCell::new(now), now)
         };
-        Self { command, subject: text::escape(subject), mode }
+        Self { command, subject: text::escape(subject), mode, measured_bytes: Arc::default() }
+    }
+
+    /// Measures a folder in the background, so that the bar has a total. The daemon reads a folder in one pass, and
+    /// knows its size only at the end. Without a terminal, nothing is measured.
+    pub(super) fn measure(&self, folder: &Path, options: ReadOptions, data_dir: &Path) {
+        if !matches!(self.mode, MeterMode::Bar(..)) || !folder.is_dir() {
+            return;
+        }
+        let folder = folder.to_owned();
+        let data_dir = data_dir.to_owned();
+        let measured_bytes = self.measured_bytes.clone();
+        std::thread::spawn(move || {
+            if let Ok(summary) = dry_run_add(&folder, "", options, Some(&data_dir), drop) {
+                measured_bytes.get_or_init(|| summary.bytes);
+            }
+        });
     }
 
     /// Updates the display.
@@ -58,11 +79,13 @@ impl ProgressMeter {
                     bar.set_prefix(self.command);
                     bar.enable_steady_tick(SPINNER_INTERVAL);
                 }
-                if let Some(total) = now.total_bytes.filter(|total| bar.length() != Some((*total).max(now.bytes))) {
+                let total = now.total_bytes.or(self.measured_bytes.get().copied());
+                if let Some(total) = total.filter(|total| bar.length() != Some((*total).max(now.bytes))) {
                     bar.set_style(style(true));
                     bar.set_length(total.max(now.bytes));
                 }
-                bar.set_position(now.bytes);
+                // A chunk counts as pending twice while it passes from the reader to the sender.
+                bar.set_position(done_bytes(now).max(bar.position()));
                 bar.set_message(self.message(now));
             }
             MeterMode::Lines(last, started) => {
@@ -93,16 +116,21 @@ impl ProgressMeter {
     }
 
     fn line(&self, now: &ProgressReport, elapsed: Duration) -> String {
-        let rate = (now.bytes as f64 / elapsed.as_secs_f64().max(0.001)) as u64;
+        let rate = (done_bytes(now) as f64 / elapsed.as_secs_f64().max(0.001)) as u64;
         let of = now.total_bytes.map(|total| format!(" of {}", human_size(total))).unwrap_or_default();
-        format!("{} {}: {}{of}, {}/s", self.command, self.subject, human_size(now.bytes), human_size(rate))
+        format!("{} {}: {}{of}, {}/s", self.command, self.subject, human_size(done_bytes(now)), human_size(rate))
     }
+}
+
+/// For an add, these are the bytes that have reached the other machines.
+fn done_bytes(now: &ProgressReport) -> u64 {
+    now.bytes.saturating_sub(now.pending_bytes)
 }
 
 /// Returns the bar or spinner style, or indicatif's default if the template is rejected.
 fn style(total_known: bool) -> ProgressStyle {
     let template = if total_known {
-        "{prefix} [{bar:24}] {binary_bytes}/{binary_total_bytes}  {binary_bytes_per_sec}  {eta} left  {msg}"
+        "{prefix} [{bar:20}] {binary_bytes}/{binary_total_bytes}  {binary_bytes_per_sec}  {eta} left  {wide_msg}"
     } else {
         "{prefix} {spinner} {binary_bytes}  {binary_bytes_per_sec}  {msg}"
     };
@@ -115,12 +143,22 @@ mod tests {
     use super::*;
 
     fn meter(subject: &str) -> ProgressMeter {
-        ProgressMeter { command: "add", subject: text::escape(subject), mode: MeterMode::Silent }
+        ProgressMeter {
+            command: "add",
+            subject: text::escape(subject),
+            mode: MeterMode::Silent,
+            measured_bytes: Arc::default(),
+        }
     }
 
     #[test]
-    fn plain_line_shows_bytes_and_rate() {
-        let now = ProgressReport { bytes: 3 << 20, total_bytes: Some(6 << 20), ..ProgressReport::default() };
+    fn plain_line_shows_the_acknowledged_bytes_and_their_rate() {
+        let now = ProgressReport {
+            bytes: 5 << 20,
+            pending_bytes: 2 << 20,
+            total_bytes: Some(6 << 20),
+            ..ProgressReport::default()
+        };
         let line = meter("a\u{1b}b").line(&now, Duration::from_secs(3));
         assert_eq!(line, "add a\\u{1b}b: 3.0 MiB of 6.0 MiB, 1.0 MiB/s");
     }

@@ -27,7 +27,7 @@ pub(super) async fn ask(question: &str) -> bool {
 
 /// Says what a command is about to do, and fails unless the user agrees.
 pub(super) async fn confirm(effect: &str) -> Result<()> {
-    if ask(&format!("{effect} Go ahead?")).await { Ok(()) } else { Err(Error::refused("Nothing was changed")) }
+    if ask(&format!("{effect} Continue?")).await { Ok(()) } else { Err(Error::refused("Nothing was changed")) }
 }
 
 /// Says how many versions `rm --now` or `--keep` is about to drop. On a terminal it asks, unless `yes` has answered.
@@ -49,7 +49,7 @@ pub(super) async fn confirm_drop(
     }
     let option = request.keep.map_or_else(|| "--now".to_owned(), |keep| format!("--keep {keep}"));
     let effect = format!(
-        "{option} drops {} of {}, which can then be restored here only until --gc-grace is over.{}",
+        "{option} deletes {} of {}, which can then be restored here only until --gc-grace has passed.{}",
         text::versions(preview.versions),
         request.reference,
         space::archive_sentences(&preview.archives)

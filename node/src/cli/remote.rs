@@ -100,7 +100,7 @@ async fn forward(
         Some(Encryption::Random) => Some(known.key.unwrap_or_else(rand::random::<[u8; 32]>)),
         Some(Encryption::Convergent) => {
             let text = "Convergent encryption needs a secret that another user's daemon does not share";
-            return Err(Error::refused(text).hint("leave =convergent out"));
+            return Err(Error::refused(text).hint("use --encrypt without =convergent"));
         }
     };
     let mut read = read_options(options, known.keep_going);
@@ -205,7 +205,7 @@ async fn write(
     let content = client.content_with(&request, receiver_stream(asked).map(Ok)).await?;
     warn_version_mismatch(content.version_difference());
     let mut records = DaemonRecordReader { content, buffer: BytesMut::new() };
-    let malformed = || Error::failed("The daemon's answer cannot be read");
+    let malformed = || Error::failed("The daemon's response cannot be read");
     let opened = records.next().await?.ok_or_else(malformed)?;
     let opened: OpenResponse = serde_json::from_slice(&opened).map_err(|_| malformed())?;
     if opened.label.contains(std::path::is_separator) || ["", ".", ".."].contains(&opened.label.as_str()) {

@@ -29,10 +29,10 @@ pub struct RmArgs {
     /// File or folder to remove: CID, NAME, PEER/NAME or NAME/path
     #[arg(value_name = "REF", required = true)]
     pub references: Vec<String>,
-    /// Skip the trash for the versions that this machine added, and end its pin of the name
+    /// Skip the trash for the versions that this machine added, and remove its pin
     #[arg(long)]
     pub now: bool,
-    /// Do not ask before --now drops versions
+    /// Do not ask before --now deletes versions
     #[arg(short, long)]
     pub yes: bool,
     /// Ignored: folders are always removed recursively
@@ -92,7 +92,11 @@ fn removal_note(RmResponse { changed, all_connected, undo, paths }: &RmResponse)
     };
     let undo = undo.as_ref().map(|UndoHint { reference, until }| {
         let separator = if reference.starts_with('-') { "-- " } else { "" };
-        let when = if until.is_empty() { "To undo".to_owned() } else { format!("Until {}", local_time::format(until)) };
+        let when = if until.is_empty() {
+            "To undo".to_owned()
+        } else {
+            format!("To undo until {}", local_time::format(until))
+        };
         format!(" {when}: p2p-node restore {separator}{}", p2p_node_platform::shell::quote(reference.as_ref()))
     });
     let what = match &paths[..] {

@@ -43,12 +43,12 @@ pub struct ServiceArgs {
 pub enum ServiceAction {
     /// Start the daemon now, and at each login
     Install {
-        /// light for a laptop that holds no copies for the others; saved in config.toml [default: unchanged; a terminal
-        /// asks]
+        /// Use light for a laptop that stores no copies for others; saved in config.toml [default: unchanged; prompts
+        /// in a terminal]
         #[arg(long, value_name = "full|light")]
         role: Option<MachineRole>,
     },
-    /// Stop the daemon, and no longer start it at login; its data stays
+    /// Stop the daemon and remove the login service; the data is kept
     Uninstall,
     /// Start the installed service; Windows runs this at login
     #[command(hide = true)]
@@ -69,8 +69,8 @@ pub(super) async fn run(args: ServiceArgs, global: &GlobalOptions, output: &mut 
     let directory = data_dir(global)?;
     let (installed, sentence) = match args.action {
         ServiceAction::Install { .. } if daemon_dir(global)? != directory => {
-            let refusal = Error::refused("This machine has a node already: the system service, which starts at boot");
-            return Err(refusal.hint("for a node of your own, give --data-dir").into());
+            let refusal = Error::refused("This machine already has a node: the system service, which starts at boot");
+            return Err(refusal.hint("to run your own node, pass --data-dir").into());
         }
         ServiceAction::Install { role } => (true, install(&manager, &directory, role, global).await?),
         ServiceAction::Launch => return Ok(manager.restart().map(drop).map_err(Error::from)?),
@@ -78,7 +78,7 @@ pub(super) async fn run(args: ServiceArgs, global: &GlobalOptions, output: &mut 
         ServiceAction::Uninstall => {
             stop_unsupervised(manager.unsupervised_dir()).await?;
             manager.uninstall().map_err(Error::from)?;
-            (false, "The daemon is stopped, and no longer starts at login. Its data stays.".to_owned())
+            (false, "The daemon is stopped and no longer starts at login. Its data is kept.".to_owned())
         }
     };
     let line = ServiceLine { installed, file: manager.location() };
@@ -97,6 +97,7 @@ async fn install(
     global: &GlobalOptions,
 ) -> Result<String> {
     system_service::refuse_root(directory)?;
+    manager.check()?;
     mount_check::check(&manager.mount_marker(directory), directory)?;
     make_private(directory)?;
     // The service gets no variable of this shell.
@@ -125,7 +126,7 @@ async fn install(
         failure = started.failure() => return Err(failure.into()),
     }
     if global.quiet == 0 {
-        note(&format!("the service takes its settings from {} alone", text::path(&config)));
+        note(&format!("the service reads its settings only from {}", text::path(&config)));
         if let Some(text) = consent::SERVICE_NOTE {
             note(text);
         }
@@ -135,7 +136,7 @@ async fn install(
         }
     }
     let chosen = status::query(&client).await.map_or(before, |status| status.role);
-    Ok(format!("The daemon runs, and starts at each login.\n{}", effect(&client, chosen).await))
+    Ok(format!("The daemon is running and will start at each login.\n{}", effect(&client, chosen).await))
 }
 
 /// Stops the daemon of a service that no manager stops, if it runs.
@@ -158,15 +159,14 @@ async fn running_options(client: &ApiClient) -> Result<Vec<(String, Vec<String>)
         match argument.get_long().zip(given.get_raw(argument.get_id().as_str())) {
             None | Some(("join" | "join-file" | "network" | "mount-check", _)) => {}
             Some(("config", _)) => {
-                let refusal = Error::refused("The daemon runs with --config, which a service does not read");
+                let refusal = Error::refused("The daemon is running with --config, which a service does not read");
                 return Err(refusal.hint("stop it, and move that file to config.toml in the data directory"));
             }
             Some((key @ ("https-cert" | "https-key"), files))
                 if files.clone().any(|file| Path::new(file).is_relative()) =>
             {
-                let refusal =
-                    Error::refused(format!("--{key} is relative to a directory that a service does not know"));
-                return Err(refusal.hint("start the daemon again with the whole path"));
+                let refusal = Error::refused(format!("--{key} is a relative path, which a service cannot resolve"));
+                return Err(refusal.hint("restart the daemon with an absolute path"));
             }
             Some((key, values)) => {
                 options.push((key.to_owned(), values.map(|value| value.to_string_lossy().into()).collect()))
@@ -184,7 +184,7 @@ async fn effect(client: &ApiClient, role: MachineRole) -> String {
 }
 
 fn ask_role(effect: &str) -> MachineRole {
-    eprint!("{effect}\nMake this machine light, as suits a small laptop? [y/N] ");
+    eprint!("{effect}\nMake this a light machine (recommended for a small laptop)? [y/N] ");
     let answer = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
     if answer.trim().starts_with(['y', 'Y']) { MachineRole::Light } else { MachineRole::Full }
 }

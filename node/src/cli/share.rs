@@ -26,7 +26,7 @@ pub struct ShareArgs {
     /// How long the link lasts, 366d at most [default: 7d]
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration, requires = "reference")]
     pub lifetime: Option<Duration>,
-    /// End the link with this id or address, on all machines
+    /// Revoke the link with this id or address, on all machines
     #[arg(long, value_name = "ID", conflicts_with_all = ["reference", "lifetime"])]
     pub stop: Option<String>,
 }
@@ -51,12 +51,12 @@ pub(super) async fn run(
     }
     let reference = text::escape(&line.reference);
     let note = if is_stop {
-        format!("The link to {reference} is stopped.")
+        format!("The link to {reference} was revoked.")
     } else {
         output.line(&text::escape(&line.url))?;
         output.flush()?;
         let until = local_time::format(&line.until);
-        format!("It opens {reference} until {until}. To end it: p2p-node share --stop {}", line.id)
+        format!("The link opens {reference} until {until}. To revoke it: p2p-node share --stop {}", line.id)
     };
     if global.quiet == 0 {
         output::note(&note);
@@ -80,7 +80,7 @@ async fn list(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) 
         }
     }
     if is_empty && !output.is_json() && global.quiet == 0 {
-        output::note("There are no links. `p2p-node share NAME/path` makes one.");
+        output::note("There are no links. Create one with `p2p-node share NAME/path`.");
     }
     columns.finish(output)
 }

@@ -22,7 +22,7 @@ use super::{
 /// Arguments of `du`.
 #[derive(Args, Clone, Debug)]
 pub struct DuArgs {
-    /// Name to show [default: everything, with the trash]
+    /// Stored folder or file to show [default: everything, with the trash]
     #[arg(value_name = "NAME")]
     pub reference: Option<String>,
     /// Show only what this machine's disk is used for, and what compression and sharing save
@@ -33,16 +33,16 @@ pub struct DuArgs {
 /// Arguments of `forget`.
 #[derive(Args, Clone, Debug)]
 pub struct ForgetArgs {
-    /// Name whose old versions are dropped
+    /// Stored folder or file whose old versions to delete
     #[arg(value_name = "NAME")]
     pub reference: String,
-    /// Drop what is older than this, such as 2026-05-03, yesterday, 90d, 6M (months), 1y or now
+    /// Delete versions older than this, such as 2026-05-03, yesterday, 90d, 6M (months), 1y or now
     #[arg(long, value_name = "DATE")]
     pub before: String,
-    /// Print the date as it is understood and what would go, and change nothing
+    /// Print the parsed date and what would be deleted, and change nothing
     #[arg(short = 'n', long)]
     pub dry_run: bool,
-    /// Do not ask on a terminal
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
 }
@@ -68,7 +68,7 @@ pub(super) async fn du(
     let (mut columns, mut sums, mut names) = (Columns::new(&['>', '>', '>', '>', '<']), [0; 3], 0);
     while let Some(line) = lines.next(|_| {}).await? {
         if line.incomplete {
-            output::warn(&format!("{} takes more: no reachable machine has all of its lists.", line.name));
+            output::warn(&format!("{} is larger than shown: no reachable machine has its complete index.", line.name));
         }
         if output.is_json() {
             output.json(&line)?;
@@ -164,13 +164,13 @@ fn describe(
     let versions = text::versions(*versions);
     let (size, freed) = (human_size(*bytes), local_time::format(freed));
     let mut text = format!(
-        "{verb} {versions} of {name} from before {date}. That frees {size} of each copy, from {freed} on, unless a pin \
-         or another name has it. `p2p-node ls --removed` lists what can still be restored."
+        "{verb} {versions} of {name} from before {date}. This frees {size} per copy after {freed}, unless a pin or \
+         another folder uses the data. `p2p-node ls --removed` lists what can still be restored."
     );
     if !waits_for.is_empty() {
         let machines: Vec<_> = waits_for.iter().map(|of| text::machine(&of.peer_id, of.label.as_deref())).collect();
         text += &format!(
-            " What {} wrote stays in the history for its trash period, unless you repeat this there.",
+            " Versions written by {} stay in the history for the trash period, unless you repeat this command there.",
             machines.join(" and ")
         );
     }
@@ -181,8 +181,8 @@ fn describe(
 pub(super) fn archive_sentences(archives: &[LabelledPeer]) -> String {
     let sentence = |archive: &LabelledPeer| {
         format!(
-            " The archive {} frees that space only after its trash period, unless you repeat this there; until then, \
-             `p2p-node ls --removed` there lists what it can restore.",
+            " The archive {} frees that space only after its trash period, unless you repeat this command there; \
+             until then, `p2p-node ls --removed` there lists what it can restore.",
             text::machine(&archive.peer_id, archive.label.as_deref())
         )
     };

@@ -70,11 +70,11 @@ pub(super) async fn wait(client: &ApiClient, global: &GlobalOptions) -> Result<(
         }
         if began.elapsed() >= MAX_WAIT {
             let message = format!("The daemon on {} is still starting", text::path(client.data_dir()));
-            return Err(Error::new(Kind::NoDaemon, message).hint("its log shows how far it is"));
+            return Err(Error::new(Kind::NoDaemon, message).hint("check its log for progress"));
         }
         if is_note_due && began.elapsed() >= NOTE_AFTER {
             is_note_due = false;
-            note("waiting for the daemon, which is starting");
+            note("waiting for the daemon to start");
         }
         sleep(POLL_INTERVAL).await;
     }

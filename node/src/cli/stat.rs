@@ -48,7 +48,7 @@ pub(super) async fn run(args: StatArgs, client: &ApiClient, output: &mut Printer
     let mut parts = client.call(&request).await?;
     warn_version_mismatch(parts.version_difference());
     let Some(StatPart::Stat(stat)) = parts.next(|_| {}).await? else {
-        return Err(Error::failed("The daemon's answer cannot be read: it lacks the summary").into());
+        return Err(Error::failed("The daemon's response cannot be read: the summary is missing").into());
     };
     others::warn(&stat.others);
     if output.is_json() {
@@ -114,7 +114,7 @@ pub(super) fn machine_rows(
     total: u64,
 ) -> impl Iterator<Item = (&'static str, String)> {
     let describe = |(id, held): (&String, &u64)| {
-        text::escape(labels.get(id).unwrap_or(id)) + if *held < total { " (a part)" } else { "" }
+        text::escape(labels.get(id).unwrap_or(id)) + if *held < total { " (partial)" } else { "" }
     };
     let mut names: Vec<_> = holders.iter().map(describe).collect();
     names.sort();
@@ -162,7 +162,7 @@ fn format_holders(placement: &PlacementLine) -> String {
 async fn next_placement(parts: &mut EventStream<StatPart>) -> Result<Option<PlacementLine>, CliFailure> {
     Ok(match parts.next(|_| {}).await? {
         Some(StatPart::Placement(placement)) => Some(placement),
-        Some(StatPart::Stat(_)) => return Err(Error::failed("The daemon's answer cannot be read").into()),
+        Some(StatPart::Stat(_)) => return Err(Error::failed("The daemon's response cannot be read").into()),
         None => None,
     })
 }

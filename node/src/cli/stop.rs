@@ -20,7 +20,7 @@ pub(super) async fn run(client: &ApiClient) -> Result<()> {
     }
     if client.is_remote().await? {
         return Err(Error::refused("The daemon belongs to another user, or to the system")
-            .hint("stop the system's service with `sudo systemctl stop p2p-node`"));
+            .hint("stop the system service with `sudo systemctl stop p2p-node`"));
     }
     // The daemon may be gone before its answer is whole.
     let asking = async { client.call(&StopRequest {}).await?.next(|_| {}).await };
@@ -34,7 +34,7 @@ pub(super) async fn run(client: &ApiClient) -> Result<()> {
     match tokio::time::timeout(TIMEOUT, unlocked).await {
         Ok(Ok(Ok(()))) => Ok(()),
         _ => {
-            Err(Error::failed("The daemon was asked to stop, and has not stopped yet").hint("its log shows the cause"))
+            Err(Error::failed("The daemon was asked to stop, but is still running").hint("check its log for the cause"))
         }
     }
 }

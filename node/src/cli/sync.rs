@@ -5,21 +5,25 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
-    commands::sync::{SyncListRequest, SyncStartRequest, SyncStopRequest, SyncVerifyRequest},
+    commands::{
+        ls::LsRequest,
+        sync::{SyncListRequest, SyncStartRequest, SyncStopRequest, SyncVerifyRequest},
+    },
     wire::WirePath,
 };
+use p2p_node_content::ingest::ReadOptions;
 use p2p_node_folder::sync::{EarlierPatterns, SyncOptions};
 use p2p_node_local::{
-    error::{Error, Kind},
-    messages::{ENDED_PATTERNS_HINT, FIRST_CONTACT_HINT},
+    error::{Error, FollowUp, Kind},
     report::{SyncLine, SyncState, SyncVerifyReport, WaitingLine, WaitingReason},
 };
+use p2p_node_util::{plain_text::composed, similar::most_similar};
 
 use super::{
     add::{SKIPPED_SHOWN, copies_parser, exclude_patterns},
     global::{GlobalOptions, absolute},
     local_time,
-    output::{self, CliFailure, Printer, single_result, warn_version_mismatch},
+    output::{self, CliFailure, Printer, all_results, single_result, warn_version_mismatch},
     progress::ProgressMeter,
     question, text,
 };
@@ -27,46 +31,46 @@ use super::{
 /// Arguments of `sync`.
 #[derive(Args, Clone, Debug)]
 pub struct SyncArgs {
-    /// Folder to keep in the store; one that is kept already is scanned now [default: list the folders]
+    /// Folder to sync; a folder that is already synced is scanned now [default: list the folders]
     #[arg(value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
     pub path: Option<PathBuf>,
     /// Store under NAME [default: the folder's own name]
     #[arg(long, value_name = "NAME", requires = "path")]
     pub name: Option<String>,
-    /// Also write the changes of other machines into DIR, which is made if it is missing
+    /// Also write the changes of other machines into DIR, which is created if it is missing
     #[arg(long, requires = "path", conflicts_with_all = ["stop", "replace"])]
     pub two_way: bool,
-    /// Merge DIR and NAME at their first sync, although both have files that differ; ask nothing
+    /// Do not ask for confirmation; on the first sync, merge DIR and NAME even if their files differ
     #[arg(long, requires = "path")]
     pub yes: bool,
-    /// Have only this subfolder of a two-way folder on this machine; may be repeated; `.` is everything
+    /// Sync only this subfolder of a two-way folder to this machine; may be repeated; `.` is everything
     #[arg(long, value_name = "PATH", requires = "path", conflicts_with = "stop")]
     pub only: Vec<String>,
-    /// Hold the folder, also across restarts
+    /// Pause syncing, even across restarts
     #[arg(long, requires = "path", conflicts_with_all = ["stop", "resume", "confirm", "replace", "undo", "two_way"])]
     pub pause: bool,
-    /// Go on after --pause
+    /// Resume syncing after --pause
     #[arg(long, requires = "path", conflicts_with = "stop")]
     pub resume: bool,
-    /// Fetch the files back that have vanished from a two-way folder, while their deletion waits
+    /// Restore the files deleted from a two-way folder while their deletion awaits approval
     #[arg(long, requires = "path", conflicts_with_all = ["stop", "confirm", "replace"])]
     pub undo: bool,
-    /// Stop syncing DIR, which may also be its name; its versions stay
+    /// Stop syncing DIR (a path or stored name); its versions are kept
     #[arg(long, requires = "path")]
     #[arg(conflicts_with_all = ["name", "confirm", "replace", "exclude", "exclude_from", "preserve", "encrypt", "replicas"])]
     pub stop: bool,
-    /// Read all of DIR and compare it with its current version; list each difference that has no known reason
+    /// Read all of DIR and compare it with its current version; list unexplained differences
     #[arg(long, requires = "path")]
     #[arg(conflicts_with_all = ["name", "two_way", "only", "pause", "resume", "undo", "stop", "confirm", "replace"])]
     #[arg(conflicts_with_all = ["allow_empty", "exclude", "exclude_from", "preserve", "encrypt", "replicas"])]
     pub verify: bool,
-    /// Answer the question in the folder's state with yes
+    /// Approve the pending change
     #[arg(long, requires = "path")]
     pub confirm: bool,
     /// Make the folder the next version of NAME, even if other machines have changed it or use it for something else
     #[arg(long, requires = "path")]
     pub replace: bool,
-    /// Let an empty folder become the current version of a name that has content
+    /// Let an empty folder replace a non-empty version
     #[arg(long, requires = "path", conflicts_with = "stop")]
     pub allow_empty: bool,
     /// Skip paths that match PATTERN (.gitignore syntax, as in .p2pignore files); may be repeated
@@ -105,13 +109,13 @@ pub(super) async fn run(
             line.warnings.iter().for_each(|warning| output::warn(warning));
         }
         if is_empty && !output.is_json() && global.quiet == 0 {
-            output::note("No folder is synced on this machine. `p2p-node sync DIR` begins with one.");
+            output::note("No folder is synced on this machine. Add one with `p2p-node sync DIR`.");
         }
         return Ok(());
     };
     if client.is_remote().await? && !p2p_node_platform::is_superuser() {
-        return Err(Error::refused("The daemon runs as another user, who would have to read the folder")
-            .hint("let that user read it, and run this command with sudo; or run a daemon of your own")
+        return Err(Error::refused("The daemon runs as another user, who needs read access to the folder")
+            .hint("grant that user read access and run this command with sudo, or run your own daemon")
             .into());
     }
     let (path, typed) = (WirePath(absolute(shown)?), shown.to_str().map(str::to_owned));
@@ -139,6 +143,9 @@ pub(super) async fn run(
     };
     let paused = (args.pause || args.resume).then_some(args.pause);
     let can_ask = !yes && !output.is_json() && question::is_possible();
+    if can_ask && two_way && name.is_none() {
+        confirm_new_folder(&path.0, client).await?;
+    }
     let earlier_patterns = if can_ask { EarlierPatterns::Ask } else { EarlierPatterns::End };
     let mut request = SyncStartRequest {
         path,
@@ -156,6 +163,12 @@ pub(super) async fn run(
     };
     let line = loop {
         let meter = ProgressMeter::new("sync", &shown.to_string_lossy(), global);
+        // A two-way folder reports its own total.
+        if !request.two_way && !is_synced(&request.path.0, client).await {
+            let options =
+                ReadOptions { exclude: request.options.exclude.clone(), keep_going: true, ..ReadOptions::default() };
+            meter.measure(&request.path.0, options, client.data_dir());
+        }
         let line = async { single_result(client.call(&request).await?, |progress| meter.show(progress)).await }.await;
         meter.finish();
         match line {
@@ -165,15 +178,15 @@ pub(super) async fn run(
                 }
                 request.yes = true;
             }
-            Err(refusal) if refusal.hint.as_deref() == Some(ENDED_PATTERNS_HINT) => {
-                let ends = question::ask(&format!("{}. Send what they leave out?", refusal.message)).await;
+            Err(refusal) if FollowUp::of(&refusal) == Some(FollowUp::DropPatterns) => {
+                let ends = question::ask(&format!("{}. Upload the files they excluded?", refusal.message)).await;
                 request.earlier_patterns = if ends { EarlierPatterns::End } else { EarlierPatterns::Keep };
             }
             line => break line?,
         }
     };
     if two_way && !line.two_way || args.pause && line.state != SyncState::Paused {
-        return Err(Error::failed("The daemon is older than this command, and goes on saving the folder one way")
+        return Err(Error::failed("The daemon is older than this command and is still syncing the folder one way")
             .hint("restart the daemon, and run this command again")
             .into());
     }
@@ -196,12 +209,41 @@ pub(super) async fn run(
     Err(CliFailure::Reported(kind))
 }
 
+async fn is_synced(folder: &Path, client: &ApiClient) -> bool {
+    let Ok(response) = client.call(&SyncListRequest {}).await else { return false };
+    all_results(response, |_| {}).await.is_ok_and(|lines| lines.iter().any(|line| Path::new(&line.path) == folder))
+}
+
+/// Asks before a new, empty folder is created whose name looks like a typo for a local or a stored folder.
+async fn confirm_new_folder(folder: &Path, client: &ApiClient) -> Result<(), Error> {
+    let Some(typed) = folder.file_name().and_then(|name| name.to_str()).filter(|_| !folder.exists()) else {
+        return Ok(());
+    };
+    let stored = all_results(client.call(&LsRequest {}).await?, |_| {}).await?;
+    let mut known = Vec::from_iter(stored.into_iter().map(|line| line.name));
+    if known.iter().any(|name| composed(name) == composed(typed)) {
+        return Ok(());
+    }
+    let siblings = folder.parent().and_then(|parent| parent.read_dir().ok()).into_iter().flatten().flatten();
+    known.extend(
+        siblings.filter(|entry| entry.path().is_dir()).filter_map(|entry| entry.file_name().into_string().ok()),
+    );
+    match most_similar(typed, known) {
+        Some(similar)
+            if !question::ask(&format!("{typed} does not exist, but {similar} does. Create {typed}?")).await =>
+        {
+            Err(Error::refused("Nothing was changed"))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn print_verified(report: &SyncVerifyReport, output: &mut Printer) -> Result<(), CliFailure> {
     let SyncVerifyReport { folder, equal, excluded, waiting, unexplained, stored_but_excluded } = report;
     if output.is_json() {
         output.json(report)?;
     } else {
-        let stored = stored_but_excluded.iter().map(|path| format!("{path}: it is stored, but now excluded"));
+        let stored = stored_but_excluded.iter().map(|path| format!("{path}: stored, but now excluded"));
         let differing = unexplained.iter().map(|file| format!("{}: {}", file.path, file.reason));
         let counts =
             format!("{equal} equal, {excluded} excluded, {waiting} waiting, {} unexplained", unexplained.len());
@@ -222,7 +264,7 @@ fn print_verified(report: &SyncVerifyReport, output: &mut Printer) -> Result<(),
 
 fn differing_advice(folder: &SyncLine) -> String {
     format!(
-        "To save a file as it is on the disk, run `touch FILE`. To get its stored version back, run `p2p-node get \
+        "To save a file as it is on the disk, run `touch FILE`. To restore its stored version, run `p2p-node get \
          {}/PATH FILE --force`.",
         p2p_node_platform::shell::quote(folder.name.as_ref())
     )
@@ -249,14 +291,13 @@ fn path_inside(folder: &Path, typed: &str) -> Result<Vec<String>, Error> {
 
 /// Returns whether a refusal is that of a first contact, and there is a terminal on which to ask.
 fn is_question(refusal: &Error) -> bool {
-    refusal.hint.as_deref() == Some(FIRST_CONTACT_HINT) && question::is_possible()
+    FollowUp::of(refusal) == Some(FollowUp::Merge) && question::is_possible()
 }
 
 async fn consents(refusal: &Error) -> bool {
     eprintln!("{}.", text::escape(refusal.message.trim_end_matches('.')));
-    eprintln!("To store this folder on its own, answer no, and give it another --name.");
-    question::ask("Nothing is deleted, and a file of the folder that differs becomes a conflict copy. Merge them?")
-        .await
+    eprintln!("To store this folder separately, answer no and choose another --name.");
+    question::ask("Nothing is deleted, and local files that differ become conflict copies. Merge them?").await
 }
 
 fn print(line: &SyncLine, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
@@ -277,7 +318,7 @@ fn print(line: &SyncLine, global: &GlobalOptions, output: &mut Printer) -> Resul
         output::note(&differing_advice(line));
     }
     if line.skipped.len() > SKIPPED_SHOWN {
-        output::warn(&format!("{} more are left out; --json lists them", line.skipped.len() - SKIPPED_SHOWN));
+        output::warn(&format!("{} more were skipped; --json lists them", line.skipped.len() - SKIPPED_SHOWN));
     }
     Ok(())
 }
@@ -289,26 +330,30 @@ fn describe_waiting(files: &[WaitingLine]) -> impl Iterator<Item = String> {
         let waits = match reason {
             WaitingReason::Sending => "to be sent",
             WaitingReason::Receiving => "to be fetched",
-            WaitingReason::Busy => "for a pause in its writing",
+            WaitingReason::Busy => "for writes to it to stop",
             WaitingReason::Unfinished => "for its program to finish it",
-            WaitingReason::NoRoom => "for room in the store",
+            WaitingReason::NoRoom => "for free space in the store",
         };
-        format!("; {path} waits {waits} since {}", local_time::format(since))
+        format!("; {path} has been waiting {waits} since {}", local_time::format(since))
     };
-    files.iter().take(SHOWN).map(describe).chain((files.len() > SHOWN).then(|| "; --json names more".to_owned()))
+    files.iter().take(SHOWN).map(describe).chain((files.len() > SHOWN).then(|| "; --json lists more".to_owned()))
+}
+
+/// Returns a folder's state in a few words. The JSON of a one-way folder says "in step", which scripts may compare.
+pub(super) fn summary(line: &SyncLine) -> &str {
+    match line.state {
+        SyncState::InStep if !line.differing.is_empty() => "some files differ from the store",
+        SyncState::InStep if line.local_only => "waiting for a second copy",
+        SyncState::InStep => "up to date",
+        _ => &line.summary,
+    }
 }
 
 /// Returns a folder's state as one escaped line.
 pub(super) fn describe(line: &SyncLine) -> String {
     let direction = if line.two_way { ", two-way" } else { "" };
     let only = if line.only.is_empty() { String::new() } else { format!(", only {}", line.only.join(" and ")) };
-    // The JSON of a one-way folder says "in step", which scripts may compare.
-    let summary = match line.state {
-        SyncState::InStep if !line.differing.is_empty() => "some files differ from the store",
-        SyncState::InStep if line.local_only => "waiting for a second copy",
-        SyncState::InStep => "up to date",
-        _ => &line.summary,
-    };
+    let summary = summary(line);
     let mut text = format!("{} ({}{direction}{only}): {summary}", line.name, line.path);
     if matches!(line.state, SyncState::InStep | SyncState::Saving) {
         if line.state == SyncState::Saving {
@@ -316,9 +361,9 @@ pub(super) fn describe(line: &SyncLine) -> String {
         }
         text += match (line.skipped.is_empty(), line.lacks_room, line.two_way) {
             (true, ..) => "",
-            (false, true, _) => ", except for what does not fit or cannot be read",
-            (false, false, true) => ", except for what cannot be read or written",
-            (false, false, false) => ", except for what cannot be read",
+            (false, true, _) => ", except for files that do not fit or cannot be read",
+            (false, false, true) => ", except for files that cannot be read or written",
+            (false, false, false) => ", except for files that cannot be read",
         };
         if line.state == SyncState::InStep
             && let Some(time) = &line.last_save

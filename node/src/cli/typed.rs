@@ -11,7 +11,7 @@ use super::{args::CliCommand, output::single_result};
 /// Reads a date or time in this process's zone.
 pub(super) fn moment(text: &str) -> Result<Moment> {
     Moment::parse(text, &ZonedDateTime::now())
-        .map_err(|why| Error::usage(why.to_string()).hint(format!("write {DATE_FORMS}")))
+        .map_err(|why| Error::usage(why.to_string()).hint(format!("use a date such as {DATE_FORMS}")))
 }
 
 /// Rewrites the references that `command` reads or removes.
@@ -61,8 +61,8 @@ async fn refuse_two_meanings(client: &ApiClient, word: &str, as_name: &TypedRefe
     if !is_synced || is_same {
         return Ok(());
     }
-    Err(Error::usage(format!("{word} may mean the stored {stored}, or {synced}"))
-        .hint(format!("write {here} for the second; for the first, run this in another directory")))
+    Err(Error::usage(format!("{word} is ambiguous: it could mean the stored {stored} or {synced}"))
+        .hint(format!("use {here} for the second; for the first, run this in another directory")))
 }
 
 /// People on Windows type `Documents\notes.txt`.
@@ -112,7 +112,9 @@ fn join(TypedReference { base, version, path }: TypedReference) -> Result<String
     let version = match moment(&version) {
         Ok(moment) => moment.end_with_offset(),
         Err(_) if is_version => version,
-        Err(why) => return Err(why.hint(format!("after {base}@ write a version number, {DATE_FORMS}"))),
+        Err(why) => {
+            return Err(why.hint(format!("follow {base}@ with a version number or a date such as {DATE_FORMS}")));
+        }
     };
     Ok(format!("{base}@{version}{path}"))
 }

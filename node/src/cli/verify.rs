@@ -26,7 +26,7 @@ pub struct VerifyArgs {
     /// machine]
     #[arg(value_name = "REF")]
     pub reference: Option<String>,
-    /// Rebuild up to 300 random files from the other machines alone, as the daemon does once a week
+    /// Run the weekly restore test now: rebuild up to 300 random files using only the other machines
     #[arg(long, conflicts_with = "reference")]
     pub drill: bool,
 }
@@ -67,7 +67,7 @@ pub(super) async fn run(
 
 async fn drill(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
     let answer = client.call(&DrillRequest {}).await?;
-    let meter = ProgressMeter::new("drill", "the other machines", global);
+    let meter = ProgressMeter::new("test", "the other machines", global);
     let report = single_result(answer, |now| meter.show(now)).await;
     meter.finish();
     let report = report?;
@@ -82,7 +82,7 @@ async fn drill(client: &ApiClient, global: &GlobalOptions, output: &mut Printer)
         return Ok(());
     }
     let failure = Error::failed("Some files cannot be rebuilt without this machine")
-        .hint("start the machines that are off and try again; `p2p-node verify REF` shows where a file's copies are");
+        .hint("start the offline machines and try again; `p2p-node verify REF` shows where a file's copies are");
     output.print_error_to_stderr(&failure);
     Err(CliFailure::Reported(failure.kind))
 }
@@ -90,8 +90,11 @@ async fn drill(client: &ApiClient, global: &GlobalOptions, output: &mut Printer)
 pub(super) fn describe_drill(DrillReport { files, failed, time, .. }: &DrillReport) -> String {
     let day = local_time::day(time);
     match failed.len() {
-        0 => format!("Drill passed on {day}: {files} file{} without this machine", if *files == 1 { "" } else { "s" }),
-        failed => format!("Drill failed on {day}: {failed} not rebuilt without this machine, {files} rebuilt"),
+        0 => format!(
+            "Restore test passed on {day}: {files} file{} rebuilt without this machine",
+            if *files == 1 { "" } else { "s" }
+        ),
+        failed => format!("Restore test failed on {day}: {failed} not rebuilt without this machine, {files} rebuilt"),
     }
 }
 
@@ -110,9 +113,9 @@ fn format_summary(found: &VerifyReport) -> String {
         return text::table(&[("Read", format!("{bytes} in {time}, {rate}/s")), damage, missing]);
     };
     let manifest = match dag.manifest {
-        ManifestCheck::None => "none: this was not added on its own".to_owned(),
+        ManifestCheck::None => "none: this was not added separately".to_owned(),
         ManifestCheck::Equal => "matches the content".to_owned(),
-        ManifestCheck::Unreadable => "cannot be read in full".to_owned(),
+        ManifestCheck::Unreadable => "cannot be fully read".to_owned(),
         ManifestCheck::Differs => format!("{} too few, {} too many", text::chunks(dag.unlisted), dag.surplus),
     };
     let copies = match dag.under_replicated {
@@ -185,8 +188,8 @@ fn verification_error(found: &VerifyReport) -> Option<Error> {
         error.hint("add it again from the original files to publish a correct list")
     } else {
         error.hint(
-            "start the machines that have copies (`p2p-node peers` shows which are connected), or add the \
-             original files again; repair is automatic, and `p2p-node verify NAME` names the files that are lost",
+            "start the machines that have copies (`p2p-node peers` shows which are connected), or add the original \
+             files again; repair is automatic, and `p2p-node verify NAME` lists the lost files",
         )
     })
 }

@@ -36,46 +36,46 @@ pub struct WebArgs {
     /// Also open the link in a browser
     #[arg(long)]
     pub open: bool,
-    /// Print a password instead of the link; without FOR, that of the drive
+    /// Print a password instead of the link; without FOR, the drive password
     #[arg(long, value_name = "FOR", num_args = 0..=1, default_missing_value = "drive", conflicts_with = "open")]
     pub password: Option<PasswordScope>,
     /// First replace the token and all passwords; browsers, drives and restic clients then need the new ones
     #[arg(long)]
     pub new_token: bool,
-    /// Show a QR code that gives one phone a login of its own
+    /// Show a QR code that gives one phone its own login
     #[arg(long, group = "devices")]
     pub phone: bool,
     /// The name of that login, such as "Kitchen tablet" [default: its browser and system]
     #[arg(long, value_name = "TEXT", requires = "phone", conflicts_with_all = OTHER_ACTIONS, conflicts_with = "new_password")]
     pub label: Option<String>,
-    /// Print a password of its own for the device LABEL, for WebDAV and Nextcloud's apps
+    /// Create a separate password for the device LABEL, for WebDAV and Nextcloud apps
     #[arg(long, value_name = "LABEL", group = "devices")]
     pub new_password: Option<String>,
-    /// Let the new login or password see only this stored folder; may be repeated [default: all]
+    /// Limit the new login or password to this stored folder; may be repeated [default: all]
     #[arg(long, value_name = "NAME", requires = "new_login", conflicts_with_all = OTHER_ACTIONS)]
     pub only: Vec<String>,
-    /// Let the new login or password change and share nothing
+    /// Prevent the new login or password from changing or sharing files
     #[arg(long, requires = "new_login", conflicts_with_all = OTHER_ACTIONS)]
     pub read_only: bool,
-    /// Let it see no earlier versions and no trash
+    /// Hide earlier versions and the trash from the new login
     #[arg(long, requires = "new_login", conflicts_with_all = OTHER_ACTIONS)]
     pub current_only: bool,
-    /// Let it send at most so much within the trash period, such as 20GiB [default: no limit]
+    /// Limit how much the new login can upload within the trash period, such as 20GiB [default: no limit]
     #[arg(long, value_name = "SIZE", value_parser = parse_size, requires = "new_login", conflicts_with_all = OTHER_ACTIONS)]
     pub quota: Option<u64>,
-    /// Warn when it has sent no request for so long, such as 7d [default: never]
+    /// Warn when the new login has been inactive for this long, such as 7d [default: never]
     #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "new_login", conflicts_with_all = OTHER_ACTIONS)]
     pub warn_after: Option<Duration>,
-    /// Show the certificate for HTTPS: its fingerprint, its end, and the file to install
+    /// Show the HTTPS certificate: its fingerprint, its expiry date, and the file to install
     #[arg(long, group = "devices")]
     pub certificate: bool,
     /// Replace this machine's own certificate; each device must then accept the new one
     #[arg(long, group = "devices")]
     pub new_certificate: bool,
-    /// List the logins and passwords of single devices on this machine
+    /// List the logins and passwords of individual devices on this machine
     #[arg(long, group = "devices")]
     pub logins: bool,
-    /// End one of them
+    /// Revoke a device's login or password
     #[arg(long, value_name = "ID", group = "devices")]
     pub end_login: Option<String>,
 }
@@ -85,9 +85,9 @@ pub struct WebArgs {
 pub enum PasswordScope {
     /// Only the drive (WebDAV)
     Drive,
-    /// Only restic's repositories
+    /// Only restic repositories
     Restic,
-    /// Everything: the API's token; also called `all`
+    /// Everything: the API token; also called `all`
     #[value(alias = "all")]
     Api,
 }
@@ -134,13 +134,13 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
     }
     if let Some(id) = args.end_login.clone() {
         let ended = single_result(client.call(&LoginEndRequest { id }).await?, |_| {}).await?;
-        output::note(&format!("{} is logged out.", ended.label));
+        output::note(&format!("{} was logged out.", ended.label));
         return if output.is_json() { output.json(&ended) } else { Ok(()) };
     }
     if args.new_token {
         let replaced = single_result(client.call(&NewTokenRequest {}).await?, |_| {}).await?;
         output::note(
-            "The token and all passwords are replaced. Browsers, drives and restic clients need the new ones.",
+            "The token and all passwords were replaced. Browsers, drives and restic clients need the new ones.",
         );
         if !replaced.served && !args.open && args.password.is_none() {
             return if output.is_json() { output.json(&replaced) } else { Ok(()) };
@@ -149,7 +149,7 @@ pub(super) async fn run(args: &WebArgs, client: &ApiClient, output: &mut Printer
     let DashboardLinks { link, for_browser } = DashboardLinks::fetch(client).await?;
     if args.open {
         p2p_node_platform::desktop::open_browser(&for_browser).map_err(|why| {
-            Error::failed(format!("No browser can be opened: {why}")).hint("open the link that `p2p-node web` prints")
+            Error::failed(format!("Cannot open a browser: {why}")).hint("open the link that `p2p-node web` prints")
         })?;
     }
     if output.is_json() {
@@ -180,7 +180,7 @@ async fn invite_phone(request: &LoginCodeRequest, client: &ApiClient, output: &m
     }
     let until = local_time::format(&code.until);
     output::note(&format!(
-        "Open this on the phone. It works once, until {until}. The phone then {}.",
+        "Open this on the phone. It works once, until {until}. The phone can then {}.",
         rights(&code.scope)
     ));
     output.line(&code.url)
@@ -200,7 +200,10 @@ async fn make_password(
         output::warn(warning);
     }
     let rights = rights(&made.login.scope);
-    output::note(&format!("This password {rights} at {}, with any user name. It is shown only now.", made.url));
+    output::note(&format!(
+        "This password can {rights} at {}, with any user name. It will not be shown again.",
+        made.url
+    ));
     if !made.server.is_empty() {
         qr_code::print(&made.app_code);
         output::note(&format!("In a Nextcloud app, the server is {}.", made.server));
@@ -236,7 +239,7 @@ async fn show_certificate(
         output::warn(warning);
     }
     if request.replace {
-        output::note("The certificate is replaced. Each device must accept the new one.");
+        output::note("The certificate was replaced. Each device must accept the new one.");
     }
     output.line(&format!("Fingerprint  {} (SHA-256)", report.fingerprint))?;
     output.line(&format!("Valid until  {:.10}", report.until))?;
@@ -245,12 +248,12 @@ async fn show_certificate(
 }
 
 fn rights(scope: &LoginScope) -> String {
-    let verb = if scope.read_only { "reads" } else { "reads and changes" };
+    let verb = if scope.read_only { "read" } else { "read and change" };
     let names = if scope.only.is_empty() { "all files".to_owned() } else { scope.only.join(", ") };
     let limits = [
         scope.current_only.then(|| "no versions or trash".to_owned()),
         scope.quota.map(|bytes| format!("quota {}", human_size(bytes))),
-        scope.warn_after.map(|seconds| format!("warning after {} of silence", human_duration(seconds as f64))),
+        scope.warn_after.map(|seconds| format!("warning after {} of inactivity", human_duration(seconds as f64))),
     ];
     let limits = Vec::from_iter(limits.into_iter().flatten()).join(", ");
     if limits.is_empty() { format!("{verb} {names}") } else { format!("{verb} {names} ({limits})") }

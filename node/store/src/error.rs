@@ -19,7 +19,7 @@ pub enum StoreError {
     #[error("the disk is read-only")]
     ReadOnly,
     /// Another daemon has the data directory open.
-    #[error("another daemon already runs on {0}")]
+    #[error("another daemon is already running on {0}")]
     Locked(std::path::PathBuf),
     /// A newer version created the data directory.
     #[error("the data directory has format {found}, and this version reads up to {known}")]

@@ -51,8 +51,8 @@ pub fn publication_key(publication: &Publication) -> Bytes {
 pub(super) fn convert(disk: &dyn Disk, layout: &StoreLayout, reserve_bytes: u64) -> Result<(), StoreError> {
     check_space(disk, &layout.segments, reserve_bytes)?;
     tracing::info!(
-        "The data directory has format 1 and is converted to format {BASE_FORMAT}: all data is copied once and \
-         indexed again. If this is interrupted, the next start continues."
+        "Converting the data directory from format 1 to format {BASE_FORMAT}: all data is copied once and reindexed. \
+         If this is interrupted, it resumes at the next start."
     );
     layout.mark_converting()?;
     let next = convert_segments(disk, &layout.segments)?;

@@ -147,7 +147,7 @@ fn read_format(root: &Path) -> Result<u32, StoreError> {
             Ok(found) if found > FORMAT => Err(StoreError::TooNew { found, known: FORMAT }),
             Ok(found @ 1..) => Ok(found),
             _ => {
-                let reason = io::Error::new(io::ErrorKind::InvalidData, "it holds no format version");
+                let reason = io::Error::new(io::ErrorKind::InvalidData, "it does not contain a format version");
                 Err(io_error("reading", &path, reason))
             }
         },

@@ -207,7 +207,7 @@ impl StoreWriter {
         if backend.read_only.is_none()
             && let Some(path) = self.log.segments().and_then(|log| log.find_deleted(&mut backend.segment_cursor))
         {
-            let reason = format!("{} was deleted: put it back, or restart the daemon", path.display());
+            let reason = format!("{} was deleted: restore it, or restart the daemon", path.display());
             self.shared.health().on_write_end(Instant::now(), Some(WriteFault::Failing(reason)));
             backend.had_fault = true;
             // A probe would succeed, and clear the fault.

@@ -399,7 +399,7 @@ impl<'a> RescueWriter<'a> {
             Ok(locations) => locations,
             // The store must still open. The next start tries again.
             Err(error @ StoreError::NoSpace { .. }) => {
-                tracing::warn!(%error, "cannot record which data was lost; the next start tries again");
+                tracing::warn!(%error, "cannot record which data was lost; retrying at the next start");
                 return Ok(());
             }
             Err(error) => return Err(error.into()),

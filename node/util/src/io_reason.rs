@@ -7,6 +7,20 @@ pub struct SkippedEntry {
     pub path: String,
     /// The reason, and any fallback that was used.
     pub reason: String,
+    /// The kind of reason, on which the advice depends.
+    pub cause: SkipCause,
+}
+
+/// The kinds of reason for skipping an entry that have different remedies.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub enum SkipCause {
+    /// No machine has space for it.
+    NoSpace,
+    /// A program has it open.
+    InUse,
+    /// Any other, such as missing permissions.
+    #[default]
+    Other,
 }
 
 /// The first skipped entries of an add or a get: as many as fit into one line of the local API.
@@ -23,10 +37,10 @@ impl SkippedList {
     const MAX_BYTES: usize = 1536 * 1024;
 
     /// Adds an entry unless the list is full.
-    pub fn push(&mut self, path: String, reason: String) {
+    pub fn push(&mut self, path: String, reason: String, cause: SkipCause) {
         if self.entries.len() < Self::MAX_ENTRIES && self.bytes < Self::MAX_BYTES {
             self.bytes += path.len() + reason.len();
-            self.entries.push(SkippedEntry { path, reason });
+            self.entries.push(SkippedEntry { path, reason, cause });
         }
     }
 }

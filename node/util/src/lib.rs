@@ -6,6 +6,7 @@ pub mod io_reason;
 pub mod plain_text;
 pub mod progress;
 pub mod runner;
+pub mod similar;
 pub mod timing;
 pub mod worker;
 

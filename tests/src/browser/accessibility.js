@@ -42,7 +42,7 @@ async function findProblems({ width, coloursOnly }) {
   await settle();
   const problems = findOverflow(width);
   if (!window.axe) return problems;
-  // Frames show users' files, which are not the page's to mend.
+  // Frames show users' files, whose faults the page cannot fix.
   const options = { resultTypes: ['violations'], iframes: false, preload: false, selectors: false };
   const { violations } = await window.axe.run(coloursOnly ? { ...options, runOnly: COLOUR_RULES } : options);
   for (const { id, impact, nodes } of violations) {

@@ -148,12 +148,21 @@ impl<'a> Follower<'a> {
     /// Runs the program's own command line against a machine's socket, and returns the JSON that it prints.
     pub fn run<'b>(&'b self, machine: Machine, arguments: &'b [&str]) -> LocalBoxFuture<'b, Answer<String>> {
         async move {
+            // With --json nothing is asked, even if the test has a terminal.
+            let arguments = [&["--json"], arguments].concat();
+            self.run_for_text(machine, &arguments).await
+        }
+        .boxed_local()
+    }
+
+    /// Returns what the command prints for a person.
+    pub fn run_for_text<'b>(&'b self, machine: Machine, arguments: &'b [&str]) -> LocalBoxFuture<'b, Answer<String>> {
+        async move {
             if !self.machines.is_running(machine) {
                 return Err(Failure::undecided(format!("{} is off", super::machines::label(machine))));
             }
             let node = LocalNode::clone(&self.machines.client(machine).library);
-            // With --json nothing is asked, even if the test has a terminal.
-            let mut line = Vec::from(["p2p-node", "--json", "--quiet", "--data-dir"].map(OsString::from));
+            let mut line = Vec::from(["p2p-node", "--quiet", "--data-dir"].map(OsString::from));
             line.push(node.data_dir().into());
             line.extend(arguments.iter().map(OsString::from));
             let stdout = tempfile::NamedTempFile::new().expect("a temporary file");
@@ -166,7 +175,7 @@ impl<'a> Follower<'a> {
                 }
                 () = tick() => return Err(Failure::undecided(format!("{arguments:?} does not return"))),
             };
-            let printed = fs::read_to_string(stdout.path()).expect("JSON");
+            let printed = fs::read_to_string(stdout.path()).expect("text");
             match outcome {
                 Ok(()) => Ok(printed),
                 Err(why) => Err(Failure { message: format!("{arguments:?}: {why} {printed}"), ..why.into() }),

@@ -56,10 +56,10 @@ impl Daemon {
         self.json(["status"])
     }
 
-    /// Returns the text of `status` on one line, so that a match does not depend on wrapping.
+    /// Returns the text of `status --all` on one line, so that a match does not depend on wrapping.
     #[track_caller]
     pub fn status_text(&self) -> String {
-        self.run(["status"]).ok().text().split_whitespace().collect::<Vec<_>>().join(" ")
+        self.run(["status", "--all"]).ok().text().split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
     /// Returns the number of storing peers that the daemon can place chunks on.

@@ -117,7 +117,9 @@ impl CommandOutput {
         assert_eq!(error["error"]["kind"], kind, "{self}");
         let message = error["error"]["message"].as_str().unwrap_or_default().to_owned();
         assert!(!message.is_empty(), "{self}");
-        assert!(self.stderr.contains(&message), "stderr differs from the JSON error: {self}");
+        // Without a daemon, stderr has the hint on its own line, whereas JSON appends it to the message.
+        let printed = if kind == "no_daemon" { self.stderr.replace("\nhint: ", "; ") } else { self.stderr.clone() };
+        assert!(printed.contains(&message), "stderr differs from the JSON error: {self}");
         message
     }
 

@@ -140,7 +140,7 @@ fn damaged_or_incomplete_archive_stores_nothing() {
         ("cut off", bytes[..bytes.len() - 1].to_vec(), "truncated"),
         ("without a leaf", encode_car(&roots, &without(&leaf)), "incomplete"),
         ("without its root", encode_car(&roots, &without(&roots[0])), "incomplete"),
-        ("with an empty root list", encode_car(&[], &chunks), "names no root"),
+        ("with an empty root list", encode_car(&[], &chunks), "does not specify a root"),
         ("another format", b"PK\x03\x04 an archive of another kind".to_vec(), "not a CAR"),
         ("nothing", Vec::new(), "truncated"),
     ] {

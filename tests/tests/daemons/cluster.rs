@@ -170,7 +170,9 @@ fn content_survives_loss_of_the_adding_node() {
 fn missing_copies_are_made_as_peers_join() {
     // Short intervals make audits detect missing copies, and repair replace a lost node, quickly.
     let audited = ["--audit-interval", "2s", "--repair-delay", "2s"];
-    let mut cluster = Cluster::start_with(NODE, 2, |_, options| options.arguments(audited));
+    // Two machines are warned of the missing third copy only if it is asked for explicitly.
+    let mut cluster =
+        Cluster::start_with(NODE, 2, |_, options| options.arguments(audited).arguments(["--replicas", "3"]));
     let work = ScratchDir::new("few");
     let file = work.join("file");
     tree::write_random(&file, 41, 4 << 20);

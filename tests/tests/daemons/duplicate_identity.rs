@@ -140,7 +140,7 @@ fn cloned_directory_is_detected_and_new_identity_resolves_it() {
         });
         assert!(machine.log().contains("ERROR"));
         assert!(machine.log().contains("p2p-node network new-identity"));
-        assert!(machine.run(["status"]).ok().text().contains("p2p-node network new-identity"));
+        assert!(machine.run(["status", "--all"]).ok().text().contains("p2p-node network new-identity"));
     }
     assert_eq!(identity(&member), Value::Null);
     add(&node, &work, "one");
@@ -244,7 +244,7 @@ fn excluded_machine_explains_how_to_rejoin() {
     node.run(["network", "join", &code]).ok();
     node.restart();
     wait_until("status reports the exclusion", TIMEOUT, || check(identity(&node) == "shut_out", node.status()));
-    let expected = "excluded";
+    let expected = "locked out";
     wait_until("the message is logged", TIMEOUT, || check(node.log().contains(expected), node.log()));
     node.terminate();
     let again = node.run(["network", "join", &code]).ok().stderr;

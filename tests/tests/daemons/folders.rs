@@ -125,7 +125,7 @@ fn patterns_work_as_they_are_typed_or_are_mentioned() {
         assert!(!run.text().contains(&format!("/{folder}/")) && run.text().lines().count() == 3, "{option}: {run}");
         assert!(!run.stderr.contains("matches nothing"), "{option}: {run}");
     }
-    assert!(home.run("add docs --exclude-from /dev/zero").expect_code(2).stderr.contains("more than 1 MiB"));
+    assert!(home.run("add docs --exclude-from /dev/zero").expect_code(2).stderr.contains("larger than 1 MiB"));
     for command in ["add", "add --dry-run", "sync"] {
         let said = home.run(&format!("{command} docs --exclude otu --exclude id")).ok().stderr;
         assert!(said.contains("--exclude otu matches nothing") && !said.contains("id matches"), "{said}");
@@ -233,7 +233,7 @@ fn a_folder_that_is_set_back_keeps_its_later_patterns() {
     home.shell("cd docs; echo key >>.p2pignore; echo secret >key");
     home.text("sync docs");
     home.text("get docs@1 . --force");
-    assert!(home.run("sync docs").text().contains("no longer leaves out key"));
+    assert!(home.run("sync docs").text().contains("no longer excludes key"));
     home.run("cat docs/key").expect_code(4);
 }
 
@@ -244,7 +244,7 @@ fn get_of_a_version_without_times_ends_no_pattern() {
     home.shell("echo key >>docs/.p2pignore; echo secret >docs/key");
     home.text("sync docs");
     home.text("get --force docs@1");
-    assert!(home.run("sync docs").text().contains("no longer leaves out key"));
+    assert!(home.run("sync docs").text().contains("no longer excludes key"));
     home.run("cat docs/key").expect_code(4);
 }
 
@@ -264,6 +264,6 @@ fn share_refuses_a_word_that_is_a_name_and_another_subfolder() {
         (".", "work/photos", false),
     ] {
         let said = home.shell(&format!("cd {place}; {program} share {word} 2>&1 || true"));
-        assert_eq!(said.contains("may mean"), is_refused, "{word} in {place}: {said}");
+        assert_eq!(said.contains("could mean"), is_refused, "{word} in {place}: {said}");
     }
 }

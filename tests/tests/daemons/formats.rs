@@ -147,11 +147,11 @@ fn machines_keep_each_others_chunks_until_all_are_upgraded() {
     assert_eq!(holder.status()["chunks"], 21);
 
     let publisher = publisher_without_roots(&work.join("b")).start();
-    wait_for_log(&publisher, "2 versions of format 1 are not published yet");
+    wait_for_log(&publisher, "2 versions in format 1 are not published yet");
     publisher.json(["connect", &holder.listen()[0]]);
     for node in [&publisher, &holder] {
         wait_for_tree(node, "tree");
-        wait_for_log(node, "Everything of format 1 is published again");
+        wait_for_log(node, "All format 1 content has been republished");
         node.get("tree@1", &work.join(node.peer_id()));
     }
 }
@@ -175,7 +175,7 @@ async fn entries_of_a_never_upgraded_machine_are_adopted() {
     store.put_record(CONVERTED.into(), 1_u64.to_be_bytes().to_vec().into()).await.expect("put record");
     store.close().await.expect("close");
     let node = options.start();
-    wait_for_log(&node, "Everything of format 1 is published again");
+    wait_for_log(&node, "All format 1 content has been republished");
     wait_for_tree(&node, "tree-from-gYYqaq");
     assert_eq!(node.json_lines(["ls"]).len(), 3);
 }

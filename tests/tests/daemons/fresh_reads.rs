@@ -157,7 +157,7 @@ fn fresh_rejects_cids_and_status_reports_completeness() {
     // A node that has not reached its bootstrap peers may lack their entries.
     let isolated = open_daemon().arguments(["--bootstrap", "/ip4/127.0.0.1/tcp/1"]).start();
     assert_eq!(isolated.json(["status"])["complete"], false);
-    assert!(isolated.run(["status"]).ok().text().contains("--fresh"));
+    assert!(isolated.run(["status", "--all"]).ok().text().contains("--fresh"));
     let joining = open_daemon().bootstrap(&node).start();
     wait_until("the new node's catalogue is complete", TIMEOUT, || {
         let status = joining.json(["status"]);

@@ -4,7 +4,7 @@ use p2p_tests::process::{Daemon, DaemonOptions, TIMEOUT, text, utf8, wait::check
 
 use super::NODE;
 
-const ALONE: &str = "no other machine of \"home\" was reached yet";
+const ALONE: &str = "no other machine of \"home\" has been reached yet";
 
 /// Returns options for a daemon with this join code. With an empty code, the daemon creates a network.
 fn with_code(code: &str) -> DaemonOptions {
@@ -56,6 +56,6 @@ fn join_code_from_before_a_rotation_is_reported_as_outdated() {
     let port = first.tcp_port();
     assert_isolation_reported(
         &late,
-        &format!("the machine at 127.0.0.1:{port} does not let this one in: the join code is outdated"),
+        &format!("the machine at 127.0.0.1:{port} refuses this one: the join code is outdated"),
     );
 }

@@ -32,28 +32,29 @@ fn only_machine_changes_and_repairs_are_logged() {
             check(lines.iter().any(|line| line.contains(what)), lines.join("\n"))
         });
     };
-    // A machine is reported as away only after it has been recorded, and machines are polled every 10 s.
+    // A machine is reported as offline only after it has been recorded, and machines are polled every 10 s.
     cluster.nodes[..3].iter().for_each(|node| wait_for_line(node, "new in this network."));
     cluster.nodes[3].keep_addresses();
     cluster.nodes[3].kill();
-    cluster.nodes[..3].iter().for_each(|node| wait_for_line(node, "laptop is away, for 10 s or longer."));
+    cluster.nodes[..3].iter().for_each(|node| wait_for_line(node, "laptop is offline (for 10 s or longer)."));
     // The adding node holds the whole file, so only the other nodes have copies to make.
     cluster.nodes[1..3].iter().for_each(|node| {
-        wait_for_line(node, "Repair begins: copies are made on this machine, because laptop is away.")
+        wait_for_line(node, "Repair started: copying data to this machine, because laptop is offline.")
     });
-    cluster.nodes[1..3].iter().for_each(|node| wait_for_line(node, "Repair has ended: "));
+    cluster.nodes[1..3].iter().for_each(|node| wait_for_line(node, "Repair finished: "));
     cluster.nodes[3].restart();
-    cluster.nodes[..3].iter().for_each(|node| wait_for_line(node, "laptop is back."));
+    cluster.nodes[..3].iter().for_each(|node| wait_for_line(node, "laptop is back online."));
     for node in &cluster.nodes[..3] {
         let is_unexpected = |line: &&String| {
             let begins =
-                ["p2p-node ", "Repair begins: ", "Repair has ended: "].iter().any(|begin| line.starts_with(begin));
+                ["p2p-node ", "Repair started: ", "Repair finished: "].iter().any(|begin| line.starts_with(begin));
             // The first machine may have run for some seconds before the second.
-            !begins && !line.contains("was reached") && !labels.iter().any(|label| line.contains(label))
+            let is_about_isolation = line.contains("has been reached yet") || line.contains("was reached");
+            !begins && !is_about_isolation && !labels.iter().any(|label| line.contains(label))
         };
         let lines = lines(node);
         assert_eq!(lines.iter().filter(is_unexpected).collect::<Vec<_>>(), [""; 0]);
-        assert_eq!(lines.iter().filter(|line| line.contains("laptop is away,")).count(), 1, "{lines:?}");
+        assert_eq!(lines.iter().filter(|line| line.contains("laptop is offline (")).count(), 1, "{lines:?}");
         assert!(lines[0].contains(env!("CARGO_PKG_VERSION")) && lines[0].contains(utf8(node.data_dir())), "{lines:?}");
     }
 }

@@ -126,7 +126,7 @@ fn full_catalogue_is_reported_in_status_and_log() {
         if number == 8 {
             listed(8);
             assert!(small.json(["status"])["catalogue_full"].is_null());
-            assert!(!small.run(["status"]).ok().text().contains("The list of files is full"));
+            assert!(!small.run(["status", "--all"]).ok().text().contains("The catalogue is full"));
         }
         let file = work.join(format!("file {number}"));
         fs::write(&file, format!("file {number}")).expect("write file");
@@ -138,7 +138,7 @@ fn full_catalogue_is_reported_in_status_and_log() {
         check(status["catalogue_full"] == true, format!("{status}"))
     });
     listed(8);
-    assert!(small.run(["status"]).ok().text().contains("The list of files is full"));
+    assert!(small.run(["status", "--all"]).ok().text().contains("The catalogue is full"));
     assert!(small.log().contains("the catalogue is full"), "{}", small.log());
     assert!(other.json(["status"])["catalogue_full"].is_null());
 }

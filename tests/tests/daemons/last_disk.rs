@@ -35,7 +35,7 @@ fn either_code_replaces_a_network_file_that_is_damaged_missing_or_anothers() {
     for (damage, cause, code) in [
         (Some(""), "is damaged", &code),
         (None, "is missing", &recovery),
-        (Some("open = \"main\""), "names another network", &code),
+        (Some("open = \"main\""), "names a different network", &code),
     ] {
         damage.map_or_else(|| fs::remove_file(&file), |text| fs::write(&file, text)).expect("change file");
         let (_, log) = node.try_restart().expect_err("it knows no network");

@@ -15,8 +15,9 @@ fn lists_fit_80_columns_and_details_come_on_request() {
         Cluster::start_with(NODE, 2, |index, options| options.arguments(["--label", ["laptop", "nas"][index]]));
     let (node, work, name) = (&cluster[0], ScratchDir::new("lists"), "写".repeat(60) + ".txt");
     fs::write(work.join(&name), "hello").expect("write file");
-    let added = node.run(["add", "--name", &name, utf8(work.path())]).ok();
-    assert!(added.stderr.contains("Kept on 2 machines. The third copy is made when a third machine joins."), "{added}");
+    let added = node.run(["add", "--name", &name, "--replicas", "3", utf8(work.path())]).ok();
+    let warning = "Kept on 2 machines. The third copy will be made when a third machine joins.";
+    assert!(added.stderr.contains(warning), "{added}");
     let root = added.text().trim().to_owned();
 
     for (command, shown, detail) in [
@@ -49,7 +50,7 @@ fn rm_prints_the_command_that_undoes_it() {
     let root = node.add_random(&work.join("file"), 1, 2048);
     let removed = node.run(["rm", "--now", &root]).ok();
     assert_eq!(removed.text(), format!("{root}\n"));
-    assert!(removed.stderr.contains("Removed file on all machines. Until "), "{removed}");
+    assert!(removed.stderr.contains("Removed file on all machines. To undo until "), "{removed}");
     assert!(removed.stderr.ends_with(&format!(": p2p-node restore {root}\n")), "{removed}");
     wait_until("gc reports the removed file", TIMEOUT, || {
         let summary = node.run(["gc"]).text();
@@ -87,4 +88,32 @@ fn terminal_gets_a_sentence_when_ready_and_no_join_code_from_network_show() {
     std::io::Write::write_all(terminal.stdin.as_mut().expect("piped stdio"), b"\x03").expect("type Ctrl-C");
     assert!(terminal.wait().expect("wait for child").success());
     reaper::unregister_process(terminal.id());
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs util-linux")]
+fn terminal_gets_colour_suggestions_and_a_question_about_a_typo() {
+    const ESCAPE: &str = "\u{1b}[";
+    let node = NODE.daemon().start();
+    let work = ScratchDir::new("typos");
+    fs::create_dir(work.join("Documents")).expect("create directory");
+    fs::write(work.join("beach"), "sand").expect("write file");
+    node.run(["add", "--name", "holiday", utf8(&work.join("beach"))]).ok();
+    let screen = |line: &str| {
+        let mut command = NODE.in_terminal(line);
+        command.env("P2P_NODE_DATA_DIR", node.data_dir()).env("TERM", "xterm").env_remove("NO_COLOR");
+        command.current_dir(work.path()).stdin(Stdio::null());
+        String::from_utf8(command.output().expect("util-linux is installed").stdout).expect("text")
+    };
+
+    let refusal = screen("\"$PROGRAM\" get holidy");
+    assert!(refusal.contains("holiday") && refusal.contains(ESCAPE), "{refusal}");
+    assert!(screen("\"$PROGRAM\" status").starts_with(ESCAPE));
+    assert!(!screen("NO_COLOR=1 \"$PROGRAM\" status").contains(ESCAPE));
+    assert!(!node.run(["status"]).text().contains(ESCAPE));
+
+    // The end of the input answers no.
+    let question = screen("\"$PROGRAM\" sync Documnets --two-way");
+    assert!(question.contains("Documnets does not exist, but Documents does"), "{question}");
+    assert!(!work.join("Documnets").exists());
 }

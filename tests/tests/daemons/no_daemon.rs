@@ -266,5 +266,5 @@ fn the_data_directory_is_found_by_option_environment_and_default() {
         "a relative path must resolve against the caller's directory: {message}"
     );
     let by_default = NODE.run(["status"]).failure(3, "no_daemon");
-    assert!(by_default.contains("p2p-node"), "{by_default}");
+    assert!(by_default.contains("p2p-node daemon") && !by_default.contains("daemon --data-dir"), "{by_default}");
 }

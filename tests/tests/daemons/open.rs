@@ -68,7 +68,7 @@ fn question_is_served_once_behind_the_guard_until_it_is_stopped() {
         assert_eq!(answer(&link, &headers, false), status, "{headers}");
     }
     check_browser_link(&mut machine, "open", &link);
-    assert!(machine.run("status").expect_code(3).stderr.contains("answer the question"));
+    assert!(machine.run("status").expect_code(3).stderr.contains("finish the setup"));
     machine.run("stop").ok();
     wait_for_processes(&mut machine, 0);
     assert!(!machine.path(".data/network.toml").exists());

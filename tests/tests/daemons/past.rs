@@ -138,14 +138,14 @@ fn commands_that_remove_files_or_versions_say_how_many() {
     assert!(trash.lines().all(|line| line.contains(" <") == line.ends_with('/')), "a folder has a bound: {trash}");
     assert!(home.text("forget docs --before 2020-02-03").contains("before 2020-02-03 00:00"));
     assert!(home.text("forget docs --before now --dry-run").starts_with("Would forget 3 versions of docs"));
-    assert!(home.run("add --name docs --keep 3 docs").ok().stderr.contains("--keep 3 drops 2 versions of docs"));
+    assert!(home.run("add --name docs --keep 3 docs").ok().stderr.contains("--keep 3 deletes 2 versions of docs"));
     for listing in ["ls --removed", "ls --removed docs"] {
         let trash = home.text(listing);
         assert!(trash.contains("docs@1/") && trash.contains("/new"), "{trash}");
         assert!(trash.lines().all(|line| line.contains("kept until")), "{trash}");
         assert!(trash.lines().any(|line| line.contains("docs@1/") && line.contains("  saved ")), "{trash}");
     }
-    assert!(home.run("rm --now docs").ok().stderr.contains("--now drops 3 versions of docs"));
+    assert!(home.run("rm --now docs").ok().stderr.contains("--now deletes 3 versions of docs"));
 }
 
 #[test]

@@ -333,7 +333,7 @@ fn excluded_machine_is_not_waited_for() {
     for content in ["at once", "after a restart"] {
         fs::write(&file, content).expect("write file");
         let added = first.run(["add", "--name", "note", utf8(&file)]).ok();
-        assert!(!added.stderr.contains("away"), "{}", added.stderr);
+        assert!(!added.stderr.contains("offline"), "{}", added.stderr);
         assert_eq!(first.run(["cat", "--fresh", "note"]).ok().text(), content);
         first.restart();
     }

@@ -14,9 +14,9 @@ fn restic_stops_at_a_wrong_address() {
     let (node, _) = drive();
     let client = DriveClient::with_password(&node, "restic");
     for (method, path, cause) in [
-        ("HEAD", "laptop/home/config", "no slash"),
-        ("HEAD", "laptop/data/config", "no slash"),
-        ("POST", "laptop/home/?create=true", "no slash"),
+        ("HEAD", "laptop/home/config", "cannot contain a slash"),
+        ("HEAD", "laptop/data/config", "cannot contain a slash"),
+        ("POST", "laptop/home/?create=true", "cannot contain a slash"),
         ("HEAD", "config", "/restic/NAME/"),
         ("POST", "?create=true", "/restic/NAME/"),
         ("HEAD", "a%2Fb/config", "not a valid"),
@@ -40,7 +40,7 @@ fn a_refusal_reaches_a_client_that_is_still_sending() {
         ("POST /restic/backup/config", "Host: localhost".to_owned(), "--password restic"),
         ("PUT /dav/docs/film", "Host: nas.lan".to_owned(), "--http-origin"),
         ("PUT /dav/docs/film", "Host: localhost\r\nOrigin: null".to_owned(), "other sites"),
-        ("PUT /dav/docs/no/film", format!("Host: localhost\r\n{token}"), "no folder"),
+        ("PUT /dav/docs/no/film", format!("Host: localhost\r\n{token}"), "the folder docs/no does not exist"),
         ("POST /api/v1/upload", format!("Host: localhost\r\n{token}"), "400"),
     ] {
         let mut stream = TcpStream::connect(client.address).expect("connect");

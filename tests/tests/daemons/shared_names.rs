@@ -148,7 +148,7 @@ fn changes_made_apart_are_all_kept_and_named() {
     }
     assert!(nas.run(["cat", "documents/text"]).ok().stderr.contains("laptop/documents@2"));
 
-    assert!(save(laptop, "documents", &on_laptop, "nightly").stderr.contains("still gives nas/documents@3"));
+    assert!(save(laptop, "documents", &on_laptop, "nightly").stderr.contains("still points to nas/documents@3"));
     assert_eq!(nas.run(["cat", "documents/text"]).ok().text(), "of the nas");
     change(laptop, &["add", "--name", "documents", "--replace", utf8(&on_laptop)]);
     assert!(nas.get("documents", &copy)["others"].is_null());

@@ -142,7 +142,7 @@ fn removing_a_drained_machine_causes_no_transfers() {
     assert_eq!(missing_chunks(&cluster.nodes[..4], &all, K), [""; 0]);
     assert_eq!(missing_chunks(&cluster.nodes[..4], &singles, 1), [""; 0], "single copies must be handed over too");
     assert_eq!(cluster[4].status()["draining"], true);
-    assert!(cluster[4].run(["status"]).ok().text().contains("handing its copies"));
+    assert!(cluster[4].run(["status", "--all"]).ok().text().contains("handing its copies"));
     wait_until("the drained node is no longer a storing peer", LONG_TIMEOUT, || {
         let known: Vec<u64> = cluster.nodes[..4].iter().map(Daemon::known_peers).collect();
         check(known == [3; 4], format!("{known:?}"))
@@ -185,7 +185,8 @@ fn drain_reports_fewer_copies_when_a_peer_is_full() {
     let drained = cluster[0].json(["drain"]);
     assert_eq!(drained["replicas"], serde_json::json!({"wanted": 3, "min": 2}), "{drained}");
     let stdout = cluster[0].run(["drain"]).ok().text();
-    assert!(stdout.contains("is on 2 other machines (3 were wanted, no other can take a copy now)"), "{stdout}");
+    let expected = "is on 2 other machines (3 were wanted, no other machine can accept a copy now)";
+    assert!(stdout.contains(expected), "{stdout}");
 }
 
 /// A draining node accepts no chunks. The cancellation survives a restart too.

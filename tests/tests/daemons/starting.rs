@@ -44,5 +44,5 @@ fn command_waits_as_long_as_the_start_takes() {
 
     node.kill();
     fs::write(&mark, "").expect("a kill can leave the mark");
-    assert!(node.run(["ls"]).expect_code(3).stderr.contains("No daemon answers"));
+    assert!(node.run(["ls"]).expect_code(3).stderr.contains("No daemon is running"));
 }

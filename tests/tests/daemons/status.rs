@@ -4,13 +4,14 @@ use p2p_tests::process::{Cluster, Daemon, ScratchDir, TIMEOUT, text, utf8, wait:
 
 use crate::NODE;
 
-/// Waits until `status` opens with `summary`, and returns its text.
+/// Waits until `status --all` opens with `summary`, and returns its text on one line.
 #[track_caller]
 fn wait_for_summary(node: &Daemon, summary: &str) -> String {
     wait_until(summary, TIMEOUT, || {
-        let page = node.run(["status"]).ok().text();
-        assert!(page.lines().all(|line| line.chars().count() <= 80), "{page}");
-        check(page.lines().next() == Some(summary), &page).map(|()| page)
+        let brief = node.run(["status"]).ok().text();
+        let page = node.run(["status", "--all"]).ok().text();
+        assert!(brief.lines().chain(page.lines()).all(|line| line.chars().count() <= 80), "{brief}\n{page}");
+        check(page.lines().next() == Some(summary), &page).map(|()| Vec::from_iter(page.split_whitespace()).join(" "))
     })
 }
 
@@ -26,18 +27,20 @@ fn verdict_follows_joins_absence_and_restart() {
     let page = wait_for_summary(&cluster[0], "Only on 1 machine: there is no second copy");
     assert!(page.contains("What to do: Add another machine"), "{page}");
     cluster.join(member("server").capacity("1GiB"));
-    wait_for_summary(&cluster[0], "Kept on 2 machines: 3 copies are wanted");
+    let page = wait_for_summary(&cluster[0], "Safe on 2 machines");
+    assert!(page.contains("Tip: A third machine would automatically get a third copy."), "{page}");
     cluster.join(member("laptop"));
-    assert!(wait_for_summary(&cluster[0], "Safe on 3 machines").contains("On the same computer"));
+    assert!(wait_for_summary(&cluster[0], "Safe on 3 machines").contains("run on the same computer"));
     assert_eq!(cluster[0].json(["status", "--check"])["machines"][2]["capacity"], 1 << 30);
     assert!(cluster[0].status().get("safety").is_none(), "the plain JSON asks no peer");
 
     cluster[2].kill();
-    let page = wait_for_summary(&cluster[0], "laptop is away: the third copy is missing");
-    assert!(page.contains("laptop is away since ") && !page.contains("new copies"), "no machine is spare: {page}");
+    let page = wait_for_summary(&cluster[0], "laptop is offline: 2 of 3 copies are reachable");
+    assert!(page.contains("laptop has been offline since "), "{page}");
+    assert!(!page.contains("new copies"), "no machine is spare: {page}");
     cluster[0].terminate();
     cluster[0].restart();
-    wait_for_summary(&cluster[0], "laptop is away: the third copy is missing");
+    wait_for_summary(&cluster[0], "laptop is offline: 2 of 3 copies are reachable");
 }
 
 #[test]
@@ -64,10 +67,13 @@ fn drained_machine_is_not_missed_and_a_spare_machine_gives_a_repair_time() {
         wait_until("the drain is known", TIMEOUT, || check(node.known_peers() == 2, "not yet"));
     }
     cluster[3].terminate();
-    assert!(!wait_for_summary(&cluster[0], "Safe on 2 machines").contains("away"));
+    let page = wait_for_summary(&cluster[0], "Safe on 2 machines");
+    for absence in ["old is offline:", "old has been offline", "old offline"] {
+        assert!(!page.contains(absence), "{page}");
+    }
     cluster[2].kill();
-    let page = wait_for_summary(&cluster[0], "laptop is away: some files may be on only 1 machine");
-    assert!(page.contains("; new copies are made from "), "{page}");
+    let page = wait_for_summary(&cluster[0], "laptop is offline: some files may be on only 1 machine");
+    assert!(page.contains("; if it stays offline, new copies will be made from "), "{page}");
 }
 
 #[test]
@@ -77,7 +83,7 @@ fn machine_that_joins_after_a_removal_of_more_copies_can_be_checked() {
     let file = work.join("file");
     cluster[0].add_random_best_effort(&file, 4, 1000);
     cluster[0].json(["add", "--name", "many", "--replicas", "5", utf8(&file)]);
-    wait_for_summary(&cluster[0], "Kept on 2 machines: 5 copies are wanted");
+    wait_for_summary(&cluster[0], "Kept on 2 machines, but 5 copies are wanted");
     cluster[0].json(["rm", "--now", "many"]);
     wait_until("the other machine reports the drop", TIMEOUT, || {
         let dismissed = cluster[1].json_lines(["status", "--dismiss"]);

@@ -153,7 +153,7 @@ fn unusual_deletions_wait_while_other_changes_are_saved() {
     folder.write("text", "changed");
     node.wait_for_file("docs/text", Some("changed"));
     assert!(text(&node.wait_for_sync("deletions_wait")["summary"]).starts_with("10 files vanished"));
-    assert!(node.status_text().contains("The folder docs needs attention"));
+    assert!(node.status_text().contains("docs needs attention"));
     let ready: Value = serde_json::from_str(node.ready_line()).expect("valid JSON");
     let address = text(&ready["metrics"]).trim_start_matches("http://").parse().expect("an address");
     assert!(request(address, "GET", "/metrics", &[], b"").text().contains("p2p_node_sync_deletions_waiting 1\n"));

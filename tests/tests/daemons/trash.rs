@@ -62,7 +62,7 @@ fn each_machine_frees_its_own_and_a_pin_stays() {
     cluster.nodes[0].terminate();
     change(&cluster[1], &["rm", "documents"]);
     wait_for_keepers(&cluster[2], &["laptop"]);
-    assert!(cluster[2].run(["ls", "--removed"]).ok().text().contains("waits for laptop"));
+    assert!(cluster[2].run(["ls", "--removed"]).ok().text().contains("waiting for laptop"));
     wait_until_freed(&cluster[1], &second);
     assert!(first.iter().all(|chunk| stored_chunks(&cluster[1]).contains(chunk)));
     cluster[1].run(["ls", "documents"]).failure(4, "not_found");

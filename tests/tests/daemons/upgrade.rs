@@ -626,7 +626,7 @@ fn backup_of_the_last_release_mends_a_name_and_follows_its_rename() {
     home.shell(&format!("LC_ALL=C sed -i s/sector-is-fine/sector-is-gone/ {}/segments/*", utf8(home.node.data_dir())));
     home.node.restart_with_program(NODE);
     let restore = "backup restore usb --password-file password";
-    assert!(home.text(restore).contains("is mended"));
+    assert!(home.text(restore).contains("was repaired and is complete again"));
     assert_eq!(home.text("cat old/a/sector-is-fine"), "1");
 
     for line in ["mv old new", "backup run usb"] {

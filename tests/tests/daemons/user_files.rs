@@ -47,7 +47,8 @@ fn add_skips_sockets_pipes_and_the_data_directory() {
     make_fifo(&home.join("Documents/pipe"));
 
     let output = node.run(["add", "--name", "home", utf8(home.path())]).ok();
-    assert!(output.stderr.contains("left out: 1 socket, 1 named pipe, this machine's own data directory"), "{output}");
+    let skipped = "not included: 1 socket, 1 named pipe, this machine's own data directory";
+    assert!(output.stderr.contains(skipped), "{output}");
     let out = ScratchDir::new("out");
     node.get("home", &out.join("home"));
     tree::assert_same(&expected.join("home"), &out.join("home"));
@@ -55,7 +56,7 @@ fn add_skips_sockets_pipes_and_the_data_directory() {
     let hashed = node.run(["add", "--only-hash", utf8(home.path())]).ok().text();
     assert_eq!(hashed, output.text());
     let quiet = node.run(["add", "-q", "--name", "home", utf8(home.path())]).ok();
-    assert!(!quiet.stderr.contains("left out"), "{quiet}");
+    assert!(!quiet.stderr.contains("not included"), "{quiet}");
 
     let listed = node.run(["add", "-n", "--exclude", "*.tmp", utf8(home.path())]).ok();
     assert_eq!(listed.text().trim(), utf8(&home.join("Documents/letter.txt")));

@@ -101,7 +101,7 @@ fn common_unix_flags_and_help_forms_are_accepted() {
     let work = ScratchDir::new("habits");
     let run = |line: &str| NODE.run_on(&work.join("none"), line.split(' '));
     for (line, expected) in
-        [("help", "Every day"), ("help get", "--merge"), ("network help", "rotate"), ("version", "p2p-node 0.")]
+        [("help", "Everyday use"), ("help get", "--merge"), ("network help", "rotate"), ("version", "p2p-node 0.")]
     {
         assert!(run(line).ok().text().contains(expected), "{line}");
     }

@@ -107,7 +107,7 @@ fn results_go_to_stdout_and_nothing_else_does() {
     let work = ScratchDir::new("stdout");
     let file = work.join("file");
     tree::write_random(&file, 401, 3 << 20);
-    let added = cluster[0].run(["add", utf8(&file)]).ok();
+    let added = cluster[0].run(["add", "--replicas", "3", utf8(&file)]).ok();
     let root = added.text().trim_end().to_owned();
     assert_eq!(added.text(), format!("{root}\n"));
     let target = work.join("target");
@@ -118,7 +118,7 @@ fn results_go_to_stdout_and_nothing_else_does() {
         // Output that is not a terminal has no progress bars or colours.
         assert!(!output.stderr.contains('\x1b') && !output.stderr.contains('\r'), "{output}");
     }
-    // Making only two of three copies prints a warning on stderr.
+    // Making only two of three explicitly requested copies prints a warning on stderr.
     assert!(!added.stderr.trim().is_empty(), "no warning: {added}");
     for (subcommand, columns) in [("peers", 3), ("ls", 3)] {
         let text = cluster[0].run([subcommand]).ok().text();
@@ -126,7 +126,7 @@ fn results_go_to_stdout_and_nothing_else_does() {
         assert!(text.split_whitespace().count() >= columns, "{text}");
     }
     assert!(cluster[0].run(["stat", "--chunks", &root]).ok().text().contains(cluster[0].peer_id()));
-    assert!(cluster[0].run(["status"]).ok().text().contains(cluster[0].peer_id()));
+    assert!(cluster[0].run(["status", "--all"]).ok().text().contains(cluster[0].peer_id()));
     let lines = cluster[0].json_lines(["stat", "--local"]);
     assert_eq!(lines.len(), 4);
     for line in &lines {

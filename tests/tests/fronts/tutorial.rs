@@ -108,12 +108,13 @@ fn household_follows_the_manual_and_replaces_a_lost_laptop() {
     reader.daemons.remove("air");
     reader.follow(include_str!("../../../docs/trouble/new-laptop.md"));
     for machine in ["new", "nas", "laptop"] {
-        reader.enter(machine, "p2p-node status", &format!("… lock-out of air, {machine} has a new dashboard link …"));
+        let notice = format!("… lock-out of air, {machine} has a new dashboard link …");
+        reader.enter(machine, "p2p-node status --all", &notice);
     }
     for machine in ["new", "nas", "laptop"] {
         reader.enter(machine, "p2p-node status --dismiss", "…");
     }
-    reader.enter("new", "p2p-node status --exit-code", "Safe on 2 machines … air excluded …");
+    reader.enter("new", "p2p-node status --exit-code", "Safe on 2 machines … air locked out …");
     let messages =
         reader.phone.messages().into_iter().map(|of| ["event", "kind", "label"].map(|key| text(&of[key])).join(" "));
     // Those reminders are sent only if they last for 15 seconds.

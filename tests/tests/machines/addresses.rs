@@ -22,6 +22,7 @@ pub fn trials() -> Vec<Trial> {
         trial("addresses::new_node_finds_all_peers_after_90_address_changes", address_changes),
         trial("addresses::host_with_200_interfaces_and_its_containers_find_their_peers", containers),
         trial("addresses::phone_gets_a_code_without_a_default_route", no_default_route),
+        trial("addresses::listen_address_that_appears_later_is_used", late_listen_address),
     ]
 }
 
@@ -43,6 +44,22 @@ fn no_default_route() {
     wait_until("the link has the interface's address", TIMEOUT, || {
         let link = node.run(["web", "--phone"]).text();
         check(link.starts_with("http://10.94.0.1:4280/login?code="), link)
+    });
+}
+
+fn late_listen_address() {
+    const VPN: &str = "/ip4/10.97.0.1/tcp/4242";
+    let lan = Lan::new(1, IpVersion::V4);
+    let node = lan.on(0, NODE.daemon().listen(["/ip4/127.0.0.1/tcp/0", VPN])).start();
+    let finding = format!("is not listening on {VPN} yet");
+    let page = node.status_text();
+    assert!(page.contains(&finding), "{page}");
+
+    lan.change_address(0, "add", "10.97.0.1/32", "lo");
+    wait_until("the daemon listens on the new address", TIMEOUT, || {
+        let listen = node.status()["listen"].to_string();
+        let page = node.status_text();
+        check(listen.contains(VPN) && !page.contains(&finding), page)
     });
 }
 

@@ -160,7 +160,7 @@ fn as_get() -> Result<(), String> {
     assert_eq!(home.shell("find all/plain/file -mmin -60"), "all/plain/file");
     assert_eq!(all.iter().filter(|snapshot| snapshot["tags"].to_string().contains("encrypted")).count(), 1);
     assert_eq!(home.shell("grep -rlE 'hidden|letter' usb || true"), "");
-    assert!(home.text("backup verify usb").contains("is whole"));
+    assert!(home.text("backup verify usb").contains("is intact"));
     assert!(!home.node.log().contains(password) && !home.text("status --json").contains(password));
     assert!(home.text("backup rm usb").contains(password));
     assert_eq!(snapshots(&home, "usb").len(), 5);
@@ -212,27 +212,28 @@ fn refusals() -> Result<(), String> {
     for (line, code, words) in [
         ("add usb alias/backup", 6, "inside the synced folder docs"),
         (&format!("add usb {}", data.display()), 6, "inside the data directory"),
-        ("add usb full", 6, "has other files"),
+        ("add usb full", 6, "is not empty, and is not a restic repository"),
         ("add usb missing/disk", 4, "not plugged in"),
         ("add usb s3:bucket", 2, "rclone:"),
-        ("add usb rclone:cloud", 2, "names no remote"),
-        ("add usb rclone:cloud/house", 2, "names no remote"),
-        ("add usb rclone:cloud/house:2026", 2, "names no remote"),
-        ("add usb rclone::local:house", 2, "names no remote"),
+        ("add usb rclone:cloud", 2, "does not specify a remote"),
+        ("add usb rclone:cloud/house", 2, "does not specify a remote"),
+        ("add usb rclone:cloud/house:2026", 2, "does not specify a remote"),
+        ("add usb rclone::local:house", 2, "does not specify a remote"),
         ("add ../usb usb", 2, "cannot be the name"),
         ("add usb usb --only unknown", 4, "unknown"),
         ("add usb usb --password-file blank", 2, "it is empty"),
-        ("run usb", 4, "writes no backup"),
+        ("run usb", 4, "has no backup called usb"),
     ] {
         let refused = home.run(&format!("backup {line}")).expect_code(code);
         assert!(refused.stderr.contains(words), "{line}: {}", refused.stderr);
     }
     restic(&home, "usb", "init");
-    for (line, code, words) in [("", 2, "needs its password"), (" --password-file wrong", 6, "does not open")] {
+    for (line, code, words) in [("", 2, "needs its password"), (" --password-file wrong", 6, "Wrong password")] {
         assert!(home.run(&format!("backup add usb usb{line}")).expect_code(code).stderr.contains(words));
     }
     home.run("backup add usb usb --password-file windows --only docs/").ok();
-    assert!(home.text("backup add usb usb --every 2h").contains("of only docs. It runs now, and then every 2h"));
+    let changed = home.text("backup add usb usb --every 2h");
+    assert!(changed.contains("which covers only docs. It runs now, and then every 2h"), "{changed}");
     home.run("backup add twin usb --password-file password").expect_code(6);
     home.run("backup run usb").ok();
     assert_eq!(restic(&home, "usb", "dump latest /docs/a"), "1");
@@ -266,8 +267,8 @@ fn verdict() -> Result<(), String> {
     }
     assert_eq!(metric("attention"), 0);
     assert!(laptop.node.status_text().contains("Backup: usb on nas is complete as of "));
-    assert!(laptop.text("what-if nas").contains("The backup usb, which nas writes, was complete on "));
-    assert!(laptop.run("backup run usb").expect_code(6).stderr.contains("nas writes the backup usb"));
+    assert!(laptop.text("what-if nas").contains("The backup usb, written by nas, was complete on "));
+    assert!(laptop.run("backup run usb").expect_code(6).stderr.contains("The backup usb is written by nas"));
     assert!(!laptop.text("status --json").contains(&*nas.path("usb").to_string_lossy()));
 
     nas.node.kill();

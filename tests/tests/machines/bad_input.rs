@@ -196,7 +196,7 @@ fn changing_file() {
     let rewrite = |file: &mut fs::File, number: u64| file.write_all_at(&number.to_be_bytes(), 0).expect("write file");
     let refused = while_written(&file, rewrite, || node.run_json(["add", utf8(&file)]));
     let message = refused.failure(1, "failed");
-    assert!(message.contains("changes all the time") && message.contains(utf8(&file)), "{message}");
+    assert!(message.contains("keeps changing") && message.contains(utf8(&file)), "{message}");
     assert_nothing_published(&node);
 
     // A file that only grows, such as a log, is added up to its initial length.

@@ -75,6 +75,8 @@ fn at_home(options: DaemonOptions) -> DaemonOptions {
 }
 
 const ROWS: &str = "document.querySelectorAll('#list .row').length";
+const BANNER_COLOUR: &str = "return getComputedStyle(document.getElementById('banner')).backgroundColor";
+const AMBER: &str = "rgb(255, 226, 163)";
 
 /// A household's files: the machine that adds each, its path, and its size in kB.
 const FILES: [(usize, &str, usize); 15] = [
@@ -103,10 +105,10 @@ fn change_role() {
     let browser = Browser::start(&work.join("profile"), 1200, 800);
     browser.open(&text(&cluster[0].json(["web"])["url"]));
     browser.open_view("Machines");
-    browser.wait_for_text("#machines", "<b>Mail: up to date; last saved");
+    browser.wait_for_text("#machines .folder-state[title*='last saved']", "<b>Mail: up to date");
     browser.open_view("This machine");
     browser.click("#role button", "Make it light");
-    browser.wait_for_text("dialog", "Files are then on only 1 machine, and 3 copies are wanted.");
+    browser.wait_for_text("dialog", "Files will be on only 1 machine, but 3 copies are wanted.");
     browser.click("dialog button", "Change the role");
     browser.wait("the dialog has closed", "!document.querySelector('dialog')");
     wait_until("the node has the new role", TIMEOUT, || {
@@ -169,12 +171,16 @@ fn browse_catalogue() {
     browser.set_viewport(1100, 660);
     browser.wait("the catalogue is shown", &format!("{ROWS} >= 10 && !location.search"));
     browser.wait_for_text("[data-level=safe] header #state", "Safe on 3 machines");
+    browser.wait_for_text("#list .row .publisher", "");
+    browser.wait_for_text("#list .columns .publisher", "Machine");
     save_screenshot(&browser, "files");
     browser.assert_accessible("all files");
     browser.run("const s = document.getElementById('search'); s.value = 'docu'; s.dispatchEvent(new Event('input'))");
     browser.wait("the search has one result", &format!("{ROWS} === 1"));
     browser.click(".row", "Documents");
     browser.wait_for_text("#entry .row", "Taxes");
+    let has_heading = browser.run("return document.querySelector('#entry .columns .publisher').checkVisibility()");
+    assert_eq!(has_heading, false, "the rows of a folder show no machine");
     browser.run("document.activeElement.blur()");
     save_screenshot(&browser, "entry");
     browser.set_viewport(390, 780);
@@ -201,17 +207,16 @@ fn browse_catalogue() {
     browser.open_view("Machines");
     browser.wait_for_text("#machines tr:nth-child(2)", "free of 1.0 GiB for copies");
     cluster[1].kill();
-    browser.wait_for_text("#state", "laptop is away: the third copy is missing");
-    browser.wait_for_text("#advice", "laptop is away since ");
-    browser.wait_for_text("#machines tr:nth-child(2) .warning", "away");
-    let colour = browser.run("return getComputedStyle(document.getElementById('state')).backgroundColor");
-    assert_eq!(colour, "rgb(255, 226, 163)", "amber");
+    browser.wait_for_text("[data-level=warning] #state", "laptop is offline: 2 of 3 copies are reachable");
+    browser.wait_for_text("#machines tr:nth-child(2) .badge.muted", "offline");
+    assert_ne!(browser.run(BANNER_COLOUR), AMBER, "a short absence is routine");
     save_screenshot(&browser, "network");
+    browser.wait_in_banner("#advice", "laptop has been offline since ");
     assert_eq!(
         browser.run("return ['ring', 'work'].some((id) => document.getElementById(id).checkVisibility())"),
         false
     );
-    browser.click("summary", "Details");
+    browser.click("#details summary", "Details");
     browser.wait_for_text("#ring", "server");
     browser.wait_for_text("#work", "fetching missing copies");
 }
@@ -228,6 +233,7 @@ fn phone_navigation() {
     browser.open(&text(&node.json(["web"])["url"]));
     browser.set_viewport(360, 640);
     browser.wait_for_text("[data-level=warning] #state", "Only on 1 machine");
+    assert_eq!(browser.run(BANNER_COLOUR), AMBER);
     browser.click(".row", top);
     browser.click("#entry .row", folder);
     browser.click("#entry .row", file);

@@ -93,7 +93,7 @@ fn read_only() -> Result<Completion, Failed> {
         let message = cluster[READ_ONLY].run_json(arguments).failure(1, "failed");
         assert!(message.contains("the disk is read-only"), "{message}");
     }
-    assert!(cluster[READ_ONLY].run(["status"]).ok().text().contains("read-only: nothing new is stored here"));
+    assert!(cluster[READ_ONLY].status_text().contains("read-only: no new data is stored here"));
     // Reads still work, from the local store and from peers.
     cluster[READ_ONLY].assert_serves(&own_root, &own);
     cluster[READ_ONLY].assert_serves(&others_root, &others);
@@ -192,6 +192,6 @@ fn another_disk() -> Result<Completion, Failed> {
     let node = disks[2].on(NODE.daemon()).capacity("1TiB").start();
     assert_eq!(node.status()["capacity"], 1_u64 << 40);
     assert!(node.log().contains("larger than the disk"), "{}", node.log());
-    assert!(node.status_text().contains("the capacity that was set is larger than the disk"));
+    assert!(node.status_text().contains("the configured capacity is larger than the disk"));
     Ok(Completion::Completed)
 }

@@ -83,7 +83,7 @@ const FIRE: &str = r#"
     p2p-node() {
         case "$1 $2 $#" in
             "backup add 4") command p2p-node "$@" | sed -n 's/^  Password  //p' >password.txt ;;
-            "backup restore 7") lose_nas Documents; command p2p-node "$@" >said; grep "is mended" said ;;
+            "backup restore 7") lose_nas Documents; command p2p-node "$@" >said; grep "was repaired" said ;;
             "backup restore 5") rm -r Documents; start heir; command p2p-node "$@" ;;
             *) command p2p-node "$@" ;;
         esac

@@ -139,9 +139,9 @@ fn bad_pairs() -> Result<(), String> {
         ("cp old.pem live.pem; cp old.key live.key", "expired on 2020-03-"),
         ("truncate -s -100 live.pem", "cut off"),
         (": >live.pem", "has no certificate"),
-        ("cp good.pem live.key", "no whole private key"),
+        ("cp good.pem live.key", "no complete private key"),
         ("rm live.key", "live.key cannot be read"),
-        ("openssl x509 -in good.pem -outform der -out live.pem", "in PEM format"),
+        ("openssl x509 -in good.pem -outform der -out live.pem", "is binary, not PEM"),
         ("openssl pkey -in good.key -aes128 -passout pass:word -out live.key", "passphrase"),
     ] {
         let said = after(change);
@@ -202,12 +202,12 @@ fn other_machines() -> Result<(), String> {
     home.shell(": >live.key");
     home.node.restart();
     assert_eq!([ask(&home, &link), ask(&home, &link.replace("https", "http"))], ["000", "503"]);
-    assert!(home.node.status_text().contains("no whole private key") && home.text("cat docs/a") == "text");
+    assert!(home.node.status_text().contains("no complete private key") && home.text("cat docs/a") == "text");
 
     let moving = with_own(lan.on(1, NODE.daemon().arguments(["--http", ":4280"])));
     lan.change_address(1, "delete", "10.94.0.2/24", "eth0");
     lan.change_address(1, "add", "10.94.0.9/24", "eth0");
-    assert!(moving.run("web --certificate").ok().stderr.contains("address is 10.94.0.9 now"));
+    assert!(moving.run("web --certificate").ok().stderr.contains("address is now 10.94.0.9"));
     assert!(moving.text("web --new-certificate").contains("10.94.0.9"));
     assert_eq!(moving.run("web --certificate").ok().stderr, "");
     Ok(())

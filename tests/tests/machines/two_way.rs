@@ -84,7 +84,7 @@ fn watched() -> Result<(), String> {
     desk.wait_for_docs("moved/e/f=lap moved/e/f(desk)=desk");
     desk.wait_for("[ \"$(ls docs/.p2p-sync | xargs)\" = 'record settings' ]");
 
-    assert!(lap.run("--json sync docs/moved").failure(6, "refused").contains("one inside the other"));
+    assert!(lap.run("--json sync docs/moved").failure(6, "refused").contains("are nested"));
     lap.run("get --force docs@1").ok();
     desk.wait_for_docs("d/e/f=1");
     desk.run("verify docs").ok();
@@ -131,7 +131,7 @@ print(*[row[0] for query in ['pragma integrity_check', 'select x from t'] for ro
     assert_eq!(lap.shell("git -C docs log --all --format=%s | sort"), "desk\nfirst\nlap");
 
     assert!(lap.run("conflicts docs/a.db --keep nobody").expect_code(4).to_string().contains("desk and on lap"));
-    assert!(lap.run("cat docs/a.db").ok().to_string().contains("not whole without a.db-wal"));
+    assert!(lap.run("cat docs/a.db").ok().to_string().contains("incomplete without a.db-wal"));
     assert_eq!(lap.fields("conflicts ./docs/a.db --keep desk", &["path", "label"]), ["a.db desk"]);
     lap.run("conflicts docs/.git --keep-both").ok();
     lap.run("conflicts docs/.git --keep-both").expect_code(4);

@@ -53,7 +53,7 @@ async fn has_read_patterns(world: &World, step: &Step) -> bool {
     let path = world.machines.home(user(step), NAME);
     let request = json!({ "path": path, "options": {}, "confirm": false, "replace": false });
     client.command::<SyncStartRequest>(request).await.is_ok_and(|lines| {
-        let has_scanned = lines[0].state == SyncState::InStep || lines[0].summary.contains("no longer leaves out");
+        let has_scanned = lines[0].state == SyncState::InStep || lines[0].summary.contains("no longer excludes");
         has_scanned && lines[0].only.is_empty() && lines[0].skipped.is_empty()
     })
 }

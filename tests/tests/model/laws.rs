@@ -99,7 +99,7 @@ pub fn on_answer(world: &mut World, step: &Step, intent: &Intent, answer: &Answe
         Some(false) => require!(A_CLAIM_BINDS, answer.is_err(), "`{step}` passes the claim {:?}", record.claim),
         Some(true) if is_calm && intent.is_valid && record.undecided.is_empty() => {
             // After such a `restore`, an edit would store plain text in an encrypted name.
-            let is_unsealed = answer.as_ref().is_err_and(|why| why.message.contains("from before the encryption"));
+            let is_unsealed = answer.as_ref().is_err_and(|why| why.message.contains("before encryption was enabled"));
             require!(ONE_WAY_IN, answer.is_ok() || is_unsealed && !record.has_policy, "`{step}` fails: {answer:?}");
         }
         _ => {}

@@ -157,7 +157,7 @@ pub async fn look(world: &mut World, step: &Step) -> Verdict {
     let mounted = Mounted::on(&client).await;
     let written = mounted.write(&lock, "me").await;
     let refusal = written.as_ref().err().and_then(|fault| fault.explanation());
-    let is_unsealed = refusal.is_some_and(|why| why.contains("from before the encryption"));
+    let is_unsealed = refusal.is_some_and(|why| why.contains("before encryption was enabled"));
     if is_unsealed && !world.record.name(step.name).has_policy {
         return Ok(());
     }

@@ -1,6 +1,6 @@
 //! Law 20: while faults last, each save is stored and each expired file freed, or a finding says why not.
 //!
-//! Only a finding about that very work counts. "desk is away" is always true here, and would excuse everything.
+//! Only a finding about that very work counts. "desk is offline" is always true here, and would excuse everything.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

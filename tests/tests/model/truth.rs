@@ -130,7 +130,7 @@ pub async fn loss_raises_an_alert(world: &mut World, machine: Machine) -> Verdic
                 return alert_comes(world, machine, "away", (machine + 1) % LABELS.len()).await;
             }
             // What sleeping machines may have is missed only after a day, and a power cut has one alert until then.
-            let is_outage = status.alerts.iter().any(|alert| alert.message.contains("machines are away"));
+            let is_outage = status.alerts.iter().any(|alert| alert.message.contains("machines are offline"));
             let is_patient = is_outage || status.machines.iter().any(|machine| machine.sleeps);
             if is_patient && round == ALERT_DELAYS {
                 events::skip_date(world, DAY);

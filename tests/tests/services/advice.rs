@@ -83,7 +83,7 @@ async fn make_light(home: &mut Household, machine: Machine) {
 }
 
 /// Reads every chunk, as `verify` does on a disk. It skips a store in memory.
-fn scrub(store: &p2p_node::store::Store) {
+pub fn scrub(store: &p2p_node::store::Store) {
     for chunk in store.scan(None, 1000).expect("an open store") {
         let read = tokio::task::unconstrained(store.verify(&chunk.cid.hash));
         read.now_or_never().expect("memory does not wait").expect("an open store");
@@ -120,6 +120,9 @@ async fn skip_eight_days(date: &SimulatedDate) {
 }
 
 /// `cure` fails unless its kind begins and ends, so it is enough to find the call.
+///
+/// Remarks are exempt because they have no remedy to follow. For example, `Offline` appears only in the overview, and
+/// `AddressAwaited` ends by itself once the address exists.
 #[test]
 fn every_trouble_has_a_test_that_follows_its_remedy() {
     let mut code = String::new();

@@ -209,7 +209,7 @@ async fn folder_that_was_not_saved_for_a_week() {
     backdate(&mut home, PI, "/lags/mail/since", 7).await;
     inbox.gets(&["Raised folder pi"]).await;
     let summary = home.on(NAS).status().await.safety.expect("a verdict").summary;
-    assert_eq!(summary, "The folder mail on pi has not been saved for a week: paused");
+    assert_eq!(summary, "mail on pi has not been saved for a week: paused");
     sync(&home, Some(false)).await;
     inbox.gets(&["Cleared folder pi"]).await;
 }
@@ -262,7 +262,7 @@ async fn name_whose_manifest_is_nowhere_never_becomes_safe() {
     let inbox = Inbox::without(&home, NAS, &["disk"]);
     inbox.gets(&["Raised lost nas"]).await;
     let alerts = home.on(NAS).status().await.alerts;
-    assert!(alerts.iter().any(|alert| alert.message.starts_with("nas frees no space")), "{alerts:?}");
+    assert!(alerts.iter().any(|alert| alert.message.starts_with("nas cannot free space")), "{alerts:?}");
     for client in home.all() {
         let safety = client.status().await.safety.expect("a verdict");
         assert!(safety.summary.starts_with("Some files of photos cannot be read"), "{safety:?}");
@@ -316,7 +316,7 @@ async fn silent_laptop_is_missed_until_a_person_dismisses_it() {
     home.machines.kill(DESK).await;
     sleep(REPAIR_DELAY).await;
     let folder = home.on(NAS).status().await.machines.remove(1).folders.remove(0);
-    assert_eq!(folder.summary, "not connected; was up to date when last seen");
+    assert_eq!(folder.summary, "offline; was up to date when last seen");
 
     // As after 30 days, only the card remembers the laptop.
     let data_dir = home.on(NAS).library.data_dir().to_owned();
@@ -397,16 +397,17 @@ async fn missing_folder_is_said_to_sync_again_only_if_it_does() {
     let move_away = async |place: &str| {
         fs::rename(&path, home.machines.home(PI, place)).expect("rename");
         sync(&home, None).await;
-        let advice = "Put it back, or mount its disk. To fetch it again, run `p2p-node sync mail --confirm` on pi.";
+        let advice =
+            "Move the folder back, or mount its disk. To fetch it again, run `p2p-node sync mail --confirm` on pi.";
         inbox.gets(&[&format!("mail on pi is missing. {advice}")]).await;
     };
     sync_both_ways(false).await;
     move_away("lost").await;
     sync_both_ways(true).await;
     assert!(path.join("inbox").exists());
-    inbox.gets(&["mail on pi syncs again."]).await;
+    inbox.gets(&["mail on pi is syncing again."]).await;
 
     move_away("elsewhere").await;
     home.on(PI).command::<SyncStopRequest>(json!({ "path": path })).await.expect("it is stopped");
-    inbox.gets(&["No longer the case: mail on pi is missing."]).await;
+    inbox.gets(&["Resolved: mail on pi is missing."]).await;
 }

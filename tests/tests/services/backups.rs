@@ -134,7 +134,7 @@ async fn a_vanished_snapshot_is_reported_and_outlasts_thinning() {
 
     fs::remove_file(&first).unwrap();
     client.command::<BackupRunRequest>(usb()).await.unwrap();
-    Follower::new(&mut home.machines, NAS).choosing("restic has removed").cure(FindingKind::BackupDamaged).await;
+    Follower::new(&mut home.machines, NAS).choosing("restic removed").cure(FindingKind::BackupDamaged).await;
     assert_eq!(warnings().await, "");
 }
 

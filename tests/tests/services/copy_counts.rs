@@ -112,7 +112,7 @@ async fn the_option_of_a_synced_folder_does_not_undo_the_setting() {
 
 #[tokio::test(start_paused = true)]
 async fn the_number_reaches_the_trash_whose_copies_status_misses() {
-    let home = Household::found(2).await;
+    let home = Household::found_wanting_three_copies(2).await;
     for name in ["removed", "reused", "moved"] {
         home.save(NAS, name, name).await;
     }

@@ -136,7 +136,7 @@ async fn mass_rewrites_and_deletions_name_the_device_and_can_be_undone() {
         }
         until("it is reported", async || !nas.status().await.notices.is_empty()).await;
         let message = nas.status().await.notices.remove(0).message;
-        assert!(message.contains(&format!("30 files of School were {verb} by the laptop")), "{message}");
+        assert!(message.contains(&format!("30 files in School were {verb} by the laptop")), "{message}");
         assert!(message.contains("`p2p-node restore School@1`"), "{message}");
     }
 }

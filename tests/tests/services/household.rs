@@ -13,6 +13,7 @@ use p2p_node::{
     },
     folder::sync::flush_watches,
     net::simulated::LinkProfile,
+    settings::PartialSettings,
 };
 use p2p_tests::process::ScratchDir;
 use serde_json::{Value, json};
@@ -61,6 +62,18 @@ impl Household {
 
     pub async fn found_with(count: usize, configure: impl Fn(&mut Settings)) -> Self {
         Self::start(crate::machines::NEAR, count, configure).await
+    }
+
+    /// Like [`found`](Self::found), with `--replicas 3` on all present and future machines, so two are not enough.
+    pub async fn found_wanting_three_copies(count: usize) -> Self {
+        let mut home = Self::found(count).await;
+        let flags = PartialSettings { replicas: Some(3), ..PartialSettings::default() };
+        let loaded = Settings::load_with_options(&home.machines.settings(NAS).data_dir, None, flags, |_| None);
+        home.machines.options = loaded.expect("valid settings").1;
+        for machine in 0..count {
+            home.restart_with(machine, |_| ()).await;
+        }
+        home
     }
 
     pub async fn found_over(link: LinkProfile, count: usize) -> Self {

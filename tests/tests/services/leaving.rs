@@ -148,7 +148,7 @@ async fn drain_ends_when_no_machine_has_room_for_a_last_copy() {
     let request = json!({ "path": home.write(NAS, "only", "only"), "shown": "only", "options": { "local": true } });
     home.on(NAS).command::<AddRequest>(request).await.unwrap();
     let failure = timeout(TRASH_PERIOD, home.on(NAS).command::<DrainRequest>(json!({}))).await.unwrap().unwrap_err();
-    assert!(format!("{failure:?}").contains("has room"), "{failure:?}");
+    assert!(format!("{failure:?}").contains("has enough free space"), "{failure:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -225,9 +225,9 @@ async fn machine_with_a_folder_cannot_stop_being_missed() {
 
     home.machines.kill(LAPTOP).await;
     home.machines.make_ephemeral(LAPTOP);
-    assert!(home.machines.try_start(LAPTOP).await.unwrap_err().contains("lasting member"));
+    assert!(home.machines.try_start(LAPTOP).await.unwrap_err().contains("permanent member"));
     assert!(shows(&home, NAS, LAPTOP).await);
-    assert!(forget(&home, NAS, LAPTOP).await.unwrap().warnings[0].contains("not saved of mail"));
+    assert!(forget(&home, NAS, LAPTOP).await.unwrap().warnings[0].contains("not saved to mail"));
     assert!(!shows(&home, NAS, LAPTOP).await);
     // Its claim has ended too.
     home.put(NAS, "mail/new", "new").await;
@@ -320,7 +320,7 @@ async fn power_cut_in_one_room_is_one_alert_and_hides_no_later_one() {
         sleep(Duration::from_secs(10)).await;
     }
     sleep(4 * REPAIR_DELAY).await;
-    assert!(matches!(&messages()[..], [one] if one.starts_with("5 machines are away")), "{:?}", messages());
+    assert!(matches!(&messages()[..], [one] if one.starts_with("5 machines are offline")), "{:?}", messages());
     assert_eq!(home.on(NAS).status().await.alerts.len(), 1);
     home.machines.kill(PI).await;
     until("pi is missed", async || messages().len() == 2).await;

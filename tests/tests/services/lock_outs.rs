@@ -61,7 +61,7 @@ async fn every_machine_replaces_its_token_once_and_says_so_until_dismissed() {
     // The dashboard gets its answer, although its own token ends.
     let request = rotation(&home, &["laptop"]).to_string();
     let said = home.on(NAS).http(Login::Dashboard, "POST /api/v1/network/rotate", request).await.unwrap();
-    assert!(said.contains("pi is away") && !said.contains("desk") && !said.contains("too old"), "{said}");
+    assert!(said.contains("pi is offline") && !said.contains("desk") && !said.contains("too old"), "{said}");
     assert_eq!(accepted(&home.on(NAS), &old[NAS]).await, [false; 3]);
     // As if it had been killed between saving the new key and a new token.
     fs::copy(file(&home, NAS, "rotations"), home.machines.settings(PI).data_dir.join("rotations")).unwrap();
@@ -95,7 +95,7 @@ async fn logins_of_devices_stay_and_their_unused_codes_end() {
         devices.push(nas.new_device(&[], false));
         let before = saved(&nas);
         let (code, _) = nas.library.logins().new_code(before.login_salt(), None, Default::default());
-        assert!(rotate(&home, &[lost]).await[0].contains("app (made 20"));
+        assert!(rotate(&home, &[lost]).await[0].contains("app (created 20"));
         assert_eq!(accepted(&nas, &before).await, [false; 3]);
         assert_eq!(nas.library.logins().redeem(saved(&nas).login_salt(), &code, String::new()), None);
     }
@@ -138,7 +138,7 @@ async fn token_ends_although_the_new_one_cannot_be_saved() {
     home.machines.kill(DESK).await;
     let obstacle = file(&home, NAS, "web.json.new");
     fs::create_dir(&obstacle).unwrap();
-    assert!(rotate(&home, &["desk"]).await[0].contains("is closed until"));
+    assert!(rotate(&home, &["desk"]).await[0].contains("is unavailable until"));
     assert_eq!(accepted(&home.on(NAS), &old).await, [false; 3]);
     home.restart_with(NAS, |_| ()).await;
     let nas = home.on(NAS);

@@ -46,6 +46,7 @@ mod side_effects;
 mod simulation;
 mod snapshots;
 mod space;
+mod status_pages;
 mod swarm;
 mod throttle;
 mod trash;

@@ -266,7 +266,7 @@ async fn unsaved_log_stays_with_the_database_that_it_was_written_for() {
         home.wait_for_file("docs/app.db", &lines(2048)).await;
         let [first, second] = if closes_database_first { [database, log] } else { [log, database] };
         let fault = mounted.tree.close_file(first, true).await.unwrap_err();
-        assert!(fault.explanation().unwrap().contains("app (rescued).db has"), "{fault:?}");
+        assert!(fault.explanation().unwrap().contains("were saved as app (rescued).db"), "{fault:?}");
         mounted.tree.close_file(second, true).await.unwrap();
         home.wait_for_file("docs/app (rescued).db", &lines(1024)).await;
         home.wait_for_file("docs/app (rescued).db-wal", "pages").await;

@@ -119,7 +119,7 @@ async fn rewriting_is_added_up_reported_until_dismissed_and_undone_by_the_printe
         docs.home.restart_with(DESK, |_| ()).await;
         docs.rewrite(12..24, SCRAMBLED).await;
         let notice = docs.the_notice().await;
-        assert!(notice.starts_with("At least 24 files of docs were rewritten on desk"), "{notice}");
+        assert!(notice.starts_with("At least 24 files in docs were rewritten on desk"), "{notice}");
 
         docs.rewrite(24..50, SCRAMBLED).await;
         docs.home.restart_with(DESK, |_| ()).await;

@@ -34,7 +34,7 @@ async fn link_outlasts_its_maker_and_a_stop_reaches_every_machine() {
 
     let backup = home.machines.image(DESK);
     let stopped = home.on(PI).command::<ShareStopRequest>(json!({ "id": link })).await.expect("it is stopped");
-    assert!(stopped[0].warnings[0].starts_with("Not reached: nas."), "{stopped:?}");
+    assert!(stopped[0].warnings[0].starts_with("Could not reach nas."), "{stopped:?}");
     assert_eq!(home.visit(DESK, &link).await, Err(404));
     home.machines.start(NAS).await;
     assert_eq!(home.visit(NAS, &link).await, Err(404), "it was off at the stop");

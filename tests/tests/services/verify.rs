@@ -99,7 +99,7 @@ async fn an_engine_that_misses_a_new_file_an_edit_or_a_deletion_is_reported() {
         home.sh(DESK, "put deep/added 1; rm deleted; put ordinary 1");
 
         // A one-way walk lists what exists, so it has no deletion to miss.
-        let mut expected = vec!["added store", "edited seen", "deleted disk"];
+        let mut expected = vec!["added store", "edited detected", "deleted disk"];
         expected.retain(|line| !line.starts_with("deleted") || !options.is_empty());
         assert_eq!(unexplained(&verify(&home).await), expected, "{options}");
         assert!(

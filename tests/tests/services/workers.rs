@@ -42,25 +42,25 @@ const WORKERS: &[(&str, Machine, &str)] = &[
     ("retention", NAS, "freeing old versions and deleted files"),
     ("trash", NAS, "emptying the trash"),
     ("estates", NAS, "freeing the versions of machines that have left"),
-    ("roster", NAS, "noting which machines have left"),
+    ("roster", NAS, "recording which machines have left"),
     ("finding merges", NAS, "looking for changes to merge"),
     ("merger", DESK, "merging the changes to shared"),
     ("shelving", NAS, "freeing the memory of large folders"),
-    ("drops", NAS, "listing the versions that other machines drop"),
-    ("publisher", NAS, "passing on the changes to drive"),
-    ("settler", NAS, "checking its edits of edited against those of the others"),
-    ("outbox", DESK, "handing its copies to the others"),
+    ("drops", NAS, "listing the versions that other machines prune"),
+    ("publisher", NAS, "publishing the changes to drive"),
+    ("settler", NAS, "checking its edits of edited against those of other machines"),
+    ("outbox", DESK, "handing its copies over to other machines"),
     ("confirming saves", NAS, "confirming that its changes have reached other machines"),
-    ("numbers of copies", NAS, "applying the numbers of copies"),
-    ("archive periods", NAS, "freeing what the archive has held"),
+    ("numbers of copies", NAS, "applying copy counts"),
+    ("archive periods", NAS, "freeing expired versions in the archive"),
     ("backup", NAS, "writing the backup usb"),
-    ("monitor", NAS, "watching for trouble"),
+    ("monitor", NAS, "monitoring for problems"),
     ("watchdog", NAS, "watching its own monitor"),
-    ("drill", NAS, "running the weekly drill"),
+    ("drill", NAS, "running the weekly restore test"),
     ("saving alerts", DESK, "saving its alerts"),
     ("alerts", DESK, "sending alerts"),
-    ("ended logins", NAS, "ending the logins that a restore has brought back"),
-    ("dismissals", DESK, "ending the notices that were dismissed elsewhere"),
+    ("ended logins", NAS, "revoking logins that a restore brought back"),
+    ("dismissals", DESK, "clearing notices that were dismissed elsewhere"),
     ("lock-outs", NAS, "replacing its token after lock-outs"),
     ("heartbeat", NAS, "sending its heartbeat"),
 ];
@@ -172,12 +172,12 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
 #[tokio::test(start_paused = true)]
 async fn each_worker_that_hangs_is_reported() {
     // A backup has the longest limit.
-    each_worker_is_reported_and_recovers(Hang, 6 * HOUR + MINUTE, "the task hangs").await;
+    each_worker_is_reported_and_recovers(Hang, 6 * HOUR + MINUTE, "the task is stuck").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_worker_that_keeps_failing_is_reported() {
-    each_worker_is_reported_and_recovers(Fail, 15 * MINUTE, "each try fails").await;
+    each_worker_is_reported_and_recovers(Fail, 15 * MINUTE, "every attempt fails").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -195,7 +195,7 @@ async fn monitor_that_hangs_raises_an_alert_and_stops_the_heartbeat() {
     set_fault(&nas, "monitor", Some(Hang));
     sleep(20 * MINUTE).await;
     assert_eq!(beats.load(Ordering::Relaxed), 0);
-    let raised = "nas is not watching for trouble, because the task hangs. Restart p2p-node on nas.";
+    let raised = "nas is not monitoring for problems, because the task is stuck. Restart p2p-node on nas.";
     assert_eq!(*inbox.lock().expect("no panic"), [raised]);
     set_fault(&nas, "monitor", None);
     until("it beats again", async || beats.load(Ordering::Relaxed) > 0).await;
@@ -219,7 +219,7 @@ async fn trash_on_a_full_disk_asks_for_room() {
     home.rm(NAS, "docs").await;
     home.machines.set_full(NAS, true);
     let finding = Follower::new(&mut home.machines, NAS).cure(FindingKind::WorkStopped).await;
-    assert_eq!(finding.report.summary, "nas is not emptying the trash, because of its disk");
+    assert_eq!(finding.report.summary, "nas is not emptying the trash, because of a disk problem");
     home.wait_for_empty_trash().await;
 }
 
@@ -237,7 +237,7 @@ async fn work_that_has_long_waited_for_machines_names_them() {
     sleep(HOUR).await;
     assert_eq!(stalls(&home.on(NAS)).await, BTreeSet::new());
     let finding = Follower::new(&mut home.machines, NAS).cure(FindingKind::WorkWaits).await;
-    let summary = "nas is not freeing old versions and deleted files, because it waits for desk and pi";
+    let summary = "nas is not freeing old versions and deleted files, because it is waiting for desk and pi";
     assert_eq!(finding.report.summary, summary);
 }
 

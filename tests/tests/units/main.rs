@@ -10,6 +10,7 @@ mod listen;
 mod mount;
 mod past;
 mod records;
+mod rewrites;
 mod root_types;
 mod search;
 mod tree;

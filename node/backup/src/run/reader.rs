@@ -113,7 +113,7 @@ impl VersionFile {
 /// Returns the bytes that are left of a file after `length` more, unless that contradicts its size.
 fn remaining(left: u64, length: u64, is_last: bool) -> Result<u64, String> {
     let left = left.checked_sub(length).filter(|left| !is_last || *left == 0);
-    left.ok_or_else(|| "it has another size than its folder says".to_owned())
+    left.ok_or_else(|| "its size differs from the size recorded in its folder".to_owned())
 }
 
 impl Read for VersionFile {

@@ -120,8 +120,8 @@ impl OwnBackup {
             let before = std::mem::replace(&mut *lock(&self.failure), failure).map(|why| why.to_string());
             match &outcome {
                 Err(why) if before == Some(why.to_string()) => {}
-                Err(why) if why.may_pass() => tracing::info!("the backup {} waits: {why}", self.name),
-                Err(why) => tracing::warn!("the backup {} has failed: {why}", self.name),
+                Err(why) if why.may_pass() => tracing::info!("the backup {} is waiting: {why}", self.name),
+                Err(why) => tracing::warn!("the backup {} failed: {why}", self.name),
                 Ok(RunOutcome { snapshots: 0, .. }) => {}
                 Ok(RunOutcome { snapshots, added_bytes, .. }) => {
                     tracing::info!(snapshots, added_bytes, "wrote the backup {}", self.name);
@@ -138,7 +138,7 @@ impl OwnBackup {
         }
         // Only a whole check finds what a repair must replace, and shows that it has succeeded.
         if let Err(why) = self.job(if damage.is_some() { check::verify } else { check::drill }).await {
-            tracing::warn!("the check of the backup {} has not passed: {why}", self.name);
+            tracing::warn!("the check of the backup {} failed: {why}", self.name);
         }
     }
 }

@@ -93,7 +93,7 @@ impl RestClient {
             let tls = match certificates.map(trusting) {
                 Some(Ok(config)) => tls.with_tls_config(config),
                 Some(Err(why)) => {
-                    return Err(BackupError::BadTarget(format!("the certificate that was given is invalid ({why})")));
+                    return Err(BackupError::BadTarget(format!("the supplied certificate is invalid ({why})")));
                 }
                 None => tls
                     .with_provider_and_platform_verifier(aws_lc_rs::default_provider())
@@ -126,7 +126,7 @@ impl RestClient {
             loop {
                 let deadline = *lock(&moved_at) + STALL_TIMEOUT;
                 if deadline <= Instant::now() {
-                    return "it has stopped answering".to_owned();
+                    return "it has stopped responding".to_owned();
                 }
                 sleep_until(deadline).await;
             }
@@ -182,7 +182,7 @@ impl RestClient {
         while let Some(frame) = incoming.frame().await {
             let Ok(bytes) = frame?.into_data() else { continue };
             if body.len() + bytes.len() > MAX_ANSWER_BYTES {
-                return Err(format!("its answer is over {} MiB long", MAX_ANSWER_BYTES >> 20).into());
+                return Err(format!("its response is over {} MiB long", MAX_ANSWER_BYTES >> 20).into());
             }
             body.extend_from_slice(&bytes);
             self.bandwidth.charge_download(bytes.len()).await;

@@ -73,7 +73,7 @@ impl RestStorage {
             match self.call(download.clone()) {
                 Ok(None) if self.delivers_beside(file) => {}
                 Ok(None) if file.part == RepositoryPart::Config && self.list(RepositoryPart::Keys)?.is_empty() => break,
-                Ok(None) => return Err(self.unexpected("it has stopped delivering its files")),
+                Ok(None) => return Err(self.unexpected("it has stopped serving its files")),
                 Err(BackupError::Unreachable { target, why } | BackupError::Refused { target, why })
                     if self.delivers_beside(file) =>
                 {
@@ -157,7 +157,7 @@ impl RepositoryStorage for RestStorage {
             };
         };
         let files: Option<Vec<ListedFile>> = serde_json::from_slice(&answer.body)
-            .map_err(|_| self.unexpected("it does not speak version 2 of restic's REST protocol"))?;
+            .map_err(|_| self.unexpected("it does not support version 2 of restic's REST protocol"))?;
         let parse = |file: ListedFile| Some((file.name.parse().ok()?, file.size.try_into().unwrap_or(u32::MAX)));
         Ok(files.into_iter().flatten().filter_map(parse).collect())
     }

@@ -130,7 +130,7 @@ pub enum RepairError {
     #[error("no other machine that stores data is connected to take over the copies")]
     NoPeers,
     /// All other storing peers that are connected are full.
-    #[error("some data is only on this machine, and no other connected machine has room for it")]
+    #[error("some data is only on this machine, and no other connected machine has enough free space for it")]
     NoRoom,
     /// The drain was cancelled.
     #[error("the drain was cancelled")]

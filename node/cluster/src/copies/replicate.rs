@@ -94,6 +94,8 @@ pub struct ReplicationReport {
     pub seen: usize,
     /// Peers that should have taken a copy and did not, and why (at most 16).
     pub failures: Vec<(PeerId, String)>,
+    /// Whether one of them lacked the space.
+    pub met_full_peer: bool,
     /// Whether every chunk is on this machine's disk. If not, the write must be published before it is acknowledged,
     /// because the peers free unpublished chunks after their grace period.
     pub is_here: bool,

@@ -96,7 +96,7 @@ pub enum TransferError {
         reason: String,
     },
     /// The peer violated the protocol or sent corrupt data, and was banned.
-    #[error("{peer} broke the protocol: {reason}")]
+    #[error("{peer} violated the protocol: {reason}")]
     Violation {
         /// The peer.
         peer: PeerId,

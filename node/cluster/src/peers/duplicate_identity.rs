@@ -155,7 +155,7 @@ pub enum DuplicateDetectorError {
 fn log_stopped() {
     tracing::error!(
         "this machine has the same identity as another, because its data directory is a copy: it cannot add files \
-         until you run `p2p-node network new-identity`; its files stay"
+         until you run `p2p-node network new-identity`; its files are kept"
     );
 }
 
@@ -269,7 +269,10 @@ impl DuplicateDetectorState {
         self.catalogue.disable_publishing();
         // The marker is saved before the message is logged, so that it survives an immediate restart.
         if let Err(error) = STOPPED.put(&self.store, STOPPED.prefix(), &self.network.local()).await {
-            tracing::warn!(%error, "cannot save that this machine is a copy; after a restart it has to detect the other machine again");
+            tracing::warn!(
+                %error,
+                "cannot record that this machine is a copy; after a restart it must detect the other machine again"
+            );
         }
         if !std::mem::replace(&mut lock(&self.instance).stopped, true) {
             log_stopped();

@@ -77,7 +77,7 @@ impl RotationService {
             let mut connected = Vec::new();
             for (peer, row) in table.peers.iter().filter(|(_, row)| row.connected) {
                 if membership.is_excluded(peer) {
-                    self.network.ban(*peer, BAN_DURATION, "it was excluded from the network").await;
+                    self.network.ban(*peer, BAN_DURATION, "it was locked out of the network").await;
                 } else if !self.keyring.is_entitled(&membership, peer) {
                     // The ban is short, because the machine may come back with the new join code.
                     self.network.ban(*peer, RETRY_DELAY, "it joined with a key that has been replaced").await;

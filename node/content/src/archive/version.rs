@@ -30,9 +30,9 @@ const MAX_POLL: Duration = Duration::from_secs(1);
 enum FillError {
     #[error("it has been withdrawn")]
     Withdrawn,
-    #[error("a part is on no connected machine")]
+    #[error("part of it is not on any connected machine")]
     Unavailable,
-    #[error("there is no room")]
+    #[error("there is not enough free space")]
     Full,
     #[error(transparent)]
     Fetch(#[from] FetchError),

@@ -25,7 +25,7 @@ pub enum ExportError {
     SpecialFile(String),
     #[error("cannot replace {0}: it contains the data directory")]
     ContainsDataDir(String),
-    #[error("cannot write into {0}: there is no such folder")]
+    #[error("cannot write into {0}: the folder does not exist")]
     NoDirectory(String),
     #[error("cannot write to {0}: the path does not end in a valid UTF-8 name")]
     NoName(String),
@@ -56,7 +56,7 @@ pub enum ExportError {
     IsDirectory(String),
     #[error("cannot print {0}: it is a symbolic link")]
     IsLink(String),
-    #[error("cannot make an archive of {0}: it is encrypted and cannot be used outside this network")]
+    #[error("cannot create an archive of {0}: it is encrypted and cannot be used outside this network")]
     Sealed(String),
     #[error("cannot use the data directory's tmp folder: {0}")]
     Scratch(String),

@@ -28,7 +28,7 @@ impl ReferencedLogs {
     pub fn plan(&self, database: &mut ExportOutcome, options: &GetOptions) -> Vec<GetOptions> {
         if database.root.to_string() != self.database {
             let path = database.path.display();
-            database.notes.push(format!("{path} has changed meanwhile, and lacks its log: get it again"));
+            database.notes.push(format!("{path} changed in the meantime, and its log is missing: get it again"));
             return Vec::new();
         }
         let mut downloads = Vec::new();
@@ -36,7 +36,7 @@ impl ReferencedLogs {
         for log in self.logs.iter().filter(|log| crate::scanner::companion_endings().any(|known| known == log.ending)) {
             let mut path = database.path.clone();
             path.as_mut_os_string().push(&log.ending);
-            database.notes.push(format!("{} is a part of this database: keep the two together", path.display()));
+            database.notes.push(format!("{} is part of this database: keep the two files together", path.display()));
             downloads.push(GetOptions { reference: log.reference.clone(), output: Some(path), ..options.clone() });
         }
         downloads

@@ -100,7 +100,7 @@ impl DestinationSurvey<'_> {
             self.path.pop();
         }
         if found < expected && !self.record.was_interrupted() {
-            self.note("lacks a file or folder that the last get wrote");
+            self.note("is missing a file or folder that the last get wrote");
         }
         self.record.save_found(id, block);
         Some(complete && found == expected)

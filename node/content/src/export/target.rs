@@ -383,7 +383,7 @@ impl ExportTarget {
         let _ = self.parent.remove_file(&self.partial);
         self.parent.create_symlink(&self.partial, target).map_err(|why| {
             let lacks_links = platform::refuses_links(&why) && platform::is_writable(&self.parent_path);
-            if lacks_links { io::Error::other("the disk has no symbolic links") } else { why }
+            if lacks_links { io::Error::other("the disk does not support symbolic links") } else { why }
         })?;
         wanted.apply_to_link(&self.parent, &self.partial)
     }

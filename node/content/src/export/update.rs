@@ -112,7 +112,7 @@ impl DestinationUpdate<'_> {
         if recorded.as_ref().is_some_and(|entry| is_unchanged(self.record, at, &status, entry, self.verified_at)) {
             return Ok(recorded);
         }
-        Err(io::Error::other(format!("the update stopped at {}, which was changed meanwhile", path.display())))
+        Err(io::Error::other(format!("the update stopped at {}, which changed in the meantime", path.display())))
     }
 }
 

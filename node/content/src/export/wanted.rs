@@ -42,7 +42,7 @@ impl UnrestoredSet {
         let all = lock(&self.0);
         let name = |what: &Unrestored| match what {
             Unrestored::Owners if platform::is_superuser() => Some("owners"),
-            Unrestored::Owners => Some("owners (that needs root)"),
+            Unrestored::Owners => Some("owners (requires root)"),
             Unrestored::Modes => Some("modes"),
             Unrestored::Times => Some("times"),
             Unrestored::HardLinks => Some("hard links"),
@@ -50,8 +50,9 @@ impl UnrestoredSet {
             Unrestored::Sharing => None,
         };
         let names = all.iter().filter_map(name).collect::<Vec<_>>().join(", ");
-        let lost = (!names.is_empty()).then(|| format!("the destination did not take all of these: {names}"));
-        let private = "what was private in the destination stays so, although this version lets others read it";
+        let lost =
+            (!names.is_empty()).then(|| format!("some of these could not be restored at the destination: {names}"));
+        let private = "private items in the destination were kept private, although this version lets others read them";
         lost.into_iter().chain(all.contains(&Unrestored::Sharing).then(|| private.to_owned())).collect()
     }
 }

@@ -30,7 +30,7 @@ pub enum AddError {
     Full { shown: String, why: String },
     #[error("cannot use the data directory's tmp folder: {0}")]
     Scratch(String),
-    #[error("the stored copies of some unchanged files are gone; nothing was added")]
+    #[error("the stored copies of some unchanged files are missing; nothing was added")]
     Outdated,
     #[error(transparent)]
     Blocking(#[from] BlockingError),

@@ -153,7 +153,7 @@ impl IngestService {
             return Ok(None);
         };
         self.replicate.check_disk().map_err(|why| store_error(shown, &why))?;
-        let job = self.replicate.begin(replication).await.with_pace(pace);
+        let job = self.replicate.begin(replication).await.with_pace(pace).with_meter(progress);
         let context = (shown, &NoPreviousVersion as &dyn PreviousVersion);
         submit_content(reader, &job, IngestChunkSet::unused(), context, progress, &self.blocking).await?;
         Ok(SentCopies::of(&finish(job, shown, progress).await?))

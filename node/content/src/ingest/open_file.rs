@@ -272,8 +272,8 @@ impl OpenFile {
     }
 }
 
-pub(super) const KEEPS_CHANGING: &str = "it changes all the time";
-const BEING_REWRITTEN: &str = "a program has begun to write it anew";
+pub(super) const KEEPS_CHANGING: &str = "it keeps changing";
+const BEING_REWRITTEN: &str = "a program has started rewriting it";
 const NO_LENGTH: &str = "the system does not report its length; add its content through standard input";
 
 /// Reads until the buffer is full or the file ends. Returns the buffer and the number of bytes read.

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display};
 
-use p2p_node_util::io_reason::{SkippedEntry, SkippedList};
+use p2p_node_util::io_reason::{SkipCause, SkippedEntry, SkippedList};
 
 /// Failures listed in a message; the rest are only counted.
 const MAX_SHOWN: usize = 20;
@@ -20,8 +20,8 @@ pub struct ReadFailures {
 
 impl ReadFailures {
     /// Notes that `path` could not be added, and why.
-    pub(super) fn add(&mut self, path: &str, why: impl Display) {
-        self.skipped.push(path.to_owned(), why.to_string());
+    pub(super) fn add(&mut self, path: &str, why: impl Display, cause: SkipCause) {
+        self.skipped.push(path.to_owned(), why.to_string(), cause);
         self.count += 1;
     }
 
@@ -46,13 +46,13 @@ impl ReadFailures {
 
 impl Display for ReadFailures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let [SkippedEntry { path, reason }] = self.skipped.entries.as_slice() {
+        if let [SkippedEntry { path, reason, .. }] = self.skipped.entries.as_slice() {
             return write!(f, "{path}: {reason}; nothing was added");
         }
         let (count, tree) = (self.count, &self.tree);
         write!(f, "{count} items in {tree} could not be added, so nothing was added:")?;
         let shown = self.skipped.entries.iter().take(MAX_SHOWN);
-        shown.clone().try_for_each(|SkippedEntry { path, reason }| write!(f, "\n  {path}: {reason}"))?;
+        shown.clone().try_for_each(|SkippedEntry { path, reason, .. }| write!(f, "\n  {path}: {reason}"))?;
         match count - shown.len() {
             0 => Ok(()),
             more => write!(f, "\n  and {more} more"),
@@ -68,9 +68,9 @@ mod tests {
     fn message_lists_twenty_failures_and_counts_the_rest() {
         let mut failures = ReadFailures::default();
         assert!(failures.is_empty());
-        failures.add("tree/a", "permission denied");
+        failures.add("tree/a", "permission denied", SkipCause::Other);
         assert!(failures.to_string().starts_with("tree/a: permission denied; nothing"));
-        (0..24).for_each(|number| failures.add(&format!("tree/{number}"), "it changed"));
+        (0..24).for_each(|number| failures.add(&format!("tree/{number}"), "it changed", SkipCause::Other));
         let message = failures.with_context("tree".to_owned(), true).to_string();
         assert!(message.starts_with("25 items in tree"));
         assert!(message.contains("tree/18: it changed") && !message.contains("tree/19:"));

@@ -92,7 +92,7 @@ impl BatchReader for StreamReader {
     fn outcome(self) -> Result<ReaderOutcome> {
         let root = self
             .root
-            .ok_or_else(|| AddError::Failed { shown: "-".to_owned(), why: "it was not read to its end".to_owned() })?;
+            .ok_or_else(|| AddError::Failed { shown: "-".to_owned(), why: "it was not read completely".to_owned() })?;
         Ok(ReaderOutcome::complete(root, ContentKind::File))
     }
 }

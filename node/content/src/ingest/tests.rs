@@ -223,7 +223,7 @@ async fn special_files_and_data_dir_are_left_out_and_counted() {
     symlink("../below/file", tree.path().join("below/in")).expect("a link");
     let read = tree.add().await.expect("special files do not fail the add");
     let notes = read.outcome.notes;
-    assert_eq!(notes[0], "left out: 1 socket, 1 named pipe, this machine's own data directory");
+    assert_eq!(notes[0], "not included: 1 socket, 1 named pipe, this machine's own data directory");
     assert!(notes[1].starts_with("1 symbolic link leads out of the tree"), "{notes:?}");
     for link in ["below/out", "below/in"] {
         fs::remove_file(tree.path().join(link)).expect("it is there");
@@ -287,7 +287,7 @@ async fn a_placeholder_is_neither_read_nor_deleted() {
     let outcome = read.expect("a placeholder is no failure").outcome;
     assert_eq!(tree.names(&outcome.link.cid).keys().collect::<Vec<_>>(), ["below"]);
     assert_eq!(tree.names(&tree.names(&outcome.link.cid)["below"])["locked"], link.cid);
-    assert_eq!(outcome.notes, ["left out: 3 online-only items"]);
+    assert_eq!(outcome.notes, ["not included: 3 online-only items"]);
 }
 
 #[tokio::test]
@@ -347,7 +347,7 @@ async fn patterns_exclude_entries() {
     let names = tree.names(&read.outcome.link.cid);
     assert_eq!(names.keys().collect::<Vec<_>>(), [".p2pignore", "deep", "keep"]);
     assert_eq!(tree.names(&names["deep"]).into_keys().collect::<Vec<_>>(), [".p2pignore", "keep.tmp"]);
-    assert_eq!(read.outcome.notes, ["left out: 3 excluded by patterns"]);
+    assert_eq!(read.outcome.notes, ["not included: 3 excluded by patterns"]);
     let mut files = Vec::new();
     let found = dry_run_add(&tree.path(), "tree", options, None, |name| files.push(name)).expect("it can be read");
     assert_eq!((found.files, found.directories), (4, 2));
@@ -438,7 +438,7 @@ fn changing_file_is_reread_and_eventually_fails() {
     assert_eq!(outcome.expect("it changed once").link.cid, after);
     let (outcome, _) = read_while(&path, usize::MAX, change);
     let error = outcome.expect_err("the file keeps changing");
-    assert!(error.to_string().starts_with("file: it changes all the time"), "{error}");
+    assert!(error.to_string().starts_with("file: it keeps changing"), "{error}");
     let (outcome, _) = read_while(&path, 1, |_| {
         let file = fs::File::options().write(true).open(&path).expect("it is ours");
         file.set_len(9 << 20).expect("enough space");

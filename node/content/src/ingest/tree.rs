@@ -17,7 +17,7 @@ use std::{
 };
 
 use p2p_node_platform::{self as platform, Dir, FileId, FileKind, FileStatus};
-use p2p_node_util::io_reason::reason;
+use p2p_node_util::io_reason::{SkipCause, reason};
 use p2p_protocol::{
     Cid,
     catalogue::ContentKind,
@@ -40,7 +40,7 @@ const MIN_RECORDED_BYTES: u64 = 1 << 20;
 /// File names per step of a dry run.
 const DRY_RUN_BATCH: usize = 1024;
 
-const CHANGED: &str = "it changed while it was read";
+const CHANGED: &str = "it changed while it was being read";
 const ONLINE_ONLY: &str = "it is online-only, but its git repository needs it; download it";
 
 /// A tree walk. Call [`read`](Self::read) until [`done`](Self::done).
@@ -103,6 +103,7 @@ struct UnreadableEntry {
     name: String,
     /// `None` if that is no failure.
     why: Option<String>,
+    cause: SkipCause,
     /// What to read in case there is no previous version.
     otherwise: Option<WalkEntry>,
     /// Whether the files that belong to a database of this name are taken too.
@@ -111,7 +112,7 @@ struct UnreadableEntry {
 
 impl UnreadableEntry {
     fn new(name: &str) -> Self {
-        Self { name: name.to_owned(), why: None, otherwise: None, is_database: false }
+        Self { name: name.to_owned(), why: None, cause: SkipCause::Other, otherwise: None, is_database: false }
     }
 
     fn or_read(self, entry: &WalkEntry) -> Self {
@@ -208,7 +209,7 @@ impl TreeReader {
                 scan: self.scan,
             }),
             root if !whole => Err(AddError::Unreadable(self.failures.with_context(self.shown, root.is_some()))),
-            _ => Err(AddError::Failed { shown: self.shown, why: "it was not read to its end".to_owned() }),
+            _ => Err(AddError::Failed { shown: self.shown, why: "it was not read completely".to_owned() }),
         }
     }
 
@@ -222,14 +223,14 @@ impl TreeReader {
     /// Replaces the [unreadable](Self::next_unreadable) entry with its previous version, if any, and records the
     /// failure.
     pub(super) fn supply(&mut self, previous: Option<PreviousEntry>, batch: &mut IngestBatch) {
-        let Some(UnreadableEntry { name, why, otherwise, is_database }) = self.unreadable.pop() else { return };
+        let Some(UnreadableEntry { name, why, cause, otherwise, is_database }) = self.unreadable.pop() else { return };
         if previous.is_none() && otherwise.is_some() {
             self.next = otherwise;
             return;
         }
         if let Some(why) = why {
             let kept = if previous.is_some() { "; its previous version is kept" } else { "" };
-            self.failures.add(&self.display_path(&name), why + kept);
+            self.failures.add(&self.display_path(&name), why + kept, cause);
         }
         if is_database {
             self.unreadable.extend(companions(&name).map(|name| UnreadableEntry::new(&name)));
@@ -342,7 +343,7 @@ impl TreeReader {
             return self.unreadable.push(UnreadableEntry { why: Some(why.to_string()), ..entry });
         }
         let display_path = self.display_path(&entry.name);
-        self.failures.add(&display_path, why);
+        self.failures.add(&display_path, why, entry.cause);
     }
 
     /// Handles an entry that could not be opened.
@@ -391,7 +392,7 @@ impl TreeReader {
             Ok(()) => {}
             // No previous version can have this name.
             Err(why) if why.kind() == io::ErrorKind::InvalidFilename && entry.listed.raw.to_str().is_none() => {
-                self.failures.add(&self.display_path(&name), why);
+                self.failures.add(&self.display_path(&name), why, SkipCause::Other);
             }
             Err(why) => self.record_error(UnreadableEntry::new(&name), &why),
         }
@@ -441,7 +442,7 @@ impl TreeReader {
             FileKind::Pipe => Err(failure("it is a named pipe; add its content through standard input")),
             FileKind::Socket => Err(failure("it is a socket, which has no content")),
             FileKind::Device => Err(failure("it is a device; add its content through standard input")),
-            FileKind::Junction => Err(failure("it is a junction or link; add what it leads to")),
+            FileKind::Junction => Err(failure("it is a junction or link; add its target instead")),
         }
     }
 

@@ -61,7 +61,7 @@ impl WalkStats {
         if self.excluded > 0 {
             parts.push(format!("{} excluded by patterns", self.excluded));
         }
-        let left_out = (!parts.is_empty()).then(|| format!("left out: {}", parts.join(", ")));
+        let left_out = (!parts.is_empty()).then(|| format!("not included: {}", parts.join(", ")));
         let links_out = (self.external_links > 0).then(|| {
             let (links, lead) = (
                 pluralise(self.external_links, "symbolic link"),
@@ -92,7 +92,7 @@ mod tests {
         let notes = stats.notes();
         assert_eq!(
             notes[0],
-            "left out: 2 sockets, 1 named pipe, 1 device, this machine's own data directory, 7 excluded by patterns"
+            "not included: 2 sockets, 1 named pipe, 1 device, this machine's own data directory, 7 excluded by patterns"
         );
         assert!(notes[1].starts_with("1 symbolic link leads out of the tree"), "{notes:?}");
     }

@@ -18,7 +18,7 @@ pub enum ReadError {
     BadCid { text: String, why: String },
     #[error("{0} is not a valid CID, and nothing has that name")]
     NotCidOrName(String),
-    #[error("{0} is a machine's id: a name must follow it")]
+    #[error("{0} is a machine id: it must be followed by a name")]
     OnlyPeer(String),
     #[error("{reference} is not a valid reference: a path cannot contain {part:?}")]
     DotComponent { reference: String, part: String },
@@ -31,15 +31,15 @@ pub enum ReadError {
     #[error("{name} was added again after its removal")]
     AddedAgain { name: String, version: u64 },
     #[error(
-        "{reference} is both a path in a folder and a name of a machine: write {path} for the path, or \
-         {name} for the name"
+        "{reference} is both a path in a folder and a name on a machine: use {path} for the path, or {name} for the \
+         name"
     )]
     PathOrName { reference: String, path: String, name: String },
     #[error("nothing is stored under the name {name}: it is only the label of {}", format_roots(roots, *more))]
     OnlyLabel { name: String, roots: Vec<Cid>, more: usize },
     #[error("nothing is stored with the CID {0}")]
     UnknownRoot(Cid),
-    #[error("version {version} of {name} is its removal, and has no content")]
+    #[error("version {version} of {name} records its removal, and has no content")]
     Removal { name: String, version: u64 },
     #[error("{name} has no version {version}: {} kept", kept_versions(kept))]
     NoVersion { name: String, version: u64, kept: Vec<u64> },
@@ -49,11 +49,11 @@ pub enum ReadError {
     FreshRoot(String),
     #[error("cannot determine the newest version of {name}: {}", describe_missing_quorum(*answered, *needed, silent))]
     NotFresh { name: String, answered: usize, needed: usize, silent: Vec<String> },
-    #[error("{0} is a path inside a folder, which has versions only as a whole")]
+    #[error("{0} is a path inside a stored folder, and only the whole folder has versions")]
     PathNotAllowed(String),
-    #[error("{0} names one version, but a name can only be removed as a whole")]
+    #[error("{0} refers to one version, but only all versions together can be removed")]
     RemoveOneVersion(String),
-    #[error("{reference} names one version, but a history covers all versions of a name")]
+    #[error("{reference} refers to one version, but a history covers all versions")]
     HistoryOfOneVersion { reference: String, name: String },
     #[error("{reference} was added on {}, and can be changed only there", publishers.join(", "))]
     OtherPublisher { reference: String, publishers: Vec<String> },

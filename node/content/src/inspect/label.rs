@@ -1,7 +1,7 @@
 //! Labels in references: a machine's label resolves to its id, and the label of unnamed content to its CIDs.
 
 use futures::StreamExt as _;
-use p2p_node_util::{boxed, plain_text};
+use p2p_node_util::{boxed, plain_text, similar::most_similar};
 use p2p_protocol::{Cid, PeerId};
 
 use super::{
@@ -110,16 +110,14 @@ impl Inspect {
         };
         let forms = plain_text::unicode_forms(&text);
         let mut roots: Vec<Cid> = Vec::new();
-        let lowered = |name: &str| plain_text::composed(name).to_lowercase();
-        let wanted = lowered(split_version(&text).map_or(text.as_str(), |(name, _)| name));
+        let wanted = split_version(&text).map_or(text.as_str(), |(name, _)| name);
         let mut similar = None;
         let mut listed = self.catalogue.list().take(MAX_SCANNED);
         // A read error ends the scan, since the suggestion is optional.
         while let Some(Ok(entry)) = listed.next().await {
             let labelled = entry.name.is_none() && forms.contains(&entry.label);
-            if let Some(stored) = entry.name.filter(|stored| lowered(stored) == wanted && !forms.contains(stored)) {
-                similar = Some(stored);
-            }
+            let stored = entry.name.filter(|stored| !forms.contains(stored));
+            similar = most_similar(wanted, similar.into_iter().chain(stored));
             if labelled && peer.is_none_or(|peer| entry.publisher == peer) && !roots.contains(&entry.root) {
                 roots.push(entry.root);
                 if roots.len() == MAX_COUNTED {

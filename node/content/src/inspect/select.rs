@@ -176,8 +176,8 @@ impl Inspect {
         let other = shared.offered().into_iter().map(Timeline::current).find(|other| other.root != restored.root)?;
         let [own, other] = [restored, other].map(|of| format!("{}/{name}", self.machine_in_reference(&of.publisher)));
         Some(format!(
-            "There is another {name}, so the name alone no longer says which is meant. The restored one is {own}, and \
-             the other is {other}. Remove or rename one of them to use {name} again."
+            "Two items are now called {name}, so that name is ambiguous. The restored one is {own}, and the other is \
+             {other}. Remove or rename one of them to use {name} again."
         ))
     }
 

@@ -112,7 +112,7 @@ impl Republisher {
             self.catalogue.caught_up().await;
             match self.pass(true).await {
                 Ok(PassReport { failed: 0, awaited: 0, .. }) => {
-                    return tracing::info!("Everything of format 1 is published again.");
+                    return tracing::info!("All format 1 content has been republished.");
                 }
                 Ok(report) => tracing::debug!(?report, "format 1 publications are still pending"),
                 Err(error) => tracing::debug!(%error, "format 1 publications are still pending"),

@@ -123,7 +123,7 @@ impl GitObjects {
 
     /// Fails because a stash lacks the object `id`, unless the repository may have borrowed that from another.
     pub(super) fn check_borrowed(&self, id: &str) -> io::Result<()> {
-        let missing = || io::Error::other(format!("one lacks its object {id}, and git fsck says more"));
+        let missing = || io::Error::other(format!("a stash is missing the object {id}; run git fsck for details"));
         text_at(&self.0, "info/alternates")?.map(drop).ok_or_else(missing)
     }
 

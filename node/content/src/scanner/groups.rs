@@ -151,7 +151,7 @@ pub fn is_temporary_in_repository(path: &[&str]) -> bool {
     name.ends_with(".lock") && !above.contains(&"hooks") || above.contains(&OBJECTS) && is_unfinished(name)
 }
 
-pub(super) const DAMAGED_OBJECT: &str = "it is damaged, and git fsck says more";
+pub(super) const DAMAGED_OBJECT: &str = "it is damaged; run git fsck for details";
 
 /// Returns whether `text` is a git object's id, or that without the two digits which name its directory.
 pub(super) fn is_git_hash(text: &str) -> bool {

@@ -13,7 +13,7 @@ use p2p_node_store::{LocalStateFile, RecordPurpose, Store, StoredFormats};
 use super::{SyncDeps, record::SyncRecord};
 
 const PURPOSE: RecordPurpose =
-    RecordPurpose { what: "what a folder leaves out", loss: "may send files that it left out" };
+    RecordPurpose { what: "a folder's exclusions", loss: "may send files that were excluded" };
 const FILES: LocalStateFile<PatternMemory> = LocalStateFile::json("left-out", PURPOSE);
 pub(crate) const FORMATS: StoredFormats = &[&FILES];
 
@@ -44,7 +44,7 @@ impl PatternMemoryFile {
     pub(super) fn load(&self) -> io::Result<Option<PatternMemory>> {
         let Some(path) = &self.path else { return Ok(None) };
         let loaded = FILES.load(path, self.store.unreadable());
-        loaded.map_err(|_| io::Error::other("the record of what it leaves out is unreadable"))
+        loaded.map_err(|_| io::Error::other("the record of its exclusions is unreadable"))
     }
 
     /// Reads the patterns of the folder at `top`, unless some are remembered.

@@ -99,7 +99,7 @@ impl SyncOptions {
         parts.extend(copies.map(|copies| format!("{copies} {}", if copies == 1 { "copy" } else { "copies" })));
         parts.push(if self.encrypt { "encrypted" } else { "not encrypted" }.to_owned());
         if self.no_preserve && !is_two_way {
-            parts.push("without times and modes (--preserve=false)".to_owned());
+            parts.push("without times and modes".to_owned());
         }
         let patterns: Vec<_> = self.exclude.iter().filter(|pattern| !pattern.is_empty()).cloned().collect();
         match patterns.split_at_checked(MAX_LISTED) {

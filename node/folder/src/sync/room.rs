@@ -21,8 +21,8 @@ use super::{
     worker::FolderWorker,
 };
 
-/// Begins the reason of a skipped file that does not fit.
-pub const NO_ROOM: &str = "no machine has room for it";
+/// The reason of a skipped file that does not fit.
+pub(super) const NO_ROOM: &str = "no machine has enough free space for it";
 /// Failures after which whole halves are refused. They find a few films among any number of files, while each of ten
 /// thousand photos would cost two rounds.
 const MAX_FAILURES: u32 = 24;

@@ -50,7 +50,7 @@ use std::{
 use p2p_node_content::scanner::FolderFilter;
 use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::Dir;
-use p2p_node_util::lock;
+use p2p_node_util::{io_reason::SkipCause, lock};
 
 pub use self::{backlog::BatchLimit, first_contact::FirstContact, pattern_files::WithheldEntries};
 pub(super) use self::{
@@ -74,7 +74,7 @@ type TwoWayWorker = FolderWorker<TwoWayRounds>;
 #[derive(Default, Debug)]
 struct RoundFindings {
     /// The paths that cannot be read or written, with the reasons.
-    skipped: BTreeMap<TreePath, String>,
+    skipped: BTreeMap<TreePath, (SkipCause, String)>,
     /// What has changed since the scan, or was left for the next one.
     revisit: ChangedPaths,
     /// The changes that wait to be sent.
@@ -91,7 +91,11 @@ struct RoundFindings {
 
 impl RoundFindings {
     fn skip(&mut self, directory: &[String], name: &str, why: impl fmt::Display) {
-        self.skipped.insert(child_path(directory, name), why.to_string());
+        self.skip_for(SkipCause::Other, directory, name, why);
+    }
+
+    fn skip_for(&mut self, cause: SkipCause, directory: &[String], name: &str, why: impl fmt::Display) {
+        self.skipped.insert(child_path(directory, name), (cause, why.to_string()));
     }
 
     fn look_again(&mut self, directory: &[String], name: &str) {

@@ -8,7 +8,10 @@ use std::{
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::scanner::FolderFilter;
 use p2p_node_fs::Fs;
-use p2p_node_util::{io_reason::SkippedEntry, lock};
+use p2p_node_util::{
+    io_reason::{SkipCause, SkippedEntry},
+    lock,
+};
 use p2p_protocol::catalogue::Publication;
 use tokio::time::Instant;
 
@@ -88,7 +91,7 @@ impl WorkerView {
                 FolderCondition::InStep => self.since_milliseconds = self.record.time_milliseconds,
                 FolderCondition::Failed(why) => tracing::warn!("{} is not being saved: {why}", path.display()),
                 FolderCondition::DeletionsWait(VanishedFiles { count, .. }) => {
-                    tracing::warn!("{count} files vanished from {}. They stay in the store.", path.display());
+                    tracing::warn!("{count} files were deleted from {}. They are still in the store.", path.display());
                 }
                 _ => {}
             }
@@ -136,6 +139,7 @@ impl WorkerView {
         /// As many as `status` lists.
         const MAX_NAMED: usize = 20;
         let named = |path: &Vec<String>| SkippedEntry {
+            cause: SkipCause::InUse,
             path: self.record.path().join(path.join("/")).to_string_lossy().into_owned(),
             reason: format!("it has not been saved for over {STALL_MINUTES} minutes; close the program that writes it"),
         };

@@ -280,7 +280,7 @@ impl<D: SyncDirection> FolderWorker<D> {
             request.notes.retain(|note| !report.notes.contains(note));
             report.notes.splice(..0, request.notes);
             if !ended.is_empty() {
-                report.notes.push(format!("the given patterns have replaced these: {}", ended.join(", ")));
+                report.notes.push(format!("the new patterns replaced these: {}", ended.join(", ")));
             }
         }
         // On Windows, a watch keeps its disk from being ejected.
@@ -319,7 +319,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         let identity = super::identity_at(self.record.path()).await;
         let has_left = self.record.identity.is_some() && self.record.identity != identity;
         if has_left && let Err(error) = known::remember(&self.deps, &self.record).await {
-            return tracing::warn!(%error, "cannot save the options of a folder that has left its path");
+            return tracing::warn!(%error, "cannot save the options of a folder that is no longer at its path");
         }
         self.record.identity = identity;
     }

@@ -129,7 +129,7 @@ impl ApiClient {
             }
         }));
         let response = tokio::time::timeout(HEAD_TIMEOUT, sender.send_request(request)).await.map_err(|_| {
-            Error::new(Kind::NoDaemon, format!("The daemon on {} does not answer", self.data_dir.display()))
+            Error::new(Kind::NoDaemon, format!("The daemon on {} is not responding", self.data_dir.display()))
                 .hint("check its log; it may need a restart")
         })?;
         let response = response.map_err(connection_error)?;
@@ -172,7 +172,7 @@ fn request_error(error: impl std::fmt::Display) -> Error {
 
 fn connection_error(error: hyper::Error) -> Error {
     tracing::debug!(%error, "the daemon's response was interrupted");
-    Error::failed("The daemon closed the connection before it had answered").hint("see the daemon's log")
+    Error::failed("The daemon closed the connection before responding").hint("see the daemon's log")
 }
 
 /// A response in progress. Dropping it closes the connection.
@@ -210,7 +210,7 @@ impl ApiResponse {
         }
         let reported = match wire::decode::<()>(&text) {
             Ok(ApiEvent::Error(error)) => error,
-            _ => Error::failed(format!("The daemon does not know this request ({})", self.body.status().as_u16()))
+            _ => Error::failed(format!("The daemon does not support this request ({})", self.body.status().as_u16()))
                 .hint("it may be an older version: restart it"),
         };
         self.with_version_hint(reported)
@@ -277,7 +277,7 @@ impl<T: DeserializeOwned> EventStream<T> {
                 Ok(ApiEvent::End {}) => self.ended = true,
                 Err(error) => {
                     tracing::debug!(%error, "a line of the daemon's answer cannot be read");
-                    return Err(self.answer.with_version_hint(Error::failed("The daemon's answer cannot be read")));
+                    return Err(self.answer.with_version_hint(Error::failed("The daemon's response cannot be read")));
                 }
             }
         }
@@ -294,14 +294,12 @@ impl<T: DeserializeOwned> EventStream<T> {
             }
             self.searched = self.input.len();
             if self.searched > MAX_LINE_BYTES {
-                return Err(Error::failed("The daemon's answer cannot be read: a line is too long"));
+                return Err(Error::failed("The daemon's response cannot be read: a line is too long"));
             }
             match self.answer.next_bytes().await? {
                 Some(piece) => self.input.extend_from_slice(&piece),
                 None => {
-                    return Err(
-                        Error::failed("The daemon's answer ended before it was complete").hint("see the daemon's log")
-                    );
+                    return Err(Error::failed("The daemon's response was cut off").hint("see the daemon's log"));
                 }
             }
         }

@@ -123,7 +123,7 @@ impl FrameDecoder {
                     let failed = || Error::failed("The daemon failed without giving a reason; see its log");
                     return Err(serde_json::from_slice(text).unwrap_or_else(|_| failed()));
                 }
-                _ => return Err(Error::failed("The daemon's answer cannot be read: it contains an invalid frame")),
+                _ => return Err(Error::failed("The daemon's response cannot be read: it contains an invalid frame")),
             }
         }
         if self.input.is_empty() {

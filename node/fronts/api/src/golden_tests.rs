@@ -217,6 +217,7 @@ fn status_and_peers() {
             drill: None,
             recovery_file: None,
             safety: None,
+            overview: None,
             machines: Vec::new(),
             identity: None,
             disk: Some(DiskStatus {
@@ -369,6 +370,7 @@ fn events_requests_and_failures() {
     golden(&ApiEvent::<String>::End {}, r#"{"end":{}}"#);
     golden(
         &ApiEvent::<String>::Progress(ProgressReport {
+            pending_bytes: 0,
             bytes: 1,
             total_bytes: Some(2),
             chunks: 3,

@@ -180,14 +180,14 @@ fn reject_request(status: StatusCode, why: &str) -> Response {
 }
 
 fn stopped_error() -> Error {
-    Error::failed("The daemon was stopped before this was finished").hint("start it again and repeat the command")
+    Error::failed("The daemon was stopped before the command finished").hint("start it again and repeat the command")
 }
 
 /// Turns a panic in `stream` into an error item.
 fn catch_panics<T>(stream: impl Stream<Item = Result<T>>) -> impl Stream<Item = Result<T>> {
     AssertUnwindSafe(stream).catch_unwind().map(|item| {
         item.unwrap_or_else(|_| {
-            Err(Error::failed("The daemon failed in an unexpected way").hint("this is a bug; see the daemon's log"))
+            Err(Error::failed("The daemon failed unexpectedly").hint("this is a bug; see the daemon's log"))
         })
     })
 }
@@ -247,7 +247,7 @@ async fn pump<T: ResponseItem>(
         let out = match T::encode(events) {
             Ok(out) => out,
             Err(error) => {
-                tracing::error!(%error, "an answer could not be written as JSON");
+                tracing::error!(%error, "a response could not be written as JSON");
                 return;
             }
         };

@@ -13,13 +13,11 @@ use p2p_node_platform::local_socket::{self, ConnectedStream, LocalConnectError};
 /// answers.
 pub async fn connect(data_dir: &Path) -> Result<(ConnectedStream, bool)> {
     let no_daemon = || {
-        Error::new(Kind::NoDaemon, format!("No daemon answers on the data directory {}", data_dir.display())).hint(
-            format!(
-                "start one with: {}{}",
-                system_service::start_command(data_dir),
-                system_service::service_hint(data_dir)
-            ),
-        )
+        Error::new(Kind::NoDaemon, "No daemon is running").hint(format!(
+            "start one with: {}{}",
+            system_service::start_command(data_dir),
+            system_service::service_hint(data_dir)
+        ))
     };
     local_socket::connect(data_dir).await.map_err(|why| match why {
         LocalConnectError::NoDaemon => no_daemon(),

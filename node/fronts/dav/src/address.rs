@@ -102,7 +102,7 @@ impl DriveAddress {
         let is_files = |(area, top)| (area == RemoteArea::Files).then_some(top);
         let Some(top) = own.or_else(|| RemoteArea::of(&whole).and_then(is_files)) else {
             let why =
-                format!("{address:.255} is not on this drive; a proxy must name its prefix in X-Forwarded-Prefix");
+                format!("{address:.255} is not on this drive; a proxy must send its prefix in X-Forwarded-Prefix");
             return Err(failure(StatusCode::BAD_GATEWAY, why));
         };
         let mut path = decode_path(components(address).skip(top))?;

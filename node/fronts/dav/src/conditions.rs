@@ -55,7 +55,7 @@ impl DavCall {
                 return Ok(lists.iter().flat_map(|list| &list.conditions).map(|(_, value)| *value).collect());
             }
         }
-        Err(failure(StatusCode::PRECONDITION_FAILED, "the file has changed, or its lock has ended"))
+        Err(failure(StatusCode::PRECONDITION_FAILED, "the file has changed, or its lock is no longer valid"))
     }
 
     /// Returns whether the request depends on what is at its path.

@@ -127,7 +127,7 @@ impl DavServer {
 
 /// Returns the name that `path` is in, and the path within it.
 fn split_name(path: &[String]) -> HttpResult<(&String, &[String])> {
-    path.split_first().ok_or_else(|| failure(StatusCode::FORBIDDEN, "the top of the drive cannot be changed"))
+    path.split_first().ok_or_else(|| failure(StatusCode::FORBIDDEN, "the top level of the drive cannot be changed"))
 }
 
 async fn dated_entry(view: &View, inside: &[String]) -> HttpResult<Option<FsEntry>> {
@@ -140,7 +140,7 @@ async fn dated_entry(view: &View, inside: &[String]) -> HttpResult<Option<FsEntr
 }
 
 fn not_found(path: &[String]) -> HttpFailure {
-    failure(StatusCode::NOT_FOUND, format!("there is no {}", path.join("/")))
+    failure(StatusCode::NOT_FOUND, format!("{} does not exist", path.join("/")))
 }
 
 /// Returns the entity tag of a file. It depends on the bytes alone, so that new properties break no conditional write.
@@ -193,7 +193,7 @@ impl DavCall {
             }
             "DELETE" if self.is_rclone() && self.failed_uploads.take(&self.path) => Err(failure(
                 StatusCode::CONFLICT,
-                "the failed upload has left nothing behind; to delete the file, ask again",
+                "the failed upload left nothing to clean up; to delete the file, repeat the request",
             )),
             "OPTIONS" => Ok(capabilities()),
             "GET" | "HEAD" => self.get().await,
@@ -229,7 +229,7 @@ impl DavCall {
         match self.fs().is_closed_to_drive(&path[0]).await {
             Ok(true) => Err(failure(
                 StatusCode::FORBIDDEN,
-                format!("{} is a restic repository, which the drive only reads", path[0]),
+                format!("{} is a restic repository, which is read-only on the drive", path[0]),
             )),
             Err(why) if !why.is_unused_name() => Err(why.into()),
             _ => Ok(()),

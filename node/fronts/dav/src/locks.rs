@@ -171,7 +171,7 @@ impl DavCall {
         if text.is_empty() {
             let mut locks = self.locks.live();
             let lock = locks.iter_mut().find(|lock| lock.covers(&path) && tokens.contains(&&*lock.token));
-            let lock = lock.ok_or_else(|| failure(StatusCode::PRECONDITION_FAILED, "the lock has ended"))?;
+            let lock = lock.ok_or_else(|| failure(StatusCode::PRECONDITION_FAILED, "the lock is no longer valid"))?;
             lock.expires = expires;
             return Ok(answer(StatusCode::OK, lock));
         }
@@ -220,7 +220,7 @@ impl DavCall {
             self.header("lock-token").ok_or_else(|| failure(StatusCode::BAD_REQUEST, "the lock's token is missing"))?;
         let (token, path) = (token.trim_matches(['<', '>']), composed_path(&self.path));
         if self.locks.live().extract_if(.., |lock| lock.token == token && lock.covers(&path)).count() == 0 {
-            return Err(failure(StatusCode::CONFLICT, "the lock has ended"));
+            return Err(failure(StatusCode::CONFLICT, "the lock is no longer valid"));
         }
         let is_last = self.locks.live().iter().all(|lock| lock.path.first() != path.first());
         if is_last {

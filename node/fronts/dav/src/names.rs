@@ -48,7 +48,7 @@ impl DavCall {
         match created.await {
             // Clients that upload several files at once each make their folder.
             Err(_) if self.entry(std::slice::from_ref(&name)).await?.is_some() => {
-                Err(failure(StatusCode::METHOD_NOT_ALLOWED, "it exists"))
+                Err(failure(StatusCode::METHOD_NOT_ALLOWED, "it already exists"))
             }
             created => Ok(created.map(drop)?),
         }

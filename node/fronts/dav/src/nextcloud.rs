@@ -87,7 +87,7 @@ pub(crate) async fn serve(
 async fn route(server: DavServer, scope: LoginScope, request: Request) -> HttpResult {
     let address = request.uri().path();
     let (area, top) = RemoteArea::of(&decoded(address))
-        .ok_or_else(|| failure(StatusCode::NOT_FOUND, "this server has only files"))?;
+        .ok_or_else(|| failure(StatusCode::NOT_FOUND, "this server only serves files"))?;
     let path = decode_path(components(address).skip(top))?;
     let state = server.nextcloud.clone();
     let mut call = DavCall { nextcloud: Some(state.clone()), ..server.call(scope, request, path)? };
@@ -145,7 +145,9 @@ impl NextcloudState {
     async fn serve_files(&self, call: &DavCall) -> HttpResult {
         let method = &call.request.method;
         if !call.fs().has_caught_up().await {
-            return Err(unavailable("this machine has just started, and is asking the others for news"));
+            return Err(unavailable(
+                "this machine has just started, and is still checking the other machines for changes",
+            ));
         }
         if let Some(name) = call.path.first() {
             call.check_presence(name)?;
@@ -205,11 +207,11 @@ impl DavCall {
         if self.scope.only.is_empty() || !self.scope.sees(name) || fs.find_version(name).is_ok() {
             Ok(())
         } else if fs.is_in_trash(name) {
-            Err(unavailable(format!("{name} was removed or renamed by its owner, and stays on this device")))
+            Err(unavailable(format!("{name} was removed or renamed by its owner, and is kept on this device")))
         } else if fs.knows_all_names() || fs.named(name).active().next().is_some() {
             Ok(())
         } else {
-            Err(unavailable(format!("this machine has not heard of {name} from the others yet")))
+            Err(unavailable(format!("this machine has not received {name} from the other machines yet")))
         }
     }
 }

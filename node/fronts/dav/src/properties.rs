@@ -347,7 +347,7 @@ impl DavCall {
         let statuses: Vec<_> = changes.iter().map(&mut apply).collect();
         annotation.attributes = attributes.encode();
         if annotation.attributes.len() > MAX_ATTRIBUTE_BYTES {
-            return Err(failure(StatusCode::INSUFFICIENT_STORAGE, "a file's properties take at most 32 KiB"));
+            return Err(failure(StatusCode::INSUFFICIENT_STORAGE, "a file's properties can be at most 32 KiB"));
         }
         let succeeds = statuses.iter().all(StatusCode::is_success);
         if succeeds && is_file && annotation != entry.annotation {

@@ -28,7 +28,10 @@ fn created_or_replaced(existed: bool) -> HttpResult {
 }
 
 fn only_folders() -> HttpFailure {
-    failure(StatusCode::FORBIDDEN, "the top of the drive has only folders: make one there, and put things into it")
+    failure(
+        StatusCode::FORBIDDEN,
+        "the top level of the drive can contain only folders: create a folder and put files in it",
+    )
 }
 
 /// Makes `transaction` depend on what was `found` at `path`. A folder has no root until its writes are published.
@@ -107,7 +110,7 @@ impl DavCall {
         let (name, inside) = split_name(&self.path)?;
         let (_, above) = inside.split_last().ok_or_else(only_folders)?;
         if self.header("content-range").is_some() {
-            return Err(failure(StatusCode::BAD_REQUEST, "a file is written as a whole"));
+            return Err(failure(StatusCode::BAD_REQUEST, "partial writes are not supported: send the whole file"));
         }
         // All is checked before the content is read, and again when it is put.
         let tokens = self.check_if().await?;
@@ -116,7 +119,7 @@ impl DavCall {
         if existing.is_none() && !self.fs().view(name).await?.is_directory(above).await? {
             return Err(failure(
                 StatusCode::CONFLICT,
-                format!("there is no folder {}", self.path[..=above.len()].join("/")),
+                format!("the folder {} does not exist", self.path[..=above.len()].join("/")),
             ));
         }
 
@@ -193,9 +196,9 @@ impl DavCall {
 
     pub(super) async fn make_folder(&self) -> HttpResult {
         if self.body.bytes(0).await.is_err() {
-            return Err(failure(StatusCode::UNSUPPORTED_MEDIA_TYPE, "a new folder takes no content"));
+            return Err(failure(StatusCode::UNSUPPORTED_MEDIA_TYPE, "a request to create a folder cannot have a body"));
         }
-        let exists = || Err(failure(StatusCode::METHOD_NOT_ALLOWED, "it exists"));
+        let exists = || Err(failure(StatusCode::METHOD_NOT_ALLOWED, "it already exists"));
         if self.path.is_empty() || self.entry(&self.path).await?.is_some() {
             return exists();
         }
@@ -279,7 +282,7 @@ impl DavCall {
         self.check_validators(Some(&entry))?;
         if moves {
             if self.is_rclone() && self.is_log_with_rows().await? {
-                return Err(failure(StatusCode::CONFLICT, "this log moves with its database"));
+                return Err(failure(StatusCode::CONFLICT, "this log can only be moved with its database"));
             }
             self.locks.check(&self.path, true, &tokens)?;
         }
@@ -315,7 +318,11 @@ impl DavCall {
 
     fn check_overwrite(&self, exists: bool) -> HttpResult<()> {
         let is_refused = exists && self.header("overwrite").is_some_and(|allowed| allowed.eq_ignore_ascii_case("F"));
-        if is_refused { Err(failure(StatusCode::PRECONDITION_FAILED, "the destination exists")) } else { Ok(()) }
+        if is_refused {
+            Err(failure(StatusCode::PRECONDITION_FAILED, "the destination already exists"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Copies `entry` from the request's path, and if it `moves` to another name removes it afterwards.
@@ -349,7 +356,7 @@ impl DavCall {
             }
             false
         } else if self.begin(to).await?.key() != tree.content_key() {
-            let why = "these folders are not encrypted alike: copy through this computer, and then delete the source";
+            let why = "these folders are encrypted differently: copy through this computer, then delete the source";
             return Err(failure(StatusCode::BAD_GATEWAY, why));
         } else if is_shallow {
             self.place(to, |transaction| transaction.mkdir(inside, false)).await?
@@ -366,7 +373,7 @@ impl DavCall {
         departure.remove_copied(from, entry.link.cid, &logs);
         match if from.is_empty() { fs.remove_moved(&tree).await } else { departure.commit(Durability::Journal).await } {
             Err(FsError::Changed(_)) => {
-                Err(failure(StatusCode::CONFLICT, "the source changed meanwhile, so it was only copied"))
+                Err(failure(StatusCode::CONFLICT, "the source changed in the meantime, so it was only copied"))
             }
             removed => Ok(removed.map(|_| existed)?),
         }

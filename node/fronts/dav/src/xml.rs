@@ -46,7 +46,7 @@ pub fn parse<'a>(text: &'a str, root: &str) -> HttpResult<Document<'a>> {
         for (namespace, name) in attributes.chain([(node.tag_name().namespace(), node.tag_name().name())]) {
             spelled += element(namespace.unwrap_or_default(), name, "").len();
             if spelled > MAX_SPELLED_BYTES {
-                let why = "the request's names and their namespaces take over 64 KiB";
+                let why = "the request's names and their namespaces exceed 64 KiB";
                 return Err(failure(StatusCode::PAYLOAD_TOO_LARGE, why));
             }
         }

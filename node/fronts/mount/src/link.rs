@@ -120,7 +120,7 @@ impl DaemonLink {
                 Ok(answer) => return Ok(answer),
                 Err(why) if lock(&self.away_since).get_or_insert(heard).elapsed() >= PATIENCE => {
                     lock(&self.idle).clear();
-                    let silent = |_| Error::new(Kind::NoDaemon, "The daemon does not answer").hint("see its log");
+                    let silent = |_| Error::new(Kind::NoDaemon, "The daemon is not responding").hint("see its log");
                     return Err(MountFault::new(MountFaultKind::NoDaemon, &why.downcast().unwrap_or_else(silent)));
                 }
                 Err(_) => lock(&self.idle).clear(),
@@ -162,6 +162,9 @@ impl DaemonLink {
 }
 
 fn decode<T: DeserializeOwned>(answer: &[u8]) -> Result<T> {
-    let unreadable = |_| Error::failed("The daemon's answer cannot be read").hint("mount again with its version");
+    let unreadable = |_| {
+        Error::failed("The daemon's response cannot be read")
+            .hint("mount again with the same p2p-node version as the daemon")
+    };
     postcard::from_bytes(answer).map_err(|why| MountFault::new(MountFaultKind::Io, &unreadable(why)))
 }

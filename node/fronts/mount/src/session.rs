@@ -46,8 +46,8 @@ impl KernelMount {
             )?;
         }
         if is_in_store_mount(directory) {
-            return Err(Error::refused(format!("The store is mounted at or above {shown} already"))
-                .hint("choose another directory, or end that mount with `fusermount3 -u`"));
+            return Err(Error::refused(format!("The store is already mounted at or above {shown}"))
+                .hint("choose another directory, or unmount it with `fusermount3 -u`"));
         }
         if directory.symlink_metadata().is_err() {
             fs::create_dir_all(directory).map_err(failed)?;
@@ -81,7 +81,7 @@ impl KernelMount {
         let context = Arc::new(FuseContext { tree, owner, notifier: OnceLock::new(), report });
         let session = Session::new(FuseAdapter::new(context.clone()), &directory, &config).map_err(|why| {
             Error::failed(format!("Cannot mount on {}: {}", directory.display(), why.to_string().trim()))
-                .hint("it takes the package fuse3, the device /dev/fuse and a directory of your own")
+                .hint("mounting needs the fuse3 package, the /dev/fuse device and a directory that you own")
         })?;
         context.notifier.get_or_init(|| session.notifier());
         Ok(Self { directory, context, session: tokio::task::spawn_blocking(|| session.run()) })
@@ -116,5 +116,5 @@ fn detach(directory: &Path) -> Result<()> {
     if [("fusermount3", "-uz"), ("fusermount", "-uz"), ("umount", "-l")].into_iter().any(succeeds) {
         return Ok(());
     }
-    Err(Error::failed(format!("Cannot unmount {}", directory.display())).hint("`fusermount3 -u` on it says why"))
+    Err(Error::failed(format!("Cannot unmount {}", directory.display())).hint("run `fusermount3 -u` on it to see why"))
 }

@@ -67,14 +67,15 @@ fn lasting(why: HttpFailure) -> HttpFailure {
 async fn dispatch(server: &ResticServer, request: &Parts, body: &IncomingBody) -> HttpResult {
     let path = path_below_top(request.uri.path()).map_err(lasting)?;
     let path: Vec<_> = path.iter().map(String::as_str).collect();
-    let malformed =
-        || failure(StatusCode::FORBIDDEN, "the address of a repository is /restic/NAME/, and a name has no slash");
+    let malformed = || {
+        failure(StatusCode::FORBIDDEN, "the address of a repository is /restic/NAME/, and NAME cannot contain a slash")
+    };
     let (name, path) = path.split_first().ok_or_else(malformed)?;
     let call = ResticCall { server, name, fs: server.api.node.fs(), request, body };
     let file = match (path, &request.method) {
         ([], &Method::POST) if request.uri.query() == Some("create=true") => return call.create().await,
         ([], &Method::DELETE) => {
-            return Err(failure(StatusCode::FORBIDDEN, "a whole repository is removed with `p2p-node rm`"));
+            return Err(failure(StatusCode::FORBIDDEN, "use `p2p-node rm` to remove a whole repository"));
         }
         ([CONFIG], _) => vec![CONFIG],
         ([kind], &Method::GET) if FOLDERS.contains(kind) => return call.list(kind).await,
@@ -95,7 +96,7 @@ async fn dispatch(server: &ResticServer, request: &Parts, body: &IncomingBody) -
         Method::GET | Method::HEAD => call.read(&file).await,
         Method::POST => call.save(&file).await.map(|()| Response::default()),
         Method::DELETE => call.delete(&file).await.map(|()| Response::default()),
-        _ => Err(failure(StatusCode::METHOD_NOT_ALLOWED, "restic uses GET, HEAD, POST and DELETE")),
+        _ => Err(failure(StatusCode::METHOD_NOT_ALLOWED, "only GET, HEAD, POST and DELETE are supported")),
     }
 }
 
@@ -109,7 +110,7 @@ impl ResticCall<'_> {
         match self.fs.is_open_to_restic(self.name).await {
             Ok(false) => Err(failure(
                 StatusCode::FORBIDDEN,
-                format!("{} is in use and is no restic repository; choose another name", self.name),
+                format!("{} is in use and is not a restic repository; choose another name", self.name),
             )),
             Err(why) if !why.is_unused_name() => Err(why.into()),
             _ => Ok(()),
@@ -183,7 +184,7 @@ impl ResticCall<'_> {
         if path[0] == CONFIG {
             match self.lookup(path).await? {
                 Some(old) if old.link.cid == file.link.cid => {}
-                Some(_) => return Err(failure(StatusCode::FORBIDDEN, "the repository exists already")),
+                Some(_) => return Err(failure(StatusCode::FORBIDDEN, "the repository already exists")),
                 None => transaction.expect(path, If::Absent),
             }
         }
@@ -197,7 +198,7 @@ impl ResticCall<'_> {
             return Ok(());
         }
         if self.server.append_only && path[0] != LOCKS {
-            return Err(failure(StatusCode::FORBIDDEN, "this machine is append-only, and deletes nothing but locks"));
+            return Err(failure(StatusCode::FORBIDDEN, "this machine is append-only: only locks can be deleted"));
         }
         // A repeated request succeeds too. A lock among the files is one of an earlier release.
         if self.lookup(path).await?.is_some() {

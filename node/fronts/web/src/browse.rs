@@ -103,7 +103,7 @@ async fn browse(
 
 pub(crate) fn check_limit(rows: usize) -> Result<(), Error> {
     if rows > MAX_ROWS {
-        return Err(Error::usage(format!("A page has {MAX_ROWS} rows at most")));
+        return Err(Error::usage(format!("A page can have at most {MAX_ROWS} rows")));
     }
     Ok(())
 }

@@ -120,9 +120,11 @@ async fn take_snapshot(
     jobs: &UploadJobs,
     ring: &mut KeyspaceShareCache,
 ) -> Result<LiveSnapshot> {
-    let JudgedStatus { mut status, for_devices, findings } = Box::pin(api.node.status().judged_report()).await;
+    let JudgedStatus { mut status, for_devices, overview_for_devices, findings } =
+        Box::pin(api.node.status().judged_report()).await;
     if visitor.login.is_some() {
         status.safety = Some(for_devices);
+        status.overview = Some(overview_for_devices);
     }
     let advice = status.safety.as_ref().map_or(&[][..], |safety| &safety.advice);
     let remedies = advice_lines(advice, &findings, &api.node, visitor.credential);

@@ -59,7 +59,7 @@ pub(crate) fn routes(node: LocalNode) -> Router {
 }
 
 fn open(node: &LocalNode) -> Result<FirstRun<'_>> {
-    node.first_run().ok_or_else(|| Error::not_found("This machine is set up already").hint("reload this page"))
+    node.first_run().ok_or_else(|| Error::not_found("This machine is already set up").hint("reload this page"))
 }
 
 async fn describe(State(node): State<LocalNode>) -> JsonAnswer {

@@ -63,7 +63,7 @@ pub(crate) fn absolute(typed: &str) -> Result<PathBuf> {
     let in_home = path.strip_prefix("~").ok().and_then(|rest| Some(std::env::home_dir()?.join(rest)));
     let path = Some(in_home.unwrap_or(path)).filter(|path| path.is_absolute());
     let relative = || {
-        Error::usage(format!("\"{typed:.300}\" is no full path")).hint(format!("begin it with {ROOT_EXAMPLE} or ~/"))
+        Error::usage(format!("\"{typed:.300}\" is not a full path")).hint(format!("start it with {ROOT_EXAMPLE} or ~/"))
     };
     Ok(path.ok_or_else(relative)?.components().collect())
 }

@@ -351,7 +351,7 @@ pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Req
     let mut response = if !(probe || guard.is_own_host(host) || guard.is_configured_host(host)) {
         forbidden(
             "this is not an address of this node: open the one that `p2p-node web` prints, or start the daemon with \
-             `--http-origin` and this one",
+             `--http-origin` set to this address",
         )
     } else if !headers.get_all(header::ORIGIN).iter().all(own_origin) {
         forbidden("requests from other sites are not allowed")
@@ -391,10 +391,11 @@ fn refusal(accepted: &[Credential]) -> Response {
     match accepted {
         [] => (StatusCode::NOT_FOUND, "not found\n").into_response(),
         [Credential::LocalToken] => error_response(
-            &Error::refused("Folders are synced only from the machine itself").hint("use `p2p-node sync` there"),
+            &Error::refused("Synced folders can only be managed on the machine itself")
+                .hint("use `p2p-node sync` there"),
         ),
         [Credential::GroupToken, Credential::LocalToken] => {
-            error_response(&Error::refused("Settings are changed only in a browser on the machine itself"))
+            error_response(&Error::refused("Settings can only be changed in a browser on the machine itself"))
         }
         _ if accepted.contains(&Credential::PhoneLogin) => error_response(&LoginScope::reading_refusal()),
         _ => error_response(&owner_only()),
@@ -459,7 +460,7 @@ pub(super) async fn run_until(
         }
         let mut pieces = body.into_data_stream().map_err(io::Error::other).take_until(revoked);
         Body::from_stream(stream::poll_fn(move |context| {
-            let broken_off = |()| Err(io::Error::other("the access has ended"));
+            let broken_off = |()| Err(io::Error::other("access was revoked"));
             pieces.poll_next_unpin(context).map(|piece| piece.or_else(|| pieces.take_result().map(broken_off)))
         }))
     };
@@ -476,7 +477,7 @@ fn unauthorised(front: Option<PasswordFront>) -> Response {
         None => (
             "Bearer",
             "This browser is not logged in. To log in, run `p2p-node web` on this machine and open the link that \
-             it prints. On a phone, scan the code of `p2p-node web --phone`.",
+             it prints. On a phone, scan the code from `p2p-node web --phone`.",
         ),
     };
     ([(header::WWW_AUTHENTICATE, challenge)], failure(StatusCode::UNAUTHORIZED, why)).into_response()

@@ -50,7 +50,7 @@ async fn check(State(rule): State<HttpsRule>, request: Request, next: Next) -> R
         return next.run(request).await;
     }
     if !rule.https.is_usable() {
-        let why = "this address needs HTTPS, and has no usable certificate: run `p2p-node status` on its machine";
+        let why = "this address needs HTTPS but has no usable certificate: run `p2p-node status` on its machine";
         return failure(StatusCode::SERVICE_UNAVAILABLE, why).into_response();
     }
     match (host.parse::<Authority>(), request.uri().path_and_query()) {
@@ -59,6 +59,6 @@ async fn check(State(rule): State<HttpsRule>, request: Request, next: Next) -> R
                 .into_response()
         }
         // A program that followed a redirect would send its password in the clear each time.
-        _ => failure(StatusCode::FORBIDDEN, "this address needs HTTPS: begin it with https://").into_response(),
+        _ => failure(StatusCode::FORBIDDEN, "this address needs HTTPS: start it with https://").into_response(),
     }
 }

@@ -207,7 +207,7 @@ impl LimitedLogin {
     /// Starts a command that lists all names. Its errors lose their text, which may be about any of them.
     fn list<V: ApiCommand>(&self, command: V) -> ResponseStream<V::Answer> {
         let all = start_command(&self.api, command, CommandContext { progress: Default::default(), content: None });
-        all.map_err(|why| Error::new(why.kind, "Not all of this list can be read now")).boxed()
+        all.map_err(|why| Error::new(why.kind, "Part of this list cannot be read right now")).boxed()
     }
 
     async fn catalogue<V: ApiCommand>(

@@ -126,7 +126,7 @@ pub async fn listen_at(address: SocketAddr, option: &str, interactive: bool) -> 
     match bind(address).await {
         Ok(listening) => Ok(HttpBinding::Bound(listening)),
         Err(why) if interactive => Err(Error::failed(format!("Cannot listen on {address}: {why}"))
-            .hint(format!("give --{option} another address, or `--{option} off`"))),
+            .hint(format!("set --{option} to another address, or use `--{option} off`"))),
         Err(why) => {
             tracing::warn!("cannot listen on {address} ({option}): {why}; retrying until it works");
             Ok(HttpBinding::Pending(address))

@@ -56,7 +56,7 @@ pub(super) async fn follow_link(
             let guard = guard.clone();
             match tokio::task::spawn_blocking(move || guard.redeem(&code, label)).await {
                 Ok(Some(secret)) => secret,
-                _ => return refusal(&headers, "this code was used already or has expired: scan a new one"),
+                _ => return refusal(&headers, "this code has already been used or has expired: scan a new one"),
             }
         }
     };
@@ -75,14 +75,14 @@ fn refusal(headers: &HeaderMap, why: &str) -> Response {
         return failure(StatusCode::FORBIDDEN, why).into_response();
     }
     let advice = format!(
-        "<p>It was used already, has expired, or is for another machine. Ask for a new link or code.</p>\
+        "<p>It has already been used, has expired, or is for another machine. Ask for a new link or code.</p>\
          <p class=muted>If you have opened it in this browser before, you are still logged in.</p>{OPEN_BUTTON}"
     );
     page(StatusCode::FORBIDDEN, "This link does not work", &advice)
 }
 
 pub(super) fn logged_out() -> Response {
-    let advice = "<p>Ask the person who looks after these files to open their dashboard, and to choose <b>Machines</b>, \
+    let advice = "<p>Ask the owner of these files to open their dashboard and choose <b>Machines</b>, \
          <b>Log in a phone</b>. Then point this device's camera at the code.</p>\
          <p><a class=\"button primary\" href=\"/\">Try again</a></p>\
          <p class=muted>On the machine itself, open p2p-node from the menu, or run <code>p2p-node open</code>.</p>";

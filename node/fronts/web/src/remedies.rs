@@ -59,6 +59,8 @@ struct RemedyButton {
     then: Vec<String>,
     loss: Option<String>,
     effect: Option<&'static str>,
+    /// What the page says after it has run, if "Done" says too little.
+    outcome: Option<String>,
     needs_recovery_code: bool,
     is_dismissal: bool,
 }
@@ -106,7 +108,8 @@ fn button(finding: &Finding, remedy: &Remedy, steps: &[RemedyStep]) -> RemedyBut
     let (label, condition) = match &remedy.answer {
         // Its condition only names this button.
         Some(answer) => (answer.clone(), None),
-        None => (Vec::from_iter(steps.iter().map(|step| step.label.as_str())).join(" · "), remedy.condition.clone()),
+        // Earlier steps are the same command for other folders, or prepare for the last.
+        None => (steps.last().map(|step| step.label.clone()).unwrap_or_default(), remedy.condition.clone()),
     };
     RemedyButton {
         label,
@@ -116,6 +119,7 @@ fn button(finding: &Finding, remedy: &Remedy, steps: &[RemedyStep]) -> RemedyBut
         then: by_hand(&remedy.acts[last_command..]),
         loss: remedy.loss.clone(),
         effect: steps.iter().find_map(|step| step.effect),
+        outcome: steps.last().and_then(|step| step.outcome.clone()),
         needs_recovery_code: steps.iter().any(|step| step.needs_recovery_code),
         is_dismissal: matches!(&remedy.acts[..], [Act::Run(command)] if command.pattern == "status --dismiss"),
     }
@@ -162,10 +166,12 @@ async fn press(
 ) -> JsonAnswer {
     let PressedRemedy { advice, trouble, recovery } = json(sent)?;
     let findings = api.node.status().findings().await;
-    let outdated = || Error::not_found("This is no longer advised, so nothing was done");
+    let outdated = || Error::not_found("This advice is out of date, so nothing was done");
     let (finding, remedy) = find_remedy(&findings, &advice).ok_or_else(outdated)?;
     if trouble.is_some_and(|read| read != finding.report.summary) {
-        return Err(Error::refused("This has changed meanwhile, so nothing was done").hint("look at it again").into());
+        return Err(Error::refused("The situation has changed, so nothing was done")
+            .hint("review it and try again")
+            .into());
     }
     let steps =
         steps(remedy, &api.node, visitor.credential).map_err(|_| Error::refused("This login cannot do that here"))?;

@@ -81,7 +81,7 @@ pub(crate) async fn thumbnail(
     urgency: ThumbnailUrgency,
 ) -> HttpResult<Vec<u8>> {
     if file.kind != ContentKind::File {
-        return Err(refusal("it is no file"));
+        return Err(refusal("it is not a file"));
     }
     // The number rises when cached results may be wrong. Those without one include black pictures of TIFF files.
     let slot = PreviewSlot::new(node, key, &format!("thumbnail-2 {size:?} {}", file.content.cid));

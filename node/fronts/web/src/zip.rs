@@ -149,7 +149,7 @@ impl ZipSelection {
 /// Returns the error for files that no archive can have.
 pub(crate) fn beyond_limits() -> Error {
     Error::refused(format!(
-        "A ZIP file can have {MAX_ENTRIES} files and folders, {MAX_DEPTH} levels, and paths of {MAX_PATH_BYTES} bytes"
+        "A ZIP file is limited to {MAX_ENTRIES} files and folders, {MAX_DEPTH} levels, and {MAX_PATH_BYTES}-byte paths"
     ))
     .hint("download the folders inside one by one")
 }

@@ -143,5 +143,5 @@ fn exact_name(at: &DrivePath) -> Result<String> {
     if name.trim() == name {
         return Ok(name);
     }
-    Err(FsError::BadPath { path: name, why: "a top folder cannot begin or end with a space".to_owned() })
+    Err(FsError::BadPath { path: name, why: "a top-level folder's name cannot begin or end with a space".to_owned() })
 }

@@ -84,7 +84,7 @@ impl Past<'_> {
             && !self.fs.is_lost(&error)
         {
             // That version has all that was deleted since. The others go, because this is how a full store gets room.
-            tracing::warn!(%error, "cannot put the deleted files of {name} into the trash, so version {last} stays");
+            tracing::warn!(%error, "cannot move the deleted files of {name} to the trash, so version {last} is kept");
             bounds = bounds.sparing(last);
         }
         let ForgetBounds { below, deleted_below } = bounds;
@@ -111,7 +111,7 @@ impl Past<'_> {
                 catalogue.forget(line, below, deleted_below).await?;
                 let is_over = |batch: &BatchName| batch.removed_milliseconds < milliseconds;
                 if let Err(error) = self.change_trash(line.current(), Vec::new(), &is_over, CopyWait::default()).await {
-                    tracing::warn!(%error, "cannot forget the deleted files, which stay for the trash period");
+                    tracing::warn!(%error, "cannot forget the deleted files, so they are kept for the trash period");
                 }
                 Ok(())
             };

@@ -3,9 +3,11 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeSet, HashSet},
+    time::Duration,
 };
 
 use futures::{FutureExt as _, StreamExt as _, stream};
+use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_util::boxed;
 use p2p_protocol::{
     catalogue::{ContentKind, Publication},
@@ -123,9 +125,27 @@ impl Past<'_> {
                 Err(why) => failure = failure.or(Some(why)),
             }
         }
+        for removed in &mut found {
+            removed.correct_time(&versions, self.fs.trash_period());
+        }
         found.sort_by_key(|removed| Reverse(removed.removed_milliseconds));
         found.truncate(limit);
         Ok((found, failure))
+    }
+}
+
+impl RemovedPath {
+    /// Moves the deletion to the time of the last version that had the path, if a wrong clock has dated it earlier. The
+    /// trash counts running time, so its period cannot have begun before that.
+    fn correct_time(&mut self, versions: &[Publication], period: Duration) {
+        let earlier = versions.iter().filter(|version| version.version <= self.version);
+        let times = earlier.map(|version| version.time_milliseconds).filter(|time| *time <= now_milliseconds());
+        let error = times.max().unwrap_or(0).saturating_sub(self.removed_milliseconds);
+        // The end of a dropped version's grace period comes from this machine's clock.
+        if Duration::from_millis(self.until_milliseconds.saturating_sub(self.removed_milliseconds)) <= period {
+            self.until_milliseconds = self.until_milliseconds.saturating_add(error);
+        }
+        self.removed_milliseconds += error;
     }
 }
 

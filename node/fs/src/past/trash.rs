@@ -59,7 +59,7 @@ impl Past<'_> {
         if record.begin_try(now, retry_delay, trash_seconds) {
             if let Err(error) = self.link_deleted(line, &mut record, 0, wait).await {
                 if record.failure.is_none() {
-                    tracing::info!(%error, "cannot put deleted files into the trash, so their versions stay");
+                    tracing::info!(%error, "cannot move deleted files to the trash, so their versions are kept");
                 }
                 record.note_failure(now, line.heads().map(|head| head.version - 1).min().unwrap_or(0));
             }

@@ -183,9 +183,9 @@ impl Fs {
             return Ok(witnesses);
         }
         if let Some(silent) = finder.unresponsive().iter().find(|peer| self.connected_witnesses().contains(peer)) {
-            return Err(SaveState::Unknown(format!("{} does not answer", self.machine_name(silent))));
+            return Err(SaveState::Unknown(format!("{} is not responding", self.machine_name(silent))));
         }
-        let reason = format!("some files are on no other machine yet{}", self.describe_failures(&failures));
+        let reason = format!("some files are not on any other machine yet{}", self.describe_failures(&failures));
         Err(SaveState::unacknowledged(version, reason))
     }
 

@@ -267,7 +267,7 @@ impl PreviousVersion for EarlierTree {
         let Some(reference) = &self.reference else { return ready(Ok(distinct)).boxed() };
         if self.key_differs {
             let why = "some files cannot be read, and cannot be kept from the previous version, which is encrypted \
-                       differently; nothing was published; a dry run names them, and they can be excluded";
+                 differently; nothing was published; list them with a dry run, then exclude them";
             return ready(Err(why.to_owned())).boxed();
         }
         async move { self.inspect.list_chunks(reference, root, distinct).await.map_err(|why| why.to_string()) }.boxed()

@@ -72,7 +72,7 @@ impl EntryShelf for ShelfFile {
         let mut sealed = vec![0; length];
         let why = match self.file.read_exact_at(&mut sealed, place).map(|()| self.crypt(&sealed, hash)) {
             Ok(bytes) if blake3::hash(&bytes) == *hash => return bytes,
-            Ok(_) => "its bytes have changed".to_owned(),
+            Ok(_) => "its contents have changed".to_owned(),
             Err(why) => why.to_string(),
         };
         // As with memory that was swapped out, the reader cannot go on: without the entries, files would look deleted.

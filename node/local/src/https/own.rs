@@ -76,7 +76,7 @@ impl OwnCertificate {
 
     /// Stores a new one. Blocks.
     pub(super) fn replace(&self) -> Result<(), String> {
-        let text = self.make().map_err(|why| format!("no certificate can be made: {why}"))?;
+        let text = self.make().map_err(|why| format!("cannot create a certificate: {why}"))?;
         write_secret(&self.directory, PAIR_FILE, text.as_bytes()).map_err(|why| why.to_string())
     }
 
@@ -91,8 +91,8 @@ impl OwnCertificate {
         let now = self.main_address().filter(|now| !pair.addresses.contains(now))?;
         match pair.addresses.first().filter(|first| !first.is_loopback()) {
             Some(first) if interface_addresses().contains(first) => None,
-            Some(first) => Some(format!("is for {first}, and the machine's address is {now} now")),
-            None => Some(format!("lacks the machine's address {now}")),
+            Some(first) => Some(format!("is for {first}, but the machine's address is now {now}")),
+            None => Some(format!("does not include the machine's address {now}")),
         }
     }
 

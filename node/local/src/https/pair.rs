@@ -45,7 +45,7 @@ impl PemFile {
         let mut bytes = Zeroizing::new(Vec::new());
         let read = std::fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
         read.map_err(|why| format!("{shown} cannot be read: {}", reason(&why)))?;
-        let text = plain_text::decode(&bytes).ok_or_else(|| format!("{shown} is binary, and not in PEM format"))?;
+        let text = plain_text::decode(&bytes).ok_or_else(|| format!("{shown} is binary, not PEM"))?;
         let lines = String::from_iter(Zeroizing::new(text).lines().flat_map(|line| [line.trim(), "\n"]));
         Ok(Self { shown, text: lines.into() })
     }
@@ -63,7 +63,7 @@ impl PemFile {
             return Err(format!("the key in {} is encrypted with a passphrase", self.shown));
         }
         let key = PrivateKeyDer::from_pem_slice(self.text.as_bytes());
-        key.map_err(|_| format!("{} has no whole private key in PEM format", self.shown))
+        key.map_err(|_| format!("{} has no complete private key in PEM format", self.shown))
     }
 }
 
@@ -78,7 +78,7 @@ impl CertificatePair {
                 ));
             }
             Err(rustls::Error::InvalidCertificate(why)) => {
-                return Err(format!("the certificate in {} is not valid X.509 of version 3: {why}", chain.shown));
+                return Err(format!("the certificate in {} is not valid X.509 version 3: {why}", chain.shown));
             }
             Err(_) => {
                 return Err(format!("the key in {} is not ECDSA, Ed25519, or RSA of 2048 bits or more", key.shown));

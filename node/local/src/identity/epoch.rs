@@ -68,7 +68,7 @@ impl RestoreEpoch {
             let path = self.path.clone();
             let id = self.id.clone();
             if let Ok(Err(error)) = spawn_blocking(move || write_id(&path, &id)).await {
-                tracing::warn!(%error, "cannot write {FILE}, so devices may take a restart for a restore");
+                tracing::warn!(%error, "cannot write {FILE}, so devices may mistake a restart for a restore");
             }
         }
     }

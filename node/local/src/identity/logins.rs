@@ -24,7 +24,7 @@ use crate::{
 /// In the data directory. If it is lost, the devices log in again.
 const FILE: LocalStateFile<Vec<DeviceLogin>> = LocalStateFile::json(
     "logins.json",
-    RecordPurpose { what: "the logins of devices", loss: "ends the logins and passwords of single devices" },
+    RecordPurpose { what: "device logins", loss: "revokes the logins and passwords of individual devices" },
 );
 pub(crate) const FORMATS: StoredFormats = &[&FILE];
 
@@ -259,7 +259,7 @@ impl DeviceLogins {
     /// Writes the logins to the disk. Blocks.
     pub fn save_or_warn(&self) {
         if let Err(error) = self.save() {
-            tracing::warn!(%error, "cannot save the logins of phones");
+            tracing::warn!(%error, "cannot save the phone logins");
         }
     }
 

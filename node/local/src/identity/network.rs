@@ -189,7 +189,7 @@ pub fn archive_old_recovery(directory: &Path, network: &Membership) {
     if fs::rename(&path, directory.join(&name)).is_ok() {
         tracing::info!(
             "renamed {} to {name}: it is the recovery code of \"{FIRST_NAME}\", the network that this machine \
-             created at its first start and has left",
+             created at its first start and has since left",
             path.display()
         );
     }

@@ -74,11 +74,11 @@ impl LoginScope {
     pub fn refusal(&self) -> Error {
         let part = if self.current_only { "the current files of " } else { "" };
         let names = if self.only.is_empty() { "stored folders".to_owned() } else { self.only.join(", ") };
-        Error::refused(format!("This login opens only {part}{names}"))
+        Error::refused(format!("This login can access only {part}{names}"))
     }
 
     /// Returns the answer to a change by a login that only reads.
     pub fn reading_refusal() -> Error {
-        Error::refused("This login only reads")
+        Error::refused("This login is read-only")
     }
 }

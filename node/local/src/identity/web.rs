@@ -20,8 +20,10 @@ use super::{IdentityError, Result, read_secret, write_secret};
 /// Name of the file in the data directory.
 pub const FILE: &str = "web.json";
 /// The daemon does not start while it is unreadable.
-const ACCESS: LocalStateFile<DashboardAccess> =
-    LocalStateFile::json(FILE, RecordPurpose { what: "the dashboard's token", loss: "ends all logins and passwords" });
+const ACCESS: LocalStateFile<DashboardAccess> = LocalStateFile::json(
+    FILE,
+    RecordPurpose { what: "the dashboard's token", loss: "revokes all logins and passwords" },
+);
 pub(crate) const FORMATS: StoredFormats = &[&ACCESS];
 
 /// Held from reading the file to writing it, so that saving an address cannot bring a replaced token back.

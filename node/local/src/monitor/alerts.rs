@@ -103,7 +103,7 @@ impl AlertLedger {
         }
         let subject = many_are_away(parts.iter().map(|open| open.alert.label.clone()).collect());
         let message =
-            format!("{subject}. Bring them back online. `p2p-node status` says whether all files can be read.");
+            format!("{subject}. Bring them back online. `p2p-node status` shows whether all files can be read.");
         Some(Alert { message, ..first.alert.clone() })
     }
 
@@ -112,9 +112,10 @@ impl AlertLedger {
         let open = self.open.remove(key)?;
         match open.outage {
             Some(start) if self.outage_alert(start).is_some() => None,
-            Some(_) => Some(
-                open.ending(words(&format!("{} and the machines that went off with it are away.", open.alert.label))),
-            ),
+            Some(_) => Some(open.ending(words(&format!(
+                "{} and the machines that disconnected with it are offline.",
+                open.alert.label
+            )))),
             None => Some(open.ending(words(&open.summary))),
         }
     }
@@ -164,7 +165,7 @@ impl AlertLedger {
             if is_over(since, calm) {
                 let words = |summary: &str| match good_news.get(&key) {
                     Some(news) => news.clone(),
-                    None => format!("No longer the case: {summary}"),
+                    None => format!("Resolved: {summary}"),
                 };
                 update.events.extend(self.close(&key, words));
                 update.is_unsaved = true;

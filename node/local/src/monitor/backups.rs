@@ -73,10 +73,16 @@ fn left_out(BackupStanding { only, keyless, unrestored, outdated, .. }: &BackupS
         count => all.push(format!("{count} items that were encrypted without a name")),
     }
     if !unrestored.is_empty() {
-        all.push(format!("the empty {}, whose earlier files wait for `p2p-node backup restore`", listed(unrestored)));
+        all.push(format!(
+            "the empty {}, whose earlier files have not been restored with `p2p-node backup restore`",
+            listed(unrestored)
+        ));
     }
     if !outdated.is_empty() {
-        all.push(format!("{}, whose newer files wait for `p2p-node backup restore`", listed(outdated)));
+        all.push(format!(
+            "{}, whose newer files have not been restored with `p2p-node backup restore`",
+            listed(outdated)
+        ));
     }
     all
 }
@@ -126,13 +132,13 @@ fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
         unsaved,
         ..
     } = standing;
-    let lacks = (!lacking.is_empty()).then(|| format!("it lacks files of {}", crate::verdict::listed(lacking)));
+    let lacks = (!lacking.is_empty()).then(|| format!("it is missing files from {}", crate::verdict::listed(lacking)));
     let failure = failure.map(|why| why.to_string());
     let problem = match line.state {
         BackupState::Damaged => damage,
         BackupState::Incomplete => lacks,
         BackupState::Behind if failure.is_none() && !unsaved.is_empty() => {
-            Some(format!("it cannot have the changes in {} until they are saved", crate::verdict::listed(unsaved)))
+            Some(format!("it cannot include the changes in {} until they are saved", crate::verdict::listed(unsaved)))
         }
         _ => failure,
     };

@@ -46,7 +46,7 @@ impl LocalNode {
         {
             let mut record = monitor.record();
             let label = record.own.label.clone();
-            let alert = Alert { kind: "test".into(), message: format!("Alerts from {label} arrive here."), label };
+            let alert = Alert { kind: "test".into(), message: format!("Alerts from {label} will arrive here."), label };
             record.alerts.queue(&AlertEvent { event: AlertChange::Raised, alert });
             record.alerts.queues.values_mut().for_each(|queue| queue.error = None);
         }
@@ -89,11 +89,11 @@ impl Worker for AlertDelivery {
     async fn round(&mut self) -> RoundOutcome {
         let Some(event) = self.next_message() else { return Ok(NextRound::WhenWoken) };
         let sent =
-            timeout(TIMEOUT, (self.send)(event.clone())).await.unwrap_or(Err("it did not answer in time".into()));
+            timeout(TIMEOUT, (self.send)(event.clone())).await.unwrap_or(Err("it did not respond in time".into()));
         if let Err(why) = &sent
             && !self.has_failed()
         {
-            tracing::warn!("an alert cannot be sent to {}, and is tried again: {why}", self.receiver);
+            tracing::warn!("cannot send an alert to {}, will retry: {why}", self.receiver);
         }
         if let Some(queue) = self.monitor.record().alerts.queues.get_mut(self.receiver) {
             queue.error = sent.clone().err();

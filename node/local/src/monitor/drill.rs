@@ -98,7 +98,8 @@ impl Worker for WeeklyDrill {
         if !node.is_drill_due() || node.services().locate.reachable() == 0 {
             return Ok(NextRound::After(CHECK_INTERVAL));
         }
-        let in_doubt = Setback::new(SetbackKind::Absence, "some files could not be read, so it is repeated");
+        let in_doubt =
+            Setback::new(SetbackKind::Absence, "some files could not be read, so the restore test will be repeated");
         let suspects = match &self.doubt {
             Some((at, _)) if at.elapsed() < node.monitor().repair_delay => return Err(in_doubt),
             // The machine that was asleep may be back, although another is off now.

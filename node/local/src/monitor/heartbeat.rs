@@ -36,9 +36,10 @@ impl Worker for Heartbeat {
             return Ok(NextRound::After(POLL_INTERVAL));
         }
         let began = Instant::now();
-        if let Err(why) = timeout(RETRY_DELAY, (self.send)()).await.unwrap_or(Err("it did not answer in time".into())) {
+        if let Err(why) = timeout(RETRY_DELAY, (self.send)()).await.unwrap_or(Err("it did not respond in time".into()))
+        {
             if !std::mem::replace(&mut self.has_warned, true) {
-                tracing::warn!("the heartbeat cannot be sent, and is tried again: {why}");
+                tracing::warn!("cannot send the heartbeat, will retry: {why}");
             }
             // The service outside reports the silence.
             return Err(Setback::new(SetbackKind::Reported, why));

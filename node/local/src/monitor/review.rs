@@ -29,7 +29,7 @@ use super::{
 use crate::{
     node::{LocalNode, WeakNode},
     report::{Alert, AlertChange, AlertEvent, BackupLine, DiskState, MachineFolder, SafetyLevel, SyncState},
-    verdict::{Act, Facts, Finding, FindingKind, NEEDS_ATTENTION, Patience, Verdict, Voice, judge, listed, sentence},
+    verdict::{Act, Facts, Finding, FindingKind, Patience, Verdict, Voice, judge, listed, sentence},
 };
 
 pub(super) const WORKER: &str = "monitor";
@@ -191,7 +191,7 @@ fn report_departures(node: &LocalNode) {
         let machines = notes.iter().filter(|note| note.departure == departure);
         let names = Vec::from_iter(machines.map(|note| node.services().locate.display_name(&note.machine)));
         let Some(label) = names.first().map(|name| plain(name)) else { continue };
-        let message = plain(&format!("{} left the network by `p2p-node {how}`.", listed(names)));
+        let message = plain(&format!("{} left the network (`p2p-node {how}`).", listed(names)));
         tracing::info!("{message}");
         let alert = Alert { kind: "left".into(), label, message };
         monitor.record().alerts.queue(&AlertEvent { event: AlertChange::Raised, alert });
@@ -435,7 +435,7 @@ fn card_problems(facts: &Facts, verdict: &Verdict, earlier: &[Finding]) -> Vec<F
         let summary = format!("{} has {more} more problems", this.name());
         let rest = Finding::new(FindingKind::MoreProblems, SafetyLevel::Warning, summary).remedy(Act::inspect(
             this,
-            "status",
+            "status --all",
             &[],
             "them",
         ));
@@ -486,10 +486,11 @@ pub(super) fn troubles<'a>(
             let details = whole_sentences([notes, &finding.report.advice].concat());
             let message = format!("{summary} {}", plain(&details)).trim_end().to_owned();
             let alert = Alert { kind: plain(&alarm.kind), label: plain(label), message };
-            // At the end, a folder's question must not be asked again.
-            let summary = match summary.split_once(NEEDS_ATTENTION) {
-                Some((folder, _question)) => format!("{folder}{NEEDS_ATTENTION}."),
-                None => summary,
+            // The message that clears a folder's alert must not repeat its question.
+            let summary = if finding.kind == FindingKind::FolderAsks {
+                plain(&format!("{} on {label} needs attention.", alarm.subject))
+            } else {
+                summary
             };
             troubles.entry(key).or_insert(Trouble { alert, summary, patience });
         }
@@ -504,7 +505,7 @@ fn syncing_folders(facts: &Facts) -> BTreeMap<String, String> {
     for machine in facts.status.machines.iter().filter(|machine| machine.connected) {
         for MachineFolder { name, state, .. } in &machine.folders {
             if matches!(state, SyncState::InStep | SyncState::Saving) {
-                let words = format!("{name} on {} syncs again.", machine.name());
+                let words = format!("{name} on {} is syncing again.", machine.name());
                 news.insert(format!("{}/folder/{name}", machine.peer_id), plain(&words));
             }
         }
@@ -517,7 +518,7 @@ fn whole_sentences(mut sentences: Vec<String>) -> String {
     let mut text = sentences.join(" ");
     while text.chars().count() > MAX_LINE_CHARS {
         sentences.pop();
-        text = format!("{} `p2p-node status` says more.", sentences.join(" ")).trim_start().to_owned();
+        text = format!("{} For details, run `p2p-node status --all`.", sentences.join(" ")).trim_start().to_owned();
     }
     text
 }
@@ -535,6 +536,9 @@ mod tests {
     #[test]
     fn an_alert_has_no_half_of_a_remedy() {
         let long = format!("Run it, which drops {}.", "a".repeat(MAX_LINE_CHARS));
-        assert_eq!(whole_sentences(vec!["Restart it.".into(), long]), "Restart it. `p2p-node status` says more.");
+        assert_eq!(
+            whole_sentences(vec!["Restart it.".into(), long]),
+            "Restart it. For details, run `p2p-node status --all`."
+        );
     }
 }

@@ -67,7 +67,7 @@ impl DiskFault {
     fn recovery_message(self) -> &'static str {
         match self {
             Self::Full => "The disk has free space again.",
-            Self::Failing => "The disk reads and writes again.",
+            Self::Failing => "The disk is readable and writable again.",
             Self::Damage => "All damaged data on this disk has been repaired.",
         }
     }
@@ -169,7 +169,7 @@ impl ChangeLog {
         let mut emit = |warning: bool, text: String| lines.push(JournalLine { warning, text });
         if state.key_version > self.state.key_version {
             let out = state.excluded.difference(&self.state.excluded).map(|peer| self.name(peer)).collect();
-            let out = join_names(out).map_or_else(String::new, |(names, verb)| format!(" {names} {verb} excluded."));
+            let out = join_names(out).map_or_else(String::new, |(names, verb)| format!(" {names} {verb} locked out."));
             emit(false, format!("The network has a new key (version {}).{out}", state.key_version));
         }
         self.machines.retain(|peer, _| !state.excluded.contains(peer));
@@ -207,7 +207,7 @@ impl ChangeLog {
             emit(false, format!("{names} {verb} new in this network."));
         }
         if let Some((names, verb)) = join_names(back) {
-            emit(false, format!("{names} {verb} back."));
+            emit(false, format!("{names} {verb} back online."));
         }
     }
 
@@ -217,7 +217,10 @@ impl ChangeLog {
         let away =
             away.filter_map(|(_, machine)| machine.absence.mark_active(now, self.delay).then(|| machine.name.clone()));
         if let Some((names, verb)) = join_names(away.collect()) {
-            emit(false, format!("{names} {verb} away, for {} or longer.", human_duration(self.delay.as_secs_f64())));
+            emit(
+                false,
+                format!("{names} {verb} offline (for {} or longer).", human_duration(self.delay.as_secs_f64())),
+            );
         }
     }
 
@@ -253,17 +256,17 @@ impl ChangeLog {
                 machine.name.clone()
             });
             let why = match join_names(absent.collect()) {
-                Some((names, verb)) => format!("{names} {verb} away"),
-                None => "this machine lacks some that it should have".to_owned(),
+                Some((names, verb)) => format!("{names} {verb} offline"),
+                None => "some of its copies are missing".to_owned(),
             };
-            emit(false, format!("Repair begins: copies are made on this machine, because {why}."));
+            emit(false, format!("Repair started: copying data to this machine, because {why}."));
         }
         if now.saturating_duration_since(*last_progress) >= REPAIR_IDLE_TIMEOUT
             && let Some(lasted) = condition.clear(*last_progress)
         {
             let (size, time) = (human_size(state.repaired_bytes - *bytes_before), human_duration(lasted.as_secs_f64()));
             let lost = if state.missing == 0 { "" } else { " No connected machine has the rest." };
-            emit(state.missing > 0, format!("Repair has ended: {size} copied to this machine in {time}.{lost}"));
+            emit(state.missing > 0, format!("Repair finished: {size} copied to this machine in {time}.{lost}"));
         }
     }
 }
@@ -356,7 +359,10 @@ mod tests {
             .connect(2, "server")
             .advance(HOUR);
         let lines = fixture.take_lines();
-        assert_eq!(lines, ["nas and server are away, for 15 min 0 s or longer.", "nas is back.", "server is back."]);
+        assert_eq!(
+            lines,
+            ["nas and server are offline (for 15 min 0 s or longer).", "nas is back online.", "server is back online."]
+        );
         fixture.connect(4, "phone").advance(HOUR);
         assert_eq!(fixture.take_lines(), ["phone is new in this network."]);
     }
@@ -384,8 +390,8 @@ mod tests {
             fixture.advance(MINUTE / 2);
         }
         fixture.advance(HOUR);
-        let begins = "Repair begins: copies are made on this machine, because nas is away.";
-        assert_eq!(fixture.take_lines(), [begins, "Repair has ended: 10.0 GiB copied to this machine in 4 min 30 s."]);
+        let begins = "Repair started: copying data to this machine, because nas is offline.";
+        assert_eq!(fixture.take_lines(), [begins, "Repair finished: 10.0 GiB copied to this machine in 4 min 30 s."]);
         // Fetching the copies left over from an add is not reported.
         fixture.state.repaired_bytes += 1 << 20;
         fixture.advance(HOUR);
@@ -396,9 +402,9 @@ mod tests {
             fixture.advance(MINUTE / 2);
         }
         let lines = fixture.advance(HOUR).take_lines();
-        assert!(lines[0].ends_with("because this machine lacks some that it should have."), "{lines:?}");
+        assert!(lines[0].ends_with("because some of its copies are missing."), "{lines:?}");
         assert!(
-            lines[1].starts_with("warning: Repair has ended: 4.0 MiB") && lines[1].contains("No connected machine"),
+            lines[1].starts_with("warning: Repair finished: 4.0 MiB") && lines[1].contains("No connected machine"),
             "{lines:?}"
         );
     }
@@ -410,7 +416,7 @@ mod tests {
         fixture.state.repaired_bytes += 1 << 20;
         assert_eq!(fixture.advance(MINUTE / 2).take_lines(), [""; 0]);
         let lines = fixture.advance(HOUR).take_lines();
-        assert!(lines.len() == 3 && lines[1].ends_with("because nas is away."), "{lines:?}");
+        assert!(lines.len() == 3 && lines[1].ends_with("because nas is offline."), "{lines:?}");
     }
 
     #[test]
@@ -429,7 +435,7 @@ mod tests {
         let mut fixture = JournalFixture::new();
         fixture.advance(HOUR).disconnect(3).state.excluded.insert(peer(3));
         fixture.state.key_version = 2;
-        assert_eq!(fixture.advance(DAY).take_lines(), ["The network has a new key (version 2). laptop is excluded."]);
+        assert_eq!(fixture.advance(DAY).take_lines(), ["The network has a new key (version 2). laptop is locked out."]);
     }
 
     #[test]

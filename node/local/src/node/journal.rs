@@ -60,7 +60,7 @@ impl JournalDeps {
         let mut faults = BTreeMap::new();
         let (usage, disk) = (self.store.usage(), self.store.disk());
         if let (DiskState::ReadOnly | DiskState::Failing, Some(complaint)) = (disk.state, disk.problem()) {
-            let text = format!("Nothing new is kept on this machine: {complaint}. Other machines take its place.");
+            let text = format!("No new data is stored on this machine: {complaint}. Other machines store it instead.");
             faults.insert(DiskFault::Failing, text);
         } else if disk.state == DiskState::Full || (usage.full && usage.capacity_bytes > 0) {
             let text = "The disk is full: other machines keep the copies that do not fit here.";

@@ -150,7 +150,7 @@ impl LocalNode {
         if let Some(why) = &*lock(&state.failure) {
             let here = here();
             let message =
-                format!("After a lock-out, the dashboard of {here} is closed until its new token is saved: {why}");
+                format!("After a lock-out, the dashboard on {here} is unavailable until its new token is saved: {why}");
             return Some(NoticeLine { kind: "token_unsaved".to_owned(), name: String::new(), message });
         }
         let unseen = lock(&state.record).as_ref()?.unseen.clone();
@@ -174,7 +174,7 @@ impl LocalNode {
         }
         logins.sort_by(|a, b| b.created.cmp(&a.created));
         let newest = logins.iter().take(MAX_NAMED_LOGINS);
-        let mut named = Vec::from_iter(newest.map(|login| format!("{} (made {:.10})", login.label, login.created)));
+        let mut named = Vec::from_iter(newest.map(|login| format!("{} (created {:.10})", login.label, login.created)));
         if logins.len() > named.len() {
             named.push(format!("{} more", logins.len() - named.len()));
         }

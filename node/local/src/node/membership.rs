@@ -180,7 +180,7 @@ fn restore_network(
     let path = directory.to_owned();
     let Some(requested) = requested else { return Err(NodeError::UnknownNetwork { path, why }) };
     if !network_file::fits(store, &requested)? {
-        let why = format!("{why}, and the stored files are not of the network that was given");
+        let why = format!("{why}, and the stored files do not belong to the specified network");
         return Err(NodeError::UnknownNetwork { path, why });
     }
     // A read-only disk can still be read with the code among the settings.

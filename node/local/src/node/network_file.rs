@@ -23,7 +23,9 @@ pub(super) enum NetworkFileState {
 pub(super) fn examine(directory: &Path, store: &Store) -> Result<NetworkFileState> {
     Ok(match network::load(directory) {
         Ok(Some(saved)) if fits(store, &saved)? => NetworkFileState::Valid(saved),
-        Ok(Some(_)) => NetworkFileState::Lost("names another network than that of the stored files".to_owned()),
+        Ok(Some(_)) => {
+            NetworkFileState::Lost("names a different network from the one that the stored files belong to".to_owned())
+        }
         Ok(None) if has_been_in_a_network(store)? => NetworkFileState::Lost("is missing".to_owned()),
         Ok(None) => NetworkFileState::NeverWritten,
         Err(IdentityError::Network { why, .. }) => NetworkFileState::Lost(format!("is damaged ({why})")),

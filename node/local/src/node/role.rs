@@ -24,13 +24,14 @@ impl LocalNode {
     /// Says what a role for this machine does to the number of copies.
     pub async fn role_effect(&self, role: MachineRole) -> String {
         self.status().discovered().await;
-        let wanted = usize::from(self.services().replicas);
-        let copies = match self.other_keepers() + usize::from(role == MachineRole::Full) {
+        let holders = self.other_keepers() + usize::from(role == MachineRole::Full);
+        let wanted = usize::from(self.fs().pair_policy().required(self.services().replicas, holders));
+        let copies = match holders {
             0 => "No other machine stores copies yet, so files stay here until one does.".to_owned(),
             holders if holders < wanted => {
-                format!("Files are then on only {}, and {wanted} copies are wanted.", machines(holders))
+                format!("Files will be on only {}, but {wanted} copies are wanted.", machines(holders))
             }
-            _ => format!("Files are then on {}, as wanted.", machines(wanted)),
+            _ => format!("Files will be on {}.", machines(wanted)),
         };
         format!("{} {copies}", role.explanation())
     }
@@ -44,17 +45,15 @@ impl LocalNode {
             return Ok(());
         }
         if self.services().store.is_ephemeral() {
-            return Err(
-                Error::refused("An ephemeral machine is always light").hint("join anew from another data directory")
-            );
+            return Err(Error::refused("An ephemeral machine is always light")
+                .hint("join again with a different data directory"));
         }
         if self.services().archive.is_some() {
             return Err(NodeError::LightArchive.into());
         }
         if self.services().store.usage().capacity_bytes == 0 {
-            return Err(
-                Error::refused("The role is fixed by a capacity of 0").hint("change that, and start the daemon again")
-            );
+            return Err(Error::refused("The role is fixed by a capacity of 0")
+                .hint("change the capacity and restart the daemon"));
         }
         self.request_change(vec![SettingChange::Role(role)])
     }

@@ -77,7 +77,7 @@ impl LocalNode {
         if !without.is_empty()
             && let Err(error) = self.fs().adopt_heads(is_leaving).await
         {
-            tracing::warn!(%error, "some names may show an earlier version, because an excluded machine changed them last");
+            tracing::warn!(%error, "some folders may show an earlier version: a locked-out machine changed them last");
         }
         let (directory, name) = (self.inner.data_dir.clone(), self.network_name().to_owned());
         let written = next.clone();
@@ -115,8 +115,8 @@ pub(super) async fn persist_key_changes(
         if !exclusion_logged && !changes.has_changed().unwrap_or(false) && changes.borrow().is_excluded(&local) {
             exclusion_logged = true;
             tracing::error!(
-                "this machine was excluded from the network \"{name}\" and cannot connect: to join again, run \
-                 `p2p-node network new-identity` on it; its files stay"
+                "this machine was locked out of the network \"{name}\" and cannot connect: to join again, run \
+                 `p2p-node network new-identity` on it; its files are kept"
             );
         }
         work.idle();

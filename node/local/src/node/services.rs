@@ -47,7 +47,7 @@ use p2p_node_util::{
     boxed,
     worker::{TaskGroup, WorkerHandle, Workers},
 };
-use p2p_protocol::{Label, catalogue::CatalogueLimits, manifest::ManifestForm, replication};
+use p2p_protocol::{Label, catalogue::CatalogueLimits, manifest::ManifestForm, placement::PairPolicy, replication};
 
 use super::Result;
 use crate::settings::DEFAULT_REPLICAS;
@@ -64,6 +64,8 @@ pub struct ServiceConfig<'a> {
     pub label: Label,
     /// Default number of copies for an add.
     pub replicas: u8,
+    /// Whether two machines are a complete network.
+    pub pair_policy: PairPolicy,
     /// Settings of the repair loop.
     pub replication: replication::RepairConfig,
     /// Period within which every chunk is scrubbed. Zero disables scrubbing.
@@ -89,6 +91,7 @@ impl<'a> ServiceConfig<'a> {
             network_name,
             label: Label::default(),
             replicas: DEFAULT_REPLICAS,
+            pair_policy: PairPolicy::default(),
             replication: replication::RepairConfig::default(),
             scrub_period: Duration::ZERO,
             trash_period: trash::DEFAULT_TRASH_PERIOD,
@@ -171,6 +174,7 @@ impl Services {
             network_name,
             label,
             replicas,
+            pair_policy,
             replication,
             scrub_period,
             trash_period,
@@ -327,6 +331,7 @@ impl Services {
             archive: archive_records,
             keyring,
             replicas,
+            pair_policy,
             trash_period,
             grace_period: replication.grace,
             scratch,

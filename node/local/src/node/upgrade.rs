@@ -86,15 +86,15 @@ pub(super) async fn republish(services: &Services, keypair: &Keypair, directory:
             }
             if let Some(failure) = failure {
                 tracing::warn!(
-                    "{failed} versions of format 1 are not published yet, and are tried again as other machines are \
+                    "{failed} versions in format 1 are not published yet, and will be retried as other machines are \
                      upgraded. The first is {failure}"
                 );
             }
             if awaited > 0 {
                 tracing::info!(
                     "{awaited} entries of other machines will be listed again once those machines are upgraded. \
-                     Until then no space is freed here; {} days after its own upgrade this machine takes them \
-                     over.",
+                     Until then no space is freed on this machine, which takes the entries over {} days after its \
+                     own upgrade.",
                     ADOPT_AFTER.as_secs() / (24 * 60 * 60)
                 );
             }
@@ -102,7 +102,9 @@ pub(super) async fn republish(services: &Services, keypair: &Keypair, directory:
                 return Ok(());
             }
         }
-        Err(error) => tracing::warn!("The content of format 1 is not published yet, and is tried again later: {error}"),
+        Err(error) => {
+            tracing::warn!("The content in format 1 is not published yet, and will be retried later: {error}")
+        }
     }
     services.top_tasks.spawn("upgrade from format 1", |work| republisher.run(work));
     Ok(())

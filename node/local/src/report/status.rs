@@ -151,6 +151,9 @@ pub struct StatusReport {
     /// Whether the files are safe, and what to do. Present with `--check`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub safety: Option<SafetyReport>,
+    /// The short form of `safety` that `status` and the dashboard show. Present with `--check`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overview: Option<StatusOverview>,
     /// This machine, then the others. One without copies, folders or pins leaves after 30 days.
     /// Present with `--check`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -168,6 +171,25 @@ pub struct SafetyReport {
     pub notes: Vec<String>,
     /// What to do, most urgent first.
     pub advice: Vec<String>,
+}
+
+/// The most important finding with its best remedy, and the others in brief. The texts may change.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct StatusOverview {
+    /// The most important finding.
+    pub headline: String,
+    /// True if the headline is an everyday state that needs no action, such as a laptop that is offline.
+    pub is_routine: bool,
+    /// A sentence that explains the headline, or `null`.
+    pub explanation: Option<String>,
+    /// The best remedy for the headline, or the alternatives if the user must choose.
+    pub next_steps: Vec<String>,
+    /// The other findings, a sentence each.
+    pub others: Vec<String>,
+    /// An optional improvement, or `null`.
+    pub tip: Option<String>,
+    /// True if the network has two storing machines, and two copies therefore count as complete.
+    pub is_pair: bool,
 }
 
 /// Severity of a status, from lowest to highest.

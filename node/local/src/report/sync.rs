@@ -1,5 +1,8 @@
 //! The JSON about synced folders.
 
+use std::collections::BTreeMap;
+
+use p2p_node_util::io_reason::SkipCause;
 use serde::{Deserialize, Serialize};
 
 use super::{Changed, SkippedFile};
@@ -61,6 +64,9 @@ pub struct SyncLine {
     pub pending: u64,
     /// What could not be read or written, and stays as it was. `status` lists the first 20.
     pub skipped: Vec<SkippedFile>,
+    /// The first skipped file for each cause. The verdict's advice depends on it.
+    #[serde(skip)]
+    pub skipped_by_cause: BTreeMap<SkipCause, SkippedFile>,
     /// The state in one sentence, without the time.
     pub summary: String,
     /// What `sync --confirm` does in this state. Omitted if there is no question.

@@ -77,19 +77,20 @@ fn advise_undo(undo: &RewriteUndo) -> String {
     match undo {
         RewriteUndo::Restore { reference } => {
             format!(
-                "`p2p-node restore {}` sets the whole folder back; all later changes then are only in the history",
+                "`p2p-node restore {}` reverts the whole folder; all later changes are then only in the history",
                 typed(reference)
             )
         }
         RewriteUndo::Replace { reference, parent } => {
             format!(
-                "`p2p-node get --force {} {}` there sets the whole folder back; all later changes then are only in the history",
+                "`p2p-node get --force {} {}` on that machine reverts the whole folder; all later changes are then \
+                 only in the history",
                 typed(reference),
                 quote(parent)
             )
         }
         RewriteUndo::Copy { reference } => {
-            format!("`p2p-node get {} restored` fetches a copy of the version before", typed(reference))
+            format!("`p2p-node get {} restored` fetches a copy of the previous version", typed(reference))
         }
     }
 }

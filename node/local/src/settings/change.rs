@@ -60,7 +60,7 @@ impl DecidingFiles {
         let Some(file) = file else {
             let variable = key.to_uppercase().replace('-', "_");
             return Err(Error::refused(format!("This setting is fixed by --{key} or P2P_NODE_{variable}"))
-                .hint("start the daemon without that"));
+                .hint("start the daemon without that option or variable"));
         };
         Ok((file, key, value))
     }

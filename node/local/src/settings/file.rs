@@ -8,7 +8,7 @@ use std::{
 };
 
 use libp2p::Multiaddr;
-use p2p_node_util::plain_text;
+use p2p_node_util::{plain_text, similar::most_similar};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::{
@@ -156,7 +156,7 @@ pub(super) fn read(path: &Path) -> Result<Option<PartialSettings>> {
     };
     let mut bytes = Vec::new();
     file.take(MAX_BYTES).read_to_end(&mut bytes).map_err(failed)?;
-    let text = plain_text::decode(&bytes).ok_or_else(|| failed(ErrorKind::InvalidData.into()))?;
+    let text = decode(&bytes).ok_or_else(|| failed(ErrorKind::InvalidData.into()))?;
     parse(&text).map(Some).map_err(|why| {
         Error::usage(format!("The settings file {} is not valid: {why}", path.display()))
             .hint("`p2p-node daemon --help` lists the keys")
@@ -171,7 +171,7 @@ pub(super) fn read(path: &Path) -> Result<Option<PartialSettings>> {
 pub fn save_setting(path: &Path, key: &str, values: &[String]) -> Result<()> {
     let failed = |why: String| Error::failed(format!("{key} cannot be set in {}: {why}", path.display()));
     let bytes = read(path)?.map(|_| std::fs::read(path)).transpose().map_err(|why| failed(why.to_string()))?;
-    let old = bytes.and_then(|bytes| plain_text::decode(&bytes)).unwrap_or_default();
+    let old = bytes.and_then(|bytes| decode(&bytes)).unwrap_or_default();
     let is_key = |name: &str| name.trim().trim_matches(['"', '\'']).replace('_', "-") == key;
     let others = old.lines().filter(|line| !line.split_once('=').is_some_and(|(name, _)| is_key(name)));
     let others: String = others.flat_map(|line| [line, "\n"]).collect();
@@ -193,6 +193,21 @@ pub fn save_setting(path: &Path, key: &str, values: &[String]) -> Result<()> {
     replace(path, &new).map_err(|why| failed(why.to_string()))
 }
 
+/// Decodes the file, and repairs what editors and web pages put in where TOML forbids it: line ends that are a bare CR,
+/// and Unicode spaces. A line that is valid by itself stays as it is, so a value can still contain such a space.
+fn decode(bytes: &[u8]) -> Option<String> {
+    let text = plain_text::decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n");
+    let is_odd_space = |c: char| !c.is_ascii() && c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}');
+    let repair = |line: &str| {
+        if line.contains(is_odd_space) && line.parse::<toml::Table>().is_err() {
+            line.replace(is_odd_space, " ")
+        } else {
+            line.to_owned()
+        }
+    };
+    Some(text.split_inclusive('\n').map(repair).collect())
+}
+
 /// Replaces a file at once, also behind a link. It keeps its mode, since it may have a join code.
 fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     let path = p2p_node_platform::canonicalize(path).or_else(|_| std::path::absolute(path))?;
@@ -207,12 +222,8 @@ fn replace(path: &Path, text: &str) -> std::io::Result<()> {
 
 /// Replaces the list of all keys in serde's unknown-field error with the most similar key.
 fn with_nearest_key(message: &str) -> Option<String> {
-    /// The similarity threshold that clap uses for suggestions.
-    const SIMILAR: f64 = 0.7;
     let (key, known) = message.strip_prefix("unknown field `")?.rsplit_once("`, expected one of ")?;
-    let similarity = |known: &&str| strsim::jaro(&key.to_lowercase(), known);
-    let similar = known.split('`').skip(1).step_by(2).filter(|known| similarity(known) > SIMILAR);
-    let nearest = similar.max_by(|one, other| similarity(one).total_cmp(&similarity(other)));
+    let nearest = most_similar(key, known.split('`').skip(1).step_by(2));
     let tip = nearest.map(|nearest| format!(" (did you mean `{nearest}`?)")).unwrap_or_default();
     Some(format!("unknown field `{key}`{tip}"))
 }
@@ -334,6 +345,19 @@ mod tests {
     use p2p_protocol::admission::Admission;
 
     use super::*;
+
+    #[test]
+    fn odd_spaces_and_line_ends_give_the_same_settings() {
+        for text in [
+            "replicas = 2\rlabel = 'nas'\r",
+            "replicas\u{a0}=\u{a0}2\nlabel = 'nas'\u{a0}\n",
+            "\u{200b}replicas = 2\u{202f}# mine\r\n\u{a0}\r\n\u{3000}label = 'nas'",
+        ] {
+            let read = parse(&decode(text.as_bytes()).expect("UTF-8")).expect(text);
+            assert_eq!((read.replicas, read.label.as_deref()), (Some(2), Some("nas")), "{text:?}");
+        }
+        assert_eq!(decode("label = 'a\u{a0}b'".as_bytes()).as_deref(), Some("label = 'a\u{a0}b'"));
+    }
 
     #[test]
     fn saved_settings_get_their_types_and_leave_other_lines_alone() -> Result<(), Box<dyn std::error::Error>> {

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use p2p_protocol::placement::PairPolicy;
+
 use super::{DisplayedSetting, HttpOrigin, MachineRole, PartialSettings};
 use crate::error::{Error, Result};
 
@@ -22,6 +24,8 @@ pub struct NodeOptions {
     pub(crate) https_decided_in: Option<PathBuf>,
     /// The same for `outside_address`.
     pub(crate) outside_address_decided_in: Option<PathBuf>,
+    /// Strict if the user has set `replicas` to 3 or more. [`Settings`](super::Settings) cannot tell that from the default.
+    pub(crate) pair_policy: PairPolicy,
 }
 
 impl NodeOptions {
@@ -29,15 +33,23 @@ impl NodeOptions {
         let ephemeral = partial.ephemeral.unwrap_or(false);
         if ephemeral && partial.role == Some(MachineRole::Full) {
             return Err(Error::usage("An ephemeral machine stores no copies, so its role cannot be full")
-                .hint("leave out --role or --ephemeral"));
+                .hint("omit --role or --ephemeral"));
         }
         if partial.https_cert.is_some() != partial.https_key.is_some() {
-            return Err(Error::usage("A certificate and its key come together")
-                .hint("give both --https-cert and --https-key, which may name the same file"));
+            return Err(Error::usage("A certificate and its key must be set together")
+                .hint("set both --https-cert and --https-key, which may name the same file"));
         }
         let https_files = partial.https_cert.clone().zip(partial.https_key.clone());
         let https = partial.https.unwrap_or(https_files.is_some());
-        Ok(Self { ephemeral, https, https_files, outside_address: partial.outside_address.clone(), ..Self::default() })
+        let pair_policy = if partial.replicas >= Some(3) { PairPolicy::Strict } else { PairPolicy::TwoAreEnough };
+        Ok(Self {
+            ephemeral,
+            https,
+            https_files,
+            pair_policy,
+            outside_address: partial.outside_address.clone(),
+            ..Self::default()
+        })
     }
 
     /// Returns each option with its value.

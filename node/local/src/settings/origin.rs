@@ -22,7 +22,7 @@ impl HttpOrigin {
     pub fn parse_outside(text: &str) -> Result<Self, String> {
         let origin: Self =
             if text.contains("://") { text.parse() } else { format!("https://{}", text.trim()).parse() }?;
-        if origin.secure { Ok(origin) } else { Err(format!("{origin} is not encrypted: begin it with https://")) }
+        if origin.secure { Ok(origin) } else { Err(format!("{origin} is not encrypted: use https://")) }
     }
 
     /// The host without a port or brackets.

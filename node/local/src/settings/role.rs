@@ -20,7 +20,7 @@ impl MachineRole {
     pub fn explanation(self) -> &'static str {
         match self {
             Self::Full => "A full machine holds copies for the others.",
-            Self::Light => "A light machine holds no copies for the others, and does not count as one.",
+            Self::Light => "A light machine holds no copies for the others, and does not count as a copy.",
         }
     }
 }

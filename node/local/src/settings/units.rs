@@ -152,7 +152,9 @@ impl FromStr for TypedCapacity {
     fn from_str(text: &str) -> Result<Self, String> {
         let Some(number) = text.trim().strip_suffix('%') else { return parse_size(text).map(Self::Bytes) };
         let percent = number.trim().parse().ok().filter(|percent| *percent <= 100);
-        percent.map(Self::Percent).ok_or_else(|| format!("\"{}\" is not a share from 0% to 100%", text.escape_debug()))
+        percent
+            .map(Self::Percent)
+            .ok_or_else(|| format!("\"{}\" is not a percentage from 0% to 100%", text.escape_debug()))
     }
 }
 

@@ -31,7 +31,7 @@ impl LocalNode {
         let node = self.clone();
         let ended = spawn_blocking(move || node.logins().end(Some(&id))).await;
         self.revoke(Some(key)).await;
-        Ok(ended.map_err(|why| Error::failed(format!("The login was not ended: {why}")))??)
+        Ok(ended.map_err(|why| Error::failed(format!("The login was not revoked: {why}")))??)
     }
 
     /// Replaces the token, and ends all logins and passwords.

@@ -124,8 +124,8 @@ impl NodeStatus<'_> {
     pub async fn give_up_unreadable(self, names: &[String]) -> Result<()> {
         let awaited = self.services.repair.unreadable_names();
         if let Some(name) = names.iter().find(|name| !awaited.contains(*name)) {
-            return Err(Error::not_found(format!("This machine waits for no unreadable version of {name}"))
-                .hint("nothing was given up; `p2p-node gc` names what it waits for"));
+            return Err(Error::not_found(format!("This machine is not waiting for an unreadable version of {name}"))
+                .hint("nothing was discarded; `p2p-node gc` lists the versions it is waiting for"));
         }
         Ok(self.services.repair.give_up_unreadable(names).await?)
     }
@@ -137,16 +137,20 @@ impl NodeStatus<'_> {
             return vec![format!("No space is freed while versions of {names} cannot be read. See `p2p-node status`.")];
         }
         if self.services.store.unreadable().holds_chunks() {
-            return vec!["Nothing is freed while a record cannot be read; `p2p-node status` names it.".to_owned()];
+            return vec![
+                "No space is freed while a record cannot be read; `p2p-node status` shows which one.".to_owned(),
+            ];
         }
         let usage = self.services.store.usage();
         let copies = match self.services.store.takes_copies() {
             true if usage.disk_bytes <= usage.capacity_bytes => return Vec::new(),
             true => {
-                "of copies stays until enough other machines have room for it. Add a machine, or start this one with --role light to do with fewer copies."
+                "of copies is kept until enough other machines have free space for it. Add a machine, or start this \
+                 one with --role light to accept fewer copies."
             }
             false => {
-                "of copies stays until the machines that store copies have taken it; they must be on and have room."
+                "of copies is kept until the machines that store copies have received it; they must be online and \
+                 have free space."
             }
         };
         let holders =

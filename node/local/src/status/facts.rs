@@ -24,6 +24,10 @@ impl NodeStatus<'_> {
             Facts { now: crate::report::timestamp_now(), status, check, overruled, dismissed, ..Facts::default() };
         facts.gaps = known_gaps(&self.services.fs, &facts.status.folders, None);
         facts.unreadable_names = self.services.repair.long_unreadable_names();
+        facts.pair_policy = self.services.fs.pair_policy();
+        let table = self.services.network.peers().borrow().clone();
+        facts.is_refused = table.refused_by.is_some();
+        facts.awaited_listen = table.awaited_listen.iter().map(ToString::to_string).collect();
         facts.stalled = self.stalled_workers();
         facts.devices = self.node.device_facts();
         facts.certificate = self.node.https().and_then(|https| https.fault());

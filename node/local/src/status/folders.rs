@@ -1,6 +1,6 @@
 //! The state of a synced folder, in words.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use p2p_node_folder::sync::{
     Difference, DifferenceKind, FolderCondition, FolderSyncError, HoldCause, SyncedFolder, VanishedFiles, WaitCause,
@@ -31,30 +31,28 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
             let (files, them) =
                 if count == 1 { ("1 file".to_owned(), "it") } else { (format!("{count} files"), "them") };
             let places = if places.is_empty() { places } else { format!(" ({places})") };
-            let place = if folder.is_two_way { "on all machines" } else { "from the store, too" };
-            let question = format!("{files} vanished from the folder or became empty{places}: remove {them} {place}?");
-            (SyncState::DeletionsWait, question, Some(format!("Remove {them}")))
+            let place = if folder.is_two_way { "on all machines" } else { "from the store too" };
+            let question = format!("{files} vanished from the folder or became empty{places}: delete {them} {place}?");
+            (SyncState::DeletionsWait, question, Some(format!("Delete {them}")))
         }
         FolderCondition::Withholds(WithheldEntries { first, count, cause }) => {
             let more = if count == 1 { String::new() } else { format!(" and {} more", count - 1) };
             let them = if count == 1 { "it" } else { "them" };
             let (what, otherwise) = match cause {
                 HoldCause::Arrived => {
-                    ("a change of .p2pignore has arrived that no longer leaves out", "add the pattern again")
+                    ("a .p2pignore was changed on another machine and no longer excludes", "add the pattern again")
                 }
-                HoldCause::Vanished => ("a .p2pignore has vanished, and no longer leaves out", "put it back"),
+                HoldCause::Vanished => ("a .p2pignore was deleted and no longer excludes", "put it back"),
                 HoldCause::CheckedOut => (
-                    "a restore, git or an editor has replaced a .p2pignore, which no longer leaves out",
+                    "a restore, git or an editor replaced a .p2pignore, which no longer excludes",
                     "add the pattern again",
                 ),
-                HoldCause::Moved => {
-                    ("a folder was renamed, so that its pattern no longer leaves out", "exclude the new path")
-                }
+                HoldCause::Moved => ("a folder was renamed, so its pattern no longer excludes", "exclude the new path"),
                 HoldCause::Stashed => (
                     "a repository is not synced, because git stash may have copied the excluded",
                     "pop that stash if git lists it, and erase all unreachable objects with git gc --prune=now",
                 ),
-                HoldCause::Syncthing => ("only .stignore leaves out", "copy its lines into .p2pignore"),
+                HoldCause::Syncthing => ("only .stignore excludes", "copy its lines into .p2pignore"),
             };
             let question = format!("{what} {first}{more}: send {them} to all machines (if not, {otherwise})?");
             // Older programs reject a status card with a new state.
@@ -68,18 +66,21 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
             (SyncState::Apart, question, Some("Use the folder".to_owned()))
         }
         FolderCondition::Unmerged(head, fault) => {
-            let why = fault.as_deref().unwrap_or("an older p2p-node has made it");
+            let why = fault.as_deref().unwrap_or("it was created by an older p2p-node");
             let head = fs.exact_reference(&head);
-            let question = format!("conflict with {head}, which is not merged because {why}: leave it to the history?");
+            let question = format!(
+                "conflict with {head}, which cannot be merged because {why}: leave it unmerged in the history?"
+            );
             (SyncState::Apart, question, Some("Leave it".to_owned()))
         }
         FolderCondition::Ahead => {
-            let question = "the folder is newer than this machine's store, and waits for the other machines: go on without them, although deleted files may return?";
-            (SyncState::Waiting, question.to_owned(), Some("Go on".to_owned()))
+            let question = "the folder is newer than this machine's store and is waiting for the other machines: \
+                            continue without them, although deleted files may reappear?";
+            (SyncState::Waiting, question.to_owned(), Some("Continue".to_owned()))
         }
         FolderCondition::BegunAnew => {
-            let question =
-                "the name was begun anew, so nothing is synced: merge this folder with it, which deletes nothing?";
+            let question = "the stored folder was recreated, so nothing is synced: merge this folder with it, \
+                            which deletes nothing?";
             (SyncState::Apart, question.to_owned(), Some("Merge them".to_owned()))
         }
         FolderCondition::Failed(FolderSyncError::Missing(_)) => {
@@ -90,15 +91,15 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
             (SyncState::Failed, question, Some("Start over".to_owned()))
         }
         FolderCondition::Failed(why @ FolderSyncError::OtherNetwork(_)) => {
-            let question = format!("{why} now. Take it back, which ends its syncing there?");
-            (SyncState::Failed, question, Some("Take it back".to_owned()))
+            let question = format!("{why} now. Move it back to this network, which stops syncing it in the other?");
+            (SyncState::Failed, question, Some("Move it back".to_owned()))
         }
         FolderCondition::Failed(why @ FolderSyncError::Lost(_)) => {
             let question = format!("{why}: store this folder's files as its next version?");
             (SyncState::Failed, question, Some("Store them".to_owned()))
         }
         FolderCondition::Removed => {
-            let question = "the name was removed, so nothing is saved: add the folder again?";
+            let question = "the stored folder was removed, so nothing is saved: add the folder again?";
             (SyncState::Removed, question.to_owned(), Some("Add it again".to_owned()))
         }
         FolderCondition::Failed(why) => (SyncState::Failed, format!("not being saved: {}", Error::from(why)), None),
@@ -107,13 +108,18 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
     if folder.obeys_syncthing {
         let quoted = p2p_node_platform::shell::quote(&folder.path);
         notes.push(format!(
-            "{quoted} obeys its .stignore on this machine; copy the lines that you need into .p2pignore, and end that \
-             with `p2p-node sync --confirm {quoted}`"
+            "{quoted} uses its .stignore on this machine; copy the lines that you need into .p2pignore, then run \
+             `p2p-node sync --confirm {quoted}` to stop using .stignore"
         ));
     }
     let gaps = fs.known_gaps(Some(&folder.name));
     let differing = folder.differences.iter().take(max_skipped).map(|found| difference_line(&folder.path, found));
+    let mut skipped_by_cause = BTreeMap::new();
+    for entry in folder.skipped.iter() {
+        skipped_by_cause.entry(entry.cause).or_insert_with(|| SkippedFile::of(entry.clone()));
+    }
     SyncLine {
+        skipped_by_cause,
         unsaved: folder.has_unsaved,
         local_only: gaps.iter().any(|gap| gap.kind == GapKind::Unacknowledged),
         differing: differing.collect(),
@@ -147,7 +153,7 @@ pub fn sync_line(fs: &Fs, folder: SyncedFolder, max_skipped: usize) -> SyncLine 
 /// Describes an unexplained difference of the folder at `top`.
 pub fn difference_line(top: &Path, difference: &Difference) -> SkippedFile {
     let reason = match &difference.kind {
-        DifferenceKind::Content => "it differs from the stored version, although no change was seen".to_owned(),
+        DifferenceKind::Content => "it differs from the stored version, although no change was detected".to_owned(),
         DifferenceKind::OnlyOnDisk => "it is on the disk, but not in the store".to_owned(),
         DifferenceKind::OnlyStored => "it is in the store, but not on the disk".to_owned(),
         DifferenceKind::Unreadable(why) => format!("it cannot be read: {why}"),

@@ -49,21 +49,25 @@ impl NodeStatus<'_> {
         // A refusal would never end if the only machine that knew the names is dead.
         if forecast.may_lack_names {
             report.warnings.push(format!(
-                "This machine has not heard of all folders yet. Some may be only on {holders}: keep the disks."
+                "This machine has not received the full list of folders yet. Some may be only on {holders}: keep the \
+                 disks."
             ));
         }
         for (what, names) in [("files", &forecast.lost), ("earlier versions", &forecast.lost_history)] {
             if !names.is_empty() {
                 let names = listed(names.clone());
                 report.warnings.push(format!(
-                    "Some {what} of {names} are on no connected machine. Only {holders} may have them: keep the disks."
+                    "Some {what} of {names} are not on any connected machine. Only {holders} may have them: keep the \
+                     disks."
                 ));
             }
         }
         for card in machines.iter().filter_map(|machine| node.monitor().card(&machine.to_string())) {
             if !card.folders.is_empty() {
                 let names = listed(card.folders.iter().map(|folder| folder.name.clone()).collect());
-                report.warnings.push(format!("What {} had not saved of {names} is only on its disk.", card.label));
+                report
+                    .warnings
+                    .push(format!("Changes that {} had not saved to {names} exist only on its disk.", card.label));
             }
         }
         report.lost = forecast.lost;
@@ -84,7 +88,7 @@ impl NodeStatus<'_> {
             let name = self.services.locate.display_name(machine);
             let entry = roster.current().get(machine).copied();
             if entry.is_some_and(|entry| entry.is_connected) {
-                return Err(Error::refused(format!("{name} is connected, and so cannot be forgotten")).hint(
+                return Err(Error::refused(format!("{name} is connected, so it cannot be forgotten")).hint(
                     "to retire it, run `p2p-node drain` there; if stolen, use `p2p-node network rotate --without`",
                 ));
             }

@@ -28,15 +28,15 @@ pub(super) fn isolation_reason(node: &LocalNode) -> Option<String> {
         return None;
     }
     let check = format!(
-        "check that a machine of the network runs and that {NO_NETWORK_BLOCK} blocks it, or give its address to \
+        "check that another machine is running and that {NO_NETWORK_BLOCK} blocks it, or pass its address to \
          `p2p-node connect`"
     );
-    let new_code = "the join code is outdated, or another network's; join again with the code that `p2p-node network \
-                    code` prints there";
+    let new_code = "the join code is outdated or belongs to another network; join again with the code that `p2p-node \
+                    network code` prints there";
     let cause = match &table.refused_by {
-        _ if node.membership().is_excluded(&services.network.local()) => "this machine was excluded".to_owned(),
+        _ if node.membership().is_excluded(&services.network.local()) => "this machine was locked out".to_owned(),
         Some(address) if node.membership().is_private() => {
-            format!("the machine at {} does not let this one in: {new_code}", host_and_port(address))
+            format!("the machine at {} refuses this one: {new_code}", host_and_port(address))
         }
         Some(address) => format!("the machine at {} belongs to another network", host_and_port(address)),
         None if node.wrong_clock().borrow().is_some() => {
@@ -47,14 +47,14 @@ pub(super) fn isolation_reason(node: &LocalNode) -> Option<String> {
             format!("no answer from {}; {check}", format_list(names))
         }
         None if table.foreign_peers > 0 && node.membership().is_private() => {
-            format!("a machine on the local network does not let this one in; if it is the right one, {new_code}")
+            format!("a machine on the local network refuses this one; if it is the right one, {new_code}")
         }
         None if !expected.addresses.is_empty() => {
             format!("no answer at {}; {check}", format_list(expected.addresses.iter().map(host_and_port)))
         }
         None => format!("no address of another machine is known; {check}"),
     };
-    Some(format!("no other machine of \"{}\" was reached yet: {cause}", node.network_name()))
+    Some(format!("no other machine of \"{}\" has been reached yet: {cause}", node.network_name()))
 }
 
 /// Describes the problem with this machine's clock, if any.
@@ -65,7 +65,7 @@ pub(super) fn wrong_clock(node: &LocalNode) -> Option<String> {
         None => format!("{here}, which is wrong by years: set the date and time"),
         Some((peer, time)) => {
             let peer = node.services().locate.display_name(&peer);
-            format!("{here}, and the clock of {peer} says {}: set the one that is wrong", date(time))
+            format!("{here}, and the clock of {peer} says {}: correct the one that is wrong", date(time))
         }
     })
 }

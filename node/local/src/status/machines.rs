@@ -145,7 +145,7 @@ fn add_dates(machine: &mut MachineReport, dates: Option<&CardDates>, silent: Dur
             folder.complete_as_of = Some(date(since));
         }
         if !machine.connected && matches!(folder.state, SyncState::InStep | SyncState::Saving) {
-            folder.summary = format!("not connected; was {} when last seen", folder.summary);
+            folder.summary = format!("offline; was {} when last seen", folder.summary);
         }
     }
     let pins = dates.iter().flat_map(|dates| &dates.pins);
@@ -157,7 +157,7 @@ fn folder(line: SyncLine) -> MachineFolder {
     let SyncLine { name, state, summary, last_save, conflicts, skipped, differing, local_only, .. } = line;
     let summary = match state {
         SyncState::InStep if !differing.is_empty() => "differing from the store".to_owned(),
-        SyncState::InStep if !skipped.is_empty() => "leaving some files out".to_owned(),
+        SyncState::InStep if !skipped.is_empty() => "skipping some files".to_owned(),
         SyncState::InStep if local_only => "waiting for a second copy".to_owned(),
         SyncState::InStep => "up to date".to_owned(),
         _ => summary,

@@ -58,7 +58,7 @@ impl NodeStatus<'_> {
             }
             left if left <= RESERVED_ROTATIONS && !locks_out => {
                 let why =
-                    format!("The last {left} changes of the key are kept for stolen machines, and need --without");
+                    format!("The last {left} key changes are reserved for stolen machines, and require --without");
                 return Err(Error::refused(why).hint(NEW_NETWORK));
             }
             _ => {}
@@ -68,7 +68,8 @@ impl NodeStatus<'_> {
         if !rotated.departed.is_empty() {
             let names =
                 crate::verdict::listed(rotated.departed.iter().map(|peer| node.fs().machine_name(peer)).collect());
-            warnings.push(format!("Machines that have left get the key too, unless --without names them: {names}."));
+            warnings
+                .push(format!("Machines that have left also get the key, unless you list them in --without: {names}."));
         }
         warnings.extend(limits::rotation_warning(rotated.key_version));
         Ok(RotatedKey {
@@ -90,8 +91,9 @@ impl NodeStatus<'_> {
             let name = machine.name();
             warnings.extend(limits::old_release_warning(&machine));
             if !machine.connected {
-                warnings
-                    .push(format!("{name} is away: its old link and passwords work until it meets another machine."));
+                warnings.push(format!(
+                    "{name} is offline: its old link and passwords work until it connects to another machine."
+                ));
             }
         }
         warnings
@@ -139,7 +141,7 @@ pub(super) fn resolve_peers(node: &LocalNode, names: &[String], may_be_local: bo
             }
             _ => {
                 return Err(Error::usage(format!("Several machines are called \"{shown}\""))
-                    .hint("give the machine's id instead; `p2p-node network show -l` lists the ids"));
+                    .hint("use the machine's id instead; `p2p-node network show -l` lists the ids"));
             }
         }
     }

@@ -31,8 +31,10 @@ impl NodeStatus<'_> {
             repair.set_draining(false).await?;
             self.services.leaving.correct_own_note().await?;
         } else if self.services.archive.is_some() {
-            return Err(Error::refused("This machine is an archive, and has versions that no other machine takes")
-                .hint("`p2p-node ls --removed` lists them; to give them up, start the daemon with --archive=false"));
+            return Err(Error::refused(
+                "This machine is an archive, and has versions that no other machine will store",
+            )
+            .hint("`p2p-node ls --removed` lists them; to discard them, start the daemon with --archive=false"));
         } else {
             // No peers are known right after a start.
             self.services.locate.discovered().await;
@@ -74,12 +76,13 @@ impl NodeStatus<'_> {
                 match fs.hand_over(version).await {
                     Ok(true) => {}
                     Err(why) if !why.is_out_of_space() => tracing::debug!(%why, "cannot hand a version over"),
-                    _ => report.unsaved.push(format!("{}: no other machine takes it", fs.exact_reference(version))),
+                    _ => report.unsaved.push(format!("{}: no other machine accepted it", fs.exact_reference(version))),
                 }
             }
             forecast = self.forecast_leaving(progress).await?;
         }
-        let only_pinned = |pin| format!("{pin}: it was removed, and only a pin here keeps it; get it, and unpin it");
+        let only_pinned =
+            |pin| format!("{pin}: it was removed, and only a pin on this machine keeps it; get it, then unpin it");
         report.unsaved.extend(forecast.lost_pins.iter().map(only_pinned));
         // Otherwise they are on the machines that are off, and none was this one's to hand over.
         if forecast.silent.is_empty() || self.report().damaged > 0 {
@@ -135,7 +138,7 @@ pub fn check_saved(unsaved: &[String]) -> Result<()> {
         return Ok(());
     }
     Err(Error::failed(format!("Some changes may be only on this machine ({})", unsaved.join("; "))).hint(
-        "keep this machine until another one with room is on. For a folder, `p2p-node sync --resume DIR` tries again \
-         and says what is needed, and `--stop` gives them up",
+        "keep this machine until another one with free space is online. For a folder, `p2p-node sync --resume DIR` \
+         retries and shows what is needed, and `--stop` abandons the changes",
     ))
 }

@@ -73,7 +73,7 @@ impl NodeStatus<'_> {
             let roster = self.services.catalogue.roster();
             let last_seen = roster.current().get(&peer).map(|entry| entry.last_seen);
             unsaved.seconds = last_seen.filter(|_| !is_connected).map(|seen| roster.now().saturating_sub(seen));
-            unsaved.doubt = Some(if is_connected { "does not answer" } else { "is offline" }.to_owned());
+            unsaved.doubt = Some(if is_connected { "is not responding" } else { "is offline" }.to_owned());
         }
         unsaved.folders = self.node.monitor().card(&peer.to_string()).map(|card| card.unsaved()).unwrap_or_default();
         unsaved

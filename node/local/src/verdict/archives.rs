@@ -30,11 +30,11 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
     let label = this.name();
     let mut found = Vec::from_iter(behind(facts, this));
     if archive.lacks_room {
-        let summary = format!("The archive {label} is out of room, and takes nothing new");
-        let forget = Remedy::when("To free room instead", [Act::run(this, "forget NAME --before DATE", &[])]);
+        let summary = format!("The archive {label} is full and cannot store new data");
+        let forget = Remedy::when("To free space instead", [Act::run(this, "forget NAME --before DATE", &[])]);
         let full = Finding::new(FindingKind::ArchiveFull, Warning, summary)
             .remedy(Remedy::new(make_room(&[this])))
-            .remedy(forget.losing("drops those versions on all machines"));
+            .remedy(forget.losing("deletes those versions on all machines"));
         found.insert(0, full.alarm(Some(this), "room", Patience::Brief));
     }
     found

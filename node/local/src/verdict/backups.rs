@@ -34,10 +34,10 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
                 found.push(trouble(FindingKind::BackupFailed, "cannot be checked", "failed", remedy));
             }
             BackupState::Damaged if !backup.lost.is_empty() => {
-                let find = Act::inspect(this, "backup prune {} --dry-run", &[name], "what it is");
+                let find = Act::inspect(this, "backup prune {} --dry-run", &[name], "what is damaged");
                 let acts = [find, Act::run(this, "backup prune {}", &[name]), verify.clone()];
                 let remedy = Remedy::new(facts.switch_on_absent().into_iter().chain(acts))
-                    .losing("gives that up, and drops the old snapshots and those of removed folders");
+                    .losing("discards the damaged data and deletes old snapshots and snapshots of removed folders");
                 found.push(trouble(FindingKind::BackupDamaged, "is damaged", "damaged", remedy));
             }
             BackupState::Damaged => {
@@ -46,7 +46,7 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
                 found.push(trouble(FindingKind::BackupDamaged, "is damaged", "damaged", remedy));
             }
             BackupState::Failed => {
-                let find = Act::inspect(this, "backup run {}", &[name], "what is in the way");
+                let find = Act::inspect(this, "backup run {}", &[name], "the cause");
                 let remedy = Remedy::new([find, Act::MendBackupTarget(this.into(), name.clone()), run]);
                 found.push(trouble(FindingKind::BackupFailed, "has failed", "failed", remedy));
             }
@@ -57,11 +57,11 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
             _ => {}
         }
         if backup.lacks_snapshots {
-            let summary = format!("Snapshots have vanished from the backup {name} on {label}");
-            let give_up = Remedy::when("If restic has removed them", [Act::run(this, "backup prune {}", &[name])])
-                .losing("gives them up, and drops the old snapshots and those of removed folders");
+            let summary = format!("Snapshots are missing from the backup {name} on {label}");
+            let give_up = Remedy::when("If restic removed them", [Act::run(this, "backup prune {}", &[name])])
+                .losing("discards them permanently and deletes old snapshots and snapshots of removed folders");
             let vanished = Finding::new(FindingKind::BackupDamaged, Warning, summary)
-                .remedy(Act::inspect(this, "backup verify {}", &[name], "how to put them back"))
+                .remedy(Act::inspect(this, "backup verify {}", &[name], "how to restore them"))
                 .remedy(give_up);
             found.push(vanished.alarm(Some(this), &format!("{name}/vanished"), Patience::Brief));
         }
@@ -73,16 +73,17 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
             found.push(unchecked.alarm(Some(this), &format!("{name}/unchecked"), Patience::Day));
         }
         if let Some(bytes) = prunable_bytes {
-            let summary = format!("Old snapshots in the backup {name} take {}", human_size(*bytes));
-            let prune = Remedy::when("To free that", [Act::run(this, "backup prune {}", &[name])]);
-            found.push(Finding::new(FindingKind::BackupPrunable, Safe, summary).remedy(prune.losing("drops them")));
+            let summary = format!("Old snapshots in the backup {name} use {}", human_size(*bytes));
+            let prune = Remedy::when("To free that space", [Act::run(this, "backup prune {}", &[name])]);
+            found.push(Finding::new(FindingKind::BackupPrunable, Safe, summary).remedy(prune.losing("deletes them")));
         }
         if let Some(host) = &backup.stale_lock {
-            let summary =
-                format!("Old snapshots stay in the backup {name} on {label}, because {host} has left a lock there");
-            let condition = format!("If restic on {host} has ended, and is not just asleep");
+            let summary = format!(
+                "Old snapshots cannot be pruned from the backup {name} on {label}, because {host} left a lock on it"
+            );
+            let condition = format!("If restic on {host} has exited and is not just suspended");
             let prune = Remedy::when(condition, [Act::run(this, "backup prune {}", &[name])])
-                .losing("drops the lock, the old snapshots and those of removed folders");
+                .losing("deletes the lock, old snapshots and snapshots of removed folders");
             let locked = Finding::new(FindingKind::BackupLocked, Warning, summary).remedy(prune);
             // A laptop's night is worth no alert.
             found.push(locked.alarm(Some(this), &format!("{name}/locked"), Patience::Day));

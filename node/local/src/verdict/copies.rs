@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ops::RangeBounds};
 use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_protocol::replication::EXTRA;
 
-use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, labels, listed};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, date_of, labels, listed};
 use crate::{
     messages::machines,
     report::{
@@ -15,7 +15,6 @@ use crate::{
     },
 };
 
-pub(super) const SAFE_ON: &str = "Safe on ";
 pub(super) const UNTIL_COPIED: &str = "until the copies are made";
 const CHECKING: &str = "Checking the copies";
 
@@ -23,7 +22,7 @@ const CHECKING: &str = "Checking the copies";
 struct CopyFacts<'a> {
     facts: &'a Facts,
     check: &'a CopyFindings,
-    /// The bounds of the copies that the versions want.
+    /// The bounds of the copies that the versions require.
     fewest: usize,
     most: usize,
     keepers: usize,
@@ -50,7 +49,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 
 fn never_connected(facts: &Facts) -> Option<Finding> {
     let is_alone = facts.status.alone.is_some() && facts.in_state(&[Away]).is_empty();
-    let summary = "No other machine was reached: copies cannot be checked";
+    let summary = "No other machine has been reached yet: copies cannot be checked";
     is_alone
         .then(|| Finding::new(FindingKind::NeverConnected, Warning, summary).remedy(Act::Connect(facts.this().into())))
 }
@@ -58,13 +57,13 @@ fn never_connected(facts: &Facts) -> Option<Finding> {
 fn lowering(facts: &Facts, name: &str, copies: u8) -> Finding {
     // A light machine borrows these words.
     let label = facts.this().name();
-    Finding::new(FindingKind::CopiesLowered, Safe, format!("The copies of {name} were lowered to {copies}"))
-        .note(format!("{label} keeps to the higher number for its trash period."))
+    Finding::new(FindingKind::CopiesLowered, Safe, format!("The number of copies of {name} was lowered to {copies}"))
+        .note(format!("{label} keeps the higher number until its trash period has passed."))
         .remedy(agree(facts, name, copies))
 }
 
 fn agree(facts: &Facts, name: &str, copies: u8) -> Remedy {
-    Remedy::when("To agree now", [Act::run(facts.this(), "copies {} {}", &[name, &copies.to_string()])])
+    Remedy::when("To apply it now", [Act::run(facts.this(), "copies {} {}", &[name, &copies.to_string()])])
 }
 
 fn without_files(facts: &Facts) -> Vec<Finding> {
@@ -86,8 +85,15 @@ fn without_files(facts: &Facts) -> Vec<Finding> {
 
 fn absence(facts: &Facts, machine: &MachineReport, level: SafetyLevel, effect: &str) -> Finding {
     let label = machine.name();
-    let mut absent = Finding::new(FindingKind::MachineAway, level, format!("{label} is away: {effect}"))
-        .remedy(Act::SwitchOn(vec![machine.into()]));
+    let is_long = facts.is_week_old(&machine.last_seen);
+    let summary = if is_long {
+        format!("{label} has been offline since {}: {effect}", date_of(&machine.last_seen))
+    } else {
+        format!("{label} is offline: {effect}")
+    };
+    let mut absent = Finding::new(FindingKind::MachineAway, level, summary).remedy(Act::SwitchOn(vec![machine.into()]));
+    absent.is_routine = !is_long && level < Critical;
+    absent.effect = effect.to_owned();
     let patience = if facts.is_asleep(machine) { Patience::Endless } else { facts.patience_with_others() };
     if facts.status.private && patience == Patience::RepairDelay {
         absent = absent.remedy(facts.if_gone(machine)).remedy(facts.if_stolen(machine));
@@ -101,8 +107,8 @@ impl<'a> CopyFacts<'a> {
         Some(Self {
             facts,
             check,
-            fewest: (*check.wanted.counts.first()?).into(),
-            most: (*check.wanted.counts.last()?).into(),
+            fewest: facts.required_copies(*check.wanted.counts.first()?).into(),
+            most: facts.required_copies(*check.wanted.counts.last()?).into(),
             keepers: facts.keepers().len(),
             awaited: facts.awaited(),
         })
@@ -144,8 +150,8 @@ impl<'a> CopyFacts<'a> {
             0 => "some files may be unreadable".to_owned(),
             _ if !self.is_confirmed() => "copies may be missing".to_owned(),
             _ if left < self.keepers => format!("some files may be on only {}", machines(left)),
-            _ if left + 1 == self.most => format!("the {} copy is missing", ordinal(self.most)),
-            _ => format!("files are on only {}", machines(left)),
+            1 => format!("1 of {} copies is reachable", self.most),
+            _ => format!("{left} of {} copies are reachable", self.most),
         };
         let level = if left == 0 { Critical } else { Warning };
         let assigned: BTreeSet<_> = self.check.local.repair_at.keys().map(ToString::to_string).collect();
@@ -155,7 +161,7 @@ impl<'a> CopyFacts<'a> {
                 found.push(absence(self.facts, machine, level, &effect));
             } else {
                 // It stays an alert, or the spare machines would be used up unnoticed.
-                found.push(absence(self.facts, machine, Safe, "the other machines take its share"));
+                found.push(absence(self.facts, machine, Safe, "its copies are now on the other machines"));
             }
         }
         let departure = |summary: String| {
@@ -170,7 +176,7 @@ impl<'a> CopyFacts<'a> {
         }
         match found.iter_mut().find(|finding| finding.report.level == level) {
             Some(first) if left > 0 && self.is_confirmed() && self.sees_all() => {
-                first.report.notes.push("All files are there.".to_owned());
+                first.report.notes.push("All files are available.".to_owned());
             }
             None if self.awaited > 0 => found.push(departure(format!("A machine has left: {effect}"))),
             _ => {}
@@ -192,7 +198,9 @@ impl<'a> CopyFacts<'a> {
         copying.retain(|machine| !waits_for_lost(machine));
         // Where no peer was asked, the audits tell whether one lacks its copies.
         let audits_decide = self.check.complete.is_empty() && self.facts.census_scope().is_none();
-        let has_machines = self.awaited == 0 && self.keepers >= self.most;
+        // They compare with the stored counts, which a complete pair never reaches.
+        let has_machines =
+            self.awaited == 0 && self.check.wanted.counts.iter().all(|n| self.keepers >= usize::from(*n));
         let summary = if !copying.is_empty() {
             format!("Copies are still being made on {}", labels(&copying))
         } else if audits_decide && has_machines && self.facts.status.replication.under_replicated > 0 {
@@ -216,11 +224,11 @@ impl<'a> CopyFacts<'a> {
         let total = self.keepers + self.facts.in_state(&[Away]).len();
         let most = self.most;
         let summary = match total {
-            0 => "No machine takes copies".to_owned(),
+            0 => "No machine stores copies".to_owned(),
             1 => "Only on 1 machine: there is no second copy".to_owned(),
             _ if total >= most => return None,
             _ if total == self.keepers && self.fewest >= total && self.is_confirmed() => {
-                format!("Kept on {total} machines: {most} copies are wanted")
+                format!("Kept on {total} machines, but {most} copies are wanted")
             }
             _ => format!("There are only {total} machines for {most} copies"),
         };
@@ -230,7 +238,7 @@ impl<'a> CopyFacts<'a> {
         if total >= most {
             return Some(few);
         }
-        few = few.note(format!("Copies are missing of {}.", self.wanting(total + 1..)));
+        few = few.note(format!("This affects {}.", self.wanting(total + 1..)));
         let commands = self.copies_commands(total + 1.., total);
         if total >= 2 && !commands.is_empty() {
             few = few.remedy(Remedy::when(format!("If {total} copies are enough"), commands));
@@ -249,7 +257,7 @@ impl<'a> CopyFacts<'a> {
         let names = self.wanting(wanted..=wanted);
         let (level, summary) = match wanted {
             1 => (Warning, format!("There is only 1 copy of {names}")),
-            _ => (Safe, format!("There are {wanted} copies of {names}, where new folders get more")),
+            _ => (Safe, format!("There are {wanted} copies of {names}, fewer than new folders get")),
         };
         let mut commands = self.copies_commands(wanted..=wanted, usual);
         if commands.is_empty() {
@@ -294,11 +302,11 @@ impl<'a> CopyFacts<'a> {
             return self.wants_only(fewest, 2);
         }
         if self.sees_all() {
-            Finding::new(FindingKind::Safe, Safe, format!("{SAFE_ON}{fewest} machines"))
-                .note(format!("Everything is on {fewest} machines, so {} can fail without a loss.", fewest - 1))
+            Finding::new(FindingKind::Safe, Safe, format!("Safe on {fewest} machines"))
+                .note(format!("Everything is on {fewest} machines, so {} can fail without data loss.", fewest - 1))
         } else {
-            Finding::new(FindingKind::Safe, Safe, format!("{SAFE_ON}{fewest} machines, as far as this machine can see"))
-                .note("In a network of this size, each machine checks a part of the files.")
+            Finding::new(FindingKind::Safe, Safe, format!("Safe on {fewest} machines, as far as this machine can see"))
+                .note("In a network of this size, each machine checks only some of the files.")
         }
     }
 
@@ -308,20 +316,16 @@ impl<'a> CopyFacts<'a> {
         let open: Vec<_> =
             self.facts.status.machines.iter().filter(|machine| open.contains(&machine.peer_id)).collect();
         if self.facts.census.as_ref().is_some_and(|census| census.names.is_partial) {
-            Finding::new(FindingKind::Unchecked, Unknown, "Only a part of the files can be checked here")
+            Finding::new(FindingKind::Unchecked, Unknown, "Only some of the files can be checked here")
                 .remedy(Act::inspect(RunOn::Any, "verify NAME", &[], "the copies of one folder"))
         } else if self.facts.census_scope().is_some() {
             checking.note("This machine is counting the copies of each file.")
         } else if self.check.local.indexing {
-            checking.note("This machine is still finding out which data belongs to the files.")
+            checking.note("This machine is still indexing the files.")
         } else if open.is_empty() {
             checking
         } else {
             checking.note(format!("Not yet confirmed by {}.", labels(&open)))
         }
     }
-}
-
-fn ordinal(number: usize) -> &'static str {
-    ["second", "third", "fourth", "fifth"].get(number.wrapping_sub(2)).unwrap_or(&"next")
 }

@@ -51,7 +51,7 @@ fn end_login(facts: &Facts, login: &LoginLine, condition: &str) -> Remedy {
 fn silence(facts: &Facts, login: &LoginLine) -> Option<Finding> {
     let silent = u64::try_from(facts.seconds_since(&login.last_seen)).ok()?;
     let allowed = human_duration(login.scope.warn_after.filter(|allowed| silent >= *allowed)? as f64);
-    let summary = format!("{} has not been in touch with {} for over {allowed}", login.label, facts.this().name());
+    let summary = format!("{} has not contacted {} for over {allowed}", login.label, facts.this().name());
     let finding = Finding::new(FindingKind::DeviceSilent, Warning, summary)
         .remedy(Act::OpenApp(login.label.clone()))
         .remedy(end_login(facts, login, "If it is no longer in use"));
@@ -62,16 +62,19 @@ fn silence(facts: &Facts, login: &LoginLine) -> Option<Finding> {
 fn refusals(facts: &Facts, DeviceFacts { login, shortage, .. }: &DeviceFacts) -> Option<Finding> {
     let this = facts.this();
     let refused = |why: &str| {
-        let summary = format!("{} has refused files of {} for over a day, because {why}", this.name(), login.label);
-        Finding::new(FindingKind::DeviceRefused, Warning, summary)
-            .note("A file that it has both renamed and changed is meanwhile only in the trash, under its old name.")
+        let summary =
+            format!("{} has been refusing files from {} for over a day, because {why}", this.name(), login.label);
+        Finding::new(FindingKind::DeviceRefused, Warning, summary).note(
+            "Until this is fixed, a file that the device both renamed and changed is only in the trash, under its \
+             old name.",
+        )
     };
     let finding = match (*shortage)? {
         DeviceShortage::Room => refused("the store is nearly full").remedy(Remedy::new(make_room(&[this]))),
-        DeviceShortage::Quota => refused("they exceed its quota").remedy(end_login(
+        DeviceShortage::Quota => refused("they exceed the device's quota").remedy(end_login(
             facts,
             login,
-            "Once it has a new password with a higher --quota",
+            "Once the device has a new password with a higher --quota",
         )),
     };
     Some(finding.alarm(Some(this), &format!("{}/room", login.id), Patience::Brief))
@@ -82,31 +85,40 @@ fn removal(facts: &Facts, DeviceFacts { login, removed, .. }: &DeviceFacts) -> O
     let summary = format!("{} cannot sync {name}, which was removed or renamed", login.label);
     let finding = Finding::new(FindingKind::DeviceRefused, Warning, summary)
         .remedy(Remedy::when("If that was a mistake", [Act::run(facts.this(), "restore {}", &[name])]))
-        .remedy(end_login(facts, login, "Once it has a new password for the folders that it needs"));
+        .remedy(end_login(facts, login, "Once the device has a new password for the folders that it needs"));
     Some(finding.alarm(Some(facts.this()), &format!("{}/name", login.id), Patience::RepairDelay))
 }
 
 fn claim(facts: &Facts, DeviceFacts { login, claimed, .. }: &DeviceFacts) -> Option<Finding> {
     let ClaimedName { name, machine, is_by_drive } = claimed.as_ref()?;
-    let summary = format!("{} cannot send files to {name}, because only {machine} writes that", login.label);
+    let summary = format!("{} cannot send files to {name}, because only {machine} can write to it", login.label);
     let mut finding = Finding::new(FindingKind::DeviceRefused, Warning, summary)
-        .note("All machines and devices can write a two-way folder.");
+        .note("All machines and devices can write to a two-way folder.");
     if *is_by_drive {
         let release = Act::run(facts.this(), "release {}", &[name]);
-        finding = finding.remedy(Remedy::when(format!("If the drive of {machine} is done with it"), [release]));
+        finding = finding.remedy(Remedy::when(format!("If the drive on {machine} no longer writes to it"), [release]));
     }
-    let finding =
-        finding.remedy(end_login(facts, login, "Once it has a new password, for another folder or --read-only"));
+    let finding = finding.remedy(end_login(
+        facts,
+        login,
+        "Once the device has a new password for another folder or with --read-only",
+    ));
     Some(finding.alarm(Some(facts.this()), &format!("{}/claim", login.id), Patience::Day))
 }
 
 fn wrong_target(facts: &Facts, DeviceFacts { login, outside, .. }: &DeviceFacts) -> Option<Finding> {
     let allowed = super::listed(login.scope.only.clone());
-    let summary =
-        format!("{} cannot send files to {}, because it opens only {allowed}", login.label, outside.as_ref()?);
+    let summary = format!(
+        "{} cannot send files to {}, because its login is limited to {allowed}",
+        login.label,
+        outside.as_ref()?
+    );
     let finding = Finding::new(FindingKind::DeviceRefused, Warning, summary)
-        .note("If you choose another target in its app, this ends a week after the last refusal.")
-        .remedy(end_login(facts, login, "Once it has a new password for the folders that it needs"));
+        .note(
+            "If you choose another target in the device's app, this warning clears a week after the last refused \
+             upload.",
+        )
+        .remedy(end_login(facts, login, "Once the device has a new password for the folders that it needs"));
     Some(finding.alarm(Some(facts.this()), &format!("{}/target", login.id), Patience::Brief))
 }
 

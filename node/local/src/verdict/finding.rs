@@ -19,6 +19,12 @@ pub struct Finding {
     /// The label of the other machine on whose card it was read.
     #[serde(skip)]
     pub reporter: Option<String>,
+    /// Whether it is part of an ordinary day, such as a laptop that is closed, and so gets no advice by default.
+    #[serde(skip)]
+    pub(crate) is_routine: bool,
+    /// For an absent machine: what its absence means for the files.
+    #[serde(skip)]
+    pub(super) effect: String,
     /// Its words. The advice has a sentence for each remedy.
     pub report: SafetyReport,
     /// A finding without one passes by itself, or is the user's own doing. It is not told to other machines.
@@ -66,7 +72,15 @@ impl Finding {
     }
 
     pub(super) fn reported(report: SafetyReport) -> Self {
-        Self { kind: FindingKind::Reported, remedies: Vec::new(), reporter: None, report, alarm: None }
+        Self {
+            kind: FindingKind::Reported,
+            remedies: Vec::new(),
+            reporter: None,
+            is_routine: false,
+            effect: String::new(),
+            report,
+            alarm: None,
+        }
     }
 
     pub(crate) fn note(mut self, note: impl Into<String>) -> Self {

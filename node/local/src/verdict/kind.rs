@@ -41,6 +41,10 @@ finding_kinds! {
         NoFiles,
         /// The copies are still being checked, or cannot all be checked here.
         Unchecked,
+        /// This machine has no connection. Only the overview says so, in place of the consequences.
+        Offline,
+        /// A configured listen address does not exist yet.
+        AddressAwaited,
         /// A machine is full, and the others take its share.
         FullButCovered,
         /// Several daemons run on one computer.

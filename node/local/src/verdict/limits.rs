@@ -8,8 +8,8 @@ use crate::report::{MachineReport, SafetyLevel::Safe};
 /// The last rotations, which must each lock a machine out.
 pub(crate) const RESERVED_ROTATIONS: usize = 8;
 const FIRST_WARNED_ROTATION: usize = 48;
-pub(crate) const NEW_NETWORK: &str = "a dead machine needs only `p2p-node network forget`. For a new network, pin \
-    everything on one machine and run `p2p-node network create --keep-content` there, then \
+pub(crate) const NEW_NETWORK: &str = "to remove a dead machine, use `p2p-node network forget`. To start a new \
+    network, pin everything on one machine and run `p2p-node network create --keep-content` there, then \
     `p2p-node network join CODE --keep-content=own` on the others";
 
 /// What the roster adds to the list of machines.
@@ -73,14 +73,14 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         ));
     }
     if *watched >= MAX_MACHINES * 3 / 4 {
-        remarks.push(format!("{watched} of at most {MAX_MACHINES} machines are watched: forget those that are gone"));
+        remarks.push(format!("{watched} of at most {MAX_MACHINES} machines are monitored: forget those that are gone"));
     }
     if !just_left.is_empty() {
         remarks.push(format!("{} left the network", listed(just_left.clone())));
     }
     if !outdated.is_empty() {
         remarks.push(format!(
-            "Old versions of machines that have left stay until you upgrade {}",
+            "Old versions from machines that have left are kept until you upgrade {}",
             listed(outdated.clone())
         ));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, labels};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, RunOn, date_of, labels};
 use crate::report::{
     DiskState, MachineReport, MachineState,
     SafetyLevel::{Critical, Safe, Warning},
@@ -37,8 +37,10 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         }
         if machine.state == MachineState::Unreliable && !machine.has_failing_disk() {
             let summary = format!("The copies on {} failed a check and do not count", machine.name());
-            let remedy =
-                Remedy::new([Act::run(machine, "verify", &[]), Act::Wait("for a day, until they count again")]);
+            let remedy = Remedy::new([
+                Act::run(machine, "verify", &[]),
+                Act::Wait("for a day, after which the copies count again"),
+            ]);
             let unreliable = Finding::new(FindingKind::MachineUnreliable, Warning, summary).remedy(remedy);
             found.push(unreliable.alarm(Some(machine), "damaged", Patience::RepairDelay));
         }
@@ -53,8 +55,8 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 /// `subject` is the machine at the start of a sentence.
 pub(crate) fn failing_disk(machine: &MachineReport, subject: &str) -> Finding {
     Finding::new(FindingKind::DiskFailing, Critical, format!("{subject}'s disk is failing"))
-        .remedy(Act::inspect(machine, "status", &[], "the cause"))
-        .remedy(Remedy::when("After I/O errors", [Act::ReplaceDisk(machine.into())]))
+        .remedy(Act::inspect(machine, "status --all", &[], "the cause"))
+        .remedy(Remedy::when("If it keeps failing", [Act::ReplaceDisk(machine.into())]))
         .alarm(Some(machine), "failing", Patience::Brief)
 }
 
@@ -65,7 +67,7 @@ fn absent_reporter(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
     if !has_problems || machine.state != MachineState::NotStoring || !facts.is_week_old(&machine.last_seen) {
         return None;
     }
-    let summary = format!("{} has reported a problem, and has not been connected for a week", machine.name());
+    let summary = format!("{} reported a problem and has been offline for over a week", machine.name());
     let absent = Finding::new(FindingKind::MachineAway, Safe, summary);
     Some(absent.remedy(Act::SwitchOn(vec![machine.into()])).remedy(facts.if_gone(machine)))
 }
@@ -74,7 +76,7 @@ fn absent_reporter(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
 fn unfinished_drain(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
     let is_member = facts.status.members.contains(&machine.peer_id);
     (facts.status.private && is_member && machine.state == MachineState::NotStoring).then(|| {
-        let summary = format!("{} is off and stores no copies, but still counts for --fresh", machine.name());
+        let summary = format!("{} is offline and stores no copies, but still counts for --fresh", machine.name());
         Finding::new(FindingKind::MachineAway, Safe, summary).remedy(facts.if_gone(machine))
     })
 }
@@ -89,10 +91,10 @@ fn silence(facts: &Facts, machine: &MachineReport) -> Vec<Finding> {
     let mut found = Vec::new();
     for (kind, name, complete) in folders.chain(pins) {
         if facts.is_week_old(complete) {
-            let day = complete.split('T').next().unwrap_or_default();
+            let day = date_of(complete);
             let summary = format!("The {} {name} on {label} was last up to date on {day}", kind.alert_kind());
             let stale = Finding::new(kind, Warning, summary)
-                .note(format!("{label} is not connected."))
+                .note(format!("{label} is offline."))
                 .remedy(Act::SwitchOn(vec![machine.into()]))
                 .remedy(facts.if_gone(machine));
             found.push(stale.alarm(Some(machine), name, facts.patience_with_others()));
@@ -105,12 +107,12 @@ fn silence(facts: &Facts, machine: &MachineReport) -> Vec<Finding> {
 fn lack_of_room(facts: &Facts, full: &[&MachineReport]) -> Vec<Finding> {
     let with_room = facts.in_state(&[MachineState::Online, MachineState::Copying, MachineState::Away]).len();
     let most = facts.check.as_ref().and_then(|check| check.wanted.counts.last().copied());
-    let wanted = usize::from(most.unwrap_or(facts.status.replication.factor));
+    let wanted = usize::from(facts.required_copies(most.unwrap_or(facts.status.replication.factor)));
     let summary = match full {
         _ if with_room < wanted => return full.iter().map(|machine| without_room(machine)).collect(),
         [] => return Vec::new(),
-        [one] => format!("{} is full: the other machines take its share", one.name()),
-        _ => format!("{} are full: the other machines take their share", labels(full)),
+        [one] => format!("{} is full: new copies go to the other machines", one.name()),
+        _ => format!("{} are full: new copies go to the other machines", labels(full)),
     };
     vec![Finding::new(FindingKind::FullButCovered, Safe, summary)]
 }
@@ -118,10 +120,10 @@ fn lack_of_room(facts: &Facts, full: &[&MachineReport]) -> Vec<Finding> {
 fn without_room(machine: &MachineReport) -> Finding {
     let label = machine.name();
     let remove = Act::run(RunOn::Described("the machine that added it"), "rm NAME --now", &[]);
-    let remove = Remedy::when("To free the room of a folder", [remove]);
+    let remove = Remedy::when("To free the space that a folder uses", [remove]);
     Finding::new(FindingKind::MachineFull, Warning, format!("{label} is full: new files get too few copies"))
         .remedy(Act::RaiseCapacity(vec![machine.into()]))
-        .remedy(remove.losing("removes it from all machines"))
+        .remedy(remove.losing("deletes it on all machines"))
         .alarm(Some(machine), "full", Patience::Brief)
 }
 
@@ -133,7 +135,7 @@ fn shared_computers(facts: &Facts) -> Vec<Finding> {
         }
     }
     let note = |together: Vec<_>| {
-        let summary = format!("On the same computer, and lost together if it fails: {}", labels(&together));
+        let summary = format!("{} run on the same computer, so they would fail together", labels(&together));
         Finding::new(FindingKind::SharedComputer, Safe, summary)
     };
     by_computer.into_values().filter(|together| together.len() > 1).map(note).collect()

@@ -58,24 +58,25 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
     }
     if !facts.roster.forgotten.is_empty() {
         let forgotten = listed(facts.roster.forgotten.clone());
-        lost = lost.note(format!("They may be on the disk of {forgotten}: a forgotten machine can be started again."));
+        lost = lost
+            .note(format!("They may still be on the disk of {forgotten}; a forgotten machine can be started again."));
     }
     if name.health != NameHealth::Unreadable {
         let lost = lost.remedy(drop_history(facts, name));
         let Some(writer) = absent_publisher(facts, name) else { return lost };
-        let condition = format!("Since only {} can drop its own versions", writer.name());
+        let condition = format!("Since only {} can delete its own versions", writer.name());
         let lost = lost.remedy(Remedy::when(condition, [Act::SwitchOn(vec![writer.into()])]));
         return if facts.status.private { lost.remedy(facts.if_gone(writer)) } else { lost };
     }
-    let find = Act::inspect(RunOn::Any, "verify {}", &[reference], "which they are");
-    let give_up = Remedy::when("To give the files up", [find, Act::run(RunOn::Any, "rm FILE", &[])]);
+    let find = Act::inspect(RunOn::Any, "verify {}", &[reference], "which files are affected");
+    let give_up = Remedy::when("To accept the loss", [find, Act::run(RunOn::Any, "rm FILE", &[])]);
     // Both other remedies edit the name, which needs its directories and its list of chunks.
     let remove = Remedy::when(
-        "If these fail, because its list of files is lost too",
+        "If that fails because the folder's list of files is also lost",
         [Act::run(RunOn::Any, "rm {}", &[reference])],
     );
     lost.remedy(store_again(facts, name))
-        .remedy(give_up.losing("removes that file everywhere"))
+        .remedy(give_up.losing("deletes that file on all machines"))
         .remedy(remove.losing("moves all its versions to the trash"))
 }
 
@@ -85,7 +86,7 @@ fn from_backup(facts: &Facts, name: &AilingName) -> Option<Remedy> {
         return None;
     }
     let restore = Act::run(RunOn::Any, "backup restore TARGET --password-file FILE --only {}", &[&name.name]);
-    Some(Remedy::when(format!("If they were there at a run of the backup {}", backups.join(" or ")), [restore]))
+    Some(Remedy::when(format!("If the backup {} contains them", backups.join(" or ")), [restore]))
 }
 
 /// Returns a machine with versions of the name that is not connected. A light one is not "away".
@@ -98,7 +99,7 @@ fn short(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
     let summary = format!("Some files of {subject} have fewer copies than wanted");
     let mut short = Finding::new(FindingKind::CopiesShort, Warning, summary).remedy(facts.let_finish(UNTIL_COPIED));
     if !facts.in_state(&[MachineState::Full]).is_empty() {
-        short = short.remedy(Remedy::when("If there is no more room", [facts.add_machine()]));
+        short = short.remedy(Remedy::when("If you cannot free more space", [facts.add_machine()]));
         if name.wanted > 2 && name.reference == name.name {
             let fewer = (name.wanted - 1).to_string();
             let lower = Act::run(RunOn::Any, "copies {} {}", &[&name.name, &fewer]);
@@ -126,8 +127,8 @@ fn store_again(facts: &Facts, AilingName { name, reference, .. }: &AilingName) -
 
 fn drop_history(facts: &Facts, name: &AilingName) -> Remedy {
     let (pattern, loss) = match name.is_removed {
-        true => ("rm {} --now", "drops all of it from the trash"),
-        false => ("forget {} --before now", "drops all earlier versions, also readable ones"),
+        true => ("rm {} --now", "deletes it from the trash"),
+        false => ("forget {} --before now", "deletes all earlier versions, including readable ones"),
     };
     let mut acts = Vec::new();
     // Elsewhere the command is only a request, which a publisher obeys after its trash period.
@@ -143,5 +144,5 @@ fn drop_history(facts: &Facts, name: &AilingName) -> Remedy {
     if !is_immediate {
         acts.push(Act::Wait("for the trash period"));
     }
-    Remedy::when("To give them up", acts).losing(loss)
+    Remedy::when("To accept the loss", acts).losing(loss)
 }

@@ -45,12 +45,16 @@ impl Facts {
 
     pub(super) fn if_gone(&self, machine: &MachineReport) -> Remedy {
         let forget = Act::run(RunOn::Any, "network forget {}", &[self.argument(machine)]);
-        Remedy::when(format!("If {} is gone for good", machine.name()), [forget])
+        self.after_a_week(machine, Remedy::when(format!("If {} is gone for good", machine.name()), [forget]))
     }
 
     pub(super) fn if_stolen(&self, machine: &MachineReport) -> Remedy {
         let lock_out = Act::run(RunOn::Any, "network rotate --without {}", &[self.argument(machine)]);
-        Remedy::when(format!("If {} was stolen", machine.name()), [lock_out])
+        self.after_a_week(machine, Remedy::when(format!("If {} was stolen", machine.name()), [lock_out]))
+    }
+
+    fn after_a_week(&self, machine: &MachineReport, remedy: Remedy) -> Remedy {
+        Remedy { is_premature: !self.is_week_old(&machine.last_seen), ..remedy }
     }
 }
 

@@ -9,7 +9,7 @@ pub(crate) const MANY_MACHINES: usize = 3;
 /// Says that the machines with these labels are away.
 pub(crate) fn many_are_away(mut labels: Vec<String>) -> String {
     labels.sort();
-    format!("{} machines are away ({})", labels.len(), listed(labels))
+    format!("{} machines are offline ({})", labels.len(), listed(labels))
 }
 
 /// Replaces the findings about absent machines by one, if they are many. Returns those that it replaced, whose alarms
@@ -23,10 +23,10 @@ pub(super) fn merge(facts: &Facts, findings: &mut Vec<Finding>) -> Vec<Finding> 
     }
     let mut parts = Vec::from_iter(findings.extract_if(.., |finding| is_absence(finding)));
     parts.sort_by_key(|part| std::cmp::Reverse(part.report.level));
-    let worst = &parts[0].report;
-    let effect = worst.summary.rsplit(": ").next().unwrap_or_default().replace("its share", "their share");
+    let Finding { report: worst, effect, .. } = &parts[0];
     let summary = format!("{}: {effect}", many_are_away(away.iter().map(|machine| machine.name()).collect()));
     let mut merged = Finding::new(FindingKind::MachineAway, worst.level, summary).remedy(Act::SwitchOn(named(&away)));
+    merged.is_routine = parts.iter().all(|part| part.is_routine);
     merged.report.notes.clone_from(&worst.notes);
     let awake = away.iter().filter(|machine| !facts.is_asleep(machine));
     if facts.status.private

@@ -1,11 +1,11 @@
 //! This machine's own problems, in words for its own screen or for others.
 
-use p2p_node_folder::sync::NO_ROOM;
 use p2p_node_fs::{GapKind, SaveGap};
 use p2p_node_store::DiskState;
+use p2p_node_util::io_reason::SkipCause;
 
 use super::{
-    Act, Facts, Finding, FindingKind, NEEDS_ATTENTION, OverruledVersion,
+    Act, Facts, Finding, FindingKind, OverruledVersion,
     Patience::{self, Brief, Endless, RepairDelay},
     Remedy, RunOn,
     copies::UNTIL_COPIED,
@@ -76,20 +76,25 @@ impl FaultList<'_> {
             self.raise(self.identity(fault), "identity", Brief);
         }
         if status.catalogue_full {
-            let summary = format!("The list of files is full: some get no copy on {}", self.machine);
+            let summary = format!("The catalogue is full: some files get no copy on {}", self.machine);
             let full = Finding::new(FindingKind::CatalogueFull, Warning, summary);
             self.raise(full.remedy(Act::RaiseCatalogueEntries(this.into())), "catalogue", Brief);
+        }
+        for address in &self.facts.awaited_listen {
+            let summary = format!("{} is not listening on {address} yet", self.subject);
+            let waiting = Finding::new(FindingKind::AddressAwaited, Warning, summary);
+            self.found.push(waiting.note("No network interface has that address. It is retried until one does."));
         }
         if status.draining {
             let is_drained = self.facts.roster.is_drained;
             let verb = if is_drained { "has handed" } else { "is handing" };
-            let summary = format!("{} {verb} its copies to the others", self.subject);
+            let summary = format!("{} {verb} its copies over to the other machines", self.subject);
             // What was written since may be only here.
             let is_done = is_drained && status.unpublished.writes == 0 && status.peers > 0;
             let finish = (!is_done).then(|| Act::run(this, "drain", &[]));
             let draining = Finding::new(FindingKind::Draining, Warning, summary)
                 .remedy(Remedy::new(finish.into_iter().chain([Act::SwitchOff(this.into())])))
-                .remedy(Remedy::when("To go on using it", [Act::run(this, "drain --cancel", &[])]));
+                .remedy(Remedy::when("To keep using it", [Act::run(this, "drain --cancel", &[])]));
             self.found.push(draining);
         }
     }
@@ -99,11 +104,11 @@ impl FaultList<'_> {
         let renew = |on: RunOn| Act::run(on, "network new-identity", &[]);
         match fault {
             IdentityFault::ShutOut => {
-                Finding::new(FindingKind::Excluded, Critical, format!("{subject} was excluded from the network"))
+                Finding::new(FindingKind::Excluded, Critical, format!("{subject} was locked out of the network"))
                     .remedy(Remedy::new([renew(self.this.into()), Act::JoinAgain(self.this.into())]))
             }
             IdentityFault::Copied => {
-                let summary = format!("{subject} is a copy of another one and cannot add files");
+                let summary = format!("{subject} is a copy of another machine and cannot add files");
                 // The original may have the same label.
                 Finding::new(FindingKind::IdentityCopied, Critical, summary).remedy(renew(RunOn::Described("the copy")))
             }
@@ -147,13 +152,13 @@ impl FaultList<'_> {
             let [bytes, capacity] = [status.disk_bytes, status.capacity].map(human_size);
             let summary = format!("{} holds {bytes}, more than its capacity of {capacity}", self.subject);
             let mut over = Finding::new(FindingKind::OverCapacity, Warning, summary)
-                .note("A copy leaves when enough other machines have it.")
-                .remedy(Act::inspect(this, "gc", &[], "what holds the space"));
+                .note("A copy is removed once enough other machines have the data.")
+                .remedy(Act::inspect(this, "gc", &[], "what uses the space"));
             let is_light = status.role == MachineRole::Light;
             if is_light {
                 over = over.remedy(facts.let_finish(UNTIL_COPIED));
             }
-            over = over.remedy(Remedy::when("If it is to hold that much", [Act::RaiseCapacity(vec![this.into()])]));
+            over = over.remedy(Remedy::when("If it should hold that much", [Act::RaiseCapacity(vec![this.into()])]));
             self.raise(over, "full", if is_light { Patience::Day } else { Brief });
         }
     }
@@ -174,18 +179,18 @@ impl FaultList<'_> {
         // Files that are left out keep the date old, and have a finding of their own.
         let is_running = matches!(folder.state, SyncState::InStep | SyncState::Saving);
         let is_stale = is_old && folder.state != SyncState::InStep && (!is_running || folder.skipped.is_empty());
-        let trouble = format!("The folder {name}{place}{NEEDS_ATTENTION}: {summary}");
+        let trouble = format!("{name}{place} needs attention: {summary}");
         if folder.needs_attention() && !folder.offline && folder.state != SyncState::Waiting {
             self.raise(self.unsaved_folder(folder, trouble), name, Brief);
         } else if is_stale {
-            let stale = format!("The folder {name}{place} has not been saved for a week: {summary}");
+            let stale = format!("{name}{place} has not been saved for a week: {summary}");
             // After a long sleep, it may be about to finish.
             let patience = if folder.state == SyncState::Paused { Brief } else { RepairDelay };
             self.raise(self.unsaved_folder(folder, stale), name, patience);
         } else if folder.needs_attention() {
             self.found.push(self.unsaved_folder(folder, trouble));
         } else if folder.state == SyncState::Paused {
-            let summary = format!("The folder {name} is paused, so later changes are only on {}", self.machine);
+            let summary = format!("{name} is paused, so new changes are only on {}", self.machine);
             let paused = Finding::new(FindingKind::FolderPaused, crate::report::SafetyLevel::Safe, summary);
             self.found.push(paused.remedy(Act::run(self.this, "sync {} --resume", &[name])));
         } else if self.facts.gaps.iter().any(|gap| gap.name == *name && gap.kind == GapKind::Sending) {
@@ -217,25 +222,25 @@ impl FaultList<'_> {
                 asks = asks.remedy(Remedy::when("To get the files back", [run("sync {} --undo")]));
             } else if let Some(rival) = self.rival_of(folder) {
                 // A confirmation would only pass the question to that machine.
-                let condition = format!("If {} is to keep the name for its own folder", rival.name());
+                let condition = format!("If {} should keep the name for its own folder", rival.name());
                 asks = asks.remedy(Remedy::when(condition, [run("sync {} --stop")]));
                 asks = asks.note(
-                    "Only one one-way folder can have a name. Sync the other with --name, or both with --two-way.",
+                    "Two one-way folders cannot share a name. Sync the other with --name, or both with --two-way.",
                 );
             }
             // To start over is a first sync, which refuses to merge without --yes.
             let confirm =
                 if folder.state == SyncState::Failed { "sync {} --confirm --yes" } else { "sync {} --confirm" };
-            asks.remedy(
-                Remedy::when(format!("To agree (\"{answer}\" on the dashboard)"), [run(confirm)]).answering(answer),
-            )
+            asks.remedy(Remedy::when(format!("To confirm (\"{answer}\")"), [run(confirm)]).answering(answer))
         } else if folder.state == SyncState::Paused {
             finding(FindingKind::FolderPaused).remedy(run("sync {} --resume"))
         } else if folder.lacks_room {
             // A folder that fails as a whole saves no deletion either.
             let free = [run("rm {}/PATH"), run("forget {} --before now")];
-            let free =
-                Remedy::when("Deletions in the folder wait too. To free the room of what you have deleted", free);
+            let free = Remedy::when(
+                "Deletions in the folder are not saved either. To free the space of files that you have deleted",
+                free,
+            );
             self.with_room_remedies(finding(FindingKind::FolderLacksRoom), free)
         } else if folder.stalled {
             finding(FindingKind::FolderStalled).remedy(Act::Restart(this.into()))
@@ -243,8 +248,11 @@ impl FaultList<'_> {
             finding(FindingKind::FolderOffline).remedy(Act::Connect(this.into()))
         } else if let Some(machine) = facts.claiming_drives.get(&folder.name) {
             finding(FindingKind::FolderFails)
-                .remedy(Remedy::when(format!("If the drive of {machine} is done with it"), [run("release {}")]))
-                .remedy(Remedy::when("If that drive is to keep the name", [run("sync {} --stop")]))
+                .remedy(Remedy::when(
+                    format!("If {machine} no longer writes to it through the drive"),
+                    [run("release {}")],
+                ))
+                .remedy(Remedy::when("If the drive should keep it", [run("sync {} --stop")]))
         } else {
             let mend = Act::MendFolder(this.into(), folder.name.clone());
             finding(FindingKind::FolderFails).remedy(Remedy::new([mend].into_iter().chain(facts.obstacles())))
@@ -261,14 +269,14 @@ impl FaultList<'_> {
         let full = self.facts.in_state(&[MachineState::Full]);
         let cramped = [full, self.facts.keepers()].into_iter().find(|machines| !machines.is_empty());
         let more_room = Remedy::new(make_room(&cramped.unwrap_or(vec![self.this])));
-        finding.remedy(more_room).remedy(free.losing("drops all earlier versions"))
+        finding.remedy(more_room).remedy(free.losing("deletes all earlier versions"))
     }
 
     fn files_without_room(&mut self, folder: &SyncLine, file: &SkippedFile) {
         let SyncLine { name, .. } = folder;
         let summary = format!("Some files of {name}{} do not fit into the store; the others are saved", self.place);
         let forget = Act::run(self.this, "forget {} --before now", &[name]);
-        let free = Remedy::when("If files that you have deleted took that much room", [forget]);
+        let free = Remedy::when("If deleted files use that much space", [forget]);
         let lacking = Finding::new(FindingKind::FolderLacksRoom, Warning, summary)
             .note(format!("{}: {}.", file.path, file.reason));
         self.raise(self.with_room_remedies(lacking, free), &format!("{name}/room"), Brief);
@@ -289,23 +297,24 @@ impl FaultList<'_> {
     }
 
     fn skipped_files(&mut self, folder: &SyncLine) {
-        let lacks_room = |file: &&SkippedFile| file.reason.starts_with(NO_ROOM);
-        if let Some(file) = folder.skipped.iter().find(lacks_room) {
+        let SyncLine { name, skipped_by_cause: first, .. } = folder;
+        if let Some(file) = first.get(&SkipCause::NoSpace) {
             self.files_without_room(folder, file);
         }
-        let Some(file) = folder.skipped.iter().find(|file| !lacks_room(file)) else { return };
-        let SyncLine { name, .. } = folder;
-        let place = &self.place;
+        let (file, remedy) = if let Some(file) = first.get(&SkipCause::Other) {
+            let list = Act::inspect(self.this, "sync", &[], "the files");
+            let fix = Act::MendSkippedFiles(self.this.into(), name.clone());
+            (file, Remedy::new([list, fix, Act::scan(self.this, name)]))
+        } else if let Some(file) = first.get(&SkipCause::InUse) {
+            (file, Act::CloseProgram(self.this.into(), name.clone()).into())
+        } else {
+            return;
+        };
         let verb = if folder.two_way { "synced" } else { "saved" };
-        let list = Act::inspect(self.this, "sync", &[], "the files");
-        let skipped =
-            Finding::new(FindingKind::FilesSkipped, Warning, format!("Some files of {name}{place} are not {verb}"))
-                .note(format!("{}: {}.", file.path, file.reason))
-                .remedy(Remedy::new([
-                    list,
-                    Act::MendSkippedFiles(self.this.into(), name.clone()),
-                    Act::scan(self.this, name),
-                ]));
+        let summary = format!("Some files of {name}{} are not {verb}", self.place);
+        let skipped = Finding::new(FindingKind::FilesSkipped, Warning, summary)
+            .note(format!("{}: {}.", file.path, file.reason))
+            .remedy(remedy);
         self.raise(skipped, &format!("{name}/skipped"), RepairDelay);
     }
 
@@ -313,15 +322,15 @@ impl FaultList<'_> {
         let facts = self.facts;
         for pin in &facts.this().pins {
             if facts.is_week_old(&pin.complete_as_of) && facts.is_pin_complete(&pin.name) != Some(true) {
-                let summary = format!("The pin {}{} has not been complete for a week", pin.name, self.place);
+                let summary = format!("The pin {}{} has been incomplete for a week", pin.name, self.place);
                 // A light machine is never listed as full.
                 let lacks_room = facts.check.as_ref().is_some_and(|check| check.local.is_full);
                 let complete =
                     if lacks_room { Remedy::new(make_room(&[self.this])) } else { facts.let_finish(UNTIL_COPIED) };
-                let unpin = Remedy::when("To do without it", [Act::run(self.this, "unpin {}", &[&pin.name])]);
+                let unpin = Remedy::when("If you no longer need it", [Act::run(self.this, "unpin {}", &[&pin.name])]);
                 let stale = Finding::new(FindingKind::PinIncomplete, Warning, summary)
                     .remedy(complete)
-                    .remedy(unpin.losing("frees what only the pin holds"));
+                    .remedy(unpin.losing("deletes data that only the pin keeps"));
                 self.raise(stale, &pin.name, RepairDelay);
             }
         }
@@ -333,7 +342,7 @@ impl FaultList<'_> {
                 continue;
             }
             let summary =
-                format!("What {} adds to {name} does not become current: it conflicts with {current}", self.machine);
+                format!("The version of {name} from {} conflicts with the current one, {current}", self.machine);
             let conflict = Finding::new(FindingKind::Conflict, Warning, summary);
             self.raise(conflict.remedy(choose(own)).remedy(choose(current)), &format!("{name}/conflict"), Brief);
         }
@@ -347,7 +356,7 @@ impl FaultList<'_> {
             let summary = format!("The latest changes to {name} are only on {}", self.machine);
             let has_sound_disk = this.disk.as_ref().is_none_or(|disk| disk.state == DiskState::Ok);
             let remedy = if has_sound_disk { facts.let_finish(UNTIL_COPIED) } else { Remedy::new(make_room(&[this])) };
-            let stuck = Finding::new(FindingKind::WritesUnsaved, Warning, summary).note(format!("The cause: {why}."));
+            let stuck = Finding::new(FindingKind::WritesUnsaved, Warning, summary).note(format!("Cause: {why}."));
             // Offline, writes are meant to wait.
             let patience = if *known_peers == 0 { Endless } else { RepairDelay };
             self.raise(stuck.remedy(remedy), name, patience);
@@ -360,16 +369,14 @@ impl FaultList<'_> {
     }
 
     fn dismissal(&self) -> Remedy {
-        Remedy::when("Once you have seen to that", [Act::run(self.this, "status --dismiss", &[])])
+        Remedy::when("Once you have dealt with this", [Act::run(self.this, "status --dismiss", &[])])
     }
 
     fn set_aside_saves(&mut self) {
         let saves = &self.facts.roster.set_aside;
         if !saves.is_empty() {
-            let summary = format!(
-                "These saves of a locked-out machine are in no current version: {}",
-                super::listed(saves.clone())
-            );
+            let summary =
+                format!("These changes from a locked-out machine were not applied: {}", super::listed(saves.clone()));
             let astray = Finding::new(FindingKind::WriteAstray, Warning, summary)
                 .note("A thief may have made them. If they are yours, `p2p-node get` fetches their files.");
             self.raise(astray.remedy(self.dismissal()), "/set-aside", Brief);
@@ -382,7 +389,8 @@ impl FaultList<'_> {
             let dismiss = self.dismissal();
             if notice.kind == "locked_out" {
                 let replaced = Finding::new(FindingKind::TokenReplaced, Warning, &notice.message).note(
-                    "`p2p-node web` prints the link, with --password the drive's, and with --logins all devices.",
+                    "`p2p-node web` prints the new link; --password prints the drive's password, and --logins lists \
+                     the devices.",
                 );
                 // The dashboard is logged out before its user can read the answer of the lock-out.
                 let others =
@@ -408,7 +416,7 @@ impl FaultList<'_> {
                 // Every machine notices the same drop, which is one alert.
                 let mut dropped = Finding::new(FindingKind::VersionsDropped, Warning, &notice.message).remedy(dismiss);
                 if let Some(archive) = self.status.archives.first() {
-                    dropped = dropped.note(format!("On the archive {} they stay longer.", archive.label));
+                    dropped = dropped.note(format!("The archive {} keeps them longer.", archive.label));
                 }
                 self.found.push(dropped.alarm(None, &notice.name, Brief));
                 continue;
@@ -440,7 +448,7 @@ impl FaultList<'_> {
                 conflict
             } else if notice.kind == "only_in_backup" {
                 let astray = Finding::new(FindingKind::WriteAstray, Warning, summary).remedy(dismiss);
-                astray.note("`p2p-node backup restore` fetches them, with --at and that time.")
+                astray.note("To fetch them, run `p2p-node backup restore` with --at and that time.")
             } else {
                 let level = if notice.kind == "lost" { Critical } else { Warning };
                 Finding::new(FindingKind::WriteAstray, level, summary).remedy(dismiss)
@@ -451,7 +459,7 @@ impl FaultList<'_> {
 
     fn drill(&mut self) {
         let Some(example) = self.status.drill.as_ref().and_then(|drill| drill.failed.first()) else { return };
-        let summary = format!("The drill failed: some files cannot be rebuilt without {}", self.machine);
+        let summary = format!("The restore test failed: some files cannot be rebuilt without {}", self.machine);
         let mut acts = self.facts.obstacles();
         acts.extend([Act::Wait(UNTIL_COPIED), Act::run(self.this, "verify --drill", &[])]);
         let mut failed =
@@ -459,7 +467,8 @@ impl FaultList<'_> {
         if let Some(drill) = &self.status.drill
             && !drill.away.is_empty()
         {
-            failed.report.summary += &format!(" and those that were away ({})", super::listed(drill.away.clone()));
+            failed.report.summary +=
+                &format!(" and the machines that were offline ({})", super::listed(drill.away.clone()));
         }
         self.raise(failed.remedy(Remedy::new(acts)), "", Brief);
     }

@@ -25,14 +25,17 @@ pub(super) fn findings(facts: &Facts, voice: Voice) -> Vec<Finding> {
         finding = finding.note(format!("{path}: {why}."));
     }
     if records.iter().any(|line| line.holds_space) {
-        finding = finding.note(format!("{machine} frees no space meanwhile, since stored files may depend on that."));
+        finding = finding.note(format!(
+            "{machine} cannot free space until this is fixed, because stored files may depend on the unreadable data."
+        ));
     }
     if records.iter().any(|line| line.why.is_some()) {
         finding =
-            finding.remedy(Remedy::when("If you have mended the file or its permissions", [Act::Restart(this.into())]));
+            finding.remedy(Remedy::when("If you have fixed the file or its permissions", [Act::Restart(this.into())]));
     }
     let losses: BTreeSet<_> = records.iter().map(|line| line.loss.as_str()).collect();
-    let set_aside = Remedy::when("To go on without what is unreadable", [Act::run(this, "status --set-aside", &[])]);
+    let set_aside =
+        Remedy::when("To continue without the unreadable data", [Act::run(this, "status --set-aside", &[])]);
     finding = finding.remedy(set_aside.losing(Vec::from_iter(losses).join(", and ")));
     vec![finding.alarm(Some(this), "records", Patience::Brief)]
 }

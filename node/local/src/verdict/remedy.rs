@@ -44,6 +44,8 @@ pub enum Act {
     MendFolder(NamedMachine, String),
     /// Does the same for the files that it skips, or excludes them.
     MendSkippedFiles(NamedMachine, String),
+    /// Closes the program that has files of that folder open.
+    CloseProgram(NamedMachine, String),
     /// Gives a file in that folder a new modification time, so that it is saved.
     TouchFile(NamedMachine, String),
     /// Makes the target of the backup of this name reachable.
@@ -79,12 +81,12 @@ impl fmt::Display for Act {
         match self {
             Self::Run(command) => write!(f, "run {command}"),
             Self::Inspect(command, shows) => write!(f, "run {command} to see {shows}"),
-            Self::Wait(how_long) => write!(f, "leave the machines running {how_long}"),
+            Self::Wait(how_long) => write!(f, "keep the machines running {how_long}"),
             Self::SwitchOn(machines) => write!(f, "bring {} back online", labels(machines)),
-            Self::SwitchOff(machine) => write!(f, "switch {} off", machine.label),
+            Self::SwitchOff(machine) => write!(f, "turn off {}", machine.label),
             Self::Restart(machine) => write!(f, "restart p2p-node on {}", machine.label),
             Self::Connect(machine) => {
-                write!(f, "see that the other machines are on and {} can reach them", machine.label)
+                write!(f, "check that the other machines are on and that {} can reach them", machine.label)
             }
             Self::AddMachine { is_private: true } => {
                 f.write_str("add another machine with the code from `p2p-node network code`")
@@ -98,7 +100,7 @@ impl fmt::Display for Act {
                 machine.label
             ),
             Self::RaiseCapacity(machines) => {
-                write!(f, "give {} more room: a higher --capacity, or more free disk space", labels(machines))
+                write!(f, "raise --capacity on {}, or free some disk space there", labels(machines))
             }
             Self::RaiseCatalogueEntries(machine) => {
                 write!(f, "start the daemon on {} with a higher --catalogue-entries", machine.label)
@@ -106,13 +108,16 @@ impl fmt::Display for Act {
             Self::FreeDisk(machine) => write!(f, "free 100 MiB or more on the disk of {}", machine.label),
             Self::MakeWritable(machine) => write!(f, "check the disk of {} and make it writable again", machine.label),
             Self::ReplaceDisk(machine) => write!(f, "move the data directory of {} to a new disk", machine.label),
-            Self::PutFolderBack(..) => f.write_str("put it back, or mount its disk"),
+            Self::PutFolderBack(..) => f.write_str("move the folder back, or mount its disk"),
             Self::MendFolder(machine, name) => write!(f, "check the folder {name} and its disk on {}", machine.label),
-            Self::MendSkippedFiles(..) => f.write_str("mend them, or leave them out in .p2pignore"),
+            Self::MendSkippedFiles(..) => f.write_str("fix them or exclude them in .p2pignore"),
+            Self::CloseProgram(machine, _) => {
+                write!(f, "close the program that has the file open on {}", machine.label)
+            }
             Self::TouchFile(..) => f.write_str("save it again or run `touch FILE`, so that it gets a new version"),
             Self::PlugInBackup(_, name) => write!(f, "plug in the disk of the backup {name}, or check its server"),
-            Self::MendBackupTarget(..) => f.write_str("mend that on the backup's disk or server"),
-            Self::OpenApp(device) => write!(f, "open the app on {device}, and see that it connects"),
+            Self::MendBackupTarget(..) => f.write_str("fix that on the backup's disk or server"),
+            Self::OpenApp(device) => write!(f, "open the app on {device} and check that it connects"),
             Self::RenewCertificate(machine) => {
                 write!(f, "put a current certificate and its key at --https-cert and --https-key on {}", machine.label)
             }
@@ -131,13 +136,15 @@ pub struct Remedy {
     pub loss: Option<String>,
     /// If it agrees to a folder's question: the words for that, such as "Remove them".
     pub answer: Option<String>,
+    /// Whether it is too early to suggest it, so that only `status --all` and alerts do.
+    pub is_premature: bool,
 }
 
 impl Remedy {
     pub(crate) fn new(acts: impl IntoIterator<Item = Act>) -> Self {
         let acts = Vec::from_iter(acts);
         debug_assert!(!acts.is_empty());
-        Self { condition: None, acts, loss: None, answer: None }
+        Self { condition: None, acts, loss: None, answer: None, is_premature: false }
     }
 
     pub(crate) fn when(condition: impl Into<String>, acts: impl IntoIterator<Item = Act>) -> Self {

@@ -1,6 +1,7 @@
 //! Tables of facts, and the summaries and alarms that follow.
 
 use p2p_node_fs::{AilingName, NameHealth};
+use p2p_node_util::io_reason::SkipCause;
 use p2p_protocol::PeerId;
 use serde_json::json;
 
@@ -10,6 +11,7 @@ use crate::report::{
     MachineState::{Away, Copying, Draining, Excluded, Full, NotStoring, Online, Unreliable},
     NoticeLine,
     SafetyLevel::{Critical, Empty, Safe, Unknown, Warning},
+    SyncLine,
 };
 
 const NOW: &str = "2020-01-30T00:00:00Z";
@@ -82,7 +84,10 @@ impl Facts {
         });
         self.status.machines[machine].folders.push(serde_json::from_value(folder.clone()).expect("a folder"));
         if machine == 0 {
-            self.status.folders.push(serde_json::from_value(folder).expect("a folder"));
+            let mut folder: SyncLine = serde_json::from_value(folder).expect("a folder");
+            // The causes are not part of the JSON.
+            folder.skipped_by_cause.extend(folder.skipped.first().map(|file| (SkipCause::Other, file.clone())));
+            self.status.folders.push(folder);
         }
     }
 
@@ -110,25 +115,25 @@ fn summary_follows_machines_and_wanted_copies() {
     let cases: &[(&[MachineState], &[u8], SafetyLevel, &str)] = &[
         (&[Online], &[], Empty, "No files yet"),
         (&[Online], &[1], Warning, "Only on 1 machine: there is no second copy"),
-        (&[Online; 2], &[3], Warning, "Kept on 2 machines: 3 copies are wanted"),
+        (&[Online; 2], &[3], Safe, "Safe on 2 machines"),
         (&[Online; 3], &[3], Safe, "Safe on 3 machines"),
         (&[Online; 3], &[2, 3], Safe, "Safe on 2 machines"),
         (&[Online; 3], &[1, 3], Warning, "There is only 1 copy of k1"),
         (&[Online; 8], &[3], Safe, "Safe on 3 machines, as far as this machine can see"),
-        (&[Online, Online, Away], &[3], Warning, "c is away: the third copy is missing"),
-        (&[Online, Copying, Away], &[3], Warning, "c is away: copies may be missing"),
-        (&[Online, Away, Away], &[3], Warning, "b is away: files are on only 1 machine"),
-        (&[Online, Away, Away], &[2], Critical, "b is away: some files may be unreadable"),
-        (&[Online, Online, Online, Away], &[3], Warning, "d is away: some files may be on only 2 machines"),
-        (&[Online, Online, Excluded], &[3], Warning, "c no longer stores copies: the third copy is missing"),
-        (&[Online, Online, Draining], &[3], Warning, "Kept on 2 machines: 3 copies are wanted"),
+        (&[Online, Online, Away], &[3], Warning, "c is offline: 2 of 3 copies are reachable"),
+        (&[Online, Copying, Away], &[3], Warning, "c is offline: copies may be missing"),
+        (&[Online, Away, Away], &[3], Warning, "b is offline: 1 of 3 copies is reachable"),
+        (&[Online, Away, Away], &[2], Critical, "b is offline: some files may be unreadable"),
+        (&[Online, Online, Online, Away], &[3], Warning, "d is offline: some files may be on only 2 machines"),
+        (&[Online, Online, Online, Excluded], &[4], Warning, "d no longer stores copies: 3 of 4 copies are reachable"),
+        (&[Online, Online, Draining], &[3], Warning, "Kept on 2 machines, but 3 copies are wanted"),
         (&[Online, Online, NotStoring], &[2], Safe, "Safe on 2 machines"),
         (&[Online, Online, Copying], &[3], Warning, "Copies are still being made on c"),
         (&[Online, Online, Full], &[3], Warning, "c is full: new files get too few copies"),
         (&[Online, Online, Full], &[2], Unknown, "Checking the copies"),
         (&[Online, Online, Unreliable], &[2], Warning, "The copies on c failed a check and do not count"),
         (&[NotStoring, Online, Online], &[2], Unknown, "This machine stores no copies and cannot check them"),
-        (&[NotStoring], &[2], Critical, "No machine takes copies"),
+        (&[NotStoring], &[2], Critical, "No machine stores copies"),
     ];
     for (states, wanted, level, summary) in cases {
         let verdict = network(states, wanted).summary();
@@ -137,8 +142,53 @@ fn summary_follows_machines_and_wanted_copies() {
 }
 
 #[test]
+fn two_machines_are_complete_unless_more_copies_are_required() {
+    use PairPolicy::{Strict, TwoAreEnough};
+    type Case = (PairPolicy, &'static [MachineState], &'static [u8], SafetyLevel, &'static str, &'static str);
+    const TOO_FEW: &str = "/copies/ Day";
+
+    let cases: &[Case] = &[
+        (TwoAreEnough, &[Online; 2], &[3], Safe, "Safe on 2 machines", ""),
+        (TwoAreEnough, &[Online; 2], &[2, 3], Safe, "Safe on 2 machines", ""),
+        (TwoAreEnough, &[Online, Online, NotStoring], &[3], Safe, "Safe on 2 machines", ""),
+        (TwoAreEnough, &[Online; 2], &[4], Warning, "Kept on 2 machines, but 4 copies are wanted", TOO_FEW),
+        (TwoAreEnough, &[Online; 2], &[3, 4], Warning, "Kept on 2 machines, but 4 copies are wanted", TOO_FEW),
+        (
+            TwoAreEnough,
+            &[Online, Away],
+            &[3],
+            Warning,
+            "b is offline: 1 of 2 copies is reachable",
+            "b/away/ RepairDelay",
+        ),
+        (
+            TwoAreEnough,
+            &[Online, Online, Away],
+            &[3],
+            Warning,
+            "c is offline: 2 of 3 copies are reachable",
+            "c/away/ RepairDelay",
+        ),
+        (Strict, &[Online; 2], &[3], Warning, "Kept on 2 machines, but 3 copies are wanted", TOO_FEW),
+        (
+            TwoAreEnough,
+            &[Online, Online, Excluded],
+            &[3],
+            Warning,
+            "c no longer stores copies: 2 of 3 copies are reachable",
+            TOO_FEW,
+        ),
+    ];
+    for (row, (policy, states, wanted, level, summary, alarms)) in cases.iter().enumerate() {
+        let facts = Facts { pair_policy: *policy, ..network(states, wanted) };
+        let verdict = facts.summary();
+        assert_eq!((verdict.level, &*verdict.summary, &*facts.alarms()), (*level, *summary, *alarms), "row {row}");
+    }
+}
+
+#[test]
 fn long_absent_machine_is_an_alarm_but_a_danger_only_without_a_replacement() {
-    for (wanted, summary) in [(2, "Safe on 2 machines"), (3, "c is away: the third copy is missing")] {
+    for (wanted, summary) in [(2, "Safe on 2 machines"), (3, "c is offline: 2 of 3 copies are reachable")] {
         let mut facts = network(&[Online, Online, Away], &[wanted]);
         let absent = facts.status.machines[2].peer_id.clone();
         facts.checked().local.repair_at.retain(|peer, _| peer.to_string() != absent);
@@ -257,7 +307,7 @@ fn daemons_on_one_computer_get_a_note() {
     facts.computers = peers.zip(["one", "other", "one"].map(str::to_owned)).collect();
     let summary = facts.summary();
     assert_eq!(summary.summary, "Safe on 2 machines");
-    assert_eq!(summary.notes[1], "On the same computer, and lost together if it fails: a and c.");
+    assert_eq!(summary.notes[1], "a and c run on the same computer, so they would fail together.");
 }
 
 #[test]
@@ -268,9 +318,9 @@ fn a_foretold_loss_has_the_level_of_a_real_one() {
             json!([]),
             json!(["k2"]),
             Some(NameHealth::HistoryUnreadable),
-            "Earlier or removed versions would be lost, of k2",
+            "Earlier or removed versions of k2 would be lost",
         ),
-        (json!(["k2"]), json!(["k3"]), Some(NameHealth::Unreadable), "2 files (9 B) would be lost, of k2"),
+        (json!(["k2"]), json!(["k3"]), Some(NameHealth::Unreadable), "2 files (9 B) in k2 would be lost"),
     ];
     for (lost, history, health, summary) in cases {
         let counts = json!({
@@ -284,4 +334,15 @@ fn a_foretold_loss_has_the_level_of_a_real_one() {
         }
         assert_eq!((foretold.level, &*foretold.summary), (facts.summary().level, summary));
     }
+}
+
+#[test]
+fn a_file_that_is_in_use_gets_the_advice_to_close_its_program() {
+    let mut facts = network(&[Online; 2], &[2]);
+    facts.sync(0, "in_step", NOW, 1);
+    let causes = &mut facts.status.folders[0].skipped_by_cause;
+    let file = causes.remove(&SkipCause::Other).expect("a skipped file");
+    causes.insert(SkipCause::InUse, file);
+    let advice = facts.summary().advice;
+    assert!(matches!(&advice[..], [only] if only.starts_with("Close the program")), "{advice:?}");
 }

@@ -19,7 +19,10 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 
 fn finding(facts: &Facts, AwaitedWriter { machine, names }: &AwaitedWriter) -> Finding {
     let NamedMachine { label, peer_id } = machine;
-    let summary = format!("The trash keeps {} past its period, because it waits for {label}", listed(names.clone()));
+    let summary = format!(
+        "The trash is keeping {} past the retention period, because it is waiting for {label}",
+        listed(names.clone())
+    );
     let forget = match facts.status.machines.iter().find(|listed| listed.peer_id == *peer_id) {
         Some(listed) => facts.if_gone(listed),
         // A light machine leaves the list after a month.

@@ -13,7 +13,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let this = facts.this();
     let label = this.name();
     let names = Vec::from_iter(facts.unreadable_names.iter().take(MAX_NAMES).cloned());
-    let summary = format!("{label} frees no space, because it cannot read a version of {}", listed(names.clone()));
+    let summary = format!("{label} cannot free space, because it cannot read a version of {}", listed(names.clone()));
     let mut finding = Finding::new(FindingKind::VersionUnreadable, Warning, summary)
         .note(format!("Any data on {label} may be the only copy of a file in that version."));
     if let Some(switch_on) = facts.switch_on_absent() {
@@ -27,7 +27,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         false => vec!["--give-up".to_owned(), name.clone()],
     }));
     command.values.extend(names.iter().cloned());
-    let give_up = Remedy::when("If the rest of it is gone for good", [Act::Run(command)])
-        .losing(format!("deletes the files that {label} has only for the unreadable versions"));
+    let give_up = Remedy::when("If the rest of that version is gone for good", [Act::Run(command)])
+        .losing(format!("deletes the files that {label} keeps only for the unreadable versions"));
     vec![finding.remedy(give_up).alarm(Some(this), "unreadable", patience)]
 }

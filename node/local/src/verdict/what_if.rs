@@ -30,7 +30,7 @@ impl WhatIfReport {
         if !self.lost_history.is_empty() {
             losses.push((
                 Warning,
-                format!("Earlier or removed versions would be lost, of {}", self.lost_history.join(", ")),
+                format!("Earlier or removed versions of {} would be lost", self.lost_history.join(", ")),
             ));
         }
         let mut verdict = match losses.first() {
@@ -42,11 +42,12 @@ impl WhatIfReport {
         verdict.notes.extend(self.unsaved.iter().filter_map(doubt_note));
         verdict.notes.push(self.repair());
         for peer in &self.away {
-            verdict.notes.push(format!("{} is away, so its copies were not counted.", name_of(peer)));
+            verdict.notes.push(format!("{} is offline, so its copies were not counted.", name_of(peer)));
         }
         verdict.notes.extend(self.backups.iter().map(backup_note));
         if self.offers_archive {
-            let offer = "No single machine has everything. For one that does, start its daemon with --archive.";
+            let offer =
+                "No single machine has everything. To keep everything on one machine, start its daemon with --archive.";
             verdict.notes.push(offer.to_owned());
         }
         verdict
@@ -58,9 +59,9 @@ impl WhatIfReport {
         let size = human_size(self.lost_bytes);
         let names = self.lost.join(", ");
         match self.lost_files {
-            0 => format!("The list of chunks or the attributes would be lost, of {names}"),
-            1 => format!("1 file ({size}){bound} would be lost, of {names}"),
-            files => format!("{files} files ({size}){bound} would be lost, of {names}"),
+            0 => format!("The chunk list or attributes of {names} would be lost"),
+            1 => format!("1 file ({size}){bound} in {names} would be lost"),
+            files => format!("{files} files ({size}){bound} in {names} would be lost"),
         }
     }
 
@@ -83,7 +84,8 @@ fn name_of(peer: &LabelledPeer) -> &str {
 }
 
 fn doubt_note(UnsavedMachine { machine, doubt, seconds, .. }: &UnsavedMachine) -> Option<String> {
-    let mut note = format!("{} {}, and may hold more.", name_of(machine), doubt.as_ref()?);
+    let mut note =
+        format!("{} {}, and may have unsaved changes that are not listed.", name_of(machine), doubt.as_ref()?);
     if let Some(age @ 1..) = *seconds {
         note += &format!(" Its last status report is {} old.", human_duration(age as f64));
     }
@@ -94,7 +96,7 @@ fn backup_note(BackupLine { name, label, complete_as_of, state, .. }: &BackupLin
     let standing = match complete_as_of.as_deref().and_then(|time| time.split('T').next()) {
         _ if *state == BackupState::Damaged => "is damaged".to_owned(),
         Some(day) => format!("was complete on {day}"),
-        None => "has no complete run yet".to_owned(),
+        None => "has not completed a run yet".to_owned(),
     };
-    format!("The backup {name}, which {label} writes, {standing}. It is not counted as a copy.")
+    format!("The backup {name}, written by {label}, {standing}. It is not counted as a copy.")
 }

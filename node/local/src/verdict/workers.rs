@@ -33,18 +33,18 @@ fn finding(facts: &Facts, stall: Stall, workers: &[&WorkerSnapshot]) -> Finding 
     let room = make_room(&facts.in_state(&[MachineState::Full]));
     let restart = Act::Restart(this.into());
     let mut finding = match stall {
-        _ if is_due_to_disk => stopped("of its disk").remedy(Remedy::new(make_room(&[this]))),
+        _ if is_due_to_disk => stopped("of a disk problem").remedy(Remedy::new(make_room(&[this]))),
         Stall::Crashed => stopped("the task has crashed").remedy(restart),
-        Stall::Hung => stopped("the task hangs").remedy(restart),
-        Stall::Failing if !room.is_empty() => stopped("each try fails")
+        Stall::Hung => stopped("the task is stuck").remedy(restart),
+        Stall::Failing if !room.is_empty() => stopped("every attempt fails")
             .remedy(Remedy::new(room))
-            .remedy(Remedy::when("If room is not the cause", [restart])),
-        Stall::Failing => stopped("each try fails").remedy(restart),
+            .remedy(Remedy::when("If free space is not the cause", [restart])),
+        Stall::Failing => stopped("every attempt fails").remedy(restart),
         Stall::Blocked => blocked(facts, &undone),
     };
     // The cause may name an encrypted file, and a note stays on this machine.
     if let Some(streak) = &workers[0].setbacks {
-        finding = finding.note(format!("The cause: {}.", streak.last.cause));
+        finding = finding.note(format!("Cause: {}.", streak.last.cause));
     }
     let patience = match stall {
         // The disk has its own alert.
@@ -56,8 +56,9 @@ fn finding(facts: &Facts, stall: Stall, workers: &[&WorkerSnapshot]) -> Finding 
 }
 
 fn blocked(facts: &Facts, undone: &str) -> Finding {
-    let waits =
-        |what: &str| Finding::new(FindingKind::WorkWaits, Warning, format!("{undone}, because it waits for {what}"));
+    let waits = |what: &str| {
+        Finding::new(FindingKind::WorkWaits, Warning, format!("{undone}, because it is waiting for {what}"))
+    };
     let Some(switch_on) = facts.switch_on_absent() else {
         return waits("other machines").remedy(Act::Connect(facts.this().into()));
     };
@@ -74,8 +75,8 @@ fn undone_work(workers: &[&WorkerSnapshot], machine: &str) -> String {
     let subjects = listed(workers.iter().filter_map(|worker| worker.subject.clone()).collect());
     let what = match workers[0].name {
         "merger" => format!("merging the changes to {subjects}"),
-        "publisher" => format!("passing on the changes to {subjects}"),
-        "settler" => format!("checking its edits of {subjects} against those of the others"),
+        "publisher" => format!("publishing the changes to {subjects}"),
+        "settler" => format!("checking its edits of {subjects} against those of other machines"),
         "backup" => format!("writing the backup {subjects}"),
         name => task_title(name).map_or_else(|| format!("running its task \"{name}\""), str::to_owned),
     };

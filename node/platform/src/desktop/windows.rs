@@ -81,7 +81,7 @@ fn add_icon(message: &str) -> io::Result<NOTIFYICONDATAW> {
     };
     // SAFETY: the structure has its size, and its strings end in NUL.
     let is_added = unsafe { Shell_NotifyIconW(NIM_ADD, &icon) } != 0;
-    if is_added { Ok(icon) } else { Err(io::Error::other("the taskbar did not take the notification")) }
+    if is_added { Ok(icon) } else { Err(io::Error::other("the taskbar did not accept the notification")) }
 }
 
 /// Answers messages meanwhile, since other programs' broadcasts wait for every window.

@@ -75,7 +75,7 @@ impl ApiSocket {
         };
         if self.pointer.is_some() {
             let why = format!("the path of the data directory {} is too long for that", data_dir.display());
-            return Err(cannot(&why).hint("give a shorter one with --data-dir"));
+            return Err(cannot(&why).hint("use --data-dir to choose a shorter path"));
         }
         let found = id.ok_or_else(|| cannot("there is no such group"))?;
         let failed = |why: io::Error| {
@@ -169,7 +169,7 @@ impl ApiSocket {
                 Ok(peer) => {
                     tracing::warn!(uid = peer.uid(), "another user's connection to the local socket was closed")
                 }
-                Err(error) => tracing::warn!(%error, "a connection whose user is not known was closed"),
+                Err(error) => tracing::warn!(%error, "closed a connection from an unknown user"),
             }
         }
     }
@@ -310,7 +310,7 @@ async fn remove_stale(path: &Path) -> Result<()> {
             "Cannot create the local socket: {} exists and is not a socket",
             path.display()
         ))
-        .hint("move it away"));
+        .hint("move it elsewhere"));
     }
     if fits_socket_address(path) && UnixStream::connect(path).await.is_ok() {
         return Err(already_served(path));

@@ -56,7 +56,7 @@ impl ApiSocket {
         let cannot = |why| PlatformError::failed(format!("Cannot create the pipe {}: {why}", path.display()));
         let first = create_instance(&path).map_err(cannot)?;
         if !is_own(&first).map_err(cannot)? {
-            return Err(foreign_listener(&path).hint("end that process, or give another --data-dir"));
+            return Err(foreign_listener(&path).hint("stop that process, or use a different --data-dir"));
         }
         Ok(Self { path, waiting: Mutex::new(first) })
     }
@@ -64,7 +64,7 @@ impl ApiSocket {
     /// Refuses: the pipe is for one user.
     pub fn share(&mut self, _data_dir: &Path, _group: &str, _id: Option<u32>) -> Result<()> {
         Err(PlatformError::usage("--group is not available on Windows")
-            .hint("leave it out; each user can run a daemon of their own"))
+            .hint("omit --group; each user can run their own daemon"))
     }
 
     /// The pipe's name.

@@ -44,7 +44,7 @@ pub fn check_data_directory(path: &Path) -> crate::error::Result<()> {
     let is_public = mode(&probe).is_ok_and(|mode| mode & 0o007 != 0);
     let _harmless_if_it_stays = fs::remove_file(&probe);
     if is_public {
-        Err(crate::unix::file_system::unsuitable(path, "cannot keep its keys from other users"))
+        Err(crate::unix::file_system::unsuitable(path, "cannot protect its keys from other users"))
     } else {
         Ok(())
     }

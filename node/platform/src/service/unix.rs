@@ -67,9 +67,14 @@ impl ServiceManager {
         None
     }
 
-    /// Whether there is a manager to ask.
-    pub fn is_available(&self) -> bool {
-        IS_LAUNCHD || systemctl(&["show-environment"]).is_ok()
+    /// Fails unless a service can be installed from this session.
+    pub fn check(&self) -> Result<()> {
+        if IS_LAUNCHD {
+            return Ok(());
+        }
+        systemctl(&["show-environment"]).map_err(|why| {
+            why.hint("this needs systemd and your own login session, not su or sudo; otherwise start `p2p-node daemon` yourself")
+        })
     }
 
     /// Whether it is defined for `data_dir`.
@@ -86,10 +91,9 @@ impl ServiceManager {
         let marker = self.mount_marker(data_dir);
         let define = if IS_LAUNCHD { property_list } else { unit };
         let definition = define(as_text(&program)?, as_text(data_dir)?, as_text(&marker)?);
+        self.check()?;
         if !IS_LAUNCHD {
-            systemctl(&["daemon-reload"]).map_err(|why| {
-                why.hint("this needs systemd and a login of your own, not su or sudo; else have `p2p-node daemon` started in another way")
-            })?;
+            systemctl(&["daemon-reload"])?;
         }
         let written =
             self.file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&self.file, definition));

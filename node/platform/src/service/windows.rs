@@ -60,9 +60,9 @@ impl ServiceManager {
         read_value(OWN_KEY, DATA_DIR_VALUE).map(PathBuf::from)
     }
 
-    /// Whether there is a manager to ask.
-    pub fn is_available(&self) -> bool {
-        true
+    /// Fails unless a service can be installed from this session, which is always possible here.
+    pub fn check(&self) -> Result<()> {
+        Ok(())
     }
 
     /// Whether it is defined for `data_dir`.

@@ -23,8 +23,8 @@ pub(super) async fn mention(args: &AddArgs, client: &ApiClient) {
         return;
     }
     output::note(
-        "The files' dates were not stored, so Photos shows a picture without a camera's date under today. To keep \
-         them, add it again with --preserve.",
+        "File dates were not stored, so Photos lists pictures that have no camera date under today. To keep the \
+         dates, add the folder again with --preserve.",
     );
 }
 

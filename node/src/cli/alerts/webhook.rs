@@ -91,8 +91,8 @@ async fn try_send(address: &AlertUrl, request: Builder, body: String) -> Result<
         return Ok(());
     }
     match reason(address, response.into_body()).await {
-        Some(reason) => Err(format!("it answered {status}: {reason}").into()),
-        None => Err(format!("it answered {status}").into()),
+        Some(reason) => Err(format!("the server returned {status}: {reason}").into()),
+        None => Err(format!("the server returned {status}").into()),
     }
 }
 

@@ -28,7 +28,7 @@ pub struct BackupLocationArgs {
     /// File with the repository's password, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// Trust the certificates in this PEM file for a rest:https server; can be repeated [default: $RESTIC_CACERT]
+    /// Trust the certificates in this PEM file for a rest:https server; may be repeated [default: $RESTIC_CACERT]
     #[arg(long, value_name = "FILE")]
     pub cacert: Vec<PathBuf>,
 }
@@ -41,7 +41,8 @@ impl fmt::Debug for BackupLocationArgs {
 
 impl BackupLocationArgs {
     pub(super) fn read(self) -> Result<BackupLocation> {
-        let directory = env::current_dir().map_err(|why| Error::failed(format!("cannot use this directory: {why}")))?;
+        let directory =
+            env::current_dir().map_err(|why| Error::failed(format!("cannot use the current directory: {why}")))?;
         let user = env::var("RESTIC_REST_USERNAME").unwrap_or_default();
         let login = env::var("RESTIC_REST_PASSWORD").ok().map(|password| (user, password));
         let password = self.password_file.as_deref().map(read_password).transpose()?;
@@ -53,7 +54,7 @@ impl BackupLocationArgs {
         let is_https = self.target.trim().to_ascii_lowercase().trim_start_matches("rest:").starts_with("https:");
         let mut files = self.cacert.clone();
         if !is_https && !files.is_empty() {
-            return Err(Error::usage("--cacert is for a rest:https:// target")
+            return Err(Error::usage("--cacert requires a rest:https:// target")
                 .hint("for rclone, set RCLONE_CA_CERT in the daemon's environment"));
         }
         if is_https && files.is_empty() {
@@ -73,14 +74,14 @@ fn read_certificates(path: &Path) -> Result<String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MAX_CERTIFICATE_BYTES + 1).read_to_end(&mut bytes));
     if read.map_err(|why| refusal(&reason(&why)))? as u64 > MAX_CERTIFICATE_BYTES {
-        return Err(refusal("it has over 512 KiB"));
+        return Err(refusal("the file is larger than 512 KiB"));
     }
     let pem = plain_text::decode(&bytes).unwrap_or_default();
     let mut certificates = String::new();
     for (base64, _) in pem.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END)) {
         certificates += &format!("{BEGIN}\n{}\n{END}\n", String::from_iter(base64.split_whitespace()));
     }
-    if certificates.is_empty() { Err(refusal("it has none in PEM format")) } else { Ok(certificates) }
+    if certificates.is_empty() { Err(refusal("the file contains no PEM certificate")) } else { Ok(certificates) }
 }
 
 /// Reads it as restic does: without a byte order mark, and without the space around it.
@@ -92,10 +93,10 @@ fn read_password(path: &Path) -> Result<String> {
     };
     let refusal = |why: &str| Error::usage(format!("cannot read a password from {}: {why}", text::path(path)));
     if read.map_err(|why| refusal(&reason(&why)))? as u64 > MAX_PASSWORD_BYTES {
-        return Err(refusal("it has over 4,096 bytes"));
+        return Err(refusal("it is longer than 4,096 bytes"));
     }
     match plain_text::decode(&bytes).as_deref().map(str::trim) {
-        None => Err(refusal("it is no text in UTF-8 or UTF-16")),
+        None => Err(refusal("it is not UTF-8 or UTF-16 text")),
         Some("") => Err(refusal("it is empty")),
         Some(password) => Ok(password.to_owned()),
     }

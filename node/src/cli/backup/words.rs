@@ -30,7 +30,7 @@ pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
     let date = match complete_as_of.as_deref().map(local_time::format) {
         Some(time) if trouble.is_empty() => format!("is complete as of {time}"),
         Some(time) => format!("was last complete at {time}"),
-        None => "has no complete run yet".to_owned(),
+        None => "has not completed a run yet".to_owned(),
     };
     let mut sentences = vec![format!("{name} on {label}{place} {trouble}{date}.")];
     sentences.extend(left_out(backup));
@@ -38,9 +38,9 @@ pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
     sentences.extend(problem.as_ref().map(|problem| format!("Cause: {problem}.")));
     match progress {
         Some(BackupProgress { bytes, total_bytes: Some(total) }) => {
-            sentences.push(format!("In use now: {} of {}.", human_size(*bytes), human_size(*total)));
+            sentences.push(format!("In progress: {} of {}.", human_size(*bytes), human_size(*total)));
         }
-        Some(_) => sentences.push("In use now.".to_owned()),
+        Some(_) => sentences.push("In progress.".to_owned()),
         None if problem.is_none() && target.as_ref().is_some_and(|it| std::path::Path::new(it).is_absolute()) => {
             sentences.push("Its disk can be unplugged.".to_owned());
         }
@@ -50,21 +50,21 @@ pub(in crate::cli) fn standing(backup: &BackupLine) -> String {
 }
 
 fn left_out(backup: &BackupLine) -> impl Iterator<Item = String> {
-    backup.left_out.iter().map(|what| format!("It leaves out {what}."))
+    backup.left_out.iter().map(|what| format!("It excludes {what}."))
 }
 
 pub(super) fn added(BackupAccess { name, target, password, created, every, only, .. }: &BackupAccess) -> Vec<String> {
     let every = write_duration(std::time::Duration::from_secs(*every));
-    let verb = if *created { "Made" } else { "Set up" };
+    let verb = if *created { "Created" } else { "Set up" };
     let scope = if only.is_empty() { "everything".to_owned() } else { format!("only {}", only.join(", ")) };
     vec![
-        format!("{verb} the backup {name}, of {scope}. It runs now, and then every {every}."),
-        format!("`p2p-node backup run {}` waits for it.", quote(name.as_ref())),
+        format!("{verb} the backup {name}, which covers {scope}. It runs now, and then every {every}."),
+        format!("To wait for it, run `p2p-node backup run {}`.", quote(name.as_ref())),
         String::new(),
-        "Keep this on paper outside the house, with the login if the target has one:".to_owned(),
+        "Keep a paper copy of this off-site, with the target's login if it has one:".to_owned(),
         String::new(),
         format!("  Target    {target}"),
-        format!("  Password  {}", password.as_deref().unwrap_or("the one that you gave")),
+        format!("  Password  {}", password.as_deref().unwrap_or("the one you provided")),
         "  Restore   p2p-node backup restore TARGET --password-file FILE".to_owned(),
         "  or        restic -r TARGET restore latest --path /NAME --tag complete --target DIRECTORY".to_owned(),
         String::new(),
@@ -86,7 +86,7 @@ pub(super) fn ran(report: &BackupRunReport) -> Vec<String> {
     };
     let mut lines = match lacking.is_empty() && unsaved.is_empty() {
         true => vec![format!("The backup {} is up to date: {work}.", backup.name)],
-        false => vec![format!("The backup {} has {work}. It lacks:", backup.name)],
+        false => vec![format!("The backup {} is incomplete ({work}). It is missing:", backup.name)],
     };
     lines.extend(lacking.iter().take(MAX_PATHS).map(|path| format!("  {path}")));
     lines.extend(unsaved.iter().map(|name| format!("  the unsaved changes in {name}")));
@@ -100,9 +100,9 @@ pub(super) fn ran(report: &BackupRunReport) -> Vec<String> {
 pub(super) fn verified(
     BackupVerifyReport { name, snapshots, bytes, compared_files, warnings }: &BackupVerifyReport,
 ) -> Vec<String> {
-    let state = if warnings.is_empty() { "is whole" } else { "is whole but for its missing snapshots" };
+    let state = if warnings.is_empty() { "is intact" } else { "is intact except for its missing snapshots" };
     vec![format!(
-        "The backup {name} {state}: {} and {} read, {} compared with the stored ones.",
+        "The backup {name} {state}: {} and {} read, {} compared with the store.",
         counted(*snapshots, "snapshot"),
         human_size(*bytes),
         counted(*compared_files, "file")
@@ -117,23 +117,23 @@ pub(super) fn pruned(
     let mut lines = vec![format!("{verb} {count} of the backup {name}, which frees {}.", human_size(*freed_bytes))];
     if !names.is_empty() {
         lines.push(format!(
-            "That includes all that this network wrote of {}, which it no longer has.",
+            "This includes all of this network's snapshots of {}, which it no longer stores.",
             names.join(", ")
         ));
     }
     for machine in awaited {
         let label = machine.label.as_ref().unwrap_or(&machine.peer_id);
         lines.push(format!(
-            "The snapshots of {} stay, because {label} is offline and may have restored that. If it is gone for good, \
-             run `p2p-node network forget {}`.",
+            "The snapshots of {} are kept, because {label} is offline and may have restored that data. If the machine \
+             is permanently gone, run `p2p-node network forget {}`.",
             kept.join(", "),
             p2p_node_platform::shell::quote(label.as_ref())
         ));
     }
     if !lost.is_empty() {
         lines.push(format!(
-            "{} up what it has lost: {}.",
-            if *dry_run { "Would give" } else { "Gave" },
+            "{} the lost data from its snapshots: {}.",
+            if *dry_run { "Would remove" } else { "Removed" },
             lost.join(", ")
         ));
     }
@@ -141,8 +141,8 @@ pub(super) fn pruned(
 }
 
 pub(super) fn removed(BackupAccess { name, target, password, .. }: &BackupAccess) -> Vec<String> {
-    let mut lines = vec![format!("The backup {name} is no longer written. Nothing was deleted at {target}.")];
-    lines.extend(password.as_ref().map(|password| format!("This machine has forgotten its password: {password}")));
+    let mut lines = vec![format!("The backup {name} is no longer updated. Nothing was deleted at {target}.")];
+    lines.extend(password.as_ref().map(|password| format!("Its password was deleted from this machine: {password}")));
     lines
 }
 
@@ -152,12 +152,13 @@ pub(super) fn restored(line: &BackupRestoreLine) -> Vec<String> {
     if line.has_all_files {
         let name = p2p_node_platform::shell::quote(line.name.as_ref());
         lines.push(format!(
-            "  If no machine syncs it any more: `p2p-node get {name} DIR`, `p2p-node rm {name}`, and sync or add DIR anew."
+            "  If no machine syncs it any more, run `p2p-node get {name} DIR` and `p2p-node rm {name}`, then sync or \
+             add DIR again."
         ));
     } else if line.still_lost {
         lines.push(match &line.restored_as {
-            Some(other) => format!("  What the backup has as of {} is in \"{other}\".", local_time::format(&line.time)),
-            None => "  This backup cannot give any of it.".to_owned(),
+            Some(other) => format!("  The backup's files as of {} are in \"{other}\".", local_time::format(&line.time)),
+            None => "  None of it can be restored from this backup.".to_owned(),
         });
     }
     if !line.unread.is_empty() {
@@ -177,25 +178,27 @@ fn restoral(line: &BackupRestoreLine) -> String {
         return format!("{name} was not restored: {problem}");
     }
     if line.mended {
-        return format!("{name} ({size}) is mended, and whole again.");
+        return format!("{name} ({size}) was repaired and is complete again.");
     }
     if line.has_all_files {
         return format!("{name} ({size}) has all its files, but has lost its record of their changes or owners.");
     }
     if line.still_lost {
-        let ending = if lacking.is_empty() { "." } else { ". These stay lost:" };
-        return format!("{name} ({size}) could not be mended in full{ending}");
+        let ending = if lacking.is_empty() { "." } else { ". These files are still lost:" };
+        return format!("{name} ({size}) could not be fully repaired{ending}");
     }
     let verb = match &line.restored_as {
-        Some(other) if line.ahead => format!("lacks changes that the backup has, so it is restored to \"{other}\""),
-        Some(other) => format!("is a synced name here, so it is restored to \"{other}\""),
-        None if *existed => "is here already".to_owned(),
-        None => "is restored".to_owned(),
+        Some(other) if line.ahead => {
+            format!("is missing changes that the backup has, so it was restored to \"{other}\"")
+        }
+        Some(other) => format!("is a synced folder here, so it was restored to \"{other}\""),
+        None if *existed => "is already here".to_owned(),
+        None => "was restored".to_owned(),
     };
     let ending = match (complete, lacking.is_empty()) {
         (false, true) if line.restored_as.is_some() => ".",
         (true, _) => ".",
-        (false, true) => ", but may lack files.",
+        (false, true) => ", but some files may be missing.",
         (false, false) => ". These are missing, or come from an earlier snapshot:",
     };
     format!("{name} ({size}) {verb} as of {}{ending}", local_time::format(time))

@@ -11,7 +11,7 @@ const HEADINGS: &[(&str, &[(&str, &str)])] = &[
             ("Copies and history", "archive replicas trash-period keep-going append-only"),
             ("Alerts and monitoring", "on-alert heartbeat-url desktop-alerts metrics log-format"),
             ("HTTPS and links", "http-origin https https-cert https-key outside-address share-listen share-origin"),
-            ("Repair and upkeep", "repair-delay repair-rate audit-interval gc-grace scrub-period"),
+            ("Repair and maintenance", "repair-delay repair-rate audit-interval gc-grace scrub-period"),
             ("Servers and fleets", "ephemeral catalogue-entries gateway gateway-timeout group mount-check config"),
         ],
     ),
@@ -26,7 +26,7 @@ const HEADINGS: &[(&str, &[(&str, &str)])] = &[
     (
         "sync",
         &[
-            ("Answers to a folder's questions", "yes undo confirm replace allow-empty"),
+            ("Confirmations", "yes undo confirm replace allow-empty"),
             ("How it is stored", "exclude-from preserve encrypt replicas"),
             ("Checking", "verify"),
         ],
@@ -34,7 +34,7 @@ const HEADINGS: &[(&str, &[(&str, &str)])] = &[
     (
         "web",
         &[
-            ("Limits of a new login", "label read-only current-only quota warn-after"),
+            ("Limits for a new login", "label read-only current-only quota warn-after"),
             ("Token and certificate", "open new-token certificate new-certificate"),
         ],
     ),
@@ -48,7 +48,7 @@ pub(super) fn arrange(program: Command) -> Command {
     program.mut_subcommands(|command| {
         let name = command.get_name().to_owned();
         let long_footer = command.get_after_long_help().or(command.get_after_help()).cloned().unwrap_or_default();
-        let short_footer = format!("`p2p-node {name} --help` has all options, and the exit codes.");
+        let short_footer = format!("`p2p-node {name} --help` shows all options and exit codes.");
         command.after_long_help(long_footer).after_help(short_footer).mut_args(|option| match heading(&name, &option) {
             Some(heading) => option.help_heading(heading).hide_short_help(true),
             None => option,

@@ -48,7 +48,7 @@ fn print(report: &MountReport, output: &mut Printer) -> Result<(), CliFailure> {
     }
     let what = text::escape(report.reference.as_deref().unwrap_or("The store"));
     let how = if report.read_only { " read-only" } else { "" };
-    output.line(&format!("{what} is mounted{how} on {}. Ctrl-C ends that.", text::escape(&report.directory)))
+    output.line(&format!("{what} is mounted{how} on {}. Press Ctrl-C to unmount.", text::escape(&report.directory)))
 }
 
 fn warn_sparingly() -> impl Fn(&str) + Send + Sync {

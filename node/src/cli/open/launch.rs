@@ -59,11 +59,11 @@ impl DaemonLauncher {
     /// Returns once a daemon answers. The caller has its [turn](Self::take_turn).
     pub(super) async fn start_daemon(&self, dashboard: Option<SocketAddr>) -> Result<()> {
         let client = ApiClient::new(&self.directory);
-        let ready = restart::wait(&client, &StatusRequest { check: false }, "from its start", |_| true);
+        let ready = restart::wait(&client, &StatusRequest { check: false }, "online", |_| true);
         if is_starting(&self.directory) || client.check().await.is_ok() {
             return ready.await;
         }
-        let started = if self.manager.serves(&self.directory) && self.manager.is_available() {
+        let started = if self.manager.serves(&self.directory) && self.manager.check().is_ok() {
             self.manager.restart()?
         } else {
             let mut daemon = self.program(&["daemon"])?;

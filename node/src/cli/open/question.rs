@@ -44,7 +44,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) async fn link(launcher: &DaemonLauncher) -> Result<String> {
     let directory = &launcher.directory;
     let mark = directory.join(MARK_FILE);
-    let late = || Error::failed("The page for a new machine has not started").hint("try again");
+    let late = || Error::failed("The setup page did not start").hint("try again");
     if !is_marked(&mark) {
         let started = StartedService::detach(launcher.program(&["open", "--serve-question"])?, directory)?;
         let served = async {
@@ -87,7 +87,7 @@ pub(super) async fn serve(settings: &Settings) -> Result<()> {
     let is_free = !launcher.manager.is_installed() || launcher.manager.serves(&settings.data_dir);
     let (sender, choices) = mpsc::channel(1);
     let question = NetworkQuestion {
-        can_start_at_login: is_free && launcher.manager.is_available(),
+        can_start_at_login: is_free && launcher.manager.check().is_ok(),
         choices: sender,
         failure: None,
     };
@@ -118,8 +118,8 @@ pub(super) async fn serve(settings: &Settings) -> Result<()> {
 /// The questions need the rights of the daemon's own user in a browser on this machine, which some settings rule out.
 async fn bind(settings: &Settings) -> Result<BoundHttpListener> {
     let refusal = || {
-        Error::refused("The settings allow no dashboard for this user alone on this machine")
-            .hint("start it with `p2p-node daemon`, or with `p2p-node daemon --join CODE`")
+        Error::refused("The settings do not allow a local dashboard that only this user can access")
+            .hint("start the node with `p2p-node daemon`, or with `p2p-node daemon --join CODE`")
     };
     let previous = web::load(&settings.data_dir)?.and_then(|web| web.address);
     let Some(HttpBinding::Bound(listener)) = p2p_node_web::listen(settings.http, previous, true).await? else {
@@ -156,7 +156,7 @@ async fn save_answer(
 ) -> Result<File> {
     let turn = launcher.take_turn().await?;
     if start_at_login {
-        let hint = "go on without starting at login";
+        let hint = "continue without starting at login";
         launcher.manager.register(&settings.data_dir).map_err(|why| Error::from(why).hint(hint))?;
     }
     let chosen = first_run::choose_network(settings, joined).await;

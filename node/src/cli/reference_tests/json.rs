@@ -117,7 +117,7 @@ fn variant_row(parent: &Declaration, variant: &Declaration) -> [String; 3] {
 fn field_rows(parent: &Declaration, path: &str, types: &DeclaredTypes) -> Vec<[String; 3]> {
     parent.assert_supported(&["default"]);
     let mut rows = Vec::new();
-    for field in &parent.members {
+    for field in parent.members.iter().filter(|field| !field.serde.contains_key("skip")) {
         field.assert_supported(&["default", "flatten", "rename", "skip_serializing_if"]);
         let (name, rust) = field.code.split_once(": ").expect("a named field");
         let name = field.serde.get("rename").map_or(name, String::as_str);

@@ -51,56 +51,57 @@ macro_rules! record_kinds {
     };
 }
 
-const NO_LOSS: &str = "loses a note that the machine makes again";
-const VERSION_LOSS: &str = "frees that version unless another machine lists it";
-const FOLDER_LOSS: &str = "forgets that folder's options (give all its exclude patterns when you sync it again)";
+const NO_LOSS: &str = "loses only a record that the machine recreates";
+const VERSION_LOSS: &str = "deletes that version unless another machine lists it";
+const FOLDER_LOSS: &str = "forgets that folder's options (pass all its exclude patterns when you sync it again)";
 
 record_kinds! {
     Publication: "publication/", SharedChunks, "a stored version", VERSION_LOSS;
     Position: "catalogue/position", Nothing, "the number of changes", NO_LOSS;
     Confirmed: "catalogue/settled", Nothing, "which versions the other machines know", NO_LOSS;
-    Displaced: "catalogue/lost/", Chunks, "a version that waits for a new number", VERSION_LOSS;
+    Displaced: "catalogue/lost/", Chunks, "a version that is waiting for a new number", VERSION_LOSS;
     Conflict: "catalogue/conflict/", Choice, "a version whose number was used twice", VERSION_LOSS;
     CopyRule: "copies/", Chunks, "a number of copies", "may lower it to what another machine has set";
-    TrashTimer: "trash/", Nothing, "when something went into the trash", "starts its time in the trash again";
+    TrashTimer: "trash/", Nothing, "when an item was moved to the trash", "restarts that item's trash period";
     Abilities: "abilities/", Nothing, "whether another machine is upgraded", NO_LOSS;
     Member: "fresh/member/", Nothing, "another machine", NO_LOSS;
     RosterNote: "roster/", Nothing, "a machine that has left", NO_LOSS;
     LogOrigin: "fresh/born", Nothing, "how it joined the network", NO_LOSS;
-    Joining: "fresh/joining", Choice, "having just joined", "lets it create folders before it has heard of the others'";
+    Joining: "fresh/joining", Choice, "having just joined",
+        "lets it create folders before it has received the other machines' folder list";
     Acknowledged: "acknowledged/", Nothing, "which machines have its last changes", NO_LOSS;
     Baseline: "baseline/", Nothing, "the copies of an earlier add", NO_LOSS;
-    Pin: "pin/", Chunks, "a pin", "ends that pin and frees the files that only it holds";
+    Pin: "pin/", Chunks, "a pin", "removes that pin and deletes the files that only the pin keeps";
     IsArchive: "archive/on", Chunks, "being an archive",
-        "frees the removed versions here unless this machine is made an archive again first";
+        "deletes the removed versions here unless this machine is made an archive again first";
     Archived: "archive/version/", Chunks, "an archived version", VERSION_LOSS;
-    Draining: "setting/draining", Choice, "being drained", "ends the drain";
+    Draining: "setting/draining", Choice, "being drained", "cancels the drain";
     Port: "setting/port", Nothing, "its port", NO_LOSS;
     IdentityPlace: "identity/place", Nothing, "where it first ran", NO_LOSS;
     IdentityStopped: "identity/stopped", Nothing, "a machine with the same identity", NO_LOSS;
-    Journal: "journal/", Chunks, "a write that is in no version yet",
+    Journal: "journal/", Chunks, "a write that is not in any version yet",
         "loses that write (check the last files that came through a drive, a mount or restic)";
     Unsettled: "unsettled/", Chunks, "a change that was made offline",
         "may leave that change only in an earlier version";
-    Retention: "retention/", Choice, "how long earlier versions stay",
-        "lets them be thinned to the number that is set now";
-    EarlierKeep: "keep/", Choice, "how many versions stay", "forgets that number";
+    Retention: "retention/", Choice, "how long earlier versions are kept",
+        "lets earlier versions be pruned to the number that is set now";
+    EarlierKeep: "keep/", Choice, "how many versions are kept", "forgets that number";
     Deleted: "deleted/", Nothing, "which deleted files are in the trash", NO_LOSS;
-    Dropped: "dropped/", Chunks, "a dropped version", "frees that version";
+    Dropped: "dropped/", Chunks, "a dropped version", "deletes that version";
     Notice: "notice/", Choice, "a notice", "leaves that notice only in the log";
-    Rewrites: "rewrites/", Nothing, "how many files were rewritten lately", NO_LOSS;
-    Lock: "lock/", Choice, "a restic lock", "ends that lock (let running backups finish first)";
+    Rewrites: "rewrites/", Nothing, "how many files were rewritten recently", NO_LOSS;
+    Lock: "lock/", Choice, "a restic lock", "releases that lock (let running backups finish first)";
     Date: "date/", Nothing, "the date of a file", "may change the date that the drive shows";
     FolderBase: "base/", Nothing, "which version a folder has", "may make the next add of that folder a conflict";
     OneWayFolder: "sync/", Choice, "a synced folder", FOLDER_LOSS;
     TwoWayFolder: "two-way/", Choice, "a two-way folder", FOLDER_LOSS;
     KnownFolder: "folder/", Choice, "the options of a stopped folder", FOLDER_LOSS;
-    StoppedFolder: "stopped/", Choice, "what a folder leaves out", FOLDER_LOSS;
+    StoppedFolder: "stopped/", Choice, "a folder's exclusions", FOLDER_LOSS;
     FolderCheck: "checked/", Nothing, "the last comparison of a folder", NO_LOSS;
     Told: "told/", Nothing, "a hint that was shown", NO_LOSS;
     OldPublication: "format-1/publication/", Chunks, "a version from before the upgrade", VERSION_LOSS;
     Converted: "format-1/converted", Chunks, "the time of its upgrade",
-        "may free versions that still wait for the upgrade of another machine";
+        "may delete versions that are still waiting for another machine to be upgraded";
 }
 
 impl RecordKind {

@@ -72,7 +72,7 @@ impl<T> LocalStateFile<T> {
     pub fn save_encoded(&self, path: &Path, bytes: &[u8], unreadable: &UnreadableRecords) -> io::Result<()> {
         if unreadable.has_file(path) {
             if path.try_exists()? {
-                return Err(io::Error::other("an unreadable file is there, which must be set aside first"));
+                return Err(io::Error::other("an unreadable file exists at that path, and must be set aside first"));
             }
             unreadable.remove_file(path);
         }

@@ -32,7 +32,7 @@ impl Setback {
 
     /// Says that the work is due, and waits until enough machines confirm that this one is up to date.
     pub fn no_quorum() -> Self {
-        Self::new(SetbackKind::Absence, "too few of the other machines answer")
+        Self::new(SetbackKind::Absence, "too few of the other machines are responding")
     }
 }
 

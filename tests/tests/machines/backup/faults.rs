@@ -120,7 +120,7 @@ fn damaged_files() -> Result<(), String> {
 
     let new = UserHome::new(founder().start(), "echo secret >password");
     let restore = |name: &str| new.run(&format!("backup restore {} --password-file password", utf8(&home.path(name))));
-    assert!(restore("usb").expect_code(7).text().contains("one name may be missing or older"));
+    assert!(restore("usb").expect_code(7).text().contains("one stored folder or file may be missing or out of date"));
     assert_eq!(new.text("cat files/a"), "1");
 
     home.run("backup verify usb").expect_code(1);

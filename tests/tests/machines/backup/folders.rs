@@ -42,7 +42,7 @@ fn restore(home: &UserHome) -> String {
 fn renames() -> Result<(), String> {
     let home = with_pictures();
     back_up(&home, "usb --only Pictures");
-    assert!(home.text("backup").contains("It leaves out all but Pictures."));
+    assert!(home.text("backup").contains("It excludes all but Pictures."));
     run_all(&home, &["rm Pictures/deleted", "backup run usb", "mv Pictures Photos", "backup prune usb"]);
     assert_eq!(snapshots(&home, "usb").len(), 2);
     run_all(&home, &["mv Photos Albums", "add --name Pictures other"]);
@@ -65,7 +65,7 @@ fn moved() -> Result<(), String> {
     let home = with_pictures();
     run_all(&home, &["add --name Media other", "add --encrypt other/one"]);
     back_up(&home, "usb");
-    assert!(home.text("backup run usb").contains("It leaves out 1 item that was encrypted without a name."));
+    assert!(home.text("backup run usb").contains("It excludes 1 item that was encrypted without a name."));
     run_all(&home, &["mv Pictures Media/", "backup prune usb"]);
     assert_eq!(restic(&home, "usb", "dump latest /Media/Pictures/kept"), "kept");
     Ok(())
@@ -118,11 +118,11 @@ fn new_machine() -> Result<(), String> {
         let new = UserHome::new(founder().start(), "mkdir Pictures; echo secret >password");
         new.run(line).ok();
         back_up(&new, utf8(&old.path("usb")));
-        assert!(new.text("backup").contains("It leaves out the empty Pictures"));
+        assert!(new.text("backup").contains("It excludes the empty Pictures"));
         assert_eq!(snapshots(&old, "usb").len(), 1);
         new.run(&restore(&old)).ok();
         assert_eq!(new.text("cat Pictures/kept"), "kept");
-        assert!(new.text(&restore(&old)).contains("is here already"));
+        assert!(new.text(&restore(&old)).contains("is already here as of"));
     }
     let new = UserHome::new(founder().start(), "mkdir Pictures; echo 1 >Pictures/new; echo secret >password");
     new.run("add --name Pictures Pictures").ok();
@@ -156,7 +156,8 @@ fn unmendable() -> Result<(), String> {
     home.run("backup verify usb").expect_code(1);
     assert!(home.run("backup run usb").ok().stderr.contains("has lost /Pictures/deleted as of "));
     assert!(home.run("backup verify usb").expect_code(1).stderr.contains("`p2p-node backup prune usb`"));
-    assert!(home.text("backup prune usb --dry-run").contains("Would give up what it has lost: /Pictures/deleted"));
+    let preview = home.text("backup prune usb --dry-run");
+    assert!(preview.contains("Would remove the lost data from its snapshots: /Pictures/deleted"), "{preview}");
     assert!(home.path(&pack).exists());
     run_all(&home, &["backup prune usb", "backup verify usb"]);
     assert!(!home.path(&pack).exists());
@@ -200,14 +201,14 @@ fn one_photo() -> Result<(), String> {
     home.node.restart();
     server.faults().pack_bytes = 0;
     let restore = format!("backup restore {} --password-file password", server.address);
-    assert!(home.text(&restore).contains("is mended"));
+    assert!(home.text(&restore).contains("was repaired and is complete again"));
     let read = server.faults().pack_bytes;
     println!("{read} bytes of packs were read for a photo of {}", MIB / 2);
     assert!(read < 600_000, "{read}");
     home.run("get Pictures -o back").ok();
     home.shell("diff -r Pictures back");
     assert_eq!(home.fields("history Pictures", &["version", "cid"]), history);
-    assert!(home.text(&restore).contains("is here already"));
+    assert!(home.text(&restore).contains("is already here as of"));
     Ok(())
 }
 
@@ -225,7 +226,8 @@ fn damaged_restore() -> Result<(), String> {
     new.run(&format!("add --name found {}", utf8(&old.path("Pictures/deleted")))).ok();
     back_up(&new, utf8(&old.path("usb")));
     restic(&old, "usb", "dump --path /found latest /found | cmp - Pictures/deleted");
-    assert!(new.text("backup prune usb").contains("Gave up what it has lost: all of /Pictures as of "));
+    let pruned = new.text("backup prune usb");
+    assert!(pruned.contains("Removed the lost data from its snapshots: all of /Pictures as of "), "{pruned}");
     assert!(restic(&old, "usb", "check --read-data").contains("no errors were found"));
     Ok(())
 }

@@ -246,7 +246,7 @@ fn outage() -> Result<(), String> {
 
     let new = UserHome::new(founder().start(), "echo secret >password");
     let restore = || new.run(&format!("backup restore {} --password-file password", server.address));
-    assert!(restore().expect_code(7).text().contains("one name may be missing or older"));
+    assert!(restore().expect_code(7).text().contains("one stored folder or file may be missing or out of date"));
     assert_eq!(new.fields("ls", &["name"]), ["other"]);
     set(ProviderOutage { path: snapshot, count: 1, spreads: false });
     restore().ok();

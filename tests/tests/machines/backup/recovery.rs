@@ -32,9 +32,9 @@ fn new_network() -> Result<(), String> {
     assert!(restore(" --at 2020-01-01").expect_code(4).stderr.contains("up to that date"));
     restore(" --only unknown").expect_code(4);
     nas.run("add --name docs docs").ok();
-    assert!(restore("").expect_code(7).text().contains("docs was not restored: docs exists in this network"));
+    assert!(restore("").expect_code(7).text().contains("docs was not restored: docs already exists in this network"));
     nas.run("mv docs mine").ok();
-    assert_eq!(restore("").ok().text().matches("is here already").count(), 3);
+    assert_eq!(restore("").ok().text().matches("is already here as of").count(), 3);
     nas.run("get files -o got").ok();
     assert_same(&nas, "got", utf8(&old.path("files")));
     assert_eq!([nas.text("cat secret"), nas.text(&format!("cat {unnamed}"))], ["hidden", "unnamed"]);
@@ -47,7 +47,7 @@ fn new_network() -> Result<(), String> {
     // Until then it cannot tell that no other machine has the folder's old versions.
     wait_until("it is introduced", TIMEOUT, || check(laptop.node.status()["complete"] == true, "not yet"));
     assert!(laptop.run("sync --two-way docs").expect_code(6).stderr.contains("is synced with another network"));
-    assert!(laptop.run("sync --two-way docs --confirm").expect_code(1).text().contains("go on without them"));
+    assert!(laptop.run("sync --two-way docs --confirm").expect_code(1).text().contains("continue without them"));
     laptop.run("sync --confirm docs").ok();
     nas.node.wait_for_file("docs/c", Some("3\n"));
     assert_eq!(laptop.shell("echo docs/*"), "docs/a docs/b docs/c docs/long");

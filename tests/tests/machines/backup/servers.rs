@@ -108,7 +108,7 @@ fn slow_run() -> Result<(), String> {
     wait_for_packs(&home, 1);
     home.shell("mkdir docs; echo 1 >docs/a");
     home.run("sync --two-way docs").ok();
-    assert!(home.text("backup").contains("In use now"), "a sync does not wait for the run");
+    assert!(home.text("backup").contains("In progress"), "a sync does not wait for the run");
     assert!(restic(&home, &address, "prune 2>&1 || true").contains("already locked"));
     home.node.kill();
     home.node.restart();

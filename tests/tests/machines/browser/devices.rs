@@ -48,19 +48,19 @@ fn limited_phones() {
     browser.click("#phones button", "Password for an app");
     browser.wait_for_text("dialog", "Name of the device");
     browser.press("Uploader");
-    browser.click("dialog button", "Make the password");
+    browser.click("dialog button", "Create password");
     browser.wait_for_text("dialog", "Password for Uploader");
     browser.assert_accessible("new password");
     browser.click("dialog button", "Close");
-    browser.wait_for_text("#phones li", "Reads and changes all files over WebDAV");
+    browser.wait_for_text("#phones li", "Can read and change all files over WebDAV");
     browser.click("#phones button", "Log in a phone");
-    browser.click("dialog label", "It sees only some folders");
+    browser.click("dialog label", "Limit access to some folders");
     browser.click("dialog button", "Show the code");
     browser.wait_for_text("dialog", "Choose at least one folder.");
     browser.click("dialog label", "Photos");
     browser.assert_accessible("limits of a login");
     browser.click("dialog button", "Show the code");
-    browser.wait_for_text("dialog", "reads and changes Photos.");
+    browser.wait_for_text("dialog", "can read and change Photos.");
     let writer = text(&browser.run("return document.querySelector('dialog[open] input').value"));
     let reader = text(&node.json(["web", "--phone", "--label", "<b>Frame", "--only", "Photos", "--read-only"])["url"]);
 
@@ -133,17 +133,17 @@ fn add_devices() {
         browser.assert_accessible("steps for a device");
         let password = text(&browser.run("return document.querySelectorAll('dialog[open] input')[1].value"));
         browser.click("dialog button", "Close");
-        browser.wait_for_text("#phones li", "Has sent nothing yet");
+        browser.wait_for_text("#phones li", "No changes yet");
         let app = DriveClient { password, ..DriveClient::new(&node) };
         app.dav(&format!("PUT {folder}/sent.txt"), &[], "text", 201);
         app.dav("GET Taxes", &[], "", 403);
     }
     browser.reload();
-    browser.wait_for_text("#phones li", "Last sent something");
+    browser.wait_for_text("#phones li", "Last change");
     browser.assert_accessible("devices");
 
     browser.click("#phones button", "Log in a phone");
-    browser.click("dialog label", "It may only read");
+    browser.click("dialog label", "Read-only access");
     browser.click("dialog button", "Show the code");
     browser.wait_for_text("dialog", "no versions or trash");
     let link = text(&browser.run("return document.querySelector('dialog[open] input').value"));

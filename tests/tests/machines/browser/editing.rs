@@ -90,7 +90,7 @@ impl PhoneAtHome {
 
     /// Chooses an action from the menu of the open file or folder.
     fn choose(&self, action: &str) {
-        self.browser.click("#more", "");
+        self.browser.click("#entry [aria-label='More actions']", "");
         self.browser.click(".popup button", action);
     }
 
@@ -174,7 +174,7 @@ fn edit_folder() {
 
     home.select("c.txt");
     browser.press(&format!("{F2}b{ENTER}"));
-    browser.wait_for_text("dialog .bad", "b.txt exists already.");
+    browser.wait_for_text("dialog .bad", "b.txt already exists.");
     home.assert_fits();
     browser.assert_accessible("rename");
     browser.press(&format!("ill{ENTER}"));

@@ -6,7 +6,7 @@ use p2p_tests::{
     process::{ScratchDir, TIMEOUT, default_join_code, newcomer::Newcomer, text, wait::check, wait_until},
 };
 
-use super::NODE;
+use super::{NODE, household::has_button};
 
 pub(super) fn trials() -> Vec<(&'static str, fn())> {
     vec![
@@ -36,18 +36,20 @@ fn found(browser: &Browser, desk: &mut Newcomer) -> (String, String) {
     let recovery = text(&browser.run("return document.querySelector('.recovery code').textContent"));
     let printed = RecoveryCode::parse(&recovery).expect("it can be typed as it is printed").to_text();
     assert!(desk.read(".data/recovery.txt").starts_with(printed.as_str()));
-    browser.click("label", "I have it on paper");
+    browser.wait_for_text(".recovery button", "Copy");
+    browser.click("label", "I have saved it");
     browser.click(".first-run label", "Documents");
-    browser.wait_for_text(".first-run", "These answers take about 13 B of");
+    browser.wait_for_text(".first-run", "This will use about 13 B of");
     browser.assert_accessible("first run of a founder");
     browser.paste("[name=path]", "no/full/path");
     browser.click("button", "Done");
-    browser.wait_for_text(".first-run [role=alert]", "is no full path");
+    browser.wait_for_text(".first-run [role=alert]", "is not a full path");
     browser.paste("[name=path]", "");
     browser.click("button", "Done");
     browser.wait_for_text(".row", "Documents");
     assert!(!desk.path(".data/recovery.txt").exists());
 
+    browser.wait_in_banner("#remedies button", "Add a machine");
     browser.click("#remedies button", "Add a machine");
     browser.wait_for_text("#network .join", "Join with a code");
     browser.assert_accessible("join code");
@@ -69,7 +71,7 @@ fn two_machines() {
     for wrong in [&command[..command.len() - 3], &recovery] {
         browser.paste("[name=code]", wrong);
         browser.click("button", "Continue");
-        browser.wait_for_text("[role=alert]", "This code does not work");
+        browser.wait_for_text("[role=alert]", "This code cannot be used");
     }
     browser.assert_accessible("first question");
     assert!(!laptop.path(".data/network.toml").exists());
@@ -82,8 +84,8 @@ fn two_machines() {
     browser.wait_for_text("h2", "Set up this machine");
 
     close_tab_and_open(&browser, &mut laptop);
-    browser.click(".first-run label", "are merged with");
-    browser.wait_for_text("label:has(:checked)", "That takes about ");
+    browser.click(".first-run label", "will be merged with");
+    browser.wait_for_text("label:has(:checked)", "This uses about ");
     browser.assert_accessible("first run of a second machine");
     browser.click("button", "Done");
     browser.wait_for_text(".row", "Documents");
@@ -91,12 +93,15 @@ fn two_machines() {
         let read = [laptop.read("Documents/letter.txt"), desk.read("Documents/list.txt")];
         check(read == ["from the desk", "from the laptop"], "not yet")
     });
-    browser.wait_for_text("#state", "2 machines");
+    browser.wait_for_text("[data-level=safe] #state", "Safe on 2 machines");
     assert!(!laptop.read(".systemctl").contains("reenable"));
 
     close_tab_and_open(&browser, &mut laptop);
     browser.wait_for_text(".row", "Documents");
     assert_eq!(browser.run("return document.querySelectorAll('#list .row').length"), 1);
+
+    close_tab_and_open(&browser, &mut desk);
+    browser.wait_for_text("[data-level=safe] #state", "Safe on 2 machines");
 }
 
 fn mistake() {
@@ -107,8 +112,14 @@ fn mistake() {
     browser.open(&laptop.open());
     browser.click("label", "Start a new network");
     browser.click("button", "Continue");
-    browser.click("button", "Join it instead");
+    browser.wait_for_text("legend", "The recovery code");
     laptop.count_processes();
+    assert!(!has_button(&browser, "Join it instead"), "the user has just chosen a new network");
+
+    // Only the tab in which the choice was made remembers it.
+    browser.open("about:blank");
+    browser.open_in_tab(&laptop.open());
+    browser.click("button", "Join it instead");
     browser.paste("dialog input", &text(&nas.json(["network", "code"])["code"]));
     browser.click("dialog button", "Join");
     browser.wait_for_text(".first-run:not(:has(.recovery))", "Which folders");

@@ -57,10 +57,10 @@ fn own_folder(home: &NasDashboard) {
     fs::remove_dir_all(home.work.join("home/docs/old")).expect("remove dir");
     browser.wait_for_text("#synced", "25 files vanished");
     home.assert_usable("folders that need attention");
-    browser.click("#synced button", "Remove them");
+    browser.click("#synced button", "Delete them");
     home.cluster[LAPTOP].wait_for_file("docs/old/0", None);
     browser.click("nav a", "Trash");
-    browser.wait_for_text("#removed li", "Download it to get it back.");
+    browser.wait_for_text("#removed li", "To recover it, download it.");
     assert!(!has_button(browser, "Restore"), "a backup follows its folder alone");
 
     browser.click("nav a", "Files");
@@ -75,19 +75,19 @@ fn own_folder(home: &NasDashboard) {
     home.assert_usable("this machine");
     browser.click("#own-folders button", "Stop syncing");
     browser.click("dialog button", "Stop syncing");
-    browser.wait_for_text("#own-folders", "This machine syncs no folder.");
+    browser.wait_for_text("#own-folders", "No folders are synced here.");
 }
 
 fn other_machine(home: &NasDashboard) {
     let browser = &home.browser;
     browser.click("nav a", "Files");
     browser.click(".row", "On laptop: 1 file vanished");
-    browser.wait_for_text(".sync-panel", "This can be settled on laptop only.");
+    browser.wait_for_text(".sync-panel", "This can only be resolved on laptop.");
     assert!(!has_button(browser, "Pause"));
 
     browser.open_view("Machines");
-    browser.click("#drill button", "Run a drill");
-    browser.wait_for_text("#drill .good", "rebuilt without this machine");
+    browser.click("#drill button", "Run a restore test");
+    browser.wait_for_text("#drill .good", "restored without this machine");
     browser.wait_for_text("#alerts li", "Mail on laptop");
     home.assert_usable("machines with an alert");
     browser.click("#machines tr:nth-child(2) button", "What if it died?");
@@ -115,7 +115,7 @@ fn dead_machine() {
     let recovery = file.split_whitespace().max_by_key(|word| word.len());
     browser.run(&format!("document.querySelector('dialog input').value = {}", json!(recovery)));
     browser.click("dialog button", "Forget");
-    browser.wait_for_text("body", "no longer counts.");
+    browser.wait_for_text("body", "desk was forgotten.");
     assert_eq!(nas.json(["network", "show"])["left"][0]["label"], "desk");
 }
 

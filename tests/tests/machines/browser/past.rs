@@ -90,7 +90,7 @@ impl NasDashboard {
     }
 
     fn remove_open_item(&self) {
-        self.browser.click("#more", "");
+        self.browser.click("#entry [aria-label='More actions']", "");
         self.browser.click(".popup button", "Remove");
     }
 }
@@ -131,7 +131,7 @@ fn conflicting_versions(home: &NasDashboard) {
     browser.click("[aria-label='From laptop'] button", "Keep this one");
     browser.wait_for_text("#conflicts", "No conflicts.");
     assert_eq!(home.read("documents/travel.txt"), "travel");
-    home.undo("Restored documents from version 3.", "as it was before");
+    home.undo("Restored documents from version 3.", "Undid the restore of documents.");
     assert_eq!(home.read("documents/budget.txt"), "budget");
 
     browser.run("location.hash = '#content/documents?version=3'");
@@ -180,7 +180,7 @@ fn keeping_both() {
     for title in ["lists / shop.txt", "lists / market #1.txt", "lists / app / db", "documents"] {
         browser.click(&format!("[aria-label='{title}'] button"), "Keep both");
         let path = title.trim_start_matches("lists / ").replace(" / ", "/");
-        browser.wait_for_text("#notice", &format!("Kept {path}, and beside it"));
+        browser.wait_for_text("#notice", &format!("Kept {path}, along with"));
     }
     browser.wait_for_text("#conflicts", "No conflicts.");
     assert_eq!([home.read("documents/budget.txt"), home.read("documents (laptop)/travel.txt")], ["budget", "travel"]);
@@ -259,7 +259,7 @@ fn conflicting_files(home: &NasDashboard) {
     assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 3);
     let trash = home.cluster[NAS].run(["ls", "--removed", "lists"]).ok().text();
     assert!(trash.contains("market") && !trash.contains("shop"), "the side that was kept is not deleted: {trash}");
-    home.undo("Kept shop.txt", "Each side of shop.txt is back");
+    home.undo("Kept shop.txt", "Restored all versions of shop.txt");
     assert_ne!(home.read("lists/shop.txt"), copy_text);
     assert_eq!(home.cluster[NAS].json_lines(["ls", "lists"]).len(), 4);
 }
@@ -354,7 +354,7 @@ fn earlier_file(home: &NasDashboard) {
     browser.wait("the current version is shown", "!document.getElementById('others')");
     browser.wait_for_text(".preview pre", "first draft");
     assert_eq!([home.read(LETTER), home.read("papers/bill.txt")], ["first draft", "bill"]);
-    home.undo("from version 1.", "as it was before");
+    home.undo("from version 1.", "Undid the restore of");
     browser.wait_for_text(".preview pre", "second draft");
 }
 

@@ -19,6 +19,15 @@ fn link(node: &Daemon, options: &[&str]) -> String {
     text(&node.json([&["web"], options].concat())["url"]).replace(ORIGIN, origin)
 }
 
+/// Waits until there are remedies, and asserts that the banner shows at most one of them.
+#[track_caller]
+fn assert_banner_is_closed(browser: &Browser) {
+    browser.wait("a remedy has a button", "!!document.querySelector('#remedies button')");
+    assert_eq!(browser.run("return document.getElementById('findings').checkVisibility()"), false);
+    let buttons = browser.run("return document.querySelectorAll('#banner button').length");
+    assert!(buttons == 0 || buttons == 1, "the closed banner has {buttons} buttons");
+}
+
 pub(super) fn trials() -> Vec<(&'static str, fn())> {
     vec![("remedy_is_a_button_or_says_whom_to_ask", remedies)]
 }
@@ -40,22 +49,25 @@ fn remedies() {
     laptop.json(["forget", "notes", "--before", "now", "--yes"]);
     let browser = Browser::start(&work.join("profile"), 1100, 800);
     browser.open(&link(&laptop, &[]));
-    browser.wait_for_text("#remedies", "Open p2p-node on nas");
+    browser.wait_in_banner("#remedies", "Open p2p-node on nas");
     browser.assert_accessible("remedy elsewhere");
     browser.open(&link(&nas, &["--phone", "--only", "notes"]));
     browser.wait_for_text("[data-level=safe] #state", "Safe");
 
     let owner = link(&nas, &[]);
     browser.open(&owner);
+    assert_banner_is_closed(&browser);
+    browser.wait_in_banner("#remedies button", "Dismiss");
     browser.click("#remedies button", "Dismiss");
     browser.wait_for_text("#state", "Safe on 2 machines");
 
     laptop.kill();
     browser.open(&link(&nas, &["--phone"]));
     browser.open_view("Machines");
-    browser.wait_for_text("#remedies:not(:has(button))", "Ask the person who looks after these files");
+    browser.wait_in_banner("#remedies:not(:has(button))", "Ask the owner of these files");
     browser.open(&owner);
-    browser.wait_for_text("#remedies button", "Forget laptop");
+    assert_banner_is_closed(&browser);
+    browser.wait_in_banner("#remedies button", "Forget laptop");
     browser.assert_accessible("remedies");
     browser.click("#remedies button", "Forget laptop");
     browser.paste("dialog input", "wrong");

@@ -118,7 +118,7 @@ fn upload_and_remove() {
     use_menu_by_keyboard(browser);
 
     browser.click(".row", "a film.bin");
-    browser.click("#more", "");
+    browser.click("#entry [aria-label='More actions']", "");
     browser.click(".popup button", "Remove");
     wait_until("the entry is removed on the peer", TIMEOUT, || {
         let listed = home.last_machine().json_lines(["ls"]);
@@ -184,7 +184,7 @@ fn taken_names() {
         window.setTimeout = (run, delay) => (delay === 30000 ? void (window.expire = run) : real(run, delay));",
     );
     home.choose("#files", &[picture("two")]);
-    browser.wait_for_text("#uploads", "image.jpg exists with other content. Replace it?");
+    browser.wait_for_text("#uploads", "image.jpg already exists with different content. Replace it?");
     browser.assert_accessible("upload question");
     browser.click("#uploads button", "Replace");
     browser.wait_for_text("#uploads .good", "Safe on 2 machines");
@@ -271,7 +271,7 @@ fn resume() {
     home.upload_partly(&[home.write("other note", "readable"), films[4].clone()]);
     fs::remove_file(&films[4]).expect("remove file");
     home.reconnect();
-    home.browser.wait_for_text("#uploads .failed", "film 4: It was changed or removed");
+    home.browser.wait_for_text("#uploads .failed", "film 4: The file was changed or removed");
     home.browser.assert_accessible("upload failure");
     assert_eq!(home.read("other note"), "readable");
 }

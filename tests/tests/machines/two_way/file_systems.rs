@@ -191,8 +191,8 @@ pub fn nested_mount() -> Result<(), String> {
         let sync = |option: &str, path: &str| {
             folder.lap.run_words(&["sync", "--yes", option, utf8(&folder.disk.path().join(path))])
         };
-        assert!(sync("--two-way", "docs").expect_code(7).to_string().contains("sync it as a folder of its own"));
-        assert!(sync("--two-way", "docs/plain").expect_code(6).to_string().contains("one inside the other"));
+        assert!(sync("--two-way", "docs").expect_code(7).to_string().contains("sync it as a separate folder"));
+        assert!(sync("--two-way", "docs/plain").expect_code(6).to_string().contains("are nested"));
         folder.lap.run_words(&["sync", direction, utf8(&folder.disk.path().join("docs/photos"))]).ok();
         folder.desk.node.wait_for_file("photos/a", Some("1\n"));
         folder.sync("--two-way");

@@ -98,7 +98,7 @@ async fn a_backup_that_has_lost_what_no_machine_has() {
     run(&mut home, NAS, "forget docs --before now").await;
     packs.iter().try_for_each(fs::remove_file).expect("they are there");
     run(&mut home, NAS, "backup run usb").await;
-    user(&mut home, NAS).choosing("gives that up").cure(FindingKind::BackupDamaged).await;
+    user(&mut home, NAS).choosing("discards the damaged data").cure(FindingKind::BackupDamaged).await;
 }
 
 #[test]

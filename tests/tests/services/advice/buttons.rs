@@ -40,7 +40,7 @@ async fn one_dismissal_ends_a_notice_everywhere_but_not_the_next_and_not_by_its_
 async fn button_needs_the_rights_of_its_command_and_a_finding_that_still_advises_it() {
     let home = with_docs(3).await;
     drop_a_version(&home, "second").await;
-    let advice = |machine| format!("Once you have seen to that, run `p2p-node status --dismiss` on {machine}.");
+    let advice = |machine| format!("Once you have dealt with this, run `p2p-node status --dismiss` on {machine}.");
     let desk = home.on(DESK);
     let [phone, guest] = [&[][..], &["docs"]].map(|only| desk.new_device(only, false).0);
     let unread = json!({ "advice": advice("desk"), "trouble": "what it said a while ago" }).to_string();

@@ -46,7 +46,7 @@ async fn a_machine_that_has_left() {
 #[tokio::test(start_paused = true)]
 async fn a_draining_machine() {
     let mut home = with_docs(4).await;
-    for choice in ["--cancel", "Switch pi off"] {
+    for choice in ["--cancel", "Turn off pi"] {
         run(&mut home, PI, "drain").await;
         user(&mut home, PI).choosing(choice).cure(FindingKind::Draining).await;
         ends_safe(&home, NAS).await;
@@ -64,7 +64,7 @@ async fn a_write_that_is_being_copied() {
 #[tokio::test(start_paused = true)]
 async fn too_few_machines() {
     for choice in ["Add another machine", "2 copies are enough"] {
-        let mut home = Household::found(1).await;
+        let mut home = Household::found_wanting_three_copies(1).await;
         user(&mut home, NAS).cure(FindingKind::TooFewMachines).await;
         for (name, copies) in [("docs", 3), ("mail", 3)] {
             home.write(NAS, name, name);
@@ -103,7 +103,7 @@ async fn copies_that_another_machine_has_lowered() {
 
 #[tokio::test(start_paused = true)]
 async fn copies_that_do_not_fit() {
-    for choice in ["more room: a higher", "add another machine", "2 copies are enough"] {
+    for choice in ["--capacity", "add another machine", "2 copies are enough"] {
         let mut home = Household::found(3).await;
         set_capacity(&mut home, PI, 50_000).await;
         add_photos(&mut home, 3).await;
@@ -139,7 +139,7 @@ fn a_pin_on_a_silent_machine() {
 #[test]
 fn a_pin_that_does_not_fit() {
     with_date(async |date| {
-        for choice in ["more room", "unpin"] {
+        for choice in ["--capacity", "unpin"] {
             let mut home = Household::found(3).await;
             set_capacity(&mut home, PI, 50_000).await;
             home.save(NAS, "photos", "a list").await;
@@ -164,7 +164,7 @@ async fn with_archive() -> Household {
 
 #[tokio::test(start_paused = true)]
 async fn an_archive_without_room() {
-    for choice in ["more room", "forget"] {
+    for choice in ["--capacity", "forget"] {
         let mut home = with_archive().await;
         set_capacity(&mut home, PI, 4 << 20).await;
         for cut in ["first", "second"] {

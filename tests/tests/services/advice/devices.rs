@@ -17,7 +17,7 @@ fn silent_device_is_told_to_the_other_machines() {
         device(&nas, "unwatched", json!({}));
         skip_eight_days(date).await;
         nas.http(Login::App(&awake), "GET /dav/", "").await.unwrap();
-        let is_told = |it: &Finding| it.report.summary.starts_with("the phone has not been in touch with nas");
+        let is_told = |it: &Finding| it.report.summary.starts_with("the phone has not contacted nas");
         until("desk hears of it", async || findings(&home.on(DESK)).await.iter().any(is_told)).await;
         user(&mut home, NAS).choosing("no longer in use").cure(FindingKind::DeviceSilent).await;
     });
@@ -114,7 +114,7 @@ async fn device_whose_folder_another_drive_has_claimed_is_reported() {
     home.on(DESK).http(Login::Drive, "PUT /dav/docs/note", "note").await.expect("it is saved");
     home.wait_for_file("docs/note", "note").await;
     assert_eq!(send(&home.on(NAS), &app, "docs/photo", 10).await, 403);
-    user(&mut home, NAS).choosing("is done with it").cure(FindingKind::DeviceRefused).await;
+    user(&mut home, NAS).choosing("no longer writes to it").cure(FindingKind::DeviceRefused).await;
     assert_eq!(send(&home.on(NAS), &app, "docs/photo", 10).await, 200);
 }
 
@@ -130,7 +130,7 @@ fn device_without_limits_is_reported_after_a_day_of_refusals_by_a_claim() {
             assert_eq!(send(&home.on(NAS), &app, "docs/photo", 10).await, 403);
             date.set(date::since_epoch() + DAY);
         }
-        user(&mut home, NAS).choosing("is done with it").cure(FindingKind::DeviceRefused).await;
+        user(&mut home, NAS).choosing("no longer writes to it").cure(FindingKind::DeviceRefused).await;
     });
 }
 

@@ -59,7 +59,7 @@ async fn a_capacity_below_what_is_stored() {
 
 #[tokio::test(start_paused = true)]
 async fn a_full_machine() {
-    for choice in ["more room", "p2p-node rm"] {
+    for choice in ["--capacity", "p2p-node rm"] {
         let mut home = with_docs(3).await;
         set_capacity(&mut home, PI, 100_000).await;
         add_photos(&mut home, 3).await;

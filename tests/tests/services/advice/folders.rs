@@ -32,7 +32,7 @@ async fn saves_again(home: &mut Household) {
 
 #[tokio::test(start_paused = true)]
 async fn a_missing_folder() {
-    for (command, choice) in [(TWO_WAY, "Put it back"), (TWO_WAY, "--confirm"), (ONE_WAY, "")] {
+    for (command, choice) in [(TWO_WAY, "Move the folder back"), (TWO_WAY, "--confirm"), (ONE_WAY, "")] {
         let mut home = with_mail(command, 2).await;
         let [folder, moved] = ["mail", "moved"].map(|name| home.machines.home(DESK, name));
         fs::rename(&folder, &moved).expect("it is there");
@@ -123,7 +123,7 @@ fn a_folder_that_is_paused_or_silent_for_a_week() {
 
 #[tokio::test(start_paused = true)]
 async fn a_folder_without_room() {
-    for choice in ["more room", "forget"] {
+    for choice in ["--capacity", "forget"] {
         let mut home = with_mail(ONE_WAY, 2).await;
         let without_room = |settings: &mut p2p_node::Settings| {
             settings.role = MachineRole::Light;

@@ -53,9 +53,9 @@ impl RealMachines {
     /// Types the command in the text of the advice, since a process shows no more than that.
     fn cure(mut self, kind: FindingKind) {
         let (reader, words) = match kind {
-            FindingKind::Excluded => (&self.laptop, "was excluded from the network"),
+            FindingKind::Excluded => (&self.laptop, "was locked out of the network"),
             FindingKind::CopyElsewhere => (&self.laptop, "is running elsewhere"),
-            _ => (self.patient(), "is a copy of another one"),
+            _ => (self.patient(), "is a copy of another machine"),
         };
         let advice = wait_until("it is found", TIMEOUT, || {
             let safety = reader.json(["status", "--check"])["safety"].take();

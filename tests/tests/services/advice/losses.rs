@@ -4,6 +4,9 @@ use p2p_node::api::commands::what_if::WhatIfRequest;
 
 use super::*;
 
+/// Includes the first command, because the remedy for lost versions begins with the same condition.
+const GIVE_FILES_UP: &str = "To accept the loss, run `p2p-node verify";
+
 /// Starts two machines, and stores the folder `films` of `nas` with this command.
 async fn with_films(command: &str) -> Household {
     let mut home = Household::found(2).await;
@@ -65,7 +68,7 @@ async fn a_lost_file_of_a_two_way_folder() {
 async fn a_lost_file_is_given_up_and_then_its_versions() {
     let mut home = with_films("add ~/films --name films").await;
     lose_a_film(&home);
-    user(&mut home, NAS).choosing("give the files up").filling("FILE", "films/bad").cure(FindingKind::FilesLost).await;
+    user(&mut home, NAS).choosing(GIVE_FILES_UP).filling("FILE", "films/bad").cure(FindingKind::FilesLost).await;
     user(&mut home, NAS).cure(FindingKind::HistoryLost).await;
     user(&mut home, DESK).cure(FindingKind::VersionsDropped).await;
     ends_safe(&home, NAS).await;
@@ -140,7 +143,7 @@ fn files_on_a_machine_that_is_off_for_five_weeks_are_awaited_until_it_is_forgott
         };
         let offers_to_give_up = async || {
             let mut advice = findings(&desk).await.into_iter().flat_map(|finding| finding.report.advice);
-            advice.any(|line| line.contains("give the files up"))
+            advice.any(|line| line.contains(GIVE_FILES_UP))
         };
         assert_eq!(uncounted().await, ["pi"]);
         let is_unreadable = async || findings(&desk).await.iter().any(|found| found.kind == FindingKind::FilesLost);

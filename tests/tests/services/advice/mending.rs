@@ -104,7 +104,7 @@ async fn status_leads_from_a_dead_machine_to_its_backup() {
     sleep(8 * MOMENT).await;
     replace_nas(&mut home).await;
     let [usb, password] = ["usb", "password"].map(|path| home.machines.home(DESK, path));
-    let heir = user(&mut home, NAS).choosing("of the backup usb").filling("TARGET", usb.display());
+    let heir = user(&mut home, NAS).choosing("the backup usb contains").filling("TARGET", usb.display());
     heir.filling("FILE", password.display()).cure(FindingKind::FilesLost).await;
     home.wait_for_file("films/old/bad", "a rotting film").await;
 }
@@ -242,7 +242,7 @@ async fn a_survivor_that_was_off_neither_hides_nor_replaces_the_newer_snapshot()
     home.wait_for_file("films (restored)/last", "the last cut").await;
     run(&mut home, DESK, "backup add usb ~/usb --password-file ~/password").await;
     let said = try_run(&mut home, DESK, "backup run usb").await.expect("it runs");
-    assert!(said.contains("films, whose newer files wait"), "{said}");
+    assert!(said.contains("films, whose newer files have not been restored"), "{said}");
 
     // `--at` tells snapshots apart by their seconds, and the paused clock does not move the date.
     std::thread::sleep(Duration::from_secs(1));
@@ -252,7 +252,7 @@ async fn a_survivor_that_was_off_neither_hides_nor_replaces_the_newer_snapshot()
     assert!(line.complete && line.namesakes.len() == 1, "{line:?}");
 
     let notice = home.on(DESK).status().await.notices.remove(0).message;
-    let (_, time) = notice.split_once("snapshot of ").expect(&notice);
+    let (_, time) = notice.split_once("snapshot from ").expect(&notice);
     home.rm(DESK, "films (restored)").await;
     let line = format!("backup restore ~/usb --password-file ~/password --only films --at {time}");
     let said = try_run(&mut home, DESK, &line).await;

@@ -108,7 +108,8 @@ fn what_if_gives_the_last_report_of_an_offline_machine_with_its_age() {
         assert!(report.unsaved[0].seconds >= Some(60), "{report:?}");
         let verdict = report.safety.expect("a verdict");
         assert_eq!(verdict.summary, "Unsaved changes to docs on desk would be lost");
-        assert!(verdict.notes[0].starts_with("desk is offline, and may hold more."), "{verdict:?}");
+        let doubt = "desk is offline, and may have unsaved changes that are not listed.";
+        assert!(verdict.notes[0].starts_with(doubt), "{verdict:?}");
     });
 }
 

@@ -51,7 +51,7 @@ async fn a_vanished_pattern_file_holds_until_the_user_confirms() {
     for is_two_way in [false, true] {
         let (mut folder, _) = DeskFolder::begin(is_two_way, "put k 0; put app/.p2pignore '*.pem'", &[]).await;
         let line = folder.change("put app/key.pem secret; mv app/.p2pignore ../stash").await;
-        assert!(line.summary.contains("has vanished, and no longer leaves out app/key.pem:"), "{line:?}");
+        assert!(line.summary.contains("was deleted and no longer excludes app/key.pem:"), "{line:?}");
         assert_eq!(folder.change("mv ../stash app/.p2pignore").await.state, SyncState::InStep);
 
         folder.home.machines.kill(DESK).await;
@@ -111,7 +111,7 @@ async fn a_private_file_that_git_does_not_ignore_gets_a_warning() {
     for is_two_way in [false, true] {
         let setup = "git init -q app; put app/.gitignore out/; put app/out/key 1; put app/etc/key 1; put key 1";
         let (folder, line) = DeskFolder::begin(is_two_way, setup, &["key"]).await;
-        assert!(line.warnings.concat().contains("app/etc/key is left out, but git would stash"), "{line:?}");
+        assert!(line.warnings.concat().contains("app/etc/key is excluded, but git would stash"), "{line:?}");
         let line = folder.change("put app/.git/info/exclude etc/key").await;
         assert!(!line.warnings.concat().contains("stash"), "{line:?}");
     }
@@ -184,7 +184,7 @@ async fn a_folder_that_release_0_3_has_stopped_asks_at_another_path() {
         folder.home.sh(DESK, "put a.key secret");
         folder.is_two_way = is_two_way;
         let line = folder.sync(json!({ "yes": true })).await;
-        assert!(line.summary.contains("no longer leaves out a.key") && !folder.has_leaked().await, "{line:?}");
+        assert!(line.summary.contains("no longer excludes a.key") && !folder.has_leaked().await, "{line:?}");
         let line = folder.sync(json!({ "options": { "exclude": ["*.key"] } })).await;
         assert!(line.state == SyncState::InStep && !folder.has_leaked().await, "{line:?}");
     }
@@ -220,10 +220,7 @@ async fn a_pattern_holds_when_a_folder_on_its_path_is_renamed() {
             "put private/tax/2026 secret; put work/a/b.key secret; put work/a/public.key 1; put own/diary secret";
         let line =
             folder.change(&format!("{new_files}; mv private mine; mkdir private; mv work job; mv own job/")).await;
-        assert!(
-            line.summary.contains("renamed, so that its pattern no longer leaves out job/a/b.key and 2"),
-            "{line:?}"
-        );
+        assert!(line.summary.contains("renamed, so its pattern no longer excludes job/a/b.key and 2"), "{line:?}");
         folder.restart().await;
         let line = folder.change("mv job again; put again/.p2pignore b.key").await;
         assert!(line.summary.contains("again/own/diary and 1 more"), "{line:?}");
@@ -299,10 +296,10 @@ async fn a_new_folder_obeys_its_stignore_until_the_user_confirms() {
         let setup =
             "printf '!keep\\n#include .more' >.stignore; put .more '(?i)private'; put .p2pignore '.*e'; put k 0";
         let (mut folder, line) = DeskFolder::begin(is_two_way, setup, &[".p2pignore"]).await;
-        assert!(line.state == SyncState::InStep && line.notes.concat().contains("obeys its .stignore"), "{line:?}");
+        assert!(line.state == SyncState::InStep && line.notes.concat().contains("uses its .stignore"), "{line:?}");
         folder.restart().await;
         let line = folder.change("put Private/diary secret; put Private/keep 1").await;
-        assert!(line.summary.starts_with("only .stignore leaves out Private/diary:"), "{line:?}");
+        assert!(line.summary.starts_with("only .stignore excludes Private/diary:"), "{line:?}");
         folder.change("put .stignore other").await;
         assert_eq!(folder.home.stored_docs().await, "Private/keep=1 k=0");
         let line = folder.confirm().await;
@@ -327,8 +324,8 @@ async fn the_answer_about_a_vanished_file_leaves_stignore_alone() {
     for is_two_way in [false, true] {
         let setup = "put .stignore diary; put diary secret; put .p2pignore key; put key 1";
         let (folder, _) = DeskFolder::begin(is_two_way, setup, &[]).await;
-        assert!(folder.change("rm .p2pignore").await.summary.contains("leaves out key:"));
-        assert!(folder.confirm().await.summary.contains("leaves out diary:"));
+        assert!(folder.change("rm .p2pignore").await.summary.contains("excludes key:"));
+        assert!(folder.confirm().await.summary.contains("excludes diary:"));
         assert_eq!(folder.home.stored_docs().await, ".stignore=diary key=1");
     }
 }

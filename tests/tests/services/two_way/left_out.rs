@@ -46,7 +46,7 @@ async fn patterns_that_arrive_expose_nothing_until_the_user_agrees() {
         home.machines.kill(PI).await;
         home.machines.start(PI).await;
         let line = home.change(PI, "put new 2").await;
-        assert!(line.confirm.is_some() && line.summary.contains("no longer leaves out e/secret:"), "{line:?}");
+        assert!(line.confirm.is_some() && line.summary.contains("no longer excludes e/secret:"), "{line:?}");
         assert!(home.stored_docs().await.ends_with("e/f=0 new=2"), "{widening}");
         home.sync_with(PI, json!({ "confirm": true })).await.expect("it agrees");
         assert!(home.meet().await.ends_with("e/f=0 e/secret=1 new=2"), "{widening}");

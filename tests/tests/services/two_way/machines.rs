@@ -174,9 +174,9 @@ async fn a_name_that_was_begun_anew_gets_no_old_files_unasked() {
     home.sh(DESK, "rm -r old .p2p-sync; put new 1");
     home.sync(DESK).await;
     sleep(MERGE_TIME).await;
-    assert!(home.sync(PI).await.summary.contains("begun anew"));
+    assert!(home.sync(PI).await.summary.contains("was recreated"));
     home.stop_docs(PI).await;
-    assert!(home.sync(PI).await.summary.contains("begun anew"));
+    assert!(home.sync(PI).await.summary.contains("was recreated"));
     assert_eq!([home.files(PI), home.stored_docs().await], ["old=1", "new=1"]);
     home.sync_with(PI, json!({ "confirm": true })).await.expect("it merges");
     assert_eq!(home.meet().await, "new=1 old=1");

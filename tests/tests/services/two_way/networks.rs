@@ -85,6 +85,6 @@ async fn a_name_that_is_begun_while_a_machine_is_away_warns_of_a_merge() {
     home.cut_off(PI).await;
     sleep(MERGE_TIME).await;
     let warnings = home.sync(DESK).await.warnings.concat();
-    assert!(warnings.contains("pi could not be asked") && warnings.contains("are merged"), "{warnings}");
+    assert!(warnings.contains("pi could not be reached") && warnings.contains("will be merged"), "{warnings}");
     assert!(!home.sync(DESK).await.warnings.concat().contains("merged"));
 }

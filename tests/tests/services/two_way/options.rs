@@ -13,7 +13,7 @@ use crate::household::{DESK, Household, NAS};
 
 /// What happens to a folder before it is synced again without any option.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Event {
+enum FolderEvent {
     Stop,
     Restart,
     Rename,
@@ -28,17 +28,17 @@ enum Event {
     NewDirectory,
 }
 
-const EVENTS: [Event; 10] = [
-    Event::Stop,
-    Event::Restart,
-    Event::Rename,
-    Event::RenameAndReplace,
-    Event::RenameAndReplaceOptions,
-    Event::MoveToAnotherDisk,
-    Event::MoveBack,
-    Event::RenameStoredName,
-    Event::RemoveStoredName,
-    Event::NewDirectory,
+const EVENTS: [FolderEvent; 10] = [
+    FolderEvent::Stop,
+    FolderEvent::Restart,
+    FolderEvent::Rename,
+    FolderEvent::RenameAndReplace,
+    FolderEvent::RenameAndReplaceOptions,
+    FolderEvent::MoveToAnotherDisk,
+    FolderEvent::MoveBack,
+    FolderEvent::RenameStoredName,
+    FolderEvent::RemoveStoredName,
+    FolderEvent::NewDirectory,
 ];
 
 /// A folder with every option set, and with a pattern that is only held.
@@ -88,37 +88,37 @@ impl FolderWithOptions {
         std::mem::replace(&mut self.path, target)
     }
 
-    async fn undergo(&mut self, event: Event) {
-        if !matches!(event, Event::RenameAndReplace | Event::RenameAndReplaceOptions) {
+    async fn undergo(&mut self, event: FolderEvent) {
+        if !matches!(event, FolderEvent::RenameAndReplace | FolderEvent::RenameAndReplaceOptions) {
             self.stop().await;
         }
         match event {
-            Event::Stop => {}
-            Event::Restart => self.desk.restart().await,
-            Event::Rename => drop(self.rename_to("renamed")),
-            Event::RenameAndReplace | Event::RenameAndReplaceOptions => {
+            FolderEvent::Stop => {}
+            FolderEvent::Restart => self.desk.restart().await,
+            FolderEvent::Rename => drop(self.rename_to("renamed")),
+            FolderEvent::RenameAndReplace | FolderEvent::RenameAndReplaceOptions => {
                 fs::create_dir(self.rename_to("renamed")).expect("a writable directory");
-                let exclude: &[&str] = if event == Event::RenameAndReplace { &[] } else { &["other"] };
+                let exclude: &[&str] = if event == FolderEvent::RenameAndReplace { &[] } else { &["other"] };
                 let fields = json!({ "two_way": self.desk.is_two_way, "options": { "exclude": exclude } });
                 let _may_lack_its_record = self.desk.home.sync_with(DESK, fields).await;
                 self.desk.restart().await;
             }
-            Event::MoveToAnotherDisk => self.copy_to("disk/docs"),
-            Event::MoveBack => {
+            FolderEvent::MoveToAnotherDisk => self.copy_to("disk/docs"),
+            FolderEvent::MoveBack => {
                 self.copy_to("disk/docs");
                 self.sync(json!({})).await;
                 self.stop().await;
                 self.copy_to("docs");
             }
-            Event::RenameStoredName => {
+            FolderEvent::RenameStoredName => {
                 let request = json!({ "sources": ["docs"], "destination": "papers" });
                 self.desk.home.on(NAS).command::<MvRequest>(request).await.expect("it is renamed");
                 self.desk.home.wait_for_file("papers/a/k", "0\n").await;
                 self.desk.home.wait_for_empty_trash().await;
                 self.copy_to("disk/papers");
             }
-            Event::RemoveStoredName => self.desk.home.rm_now(DESK, "docs").await,
-            Event::NewDirectory => {
+            FolderEvent::RemoveStoredName => self.desk.home.rm_now(DESK, "docs").await,
+            FolderEvent::NewDirectory => {
                 self.copy_to("elsewhere");
                 self.copy_to("docs");
             }
@@ -132,13 +132,13 @@ fn options_in_effect(line: &SyncLine) -> &str {
 
 async fn options_outlast_each_event(is_two_way: bool, expected_options: &str, expected_files: &str) {
     // A two-way name cannot be renamed.
-    for event in EVENTS.into_iter().filter(|event| !is_two_way || *event != Event::RenameStoredName) {
+    for event in EVENTS.into_iter().filter(|event| !is_two_way || *event != FolderEvent::RenameStoredName) {
         let (mut folder, first) = FolderWithOptions::begin(is_two_way).await;
         assert_eq!(options_in_effect(&first), expected_options);
         folder.undergo(event).await;
         let line = folder.sync(json!({})).await;
         assert_eq!(options_in_effect(&line), expected_options, "{event:?}");
-        assert!(line.summary.contains("no longer leaves out a/diary"), "{event:?}: {line:?}");
+        assert!(line.summary.contains("no longer excludes a/diary"), "{event:?}: {line:?}");
 
         let client = folder.desk.home.on(DESK);
         assert_eq!(summary(&client.tree(&line.name).await.expect("it is whole")), expected_files, "{event:?}");
@@ -150,7 +150,7 @@ async fn options_outlast_each_event(is_two_way: bool, expected_options: &str, ex
 
 #[tokio::test(start_paused = true)]
 async fn a_one_way_folder_keeps_its_options() {
-    let options = "one-way; 1 copy; encrypted; without times and modes (--preserve=false); excludes key";
+    let options = "one-way; 1 copy; encrypted; without times and modes; excludes key";
     options_outlast_each_event(false, options, "a/k=0 b/k=1").await;
 }
 
@@ -162,7 +162,7 @@ async fn a_two_way_folder_keeps_its_options() {
 #[tokio::test(start_paused = true)]
 async fn ended_patterns_do_not_return_with_a_later_move() {
     let (mut folder, _) = FolderWithOptions::begin(false).await;
-    folder.undergo(Event::Rename).await;
+    folder.undergo(FolderEvent::Rename).await;
     folder.sync(json!({ "options": { "exclude": ["b"] } })).await;
     folder.stop().await;
     folder.rename_to("again");

@@ -69,7 +69,7 @@ async fn the_path_chooses_among_the_sides_of_one_machine() {
         home.add(NAS, folder, json!({ "name": "docs" })).await;
     }
     let refusal = home.resolve(NAS, "f", json!({ "keep": "nas" })).await.expect_err("which one?");
-    assert!(refusal.message.contains("several sides of docs/f are from nas"), "{refusal:?}");
+    assert!(refusal.message.contains("several conflicting versions of docs/f are from nas"), "{refusal:?}");
     let refusal = home.resolve(NAS, "f", json!({ "keep": "air" })).await.expect_err("it has no side");
     assert!(refusal.message.contains("desk and on nas and on pi"), "{refusal:?}");
 

@@ -164,7 +164,7 @@ impl ReferenceTable {
     pub(crate) async fn make_room(&self) {
         while self.has_remains() && self.is_short_of_room() {
             if let Err(error) = self.free_some_remains().await {
-                return tracing::warn!(%error, "cannot delete what a failed write has left");
+                return tracing::warn!(%error, "cannot delete the data left by a failed write");
             }
         }
     }

@@ -189,7 +189,7 @@ fn save(table: &ReferenceTable, changes: &[(UnreadableKey, Option<UnreadableNote
     if !changes.is_empty()
         && let Err(error) = table.set_unreadable(changes)
     {
-        tracing::warn!(%error, "cannot save which versions are unreadable; a restart begins their wait anew");
+        tracing::warn!(%error, "cannot save which versions are unreadable; a restart resets their waiting period");
     }
 }
 

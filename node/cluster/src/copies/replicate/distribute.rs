@@ -130,7 +130,7 @@ impl ReplicationJobState {
                 }
                 Some(Err(error)) => {
                     plan.on_refused(&peer);
-                    self.progress().tally.record_failure(peer, error.to_string());
+                    self.progress().record_failure(peer, &error);
                 }
                 None => {
                     plan.put_last(&peer);
@@ -142,7 +142,7 @@ impl ReplicationJobState {
         for peer in plan.overdue_peers() {
             let error = TransferError::Timeout { peer: *peer };
             shared.start_backoff(*peer, &error);
-            self.progress().tally.record_failure(*peer, error.to_string());
+            self.progress().record_failure(*peer, &error);
         }
     }
 }

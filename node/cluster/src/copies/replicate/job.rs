@@ -19,7 +19,10 @@ use futures::{
     stream,
 };
 use p2p_node_store::{PutOutcome, PutTarget, StoreError};
-use p2p_node_util::boxed;
+use p2p_node_util::{
+    boxed,
+    progress::{JobProgress, PendingBytes},
+};
 use p2p_protocol::{
     Chunk, ChunkRef, Multihash, PeerId,
     replicate::{ReplicaPlan, ReplicaTally},
@@ -74,6 +77,7 @@ pub struct ReplicationJob {
     gives_up: bool,
     has_reserve: AtomicBool,
     pace: Option<Arc<UploadPace>>,
+    meter: Option<watch::Sender<JobProgress>>,
 }
 
 #[derive(Debug)]
@@ -110,11 +114,18 @@ pub(super) struct ReplicationProgress {
     pub(super) tally: ReplicaTally,
     /// The first error of the local store, which fails the add.
     pub(super) failed: Option<StoreError>,
+    /// Whether a peer has refused a chunk for lack of space.
+    met_full_peer: bool,
     recent: HashSet<Multihash>,
     order: VecDeque<Multihash>,
 }
 
 impl ReplicationProgress {
+    pub(super) fn record_failure(&mut self, peer: PeerId, error: &TransferError) {
+        self.met_full_peer |= matches!(error, TransferError::NoSpace { .. });
+        self.tally.record_failure(peer, error.to_string());
+    }
+
     /// Records a hash and returns whether it is new within the deduplication window.
     fn remember(&mut self, hash: Multihash) -> bool {
         if !self.recent.insert(hash) {
@@ -192,14 +203,14 @@ impl ReplicationJobState {
         let peer = self.shared.locate.local();
         if let Some(rank) = ranked.iter().position(|other| *other == peer) {
             ranked.remove(rank);
-            self.progress().tally.record_failure(peer, TransferError::NoSpace { peer }.to_string());
+            self.progress().record_failure(peer, &TransferError::NoSpace { peer });
         }
     }
 
     /// Stores a chunk that no peer took. On a light machine it then waits in the outbox.
     async fn put_as_last_copy(&self, chunk: Chunk, missing: bool) -> Result<PutOutcome, StoreError> {
         if self.shared.store.is_ephemeral() {
-            let why = "no machine that stores copies took the data, and this one is ephemeral; switch one on";
+            let why = "this machine is ephemeral, and no machine that stores copies accepted the data; start one";
             return Err(StoreError::Io {
                 doing: "sending a file".into(),
                 source: Arc::new(std::io::Error::other(why)),
@@ -214,7 +225,7 @@ impl ReplicationJobState {
             match self.shared.locate.reachable() {
                 0 if self.shared.takes_copies() => {}
                 0 => reason.push_str(", and no machine that stores copies is reachable"),
-                _ => reason.push_str(", and no other machine took the data"),
+                _ => reason.push_str(", and no other machine accepted the data"),
             }
         }
         stored
@@ -357,6 +368,7 @@ impl ReplicationJob {
             gives_up: true,
             has_reserve: AtomicBool::new(false),
             pace: None,
+            meter: None,
         }
     }
 
@@ -369,6 +381,13 @@ impl ReplicationJob {
     #[must_use]
     pub fn with_pace(mut self, pace: Arc<UploadPace>) -> Self {
         self.pace = Some(pace);
+        self
+    }
+
+    /// Has the job count the bytes that are on their way to other machines in `progress`.
+    #[must_use]
+    pub fn with_meter(mut self, progress: &watch::Sender<JobProgress>) -> Self {
+        self.meter = Some(progress.clone());
         self
     }
 
@@ -434,8 +453,9 @@ impl ReplicationJob {
         let new = batch.iter().filter(|(_, missing)| *missing).count() as u64;
         // The batch is counted before its task runs, because `finish` may check first.
         let pending = PendingChunkGuard::new(&state);
+        let unacknowledged = self.meter.as_ref().map(|meter| PendingBytes::new(meter, bytes as u64));
         drop(self.state.shared.workers.task(async move {
-            let _permits = (own, all, paced);
+            let _guards = (own, all, paced, unacknowledged);
             tokio::select! {
                 // Cancellation is checked first, so that an aborted job starts no new work.
                 biased;
@@ -507,6 +527,7 @@ impl ReplicationJob {
             min: progress.tally.min_copies().unwrap_or(0),
             seen: self.state.shared.locate.seen(),
             failures,
+            met_full_peer: progress.met_full_peer,
             is_here: self.state.is_all_here.load(Ordering::Acquire),
         })
     }

@@ -297,8 +297,7 @@ impl ReplicationJobState {
         self.note_renewals(entries, &here, &renewed).await;
         let late = renewer.late();
         let mut progress = self.progress();
-        late.iter()
-            .for_each(|peer| progress.tally.record_failure(*peer, TransferError::Timeout { peer: *peer }.to_string()));
+        late.iter().for_each(|peer| progress.record_failure(*peer, &TransferError::Timeout { peer: *peer }));
         let short = entries.iter().zip(here).zip(ranked).filter_map(|((entry, here), (mut peers, known))| {
             let local = shared.locate.local();
             let has = |peer: &PeerId| renewed.get(peer).is_some_and(|which| which.contains(&entry.cid.hash));

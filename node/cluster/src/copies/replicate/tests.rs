@@ -108,7 +108,10 @@ async fn an_add_puts_every_chunk_on_exactly_its_k_closest() {
     let nodes = nodes(&fabric, 1..9).await;
     let chunks: Vec<Chunk> = chunks(60, 3_000).into_iter().chain(self::chunks(20, 300_000)).collect();
     let report = nodes[0].add(&chunks, THREE).await;
-    assert_eq!(report, ReplicationReport { min: 3, seen: 8, failures: Vec::new(), is_here: true });
+    assert_eq!(
+        report,
+        ReplicationReport { min: 3, seen: 8, failures: Vec::new(), met_full_peer: false, is_here: true }
+    );
     for chunk in &chunks {
         assert_eq!(holders(&nodes, chunk), expected_holders(&nodes, chunk, 3, 1));
     }

@@ -137,7 +137,7 @@ async fn run(shared: &Arc<TransferInner>, peer: PeerId, stream: Stream) -> Resul
     let mut writer = FrameWriter::new(write, activity);
     let greeting = timeout(OPEN_TIMEOUT, greet(shared.own_greeting(), &mut reader, &mut writer)).await;
     let Some(greeting) = greeting.unwrap_or(Err(FrameStreamError::Stalled))? else {
-        return Err(InboundSessionError::Violation("it did not begin with a greeting".into()));
+        return Err(InboundSessionError::Violation("it did not begin with a handshake".into()));
     };
     let takes_frames = shared.packs_chunks_with(&greeting);
     shared.on_greeting(peer, greeting).await;

@@ -110,7 +110,7 @@ impl TransferSession {
         let mut writer = FrameWriter::new(write, activity.clone());
         let greeting = match greet(shared.own_greeting(), &mut reader, &mut writer).await {
             Ok(Some(greeting)) => greeting,
-            Ok(None) => return Err(shared.ban(peer, "it did not begin with a greeting").await),
+            Ok(None) => return Err(shared.ban(peer, "it did not begin with a handshake").await),
             Err(FrameStreamError::Wire(error)) => return Err(shared.ban(peer, error.to_string()).await),
             Err(FrameStreamError::Stalled) => return Err(TransferError::Timeout { peer }),
             Err(FrameStreamError::Io(error)) => return Err(session_error(peer, error)),

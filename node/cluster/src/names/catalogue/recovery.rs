@@ -464,7 +464,7 @@ impl Ledger {
                     }
                 }
                 tracing::info!(
-                    "{shown:?} is version {version} now: another copy of this data directory used its previous number"
+                    "{shown:?} is now version {version}: another copy of this data directory used its previous number"
                 );
             }
         }

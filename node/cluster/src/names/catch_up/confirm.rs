@@ -183,7 +183,7 @@ impl CatchUpService {
             }));
         }
         if !self.ledger.has_compared(Duration::ZERO).await {
-            return Err("this machine has not caught up with any other since it started".to_owned());
+            return Err("this machine has not synced its catalogue with another machine since it started".to_owned());
         }
         let push = async {
             let (_, stream) = self.network.open_versioned(peer, &self.protocol).await?;

@@ -218,7 +218,7 @@ impl<S: ChunkSource> EntryWriter<'_, S> {
             return Ok(EntryOutcome::Written { id: self.id, entry, bytes: 0 });
         };
         let substitute = self.names.link_substitute(&self.name, &plan.link_conflicts);
-        let reason = format!("the disk has no symbolic links; its target is written in {substitute}");
+        let reason = format!("the disk does not support symbolic links; its target was written to {substitute}");
         self.job.record_skipped(self.dir.path(&self.name), reason);
         self.dir.contents().names.insert(self.names.key(&substitute));
         let (id, decrypted) = (self.dir.id.child(substitute.as_bytes()), self.job.source.decrypts());

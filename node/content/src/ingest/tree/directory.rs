@@ -6,7 +6,7 @@
 use std::{collections::HashSet, io, thread::sleep, time::Duration, vec};
 
 use p2p_node_platform::{Dir, FileHandle as _, FileId, FileKind, FileStatus};
-use p2p_node_util::io_reason::reason;
+use p2p_node_util::io_reason::{SkipCause, reason};
 use p2p_protocol::{
     catalogue::ContentKind,
     dag::{ChildLink, DirectoryBuilder, EntryAttributes},
@@ -84,7 +84,7 @@ impl TreeReader {
         };
         let status = directory.as_ref().map_or_else(|_| self.status_of(&entry.listed.raw), Dir::status)?;
         if self.frames.len() >= MAX_DEPTH || self.frames.iter().any(|frame| frame.identity == status.id) {
-            return Err(failure("it contains itself, or is nested too deep; the file system may be damaged"));
+            return Err(failure("it contains itself, or is nested too deeply; the file system may be damaged"));
         }
         // A mount point is added as an empty directory.
         let mounted = self.options.one_file_system
@@ -179,7 +179,7 @@ impl TreeReader {
             for listed in left.into_iter().flatten() {
                 self.record_failure(&listed.raw.to_string_lossy(), &why);
             }
-            self.failures.add(&self.display_path(""), why);
+            self.failures.add(&self.display_path(""), why, SkipCause::Other);
         }
         self.scan.iter_mut().for_each(|scan| scan.leave());
         if frame.packing.is_some() && !self.leave_repository(&frame, batch) {

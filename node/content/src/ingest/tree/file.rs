@@ -8,6 +8,7 @@ use std::{
 };
 
 use p2p_node_platform::{self as platform, FileHandle as _, FileKind, FileStatus};
+use p2p_node_util::io_reason::SkipCause;
 use p2p_protocol::{
     catalogue::ContentKind,
     dag::{self, DagLink, EntryAttributes},
@@ -106,7 +107,9 @@ impl TreeReader {
             FileAdvice::Read => return true,
             FileAdvice::Postpone => self.unreadable.push(previous.or_read(entry)),
             FileAdvice::Keep => self.unreadable.push(previous),
-            FileAdvice::Refuse(why) => self.record_failure_of(previous, why),
+            FileAdvice::Refuse(why) => {
+                self.record_failure_of(UnreadableEntry { cause: SkipCause::NoSpace, ..previous }, why)
+            }
         }
         self.stats.files += 1;
         false
@@ -222,7 +225,7 @@ impl TreeReader {
         self.take_companions(name);
         let previous = || UnreadableEntry { is_database: true, ..UnreadableEntry::new(name) };
         if DatabaseLog::ALL.iter().any(|log| self.is_placeholder([name, log.ending()].concat().as_ref())) {
-            return self.record_failure_of(previous(), "its log or journal is online-only; download that");
+            return self.record_failure_of(previous(), "its log or journal is online-only; download that file");
         }
         let logs = DatabaseLog::ALL.map(|log| [name, log.ending()].concat());
         let logs = logs.iter().filter_map(|log| Some((log.as_str(), self.status_of(log.as_ref()).ok()?)));

@@ -116,14 +116,14 @@ impl FolderFilter {
         let obeys_syncthing = lock(&self.0).memory.as_ref().is_some_and(|memory| memory.syncthing().is_some());
         if path.is_empty() && obeys_syncthing && listing.has(SYNCTHING_FILE) {
             syncthing = Some(syncthing::read_text(top).unwrap_or_else(|why| {
-                warnings.push(format!("{SYNCTHING_FILE} leaves everything out until it can be read: {why}"));
+                warnings.push(format!("{SYNCTHING_FILE} excludes everything until it can be read: {why}"));
                 UNREADABLE_SYNCTHING.to_owned()
             }));
         }
         let is_synced = lock(&self.0).memory.is_some();
         if is_synced && !path.is_empty() && listing.has(SYNCTHING_FILE) && !listing.has(PATTERN_FILE) {
             let file = place.join(SYNCTHING_FILE);
-            warnings.push(format!("{} is not obeyed; copy its lines into a {PATTERN_FILE} beside it", file.display()));
+            warnings.push(format!("{} is ignored; copy its lines into a {PATTERN_FILE} beside it", file.display()));
         }
         if is_synced {
             let git_rules = GitRules::read(&place, listing);
@@ -290,16 +290,16 @@ impl FolderFilter {
         let mut all = rules.read.warnings.values().flatten();
         let mut warnings: Vec<_> = all.by_ref().take(MAX_WARNINGS).cloned().collect();
         if all.next().is_some() {
-            warnings.push(format!("further lines of {PATTERN_FILE} files are doubtful too"));
+            warnings.push(format!("more lines in {PATTERN_FILE} files may have mistakes"));
         }
         warnings.extend(rules.read.open_to_git.values().take(MAX_WARNINGS).map(|entry| {
             format!(
-                "{entry} is left out, but git would stash or commit it into its repository, which is \
-                 synced; put it into .gitignore or .git/info/exclude too, and untrack it if git has it"
+                "{entry} is excluded, but git would stash or commit it into its repository, which is synced; add it \
+                 to .gitignore or .git/info/exclude too, and untrack it if git tracks it"
             )
         }));
         if rules.read.open_to_git.len() > MAX_WARNINGS {
-            warnings.push("further repositories have such entries too".to_owned());
+            warnings.push("more repositories have such entries".to_owned());
         }
         warnings
     }

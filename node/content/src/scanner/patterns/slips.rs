@@ -52,10 +52,10 @@ fn advice_on(line: &str, place: &Path) -> Option<String> {
     let write = |why: &str, meant: &str| Some(format!("{why}; write `{sign}{meant}`"));
     let trimmed = pattern.trim_matches(is_invisible);
     if pattern.starts_with(is_invisible) {
-        return write("the blank at its start counts as part of the name", trimmed);
+        return write("the leading whitespace counts as part of the name", trimmed);
     }
     if trim_blanks(pattern).ends_with(|last| last != ' ' && is_invisible(last)) {
-        return write("the tab or invisible character at its end counts as part of the name", trimmed);
+        return write("the trailing tab or invisible character counts as part of the name", trimmed);
     }
     // Only an excluding line is read without its ` # comment`.
     let pattern = trim_blanks(pattern.split_once(" # ").filter(|_| sign.is_empty()).map_or(pattern, |(own, _)| own));
@@ -71,16 +71,19 @@ fn advice_on(line: &str, place: &Path) -> Option<String> {
         return Some(advice);
     }
     if is_outside(sign, pattern, place) {
-        return Some("this folder has another path; write it from this file's folder on, after a `/`".to_owned());
+        return Some(
+            "that is not this folder's path; write the path relative to this file's folder, starting with `/`"
+                .to_owned(),
+        );
     }
     if has_separating_backslash(pattern) {
         return write("a backslash separates folders only on Windows", &pattern.replace('\\', "/"));
     }
     if pattern.contains("//") || pattern.contains("/./") {
-        return write("no path has such a part", &pattern.replace("//", "/").replace("/./", "/"));
+        return write("a path never contains `//` or `/./`", &pattern.replace("//", "/").replace("/./", "/"));
     }
     if alternatives(pattern).is_none() {
-        return Some(format!("its braces stand for over {MAX_ALTERNATIVES} names; split it into several lines"));
+        return Some(format!("its braces expand to over {MAX_ALTERNATIVES} names; split it into several lines"));
     }
     check(pattern).err().map(|_| "a range in it ends before it starts; write it as in `[a-z]`".to_owned())
 }
@@ -99,10 +102,10 @@ fn before_comment(pattern: &str) -> Option<&str> {
 /// Recognises the habits of other programs.
 fn foreign_syntax(sign: &str, pattern: &str) -> Option<String> {
     if let Some(rest) = pattern.strip_prefix("- ") {
-        return Some(format!("that is rsync's form; write `{rest}`"));
+        return Some(format!("that is rsync syntax; write `{rest}`"));
     }
     if let Some(rest) = pattern.strip_prefix("+ ") {
-        return Some(format!("that is rsync's form; write `!{rest}`, below the line that it overrides"));
+        return Some(format!("that is rsync syntax; write `!{rest}`, below the line that it overrides"));
     }
     let plain = pattern.replace("(?i)", "").replace("(?d)", "");
     if plain != pattern && (!sign.is_empty() || plain.starts_with('!')) {
@@ -118,7 +121,7 @@ fn foreign_syntax(sign: &str, pattern: &str) -> Option<String> {
     let mut parts = pattern.split([',', ';', '|', ' ']).filter(|part| !part.is_empty());
     let is_pattern = |part: &str| part.starts_with("*.") || part.ends_with('/');
     if !pattern.contains('{') && parts.clone().count() > 1 && parts.all(is_pattern) {
-        return Some("it is read as one pattern; write each on a line of its own".to_owned());
+        return Some("it is read as one pattern; write each pattern on a line of its own".to_owned());
     }
     None
 }
@@ -161,7 +164,8 @@ fn futile_negation(line: &str, earlier: &[&str]) -> Option<String> {
     let last = patterns.map(|text| PatternLine::new(text, text)).find(|line| line.matches(directory, true))?;
     (!last.is_negated).then(|| {
         format!(
-            "nothing returns from a folder that `{}` leaves out; write `!/{directory}/` and `/{directory}/*` above it",
+            "nothing can be included again from a folder that `{}` excludes; write `!/{directory}/` and \
+             `/{directory}/*` above it",
             last.text
         )
     })
@@ -192,9 +196,9 @@ mod tests {
             (r"^.*\.key$", "`*.key`"),
             ("*.key, *.pem", "line of its own"),
             ("- private", "`private`"),
-            (r"C:\Users\ann\private", "from this file's folder"),
-            ("~/elsewhere/private", "from this file's folder"),
-            ("../private", "from this file's folder"),
+            (r"C:\Users\ann\private", "relative to this file's folder"),
+            ("~/elsewhere/private", "relative to this file's folder"),
+            ("../private", "relative to this file's folder"),
             ("!build/keep", "`/build/*`"),
         ] {
             let slips = find_slips(&format!("build/\r\n\r\n{line}\r\n"), &place);

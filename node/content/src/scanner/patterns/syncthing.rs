@@ -50,7 +50,7 @@ fn append(top: &Path, file: &Path, included: &mut HashSet<PathBuf>, text: &mut S
             text.extend([line, "\n"]);
         }
         if text.len() as u64 > MAX_PATTERN_BYTES {
-            return Err(failed("with what it includes, it is over 1 MiB long".to_owned()));
+            return Err(failed("with its included files, it is over 1 MiB long".to_owned()));
         }
     }
     Ok(())

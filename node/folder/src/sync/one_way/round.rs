@@ -17,7 +17,10 @@ use p2p_node_fs::{
     Author, CopyWait, Durability, FsError, KeyChoice, Receipt, Transaction, TreeParent, TreeRequest, View, folder_base,
     tree::{EditableTree, LossKind, TreePath, WhenTaken},
 };
-use p2p_node_util::{io_reason::SkippedEntry, progress::JobProgress};
+use p2p_node_util::{
+    io_reason::{SkipCause, SkippedEntry},
+    progress::JobProgress,
+};
 use p2p_protocol::catalogue::{BaseVersion, ContentKind, Publication, VersionParent, WriterKind};
 use p2p_protocol::chunker::ChunkerKind;
 use tokio::sync::watch;
@@ -470,7 +473,8 @@ impl FolderWorker<OneWayRounds> {
     ) -> Result<()> {
         for entry in &unmounted {
             let path = self.record.path().join(entry.path.join("/")).to_string_lossy().into_owned();
-            skipped.push(SkippedEntry { path, reason: format!("{UNMOUNTED}; its previous version is kept") });
+            let reason = format!("{UNMOUNTED}; its previous version is kept");
+            skipped.push(SkippedEntry { path, reason, cause: SkipCause::Other });
         }
         self.record.files = files;
         self.record.has_put_back = !waiting.is_empty() || !unmounted.is_empty();

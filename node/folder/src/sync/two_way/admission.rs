@@ -5,7 +5,7 @@ use std::{collections::HashSet, mem};
 
 use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::OpenFiles;
-use p2p_node_util::{lock, plain_text::composed};
+use p2p_node_util::{io_reason::SkipCause, lock, plain_text::composed};
 use p2p_protocol::two_way::{EntryContent, StateKind, StateLayout};
 
 use super::{
@@ -216,7 +216,7 @@ impl TwoWayRound<'_> {
                         !folder.record.is_joined && is_stored_too(scanned, name, &self.snapshot.layout);
                 }
                 IntakeVerdict::NoRoom => {
-                    folder.findings.skip(&scanned.path, name, NO_ROOM);
+                    folder.findings.skip_for(SkipCause::NoSpace, &scanned.path, name, NO_ROOM);
                     lock(&self.worker.save_watch).note_unsaved(path, WaitCause::NoRoom);
                 }
             }

@@ -5,7 +5,7 @@ use std::{collections::HashSet, io, sync::Arc};
 use p2p_node_content::scanner::FolderFilter;
 use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::FileHandle as _;
-use p2p_node_util::{lock, plain_text::composed};
+use p2p_node_util::{io_reason::SkipCause, lock, plain_text::composed};
 use p2p_protocol::two_way::{StateKind, StateLayout};
 
 use super::{
@@ -67,7 +67,7 @@ impl TwoWayWorker {
             let more = unsent.split_off(MAX_NAMED).len();
             unsent.push(format!("and {more} more"));
         }
-        let note = format!("these changes are now left out, and no other machine has them: {}", unsent.join(", "));
+        let note = format!("these changes are now excluded, and no other machine has them: {}", unsent.join(", "));
         Ok(if unsent.is_empty() { Vec::new() } else { vec![note] })
     }
 }
@@ -176,7 +176,7 @@ impl OpenFolder {
         for MovedChoice { from, to, .. } in &strayed {
             let why = format!("another machine has moved it to {}; move what is there out of the way", to.join("/"));
             self.findings.unwritten += 1;
-            self.findings.skipped.insert(from.clone(), why);
+            self.findings.skipped.insert(from.clone(), (SkipCause::Other, why));
         }
         strayed.into_iter().map(|moved| moved.key).collect()
     }

@@ -10,7 +10,11 @@ use std::{
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_content::scanner::HoldCause;
 use p2p_node_fs::{FsError, PublishError, tree::TreePath, two_way::TwoWayName};
-use p2p_node_util::{io_reason::SkippedList, lock, progress::JobProgress};
+use p2p_node_util::{
+    io_reason::{SkipCause, SkippedList},
+    lock,
+    progress::JobProgress,
+};
 use p2p_protocol::two_way::Dot;
 use tokio::{sync::watch, time::Instant};
 
@@ -46,7 +50,7 @@ pub(in crate::sync) struct TwoWayRounds {
     /// Whether a round since the start has come as far as to store its files.
     pub(super) has_tried_to_save: bool,
     /// What the last scan could not read, and the number of changes that it left unsent.
-    pub(super) unread: BTreeMap<TreePath, String>,
+    pub(super) unread: BTreeMap<TreePath, (SkipCause, String)>,
     unsent: u64,
     /// The files that equal stored ones, but could not take over their dots.
     pub(super) must_store: HashSet<TreePath>,
@@ -162,7 +166,7 @@ impl TwoWayWorker {
         self.deps.fs.refresh(std::slice::from_ref(&self.record.name)).await;
         let is_unknown = self.deps.fs.named(&self.record.name).active().next().is_none();
         if self.record.version.is_none() && is_unknown {
-            report.notes.push(format!("{} is a new name: no other machine that was reached has it", self.record.name));
+            report.notes.push(format!("created {}; no connected machine had it", self.record.name));
             report.warnings.extend(self.namesake_warning());
         }
         // With other files under the name, the folder goes on to ask whether the two are merged.
@@ -197,8 +201,8 @@ impl TwoWayWorker {
                 report.withheld = self.inbox.filter.withheld_repositories();
                 match self.direction.placeholders {
                     0 => {}
-                    1 => report.notes.push("left out: 1 online-only item".to_owned()),
-                    count => report.notes.push(format!("left out: {count} online-only items")),
+                    1 => report.notes.push("not included: 1 online-only item".to_owned()),
+                    count => report.notes.push(format!("not included: {count} online-only items")),
                 }
                 // The folder's state shows a failure too, while an error would swallow the names of the files.
                 return if has_stranded { Ok(report) } else { outcome.map(|_| report) };
@@ -227,8 +231,8 @@ impl TwoWayWorker {
             count => away += &format!(" and {} more", count - MAX_NAMED),
         }
         Some(format!(
-            "{away} could not be asked. If another folder is synced as {} there, the two are merged when the machines \
-             meet. To keep them apart, stop this one now, and sync it under another name.",
+            "{away} could not be reached. If a different folder is synced as {} there, the two will be merged when \
+             the machines connect. To keep them separate, stop syncing this one now and sync it under another name.",
             self.record.name
         ))
     }
@@ -283,7 +287,7 @@ impl TwoWayWorker {
         let mut notes = Vec::new();
         for path in self.record.options.only.iter().map(|path| path.join("/")) {
             if !tokio::fs::try_exists(self.record.path().join(&path)).await.unwrap_or(true) {
-                notes.push(format!("{} has no {path} so far", self.record.name));
+                notes.push(format!("{} does not contain {path} yet", self.record.name));
             }
         }
         notes
@@ -405,8 +409,8 @@ impl TwoWayWorker {
             self.schedule.hasten_retry(Instant::now());
         }
         let mut skipped = SkippedList::default();
-        for (path, reason) in findings.skipped {
-            skipped.push(self.record.path().join(path.join("/")).to_string_lossy().into_owned(), reason);
+        for (path, (cause, reason)) in findings.skipped {
+            skipped.push(self.record.path().join(path.join("/")).to_string_lossy().into_owned(), reason, cause);
         }
         self.view.send_modify(|view| {
             view.skipped = skipped.entries.into();

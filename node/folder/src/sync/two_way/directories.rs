@@ -7,7 +7,7 @@ use std::{
 
 use p2p_node_content::scanner::{is_two_way_directory, is_view_cache};
 use p2p_node_platform::{self as platform, FileHandle as _, FileKind};
-use p2p_node_util::io_reason::reason;
+use p2p_node_util::io_reason::{SkipCause, reason};
 use p2p_protocol::two_way::{ShownDirectory, StateLayout, is_repository_name};
 
 use super::{
@@ -96,7 +96,10 @@ impl OpenFolder {
         match why.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists => self.findings.look_again(directory, name),
             io::ErrorKind::WouldBlock => {}
-            _ => self.findings.skip(directory, name, format!("it cannot be written: {}", reason(why))),
+            kind => {
+                let cause = if kind == io::ErrorKind::ResourceBusy { SkipCause::InUse } else { SkipCause::Other };
+                self.findings.skip_for(cause, directory, name, format!("it cannot be written: {}", reason(why)));
+            }
         }
     }
 

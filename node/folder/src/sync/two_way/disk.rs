@@ -19,8 +19,8 @@ use p2p_node_platform::{self as platform, Dir, FileHandle, FileId, FileKind, Fil
 
 use super::{dates::ROUNDING_SECONDS, metadata::Inheritance};
 
-pub(super) const RESERVED: &str = "p2p-node keeps its own data under that name";
-const MOUNTED: &str = "another disk is mounted there; sync it as a folder of its own";
+pub(super) const RESERVED: &str = "that name is reserved for p2p-node's own data";
+const MOUNTED: &str = "another disk is mounted there; sync it as a separate folder";
 
 /// What a file system can store.
 #[derive(Clone, Copy, Debug)]

@@ -237,7 +237,7 @@ impl SlotWriter {
                 self.in_slot(&path, move |above, name| above.create_symlink(name, &target)).await?;
                 return Ok(WrittenMember { path, digest, partial: None });
             }
-            _ => return Err(io::Error::other("its content is of another kind than its sender says")),
+            _ => return Err(io::Error::other("its content is not of the type that the sender declared")),
         };
         metadata.mode = mode.or(metadata.mode);
         if self.equal.is_some() {

@@ -124,7 +124,7 @@ pub(super) fn refused_modes_warning(record: &TwoWayRecord, top: &Path) -> Option
         count => format!(" and {count} more"),
     };
     Some(format!(
-        "cannot restrict the mode of {}{more} as on the other machines: only the owner can, with chmod",
+        "cannot restrict the mode of {}{more} to match the other machines: only the owner can run chmod",
         first.components().as_path().display()
     ))
 }

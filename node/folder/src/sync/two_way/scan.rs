@@ -372,10 +372,10 @@ impl OpenFolder {
     fn leave_out(&self, scanned: &mut DirectoryOnDisk, name: &str, verdict: EntryVerdict) -> io::Result<()> {
         match verdict {
             EntryVerdict::Special(FileKind::Junction) => {
-                return Err(io::Error::other("it is a junction or link; sync what it leads to as a folder of its own"));
+                return Err(io::Error::other("it is a junction or link; sync its target as a separate folder"));
             }
             EntryVerdict::Special(_) if scanned.key.is_some_and(|key| self.record.file(key, name).is_some()) => {
-                return Err(io::Error::other("a pipe, socket or device has taken its place"));
+                return Err(io::Error::other("it was replaced by a pipe, socket or device"));
             }
             EntryVerdict::CloudStub => return Err(io::Error::other("it is in iCloud only; download it in Finder")),
             EntryVerdict::Placeholder => scanned.placeholders += 1,
@@ -409,7 +409,8 @@ impl OpenFolder {
             if is_excluded {
                 self.filter.note_left_out(&path[..path.len() - 1], &path[path.len() - 1], is_directory);
                 let why = format!(
-                    "it can be synced only together with {shown}, which is excluded; move that away, or exclude both"
+                    "it can be synced only together with {shown}, which is excluded; move the excluded item \
+                     elsewhere, or exclude both"
                 );
                 return Err(io::Error::other(why));
             }

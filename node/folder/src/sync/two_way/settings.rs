@@ -12,7 +12,7 @@ use super::{pattern_files::AbsentPatterns, unblock};
 use crate::sync::{SyncOptions, memory_file::PatternMemoryFile};
 
 const PURPOSE: RecordPurpose =
-    RecordPurpose { what: "what a folder leaves out", loss: "may send files that it left out" };
+    RecordPurpose { what: "a folder's exclusions", loss: "may send files that were excluded" };
 const FILE: LocalStateFile<FolderSettings> = LocalStateFile::json("settings", PURPOSE);
 pub(crate) const FORMATS: StoredFormats = &[&FILE];
 
@@ -59,7 +59,7 @@ impl FolderSettingsFile {
     pub(super) fn load(private: &Dir) -> io::Result<Self> {
         let saved = match FILE.load_in(private) {
             Err(why) if why.kind() == io::ErrorKind::InvalidData => {
-                let advice = "see that your patterns leave out all that is private, and delete it";
+                let advice = "check that your patterns exclude everything private, then delete this file";
                 return Err(io::Error::other(format!("{TWO_WAY_DIRECTORY}/{} is damaged; {advice}", FILE.name)));
             }
             loaded => loaded?.unwrap_or_default(),
@@ -89,7 +89,7 @@ impl FolderSettingsFile {
         FILE.save_in(private, &self.now)?;
         // A full data directory must not keep the folder from receiving.
         if let Some(Err(error)) = self.copy.as_ref().map(|copy| copy.save(&self.now.remembered)) {
-            tracing::warn!(%error, "cannot keep a copy of what a folder leaves out");
+            tracing::warn!(%error, "cannot save a copy of a folder's exclusions");
         }
         self.saved.clone_from(&self.now);
         Ok(())

@@ -73,7 +73,7 @@ impl OpenFolder {
         let directory = cursor.open(&self.disk, &self.record.path(key), self.record.directory(key).note.identity)?;
         let entry = self.check_unchanged(&directory, name, self.record.file(key, name))?;
         match entry.as_ref().map_or(Ok(None), |entry| entry.user(&directory, name))? {
-            Some(why) => Err(io::Error::other(why)),
+            Some(why) => Err(io::Error::new(io::ErrorKind::ResourceBusy, why)),
             None => Ok((directory, entry)),
         }
     }

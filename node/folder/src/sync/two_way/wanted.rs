@@ -229,7 +229,7 @@ impl OpenFolder {
             let checked = match check_length(&self.record.name, &path, &name) {
                 _ if is_two_way_directory(&name) => Err(io::Error::other(RESERVED)),
                 _ if file.content().kind == StateKind::Link && rules.lacks_links => {
-                    Err(io::Error::other("this disk has no symbolic links; exclude it on this machine"))
+                    Err(io::Error::other("this disk does not support symbolic links; exclude it on this machine"))
                 }
                 checked => checked,
             };

@@ -34,7 +34,7 @@ impl TargetFolder {
     pub(super) async fn find(fs: &Fs, options: &AddOptions) -> Result<Option<Self>> {
         let Some(into) = &options.into else { return Ok(None) };
         let AddOptions { name: None, keep: None, replicas: None, encrypt: None, replace: false, .. } = options else {
-            return Err(Error::usage("With --into, the name, copies, versions and encryption are those of the folder"));
+            return Err(Error::usage("With --into, the folder determines the name, copies, versions and encryption"));
         };
         // The edit itself asks the peers for newer versions, so a known name need not be asked for here.
         let mut found = fs.resolve_tree(into).await;
@@ -43,7 +43,9 @@ impl TargetFolder {
             found = fs.resolve_tree(into).await;
         }
         let (tree, path) = found.map_err(|why| match why.is_unused_name() {
-            true => Error::from(why).hint("`p2p-node mkdir` makes a new folder; `p2p-node ls` lists those there are"),
+            true => {
+                Error::from(why).hint("`p2p-node mkdir` creates a folder; `p2p-node ls` lists the existing folders")
+            }
             false => why.into(),
         })?;
         let transaction =
@@ -105,7 +107,7 @@ impl TargetFolder {
                 "cannot add {}: an earlier path is also called {file_name}",
                 added.path
             ))
-            .hint("--keep-both numbers such files"));
+            .hint("use --keep-both to number files with the same name"));
         }
         let link = self.transaction.link_to(root, added.size).await?;
         let mut attributes = None;

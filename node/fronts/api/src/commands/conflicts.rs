@@ -68,7 +68,7 @@ impl ApiCommand for ResolveConflictRequest {
             let choice = match (self.keep, self.keep_both) {
                 (Some(machine), false) => ConflictChoice::Machine(machine),
                 (None, true) => ConflictChoice::All,
-                _ => return Err(Error::usage("Give either keep or keep_both")),
+                _ => return Err(Error::usage("Specify either keep or keep_both")),
             };
             let parse = |cids: Vec<String>| cids.iter().map(|cid| cid.parse::<Cid>()).collect::<Result<Vec<_>, _>>();
             let seen = self.seen.map(parse).transpose().map_err(|_| Error::usage("seen must be a list of CIDs"))?;

@@ -30,10 +30,10 @@ impl ApiCommand for CopiesRequest {
         let Self { reference, all, copies } = self;
         async move {
             if all == reference.is_some() {
-                return Err(Error::usage("Give either one name, or --all"));
+                return Err(Error::usage("Specify either one name or --all"));
             }
             if let Some(copies) = copies.filter(|copies| !(MIN_REPLICAS..=MAX_REPLICAS).contains(copies)) {
-                let hint = format!("give {MIN_REPLICAS} to {MAX_REPLICAS}");
+                let hint = format!("use a number from {MIN_REPLICAS} to {MAX_REPLICAS}");
                 return Err(Error::usage(format!("{copies} is not a valid number of copies")).hint(hint));
             }
             let lines = stream::iter(node.fs().find_whole_names(reference).await?).then(move |version| {

@@ -144,7 +144,7 @@ impl MvRequest {
     async fn rename(&self, fs: &Fs) -> Result<[Changed; 2]> {
         let ((tree, path), name) = (fs.resolve_tree(&self.sources[0]).await?, fs.valid_name(self.destination.trim())?);
         if let Some((_, above)) = path.split_last() {
-            let hint = format!("to rename it in its folder, write {}/{name}", join_path(&tree.name, above));
+            let hint = format!("to rename it within its folder, use {}/{name}", join_path(&tree.name, above));
             return Err(Error::from(FsError::NoFolder(name)).hint(hint));
         }
         Ok(fs.rename(&tree, &name).await?.map(|receipt| receipt::plain(fs, &receipt)))
@@ -188,7 +188,8 @@ impl MvRequest {
                 continue;
             }
             if tree.name == target.name || tree.content_key() != target.content_key() {
-                let why = if tree.name == target.name { "two versions of one name" } else { "not encrypted alike" };
+                let why =
+                    if tree.name == target.name { "two versions of the same folder" } else { "encrypted differently" };
                 return Err(Error::refused(format!(
                     "{source} cannot be moved to {}: they are {why}",
                     self.destination

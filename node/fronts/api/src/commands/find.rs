@@ -58,7 +58,7 @@ impl FindRequest {
         let words = self.text.replace('/', " ");
         let text = words.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}".contains(c));
         if text.is_empty() {
-            return Err(Error::usage("The text to find is empty: give words of a name or path"));
+            return Err(Error::usage("The search text is empty: specify part of a name or path"));
         }
         let limit = self.limit.unwrap_or(DEFAULT_MATCHES).min(MAX_MATCHES) as usize;
         if self.removed {
@@ -66,8 +66,9 @@ impl FindRequest {
         }
         if let Some(reference) = self.reference {
             let folder = fs.resolve(&reference, false).await.map_err(|why| match why {
-                ReadError::UnknownName(_) => Error::from(why)
-                    .hint("to find several words, put quotes around them; `p2p-node ls` lists the names"),
+                ReadError::UnknownName(_) => Error::from(why).hint(
+                    "to search for several words, put quotes around them; `p2p-node ls` lists the files and folders",
+                ),
                 why => why.into(),
             })?;
             if !folder.node().is_directory() {

@@ -46,10 +46,10 @@ impl ApiCommand for ImportRequest {
             let archive = fs.archives().read(content, &shown, &call.progress).await?;
             if options.name.is_some() && archive.roots.len() > 1 {
                 return Err(Error::usage(format!(
-                    "{shown} has {} roots, which cannot have one name",
+                    "{shown} has {} roots, which cannot share one name",
                     archive.roots.len()
                 ))
-                .hint("leave --name out to publish each root under its CID"));
+                .hint("omit --name to publish each root under its CID"));
             }
             // All roots are checked for completeness before anything is stored.
             let mut roots = VecDeque::new();

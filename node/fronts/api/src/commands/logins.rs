@@ -5,7 +5,7 @@ use futures::FutureExt as _;
 use p2p_node_content::inspect::ReadError;
 use p2p_node_fs::Fs;
 use p2p_node_local::{
-    error::{Error, Result},
+    error::{Error, FollowUp, Result},
     identity::{logins::LOGIN_SECONDS, scope::LoginScope, web},
     node::LocalNode,
     report::{DevicePassword, LoginCode, LoginLine, rfc3339},
@@ -23,7 +23,7 @@ const MAX_NAMES: usize = 100;
 fn valid_label(typed: &str) -> Result<String> {
     let label = typed.trim();
     if label.is_empty() || label.chars().count() > MAX_LABEL_CHARS || label.contains(char::is_control) {
-        return Err(Error::usage(format!("A login's name is one line of 1 to {MAX_LABEL_CHARS} characters")));
+        return Err(Error::usage(format!("A login's name must be one line of 1 to {MAX_LABEL_CHARS} characters")));
     }
     Ok(label.to_owned())
 }
@@ -34,10 +34,11 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
         return Err(Error::usage(format!("A login can be limited to {MAX_NAMES} folders at most")));
     }
     if typed.quota == Some(0) {
-        return Err(Error::usage("A quota of 0 lets a device send nothing").hint("leave it out, or give --read-only"));
+        return Err(Error::usage("A quota of 0 would block all uploads from the device")
+            .hint("omit the quota, or use --read-only"));
     }
     if typed.warn_after.is_some_and(|seconds| !(1..LOGIN_SECONDS).contains(&seconds)) {
-        return Err(Error::usage("A login ends after 180 days without use, so its warning needs a shorter time"));
+        return Err(Error::usage("A login expires after 180 days without use, so the warning period must be shorter"));
     }
     let mut only = Vec::new();
     let mut warnings = Vec::new();
@@ -45,8 +46,10 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
         let is_exact = fs.named(name).active().next().is_some();
         let name = if is_exact { name } else { name.trim().trim_end_matches('/') };
         if name.contains('/') {
-            return Err(Error::usage(format!("{name:.300} is a path, and a login is limited to whole stored folders"))
-                .hint("`p2p-node ls` lists them"));
+            return Err(Error::usage(format!(
+                "{name:.300} is a path, but a login can only be limited to whole stored folders"
+            ))
+            .hint("`p2p-node ls` lists them"));
         }
         let name = fs.valid_name(name)?;
         if only.contains(&name) {
@@ -58,7 +61,7 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
                 Err(unknown @ ReadError::UnknownName(_)) => unknown,
                 _ => ReadError::UnknownName(name.clone()),
             };
-            warnings.push(format!("The login sees {name} once that exists: {why}"));
+            warnings.push(format!("The login will see {name} once it exists: {why}"));
         }
         if fs.named(&name).offered().len() > 1 {
             warnings.push(format!("Several unrelated folders are called {name}, and the login sees all of them."));
@@ -66,7 +69,7 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
         if !typed.read_only
             && let Some((_, machine)) = fs.claim_against_drive(&name)
         {
-            warnings.push(format!("The login cannot change {name} while only {machine} writes that."));
+            warnings.push(format!("The login cannot change {name} while {machine} is its only writer."));
         }
         only.push(name);
     }
@@ -74,10 +77,7 @@ async fn valid_scope(fs: &Fs, typed: LoginScope) -> Result<(LoginScope, Vec<Stri
 }
 
 fn out_of_reach() -> Error {
-    Error::refused("A phone cannot reach this machine's dashboard").hint(
-        "turn on Phone access under This machine in the dashboard; or start the daemon with `--http 0.0.0.0:4280`, or \
-         behind a proxy with --http-origin",
-    )
+    FollowUp::AllowPhones.refusal("A phone cannot reach this machine's dashboard")
 }
 
 /// `web --phone`.
@@ -105,7 +105,7 @@ impl ApiCommand for LoginCodeRequest {
                 Some(origin) => origin,
                 None if web.address.is_some_and(|address| address.ip().is_unspecified()) => {
                     return Err(Error::refused("This machine has no IPv4 address that a phone could reach")
-                        .hint("connect it to the phone's network, or name its address with --http-origin"));
+                        .hint("connect it to the phone's network, or set its address with --http-origin"));
                 }
                 None => return Err(out_of_reach()),
             };
@@ -133,7 +133,7 @@ impl ApiCommand for NewPasswordRequest {
     type Answer = DevicePassword;
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DevicePassword> {
-        let not_served = || Error::refused("The daemon serves no WebDAV").hint("start it without `--http off`");
+        let not_served = || Error::refused("The daemon is not serving WebDAV").hint("start it without `--http off`");
         async move {
             let label = valid_label(&self.label)?;
             let (scope, mut warnings) = valid_scope(node.fs(), self.scope).await?;
@@ -143,7 +143,7 @@ impl ApiCommand for NewPasswordRequest {
                 None => {
                     let is_on = web.address.is_some_and(|address| address.ip().is_unspecified());
                     let until = if is_on { "it has an address on a local network" } else { "Phone access is on" };
-                    warnings.push(format!("Only this machine reaches the drive until {until}."));
+                    warnings.push(format!("The drive is reachable only from this machine until {until}."));
                     node.origin_at(web::local_address(web.address.ok_or_else(not_served)?))
                 }
             };
@@ -151,7 +151,7 @@ impl ApiCommand for NewPasswordRequest {
             let making =
                 tokio::task::spawn_blocking(move || node.logins().new_password(web.login_salt(), label, scope));
             let (password, login) =
-                making.await.map_err(|why| Error::failed(format!("No password was made: {why}")))??;
+                making.await.map_err(|why| Error::failed(format!("No password was created: {why}")))??;
             // The iOS app needs this order, and decodes nothing.
             let app_code = format!("nc://login/user:{ANY_USER}&password:{password}&server:{origin}");
             let url = format!("{origin}/dav/");
@@ -192,7 +192,7 @@ impl ApiCommand for LoginEndRequest {
         async move {
             let id = self.id.trim().to_ascii_lowercase();
             let unknown =
-                || Error::not_found(format!("{id:.100} is no login")).hint("`p2p-node web --logins` lists them");
+                || Error::not_found(format!("There is no login {id:.100}")).hint("`p2p-node web --logins` lists them");
             let line = node.logins().list().into_iter().find(|line| line.id == id).ok_or_else(unknown)?;
             node.end_login(id).await?;
             Ok(single_item(line))

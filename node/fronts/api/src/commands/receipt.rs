@@ -17,7 +17,11 @@ const MAX_NAMED_PATHS: usize = 3;
 pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Changed {
     let version = &receipt.publication;
     let assess = |report: &ReplicationReport| {
-        assess_copies(report, &fs.describe_failures(&report.failures), version.replicas, options)
+        // A number on the command line is taken literally.
+        let is_explicit = options.replicas.is_some() || options.wait.is_some();
+        let wanted =
+            if is_explicit { version.replicas } else { fs.pair_policy().required(version.replicas, report.seen) };
+        assess_copies(report, &fs.describe_failures(&report.failures), wanted, options)
     };
     let (mut warnings, mut short) = receipt.report.as_ref().map(assess).unwrap_or_default();
     // With these options, the user has asked not to wait for a second machine.
@@ -37,8 +41,8 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
     warnings.extend(receipt.remarks.iter().filter_map(|remark| {
         Some(match remark {
             VersionRemark::Yields(current) => format!(
-                "{name} still gives {}, whose changes this copy lacks. This copy is kept as {}. To make it the \
-                 current one, add it with --replace.",
+                "{name} still points to {}, which has changes that this copy lacks. This copy is kept as {}. To make \
+                 it the current version, add it with --replace.",
                 fs.exact_reference(current),
                 own()
             ),
@@ -50,7 +54,7 @@ pub(super) fn changed(fs: &Fs, receipt: &Receipt, options: &AddOptions) -> Chang
             VersionRemark::Ambiguous(why) => why.clone(),
             VersionRemark::Incomplete(why) => format!("Some earlier files of {name} have no copy yet: {why}."),
             VersionRemark::HistoryStays(old) => {
-                format!("The earlier versions do not move along: they go to the trash as {old}.")
+                format!("Earlier versions are not moved: they go to the trash as {old}.")
             }
             VersionRemark::Unsealed => format!(
                 "This version of {name} is not encrypted. To encrypt it and allow edits again, get it and add it with \
@@ -84,21 +88,24 @@ pub fn notes(fs: &Fs, receipt: &Receipt) -> Vec<String> {
     let note = |remark: &VersionRemark| match remark {
         VersionRemark::Namesake(other) => {
             let [other, own] = [&**other, &receipt.publication].map(|of| fs.machine_in_reference(&of.publisher));
-            Some(format!("there is also {other}/{name}, so this one is {own}/{name}; --replace makes them one"))
+            Some(format!(
+                "{other}/{name} also exists, so this one is {own}/{name}; use --replace to make them one folder"
+            ))
         }
         VersionRemark::Replaces(replaced) => {
             let replaced = fs.exact_reference(replaced);
             let quoted = p2p_node_platform::shell::quote(replaced.as_ref());
             Some(format!(
-                "{name} had changes from elsewhere, such as uploads, which this undoes; `p2p-node restore {quoted}` goes back"
+                "this undoes changes made to {name} elsewhere, such as uploads; to get them back, run `p2p-node \
+                 restore {quoted}`"
             ))
         }
         VersionRemark::MixedIn(before) => {
             let quoted = p2p_node_platform::shell::quote(fs.exact_reference(before).as_ref());
             Some(format!(
-                "{name} is synced in both directions, and this folder did not come from it. Its files were added to \
-                 those of {name} on every machine, as conflict copies where they differ; `p2p-node restore {quoted}` \
-                 goes back"
+                "{name} is synced in both directions, and this folder did not come from it. The folder's files were \
+                 added to {name} on every machine, as conflict copies where they differ; to undo this, run `p2p-node \
+                 restore {quoted}`"
             ))
         }
         _ => None,
@@ -141,8 +148,8 @@ fn quorum_warning(confirmed: &Confirmation, away: usize) -> Option<String> {
     let cause = match away {
         _ if confirmed.missing_acks == 0 => return None,
         0 => "Some machines will learn of this version later.".to_owned(),
-        1 => "1 machine is away and will learn of this version when it is back.".to_owned(),
-        _ => format!("{away} machines are away and will learn of this version when they are back."),
+        1 => "1 machine is offline and will learn of this version when it reconnects.".to_owned(),
+        _ => format!("{away} machines are offline and will learn of this version when they reconnect."),
     };
     Some(format!("{cause} Until then, --fresh on another machine may miss it."))
 }
@@ -182,18 +189,19 @@ fn assess_copies(
     if options.wait.is_some_and(|wait| wait > wanted) {
         // Copies beyond the replica count would not be kept, so they do not count.
         let short = format!(
-            "--wait {required} asks for more copies than are made ({wanted}; use --replicas {required}): {min} of \
+            "--wait {required} asks for more copies than are kept ({wanted}; use --replicas {required}): {min} of \
              {required} were confirmed{reasons}"
         );
         return (Vec::new(), Some(short));
     }
     if min == 0 && required > 0 && report.failures.is_empty() {
-        let waiting = "no machine that stores copies is reachable, so this waits here, and is copied when one is back";
+        let waiting =
+            "no machine that stores copies is reachable, so the data stays on this machine until one is back online";
         return if available > 0 { (Vec::new(), Some(waiting.into())) } else { (vec![waiting.into()], None) };
     }
     if min < required.min(available) {
         let short =
-            format!("only {min} of {required} copies were confirmed: some machines did not take their copy{reasons}");
+            format!("only {min} of {required} copies were confirmed: some machines did not accept their copy{reasons}");
         return (Vec::new(), Some(short));
     }
     if min < wanted && options.wait.is_none() {
@@ -205,10 +213,10 @@ fn assess_copies(
 /// Returns the warning for a network that has fewer machines than `wanted` copies.
 fn too_few_machines(copies: u8, wanted: u8) -> String {
     let rest = match (wanted - copies, wanted) {
-        (1, 2) => "The second copy is made when a second machine joins.".to_owned(),
-        (1, 3) => "The third copy is made when a third machine joins.".to_owned(),
-        (1, _) => "The last copy is made when another machine joins.".to_owned(),
-        (missing, _) => format!("The other {missing} copies are made when more machines join."),
+        (1, 2) => "The second copy will be made when a second machine joins.".to_owned(),
+        (1, 3) => "The third copy will be made when a third machine joins.".to_owned(),
+        (1, _) => "The last copy will be made when another machine joins.".to_owned(),
+        (missing, _) => format!("The other {missing} copies will be made when more machines join."),
     };
     format!("Kept on {}. {rest}", machines(copies.into()))
 }
@@ -218,14 +226,14 @@ mod tests {
     use super::*;
 
     fn report(min: u8, seen: usize) -> ReplicationReport {
-        ReplicationReport { min, seen, failures: Vec::new(), is_here: true }
+        ReplicationReport { min, seen, failures: Vec::new(), met_full_peer: false, is_here: true }
     }
 
     #[test]
     fn fewer_peers_than_copies_is_a_warning() {
         let (warnings, short) = assess_copies(&report(1, 1), "", 3, &AddOptions::default());
         assert_eq!((warnings.len(), short), (1, None));
-        assert_eq!(warnings, ["Kept on 1 machine. The other 2 copies are made when more machines join."]);
+        assert_eq!(warnings, ["Kept on 1 machine. The other 2 copies will be made when more machines join."]);
     }
 
     #[test]
@@ -249,7 +257,7 @@ mod tests {
         );
         assert!(assess_copies(&report(1, 5), "", 3, &waiting(2)).1.is_some(), "fewer than asked");
         let short = assess_copies(&report(3, 5), "", 3, &waiting(4)).1.expect("only three copies are made");
-        assert!(short.contains("--replicas 4") && !short.contains("did not take"), "{short}");
+        assert!(short.contains("--replicas 4") && !short.contains("did not accept"), "{short}");
         let short = assess_copies(&report(3, 5), "", 3, &waiting(9)).1.expect("there are five");
         assert!(short.contains("machines (5)"), "{short}");
     }
@@ -262,6 +270,6 @@ mod tests {
         assert!(message.contains("1 of 3") && message.contains("nas: no room"), "{message}");
         assert_eq!(quorum_warning(&confirmed(1), 1), None);
         let warning = quorum_warning(&Confirmation { missing_acks: 2, ..confirmed(3) }, 3).expect("two are missing");
-        assert!(warning.contains("3 machines are away"), "{warning}");
+        assert!(warning.contains("3 machines are offline"), "{warning}");
     }
 }

@@ -67,7 +67,7 @@ fn with_gc_hint(error: Error) -> Error {
         return error;
     }
     error.hint(
-        "removed content is freed after the trash and --gc-grace: add it again from the original files, or try again \
-         when a machine that may have it is back",
+        "removed content is deleted after the trash period and --gc-grace: add it again from the original files, or \
+         try again when a machine that may have it is back online",
     )
 }

@@ -77,7 +77,7 @@ impl ApiCommand for RmRequest {
                     RemovalTarget::Path(..) if self.now => {
                         let why = format!("--now cannot remove {reference} from the earlier versions of its folder");
                         return Err(
-                            Error::usage(why).hint("leave --now out; `p2p-node add --keep` drops earlier versions")
+                            Error::usage(why).hint("omit --now; `p2p-node add --keep` deletes earlier versions")
                         );
                     }
                     RemovalTarget::Path(tree, path) => {

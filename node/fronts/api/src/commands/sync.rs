@@ -24,7 +24,7 @@ use crate::wire::WirePath;
 
 /// What a user can mean whose folder has the name of another machine's.
 const BOTH_CHOICES: &str =
-    "--two-way on both machines keeps the folders the same, and --name backs this one up under a name of its own";
+    "use --two-way on both machines to keep the folders in sync, or --name to back this one up under a separate name";
 
 /// Skipped files that a verification lists beside its own paths, as many as `status` does.
 const MAX_VERIFY_SKIPPED: usize = 20;
@@ -138,7 +138,7 @@ async fn file_name(path: &Path) -> Result<String> {
     let resolved = tokio::fs::canonicalize(path).await.unwrap_or_default();
     let name = path.file_name().or(resolved.file_name()).and_then(|name| name.to_str());
     let unnamed =
-        || Error::usage(format!("{} does not end in a UTF-8 name", path.display())).hint("give it one with --name");
+        || Error::usage(format!("{} does not end in a UTF-8 name", path.display())).hint("set a name with --name");
     name.map(str::to_owned).ok_or_else(unnamed)
 }
 
@@ -168,7 +168,7 @@ async fn keep(
     notes.extend(preserve_note(node, &folder.path).await);
     let unsaved = Vec::from_iter(withheld.iter().map(|repository| SkippedFile {
         path: folder.path.join(repository).to_string_lossy().into_owned(),
-        reason: "it is not saved until you answer the question about its stash".to_owned(),
+        reason: "it is not saved until you answer the question about its git stash".to_owned(),
     }));
     let mut line = SyncLine { unmatched, ..sync_line(fs, folder, usize::MAX) };
     line.skipped.extend(unsaved);
@@ -190,8 +190,10 @@ async fn keep(
     }
     if fs.named(&line.name).offered().iter().any(|other| !other.includes(&receipt.publication)) {
         let own = fs.machine_in_reference(&receipt.publication.publisher);
-        line.warnings
-            .push(format!("Another machine uses the name too, so this is {own}/{}; {BOTH_CHOICES}.", line.name));
+        line.warnings.push(format!(
+            "Another machine uses the same name, so this folder is {own}/{}; {BOTH_CHOICES}.",
+            line.name
+        ));
     }
     Ok(line)
 }
@@ -286,7 +288,8 @@ impl ApiCommand for SyncConfirmRequest {
                 line.name == self.name && line.state == self.state && line.confirm.is_some()
             };
             let folder = node.folders().list().into_iter().find(asks);
-            let folder = folder.ok_or_else(|| Error::not_found(format!("{} no longer asks that", self.name)))?;
+            let folder = folder
+                .ok_or_else(|| Error::not_found(format!("{} is no longer waiting for that approval", self.name)))?;
             let command = SyncCommand { decision: SyncDecision::Confirm, yes: true, ..SyncCommand::default() };
             let kept = keep(&node, (&folder.path, folder.name), command, call);
             Ok(single_item(kept.await?))
@@ -320,7 +323,7 @@ impl ApiCommand for SyncStopRequest {
             if matches!(last.state, SyncState::Saving | SyncState::Paused) || last.unsaved {
                 last.warnings.push(format!("The last changes in {} may not have been saved", last.path));
             }
-            let (state, summary) = (SyncState::Stopped, "no longer synced; its versions stay".to_owned());
+            let (state, summary) = (SyncState::Stopped, "no longer synced; its versions are kept".to_owned());
             Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, ..last }))
         }
         .boxed()

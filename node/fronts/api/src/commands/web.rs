@@ -24,7 +24,7 @@ impl ApiCommand for LinkRequest {
 
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DashboardLink> {
         let not_served = || {
-            Error::failed("The daemon serves no dashboard")
+            Error::failed("The daemon is not serving the dashboard")
                 .hint("start it without `--http off`, or see its log for the cause")
         };
         async move { web::load(node.data_dir())?.and_then(|web| link(&node, &web)).map(single_item).ok_or_else(not_served) }

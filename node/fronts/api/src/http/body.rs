@@ -65,7 +65,7 @@ impl HttpBody for PacedBody {
             let _entered = this.runtime.enter();
             ready!(this.waiting.get_or_insert_with(|| Box::pin(sleep(this.patience))).as_mut().poll(context));
             this.is_flowing = false;
-            let why = "the request arrived too slowly: it paused for a minute, or brought under 1 KiB a second";
+            let why = "the request arrived too slowly: it stalled for a minute, or sent less than 1 KiB per second";
             return Poll::Ready(Some(Err(axum::Error::new(io::Error::new(io::ErrorKind::TimedOut, why)))));
         };
         if let Some(waiting) = this.waiting.take() {

@@ -16,7 +16,7 @@ use axum::{
 };
 use futures::{Stream, StreamExt as _, future::ready, stream};
 use p2p_node_local::{
-    error::{Error, Kind},
+    error::{Error, FollowUp, Kind},
     node::LocalNode,
 };
 use p2p_node_util::progress::JobProgress;
@@ -122,8 +122,8 @@ async fn read_arguments<V: ApiCommand, T: DeserializeOwned>(mut request: Request
 
 /// Returns the refusal of what only the token may do.
 pub fn owner_only() -> Error {
-    Error::refused("A phone's login cannot manage machines or other logins, or remove files past the trash")
-        .hint("use the link of `p2p-node web`")
+    Error::refused("A phone's login cannot manage machines or other logins, or delete files permanently")
+        .hint("use the link from `p2p-node web`")
 }
 
 /// Answers with the lines of a command.
@@ -171,7 +171,7 @@ async fn pump<T: ResponseItem>(mut items: ResponseStream<T>, pieces: &mpsc::Send
     while let Some(item) = items.next().await {
         let (piece, last) = match item.map(T::encode_plain) {
             Ok(Ok(piece)) => (piece, false),
-            Ok(Err(why)) => (error_line(&Error::failed(format!("The answer cannot be written: {why}"))), true),
+            Ok(Err(why)) => (error_line(&Error::failed(format!("The response cannot be written: {why}"))), true),
             Err(error) => (error_line(&error), true),
         };
         // Error text is never appended to binary content.
@@ -188,10 +188,12 @@ async fn pump<T: ResponseItem>(mut items: ResponseStream<T>, pieces: &mpsc::Send
 #[derive(Serialize)]
 struct HttpErrorBody<'a> {
     error: &'a Error,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    follow_up: Option<FollowUp>,
 }
 
 fn error_line(error: &Error) -> Bytes {
-    let mut line = serde_json::to_vec(&HttpErrorBody { error }).unwrap_or_default();
+    let mut line = serde_json::to_vec(&HttpErrorBody { error, follow_up: FollowUp::of(error) }).unwrap_or_default();
     line.push(b'\n');
     line.into()
 }

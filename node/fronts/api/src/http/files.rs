@@ -198,7 +198,10 @@ impl IncomingBody {
         let mut bytes = Vec::new();
         while let Some(piece) = self.next().await.map_err(|why| failure(StatusCode::BAD_REQUEST, why.to_string()))? {
             if bytes.len() + piece.len() > max_bytes {
-                return Err(failure(StatusCode::PAYLOAD_TOO_LARGE, format!("the request has over {max_bytes} bytes")));
+                return Err(failure(
+                    StatusCode::PAYLOAD_TOO_LARGE,
+                    format!("the request is larger than {max_bytes} bytes"),
+                ));
             }
             bytes.extend_from_slice(&piece);
         }

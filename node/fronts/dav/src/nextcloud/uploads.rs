@@ -66,7 +66,7 @@ struct UploadPart {
 }
 
 fn unknown() -> HttpFailure {
-    failure(StatusCode::NOT_FOUND, "this upload has ended, or the daemon was restarted: send the file again")
+    failure(StatusCode::NOT_FOUND, "this upload is no longer active, or the daemon was restarted: send the file again")
 }
 
 fn unwritable(why: &io::Error) -> HttpFailure {
@@ -77,7 +77,7 @@ fn unwritable(why: &io::Error) -> HttpFailure {
 fn number_of(name: &str) -> HttpResult<u64> {
     match name.split('-').next().map(str::parse) {
         Some(Ok(number)) if name.len() <= MAX_NAME_BYTES => Ok(number),
-        _ => Err(failure(StatusCode::BAD_REQUEST, "the name of a part is a number")),
+        _ => Err(failure(StatusCode::BAD_REQUEST, "the name of a part must be a number")),
     }
 }
 
@@ -131,7 +131,7 @@ impl PartedUploads {
         let announced_bytes = call.number("oc-total-length");
         let mut open = lock(&self.open);
         if open.contains_key(&key) {
-            return Err(failure(StatusCode::METHOD_NOT_ALLOWED, "it exists"));
+            return Err(failure(StatusCode::METHOD_NOT_ALLOWED, "it already exists"));
         }
         call.fs().check_announced(announced_bytes.unwrap_or(0))?;
         let own = || open.iter().filter(|((login, _), _)| *login == key.0);
@@ -171,7 +171,7 @@ impl PartedUploads {
         let offset = call.number("oc-chunk-offset").or(name.contains('-').then_some(number));
         let part = |content| UploadPart { name: name.to_owned(), offset, content };
         if self.waiting(&key.0).0 >= MAX_PARTS {
-            let why = format!("a device can have {MAX_PARTS} parts waiting");
+            let why = format!("a device can have at most {MAX_PARTS} parts waiting");
             return Err(failure(StatusCode::PAYLOAD_TOO_LARGE, why).temporary());
         }
         self.with(key, |upload| upload.parts.insert(number, part(None)))?;

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{InodeId, MountFault, MountFaultKind, Result, inodes::InodeStanding, wire::MountRequest};
 
-const REOPEN: &str = "close its programs, and open it again";
+const REOPEN: &str = "close the programs that use it, then open it again";
 
 impl MountState {
     fn is_unsaved_journal(&self, id: InodeId) -> bool {
@@ -84,7 +84,7 @@ impl MountedTree {
             return Ok(());
         }
         let fault = match self.save_as_rescued(pair).await {
-            Ok(name) => changed_elsewhere(&changed, &format!("{name} has what was written here")),
+            Ok(name) => changed_elsewhere(&changed, &format!("the changes made here were saved as {name}")),
             Err(fault) if is_closing && fault.kind != MountFaultKind::NoDaemon => fault.with_loss_of(&changed),
             Err(fault) => return Err(fault),
         };

@@ -36,7 +36,7 @@ fn switch<'de, D: Deserializer<'de>>(value: D) -> Result<bool, D::Error> {
     match String::deserialize(value)?.to_ascii_lowercase().as_str() {
         "" | "1" | "true" | "yes" | "on" => Ok(true),
         "0" | "false" | "no" | "off" => Ok(false),
-        _ => Err(D::Error::custom("give true or false")),
+        _ => Err(D::Error::custom("expected true or false")),
     }
 }
 

@@ -27,12 +27,12 @@ use crate::{guard::DashboardGuard, html::notice};
 const MAX_WAITING: usize = 32;
 const LIFETIME: Duration = Duration::from_secs(600);
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
-const FORM: &str = "<form method=post><p><label>The password of this device<br>\
+const FORM: &str = "<form method=post><p><label>Password for this device<br>\
     <input name=password type=password autocomplete=off required autofocus></label></p>\
     <p><button class=\"button primary\">Log in</button></p></form>\
-    <p class=muted>The person who looks after these files makes one with <b>Machines</b>, <b>Add a device</b>.</p>\
-    <p class=muted>Go on only if your own app has just opened this page. The sender of a link to it would get \
-    your files.</p>";
+    <p class=muted>The owner of these files can create one under <b>Machines</b>, <b>Add a device</b>.</p>\
+    <p class=muted>Continue only if your own app just opened this page. If someone sent you this link, they would get \
+    access to your files.</p>";
 
 struct WaitingLogin {
     /// The hash of the app's token, which is also the page's address.
@@ -67,7 +67,7 @@ impl LoginFlow {
         let id = id.parse().ok();
         let page = match self.waiting().iter_mut().find(|login| Some(login.id) == id && login.password.is_none()) {
             Some(login) => show(login),
-            None => notice(StatusCode::NOT_FOUND, "This login has ended", "<p>Begin again in the app.</p>"),
+            None => notice(StatusCode::NOT_FOUND, "This login has expired", "<p>Start again in the app.</p>"),
         };
         // Without a referrer, a browser would not name the form's origin either.
         ([(header::CONTENT_SECURITY_POLICY, POLICY), (header::REFERRER_POLICY, "same-origin")], page).into_response()
@@ -85,7 +85,7 @@ async fn begin(State(flow): State<LoginFlow>, headers: HeaderMap, connection: Ex
 }
 
 async fn ask(State(flow): State<LoginFlow>, Path(id): Path<String>) -> Response {
-    flow.on_page(&id, |_| notice(StatusCode::OK, "Log this app in", FORM))
+    flow.on_page(&id, |_| notice(StatusCode::OK, "Connect this app", FORM))
 }
 
 async fn answer(State(flow): State<LoginFlow>, Path(id): Path<String>, form: Bytes) -> Response {
@@ -94,7 +94,7 @@ async fn answer(State(flow): State<LoginFlow>, Path(id): Path<String>, form: Byt
         login.password = typed.filter(|password| flow.guard.is_drive_password(password));
         match login.password {
             Some(_) => notice(StatusCode::OK, "The app is logged in", "<p>You can close this page.</p>"),
-            None => notice(StatusCode::FORBIDDEN, "That is not the password of a device", FORM),
+            None => notice(StatusCode::FORBIDDEN, "That is not a valid device password", FORM),
         }
     })
 }

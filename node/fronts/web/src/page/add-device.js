@@ -16,7 +16,7 @@ const GIB = 2 ** 30;
 /** @param {DevicePassword} made */
 function certificateStep({ fingerprint }) {
   if (!fingerprint) return null;
-  return h('li', {}, 'The app warns of the certificate. Accept it if its SHA-256 is ', h('code', {}, fingerprint));
+  return h('li', {}, 'The app shows a certificate warning. Accept it if the SHA-256 is ', h('code', {}, fingerprint));
 }
 
 /**
@@ -28,8 +28,8 @@ const phoneSteps = (made, folder) => [
     made.fingerprint ? ' On an iPhone, first type the address below, accept the certificate, and go back.' : null,
     h('img', { class: 'login-code', src: made.qr, alt: 'The address and the password as a QR code' })),
   certificateStep(made),
-  made.read_only ? null : h('li', {}, 'In its settings, choose ', h('strong', {}, folder),
-    ' as the remote folder for Auto upload, and turn that on. Let it keep the originals.'),
+  made.read_only ? null : h('li', {}, 'In the app\'s settings, choose ', h('strong', {}, folder),
+    ' as the remote folder for Auto upload, and turn Auto upload on. Set it to keep the original files.'),
 ];
 
 /** @param {DevicePassword} made */
@@ -37,7 +37,7 @@ const laptopSteps = (made) => [
   h('li', {}, 'Install the Nextcloud desktop client, choose Log in, and enter the address below.'),
   certificateStep(made),
   h('li', {}, 'A browser opens. Enter the password there.'),
-  h('li', {}, 'Choose where the folders go on the laptop.'),
+  h('li', {}, 'Choose where to store the folders on the laptop.'),
 ];
 
 /**
@@ -45,14 +45,14 @@ const laptopSteps = (made) => [
  * @param {boolean} isPhone
  */
 function showSteps(made, isPhone) {
-  const plain = 'The password and the files travel unencrypted. Turn on HTTPS under This machine first.';
+  const plain = 'The password and files are sent unencrypted. Turn on HTTPS under This machine first.';
   const warnings = made.warnings ?? (made.server.startsWith('http:') ? [plain] : []);
   showDialog(`Set up ${made.label}`,
     ...warnings.map((text) => h('p', { class: 'warning' }, text)),
     h('ol', { class: 'steps' }, isPhone ? phoneSteps(made, made.only[0]) : laptopSteps(made)),
     copyField(made.server, 'Address'),
     copyField(made.password, 'Password'),
-    note(`This password ${rightsText(made)}, and is shown only now.`)).scrollTo(0, 0);
+    note(`This password ${rightsText(made)}. It is shown only once.`)).scrollTo(0, 0);
 }
 
 /** @param {() => void} onAdded */
@@ -60,7 +60,7 @@ export async function addDevice(onAdded) {
   const names = await offeredFolders();
   const label = h('input', { required: true, maxlength: 64, placeholder: 'Work phone', autocomplete: 'off' });
   const own = h('input', { type: 'checkbox', checked: true });
-  const ownChoice = choice(own, 'A new folder of its own, for its photos');
+  const ownChoice = choice(own, 'Create a new folder for its photos');
   const warns = h('input', { type: 'checkbox', checked: true });
   const onchange = () => {
     ownChoice.hidden = !phone.checked;
@@ -76,9 +76,9 @@ export async function addDevice(onAdded) {
     h('label', { class: 'labelled' }, 'Name of the device', label),
     choice(phone, 'A phone that uploads its photos'),
     choice(laptop, 'A laptop that syncs some folders'),
-    h('div', { class: 'labelled' }, 'Its folders'),
+    h('div', { class: 'labelled' }, 'Folders it can access'),
     h('div', { class: 'choices flush' }, ownChoice, boxes.map((box) => choice(box, box.value))),
-    h('details', {}, h('summary', {}, 'Limits'), rights.choices, choice(warns, 'Warn when it is silent for a week'),
+    h('details', {}, h('summary', {}, 'Limits'), rights.choices, choice(warns, 'Warn if it is inactive for a week'),
       h('label', { class: 'labelled' }, 'Quota in GiB', quota)),
   ];
   openDialog('Add a device', content, 'Show the steps', async () => {
@@ -86,7 +86,7 @@ export async function addDevice(onAdded) {
     if (!label.value.trim()) throw new Error('Give the device a name.');
     if (own.checked && !rights.chosen().read_only) {
       const folder = `Photos of ${label.value.trim().normalize().replace(/[/\\<>:"|?*@.]/g, '_')}`;
-      if (names.includes(folder)) throw new Error(`${folder} exists. Choose it instead, or give another name.`);
+      if (names.includes(folder)) throw new Error(`${folder} already exists. Select it, or use another name.`);
       await post('mkdir', { references: [folder], parents: true });
       only.unshift(folder);
     }

@@ -25,26 +25,26 @@ export const alertsSection = h('div', { id: 'alerts', class: 'topic' }, h('h3', 
 function receiverText({ receiver, waiting, error }) {
   const name = RECEIVERS[receiver] ?? receiver;
   const queue = waiting ? ` (${plural(waiting, 'message')} waiting)` : '';
-  return error ? `Alerts do not reach ${name}${queue}: ${error}` : `Alerts go to ${name}${queue}.`;
+  return error ? `Alerts are not reaching ${name}${queue}: ${error}` : `Alerts are sent to ${name}${queue}.`;
 }
 
 /** @param {NonNullable<Status['unreadable_records']>} records */
 function askToSetAside(records) {
-  const losses = records.map(({ what, loss }) => h('li', {}, `Setting the record of ${what} aside ${loss}.`));
-  openDialog('Go on without these records?', h('ul', {}, losses), 'Set aside', () => post('set-aside'));
+  const losses = records.map(({ what, loss }) => h('li', {}, `Setting aside the record of ${what} ${loss}.`));
+  openDialog('Continue without these records?', h('ul', {}, losses), 'Set aside', () => post('set-aside'));
 }
 
 /** @param {Status} status */
 export function showAlerts({ alerts = [], notices = [], receivers = [], unreadable_records = [], machines }) {
   const hasSilentMachine = machines.some((of) => !of.connected && alerts.some(({ label }) => label === of.label));
-  const dismissal = hasSilentMachine ? 'Dismiss notices, and alerts about absent machines' : 'Dismiss the notices';
+  const dismissal = hasSilentMachine ? 'Dismiss notices, and alerts about offline machines' : 'Dismiss the notices';
   const unannounced = notices.filter((notice) => !alerts.some(({ message }) => message.includes(notice.message)));
   const rows = [...alerts, ...unannounced].map(({ message }) => record({ text: withCode(message), attention: true }));
   testButton.hidden = !receivers.length || Boolean(readOnly);
   redraw(body, [
     rows.length ? h('ul', { class: 'records' }, rows) : h('p', {}, 'No alerts.'),
     ...receivers.map((line) => note(h('span', { class: line.error && 'bad' }, receiverText(line)))),
-    receivers.length ? null : note('To hear of trouble on your phone, give this machine an ',
+    receivers.length ? null : note('To get alerts on your phone, set an ',
       h('a', { href: '#machine' }, 'alert address'), '.'),
     session.owner && (notices.length || hasSilentMachine) ? actionButton(dismissal, () => post('dismiss')) : null,
     session.owner && unreadable_records.length

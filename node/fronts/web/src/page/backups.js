@@ -19,14 +19,14 @@ const TROUBLE = { behind: 'is behind', incomplete: 'is incomplete', failed: 'has
 /** @param {Backup} backup */
 function describe({ name, label, complete_as_of: time, checked, state, left_out: leftOut = [], problem, progress }) {
   const trouble = TROUBLE[state];
-  let date = 'has no complete run yet';
+  let date = 'has not completed a run yet';
   if (time) date = `${trouble ? 'was last complete at' : 'is complete as of'} ${formatTime(time)}`;
   const sentences = [`${name} on ${label} ${trouble ? `${trouble}, and ` : ''}${date}.`];
-  sentences.push(...leftOut.map((what) => `It leaves out ${what}.`));
+  sentences.push(...leftOut.map((what) => `It excludes ${what}.`));
   if (checked) sentences.push(`Last checked: ${formatTime(checked)}.`);
   if (problem) sentences.push(`Cause: ${problem}.`);
   if (progress?.total_bytes) {
-    sentences.push(`In use now: ${formatSize(progress.bytes)} of ${formatSize(progress.total_bytes)}.`);
+    sentences.push(`In progress: ${formatSize(progress.bytes)} of ${formatSize(progress.total_bytes)}.`);
   }
   return sentences.join(' ');
 }

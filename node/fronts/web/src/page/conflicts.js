@@ -52,7 +52,7 @@ async function keepFile(name, sides, kept) {
   const [file] = sides;
   const undo = async () => {
     const paths = sides.slice(kept === file ? 1 : 0).map(({ path }) => path);
-    notify(`Each side of ${file.path} is back in ${name}.`, await restorePaths(lines[0].before, paths));
+    notify(`Restored all versions of ${file.path} in ${name}.`, await restorePaths(lines[0].before, paths));
   };
   notify(`Kept ${file.path} from ${kept.label}.`, lines, undo);
 }
@@ -80,7 +80,7 @@ async function besideName(reference, { label = 'other', hasExtension }) {
 async function keepAllFiles(sides) {
   const lines = await resolve(sides, { reference: sides[1].reference, keep_both: true });
   const places = lines[0].beside.map((/** @type {string} */ path) => path.split('/').at(-1));
-  notify(`Kept ${sides[0].path}, and beside it ${places.join(' and ')}.`, lines);
+  notify(`Kept ${sides[0].path}, along with ${places.join(' and ')}.`, lines);
 }
 
 /**
@@ -95,7 +95,7 @@ async function keepAllVersions([current, ...others]) {
   }
   const places = lines.map(({ name }) => name).join(' and ');
   lines.push(...await post('restore', { reference: current.reference }));
-  notify(`Kept ${current.version.name}, and beside it ${places}.`, lines);
+  notify(`Kept ${current.version.name}, along with ${places}.`, lines);
 }
 
 /**
@@ -134,7 +134,7 @@ async function ownFiles(own, other) {
   const row = ({ change, path }) => h('li', {},
     h('span', { 'data-change': change }, change === 'changed' ? 'Differs' : 'Only here'), ' ',
     h('a', { href: versionAddress(own, path.split('/')) }, path));
-  return files.length ? longList(files, row, { shown: 8 }, 'change-list') : note('The other has all of its files.');
+  return files.length ? longList(files, row, { shown: 8 }, 'change-list') : note('No files are unique to this one.');
 }
 
 /**
@@ -206,10 +206,10 @@ export const reloadConflicts = reloader(view, async () => {
   const [files, catalogue] = await Promise.all([get('conflicts'), get('ls')]);
   const conflicts = [...files, ...catalogue.filter(({ others }) => others?.length)];
   if (!conflicts.length) {
-    return [blankState('No conflicts.', 'If two machines change the same file, both sides wait here for your choice.')];
+    return [blankState('No conflicts.', 'If two machines change the same file, you choose a version to keep here.')];
   }
   return [
-    note('These were changed on several machines. The side that you do not keep stays in the earlier versions.'),
+    note('These items were changed on several machines. The version that you do not keep stays under Versions.'),
     ...await Promise.all(conflicts.slice(0, limit).map(conflictCard)),
     conflicts.length > limit ? actionButton(`Show more (${conflicts.length - limit})`, showMore) : null,
   ];

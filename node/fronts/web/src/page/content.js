@@ -157,7 +157,7 @@ function applySearch() {
   const count = search.text
     ? [plural(items.total, 'result'), search.note]
     : [plural(all.length, 'item'), formatSize(bytes)];
-  listing.show(items, count.filter(Boolean).join(', '), [`No name contains “${search.text}”.`]);
+  listing.show(items, count.filter(Boolean).join(', '), [`No results for “${search.text}”.`]);
   byId('list').hidden = all.length === 0;
 }
 
@@ -219,7 +219,7 @@ listing.count.id = 'count';
 byId('list').append(listing.element);
 if (topRefusal) {
   const names = session.login.only.join(', ') || 'Files';
-  byId('empty').replaceChildren(blankState('Nothing is here yet.', `${names} will appear here once stored.`));
+  byId('empty').replaceChildren(blankState('Nothing is here yet.', `${names} will appear here once added.`));
   byId('top-actions').append(addPhotosButton());
 } else {
   byId('top-actions').append(addButton({ newFolder: () => newFolder(null) }));

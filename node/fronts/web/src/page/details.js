@@ -16,8 +16,8 @@ async function changeCopies(reference) {
   openDialog(`Copies of ${name}`, h('div', {}, question, input), 'Save', async () => {
     const [line] = await post('copies', { reference, copies: Number(input.value) });
     const next = line.lowered_from
-      ? 'The other machines obey that after their trash period.'
-      : 'Missing copies are made in the background.';
+      ? 'The other machines apply the lower number after their trash period.'
+      : 'Missing copies are created in the background.';
     notify(`${name} is set to ${line.copies} ${line.copies === 1 ? 'copy' : 'copies'}. ${next}`, [line]);
   });
 }
@@ -34,7 +34,7 @@ function copiesSection(stored) {
     try {
       const [{ holders, labels, chunks, replicas }] = await get('stat', { reference });
       const rows = Object.entries(holders).map(([id, held]) => tableRow(machineName(id, labels?.[id]),
-        held === chunks ? 'has all of it' : `has about ${Math.max(1, Math.floor((100 * held) / chunks))} %`));
+        held === chunks ? 'has a full copy' : `has about ${Math.max(1, Math.floor((100 * held) / chunks))} %`));
       const [text, style] = copiesText(replicas);
       result.replaceChildren(h('p', { class: style }, text), h('table', {}, h('tbody', {}, rows)));
     } catch (error) {

@@ -7,11 +7,11 @@ import { readOnly } from './permissions.js';
 /** @import { Drill, Machine, Status } from './reports.js' */
 
 const result = h('div', { role: 'status' });
-const runButton = actionButton('Run a drill', runDrill, { hidden: true });
+const runButton = actionButton('Run a restore test', runDrill, { hidden: true });
 let isRunning = false;
 
-export const drillSection = h('div', { id: 'drill', class: 'topic' }, h('h3', {}, 'Drill'), runButton,
-  h('div', {}, result, note('Once a week, this machine rebuilds random files from the other machines alone.')));
+export const drillSection = h('div', { id: 'drill', class: 'topic' }, h('h3', {}, 'Restore test'), runButton,
+  h('div', {}, result, note('Once a week, this machine test-restores random files using only the other machines.')));
 
 /** @param {string[]} names */
 const nameList = (names) => longList(names, (name) => h('li', {}, name), { shown: 20 }, 'name-list');
@@ -21,19 +21,19 @@ const storesCopies = ({ state }) => state !== 'excluded' && state !== 'not_stori
 
 /** @param {Drill} [drill] */
 function drillReport(drill) {
-  if (!drill) return [h('p', {}, 'No drill has run yet.')];
+  if (!drill) return [h('p', {}, 'No restore test has run yet.')];
   const time = formatTime(drill.time);
   if (drill.failed.length) {
-    return [h('p', { class: 'bad' }, `Failed ${time}. These could not be rebuilt:`), nameList(drill.failed)];
+    return [h('p', { class: 'bad' }, `Failed ${time}. These files could not be restored:`), nameList(drill.failed)];
   }
-  if (!drill.files) return [h('p', {}, `Ran ${time}, and found no files to rebuild.`)];
+  if (!drill.files) return [h('p', {}, `Ran ${time}, but found no files to test.`)];
   const amount = `${plural(drill.files, 'file')} (${formatSize(drill.bytes)})`;
-  return [h('p', { class: 'good' }, `Passed ${time}: ${amount} rebuilt without this machine.`)];
+  return [h('p', { class: 'good' }, `Passed ${time}: ${amount} restored without this machine.`)];
 }
 
 async function runDrill() {
   isRunning = true;
-  redraw(result, [h('p', {}, 'Rebuilding files from the other machines …')]);
+  redraw(result, [h('p', {}, 'Test-restoring files from the other machines …')]);
   // The next snapshot has the result.
   await post('drill').finally(() => { isRunning = false; });
 }
@@ -51,7 +51,7 @@ async function forecast(machine) {
   if (!safety) return [];
   return [
     h('p', { class: safety.level === 'safe' ? 'good' : 'bad' }, h('strong', {}, `${safety.summary}.`)),
-    paths.length ? h('div', {}, 'These could no longer be read:', nameList(paths)) : null,
+    paths.length ? h('div', {}, 'These files would become unreadable:', nameList(paths)) : null,
     ...safety.notes.map((/** @type {string} */ text) => h('p', {}, text)),
   ];
 }

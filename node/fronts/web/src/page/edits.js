@@ -42,7 +42,7 @@ async function requireFree(parent, name) {
   const isTaken = parent
     ? Number.isInteger((await browse(lastingReference(parent), { find: name, limit: 0 })).index)
     : (await get('ls')).some((line) => line.name.normalize() === name.normalize());
-  if (isTaken) throw new Error(`${name} exists already.`);
+  if (isTaken) throw new Error(`${name} already exists.`);
 }
 
 /**

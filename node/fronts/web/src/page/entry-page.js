@@ -121,7 +121,7 @@ export class EntryPage {
   async #showFile(stored) {
     const reason = {
       symlink: 'This is a symbolic link.',
-      encrypted: 'This is encrypted and has no name. Read it with p2p-node get and its key.',
+      encrypted: 'This item is encrypted and has no name. Read it with p2p-node get and its key.',
     }[stored.item.kind];
     const shown = reason ? noPreview(stored, reason) : await filePreview(stored, this.#closed.signal).catch(errorText);
     if (this.#stored?.item.cid === stored.item.cid) this.#preview.replaceChildren(shown);
@@ -158,7 +158,6 @@ export class EntryPage {
     const more = menuButton('More actions', async () => [
       downloadAction(latest()), pinAction(latest()), await photosAction(latest()), ...editActions([latest()], leave),
     ]);
-    more.id = 'more';
     const download = isFolder ? null : downloadAction(stored);
     if (download) {
       download.id = 'download';

@@ -55,4 +55,4 @@ export function typeIcon(file) {
  * @param {{kind: string, size: number}} item
  * @param {boolean} [isInside]
  */
-export const sizeText = ({ kind, size }, isInside) => (isInside && kind === 'directory' ? '< ' : '') + formatSize(size);
+export const sizeText = ({ kind, size }, isInside) => (isInside && kind === 'directory' ? '~' : '') + formatSize(size);

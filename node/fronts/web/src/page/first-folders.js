@@ -25,7 +25,7 @@ export class FolderQuestion {
   #offers = new Map();
   #list = h('div', { class: 'choices flush' });
   #other = textField({ name: 'path', placeholder: '~/Work/Notes' });
-  element = question('Which folders should be the same on your machines?', this.#list,
+  element = question('Which folders do you want to sync between your machines?', this.#list,
     h('label', { class: 'labelled' }, 'Another folder', this.#other),
     note('You can add more later, under This machine.'));
   #home;
@@ -63,10 +63,10 @@ export class FolderQuestion {
     const path = childPath(this.#home.path, name);
     const size = `${formatSize(storedBytes)} from your other machines`;
     const explanation = {
-      sent: `${path} goes to your other machines.`,
-      fetched: `${size} arrive in ${path}.`,
-      merged: `${size} are merged with ${path}. Nothing is deleted, and all your machines get its files.`,
-      taken: 'Another machine has a backup of this name. Sync this folder later, and store it under another.',
+      sent: `${path} will be synced to your other machines.`,
+      fetched: `${size} will be downloaded to ${path}.`,
+      merged: `${size} will be merged with ${path}. Nothing is deleted, and all your machines get its files.`,
+      taken: 'Another machine has a backup with this name. Sync this folder later under a different name.',
     }[course];
     const box = h('input', { type: 'checkbox', name: 'folder', value: name, disabled: course === 'taken' });
     /** @type {Offer} */
@@ -90,7 +90,7 @@ export class FolderQuestion {
   async start() {
     const other = this.#other.value.trim();
     if (other && ['~', this.#home.path].includes(other.replace(/[/\\]$/, ''))) {
-      throw new Error('Your whole home folder has keys and the settings of programs. Choose folders in it.');
+      throw new Error('Your home folder contains keys and program settings. Choose folders inside it instead.');
     }
     for (const [name, { box, course }] of this.#offers) {
       if (!box.checked || box.disabled) continue;

@@ -26,7 +26,7 @@ const content = [
     answer(join, 'Join with a code', 'Another of my machines has it already.'), codeField),
   answer(atLogin, 'Start at login', canStart
     ? 'Files are synced only while p2p-node runs.'
-    : 'That cannot be set up from here. Open p2p-node after each login: files are synced only while it runs.'),
+    : 'This cannot be set up from here. Open p2p-node after each login: files are synced only while it runs.'),
 ];
 
 const isRunning = async () => (await fetch('/api/v1/session')).ok;
@@ -34,6 +34,7 @@ const isRunning = async () => (await fetch('/api/v1/session')).ok;
 async function choose() {
   const network = join.checked ? 'join' : 'new';
   await post('first-network', { network, code: code.value, start_at_login: atLogin.checked });
+  sessionStorage.setItem('network', network);
   let failure = '';
   await untilStarted(async () => {
     if (await isRunning()) return true;

@@ -1,6 +1,7 @@
 // The second screen of a new machine: its recovery code, its copies and its folders. It covers the dashboard.
 import { actionButton, openDialog } from './dialog.js';
 import { FolderQuestion } from './first-folders.js';
+import { copyButton } from './links.js';
 import { byId, formatSize, get, h, plural, post, update } from './node.js';
 import { capitalized, note, withCode } from './parts.js';
 import { answer, pause, question, screenOf, textField, untilStarted } from './questions.js';
@@ -41,11 +42,11 @@ function show(screen) {
 function unansweredScreen(cause, skip) {
   const code = textField({ name: 'code', required: true });
   const content = [
-    h('p', {}, 'See that the other machine is on, runs p2p-node, and is in the same Wi-Fi or VPN. ',
-      'This page goes on as soon as it answers.'),
+    h('p', {}, 'Check that the other machine is on, is running p2p-node, and is on the same Wi-Fi or VPN. ',
+      'This page continues as soon as it answers.'),
     cause,
     actionButton('Ask me next time', skip),
-    question('Is the code an old one, or that of another network?', h('label', { class: 'labelled' }, 'Code', code)),
+    question('Is the code outdated, or from another network?', h('label', { class: 'labelled' }, 'Code', code)),
   ];
   return screenOf('No other machine has answered yet', content, 'Use this code', async () => {
     await post('first-run/join', { code: code.value });
@@ -78,11 +79,14 @@ async function meetOthers() {
  * @param {HTMLInputElement} isSaved
  */
 function recoveryQuestion(code, isSaved) {
+  const shown = h('code', {}, code.replace(/.{8}(?!$)/g, '$& '));
   const element = question('The recovery code of your p2p-node network',
-    note('You need it to lock a lost or stolen machine out. Keep it secret, and away from your machines.'),
-    h('code', {}, code.replace(/.{8}(?!$)/g, '$& ')),
+    note('You need it to lock out a lost or stolen machine. Keep it secret, on paper or in a password manager.'),
+    shown,
+    copyButton(code, () => getSelection()?.selectAllChildren(shown)),
+    ' ',
     actionButton('Print', () => print()),
-    answer(isSaved, 'I have it on paper', 'It is then deleted here, where a thief would find it.'));
+    answer(isSaved, 'I have saved it', 'The code is then deleted from this machine.'));
   element.classList.add('recovery');
   return element;
 }
@@ -92,13 +96,13 @@ function recoveryQuestion(code, isSaved) {
  * @param {HTMLInputElement} keeps
  */
 function copiesQuestion({ keepers, share_bytes: share, free_bytes: free }, keeps) {
-  const today = share ? `about ${formatSize(share)} today, and more with new files` : 'as much again as your files,';
+  const today = share ? `about ${formatSize(share)} today, and more with new files` : 'as much space as your files,';
   const others = keepers
-    ? `Copies and history are then on ${plural(keepers, 'other machine')}.`
+    ? `Copies and history will be on ${plural(keepers, 'other machine')}.`
     : 'No other machine is known to keep copies, so nothing is safe until one does.';
-  return question('Does this machine keep copies?',
+  return question('Should this machine keep copies?',
     answer(keeps, 'Yes, keep copies for all my machines',
-      `That takes ${today} and their earlier versions. This disk has ${formatSize(free)} free.`),
+      `This uses ${today} and their earlier versions. This disk has ${formatSize(free)} free.`),
     answer(h('input', { type: 'radio', name: 'role', value: 'light', checked: !keeps.checked }),
       'No, only the folders that I sync', others));
 }
@@ -130,7 +134,7 @@ function joinInstead() {
 function roomNote({ share_bytes: share, free_bytes: free }, { arriving, local, isWhole }, keepsCopies) {
   const bytes = arriving + (keepsCopies ? share + local : 0);
   const size = `${isWhole ? 'about' : 'at least'} ${formatSize(bytes)}`;
-  const text = `These answers take ${size} of the ${formatSize(free)} that are free on this disk.`;
+  const text = `This will use ${size} of the ${formatSize(free)} free on this disk.`;
   if (bytes > free) return h('span', { class: 'bad' }, text, ' Not all of that will fit.');
   return bytes ? text : '';
 }
@@ -147,6 +151,10 @@ export async function askFirstRun() {
   const folders = new FolderQuestion(home);
   const room = h('p', { role: 'status' });
   const recovery = facts.recovery_code && recoveryQuestion(facts.recovery_code, isSaved);
+  // A daemon that was started without a code has created a network without asking.
+  const hasJustChosen = sessionStorage.getItem('network') === 'new';
+  // After a wrong choice, reloading the page offers the way back.
+  sessionStorage.removeItem('network');
   const wayBack = h('p', {}, 'Does another machine have p2p-node? ', actionButton('Join it instead', joinInstead));
   const content = [wayBack, recovery, copiesQuestion(facts, keeps), folders.element, room];
   show(screenOf('Set up this machine', content, 'Done', async () => {
@@ -158,7 +166,7 @@ export async function askFirstRun() {
   }));
   while (room.isConnected) {
     folders.show(facts);
-    wayBack.hidden = !facts.founded || facts.has_met || Object.keys(facts.folders).length > 0;
+    wayBack.hidden = hasJustChosen || !facts.founded || facts.has_met || Object.keys(facts.folders).length > 0;
     update(room, [roomNote(facts, folders.ticked(), keeps.checked)]);
     await pause();
     facts = await loadFacts().catch(() => null) ?? facts;

@@ -179,7 +179,7 @@ export class FolderView {
     const summary = [count, note].filter(Boolean).join(', ');
     const hint = this.folder.refusal ? '' : 'Drop files here, or press Add.';
     const empty = [typeIcon(this.folder.item), h('strong', {}, 'This folder is empty.'), hint];
-    this.#listing.show(items, summary, search ? [`No name here contains “${search}”.`] : empty);
+    this.#listing.show(items, summary, search ? [`No results for “${search}” in this folder.`] : empty);
     if (this.#isShown) showViewer(this);
     else this.list.resume();
     this.#isShown = true;

@@ -9,12 +9,12 @@ function forget({ peer_id: id, label }) {
   const name = machineName(id, label);
   const input = h('input', { required: true, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
   const content = [
-    h('p', {}, `The others stop waiting for ${name}, and replace its copies. If it comes back, it counts again.`),
+    h('p', {}, `Other machines stop waiting for ${name} and replace its copies. If it reconnects, it rejoins.`),
     h('p', {}, 'It keeps its key. If it was stolen, choose Lock out instead.'),
     h('label', { class: 'labelled' }, 'Recovery code', input),
   ];
   openDialog(`Forget ${name}?`, content, 'Forget', async () => {
-    notify(`${name} no longer counts.`, await post('network/forget', { recovery: input.value.trim(), machines: [id] }));
+    notify(`${name} was forgotten.`, await post('network/forget', { recovery: input.value.trim(), machines: [id] }));
   });
 }
 

@@ -15,14 +15,14 @@ const targetOf = ({ entry, inside }) => [entry.target, ...inside].join('/');
 /** @param {Stored} folder */
 async function reveal(folder) {
   await post('rm', { references: [`${targetOf(folder)}/${MARK}`] });
-  notify(`Photos shows ${nameOf(folder)} again.`, []);
+  notify(`${nameOf(folder)} is shown in Photos again.`, []);
 }
 
 /** @param {Stored} folder */
 async function hide(folder) {
   if (folder.refusal) {
     showDialog(`Hide ${nameOf(folder)} from Photos`, h('p', {}, folder.refusal),
-      h('p', {}, 'Put an empty file named ', h('code', {}, MARK), ' into the folder that it comes from.'));
+      h('p', {}, 'Put an empty file named ', h('code', {}, MARK), ' in its source folder.'));
     return;
   }
   const into = targetOf(folder);
@@ -32,8 +32,8 @@ async function hide(folder) {
   if (!sent.ok) throw new Error((await sent.json()).error.message);
   /** @type {{ outcome: string, message?: string }[]} */
   const [line] = await post('uploads', { into, ids: [id] });
-  if (['failed', 'unknown'].includes(line.outcome)) throw new Error(line.message ?? 'That has failed. Try again.');
-  notify(`${nameOf(folder)} is hidden from Photos. Its files stay.`, [], () => reveal(folder));
+  if (['failed', 'unknown'].includes(line.outcome)) throw new Error(line.message ?? 'Hiding failed. Try again.');
+  notify(`${nameOf(folder)} is hidden from Photos. Its files are not deleted.`, [], () => reveal(folder));
 }
 
 /**

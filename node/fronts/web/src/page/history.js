@@ -76,7 +76,7 @@ function versionList(past) {
   const { lines, refusal } = past;
   return [
     longList(lines, (line) => versionRow(past, line), { shown: FIRST_ROWS }),
-    refusal && lines.length > 1 ? note(`Download a version to get it back. ${refusal}`) : null,
+    refusal && lines.length > 1 ? note(`To recover a version, download it. ${refusal}`) : null,
   ];
 }
 

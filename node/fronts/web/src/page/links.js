@@ -10,33 +10,42 @@ const view = h('div', { class: 'stack' });
 byId('links')?.append(view);
 
 /**
+ * Returns a button that copies `text`.
+ * @param {string} text
+ * @param {() => void} select Selects the text on the page, for a page on plain HTTP, which has no clipboard API.
+ * @returns {HTMLElement}
+ */
+export function copyButton(text, select) {
+  const copySelection = () => {
+    select();
+    return document.execCommand('copy');
+  };
+  const onclick = async () => {
+    const isCopied = await (navigator.clipboard?.writeText(text).then(() => true, copySelection) ?? copySelection());
+    if (isCopied) button.textContent = 'Copied';
+  };
+  const onblur = () => { button.textContent = 'Copy'; };
+  const button = h('button', { type: 'button', 'aria-live': 'polite', onclick, onblur }, 'Copy');
+  return button;
+}
+
+/**
  * Shows an address with a button that copies it.
  * @param {string} url
  * @returns {HTMLElement}
  */
 export function copyField(url, label = 'Link') {
   const input = h('input', { readonly: true, value: url, 'aria-label': label, onfocus: () => input.select() });
-  const copySelection = () => {
-    input.select();
-    return document.execCommand('copy');
-  };
-  const onclick = async () => {
-    // A page on plain HTTP has no `navigator.clipboard`.
-    const isCopied = await (navigator.clipboard?.writeText(url).then(() => true, copySelection) ?? copySelection());
-    if (isCopied) button.textContent = 'Copied';
-  };
-  const onblur = () => { button.textContent = 'Copy'; };
-  const button = h('button', { type: 'button', 'aria-live': 'polite', onclick, onblur }, 'Copy');
-  return h('div', { class: 'copy-field' }, input, button);
+  return h('div', { class: 'copy-field' }, input, copyButton(url, () => input.select()));
 }
 
 /** @param {Link} link */
 function linkRow({ id, url, ref, until, warnings }) {
   // A machine's id tells namesakes apart, and means nothing to a reader.
   const title = ref.replace(/^12D3KooW\w{44}\//, '');
-  const effect = `The link to ${title} stops working on all machines. This cannot be undone.`;
+  const effect = `The link to ${title} will stop working on all machines. This cannot be undone.`;
   const stop = () => openDialog('Stop sharing?', h('p', {}, effect), 'Stop sharing', async () => {
-    notify(`The link to ${title} has ended.`, await post('share-stop', { id }));
+    notify(`The link to ${title} was revoked.`, await post('share-stop', { id }));
     reloadLinks();
   });
   return record({

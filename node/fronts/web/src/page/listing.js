@@ -71,7 +71,9 @@ export class Listing {
       options.onChange();
     });
     const all = h('label', { class: 'check' }, this.selection.all);
-    const head = h('div', { class: 'columns' }, all, this.#columns, this.#period);
+    const [name, ...facts] = this.#columns;
+    const machine = h('span', { class: 'publisher' }, 'Machine');
+    const head = h('div', { class: 'columns' }, all, name, machine, facts, this.#period);
     const sorter = menuButton('Sort', () => this.#orderButtons(), 'sort');
     const controls = h('div', { class: 'finder' }, this.search, this.count, sorter, Object.values(this.#layouts));
     this.#sheet = h('div', { class: 'sheet', hidden: true }, head, this.list.element);

@@ -10,7 +10,7 @@ const MAX_OFFERED = 500;
 /** @param {Scope} scope */
 export function rightsText({ only, read_only: isReadOnly, current_only: isCurrentOnly, quota }) {
   const limits = [isCurrentOnly && 'no versions or trash', quota && `quota ${formatSize(quota)}`].filter(Boolean);
-  const rights = `${isReadOnly ? 'reads' : 'reads and changes'} ${only.join(', ') || 'all files'}`;
+  const rights = `${isReadOnly ? 'can read' : 'can read and change'} ${only.join(', ') || 'all files'}`;
   return limits.length ? `${rights} (${limits.join(', ')})` : rights;
 }
 
@@ -31,7 +31,7 @@ export function rightsChoices() {
   const current = h('input', { type: 'checkbox' });
   const reading = h('input', { type: 'checkbox', onchange: () => { current.checked = reading.checked; } });
   return {
-    choices: [choice(reading, 'It may only read'), choice(current, 'It sees no earlier versions and no trash')],
+    choices: [choice(reading, 'Read-only access'), choice(current, 'Hide earlier versions and the trash')],
     chosen: () => ({ read_only: reading.checked, current_only: current.checked }),
   };
 }
@@ -50,7 +50,7 @@ export async function askLogin({ title, verb, needsName }, make) {
   const content = [
     h('label', { class: 'labelled' }, 'Name of the device', label),
     ...rights.choices,
-    names.length ? choice(limited, 'It sees only some folders') : null,
+    names.length ? choice(limited, 'Limit access to some folders') : null,
     list,
   ];
   openDialog(title, content, verb, async () => {

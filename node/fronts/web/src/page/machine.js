@@ -45,6 +45,6 @@ export function showRole(role) {
     const [{ effect }] = await post('role', { role: other });
     openDialog(`${change}?`, h('p', {}, effect), 'Change the role', () => post('role', { role: other, apply: true }));
   };
-  const holds = role === 'full' ? 'keeps copies for the others' : 'is light: it holds only its pins, its unsent writes and a cache';
+  const holds = role === 'full' ? 'keeps copies for other machines' : 'is light: it stores only its pins, unsent changes and a cache';
   update(byId('role'), [`This machine ${holds}. `, session.owner ? actionButton(change, offer) : '']);
 }

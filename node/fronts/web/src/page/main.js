@@ -1,28 +1,14 @@
 // Switches between the views, receives live updates and shows the daemon's verdict.
-import { byId, formatTime, get, machineName, update } from './node.js';
+import { showBanner, showDisconnected, showLevel } from './banner.js';
+import { byId, get, machineName, update } from './node.js';
 import { showNetwork } from './network.js';
 import { scheduleLoad, load, showContent } from './content.js';
 import { invalidateEntry } from './entry.js';
 import { askFirstRun } from './first-run.js';
 import { showMachine, showRole } from './machine.js';
-import { withCode } from './parts.js';
 import { session } from './permissions.js';
-import { showRemedies } from './remedies.js';
 import { currentRoute, recordParents } from './route.js';
 import { showOtherView, updateOtherViews } from './views.js';
-
-/** Maximum number of absences described below the verdict. The table of machines has all. */
-const MAX_ABSENCES = 3;
-
-/** The verdict for a login that sees only some folders, and so gets no details. */
-const LEVELS = {
-  safe: 'Safe',
-  empty: 'Nothing is stored yet',
-  unknown: 'The copies are not confirmed yet',
-  warning: 'Not all files are safe yet',
-  critical: 'Files are in danger',
-};
-const ASK_OWNER = 'Something needs attention. If this lasts, tell the person who looks after these files.';
 
 let events;
 /** Which machine syncs which folder. That decides what may be edited, and changes without a new version. */
@@ -46,36 +32,11 @@ function showView(event) {
   showMachine(view === 'machine').catch(() => {});
 }
 
-function showVerdict(level, summary, sentences = [], remedies = []) {
-  document.body.dataset.level = level;
-  update(byId('state'), withCode(summary));
-  update(byId('advice'), sentences.flatMap((sentence) => [...withCode(sentence), ' ']));
-  byId('advice').hidden = !sentences.length;
-  showRemedies(remedies);
-}
-
-function absenceText(machine) {
-  const repair = machine.repair_at ? `; new copies are made from ${formatTime(machine.repair_at)} on if it stays away` : '';
-  return `${machineName(machine.peer_id, machine.label)} is away since ${formatTime(machine.last_seen)}${repair}.`;
-}
-
 function onSnapshot(snapshot) {
   const { status } = snapshot;
-  const { level, summary, notes } = status.safety;
   update(byId('name'), [`${status.network} · ${machineName(status.peer_id, status.label)}`]);
-  const absences = status.machines.filter(({ state }) => state === 'away').slice(0, MAX_ABSENCES).map(absenceText);
-  const alerts = (status.alerts ?? []).map(({ message }) => message);
-  const isWell = level === 'safe' || level === 'empty';
-  const explanation = isWell ? alerts : [...notes, ...absences];
-  const causes = [status.alone, status.wrong_clock].filter(Boolean).map((text) => `${text[0].toUpperCase()}${text.slice(1)}.`);
-  const sentences = [...explanation, ...causes];
-  const remedies = isWell && byId('network').hidden ? [] : snapshot.remedies;
-  // A phone sees the details only under Machines.
-  if (session.login && byId('network').hidden) {
-    showVerdict(level, summary, isWell ? [] : [ASK_OWNER], remedies.filter(({ way }) => way === 'button'));
-  } else {
-    showVerdict(level, summary, sentences, remedies);
-  }
+  showBanner(status, snapshot.remedies);
+  document.body.toggleAttribute('data-pair', status.overview.is_pair);
   document.body.dataset.network = status.private ? 'private' : 'open';
   showNetwork(snapshot);
   showRole(status.role);
@@ -91,7 +52,7 @@ function onSnapshot(snapshot) {
 /** @param {string} level */
 function onLevel(level) {
   update(byId('name'), [session.login.label]);
-  showVerdict(level, LEVELS[level], level === 'warning' || level === 'critical' ? [ASK_OWNER] : []);
+  showLevel(level);
 }
 
 function connect() {
@@ -103,7 +64,7 @@ function connect() {
   // A changed setting restarts the node.
   events.addEventListener('open', () => showMachine(!byId('machine').hidden).catch(() => {}));
   events.addEventListener('error', () => {
-    showVerdict('warning', 'This machine does not answer; trying again …');
+    showDisconnected();
     // An event stream does not tell its status. This request leaves the page if the login has ended.
     get('session').catch(() => {});
   });

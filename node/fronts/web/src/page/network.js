@@ -11,7 +11,7 @@ import { session } from './permissions.js';
 
 /** Number of samples in the traffic chart, one per second. */
 const SAMPLES = 120;
-const STATE_STYLES = { online: 'good', excluded: 'muted', not_storing: 'muted' };
+const STATE_STYLES = { online: 'good', excluded: 'muted', not_storing: 'muted', away: 'muted' };
 
 const rates = [];
 let latest;
@@ -45,15 +45,17 @@ function stateName({ state, role, disk }) {
   if (state === 'full' && disk?.state === 'read-only') return 'read-only';
   if (state === 'not_storing' && role === 'light') return 'light';
   // "Full" is also a role.
-  if (state === 'full') return 'no room';
+  if (state === 'full') return 'no space';
+  if (state === 'away') return 'offline';
+  if (state === 'excluded') return 'locked out';
   return state.replace('_', ' ');
 }
 
 function machineRow(machine, isPrivate) {
   const { peer_id: id, state } = machine;
   const folders = machine.folders.map(({ name, summary, last_save: saved }) => (
-    `${name}: ${summary}${summary.endsWith('?') ? ' Last' : '; last'} saved ${saved ? formatTime(saved) : 'never'}`));
-  const notes = [machine.version, ...folders].filter(Boolean).map((note) => h('div', { class: 'muted' }, note));
+    h('div', { class: 'muted folder-state', title: `${summary} (last saved ${saved ? formatTime(saved) : 'never'})` }, `${name}: ${summary}`)));
+  const notes = [machine.version ? h('div', { class: 'muted' }, machine.version) : null, ...folders];
   const canExclude = session.owner && isPrivate && !machine.this && state !== 'excluded';
   return tableRow(
     [h('strong', { title: id }, machineName(id, machine.label)), machine.this ? h('span', { class: 'muted' }, ' this machine') : null, ...notes],
@@ -70,11 +72,11 @@ function exclude({ peer_id: id, label }) {
   const input = h('input', { required: true, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
   const content = [
     h('p', {}, `Every machine except ${name} gets a new network key. This cannot be undone.`),
-    h('p', {}, 'Each also gets new passwords for the drive and restic, and logs its browsers out, this one too. ',
+    h('p', {}, 'Each also gets new passwords for the drive and restic, and all browsers are logged out, including this one. ',
       'Open p2p-node again to log in. Phones stay logged in.'),
     h('label', { class: 'labelled' }, 'Recovery code', input),
   ];
-  openDialog(`Lock ${name} out?`, content, 'Lock out', async () => {
+  openDialog(`Lock out ${name}?`, content, 'Lock out', async () => {
     notify(`${name} is locked out.`, await post('network/rotate', { recovery: input.value.trim(), without: [id] }));
   });
 }

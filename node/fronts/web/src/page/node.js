@@ -43,7 +43,7 @@ async function parseLines(response) {
   const failed = all.find((line) => line.error);
   if (failed) {
     const { kind, message, hint } = failed.error;
-    throw Object.assign(new Error([message, hint].filter(Boolean).join('; ')), { kind, hint });
+    throw Object.assign(new Error([message, hint].filter(Boolean).join('; ')), { kind, hint, reason: message, followUp: failed.follow_up });
   }
   return all;
 }
@@ -102,10 +102,11 @@ export const itemsText = (names) => (names.length === 1 ? names[0] : plural(name
 export const warningsText = (lines) => [...new Set(lines.flatMap((line) => line.short ?? line.warnings ?? []))].filter((text) => !text.includes('--fresh')).join(' ');
 
 /** Returns a sentence and a CSS class for the confirmed copies of one file or folder. */
-export function copiesText({ min, wanted }) {
-  if (min === 0) return ['Some of it has no confirmed copy', 'bad'];
+export function copiesText({ min, wanted: stored }) {
+  const wanted = document.body.hasAttribute('data-pair') ? 2 : stored;
+  if (min === 0) return ['Some data has no confirmed copy', 'bad'];
   if (min === 1) return ['Only on 1 machine: there is no second copy', 'warning'];
-  return min < wanted ? [`Kept on ${min} machines: ${wanted} copies are wanted`, 'warning'] : [`Safe on ${min} machines`, 'good'];
+  return min < wanted ? [`Has only ${min} of ${wanted} copies`, 'warning'] : [`Safe on ${min} machines`, 'good'];
 }
 
 /** Icon outlines by kind of entry. */

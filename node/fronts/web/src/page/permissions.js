@@ -22,4 +22,4 @@ export const seesPast = !session.login?.current_only;
 export const seesAll = !session.login?.only.length && seesPast && !session.login?.quota;
 
 /** Why this login changes nothing, if so. */
-export const readOnly = session.login?.read_only ? 'This login only reads.' : null;
+export const readOnly = session.login?.read_only ? 'This login is read-only.' : null;

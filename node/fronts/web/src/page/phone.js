@@ -18,9 +18,9 @@ const list = h('div');
 /** @param {string[]} [warnings] */
 const warningLines = (warnings = []) => warnings.map((text) => h('p', { class: 'warning' }, text));
 
-/** @param {Error & { hint?: string }} error */
-function showObstacle({ message, hint }) {
-  if (session.on_machine && hint?.includes('Phone access')) askPhoneAccess(true);
+/** @param {Error & { followUp?: string }} error */
+function showObstacle({ message, followUp }) {
+  if (session.on_machine && followUp === 'allow_phones') askPhoneAccess(true);
   else showDialog('A phone cannot log in yet', h('p', {}, withCode(message)));
 }
 
@@ -42,7 +42,7 @@ function showCode(code, asked, known) {
     h('p', {}, 'Point the phone\'s camera at this code, and open the link.'),
     h('img', { class: 'login-code', src: code.qr, alt: 'The login link as a QR code' }),
     copyField(code.url),
-    note(`It works once, until ${formatTime(code.until)}. The phone then ${rightsText(asked)}.`),
+    note(`It works once, until ${formatTime(code.until)}. Once logged in, the phone ${rightsText(asked)}.`),
     warningLines(code.warnings));
   const dialog = showDialog('Log in a phone', content);
   const renew = async () => {
@@ -69,16 +69,16 @@ async function makePassword(asked) {
   const [made] = await post('login-password', asked);
   reloadLogins();
   return () => showDialog(`Password for ${made.label}`,
-    h('p', {}, 'Give the app this WebDAV address and this password. Any user name works.'),
+    h('p', {}, 'Enter this WebDAV address and password in the app. Any user name works.'),
     copyField(made.url, 'Address'),
     copyField(made.password, 'Password'),
-    note(`It ${rightsText(made)}, and is shown only now.`),
+    note(`This password ${rightsText(made)}. It is shown only once.`),
     ...warningLines(made.warnings));
 }
 
 /** @param {Login} login */
 export function askToLogOut({ id, label, kind }) {
-  const effect = `It then needs a new ${kind === 'drive' ? 'password' : 'code. Links that it has made stay'}.`;
+  const effect = `It will need a new ${kind === 'drive' ? 'password' : 'code. Links that it created keep working'}.`;
   openDialog(`Log out ${label}?`, h('p', {}, effect), 'Log out', async () => {
     const ending = post('login-end', { id });
     if (id === session.login?.id) {
@@ -102,7 +102,7 @@ function loginRow(login) {
       current ? ' (this browser)' : null,
       note(capitalized(rightsText(login)), kind === 'drive' ? ' over WebDAV' : null),
       note(`Logged in ${formatTime(created)} · last seen ${formatTime(lastSeen)}`),
-      login.read_only ? null : note(lastSent ? `Last sent something ${formatTime(lastSent)}` : 'Has sent nothing yet'),
+      login.read_only ? null : note(lastSent ? `Last change ${formatTime(lastSent)}` : 'No changes yet'),
     ],
     actions: session.owner || current ? [actionButton('Log out', () => askToLogOut(login), attributes)] : [],
   });
@@ -115,7 +115,7 @@ export const reloadLogins = reloader(list, async () => {
 });
 
 const PHONE = { title: 'Log in a phone', verb: 'Show the code', needsName: false };
-const APP = { title: 'Password for an app', verb: 'Make the password', needsName: true };
+const APP = { title: 'Password for an app', verb: 'Create password', needsName: true };
 const buttons = h('div', { class: 'record-actions' },
   actionButton('Add a device', () => addDevice(reloadLogins)),
   actionButton(PHONE.title, () => askLogin(PHONE, makeCode)),

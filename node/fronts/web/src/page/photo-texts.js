@@ -39,6 +39,6 @@ export async function thumbnailRefusal(url) {
     const response = await fetch(url);
     return response.ok ? 'Reload the page to try again.' : `${capitalized((await response.text()).trim())}.`;
   } catch {
-    return 'This machine does not answer.';
+    return 'This machine is not responding.';
   }
 }

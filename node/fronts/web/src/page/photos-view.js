@@ -168,7 +168,7 @@ class PhotosView {
   #render(items, { total, videos, reading, incomplete, install }) {
     const { search } = this.#query;
     const found = total || !search ? photoCount(total - videos, videos) : `No photo matches “${search}”`;
-    const summary = [found, reading && 'looking through the folders …'];
+    const summary = [found, reading && 'scanning folders …'];
     update(this.#count, [summary.filter(Boolean).join(', ')]);
     const advice = installAdvice(install);
     if (incomplete) advice.push(h('p', { class: 'photo-advice' }, INCOMPLETE));

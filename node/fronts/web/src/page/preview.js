@@ -95,13 +95,13 @@ export async function filePreview(stored, signal) {
   if (type.startsWith('video/')) return player(medium, 'video');
   if (type.startsWith('audio/')) return player(medium, 'audio');
   if (type === 'application/pdf') {
-    const link = h('a', { href: url, target: '_blank' }, 'Open the PDF by itself');
-    if (navigator.pdfViewerEnabled === false) return noPreview(stored, 'This browser shows no PDF in a page.', link);
+    const link = h('a', { href: url, target: '_blank' }, 'Open the PDF in a new tab');
+    if (navigator.pdfViewerEnabled === false) return noPreview(stored, 'This browser cannot preview PDFs.', link);
     return h('div', {}, h('iframe', { src: url, title: nameOf(stored) }), link);
   }
   const isPart = stored.item.size > bytes.length;
   const text = decodeText(bytes, isPart);
   if (text === undefined) return noPreview(stored, 'There is no preview for this type of file.');
   return h('div', {}, h('pre', { tabindex: 0, role: 'region', 'aria-label': `Text of ${nameOf(stored)}` }, text),
-    isPart ? h('p', { class: 'muted' }, `These are the first ${formatSize(TEXT_BYTES)}. Download the rest.`) : null);
+    isPart ? h('p', { class: 'muted' }, `Showing the first ${formatSize(TEXT_BYTES)}. Download to see it all.`) : null);
 }

@@ -71,7 +71,7 @@ export function screenOf(title, content, verb, action) {
 export async function untilStarted(isReady) {
   const deadline = performance.now() + 1000 * START_SECONDS;
   while (!await isReady().catch(() => false)) {
-    if (performance.now() > deadline) throw new Error('p2p-node has not started. Open it again, and it says why.');
+    if (performance.now() > deadline) throw new Error('p2p-node did not start. Open it again to see why.');
     await pause();
   }
 }

@@ -14,6 +14,7 @@ import { textField } from './questions.js';
  * @property {string[]} then
  * @property {string | null} loss
  * @property {string | null} effect
+ * @property {string | null} outcome
  * @property {boolean} needs_recovery_code
  * @property {boolean} is_dismissal
  */
@@ -27,10 +28,10 @@ const list = /** @type {HTMLElement} */ (document.getElementById('remedies'));
  * @param {Advice & RemedyButton} remedy
  * @param {string} recovery
  */
-async function press({ advice, trouble, label, then, is_dismissal: isDismissal }, recovery = '') {
+async function press({ advice, trouble, outcome, then, is_dismissal: isDismissal }, recovery = '') {
   const lines = await post('remedy', { advice, trouble, recovery });
-  const next = then.length ? `Now ${then.join(', then ')}.` : 'The line at the top shows whether that has helped.';
-  notify(isDismissal ? 'Dismissed.' : `“${label}” has run. ${next}`, lines);
+  const next = then.length ? ` Now ${then.join(', then ')}.` : '';
+  notify(isDismissal ? 'Dismissed.' : `${outcome ?? 'Done.'}${next}`, lines);
 }
 
 /** @param {Advice & RemedyButton} remedy */
@@ -39,9 +40,9 @@ function confirm(remedy) {
   const code = textField({ required: true });
   const content = [
     h('p', {}, withCode(trouble)),
-    condition && h('p', {}, `${condition}, go ahead.`),
+    condition && h('p', {}, `${condition}, continue.`),
     first.length ? h('p', {}, withCode(`First ${first.join(', then ')}.`)) : null,
-    loss && h('p', { class: 'warning' }, `This is a step which ${loss}.`),
+    loss && h('p', { class: 'warning' }, `This ${loss}.`),
     remedy.effect && h('p', { class: 'warning' }, remedy.effect),
     remedy.needs_recovery_code ? h('label', { class: 'labelled' }, 'Recovery code', code) : null,
   ];
@@ -54,6 +55,18 @@ function showJoinCode() {
   if (button instanceof HTMLElement && button.ariaExpanded !== 'true') button.click();
 }
 
+/**
+ * Returns the button that follows a piece of advice, if this login has one.
+ * @param {Advice} line
+ */
+export function remedyButton(line) {
+  if (line.way === 'add_machine') return actionButton('Add a machine', showJoinCode);
+  if (line.way !== 'button') return null;
+  const action = () => (line.is_dismissal ? press(line) : confirm(line));
+  // `update` keeps an element that looks the same, so the key makes a button for other advice differ.
+  return actionButton(line.label, action, { class: line.loss && 'danger', 'data-key': line.advice + line.trouble });
+}
+
 /** @param {Advice} line */
 function row(line) {
   const key = line.advice;
@@ -63,15 +76,13 @@ function row(line) {
     case 'button': {
       const lead = [line.condition, ...line.first].filter(Boolean).join(', ');
       const text = withCode(lead ? `${capitalized(lead)}:` : line.trouble);
-      const action = () => (line.is_dismissal ? press(line) : confirm(line));
-      const button = actionButton(line.label, action, { class: line.loss && 'danger' });
-      return record({ key: key + line.trouble, text, actions: [button] });
+      return record({ key: key + line.trouble, text, actions: [remedyButton(line)] });
     }
     case 'add_machine':
-      return record({ key, text: ['For one more copy:'], actions: [actionButton('Add a machine', showJoinCode)] });
+      return record({ key, text: ['For one more copy:'], actions: [remedyButton(line)] });
     case 'other_machine': return told(`Open p2p-node on ${line.machine}, or ask the person who uses it.`);
-    case 'this_machine': return told('Ask the person who runs p2p-node on this machine to do that there.');
-    case 'terminal': return told('That takes a terminal. Ask the person who looks after these files.');
+    case 'this_machine': return told('Ask the person who runs p2p-node on this machine to do this.');
+    case 'terminal': return told('This needs a terminal.');
     case 'by_hand': return told('');
     default: return null;
   }
@@ -79,7 +90,7 @@ function row(line) {
 
 /** @param {Advice[]} lines */
 export function showRemedies(lines) {
-  const ask = record({ text: ['Ask the person who looks after these files to open their dashboard.'] });
+  const ask = record({ text: ['Ask the owner of these files to open their dashboard.'] });
   redraw(list, [...lines.map(row), lines.some(({ way }) => way === 'owner') ? ask : null]);
   list.hidden = !lines.length;
 }

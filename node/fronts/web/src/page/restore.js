@@ -27,7 +27,7 @@ export async function restoreVersion(line, inside) {
   const what = inside.at(-1) ?? line.name;
   const remove = async () => post('rm', { references: [[(await timelineOf(before)).target, ...inside].join('/')] });
   const revert = async () => {
-    notify(`${what} is as it was before.`, await (wasThere ? post('restore', { reference: replaced }) : remove()));
+    notify(`Undid the restore of ${what}.`, await (wasThere ? post('restore', { reference: replaced }) : remove()));
   };
   const lines = await post('restore', { reference });
   const undo = async () => {
@@ -35,7 +35,7 @@ export async function restoreVersion(line, inside) {
     const cidIn = async (/** @type {VersionId} */ version) => (await itemAt(exactReference(version, inside))).cid;
     const isUntouched = now.cid === lines[0].cid
       || await Promise.all([now, line].map(cidIn)).then(([a, b]) => a === b, () => false);
-    const caveat = `${what} has changed since it was restored. Those changes then stay only under Versions.`;
+    const caveat = `${what} has changed since it was restored. Those changes will be kept only under Versions.`;
     return isUntouched ? revert() : openDialog('Undo the restore?', h('p', {}, caveat), 'Undo', revert);
   };
   if (reference === replaced) notify(`Kept version ${line.version} of ${what}. The rest stay under Versions.`, lines);
@@ -67,7 +67,7 @@ export function restoreButton(entry, line, { inside, text, done }) {
     // An unreadable current version is a reason to restore, so its error must not prevent that.
     const writer = !inside.length && await pathRefusal(entry).catch(() => null);
     if (!writer) return run();
-    const effect = 'Restoring changes the stored version only, and no folder on a disk.';
+    const effect = 'Restoring changes only the stored version. It does not change any folder on disk.';
     return openDialog(`Restore version ${line.version}?`, [h('p', {}, writer), h('p', {}, effect)], 'Restore', run);
   };
   return actionButton(text, onclick, { 'aria-label': `${text}: version ${line.version}` });

@@ -5,7 +5,7 @@ import { h, post } from './node.js';
 import { note, record, redraw } from './parts.js';
 import { session } from './permissions.js';
 
-const RESTART = 'p2p-node restarts on this machine, which interrupts its uploads and mounts.';
+const RESTART = 'p2p-node will restart on this machine, which interrupts its uploads and mounts.';
 
 const body = h('div');
 export const settingsSection = h('div', { id: 'reach', class: 'topic', hidden: !session.owner },
@@ -15,8 +15,8 @@ export const settingsSection = h('div', { id: 'reach', class: 'topic', hidden: !
 export async function askPhoneAccess(isWanted) {
   const verb = isWanted ? 'Turn on' : 'Turn off';
   const effect = isWanted
-    ? 'Devices in any network that this machine is in can then reach the dashboard and WebDAV, with a login.'
-    : 'Other devices then no longer reach the dashboard, WebDAV or restic on this machine. Their logins stay.';
+    ? 'Devices on any network that this machine joins will be able to log in to the dashboard and WebDAV.'
+    : 'Other devices will lose access to the dashboard, WebDAV and restic on this machine. Their logins are kept.';
   const { https } = Object.fromEntries(await (await fetch('/api/v1/settings')).json());
   const encrypts = h('input', { type: 'checkbox', checked: isWanted && https !== 'true' });
   const offer = encrypts.checked ? choice(encrypts, 'Use HTTPS; each device accepts a certificate once') : null;
@@ -30,8 +30,8 @@ export async function askPhoneAccess(isWanted) {
 function askHttps(isWanted) {
   const verb = isWanted ? 'Use HTTPS' : 'Use plain HTTP';
   const effect = isWanted
-    ? 'Apps, drives and restic on other machines then need https in their address, and accept a certificate once.'
-    : 'Anyone on the way can then read passwords and files, and apps need http in their address.';
+    ? 'Apps, drives and restic on other machines will need an https address, and must accept a certificate once.'
+    : 'Anyone on the network path will be able to read passwords and files. Apps will need an http address.';
   openDialog(`${verb}?`, [h('p', {}, effect), note(RESTART)], verb, async () => {
     notify(`HTTPS is ${isWanted ? 'on' : 'off'}.`, await post('setting', { https: isWanted }));
   });
@@ -41,9 +41,9 @@ function askHttps(isWanted) {
 function askOutsideAddress(value) {
   const input = h('input', { value, inputmode: 'url', autocapitalize: 'off', placeholder: 'https://home.example.org' });
   const content = [
-    h('p', {}, 'New devices and links for friends get this address. Your router must lead it to this machine, '
+    h('p', {}, 'New devices and share links use this address. Your router must forward it to this machine, '
       + 'which needs a certificate for it: see "From outside your home" in the manual.'),
-    h('label', { class: 'labelled' }, 'Address, or nothing', input),
+    h('label', { class: 'labelled' }, 'Address (leave empty to remove)', input),
     note(RESTART),
   ];
   openDialog('Outside address', content, 'Save', async () => {
@@ -54,7 +54,7 @@ function askOutsideAddress(value) {
 function askAlertAddress() {
   const input = h('input', { inputmode: 'url', required: true, autocapitalize: 'off' });
   const content = [
-    h('p', {}, 'Trouble on any machine is posted there: to a topic of ntfy, or a webhook of Slack or Discord.'),
+    h('p', {}, 'Alerts about any machine are posted to this address: an ntfy topic, or a Slack or Discord webhook.'),
     h('label', { class: 'labelled' }, 'Address', input),
     note(RESTART),
   ];
@@ -65,7 +65,7 @@ function askAlertAddress() {
 
 function askToEndAlerts() {
   openDialog('Remove the alert address?', note(RESTART), 'Remove', async () => {
-    notify('The alert address is removed.', await post('setting', { alert_url: '' }));
+    notify('The alert address was removed.', await post('setting', { alert_url: '' }));
   });
 }
 
@@ -83,10 +83,10 @@ export function showSettings(settings) {
   const { http, 'http-origin': origins, 'outside-address': outside, 'alert-url': alertUrl } = settings;
   const isSecure = settings.https === 'true';
   const isOpen = http !== null && !/^(127\.|\[::1\])/.test(http);
-  const access = isOpen ? 'On: devices in this network can log in.' : 'Off: only this machine reaches the dashboard.';
+  const access = isOpen ? 'On: devices on this network can log in.' : 'Off: only this machine can open the dashboard.';
   const hasAddress = alertUrl !== 'none';
   redraw(body, [
-    session.on_machine ? null : note('These are changed in a browser on the machine itself, or in its settings file.'),
+    session.on_machine ? null : note('Change these in a browser on the machine itself, or in its settings file.'),
     h('ul', { class: 'records' },
       row('Phone access', origins ? `Through ${origins}` : access, [
         actionButton(isOpen ? 'Turn off' : 'Turn on', () => askPhoneAccess(!isOpen)),

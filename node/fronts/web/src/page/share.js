@@ -9,7 +9,7 @@ const HOUR = 3600;
 const DAY = 24 * HOUR;
 const DURATIONS = { '1 hour': HOUR, '1 day': DAY, '7 days': 7 * DAY, '30 days': 30 * DAY, '1 year': 365 * DAY };
 const REACH = { machine: 'The link works only on the machine itself.', network: 'The link works only in your home.' };
-const ASK_OWNER = ' For friends elsewhere, ask the person who looks after these files.';
+const ASK_OWNER = ' To share it more widely, ask the owner of these files.';
 
 /**
  * @param {import('./links.js').Link & { reach?: keyof REACH }} link
@@ -22,7 +22,7 @@ function showLink({ url, until, warnings = [], reach }, name) {
   const send = () => navigator.share({ title: name, url }).catch(() => {});
   showDialog(`Link to ${name}`,
     copyField(url),
-    h('p', {}, `It works until ${formatTime(until)}. You can stop it under `, h('a', { href: '#links' }, 'Links'), '.'),
+    h('p', {}, `It works until ${formatTime(until)}. Revoke it under `, h('a', { href: '#links' }, 'Links'), '.'),
     ...shown.map((warning) => h('p', { class: 'warning' }, withCode(warning))),
     'share' in navigator ? actionButton('Send …', send) : null);
 }
@@ -30,7 +30,7 @@ function showLink({ url, until, warnings = [], reach }, name) {
 /** @param {string} reference */
 async function earlierLinks(reference) {
   const { length } = (await get('shares')).filter(({ ref }) => ref === reference);
-  return length ? [note('It has ', h('a', { href: '#links' }, plural(length, 'link')), ' already.')] : [];
+  return length ? [note('This item has ', h('a', { href: '#links' }, plural(length, 'link')), ' already.')] : [];
 }
 
 /**

@@ -16,7 +16,7 @@ const DISK_FIGURES = {
   unpublished: 'Not published',
   to_free: 'To be freed',
   saved_by_compression: 'Saved by compression',
-  saved_by_sharing: 'Saved by sharing',
+  saved_by_sharing: 'Saved by deduplication',
 };
 
 const extent = { shown: 50 };
@@ -46,7 +46,7 @@ function usageRow(line, largest) {
         h('strong', {}, line.incomplete ? 'at least ' : null, formatSize(totalOf(line)))),
       h('div', { class: 'usage-bar' }, segments),
       note(facts.join(' · ')),
-      line.incomplete ? note('A machine that is away has the rest.') : null,
+      line.incomplete ? note('The rest is on a machine that is offline.') : null,
     ],
   });
 }
@@ -77,8 +77,8 @@ export const reloadSpace = reloader(view, async () => {
     h('dl', { class: 'usage-totals' }, totals),
     longList(lines, (line) => usageRow(line, totalOf(lines[0])), extent),
     note('These are the sizes of one copy before compression. ',
-      'What two folders share counts for both, and is stored once. ',
-      withCode('`p2p-node forget` drops earlier versions.')),
+      'Data shared by two folders is counted in both, but stored once. ',
+      withCode('`p2p-node forget` deletes earlier versions.')),
     ...disk,
   ];
 });

@@ -99,5 +99,5 @@ export function thumbnailUrl(stored) {
 export function refusalOf(entry, refusal) {
   if (refusal || entry.editable) return refusal;
   if (!entry.target) return `${entry.name} was added without a name, so it cannot be changed.`;
-  return entry.changeable ? 'Open the current version to change it.' : `Another machine has added ${entry.name}.`;
+  return entry.changeable ? 'Open the current version to change it.' : `${entry.name} was added by another machine.`;
 }

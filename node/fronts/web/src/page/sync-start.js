@@ -7,8 +7,6 @@ import { capitalized, longList, note } from './parts.js';
 
 /** A first sync can take hours, and a refusal comes at once as a rule. The dialog waits this long for one. */
 const REFUSAL_WAIT_MS = 4000;
-/** Begins the hint of the refusal that is really a question. */
-const MERGE_HINT = '; --yes';
 
 /** @param {string} path A full path on the daemon's machine, which may run Windows. */
 const separatorOf = (path) => (path.startsWith('/') ? '/' : '\\');
@@ -65,11 +63,11 @@ async function runFirstSync(request) {
     const lines = await post('folder-start', request);
     notify(`${lines[0].path} is synced as ${lines[0].name}.`, lines);
   } catch (error) {
-    const { message } = /** @type {Error} */ (error);
-    if (!message.includes(MERGE_HINT)) throw error;
+    const { reason, followUp } = /** @type {{ reason: string, followUp?: string }} */ (error);
+    if (followUp !== 'merge') throw error;
     const content = [
-      h('p', {}, `${capitalized(message.slice(0, message.lastIndexOf(MERGE_HINT)))}.`),
-      h('p', {}, 'Merging deletes nothing. Where a file differs, both sides are listed under Conflicts.'),
+      h('p', {}, `${capitalized(reason)}.`),
+      h('p', {}, 'Merging deletes nothing. If a file differs, both versions are listed under Conflicts.'),
     ];
     openDialog('Merge the two folders?', content, 'Merge', () => startSync({ ...request, yes: true }));
   }
@@ -95,10 +93,10 @@ export function askFolderToSync(allowsTwoWay, name) {
   const twoWay = h('input', { type: 'radio', name: 'direction', checked: allowsTwoWay });
   const oneWay = h('input', { type: 'radio', name: 'direction' });
   const direction = h('div', { class: 'direction', role: 'radiogroup', 'aria-label': 'Direction' },
-    h('label', {}, twoWay, h('div', {}, 'Both ways', note('Changes on other machines arrive in this folder.'))),
-    h('label', {}, oneWay, h('div', {}, 'Back up only', note('Other machines can read it, and never change it.'))));
+    h('label', {}, twoWay, h('div', {}, 'Both ways', note('Changes on other machines sync to this folder.'))),
+    h('label', {}, oneWay, h('div', {}, 'Back up only', note('Other machines can read it but cannot change it.'))));
   const content = [
-    name ? h('p', {}, 'Its files arrive in this folder, and changes go both ways.') : null,
+    name ? h('p', {}, 'Its files are downloaded to this folder, and changes sync both ways.') : null,
     h('label', { class: 'labelled' }, 'Folder on this machine', path),
     diskBrowser(path, name),
     allowsTwoWay && !name ? direction : null,

@@ -46,12 +46,12 @@ function headline(all) {
   const local = all.find((place) => place.local)?.local;
   const conflicts = (local ?? all.find((place) => !isOff(place))?.folder)?.conflicts;
   if (conflicts) return [plural(conflicts, 'conflict'), 'warning'];
-  if (local?.skipped.length) return [`Left out ${local.skipped[0].path}: ${local.skipped[0].reason}`, 'warning'];
+  if (local?.skipped.length) return [`Skipped ${local.skipped[0].path}: ${local.skipped[0].reason}`, 'warning'];
   for (const [state, words] of Object.entries(CALM_STATES)) {
     const some = all.filter((place) => !isOff(place) && place.folder.state === state);
     if (some.length) return [`${words} on ${names(some)}`, state === 'in_step' ? 'good' : 'muted'];
   }
-  return [`Synced with ${names(all)}, not connected now`, 'muted'];
+  return [`Synced with ${names(all)}, currently offline`, 'muted'];
 }
 
 /** @param {LocalFolder} folder */
@@ -63,7 +63,7 @@ function controls({ name, path, state, confirm }) {
   const toggle = async () => {
     notify(`${paused ? 'Paused' : 'Resumed'} ${name}.`, await post('folder-pause', { name, paused }));
   };
-  const effect = `The files stay in ${path}, and the stored versions stay too. Later changes are not saved.`;
+  const effect = `The files in ${path} and the stored versions are kept. Later changes will not be saved.`;
   const stop = () => openDialog(`Stop syncing ${name}?`, h('p', {}, effect), 'Stop syncing', async () => {
     notify(`${name} is no longer synced on this machine.`, await post('folder-stop', { name }));
   });
@@ -77,13 +77,13 @@ function controls({ name, path, state, confirm }) {
 /** @param {LocalFolder} folder */
 function localNotes({ path, two_way: twoWay, pending, conflicts, unwatched, skipped, warnings = [] }) {
   return [
-    note(`${twoWay ? 'Both ways with' : 'Backup of'} ${path}`,
+    note(`${twoWay ? 'Two-way sync with' : 'Backup of'} ${path}`,
       pending ? ` · ${plural(pending, 'change')} waiting` : null,
       conflicts ? [' · ', h('a', { href: '#conflicts' }, plural(conflicts, 'conflict'))] : null),
     unwatched ? note(`Changes are found by scanning, because ${unwatched}`) : null,
     ...warnings.map((warning) => note(warning)),
-    ...skipped.slice(0, MAX_SKIPPED).map((file) => note(`Left out ${file.path}: ${file.reason}`)),
-    skipped.length > MAX_SKIPPED ? note('More files are left out.') : null,
+    ...skipped.slice(0, MAX_SKIPPED).map((file) => note(`Skipped ${file.path}: ${file.reason}`)),
+    skipped.length > MAX_SKIPPED ? note('More files were skipped.') : null,
   ];
 }
 
@@ -102,7 +102,7 @@ function placeRow(place, title) {
     text: [
       h('strong', {}, title), ' · ', ...withCode(state),
       isOff(place) ? note(`As of ${formatTime(machine.last_seen)}, when it was last connected.`) : null,
-      attention && !local ? note(`This can be settled on ${peerNames([machine])} only.`) : null,
+      attention && !local ? note(`This can only be resolved on ${peerNames([machine])}.`) : null,
       ...(local ? localNotes(local) : []),
     ],
     actions: local && controls(local),
@@ -171,7 +171,7 @@ export function showSyncStates(status) {
 
   const own = places.filter(({ local }) => local);
   const row = (/** @type {Place} */ place) => placeRow(place, place.folder.name);
-  redraw(ownList, [own.length ? h('ul', { class: 'records' }, own.map(row)) : note('This machine syncs no folder.')]);
+  redraw(ownList, [own.length ? h('ul', { class: 'records' }, own.map(row)) : note('No folders are synced here.')]);
 
   // A folder that was never saved, or whose name was removed, has no row to ask its question in.
   const questions = /** @type {HTMLElement} */ (byId('synced'));

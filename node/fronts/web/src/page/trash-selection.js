@@ -78,8 +78,8 @@ async function restoreChosen() {
   // The trash lists no path that is in use again, but it does list such a name.
   const stored = new Set((await get('ls')).map(({ name }) => name));
   const taken = names.map(({ name }) => name).filter((name) => stored.has(name));
-  const caveat = `There is another ${taken.join(', ')}. If it was added in place of the removed one, `
-    + 'it becomes an earlier version of that.';
+  const caveat = `${taken.join(', ')} already exists. If it replaced the removed item, `
+    + 'it becomes an earlier version of the restored item.';
   if (taken.length) openDialog(`Restore ${what}?`, h('p', {}, caveat), 'Restore', run);
   else await run();
 }

@@ -39,9 +39,9 @@ function nameRow(line) {
   const onRestore = async () => {
     const taken = line.reference !== line.cid && (await get('entry', { name: line.name })).length;
     await restore(line.reference, line.name, taken
-      && `There is another ${line.name}. If it was added in place of this one, it becomes an earlier version of it.`);
+      && `${line.name} already exists. If it replaced this item, it becomes an earlier version of this item.`);
   };
-  const fate = Date.parse(line.until) > Date.now() ? ', then freed by' : '; waits for';
+  const fate = Date.parse(line.until) > Date.now() ? ', then deleted by' : '; waiting to be deleted by';
   return record({
     key: line.reference,
     symbol: [choiceBox(line), typeIcon(line)],
@@ -56,14 +56,14 @@ function nameRow(line) {
 
 /** @param {RemovedName} line A version that `forget`, `rm --now` or a lower `--keep` has dropped. */
 function versionRow(line) {
-  const caveat = 'It becomes the current version. The present one, if there is any, stays under Versions.';
+  const caveat = 'This version becomes the current one. Any version that it replaces stays under Versions.';
   const onRestore = () => restore(line.reference, line.name, caveat);
   return record({
     key: line.reference,
     symbol: [choiceBox(line), typeIcon(line)],
     text: [
       h('strong', {}, line.name),
-      note(`Version dropped ${formatTime(line.updated)} · ${formatSize(line.size)}`),
+      note(`Version deleted ${formatTime(line.updated)} · ${formatSize(line.size)}`),
       note(`Kept until ${formatTime(line.until)}`),
     ],
     actions: [readOnly ? null : actionButton('Restore', onRestore, { 'aria-label': `Restore ${line.name}` })],
@@ -87,7 +87,7 @@ function pathRow(line) {
   const place = h('a', { href: entryAddress(folder, above) }, [folder.name, ...above].join(' / '));
   const onRestore = async () => {
     const taken = await exists(`${(await timelineOf(folder)).target}/${line.path}`);
-    await restore(line.reference, name, taken && `There is another ${name} now. It becomes an earlier version.`);
+    await restore(line.reference, name, taken && `${name} already exists. It will become an earlier version.`);
   };
   return record({
     key: line.reference,
@@ -95,8 +95,8 @@ function pathRow(line) {
     text: [
       h('strong', {}, name),
       note(`Deleted ${formatTime(line.updated)} · ${sizeText(line, true)} · from `, place),
-      note(Date.parse(line.until) > Date.now() ? `Kept until ${formatTime(line.until)}` : 'Goes with its version'),
-      refusal && !readOnly ? note(`Download it to get it back. ${refusal}`) : null,
+      note(Date.parse(line.until) > Date.now() ? `Kept until ${formatTime(line.until)}` : 'Deleted with its version'),
+      refusal && !readOnly ? note(`To recover it, download it. ${refusal}`) : null,
     ],
     actions: [
       downloadButton(line),

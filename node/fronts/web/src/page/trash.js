@@ -46,6 +46,6 @@ async function undoRemoval(entry, { cid, undo }, paths, what) {
   const taken = [];
   for (const path of paths) if (await exists(exactReference(heads[0], [path]))) taken.push(path);
   if (!taken.length) return run();
-  const caveat = `This replaces ${itemsText(taken)}, added since the removal. What is replaced stays under Versions.`;
+  const caveat = `This replaces ${itemsText(taken)}, added since the removal. Replaced items stay under Versions.`;
   return openDialog(`Restore ${what}?`, h('p', {}, caveat), 'Restore', run);
 }

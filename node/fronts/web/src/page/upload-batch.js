@@ -213,7 +213,7 @@ export class UploadBatch {
       } else if (line.outcome === 'added' || line.outcome === 'unchanged') {
         file.succeed(line);
       } else if (line.outcome === 'failed' || taken !== 'ask') {
-        file.fail(line.message ?? 'It was not added.');
+        file.fail(line.message ?? 'The file was not added.');
       }
     }
     return files.filter(({ state }) => state === 'staged');

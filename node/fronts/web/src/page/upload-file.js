@@ -33,7 +33,7 @@ async function readSample(file) {
     const sample = new Blob(starts.map((start) => file.slice(start, start + SAMPLE_BYTES)));
     return new Uint8Array(await sample.arrayBuffer());
   } catch {
-    throw new Error('It was changed or removed, or cannot be read. Choose it again.');
+    throw new Error('The file was changed or removed, or cannot be read. Choose it again.');
   }
 }
 
@@ -115,7 +115,7 @@ export class FileUpload {
         [position] = await send(this.#route(offset), part, retrier.signal, (bytes) => {
           this.sentBytes = offset + bytes;
         });
-        if (!position.done && position.offset === offset) throw new RequestError('The machine takes no data.', 500);
+        if (!position.done && position.offset === offset) throw new RequestError('No data was accepted.', 500);
       } catch (error) {
         if (!(error instanceof RequestError && (error.unreachable || [413, 500].includes(error.status)))) throw error;
         // A browser reports a file that is gone as a network error.
@@ -125,7 +125,7 @@ export class FileUpload {
         fruitless = position.done || position.offset !== resumedAt ? 0 : fruitless + 1;
         resumedAt = position.offset;
         if (fruitless === MAX_FRUITLESS_PARTS) {
-          throw error.status ? error : new Error('The connection keeps breaking. Check that the machine has space.');
+          throw error.status ? error : new Error('The connection keeps dropping. Check the machine\'s free space.');
         }
         // A proxy may limit the size of a request.
         if (fruitless) partBytes = Math.max(MIN_PART_BYTES, partBytes / 8);

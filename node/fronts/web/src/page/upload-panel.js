@@ -31,7 +31,7 @@ function dismissDone() {
 /** @param {UploadBatch} batch */
 function fileRows({ files, question }) {
   const asked = new Set(question?.files);
-  const taken = { text: 'exists with other content', style: 'warning' };
+  const taken = { text: 'already exists with different content', style: 'warning' };
   const verdicts = files.map((file) => ({ path: file.path, ...(asked.has(file) ? taken : fileVerdict(file)) }));
   verdicts.sort((a, b) => STYLE_ORDER.indexOf(a.style) - STYLE_ORDER.indexOf(b.style));
   const rows = verdicts.slice(0, MAX_LISTED_FILES)
@@ -82,7 +82,7 @@ class UploadLine {
     if (batch.question) {
       this.#enter('question');
       update(this.#headline, [questionText(batch.question.files)]);
-      update(this.#remark, ['What you replace stays as an earlier version. Without an answer, both are kept.']);
+      update(this.#remark, ['Replaced files stay as earlier versions. If you do not answer, both are kept.']);
       return;
     }
     const { text, style } = batchVerdict(batch);

@@ -67,7 +67,7 @@ export function progressOf(batch) {
   const sent = files.reduce((sum, { sentBytes }) => sum + sentBytes, 0);
   const parts = [`${formatSize(sent)} of ${formatSize(total)} sent`];
   if (batch.disconnected) parts.push('waiting for the connection');
-  else if (sent === total) parts.push('making copies');
+  else if (sent === total) parts.push('creating copies');
   return { text: parts.join('; '), share: total ? sent / total : 0 };
 }
 
@@ -86,6 +86,6 @@ export function closingRemark(batch) {
 
 /** @param {FileUpload[]} files */
 export function questionText([first, ...others]) {
-  if (!others.length) return `${first.path} exists with other content. Replace it?`;
-  return `${first.path} and ${plural(others.length, 'other file')} exist with other content. Replace them?`;
+  if (!others.length) return `${first.path} already exists with different content. Replace it?`;
+  return `${first.path} and ${plural(others.length, 'other file')} already exist with different content. Replace them?`;
 }

@@ -33,7 +33,7 @@ use crate::{
 };
 
 const LOCK_OUT_EFFECT: &str = "This cannot be undone. Each machine gets new passwords for the drive and restic, and \
-    logs its browsers out, this one too. Open p2p-node again to log in.";
+    all browsers are logged out, including this one. Open p2p-node again to log in.";
 
 /// Takes the recovery code, and returns the lines of the command.
 type StepRunner = Box<dyn FnOnce(ApiState<LocalNode>, String) -> BoxFuture<'static, Result<Vec<Value>>> + Send>;
@@ -46,6 +46,8 @@ pub struct RemedyStep {
     pub(super) needs_recovery_code: bool,
     /// What a person would not expect of it.
     pub(super) effect: Option<&'static str>,
+    /// The message after it has run.
+    pub(super) outcome: Option<String>,
     runner: StepRunner,
 }
 
@@ -58,51 +60,52 @@ impl RemedyStep {
         let folder = || Some(SyncStartRequest { path: WirePath(node.folders().path_of(&name)?), ..Default::default() });
         Some(match command.pattern {
             "status --dismiss" => Self::new("Dismiss", DismissRequest {}),
-            "status --set-aside" => Self::new("Set the records aside", SetAsideRequest {}),
+            "status --set-aside" => Self::new("Set records aside", SetAsideRequest {}),
             "verify" => Self::new("Check and repair", VerifyRequest {}),
-            "verify --drill" => Self::new("Run the drill", DrillRequest {}),
-            "drain" => Self::new("Hand the copies over", DrainRequest { cancel: false }),
+            "verify --drill" => Self::new("Run restore test", DrillRequest {}),
+            "drain" => Self::new("Hand over copies", DrainRequest { cancel: false }),
             "drain --cancel" => Self::new("Keep copies again", DrainRequest { cancel: true }),
-            "gc" => Self::new("Give the versions up", GcRequest { give_up: all }),
-            "network new-identity" => Self::new("Take a new identity", NewIdentityRequest {}),
+            "gc" => Self::new("Discard versions", GcRequest { give_up: all }),
+            "network new-identity" => Self::new("Create new identity", NewIdentityRequest {}),
             "network forget {}" => {
                 Self::with_code(format!("Forget {name}"), |recovery| ForgetMachinesRequest { recovery, machines: all })
             }
             "network rotate --without {}" => {
                 let request = |recovery| RotateRequest { recovery, without: all };
-                Self { effect: Some(LOCK_OUT_EFFECT), ..Self::with_code(format!("Lock {name} out"), request) }
+                Self { effect: Some(LOCK_OUT_EFFECT), ..Self::with_code(format!("Lock out {name}"), request) }
             }
             "restore {}" => Self::new(format!("Restore {name}"), RestoreRequest { reference }),
             "unpin {}" => Self::new(format!("Unpin {name}"), UnpinRequest { reference }),
             "rm {}" => Self::new(format!("Remove {name}"), RmRequest { references: all, now: false }),
-            "rm {} --now" => {
-                Self::new(format!("Delete {name} for good"), RmRequest { references: all, now: true }).only(OWNERS)
-            }
+            "rm {} --now" => Self::new("Delete permanently", RmRequest { references: all, now: true }).only(OWNERS),
             "forget {} --before now" => {
                 let request = ForgetRequest { reference, before: timestamp_now().as_millisecond() };
-                Self::new(format!("Drop the earlier versions of {name}"), request)
+                Self::new("Delete old versions", request)
             }
             "copies {} {}" => {
                 let copies: u8 = all.get(1)?.parse().ok()?;
                 let request = CopiesRequest { reference: Some(reference), all: false, copies: Some(copies) };
-                Self::new(format!("Set the copies of {name} to {copies}"), request)
+                Self {
+                    outcome: Some(format!("Now keeping {copies} copies.")),
+                    ..Self::new(format!("Keep {copies} copies"), request)
+                }
             }
             "sync {} --resume" => {
                 let request = SyncStartRequest { paused: Some(false), ..folder()? };
-                Self::new(format!("Sync {name} now"), request).only(credentials_for("/api/v1/folder-pause"))
+                Self::new("Sync now", request).only(credentials_for("/api/v1/folder-pause"))
             }
             "sync {} --stop" => {
                 let request = SyncStopRequest { path: folder()?.path, typed: None };
-                Self::new(format!("Stop syncing {name}"), request).only(OWNERS)
+                Self::new("Stop syncing", request).only(OWNERS)
             }
             // A login that may answer a folder's question with yes may answer it with no.
             "sync {} --undo" => {
                 let request = SyncStartRequest { undo: true, ..folder()? };
-                Self::new(format!("Restore the files of {name}"), request).only(credentials_for("/api/v1/sync-confirm"))
+                Self::new("Restore files", request).only(credentials_for("/api/v1/sync-confirm"))
             }
             "sync {} --confirm" | "sync {} --confirm --yes" => {
                 let request = SyncStartRequest { confirm: true, yes: command.pattern.ends_with("--yes"), ..folder()? };
-                Self::new(format!("Sync {name} again"), request).only(credentials_for("/api/v1/sync-confirm"))
+                Self::new("Sync again", request).only(credentials_for("/api/v1/sync-confirm"))
             }
             "backup run {}" => Self::new(format!("Back up to {name}"), BackupRunRequest { name }).only(OWNERS),
             "backup verify {}" => Self::new(format!("Check {name}"), BackupVerifyRequest { name }).only(OWNERS),
@@ -112,9 +115,9 @@ impl RemedyStep {
             "release {}" => Self::new(format!("Release {name}"), ReleaseRequest { reference }),
             "web --end-login {}" => {
                 let label = node.logins().list().into_iter().find(|login| login.id == name)?.label;
-                Self::new(format!("End the login of {label}"), LoginEndRequest { id: name }).only(OWNERS)
+                Self::new(format!("Log out {label}"), LoginEndRequest { id: name }).only(OWNERS)
             }
-            "web --new-certificate" => Self::new("Make a new certificate", CertificateRequest { replace: true })
+            "web --new-certificate" => Self::new("Renew certificate", CertificateRequest { replace: true })
                 .only(credentials_for("/api/v1/setting")),
             _ => return None,
         })
@@ -140,6 +143,7 @@ impl RemedyStep {
             credentials: credentials_for(&["/api/v1/", V::PATH].concat()),
             needs_recovery_code: true,
             effect: None,
+            outcome: None,
             runner,
         }
     }

@@ -215,11 +215,11 @@ pub(super) fn failure(status: StatusCode) -> Response {
         (
             StatusCode::SERVICE_UNAVAILABLE,
             "Not available right now",
-            "The machines that have this are away. Try again later.",
+            "The machines that store this item are offline. Try again later.",
         )
     } else {
         let advice =
-            "It has expired or was stopped, the file was moved, or the address is incomplete. Ask for a new link.";
+            "It has expired or was revoked, the file was moved, or the address is incomplete. Ask for a new link.";
         (StatusCode::NOT_FOUND, "This link does not work", advice)
     };
     notice(status, title, &format!("<p>{advice}</p>"))

@@ -58,7 +58,7 @@ impl UploadJobs {
     pub(super) fn answer(&self, id: &str, replace: bool) -> Result<()> {
         let question = lock(&self.0).get_mut(id).and_then(|upload| upload.question.take());
         let sent = question.and_then(|question| question.send(replace).ok());
-        sent.ok_or_else(|| Error::not_found("This upload no longer waits for an answer"))
+        sent.ok_or_else(|| Error::not_found("This upload is no longer waiting for an answer"))
     }
 }
 

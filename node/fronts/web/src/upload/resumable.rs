@@ -304,7 +304,7 @@ async fn commit(
     let batch = json(sent)?;
     check_target(&visitor.scope(), uploads.node.fs(), batch.into.as_deref()).await?;
     if batch.ids.len() > MAX_BATCH {
-        return Err(Error::usage(format!("A batch has {MAX_BATCH} files at most")).into());
+        return Err(Error::usage(format!("A batch can have at most {MAX_BATCH} files")).into());
     }
     if batch.into.is_none() && !batch.folders.is_empty() {
         return Err(Error::usage("A batch with `folders` needs `into`").into());

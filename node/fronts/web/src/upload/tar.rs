@@ -87,7 +87,7 @@ async fn answer(State((_, jobs)): State<(LocalNode, UploadJobs)>, sent: SentJson
 impl UploadQuery {
     fn target(&self, fs: &Fs) -> Result<UploadTarget> {
         if self.ask > MAX_ASK_SECONDS {
-            return Err(Error::usage(format!("An upload waits {MAX_ASK_SECONDS} seconds for an answer at most")));
+            return Err(Error::usage(format!("An upload can wait at most {MAX_ASK_SECONDS} seconds for an answer")));
         }
         // A name or path that is too long is refused before its content arrives.
         for reference in self.name.iter().chain(&self.into) {
@@ -139,7 +139,7 @@ async fn upload(
 
 fn invalid(why: impl std::fmt::Display) -> Error {
     Error::failed(format!("The upload is incomplete or invalid: {why}"))
-        .hint("send it again, as a tar archive that is not compressed")
+        .hint("send it again, as an uncompressed tar archive")
 }
 
 /// Stores the files and folders that lie `depth` folders deep in an archive, and returns them sorted by path.
@@ -163,13 +163,15 @@ async fn stage_archive(
         };
         count += 1;
         if count > MAX_ENTRIES || stages.len() > MAX_TOP_ENTRIES {
-            let limits = format!("An archive may have {MAX_ENTRIES} entries, and {MAX_TOP_ENTRIES} at its top");
-            return Err(Error::refused(limits).hint("send several"));
+            let limits = format!("An archive is limited to {MAX_ENTRIES} entries, {MAX_TOP_ENTRIES} at its top level");
+            return Err(Error::refused(limits).hint("split it into several archives"));
         }
         let stage = match stages.entry(top.to_vec()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(_) if count > 1 && matches!(target, UploadTarget::Name(_)) => {
-                return Err(Error::usage("Several files cannot have one name").hint("put them into a folder"));
+                return Err(
+                    Error::usage("Several files cannot be stored under one name").hint("put them into a folder")
+                );
             }
             Entry::Vacant(new) => new.insert(fs.begin_upload(target, top[depth..].to_vec()).await?),
         };
@@ -201,7 +203,7 @@ async fn classify(entry: &mut tokio_tar::Entry<impl AsyncRead + Unpin>) -> Resul
     let is_sparse = extensions.any(|extension| extension.key_bytes().starts_with(b"GNU.sparse."));
     if is_sparse || !matches!(kind, EntryType::Regular | EntryType::Directory) {
         return Err(Error::failed(format!("{path:.300} in the upload is neither a plain file nor a folder"))
-            .hint("make the archive without links and without --sparse"));
+            .hint("create the archive without links and without --sparse"));
     }
     Ok(Some((split_path(&path), kind == EntryType::Directory)))
 }
@@ -220,7 +222,7 @@ async fn stage_file(
     while missing > 0 {
         let length = entry.read(&mut buffer).await.map_err(invalid)?;
         if length == 0 {
-            return Err(invalid("it ends within a file"));
+            return Err(invalid("it ends in the middle of a file"));
         }
         stage.write(&buffer[..length])?;
         stage.flush().await?;

@@ -1,0 +1,152 @@
+//! Resolves the host name in an address with the system's resolver, at each dial.
+//!
+//! libp2p's DNS transport reads `/etc/resolv.conf` once. A daemon that started before the Wi-Fi, or on another network,
+//! would never resolve a name again. The system's resolver also knows `/etc/hosts`, mDNS and a VPN's split DNS.
+
+use std::{
+    io,
+    net::{IpAddr, ToSocketAddrs as _},
+    pin::Pin,
+    sync::{Arc, Mutex},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, select_ok},
+};
+use libp2p::{
+    Multiaddr,
+    core::{
+        Transport,
+        transport::{Boxed, DialOpts, ListenerId, TransportError, TransportEvent},
+    },
+    multiaddr::Protocol,
+};
+use p2p_node_util::lock;
+use tokio::sync::{Semaphore, oneshot};
+
+/// A lookup blocks a thread and cannot be cancelled, and peers can advertise any number of names.
+const MAX_LOOKUPS: usize = 8;
+/// The most IP addresses of one name that are dialled.
+const MAX_ADDRESSES: usize = 8;
+/// The head start of each IP address over the next (RFC 8305, section 5).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// Adds `/dns`, `/dns4` and `/dns6` addresses to a transport that dials IP addresses.
+pub(super) struct ResolvingTransport<T> {
+    /// Shared with the dials, which need it again after their lookup.
+    inner: Arc<Mutex<Boxed<T>>>,
+    lookups: Arc<Semaphore>,
+}
+
+impl<T> ResolvingTransport<T> {
+    pub(super) fn new(inner: Boxed<T>) -> Self {
+        Self { inner: Arc::new(Mutex::new(inner)), lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)) }
+    }
+}
+
+/// The host name at the start of an address, and the IP versions that it may resolve to.
+struct HostName {
+    name: String,
+    accepts: fn(&IpAddr) -> bool,
+}
+
+impl HostName {
+    fn of(address: &Multiaddr) -> Option<Self> {
+        match address.iter().next()? {
+            Protocol::Dns(name) => Some(Self { name: name.into_owned(), accepts: |_| true }),
+            Protocol::Dns4(name) => Some(Self { name: name.into_owned(), accepts: IpAddr::is_ipv4 }),
+            Protocol::Dns6(name) => Some(Self { name: name.into_owned(), accepts: IpAddr::is_ipv6 }),
+            _ => None,
+        }
+    }
+
+    /// Returns at least one address, in the system's order of preference.
+    async fn resolve(self, lookups: Arc<Semaphore>) -> io::Result<Vec<IpAddr>> {
+        let permit = lookups.acquire_owned().await.map_err(io::Error::other)?;
+        let (sender, result) = oneshot::channel();
+        let name = self.name.clone();
+        // The runtime would wait for one of its own threads at shutdown, for as long as a name server is silent.
+        std::thread::Builder::new().name("resolver".into()).spawn(move || {
+            let _dial_is_cancelled = sender.send((name, 0).to_socket_addrs());
+            drop(permit);
+        })?;
+        let found = result.await.map_err(io::Error::other)?;
+        let found = found.inspect_err(|error| tracing::debug!(%error, name = self.name, "a lookup failed"));
+        let addresses = found.into_iter().flatten().map(|socket| socket.ip()).filter(self.accepts);
+        let addresses = Vec::from_iter(addresses.take(MAX_ADDRESSES));
+        if addresses.is_empty() {
+            return Err(io::Error::other(format!("the host name {} cannot be resolved", self.name)));
+        }
+        Ok(addresses)
+    }
+}
+
+impl<T: Send + 'static> Transport for ResolvingTransport<T> {
+    type Output = T;
+    type Error = io::Error;
+    type ListenerUpgrade = <Boxed<T> as Transport>::ListenerUpgrade;
+    type Dial = BoxFuture<'static, io::Result<T>>;
+
+    fn listen_on(&mut self, id: ListenerId, address: Multiaddr) -> Result<(), TransportError<io::Error>> {
+        lock(&self.inner).listen_on(id, address)
+    }
+
+    fn remove_listener(&mut self, id: ListenerId) -> bool {
+        lock(&self.inner).remove_listener(id)
+    }
+
+    fn dial(&mut self, address: Multiaddr, options: DialOpts) -> Result<Self::Dial, TransportError<io::Error>> {
+        let Some(host) = HostName::of(&address) else { return lock(&self.inner).dial(address, options) };
+        let inner = self.inner.clone();
+        let lookup = host.resolve(self.lookups.clone());
+        let attempt = move |(position, ip): (u32, IpAddr)| {
+            let resolved = Multiaddr::from_iter(std::iter::once(ip.into()).chain(address.iter().skip(1)));
+            let inner = inner.clone();
+            async move {
+                tokio::time::sleep(ATTEMPT_DELAY * position).await;
+                let dial = lock(&inner).dial(resolved, options);
+                match dial {
+                    Ok(dial) => dial.await,
+                    Err(TransportError::Other(error)) => Err(error),
+                    Err(unsupported) => Err(io::Error::other(unsupported)),
+                }
+            }
+            .boxed()
+        };
+        Ok(async move { Ok(select_ok((0..).zip(lookup.await?).map(attempt)).await?.0) }.boxed())
+    }
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
+        Pin::new(&mut *lock(&self.inner)).poll(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use libp2p::{
+        core::{Endpoint, transport::PortUse},
+        tcp,
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn host_name_and_ip_address_reach_the_same_listener() -> io::Result<()> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let port = listener.local_addr()?.port();
+        let mut transport = ResolvingTransport::new(tcp::tokio::Transport::default().boxed());
+        // A name that is an IP address needs no name server.
+        for (host, connects) in
+            [("ip4/127.0.0.1", true), ("dns/localhost", true), ("dns4/localhost", true), ("dns6/127.0.0.1", false)]
+        {
+            let address = format!("/{host}/tcp/{port}").parse().expect("a multiaddr");
+            let options = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };
+            let dial = transport.dial(address, options).expect("a supported address");
+            assert_eq!(dial.await.is_ok(), connects, "{host}");
+        }
+        Ok(())
+    }
+}
