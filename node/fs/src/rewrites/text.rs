@@ -10,8 +10,8 @@ use p2p_protocol::{
 };
 use tokio::time::timeout;
 
-use super::files::RewrittenFile;
-use crate::{Result, tree::DraftNodes};
+use super::{HAND_FILES, files::RewrittenFile};
+use crate::{Result, file::LEAF_BYTES, tree::DraftNodes};
 
 /// Files that are examined. A change that has scrambled a fifth of its files passes less than once in a hundred times.
 const SAMPLE_FILES: usize = 100;
@@ -33,19 +33,24 @@ pub(super) async fn are_still_text(
     files: &[RewrittenFile],
 ) -> bool {
     let sample = &files[..files.len().min(SAMPLE_FILES)];
+    // Otherwise each small edit of a film would download chunks that it has not touched.
+    let max_bytes = if files.len() <= HAND_FILES { LEAF_BYTES } else { u64::MAX };
     let checks = sample.iter().map(|file| async move {
-        has_only(after, file.new, is_ordinary_text).await.unwrap_or(false)
-            && has_only(before, file.old, is_text).await.unwrap_or(false)
+        has_only(after, file.new, max_bytes, is_ordinary_text).await.unwrap_or(false)
+            && has_only(before, file.old, max_bytes, is_text).await.unwrap_or(false)
     });
     let failures = stream::iter(Vec::from_iter(checks)).buffer_unordered(CONCURRENT_FILES);
     let mut too_many = failures.filter(|is_text| std::future::ready(!is_text)).skip(sample.len() / TOLERATED);
     timeout(READ_TIMEOUT, too_many.next()).await == Ok(None)
 }
 
-/// Returns whether each window of the file at `root` passes the `test`.
-async fn has_only(nodes: &DraftNodes<FetchJob>, root: Cid, test: fn(&[u8]) -> bool) -> Result<bool> {
+/// Returns whether each window of the file at `root` passes the `test`. A file of over `max_bytes` fails unread.
+async fn has_only(nodes: &DraftNodes<FetchJob>, root: Cid, max_bytes: u64, test: fn(&[u8]) -> bool) -> Result<bool> {
     let chunk = nodes.read(root).await?;
     let size = nodes.valid(FileWalker::new(&chunk, 0..u64::MAX))?.size();
+    if size > max_bytes {
+        return Ok(false);
+    }
     let last = size.saturating_sub(WINDOW_BYTES);
     let mut starts = vec![0, last / 2, last];
     starts.dedup();
