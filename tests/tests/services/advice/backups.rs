@@ -108,6 +108,8 @@ fn a_backup_whose_checks_do_not_end() {
         add_backup(&mut home, NAS).await;
         run(&mut home, NAS, "backup add usb ~/usb --every 30d").await;
         run(&mut home, NAS, "backup run usb").await;
+        // As in `add_backup`, the new schedule's first job must not see the broken disk.
+        sleep(Duration::from_secs(5)).await;
         let [usb, drawer] = ["usb", "drawer"].map(|path| home.machines.home(NAS, path));
         // The disk still seems to be there, so its return starts no check.
         fs::rename(usb.join("keys"), &drawer).and_then(|()| fs::write(usb.join("keys"), "")).expect("it is there");
