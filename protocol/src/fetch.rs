@@ -156,6 +156,8 @@ pub enum FetchOutput {
 #[derive(Debug)]
 pub struct FetchScheduler {
     replicas: usize,
+    /// The rank, among a chunk's holders, of the one that this reader prefers when all look equally fast.
+    preferred_rank: usize,
     wants: BTreeMap<WantId, WantState>,
     peers: BTreeMap<PeerId, FetchPeer>,
     outputs: VecDeque<FetchOutput>,
@@ -169,12 +171,20 @@ impl FetchScheduler {
     pub fn new(replicas: u8) -> Self {
         Self {
             replicas: usize::from(replicas.max(1)),
+            preferred_rank: 0,
             wants: BTreeMap::new(),
             peers: BTreeMap::new(),
             outputs: VecDeque::new(),
             in_flight: 0,
             hedges: 0,
         }
+    }
+
+    /// Lets the `reader`'s id pick the holder that is asked first, so that many readers of one chunk share the load.
+    #[must_use]
+    pub fn for_reader(self, reader: &PeerId) -> Self {
+        let id = reader.to_bytes();
+        Self { preferred_rank: id.last().map_or(0, |byte| usize::from(*byte)) % self.replicas, ..self }
     }
 
     /// Returns the number of open wants.
@@ -380,7 +390,10 @@ impl StateMachine for FetchScheduler {
                 self.wants.insert(want, open);
             }
             FetchInput::Cancel { want } => drop(self.end_want(want)),
-            FetchInput::Candidates { want, peers } => {
+            FetchInput::Candidates { want, mut peers } => {
+                if let Some(holders) = peers.get_mut(..self.replicas) {
+                    holders.rotate_left(self.preferred_rank);
+                }
                 if let Some(open) = self.wants.get_mut(&want) {
                     open.on_candidates(peers);
                 }

@@ -242,6 +242,23 @@ fn rounds_widen_from_nearest_peers_to_providers() {
 }
 
 #[test]
+fn readers_of_one_chunk_share_its_holders() {
+    let ids = peers(37);
+    let (candidates, readers) = ids.split_at(7);
+    let now = Instant::now();
+    let mut requests = BTreeMap::<PeerId, usize>::new();
+    for reader in readers {
+        let mut scheduler = FetchScheduler::new(3).for_reader(reader);
+        scheduler.handle(now, FetchInput::Want { want: 1, bytes: 100 });
+        scheduler.handle(now, FetchInput::Candidates { want: 1, peers: candidates.to_vec() });
+        let Some(FetchOutput::Request { peer, .. }) = drain(&mut scheduler).pop() else { panic!("no request") };
+        *requests.entry(peer).or_default() += 1;
+    }
+    assert_eq!(BTreeSet::from_iter(requests.keys()), BTreeSet::from_iter(&candidates[..3]));
+    assert!(requests.values().all(|count| *count <= readers.len() / 2), "{requests:?}");
+}
+
+#[test]
 fn late_request_is_hedged_and_first_response_wins() {
     let ids = peers(3);
     let mut scheduler = FetchScheduler::new(3);

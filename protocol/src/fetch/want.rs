@@ -195,7 +195,7 @@ impl WantState {
         &self.untried[..reach]
     }
 
-    /// Picks the fastest peer of the current round that has capacity; ties go to the nearer peer. Returns `None` if
+    /// Picks the fastest peer of the current round that has capacity; ties go to the earlier one. Returns `None` if
     /// waiting for a busy peer is faster. With `late`, capacity is ignored.
     fn best_peer(&self, now: Instant, peers: &BTreeMap<PeerId, FetchPeer>, late: bool) -> Option<(PeerId, Duration)> {
         let unknown = FetchPeer::default();

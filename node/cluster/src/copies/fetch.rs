@@ -28,6 +28,7 @@ use p2p_node_util::{blocking::BlockingPool, boxed, worker::TaskGroup};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, Multihash, PeerId,
     dag::DagNode,
+    fetch::FetchScheduler,
     seal::{ContentKey, OVERHEAD_BYTES},
 };
 use tokio::{sync::Mutex, time::Instant};
@@ -544,6 +545,10 @@ impl FetchDeps {
 }
 
 impl FetchPeers for FetchDeps {
+    fn scheduler(&self, replicas: u8) -> FetchScheduler {
+        FetchScheduler::new(replicas).for_reader(&self.fetch.network.local())
+    }
+
     async fn ranked(&self, hash: Multihash, limit: usize) -> Vec<PeerId> {
         // The list may include this node, so one extra peer is requested.
         let ranked = self.fetch.locate.first_sources(&hash, limit.saturating_add(1)).await;

@@ -93,6 +93,10 @@ pub(super) enum PeerFetchError {
 
 /// The driver's interface to peers.
 pub(super) trait FetchPeers: Send + Sync + 'static {
+    /// Returns the scheduler for this node's reads of chunks with so many `replicas`.
+    fn scheduler(&self, replicas: u8) -> FetchScheduler {
+        FetchScheduler::new(replicas)
+    }
     /// Returns the `limit` reachable storing peers nearest to `hash`, nearest first, excluding this node.
     fn ranked(&self, hash: Multihash, limit: usize) -> impl Future<Output = Vec<PeerId>> + Send;
     /// Returns further peers that may have chunks of this root.
@@ -168,6 +172,7 @@ struct FetchDriver<P> {
 pub(super) fn driver<P: FetchPeers>(peers: Arc<P>, replicas: u8) -> (FetchQueue, impl Future<Output = ()> + Send) {
     let (sender, requests) = mpsc::channel(QUEUE_CAPACITY);
     let cancelled = Arc::<Notify>::default();
+    let scheduler = peers.scheduler(replicas);
     let driver = FetchDriver {
         peers,
         replicas: usize::from(replicas.max(1)),
@@ -180,7 +185,7 @@ pub(super) fn driver<P: FetchPeers>(peers: Arc<P>, replicas: u8) -> (FetchQueue,
         next: 0,
         work: FuturesUnordered::new(),
     };
-    (FetchQueue { requests: sender, cancelled }, runner::run(FetchScheduler::new(replicas), driver))
+    (FetchQueue { requests: sender, cancelled }, runner::run(scheduler, driver))
 }
 
 impl<P: FetchPeers> StateMachineIo<FetchScheduler> for FetchDriver<P> {
