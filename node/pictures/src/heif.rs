@@ -86,7 +86,7 @@ struct HeifIndex<'a> {
 }
 
 /// Returns `None`, and leaves the file for libheif to judge, if its index is not understood.
-pub(crate) fn keep_only_primary(file: &mut [u8]) -> Option<()> {
+pub fn keep_only_primary(file: &mut [u8]) -> Option<()> {
     let IndexBox { place, content } = child(file, b"meta")?;
     if content.len() > MAX_INDEX_BYTES {
         return None;

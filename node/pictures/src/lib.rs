@@ -23,6 +23,8 @@ mod thumbnail;
 mod tiff_fields;
 mod tiff_pixels;
 
+#[doc(hidden)]
+pub use self::heif::keep_only_primary;
 pub use self::{
     convert::{BACKGROUND_NICENESS, Conversion, Converter, ThumbnailUrgency},
     dimensions::PictureDimensions,

@@ -1,7 +1,6 @@
 //! Files that are cut off or damaged cause no panic, and no read beyond their end.
 
 use super::*;
-use crate::heif::keep_only_primary;
 
 const SEEDS: u64 = 400;
 /// The files have their headers and directories within this distance of their ends.
@@ -31,6 +30,9 @@ fn damaged(whole: &[u8], seed: u64) -> Vec<u8> {
 fn damaged_files_are_shown_or_refused() {
     let files = [raw::raw_files(), tiff::scans(), vec![("a.heic", heif::photo(6, 4000))]];
     for (name, whole) in files.into_iter().flatten() {
+        if let Some(corpus) = std::env::var_os("P2P_TEST_CORPUS") {
+            std::fs::write(std::path::Path::new(&corpus).join(name), &whole).expect("the directory exists");
+        }
         for seed in 0..SEEDS {
             let mut file = damaged(&whole, seed);
             let outcome = std::panic::catch_unwind(move || {
