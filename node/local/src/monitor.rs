@@ -30,7 +30,7 @@ use std::{
 use p2p_node_cluster::peers::roster::SharedRoster;
 use p2p_node_net::{NetError, protocol_name};
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
-use p2p_node_util::{boxed, lock};
+use p2p_node_util::{boxed, lock, rest::REST_INTERVAL};
 use p2p_protocol::admission::Membership;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
@@ -72,6 +72,8 @@ pub(crate) const FORMATS: StoredFormats = &[&FILE];
 pub(crate) const HOUR: u64 = 3600;
 pub(crate) const DAY: u64 = 24 * HOUR;
 pub(crate) const WEEK: u64 = 7 * DAY;
+/// A machine that was off for this long twice in two weeks counts as one that sleeps.
+const LONG_ABSENCE: u64 = 3 * HOUR;
 /// One more grace period than freeing waits for a silent machine, which is a week by default.
 const ABSENCE_GRACES: u32 = 8;
 
@@ -82,6 +84,9 @@ struct MonitorRecord {
     network: String,
     /// The last time at which the node ran.
     awake: u64,
+    /// Whether the node went on running after this was saved, for up to [`REST_INTERVAL`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    kept_running: bool,
     /// The ends of its last long absences.
     wakings: Vec<u64>,
     own: MachineCard,
@@ -101,6 +106,25 @@ struct MonitorRecord {
     drill: Option<DrillReport>,
     /// The time of that drill, or of the first start.
     drilled: u64,
+}
+
+impl MonitorRecord {
+    /// Counts the time since the last run as an absence only as far as the node was certainly off. A server that has
+    /// crashed must not pass for a laptop, whose absence raises no alert for a week.
+    fn note_start(&mut self, now: u64) {
+        let uncertainty = if self.kept_running { REST_INTERVAL.as_secs() } else { 0 };
+        self.note_absence(self.awake + uncertainty, now);
+        self.kept_running = true;
+    }
+
+    /// Returns whether it was a long one.
+    fn note_absence(&mut self, since: u64, now: u64) -> bool {
+        let is_long = now > since + LONG_ABSENCE;
+        if is_long {
+            self.wakings = self.wakings.pop().into_iter().chain([now]).collect();
+        }
+        is_long
+    }
 }
 
 /// The cards of all machines, and this machine's alerts.
@@ -143,6 +167,7 @@ impl Monitor {
         let saved = saved.filter(|saved| saved.network == network);
         let mut record =
             saved.unwrap_or(MonitorRecord { network, awake: now, drilled: now, ..MonitorRecord::default() });
+        record.note_start(now);
         record.others.follow(&mut roster.current(), now);
         services.locate.restore_labels(record.others.labels());
         Arc::new(Self {

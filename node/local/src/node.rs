@@ -582,7 +582,10 @@ impl LocalNode {
         let Services { network, store, locate, .. } = &self.inner.services;
         peer_cache::finish(network, store, locate, &self.inner.network_id).await;
         driver.stop().await;
-        self.inner.monitor.save().await;
+        self.inner.monitor.save_at_stop().await;
+        let references = self.inner.services.repair.deps().references.clone();
+        let saving = tokio::task::spawn_blocking(move || references.save_clock());
+        let _only_delays_periods = tokio::time::timeout(Duration::from_secs(1), saving).await;
         let logins = self.logins().clone();
         if !logins.list().is_empty() {
             let saving = tokio::task::spawn_blocking(move || logins.save_or_warn());

@@ -147,6 +147,12 @@ impl NodeStatus<'_> {
         }
     }
 
+    /// Tests the disk with a write. One that must spin up first is not awaited, and shows in the next status.
+    pub async fn probe_disk(self) {
+        const MAX_WAIT: Duration = Duration::from_secs(1);
+        let _still_running = tokio::time::timeout(MAX_WAIT, self.node.services().store.probe_disk()).await;
+    }
+
     /// Returns the status with the machines and the verdict.
     pub async fn checked_report(self) -> StatusReport {
         self.judged_report().await.status

@@ -119,6 +119,20 @@ pub fn watch_defect() -> Option<&'static str> {
     None
 }
 
+/// Returns whether all changes below `path` pass through this system, and so reach its watches. Those on a network
+/// share or behind a FUSE driver need not. `false` may also mean that this is unknown. Blocks.
+pub fn is_on_local_disk(path: &Path) -> bool {
+    /// From statfs(2): ext2 to ext4, XFS, Btrfs, F2FS, tmpfs and overlayfs. Then ZFS and bcachefs.
+    #[cfg(target_os = "linux")]
+    const LOCAL_TYPES: [u32; 8] =
+        [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x0102_1994, 0x794c_7630, 0x2fc1_2fc1, 0xca45_1a4e];
+    #[cfg(target_os = "linux")]
+    let is_local = rustix::fs::statfs(path).is_ok_and(|found| LOCAL_TYPES.contains(&(found.f_type as u32)));
+    #[cfg(not(target_os = "linux"))]
+    let is_local = file_system::name_of(path).is_some_and(|name| name == "apfs");
+    is_local
+}
+
 /// Creates the missing directories of `path`, which only this user can read.
 pub fn create_private_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)

@@ -130,6 +130,11 @@ pub fn watch_defect() -> Option<&'static str> {
     IS_WINE.then_some("Wine does not report all changes in subfolders")
 }
 
+/// Returns whether all changes below `path` are known to reach this system's watches.
+pub fn is_on_local_disk(_path: &Path) -> bool {
+    false
+}
+
 /// Returns the room on the disk of `path`.
 pub fn disk_space(path: &Path) -> io::Result<FileSystemSpace> {
     information::disk_space(&open_path(path, FILE_READ_ATTRIBUTES, 0)?)

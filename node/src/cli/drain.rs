@@ -94,7 +94,8 @@ pub(super) async fn run(
 /// Once a drain has taken a while, names the absent machines that still have their share.
 async fn explain_wait(client: &ApiClient) -> Infallible {
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let status = async { single_result(client.call(&StatusRequest { check: true }).await?, |_| {}).await };
+    let status =
+        async { single_result(client.call(&StatusRequest { check: true, probe_disk: false }).await?, |_| {}).await };
     let machines = status.await.map(|status| status.machines).unwrap_or_default();
     for machine in machines.iter().filter(|machine| machine.state == MachineState::Away) {
         if let Some(time) = machine.repair_at.as_deref().map(local_time::format) {

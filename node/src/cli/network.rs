@@ -290,7 +290,7 @@ async fn new_identity(client: ApiClient, global: &GlobalOptions) -> Result<NewId
         Err(error) => return Err(error),
     };
     let is_renewed = |status: StatusReport| status.peer_id == renewed.peer_id;
-    restart::wait(&client, &StatusRequest { check: false }, "with its new identity", is_renewed).await?;
+    restart::wait(&client, &StatusRequest::default(), "with its new identity", is_renewed).await?;
     Ok(renewed)
 }
 

@@ -39,7 +39,7 @@ pub(super) async fn run(args: PeersArgs, client: &ApiClient, output: &mut Printe
     columns.finish(output)?;
     // A node without peers may have been meant to join another network nearby.
     if alone {
-        let status: StatusReport = single_result(client.call(&StatusRequest { check: false }).await?, |_| {}).await?;
+        let status: StatusReport = single_result(client.call(&StatusRequest::default()).await?, |_| {}).await?;
         if status.strangers > 0 && status.alone.is_none() {
             note(&other_network_hint());
         }

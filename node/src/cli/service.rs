@@ -121,8 +121,9 @@ async fn install(
     }
     stop_unsupervised(replaced).await?;
     let started = manager.restart()?;
+    let request = StatusRequest::default();
     tokio::select! {
-        ready = restart::wait(&client, &StatusRequest { check: false }, "as a service", |_| true) => ready?,
+        ready = restart::wait(&client, &request, "as a service", |_| true) => ready?,
         failure = started.failure() => return Err(failure.into()),
     }
     if global.quiet == 0 {

@@ -2,7 +2,10 @@
 
 mod page;
 
-use std::time::Duration;
+use std::{
+    io::{self, IsTerminal as _},
+    time::Duration,
+};
 
 use clap::Args;
 use p2p_node_api::{
@@ -60,7 +63,8 @@ pub(super) async fn run(args: StatusArgs, client: &ApiClient, output: &mut Print
         return set_aside(client, output).await;
     }
     // Scripts poll the JSON, so by default it causes no traffic and waits for no peer.
-    let request = StatusRequest { check: args.check || args.exit_code || !output.is_json() };
+    let check = args.check || args.exit_code || !output.is_json();
+    let request = StatusRequest { check, probe_disk: !output.is_json() && io::stdout().is_terminal() };
     let answer = client.call(&request).await?;
     warn_version_mismatch(answer.version_difference());
     let mut status: StatusReport = single_result(answer, |_| {}).await?;
@@ -128,7 +132,7 @@ async fn dismiss(client: &ApiClient, output: &mut Printer) -> Result<(), CliFail
 
 /// Returns the status that needs no other machine, for the warnings after a command.
 pub(super) async fn query(client: &ApiClient) -> Option<StatusReport> {
-    single_result(client.call(&StatusRequest { check: false }).await.ok()?, |_| {}).await.ok()
+    single_result(client.call(&StatusRequest::default()).await.ok()?, |_| {}).await.ok()
 }
 
 /// Names the writes that a command could not see.

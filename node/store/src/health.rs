@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use p2p_node_util::rest::REST_INTERVAL;
 use serde::{Deserialize, Serialize};
 
 use super::StoreError;
@@ -15,8 +16,6 @@ use super::StoreError;
 const ERROR_WINDOW: Duration = Duration::from_secs(60 * 60);
 /// A slower write counts as a failure. Dying disks retry for minutes; busy ones should need only seconds.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Idle time after which a probe write is made, so that an idle node notices a fault within a minute.
-const PROBE_INTERVAL: Duration = Duration::from_secs(40);
 /// Free space that the index needs. It writes 512 KiB at a time, and a few MiB when opened.
 const INDEX_BYTES: u64 = 16 * 1024 * 1024;
 
@@ -191,11 +190,11 @@ impl DiskHealth {
     }
 
     /// Returns whether a probe write is due: a faulty disk may have recovered, and an idle one may have failed.
-    /// `suspect` means that an operation failed for an unknown reason.
+    /// `suspect` means that an operation failed for an unknown reason, or that a person is asking.
     pub(super) fn needs_probe(&self, now: Instant, suspect: bool) -> bool {
         let unwritable = self.space.read_only || self.space.free_bytes < INDEX_BYTES.min(self.reserve_bytes);
         !unwritable
-            && (suspect || self.fault.is_some() || now.saturating_duration_since(self.last_write) >= PROBE_INTERVAL)
+            && (suspect || self.fault.is_some() || now.saturating_duration_since(self.last_write) >= REST_INTERVAL)
     }
 
     /// Returns whether a write may succeed now.
@@ -312,11 +311,11 @@ mod tests {
     }
 
     #[test]
-    fn idle_disk_is_probed_within_a_minute() {
+    fn idle_disk_is_probed_only_after_the_rest_interval() {
         let now = Instant::now();
         let mut health = DiskHealth::new(now, RESERVE);
-        assert!(!health.needs_probe(now, false) && health.needs_probe(now + PROBE_INTERVAL, false));
-        health.on_synced(now + PROBE_INTERVAL);
-        assert!(!health.needs_probe(now + PROBE_INTERVAL, false));
+        assert!(!health.needs_probe(now, false) && health.needs_probe(now + REST_INTERVAL, false));
+        health.on_synced(now + REST_INTERVAL);
+        assert!(!health.needs_probe(now + REST_INTERVAL, false));
     }
 }

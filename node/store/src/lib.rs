@@ -116,6 +116,7 @@ const REMOVALS_IN_FLIGHT: usize = 4;
 const RECORD_OPS_IN_FLIGHT: usize = 16;
 
 /// Default of [`StoreTuning::check_interval`]. Peers should learn of a disk fault within a minute.
+/// A check of a healthy disk writes nothing, and the system answers it from its caches.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Sizes and intervals that tests reduce.
@@ -376,6 +377,13 @@ impl Store {
     /// Like [`disk`](Self::disk), without asking the file system for its space, which can hang with the disk.
     pub fn last_disk_status(&self) -> DiskStatus {
         self.inner.shared.last_disk_status()
+    }
+
+    /// Updates the disk's status with a test write, which wakes a sleeping disk.
+    pub async fn probe_disk(&self) {
+        if matches!(self.inner.writer, WriterAccess::Thread { .. }) {
+            let _shown_by_the_status = self.submit(WriteRequest::Probe, 0).await;
+        }
     }
 
     /// Fails if the disk is not writable, with the error that a write would return.

@@ -25,7 +25,7 @@ use super::{
 };
 
 /// What an in-memory store held at one moment. The default is an empty disk.
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, PartialEq, Default, Debug)]
 pub struct StoreImage {
     index: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     payloads: BTreeMap<u64, bytes::Bytes>,

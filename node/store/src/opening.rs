@@ -202,7 +202,7 @@ impl StoreWriter {
     }
 
     /// Checks the disk, reopens the store if the disk is writable again, and updates the capacity.
-    pub(super) fn check_disk(&mut self) {
+    pub(super) fn check_disk(&mut self, suspect: bool) {
         let Some(backend) = &mut self.backend else { return };
         if backend.read_only.is_none()
             && let Some(path) = self.log.segments().and_then(|log| log.find_deleted(&mut backend.segment_cursor))
@@ -213,7 +213,7 @@ impl StoreWriter {
             // A probe would succeed, and clear the fault.
             return self.log_health();
         }
-        let fault = backend.storage.check_health(&self.shared.health, false);
+        let fault = backend.storage.check_health(&self.shared.health, suspect);
         backend.had_fault |= fault.is_some();
         let due = backend.retry_at.is_none_or(|again| Instant::now() >= again);
         let reopened = if fault.is_none() && backend.read_only.is_some() && due {

@@ -84,6 +84,8 @@ pub(super) enum WriteRequest {
     },
     /// Recover the index if it has failed, and commit nothing.
     Recover,
+    /// Check the disk with a test write.
+    Probe,
     /// Close the store.
     Close,
 }
@@ -447,6 +449,7 @@ impl StoreWriter {
             | WriteRequest::Retire(_)
             | WriteRequest::Compacted { .. }
             | WriteRequest::Recover
+            | WriteRequest::Probe
             | WriteRequest::Close => {}
         }
         Ok(WriteReply::Done)

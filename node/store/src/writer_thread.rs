@@ -66,7 +66,7 @@ impl WriterThread {
                 if let Err(error) = self.writer.seal_if_wasteful() {
                     tracing::debug!(%error, "cannot seal a data file");
                 }
-                self.writer.check_disk();
+                self.writer.check_disk(false);
                 let trim = self.writer.poll_index_trim().then_some(CompactionJob::Trim);
                 let tidy = self.writer.next_to_tidy(&self.stuck);
                 self.schedule_compaction(trim.or(tidy.map(|(number, sealed)| CompactionJob::Segment(number, sealed))));
@@ -94,6 +94,10 @@ impl WriterThread {
                 Some(WriteOp { request: WriteRequest::Compacted { stuck }, reply, .. }) => {
                     self.compacting = false;
                     self.stuck.extend(stuck);
+                    let _ = reply.send(Ok(WriteReply::Done));
+                }
+                Some(WriteOp { request: WriteRequest::Probe, reply, .. }) => {
+                    self.writer.check_disk(true);
                     let _ = reply.send(Ok(WriteReply::Done));
                 }
                 _ => {}
@@ -137,7 +141,10 @@ impl WriterThread {
         loop {
             if let Some(operation) = next.take() {
                 bytes += match &operation.request {
-                    WriteRequest::Retire(_) | WriteRequest::Compacted { .. } | WriteRequest::Close => {
+                    WriteRequest::Retire(_)
+                    | WriteRequest::Compacted { .. }
+                    | WriteRequest::Probe
+                    | WriteRequest::Close => {
                         return (batch, Some(operation));
                     }
                     // A relocation is large and paced. It ends the batch, so that no request waits behind two.

@@ -5,6 +5,7 @@ pub mod buffers;
 pub mod io_reason;
 pub mod plain_text;
 pub mod progress;
+pub mod rest;
 pub mod runner;
 pub mod similar;
 pub mod timing;

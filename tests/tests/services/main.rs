@@ -35,6 +35,7 @@ mod phone_apps;
 mod renames;
 mod requests;
 mod rescue;
+mod rest;
 mod retention;
 mod retention_days;
 mod rewrites;

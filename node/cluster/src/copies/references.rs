@@ -476,7 +476,7 @@ impl ReferenceTable {
         self.inner.sums.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Saves the local clock.
+    /// Saves the local clock. Running time that a crash loses only makes periods end later. Blocks.
     ///
     /// # Errors
     /// Fails if the index cannot be read or written.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use libp2p::{Multiaddr, PeerId};
 use p2p_node_net::{Network, PeerInfo, PeerTable, address};
 use p2p_node_store::{Store, StoreError};
-use p2p_node_util::{boxed, worker::WorkerHandle};
+use p2p_node_util::{boxed, rest::REST_INTERVAL, worker::WorkerHandle};
 use p2p_protocol::{addresses::PEER_CACHE_BUDGET, locate::SEEN_WINDOW};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -25,13 +25,16 @@ use crate::copies::locate::LocateService;
 const TREE: &str = "peers";
 /// Delay between writes, so that a burst of table changes needs only one.
 const DEBOUNCE: Duration = Duration::from_secs(1);
-/// Interval for rewriting connected peers. After a crash, last-seen times are stale by at most this much.
+/// Interval at which the members are handed to discovery again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct PeerCacheRow {
     addresses: Vec<Multiaddr>,
     met_unix_seconds: u64,
+    /// Whether the connection went on after this row was written, for up to [`REST_INTERVAL`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    stayed_connected: bool,
     /// The network in which it was a storing peer, if any.
     #[serde(default)]
     stores_in: Option<String>,
@@ -59,7 +62,8 @@ pub struct CachedPeer {
     pub addresses: Vec<Multiaddr>,
     /// How long ago it was last seen.
     pub last_seen_ago: Duration,
-    /// How long ago it was last seen, if it was then a storing peer of this network.
+    /// How long ago it may last have been seen, if it was then a storing peer of this network. After a crash that is
+    /// uncertain, and waiting for a peer costs less than copying its share.
     pub last_storing_ago: Option<Duration>,
     /// How long ago it was first seen as a storing peer.
     pub first_storing_ago: Option<Duration>,
@@ -77,10 +81,12 @@ pub fn load(store: &Store, network: &str) -> Result<Vec<CachedPeer>, StoreError>
             && let Ok(row) = serde_json::from_slice::<PeerCacheRow>(&value)
         {
             let last_seen_ago = ago(row.met_unix_seconds);
+            let uncertainty = if row.stayed_connected { REST_INTERVAL } else { Duration::ZERO };
             known.push(CachedPeer {
                 peer,
                 last_seen_ago,
-                last_storing_ago: (row.stores_in.as_deref() == Some(network)).then_some(last_seen_ago),
+                last_storing_ago: (row.stores_in.as_deref() == Some(network))
+                    .then_some(last_seen_ago.saturating_sub(uncertainty)),
                 first_storing_ago: row.storing_since(network).map(ago),
                 addresses: row.addresses,
                 label: row.label,
@@ -141,6 +147,7 @@ pub async fn run(
     let (mut table, mut storing) = (network.peers(), locate.changes());
     let mut written = SavedPeerStates::new();
     let mut next_refresh = Instant::now() + REFRESH_INTERVAL;
+    let mut rewritten_at = Instant::now();
     table.mark_changed();
     loop {
         worker.waiting(next_refresh);
@@ -151,7 +158,10 @@ pub async fn run(
             Ok(()) = news.changed() => {}
             () = sleep_until(next_refresh) => {
                 next_refresh = Instant::now() + REFRESH_INTERVAL;
-                written.clear();
+                if rewritten_at.elapsed() >= REST_INTERVAL {
+                    rewritten_at = Instant::now();
+                    written.clear();
+                }
                 is_refresh = true;
             }
         }
@@ -173,7 +183,8 @@ pub async fn run(
             dialled = members;
             network.keep_dialling(dialled.clone()).await;
         }
-        let Some(done) = write_now(peers, dropped, &store, &locate, &name, std::mem::take(&mut written)).await else {
+        let greetings = PeerGreetings::of(&peers, &locate);
+        let Some(done) = write_now(peers, dropped, &store, greetings, &name, std::mem::take(&mut written)).await else {
             return;
         };
         written = done;
@@ -197,7 +208,8 @@ pub async fn run(
 pub async fn finish(network: &Network, store: &Store, locate: &LocateService, name: &str) {
     // The write fails only on a panic, which would lose just a few peers.
     let peers = Arc::clone(&network.peers().borrow());
-    let _ = write_now(peers, Vec::new(), store, locate, name, SavedPeerStates::new()).await;
+    let greetings = PeerGreetings { is_stopping: true, ..PeerGreetings::of(&peers, locate) };
+    let _ = write_now(peers, Vec::new(), store, greetings, name, SavedPeerStates::new()).await;
 }
 
 /// Parses a row, and returns the network in which its peer was a storing peer.
@@ -221,13 +233,10 @@ async fn write_now(
     now: Arc<PeerTable>,
     dropped: Vec<PeerId>,
     store: &Store,
-    locate: &LocateService,
+    greetings: PeerGreetings,
     name: &str,
     written: SavedPeerStates,
 ) -> Option<SavedPeerStates> {
-    let labels = now.peers.keys().filter_map(|peer| Some((*peer, locate.label(peer)?.as_str().to_owned())));
-    let greetings =
-        PeerGreetings { storing: locate.last_seen(), not_storing: locate.not_storing(), labels: labels.collect() };
     let name = name.to_owned();
     // sled may block on the disk, so the write runs on a blocking thread.
     let writing = store.clone();
@@ -253,12 +262,26 @@ struct PeerGreetings {
     storing: BTreeMap<PeerId, Duration>,
     not_storing: BTreeSet<PeerId>,
     labels: BTreeMap<PeerId, String>,
+    /// Whether this node is about to end all connections.
+    is_stopping: bool,
+}
+
+impl PeerGreetings {
+    fn of(table: &PeerTable, locate: &LocateService) -> Self {
+        let labels = table.peers.keys().filter_map(|peer| Some((*peer, locate.label(peer)?.as_str().to_owned())));
+        Self {
+            storing: locate.last_seen(),
+            not_storing: locate.not_storing(),
+            labels: labels.collect(),
+            is_stopping: false,
+        }
+    }
 }
 
 fn write(
     store: &Store,
     table: &PeerTable,
-    PeerGreetings { storing, not_storing, labels }: &PeerGreetings,
+    PeerGreetings { storing, not_storing, labels, is_stopping }: &PeerGreetings,
     name: &str,
     mut written: SavedPeerStates,
     dirty: &mut bool,
@@ -293,6 +316,7 @@ fn write(
         let remembered = PeerCacheRow {
             addresses: now.0.clone(),
             met_unix_seconds: unix_seconds().saturating_sub(stored.map_or(0, Duration::as_secs)),
+            stayed_connected: state.connected && !is_stopping,
             stores_in: now.1.then(|| name.to_owned()),
             stores_since_unix_seconds: now
                 .1
@@ -330,6 +354,20 @@ mod tests {
             liveness: Liveness::default(),
         };
         PeerTable { peers: [(peer, Arc::new(row))].into(), ..PeerTable::default() }
+    }
+
+    #[test]
+    fn after_a_crash_a_connected_peer_counts_as_recent() {
+        const AGE: Duration = Duration::from_secs(4 * 3600);
+        for is_stopping in [false, true] {
+            let store = Store::in_memory(1 << 20);
+            let peer = PeerId::random();
+            let greetings = PeerGreetings { storing: [(peer, AGE)].into(), is_stopping, ..PeerGreetings::default() };
+            write(&store, &table(peer, 1), &greetings, "a", SavedPeerStates::new(), &mut false);
+            let known = load(&store, "a").expect("it reads").remove(0);
+            assert!(known.last_seen_ago >= AGE, "{known:?}");
+            assert_eq!(known.last_storing_ago.expect("it stores") >= SEEN_WINDOW, is_stopping, "{known:?}");
+        }
     }
 
     #[test]

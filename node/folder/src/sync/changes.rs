@@ -17,7 +17,7 @@ use notify::{
 };
 use p2p_node_content::scanner::{DATABASE_INDEX, FolderFilter, PATTERN_FILE, SYNCTHING_FILE, database_of};
 use p2p_node_fs::tree::TreePath;
-use p2p_node_platform::{PolledFiles, WATCH_MISSES_OPEN_FILES, WATCHES_TREES, watch_defect};
+use p2p_node_platform::{PolledFiles, WATCH_MISSES_OPEN_FILES, WATCHES_TREES, is_on_local_disk, watch_defect};
 use tokio::{sync::Notify, time::Instant};
 
 use super::{lock, open_writers::OpenWriters, renames::ReportedRenames};
@@ -202,6 +202,8 @@ pub(super) struct FolderWatcher {
     pub(super) root: PathBuf,
     /// The inodes of the files that have a watch.
     files: Mutex<HashSet<u64>>,
+    /// Whether no other machine can change the folder behind the watches' back.
+    pub(super) is_local: bool,
     /// The watcher, or why there is none.
     watcher: Mutex<Result<RecommendedWatcher, String>>,
     databases: Option<Arc<DatabasePoller>>,
@@ -236,6 +238,7 @@ impl FolderWatcher {
         let folder = Self {
             root: root.to_owned(),
             files: Mutex::default(),
+            is_local: is_on_local_disk(root),
             watcher: Mutex::new(watcher),
             databases,
             #[cfg(feature = "simulated")]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use p2p_node_util::rest::REST_INTERVAL;
 use tokio::time::Instant;
 
 /// Least time between two versions in the long run, unless a command asks.
@@ -44,6 +45,8 @@ pub(super) struct RoundSchedule {
     /// When the next whole scan is due; and when at the earliest, if the watches turn out to miss something.
     scan_at: Instant,
     earliest_scan_at: Instant,
+    /// The pause between whole scans while the folder is in use.
+    scan_pause: Duration,
     /// When the versions made so far are paid for.
     rested_at: Instant,
     left: WorkLeft,
@@ -58,6 +61,7 @@ impl RoundSchedule {
             pace,
             scan_at: now,
             earliest_scan_at: now,
+            scan_pause: MIN_WATCHED_PAUSE,
             rested_at: now,
             left: WorkLeft::Nothing,
             retry_at: None,
@@ -111,11 +115,22 @@ impl RoundSchedule {
     }
 
     pub(super) fn count_scan(&mut self, began: Instant, now: Instant) {
-        self.scan_at = now + ((now - began) * WATCHED_FACTOR).clamp(MIN_WATCHED_PAUSE, MAX_SCAN_PAUSE);
+        self.scan_pause = ((now - began) * WATCHED_FACTOR).clamp(MIN_WATCHED_PAUSE, MAX_SCAN_PAUSE);
+        self.scan_at = now + self.scan_pause;
         self.earliest_scan_at = now + ((now - began) * UNWATCHED_FACTOR).clamp(VERSION_INTERVAL, MAX_SCAN_PAUSE);
     }
 
+    /// Lets the disk sleep after a scan, until there is a new version or [another reason](Self::end_rest).
+    pub(super) fn rest(&mut self, now: Instant) {
+        self.scan_at = now + REST_INTERVAL;
+    }
+
+    pub(super) fn end_rest(&mut self, now: Instant) {
+        self.scan_at = self.scan_at.min(now + self.scan_pause);
+    }
+
     pub(super) fn count_version(&mut self, at: Instant) {
+        self.end_rest(at);
         // However many versions commands have asked for, a change waits for one interval.
         self.rested_at = self.rested_at.clamp(at, at + self.pace.burst * VERSION_INTERVAL) + VERSION_INTERVAL;
     }
@@ -157,6 +172,18 @@ mod tests {
             let mut schedule = scanned(burst, now);
             (0..versions).for_each(|_| schedule.count_version(now));
             assert_eq!(schedule.changes_due(now, now + last * SECOND) - now, wait * SECOND, "{versions} of {burst}");
+        }
+    }
+
+    #[test]
+    fn a_resting_folder_is_scanned_soon_only_after_a_version() {
+        let now = Instant::now();
+        let mut schedule = scanned(0, now);
+        schedule.rest(now);
+        assert_eq!(schedule.due(None) - now, REST_INTERVAL);
+        for seconds in [1000, 1100] {
+            schedule.count_version(now + seconds * SECOND);
+            assert_eq!(schedule.due(None) - now, 1000 * SECOND + MIN_WATCHED_PAUSE);
         }
     }
 

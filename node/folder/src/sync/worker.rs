@@ -222,8 +222,17 @@ impl<D: SyncDirection> FolderWorker<D> {
                 () = sleep(check_interval), if is_active => {
                     lock(&self.save_watch).begin_work();
                     self.follow_link().await;
+                    self.end_rest_for_losses();
                 }
             }
+        }
+    }
+
+    /// Only a whole scan looks for files that the store has lost, and this folder may have their last copy.
+    fn end_rest_for_losses(&mut self) {
+        let signs = LossSigns::now(&self.deps);
+        if signs.are_new_since(self.losses_checked.as_ref()) && signs.can_be_checked(&self.deps) {
+            self.schedule.end_rest(Instant::now());
         }
     }
 
@@ -401,6 +410,9 @@ impl<D: SyncDirection> FolderWorker<D> {
         let unwatched = self.watcher.failure();
         if unwatched.is_some() && !matches!(end.condition, FolderCondition::Failed(_)) {
             self.schedule.hasten_scan();
+        }
+        if end.has_scanned_all && self.watcher.is_local && unwatched.is_none() && end.left == WorkLeft::Nothing {
+            self.schedule.rest(now);
         }
         if end.has_version {
             self.schedule.count_version(end.began);

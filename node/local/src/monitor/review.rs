@@ -12,7 +12,10 @@ use p2p_node_cluster::copies::copy_check::{CopyFindings, WantedCopies, WantedRev
 use p2p_node_content::archive::ArchiveService;
 use p2p_node_net::PeerTable;
 use p2p_node_platform::machine::{self, has_battery};
-use p2p_node_util::worker::{NextRound, RoundOutcome, Worker, WorkerPlan};
+use p2p_node_util::{
+    rest::REST_INTERVAL,
+    worker::{NextRound, RoundOutcome, Worker, WorkerPlan},
+};
 use p2p_protocol::{roster::Departure, token_bucket::TokenBucket};
 use tokio::{
     sync::watch,
@@ -20,7 +23,7 @@ use tokio::{
 };
 
 use super::{
-    CardDates, DAY, HOUR, MachineCard, Monitor, WEEK,
+    CardDates, DAY, MachineCard, Monitor, WEEK,
     alerts::{AlertTimes, Trouble},
     archives::ArchiveWatch,
     backups::{backup_lines, own_cards},
@@ -46,8 +49,6 @@ const BRIEF: Duration = Duration::from_secs(15);
 const SETTLE: Duration = Duration::from_secs(10);
 /// The machine has slept if the date has gained so many seconds on the monotonic clock.
 const MIN_SLEEP: u64 = 60;
-/// A machine that was off for this long twice in two weeks counts as one that sleeps. A crash hides up to an hour.
-const LONG_ABSENCE: u64 = 3 * HOUR;
 /// Cards without a new problem are sent in a burst of so many, and then one in so many seconds.
 const ROUTINE_BURST: u32 = 20;
 const ROUTINE_SECONDS: u32 = 60;
@@ -124,7 +125,7 @@ struct Reviewer {
     computer: Option<String>,
     polled_at: Instant,
     /// The date of the poll before that one.
-    last_look: u64,
+    last_look: Option<u64>,
     woke_at: Instant,
     /// The last reading of the catalogue, its revision then, and the earliest time for the next.
     wanted: Option<(WantedCopies, WantedRevision, Instant)>,
@@ -146,7 +147,7 @@ pub(super) fn start(node: &LocalNode) {
         has_battery: has_battery(),
         computer: computer(node.network_id()),
         polled_at: now,
-        last_look: 0,
+        last_look: None,
         woke_at: now,
         roster: node.monitor().roster.changes(),
         wanted: None,
@@ -249,7 +250,7 @@ impl Worker for Reviewer {
         let has_changed = self.signs.take() != signs;
         if has_news || has_changed || self.review_at <= Instant::now() {
             let is_unsaved = self.review(&node).await;
-            if has_news || is_unsaved || self.saved_at.is_none_or(|at| at.elapsed().as_secs() >= HOUR) {
+            if has_news || is_unsaved || self.saved_at.is_none_or(|at| at.elapsed() >= REST_INTERVAL) {
                 self.saved_at = Some(Instant::now());
                 node.monitor().save_soon();
             }
@@ -272,9 +273,9 @@ impl Reviewer {
             self.review_at = Instant::now();
         }
         self.polled_at = Instant::now();
-        self.last_look = before;
-        if now > before + LONG_ABSENCE {
-            record.wakings = record.wakings.pop().into_iter().chain([now]).collect();
+        // The time before the first look is that between two runs, which the record has judged when it was loaded.
+        let last_look = self.last_look.replace(before);
+        if last_look.is_some() && record.note_absence(before, now) {
             self.review_at = Instant::now();
         }
     }
@@ -335,7 +336,7 @@ impl Reviewer {
         // A failing disk erases no date.
         let Ok(pins) = node.services().pin.list_all() else { return false };
         let now = node.monitor().now();
-        node.monitor().record().update_dates(facts, &pins, self.last_look, now)
+        node.monitor().record().update_dates(facts, &pins, self.last_look.unwrap_or(now), now)
     }
 
     async fn local_findings(&mut self, node: &LocalNode) -> Option<CopyFindings> {

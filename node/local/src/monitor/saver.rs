@@ -41,6 +41,11 @@ impl Monitor {
         }
     }
 
+    pub(crate) async fn save_at_stop(&self) {
+        self.record().kept_running = false;
+        self.save().await;
+    }
+
     async fn write(&self) -> Result<(), Setback> {
         let turn = self.saving.clone().lock_owned().await;
         let bytes = FILE.encode(&self.current_record())?;

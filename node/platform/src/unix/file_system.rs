@@ -38,7 +38,7 @@ fn name_of(path: &Path) -> Option<String> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn name_of(path: &Path) -> Option<String> {
+pub(super) fn name_of(path: &Path) -> Option<String> {
     let name = rustix::fs::statfs(path).ok()?.f_fstypename;
     Some(name.iter().take_while(|letter| **letter != 0).map(|letter| char::from(*letter as u8)).collect())
 }

@@ -59,7 +59,8 @@ impl DaemonLauncher {
     /// Returns once a daemon answers. The caller has its [turn](Self::take_turn).
     pub(super) async fn start_daemon(&self, dashboard: Option<SocketAddr>) -> Result<()> {
         let client = ApiClient::new(&self.directory);
-        let ready = restart::wait(&client, &StatusRequest { check: false }, "online", |_| true);
+        let request = StatusRequest::default();
+        let ready = restart::wait(&client, &request, "online", |_| true);
         if is_starting(&self.directory) || client.check().await.is_ok() {
             return ready.await;
         }

@@ -51,8 +51,8 @@ pub(crate) struct SledIndex {
     cached: Mutex<CachedPages>,
     /// Changes since the last flush.
     unflushed: Arc<AtomicUsize>,
-    /// The thread that flushes at intervals. It ends when the sender is dropped.
-    flusher: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
+    /// The thread that flushes, which sleeps until the sender reports a change. It ends when the sender is dropped.
+    flusher: Option<(mpsc::SyncSender<()>, JoinHandle<()>)>,
 }
 
 impl SledIndex {
@@ -85,9 +85,17 @@ impl SledIndex {
 
     fn start_flusher(&mut self) -> Result<(), StoreError> {
         let (tree, unflushed) = (self.tree()?.clone(), Arc::clone(&self.unflushed));
-        let (stop, stopped) = mpsc::channel();
+        let (sender, changes) = mpsc::sync_channel(1);
         let run = move || {
-            while stopped.recv_timeout(FLUSH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            while changes.recv().is_ok() {
+                let due = Instant::now() + FLUSH_INTERVAL;
+                loop {
+                    match changes.recv_timeout(due.saturating_duration_since(Instant::now())) {
+                        Ok(()) if Instant::now() < due => {}
+                        Ok(()) | Err(RecvTimeoutError::Timeout) => break,
+                        Err(RecvTimeoutError::Disconnected) => return,
+                    }
+                }
                 // sled remembers a failure and returns it from the next call.
                 if unflushed.swap(0, Ordering::Relaxed) > 0 && call_sled(|| tree.flush()).is_err() {
                     return;
@@ -96,7 +104,7 @@ impl SledIndex {
         };
         let thread = thread::Builder::new().name("index-flush".into()).spawn(run);
         let thread = thread.map_err(|error| StoreError::Index(format!("its thread cannot be started: {error}")))?;
-        self.flusher = Some((stop, thread));
+        self.flusher = Some((sender, thread));
         Ok(())
     }
 
@@ -129,8 +137,8 @@ impl SledIndex {
 
 impl Drop for SledIndex {
     fn drop(&mut self) {
-        if let Some((stop, thread)) = self.flusher.take() {
-            drop(stop);
+        if let Some((sender, thread)) = self.flusher.take() {
+            drop(sender);
             // The thread catches sled's panics.
             let _ = thread.join();
         }
@@ -199,8 +207,13 @@ impl Index for SledIndex {
             tree.apply_batch(batch)
         })?;
         // Counted afterwards, so that a concurrent flush cannot clear the count and miss the changes.
-        let unflushed = self.unflushed.fetch_add(count, Ordering::Relaxed) + count;
-        if unflushed >= MAX_UNFLUSHED { self.flush() } else { Ok(()) }
+        let earlier = self.unflushed.fetch_add(count, Ordering::Relaxed);
+        if earlier == 0
+            && let Some((sender, _)) = &self.flusher
+        {
+            let _already_reported = sender.try_send(());
+        }
+        if earlier + count >= MAX_UNFLUSHED { self.flush() } else { Ok(()) }
     }
 
     fn sync(&self) -> Result<(), StoreError> {

@@ -84,6 +84,19 @@ fn unwritable_disk_serves_reads_and_accepts_writes_after_recovery() {
 }
 
 #[test]
+fn idle_disk_that_fails_is_found_by_a_requested_probe() {
+    run(async {
+        let (directory, disk) = (directory(), TestDisk::new());
+        let store = open_on(&disk, directory.path(), None);
+        store.probe_disk().await;
+        assert_eq!(store.disk().state, DiskState::Ok);
+        disk.state().broken = Some(DiskBreakage::Media);
+        store.probe_disk().await;
+        assert_eq!(store.disk().state, DiskState::Failing);
+    });
+}
+
+#[test]
 fn store_opens_on_an_unwritable_disk_without_changing_it() {
     for breakage in [DiskBreakage::ReadOnly, DiskBreakage::Media, DiskBreakage::Full] {
         run(async {

@@ -16,6 +16,7 @@ use futures::{
 };
 use p2p_node_store::{StoreError, space_needed};
 use p2p_node_util::{
+    rest::REST_INTERVAL,
     runner::{StateMachineIo, now},
     worker::WorkerHandle,
 };
@@ -39,8 +40,6 @@ use tokio::{
 use super::{PeerAcquaintance, RepairDeps, RepairHealth, arrivals::PeerArrivals, query::RepairQuery};
 use crate::{copies::audit::ViewSnapshot, names::catch_up::CompletedCatchUp};
 
-/// Interval at which the local clock is saved.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which the store is polled for space, damaged chunks and new chunks. A poll takes microseconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum interval between counts of copies.
@@ -119,7 +118,7 @@ impl<'a> RepairDriver<'a> {
         let (catch_ups, mut topology) = (deps.catch_up.subscribe(), deps.locate.changes());
         topology.mark_changed();
         acquaintances.mark_changed();
-        let (mut clock_timer, mut poll_timer) = (interval(CLOCK_INTERVAL), interval(POLL_INTERVAL));
+        let (mut clock_timer, mut poll_timer) = (interval(REST_INTERVAL), interval(POLL_INTERVAL));
         clock_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let repaired = health.lock().unwrap_or_else(PoisonError::into_inner).repaired_bytes;

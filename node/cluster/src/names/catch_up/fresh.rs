@@ -17,7 +17,7 @@ use futures::{StreamExt as _, stream, stream::FuturesUnordered};
 use libp2p::PeerId;
 use p2p_node_net::{BAN_DURATION, Network};
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
-use p2p_node_util::{boxed, worker::WorkerHandle};
+use p2p_node_util::{boxed, rest::REST_INTERVAL, worker::WorkerHandle};
 use p2p_protocol::{
     catalogue::{SignedBytesSource as _, SignedPublication},
     fresh::{
@@ -72,8 +72,6 @@ const INTRODUCTION_CONCURRENCY: usize = 2;
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// Upper bound of that backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
-/// Interval for saving the last-seen time of connected members and expiring long-absent members.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 /// Time for which a peer's list of members counts as current. Machines join far less often.
 const REPORT_TTL: Duration = Duration::from_secs(600);
 /// Wait for further lists of members after the first, so that a silent peer does not hold up an add.
@@ -573,7 +571,7 @@ pub(super) async fn run(catch_up: CatchUpService, work: WorkerHandle) {
             catch_up.member_store.members().end_founding_delay();
         }
         if now >= refresh {
-            refresh = now + REFRESH_INTERVAL;
+            refresh = now + REST_INTERVAL;
             refresh_members(&catch_up.member_store, &connected).await;
         }
         let due: Vec<PeerId> = {

@@ -10,11 +10,14 @@ use serde::{Deserialize, Serialize};
 use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
 
 /// `status`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct StatusRequest {
     /// Whether to add `safety` and `machines`, for which other machines are asked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check: bool,
+    /// Whether to test the disk with a write first, which wakes it. Only a person's request sets this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub probe_disk: bool,
 }
 
 impl ApiCommand for StatusRequest {
@@ -25,6 +28,9 @@ impl ApiCommand for StatusRequest {
     fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<StatusReport> {
         async move {
             let status = node.status();
+            if self.probe_disk {
+                status.probe_disk().await;
+            }
             Ok(single_item(if self.check { status.checked_report().await } else { status.report() }))
         }
         .boxed()
