@@ -125,7 +125,9 @@ impl PatternMemory {
         for (identity, directory) in other.directories {
             let known = if directory.missed.is_none() { self.find(Some(identity), &directory.path) } else { None };
             let own = self.directories.entry(known.unwrap_or(identity)).or_insert_with(|| directory.clone());
-            directory.held.into_iter().for_each(|held| own.hold(held.text, held.cause));
+            for held in directory.held {
+                own.hold(held.text, held.cause);
+            }
             own.own = own.own.take().or(directory.own);
         }
         self.syncthing = self.syncthing.or(other.syncthing);

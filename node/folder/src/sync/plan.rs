@@ -125,8 +125,11 @@ impl<E> LocalLosses<E> {
 
     /// Counts so many `files` at `path` for the guard.
     pub(super) fn count(&mut self, path: &[String], files: u64) {
+        if files == 0 {
+            return;
+        }
         self.vanished += files;
-        let Some(top) = path.first().filter(|_| files > 0) else { return };
+        let Some(top) = path.first() else { return };
         let (count, shared) = self.places.entry(top.clone()).or_insert_with(|| (0, path.to_vec()));
         *count += files;
         shared.truncate(shared.iter().zip(path).take_while(|(one, other)| one == other).count());

@@ -97,7 +97,7 @@ impl SyncRecord {
     /// Returns the number of copies that the next version asks for. A name that exists keeps its own number, which
     /// `copies` or another machine may have changed, unless the user has just given a new one.
     pub(super) fn copies_to_ask_for(&self, is_new_name: bool) -> Option<u8> {
-        self.options.replicas.filter(|_| is_new_name || self.has_new_copy_count)
+        if is_new_name || self.has_new_copy_count { self.options.replicas } else { None }
     }
 
     /// Returns whether the folder is resumed after a restart.

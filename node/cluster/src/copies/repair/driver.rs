@@ -118,7 +118,8 @@ impl<'a> RepairDriver<'a> {
         let (catch_ups, mut topology) = (deps.catch_up.subscribe(), deps.locate.changes());
         topology.mark_changed();
         acquaintances.mark_changed();
-        let (mut clock_timer, mut poll_timer) = (interval(REST_INTERVAL), interval(POLL_INTERVAL));
+        let mut clock_timer = interval(REST_INTERVAL);
+        let mut poll_timer = interval(POLL_INTERVAL);
         clock_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let repaired = health.lock().unwrap_or_else(PoisonError::into_inner).repaired_bytes;

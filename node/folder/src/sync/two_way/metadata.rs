@@ -41,7 +41,10 @@ impl FolderDisk {
     /// Applies the nine permission bits that a peer has sent, if the disk allows it. The owner keeps those that syncing
     /// needs.
     pub(super) fn set_mode(&self, entry: &impl FileHandle, mode: Option<u32>) -> io::Result<()> {
-        let Some(mode) = mode.filter(|_| self.abilities.keeps_modes) else { return Ok(()) };
+        if !self.abilities.keeps_modes {
+            return Ok(());
+        }
+        let Some(mode) = mode else { return Ok(()) };
         let status = entry.status()?;
         let kept = if status.kind == FileKind::Directory { status.mode & 0o7000 | 0o700 } else { 0o400 };
         let _reported_if_narrower = entry.set_mode(mode & 0o777 | kept);

@@ -323,7 +323,8 @@ impl ApiCommand for SyncStopRequest {
             if matches!(last.state, SyncState::Saving | SyncState::Paused) || last.unsaved {
                 last.warnings.push(format!("The last changes in {} may not have been saved", last.path));
             }
-            let (state, summary) = (SyncState::Stopped, "no longer synced; its versions are kept".to_owned());
+            let state = SyncState::Stopped;
+            let summary = "no longer synced; its versions are kept".to_owned();
             Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, ..last }))
         }
         .boxed()
