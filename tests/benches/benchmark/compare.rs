@@ -155,13 +155,12 @@ fn offer_p2p_node(program: Program, input: &Path, work: &ScratchDir) -> Offer {
 fn offer_rsync(_: Program, input: &Path, work: &ScratchDir) -> Offer {
     // rsync cannot choose a port itself.
     let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port").port();
-    // Without uid and gid, a daemon that root starts reads as `nobody`, which has no access.
-    let uid = rustix::process::getuid().as_raw();
-    let gid = rustix::process::getgid().as_raw();
+    // A daemon that root starts would read as `nobody`, which has no access. Other users cannot change their groups, so
+    // for them these settings would fail every request.
+    let account = if rustix::process::getuid().is_root() { "uid = 0\ngid = 0\n" } else { "" };
     let served = input.parent().expect("a folder").display();
     let settings = work.join("rsyncd.conf");
-    fs::write(&settings, format!("use chroot = no\nuid = {uid}\ngid = {gid}\n[all]\npath = {served}\n"))
-        .expect("write");
+    fs::write(&settings, format!("use chroot = no\n{account}[all]\npath = {served}\n")).expect("write");
     let mut daemon = command("rsync", ["--daemon", "--no-detach", "--address=127.0.0.1", &format!("--port={port}")]);
     daemon.arg("--config").arg(settings).arg("--log-file").arg(work.join("rsyncd.log"));
     let server = Server::start(daemon, &work.join("log"));
