@@ -70,6 +70,17 @@ impl MachineCard {
         self.unsaved.clone().unwrap_or_else(dated)
     }
 
+    /// Returns whether the two differ in more than their amounts of space. Other programs change those all the time, so
+    /// they alone are no reason to write to a sleeping disk.
+    pub(super) fn differs_beyond_space(&self, other: &Self) -> bool {
+        let mut other = Self { sequence: self.sequence, ..other.clone() };
+        other.capacity = self.capacity;
+        other.free_bytes = self.free_bytes;
+        other.disk.free_bytes = self.disk.free_bytes;
+        other.disk.total_bytes = self.disk.total_bytes;
+        *self != other
+    }
+
     fn fits(&self) -> bool {
         serde_json::to_vec(self).is_ok_and(|bytes| bytes.len() <= MAX_CARD_BYTES)
     }
@@ -168,8 +179,8 @@ impl CardBoard {
         newer.take(CARDS_PER_MESSAGE).map(|(peer, known)| (peer.clone(), known.card.clone())).collect()
     }
 
-    /// Takes over what `sender` knows, and returns whether a card is new. Its own card always counts, because its
-    /// numbers go back when it is restored.
+    /// Merges what `sender` knows, and returns whether a card has changed in a way that must be saved. The sender's own
+    /// card is always accepted, because its sequence numbers go back when it is restored from a backup.
     pub(super) fn merge(&mut self, sender: &str, digest: &CardDigest, cards: CardsByPeer, now: u64) -> bool {
         let mut has_news = false;
         for (peer, mut card) in cards {
@@ -193,12 +204,12 @@ impl CardBoard {
                 None => is_peer_id(&peer),
             };
             if is_new && card.fits() {
+                has_news |= self.0.get(&peer).is_none_or(|known| known.card.differs_beyond_space(&card));
                 self.0.entry(peer).and_modify(|known| known.card = card.clone()).or_insert(KnownCard {
                     card,
                     seen: 0,
                     was_watched: false,
                 });
-                has_news = true;
             }
         }
         digest.iter().for_each(|(peer, (_, ago))| self.see(peer, now.saturating_sub(*ago)));
@@ -261,13 +272,24 @@ mod tests {
         let laptop = PeerId::random().to_string();
         let mut board = CardBoard::default();
         let mut tell = |sender: &str, sequence| {
-            let card = Arc::new(MachineCard { sequence, ..MachineCard::default() });
+            let card = Arc::new(MachineCard { sequence, label: format!("{sequence}"), ..MachineCard::default() });
             board.merge(sender, &[(laptop.clone(), (sequence, DAY))].into(), [(laptop.clone(), card)].into(), 100 * DAY)
         };
         assert_eq!([tell("nas", 5), tell("nas", 4), tell(&laptop, 3), tell(&laptop, 3)], [true, false, true, false]);
         assert_eq!(board.digest(101 * DAY)[&laptop], (3, 2 * DAY + 1));
         board.follow(&mut Roster::new(true), 129 * DAY);
         assert_eq!(board.card(&laptop), None);
+    }
+
+    #[test]
+    fn new_free_space_is_accepted_but_causes_no_save() {
+        let nas = PeerId::random().to_string();
+        let mut board = CardBoard::default();
+        for (sequence, lacks_room, must_be_saved) in [(1, false, true), (2, false, false), (3, true, true)] {
+            let card = Arc::new(MachineCard { sequence, free_bytes: sequence, lacks_room, ..MachineCard::default() });
+            assert_eq!(board.merge(&nas, &CardDigest::new(), [(nas.clone(), card.clone())].into(), DAY), must_be_saved);
+            assert_eq!(board.card(&nas), Some(card));
+        }
     }
 
     #[test]

@@ -356,7 +356,7 @@ impl Reviewer {
         timeout(POLL_INTERVAL, services.copy_check.local_findings(self.wanted.clone()?.0)).await.ok()?
     }
 
-    /// Returns whether there is a new card.
+    /// Returns whether the card has changed in a way that must be saved.
     fn update_card(&mut self, node: &LocalNode, facts: &Facts, verdict: &Verdict) -> bool {
         let monitor = node.monitor();
         let now = monitor.now();
@@ -396,9 +396,10 @@ impl Reviewer {
             self.review_within(Duration::from_secs(seconds.into()));
             return false;
         }
+        let is_unsaved = record.own.differs_beyond_space(&card);
         record.own = card;
         monitor.card_changed.send_replace(());
-        true
+        is_unsaved
     }
 
     /// Returns whether the record has changed.
