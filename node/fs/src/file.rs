@@ -30,7 +30,7 @@ const CONCURRENT_PARTS: usize = 16;
 pub(crate) type RecentNodes = Arc<RecentValues<Cid, Arc<OnceCell<Arc<DagNode>>>, 16>>;
 
 /// All that it takes to read one content of a file. It stays valid when the node restarts.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct FileToken {
     /// Its path, for errors.
     shown: String,
@@ -45,7 +45,7 @@ pub struct FileToken {
 }
 
 /// What protects the chunks of a file.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub(crate) enum FileStanding {
     /// A version or the journal.
     Committed,

@@ -1,34 +1,28 @@
-//! A handful of values that are about to be used again.
+//! A small least-recently-used cache that tasks can share.
 
-use std::{collections::VecDeque, sync::Mutex};
+use std::{hash::Hash, sync::Mutex};
 
+use hashlink::LruCache;
 use p2p_node_util::lock;
 
-/// The `N` values that were used last. A lookup compares all keys.
+/// Holds the `N` most recently used values.
 #[derive(Debug)]
-pub(crate) struct RecentValues<K, V, const N: usize>(Mutex<VecDeque<(K, V)>>);
+pub(crate) struct RecentValues<K, V, const N: usize>(Mutex<LruCache<K, V>>);
 
-impl<K, V, const N: usize> Default for RecentValues<K, V, N> {
+impl<K: Eq + Hash, V, const N: usize> Default for RecentValues<K, V, N> {
     fn default() -> Self {
-        Self(Mutex::default())
+        Self(Mutex::new(LruCache::new(N)))
     }
 }
 
-impl<K: PartialEq, V: Clone, const N: usize> RecentValues<K, V, N> {
+impl<K: Eq + Hash, V: Clone, const N: usize> RecentValues<K, V, N> {
     pub(crate) fn get(&self, key: &K) -> Option<V> {
-        let mut values = lock(&self.0);
-        let at = values.iter().position(|(known, _)| known == key)?;
-        let (key, value) = values.remove(at)?;
-        values.push_front((key, value.clone()));
-        Some(value)
+        lock(&self.0).get(key).cloned()
     }
 
     /// Stores `value`, and returns it.
     pub(crate) fn insert(&self, key: K, value: V) -> V {
-        let mut values = lock(&self.0);
-        values.retain(|(known, _)| *known != key);
-        values.push_front((key, value.clone()));
-        values.truncate(N);
+        lock(&self.0).insert(key, value.clone());
         value
     }
 }

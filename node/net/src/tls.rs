@@ -4,10 +4,9 @@
 //! cipher order differs here; certificates, verification and protocol are libp2p's.
 
 use std::{
-    collections::VecDeque,
     io,
     net::{IpAddr, Ipv4Addr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use futures::{AsyncRead, AsyncWrite, FutureExt as _, future::BoxFuture};
@@ -26,6 +25,7 @@ use futures_rustls::{
         version::TLS13,
     },
 };
+use hashlink::LruCache;
 use libp2p::{
     PeerId,
     core::{
@@ -35,6 +35,7 @@ use libp2p::{
     identity::Keypair,
     tls::{certificate, make_client_config, make_server_config},
 };
+use p2p_node_util::lock;
 
 use super::system;
 
@@ -82,7 +83,7 @@ impl Tls {
             cipher_suites.reverse();
         }
         let provider = Arc::new(CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() });
-        let verified = CertificateCache::default();
+        let verified = CertificateCache(Arc::new(Mutex::new(LruCache::new(CERTIFICATE_CACHE_LEN))));
         // The certificates are reused from libp2p's configurations.
         let stock_config = make_client_config(keypair, None).map_err(io::Error::other)?;
         let mut client = ClientConfig::builder_with_provider(provider.clone())
@@ -166,19 +167,15 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
 }
 
 /// Recently verified certificates and their peer ids. Verification costs a fifth of a handshake.
-#[derive(Clone, Debug, Default)]
-struct CertificateCache(Arc<Mutex<VecDeque<(CertificateDer<'static>, PeerId)>>>);
+#[derive(Clone, Debug)]
+struct CertificateCache(Arc<Mutex<LruCache<Vec<u8>, PeerId>>>);
 
 /// Cache capacity: enough for the handshakes that finish at the same time.
 const CERTIFICATE_CACHE_LEN: usize = 64;
 
 impl CertificateCache {
     fn insert(&self, certificate: &CertificateDer<'_>, peer: PeerId) {
-        let mut verified = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if verified.len() >= CERTIFICATE_CACHE_LEN {
-            verified.pop_front();
-        }
-        verified.push_back((certificate.clone().into_owned(), peer));
+        lock(&self.0).insert(certificate.to_vec(), peer);
     }
 
     /// Returns the peer id that the certificate proves.
@@ -186,13 +183,9 @@ impl CertificateCache {
         let Some([certificate]) = certificates else {
             return Err(io::Error::other("expected exactly one certificate"));
         };
-        let mut verified = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(at) = verified.iter().rposition(|(known, _)| known == certificate)
-            && let Some((_, peer)) = verified.remove(at)
-        {
+        if let Some(peer) = lock(&self.0).remove(certificate.as_ref()) {
             return Ok(peer);
         }
-        drop(verified);
         Ok(certificate::parse(certificate).map_err(io::Error::other)?.peer_id())
     }
 }

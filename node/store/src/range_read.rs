@@ -2,13 +2,13 @@
 //! that later random reads cost only about the bytes requested. A compressed chunk is always unpacked whole.
 
 use std::{
-    collections::HashMap,
-    mem,
     ops::Range,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
+use hashlink::LruCache;
+use p2p_node_util::lock;
 use p2p_protocol::{Multihash, outboard::Outboard};
 
 use super::{
@@ -17,42 +17,25 @@ use super::{
     shared::{ChunkRead, StoreState},
 };
 
-/// Outboards in each of the two cache generations. Together they cover 2 to 4 GiB of data in 4 to 8 MiB.
-const GENERATION_SIZE: usize = 2048;
+/// Cached outboards. They cover 4 GiB of data in 8 MiB.
+const CACHED_OUTBOARDS: usize = 4096;
 
 /// Outboards of the chunks of recent range reads.
-#[derive(Default)]
-pub(super) struct OutboardCache(Mutex<OutboardGenerations>);
+pub(super) struct OutboardCache(Mutex<LruCache<Multihash, Arc<Outboard>>>);
 
-#[derive(Default)]
-struct OutboardGenerations {
-    young: HashMap<Multihash, Arc<Outboard>>,
-    /// Dropped when `young` is full. A hit moves the entry back to `young`.
-    old: HashMap<Multihash, Arc<Outboard>>,
+impl Default for OutboardCache {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(CACHED_OUTBOARDS)))
+    }
 }
 
 impl OutboardCache {
     fn get(&self, hash: &Multihash) -> Option<Arc<Outboard>> {
-        let mut generations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(found) = generations.young.get(hash) {
-            return Some(Arc::clone(found));
-        }
-        let found = generations.old.remove(hash)?;
-        generations.insert(*hash, Arc::clone(&found));
-        Some(found)
+        lock(&self.0).get(hash).cloned()
     }
 
     fn insert(&self, hash: Multihash, outboard: Outboard) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(hash, Arc::new(outboard));
-    }
-}
-
-impl OutboardGenerations {
-    fn insert(&mut self, hash: Multihash, outboard: Arc<Outboard>) {
-        if self.young.len() >= GENERATION_SIZE {
-            self.old = mem::take(&mut self.young);
-        }
-        self.young.insert(hash, outboard);
+        lock(&self.0).insert(hash, Arc::new(outboard));
     }
 }
 

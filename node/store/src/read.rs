@@ -1,7 +1,6 @@
 //! Reads payloads through a bounded cache of open segment files, and quarantines damaged records.
 
 use std::{
-    collections::VecDeque,
     fs, io,
     ops::Range,
     path::{Path, PathBuf},
@@ -9,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use hashlink::LruCache;
 use p2p_node_util::buffers::Buffer;
 
 use super::{
@@ -61,7 +61,7 @@ pub(super) struct SegmentFileCache {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     quarantine: PathBuf,
-    open: Mutex<VecDeque<(u32, Arc<dyn DiskFile>)>>,
+    open: Mutex<LruCache<u32, Arc<dyn DiskFile>>>,
 }
 
 impl PayloadSource {
@@ -100,7 +100,7 @@ impl PayloadSource {
     /// Drops the cached file of a deleted segment.
     pub(super) fn evict(&self, segment: u32) {
         if let Self::Disk(segments) = self {
-            segments.open.lock().unwrap_or_else(PoisonError::into_inner).retain(|(number, _)| *number != segment);
+            segments.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&segment);
         }
     }
 
@@ -126,7 +126,7 @@ impl SegmentFileCache {
             disk: Arc::clone(disk),
             directory: directory.to_owned(),
             quarantine: quarantine.to_owned(),
-            open: Mutex::default(),
+            open: Mutex::new(LruCache::new(OPEN_SEGMENTS)),
         }
     }
 
@@ -148,20 +148,15 @@ impl SegmentFileCache {
             BlockingMode::Blocking => self.open.lock().unwrap_or_else(PoisonError::into_inner),
             BlockingMode::NonBlocking => self.open.try_lock().map_err(|_| io::ErrorKind::WouldBlock)?,
         };
-        if let Some(position) = open.iter().position(|(found, _)| *found == number)
-            && let Some(found) = open.remove(position)
-        {
-            let file = Arc::clone(&found.1);
-            open.push_front(found);
-            return Ok(file);
+        if let Some(file) = open.get(&number) {
+            return Ok(Arc::clone(file));
         }
         if mode == BlockingMode::NonBlocking {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         // The file is opened under the lock, so that a deleted segment cannot re-enter the cache after `evict`.
         let file = self.disk.open(&segment::path(&self.directory, number), false)?;
-        open.truncate(OPEN_SEGMENTS - 1);
-        open.push_front((number, Arc::clone(&file)));
+        open.insert(number, Arc::clone(&file));
         Ok(file)
     }
 }

@@ -2,6 +2,8 @@
 
 use std::{collections::VecDeque, ops::Range};
 
+use hashlink::LruCache;
+
 use super::{
     LEAF_ENTRIES, MAX_MALFORMED, MalformedManifest, ManifestLeaf, ManifestLink, ManifestRef, ManifestShape,
     ManifestStep, TreePosition, UnrequestedChunk,
@@ -31,8 +33,8 @@ pub struct ManifestReader {
     requested: Option<ManifestLink>,
     /// Steps to report, at most two: a malformed node, and the root if the reader gives up.
     queued_steps: VecDeque<ManifestStep>,
-    nodes: SmallLru<TreePosition, Vec<ManifestLink>>,
-    leaves: SmallLru<u64, ManifestLeaf>,
+    nodes: LruCache<TreePosition, Vec<ManifestLink>>,
+    leaves: LruCache<u64, ManifestLeaf>,
     /// Disjoint index ranges of leaves to skip. At most one range per malformed or missing node that the reader may
     /// still reach.
     unreadable: Vec<Range<u64>>,
@@ -74,8 +76,8 @@ impl ManifestReader {
             state,
             requested: None,
             queued_steps: VecDeque::new(),
-            nodes: SmallLru::new(CACHED_NODES),
-            leaves: SmallLru::new(CACHED_LEAVES),
+            nodes: LruCache::new(CACHED_NODES),
+            leaves: LruCache::new(CACHED_LEAVES),
             unreadable: Vec::new(),
             malformed: 0,
             bytes_read: 0,
@@ -118,9 +120,9 @@ impl ManifestReader {
         self.bytes_read += chunk.len() as u64;
         let position = requested.position;
         let read = if position.level > 0 {
-            self.shape.children(position, chunk).map(|children| self.nodes.put(position, children))
+            self.shape.children(position, chunk).map(|children| self.nodes.insert(position, children)).map(drop)
         } else if chunk.len() == requested.entry.length as usize {
-            ManifestLeaf::decode(chunk.bytes()).map(|leaf| self.leaves.put(position.index, leaf))
+            ManifestLeaf::decode(chunk.bytes()).map(|leaf| self.leaves.insert(position.index, leaf)).map(drop)
         } else {
             Err(MalformedManifest("a leaf has the wrong length"))
         };
@@ -141,15 +143,15 @@ impl ManifestReader {
     /// requested.
     pub fn upcoming(&self, limit: usize) -> Vec<super::ChunkRef> {
         let ManifestReaderState::Scan { at, after } = &self.state else { return Vec::new() };
-        let siblings =
-            self.nodes.peek(|position| position.level == 1 && self.shape.leaves_under(*position).contains(at));
+        let is_parent = |position: TreePosition| position.level == 1 && self.shape.leaves_under(position).contains(at);
+        let siblings = self.nodes.iter().find(|(position, _)| is_parent(**position)).map(|(_, children)| children);
         let per_leaf = LEAF_ENTRIES as u64;
         let rest = self.shape.entries().saturating_sub(at * per_leaf);
         // The estimate assumes uniform keys, so one extra leaf is added as a margin.
         let leaves = self.to.map_or(rest, |to| interpolate(&to, after.as_ref(), None, rest)) / per_leaf + 1;
         let likely = |child: &&ManifestLink| {
             let leaf = child.position.index;
-            leaf > *at && leaf <= at.saturating_add(leaves) && !self.leaves.contains(&leaf)
+            leaf > *at && leaf <= at.saturating_add(leaves) && !self.leaves.contains_key(&leaf)
         };
         siblings.into_iter().flatten().filter(likely).take(limit).map(|child| child.entry).collect()
     }
@@ -198,7 +200,7 @@ impl ManifestReader {
         if let Some(want) = self.request_leaf(at) {
             return Some(want);
         }
-        let leaf = self.leaves.take(&at)?;
+        let leaf = self.leaves.remove(&at)?;
         if leaf.check_between(after.as_ref(), None).is_err() {
             self.mark_malformed(TreePosition { level: 0, index: at });
             return None;
@@ -256,46 +258,5 @@ impl ManifestReader {
     /// Returns the unreadable range that contains `leaf`, if any.
     fn unreadable_range(&self, leaf: u64) -> Option<Range<u64>> {
         self.unreadable.iter().find(|range| range.contains(&leaf)).cloned()
-    }
-}
-
-/// A small LRU cache with linear search.
-#[derive(Debug)]
-struct SmallLru<K, V> {
-    capacity: usize,
-    /// Entries, most recently used last.
-    entries: Vec<(K, V)>,
-}
-
-impl<K: PartialEq, V> SmallLru<K, V> {
-    fn new(capacity: usize) -> Self {
-        Self { capacity, entries: Vec::with_capacity(capacity) }
-    }
-
-    fn put(&mut self, key: K, value: V) {
-        self.take(&key);
-        if self.entries.len() == self.capacity {
-            self.entries.remove(0);
-        }
-        self.entries.push((key, value));
-    }
-
-    fn get(&mut self, key: &K) -> Option<&V> {
-        let at = self.entries.iter().position(|(cached, _)| cached == key)?;
-        self.entries[at..].rotate_left(1);
-        self.entries.last().map(|(_, value)| value)
-    }
-
-    fn take(&mut self, key: &K) -> Option<V> {
-        let at = self.entries.iter().position(|(cached, _)| cached == key)?;
-        Some(self.entries.remove(at).1)
-    }
-
-    fn contains(&self, key: &K) -> bool {
-        self.entries.iter().any(|(cached, _)| cached == key)
-    }
-
-    fn peek(&self, predicate: impl Fn(&K) -> bool) -> Option<&V> {
-        self.entries.iter().find(|(cached, _)| predicate(cached)).map(|(_, value)| value)
     }
 }

@@ -5,7 +5,6 @@
 //! use while their version can be compared with the next.
 
 use std::{
-    collections::VecDeque,
     fs, io,
     path::{Path, PathBuf},
     sync::{
@@ -14,6 +13,7 @@ use std::{
     },
 };
 
+use hashlink::LruCache;
 use p2p_node_cluster::copies::fetch::FetchJob;
 use p2p_node_content::distinct_chunks::{DistinctChunks, SavedChunks, SetLabel};
 use p2p_node_store::Store;
@@ -98,26 +98,27 @@ fn roots_in(label: &SetLabel) -> Option<TreeRoots> {
     Some(TreeRoots { content: root(content)?, attributes: root(attributes) })
 }
 
-/// The open counts by name, newest first.
-#[derive(Default, Debug)]
-pub(crate) struct UseCache(Mutex<VecDeque<(String, TreeUses)>>);
+/// The use counts that are in memory, by name.
+#[derive(Debug)]
+pub(crate) struct UseCache(Mutex<LruCache<String, TreeUses>>);
+
+impl Default for UseCache {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(CACHED_TREES)))
+    }
+}
 
 impl UseCache {
     pub(crate) fn has(&self, name: &str) -> bool {
-        lock(&self.0).iter().any(|(cached, _)| cached == name)
+        lock(&self.0).contains_key(name)
     }
 
     fn take(&self, name: &str) -> Option<TreeUses> {
-        let mut trees = lock(&self.0);
-        let at = trees.iter().position(|(cached, _)| cached == name)?;
-        trees.remove(at).map(|(_, uses)| uses)
+        lock(&self.0).remove(name)
     }
 
     fn insert(&self, name: &str, uses: TreeUses) {
-        let mut trees = lock(&self.0);
-        trees.retain(|(cached, _)| cached != name);
-        trees.push_front((name.to_owned(), uses));
-        trees.truncate(CACHED_TREES);
+        lock(&self.0).insert(name.to_owned(), uses);
     }
 }
 

@@ -1,12 +1,11 @@
 //! Cache of decoded DAG nodes from the local store. Every range read starts at the file's root, and reading, hashing
 //! and decoding a thousand links takes longer than reading the range.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::sync::{Arc, Mutex};
 
+use hashlink::LruCache;
 use p2p_node_store::Store;
+use p2p_node_util::lock;
 use p2p_protocol::{
     Chunk, Cid,
     dag::{DagNode, decode},
@@ -17,21 +16,21 @@ use super::DecodedChunk;
 /// Total size of cached chunks: about twenty roots of 1 GiB files. The decoded nodes add two to three times as much.
 const MAX_BYTES: usize = 1 << 20;
 
-/// LRU cache of decoded nodes, most recently used first.
-#[derive(Debug, Default)]
-pub(super) struct NodeCache(Mutex<VecDeque<DecodedChunk>>);
+/// A least-recently-used cache of decoded nodes, bounded by [`MAX_BYTES`].
+#[derive(Debug)]
+pub(super) struct NodeCache(Mutex<LruCache<Cid, DecodedChunk>>);
+
+impl Default for NodeCache {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new_unbounded()))
+    }
+}
 
 impl NodeCache {
     /// Returns the cached node if `store` still has its chunk, so that deleted content is not readable.
     pub(super) fn get(&self, cid: &Cid, store: &Store) -> Option<DecodedChunk> {
-        let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let index = nodes.iter().position(|cached| cached.chunk.cid() == cid)?;
-        let found = nodes.remove(index)?;
-        let is_stored = matches!(store.lookup(&cid.hash), Ok(Some(_)));
-        if is_stored {
-            nodes.push_front(found.clone());
-        }
-        is_stored.then_some(found)
+        let found = lock(&self.0).get(cid)?.clone();
+        matches!(store.lookup(&cid.hash), Ok(Some(_))).then_some(found)
     }
 
     /// Caches a node that has links. Other nodes are as fast to read from the store.
@@ -43,14 +42,14 @@ impl NodeCache {
         // The bytes are copied, because the original may be a pooled buffer or a small slice of a large one.
         let Ok(chunk) = Chunk::verify(*chunk.cid(), chunk.bytes().to_vec()) else { return };
         let Ok(node) = decode(&chunk) else { return };
-        let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        nodes.retain(|cached| cached.chunk.cid() != chunk.cid());
-        nodes.push_front(DecodedChunk { chunk, from: *from, node: Arc::new(node) });
-        let mut bytes = 0;
-        nodes.retain(|cached| {
-            bytes += cached.chunk.len();
-            bytes <= MAX_BYTES
-        });
+        let mut nodes = lock(&self.0);
+        nodes.insert(*chunk.cid(), DecodedChunk { chunk, from: *from, node: Arc::new(node) });
+        let mut bytes: usize = nodes.iter().map(|(_, cached)| cached.chunk.len()).sum();
+        while bytes > MAX_BYTES
+            && let Some((_, evicted)) = nodes.remove_lru()
+        {
+            bytes -= evicted.chunk.len();
+        }
     }
 }
 
