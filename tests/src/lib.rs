@@ -6,6 +6,7 @@ pub mod browser;
 pub mod chaos;
 pub mod contract;
 pub mod drive;
+pub mod fuzzing;
 pub mod http;
 pub mod mount;
 pub mod nodes;

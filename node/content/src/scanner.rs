@@ -7,6 +7,8 @@
 mod checkout;
 mod editors;
 mod filter;
+#[cfg(feature = "fixtures")]
+pub mod fuzzing;
 mod git;
 mod groups;
 mod litter;

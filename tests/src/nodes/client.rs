@@ -10,6 +10,7 @@ use axum::{
     Router,
     body::{Body, to_bytes},
     http::{Request, header},
+    response::Response,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::TryStreamExt as _;
@@ -41,7 +42,7 @@ use tokio::sync::watch;
 use super::mounted::Mounted;
 
 /// The address in the requests. Nothing listens on it.
-const HOST: &str = "127.0.0.1:4280";
+pub const HOST: &str = "127.0.0.1:4280";
 
 /// The files of a folder: their contents by path. Every write has a content of its own.
 pub type Tree = BTreeMap<String, String>;
@@ -212,8 +213,7 @@ impl Client {
         if let Some(token) = lock {
             request = request.header("if", format!("(<{token}>)"));
         }
-        let request = request.body(body).expect("a valid request");
-        let Ok(response) = TowerToHyperService::new(self.router().clone()).call(request).await;
+        let response = self.send(request.body(body).expect("a valid request")).await;
         let status = response.status();
         let text = text(&to_bytes(response.into_body(), usize::MAX).await.map_err(Failure::undecided)?);
         if status.is_success() {
@@ -221,6 +221,12 @@ impl Client {
         }
         let message = format!("{line}: {status}: {text}");
         Err(Failure { is_refusal: status.is_client_error(), status: Some(status.as_u16()), message })
+    }
+
+    /// Passes a request to the dashboard's listener unchanged.
+    pub async fn send(&self, request: Request<Body>) -> Response {
+        let Ok(response) = TowerToHyperService::new(self.router().clone()).call(request).await;
+        response
     }
 
     pub async fn cat(&self, reference: &str) -> Answer<String> {

@@ -4,6 +4,7 @@
 mod assertions;
 mod dav;
 mod fs;
+mod fuzz_seeds;
 mod gateway;
 mod guard;
 mod listen;

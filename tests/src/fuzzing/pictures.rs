@@ -1,7 +1,5 @@
 //! Parses a file as a photo or video: TIFF, camera RAW, HEIF and movie containers.
 
-#![no_main]
-
 use jiff::tz::TimeZone;
 use p2p_node_pictures::{
     CaptureFacts, ClipPiece, EXCERPT_BYTES, FileExcerpts, MAX_EXCERPTS, MissingExcerpt, PictureDimensions,
@@ -23,7 +21,8 @@ fn parse<T>(file: &[u8], parser: impl Fn(&FileExcerpts) -> Result<T, MissingExce
     None
 }
 
-libfuzzer_sys::fuzz_target!(|file: &[u8]| {
+/// Checks that no parser panics or asks for bytes outside the file.
+pub fn pictures(file: &[u8]) {
     parse(file, |excerpts| CaptureFacts::of(excerpts, &TimeZone::UTC));
     parse(file, PictureDimensions::of);
     keep_only_primary(&mut file.to_vec());
@@ -44,4 +43,4 @@ libfuzzer_sys::fuzz_target!(|file: &[u8]| {
     {
         let _either = plan.turned(source.turn).render(&joined);
     }
-});
+}
