@@ -20,7 +20,7 @@ put 755 "$from/p2p-node" usr/bin/p2p-node
 put 644 "$from/packaging/systemd/p2p-node.service" usr/lib/systemd/system/p2p-node.service
 put 644 "$from/packaging/systemd/p2p-node.user.service" usr/lib/systemd/user/p2p-node.service
 put 644 packaging/desktop/p2p-node.desktop usr/share/applications/p2p-node.desktop
-put 644 node/fronts/web/src/page/icon.svg usr/share/icons/hicolor/scalable/apps/p2p-node.svg
+put 644 node/frontends/web/src/page/icon.svg usr/share/icons/hicolor/scalable/apps/p2p-node.svg
 put 644 "$from/completions/p2p-node.bash" usr/share/bash-completion/completions/p2p-node
 put 644 "$from/completions/p2p-node.zsh" usr/share/zsh/vendor-completions/_p2p-node
 put 644 "$from/completions/p2p-node.fish" usr/share/fish/vendor_completions.d/p2p-node.fish

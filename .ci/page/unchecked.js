@@ -10,4 +10,4 @@ export const UNCHECKED = [
   'route.js',
   'trash.js',
   'versions.js',
-].map((name) => `node/fronts/web/src/page/${name}`);
+].map((name) => `node/frontends/web/src/page/${name}`);

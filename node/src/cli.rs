@@ -76,7 +76,7 @@ use std::{ffi::OsString, panic::AssertUnwindSafe, process::ExitCode};
 use clap::CommandFactory as _;
 use futures::future::LocalBoxFuture;
 use p2p_node_api::client::ApiClient;
-use p2p_node_local::error::{Error, Kind, Result};
+use p2p_node_daemon::error::{Error, Kind, Result};
 use p2p_node_platform::service::LaunchdJob;
 
 use self::{

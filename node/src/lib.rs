@@ -30,13 +30,11 @@ pub use p2p_node_cluster as cluster;
 #[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_content as content;
 #[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_daemon as daemon;
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_daemon::{error, identity, node, report, settings};
+#[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_folder as folder;
-#[cfg_attr(docsrs, doc(hidden))]
-pub use p2p_node_fs as fs;
-#[cfg_attr(docsrs, doc(hidden))]
-pub use p2p_node_local as local;
-#[cfg_attr(docsrs, doc(hidden))]
-pub use p2p_node_local::{error, identity, node, report, settings};
 #[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_net as net;
 #[cfg_attr(docsrs, doc(hidden))]
@@ -45,6 +43,8 @@ pub use p2p_node_store as store;
 pub use p2p_node_util as util;
 #[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_util::{buffers, plain_text, runner, timing};
+#[cfg_attr(docsrs, doc(hidden))]
+pub use p2p_node_vfs as vfs;
 #[cfg_attr(docsrs, doc(hidden))]
 pub use p2p_node_web as web;
 

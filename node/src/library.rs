@@ -15,7 +15,7 @@ use p2p_node_api::{
     },
     wire::WirePath,
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Result},
     node::{LocalNode, NodeError, ReadyInfo},
     report::{AddOptions, Added, Changed, Got, Update},

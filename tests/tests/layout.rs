@@ -112,7 +112,7 @@ fn names_command_line(code: &str) -> bool {
 fn lower_layers_name_no_option_or_command() {
     assert!(["\"a larger --capacity\"", "\"with -o\"", "\"`p2p-node ls` shows\""].into_iter().all(names_command_line));
     assert!(!["\"cannot add -: it\"", "\"well-known\", a - b"].into_iter().any(names_command_line));
-    for folder in ["node/backup", "node/folder", "node/fs", "node/content", "node/cluster", "node/store", "node/net"] {
+    for folder in ["node/backup", "node/folder", "node/vfs", "node/content", "node/cluster", "node/store", "node/net"] {
         let mut lines = matching_lines(folder, names_command_line);
         // These are the options of another program.
         lines.retain(|line| !line.starts_with("node/backup/src/storage/rclone.rs"));
@@ -123,10 +123,10 @@ fn lower_layers_name_no_option_or_command() {
 /// Cargo keeps the fronts from naming the lower crates, but not from reaching their services through the node.
 #[test]
 fn fronts_see_only_the_file_system_the_folders_and_the_status() {
-    for folder in ["node/fronts", "node/src"] {
+    for folder in ["node/frontends", "node/src"] {
         assert_none(&matching_lines(folder, |code| code.contains(".services()") || code.contains(".rooms()")));
     }
-    for manifest in files("node/fronts", "toml") {
+    for manifest in files("node/frontends", "toml") {
         let shipped = manifest.text.split("[dev-dependencies]").next().unwrap_or_default();
         let lower = ["p2p-node-cluster", "p2p-node-store", "p2p-node-net"];
         assert!(!lower.iter().any(|name| shipped.contains(name)), "{}", manifest.path.display());

@@ -1,6 +1,6 @@
 //! Errors of backups. No text has a password or a login.
 
-use p2p_node_fs::FsError;
+use p2p_node_vfs::FsError;
 
 /// Why a backup was not made, read or changed. A `target` is given without its secrets.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use p2p_node_fs::{FolderFate, FolderTrace, Fs};
+use p2p_node_vfs::{FolderFate, FolderTrace, Fs};
 use p2p_protocol::{PeerId, catalogue::Publication};
 
 use crate::{selection::SelectedVersion, snapshot::VersionSnapshot};

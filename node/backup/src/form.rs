@@ -2,7 +2,7 @@
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use p2p_node_fs::WalkedEntry;
+use p2p_node_vfs::WalkedEntry;
 use p2p_protocol::dag::{DagProfile, FileAnnotation, FileMetadata};
 use rustic_core::repofile::{Metadata, Node};
 

@@ -5,8 +5,8 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use p2p_node_fs::Fs;
 use p2p_node_util::{lock, progress::JobProgress};
+use p2p_node_vfs::Fs;
 use tokio::sync::watch::Sender;
 
 use crate::{

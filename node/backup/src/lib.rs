@@ -39,10 +39,10 @@ mod update;
 
 use std::path::PathBuf;
 
-use p2p_node_fs::Fs;
 use p2p_node_net::BandwidthLimiter;
 use p2p_node_store::Store;
 use p2p_node_util::worker::TaskGroup;
+use p2p_node_vfs::Fs;
 
 use self::{bridge::RuntimeBridge, faults::FileFaults, session::TargetConnection};
 pub use self::{

@@ -5,8 +5,8 @@ use std::{
     sync::Mutex,
 };
 
-use p2p_node_fs::{FsEntry, FsError, View};
 use p2p_node_util::lock;
+use p2p_node_vfs::{FsEntry, FsError, View};
 use p2p_protocol::catalogue::Publication;
 use rustic_core::jiff::Timestamp;
 

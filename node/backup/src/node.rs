@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use p2p_node_fs::WalkedEntry;
 use p2p_node_platform::os_str;
+use p2p_node_vfs::WalkedEntry;
 use p2p_protocol::{
     Cid,
     catalogue::ContentKind,

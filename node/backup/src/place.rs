@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use p2p_node_fs::{Fs, REPOSITORY_CONFIG};
 use p2p_node_platform::is_in_store_mount;
+use p2p_node_vfs::{Fs, REPOSITORY_CONFIG};
 use p2p_protocol::catalogue::{Publication, WriterKind};
 
 use crate::{BackupDeps, BackupError, BackupTarget, Result, run::reader::bytes_of, session::TargetConnection};

@@ -10,8 +10,8 @@ mod tree;
 
 use std::{collections::BTreeSet, fmt};
 
-use p2p_node_fs::{Fs, FsError};
 use p2p_node_util::{plain_text::composed, progress::JobProgress};
+use p2p_node_vfs::{Fs, FsError};
 use p2p_protocol::{Cid, catalogue::Publication};
 use tokio::sync::watch::Sender;
 use zeroize::Zeroizing;

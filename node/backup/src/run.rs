@@ -169,7 +169,7 @@ fn tell_of_forks(job: &BackupJob, forked: &[(String, i64)]) -> Vec<(String, i64)
     let told = job.ledger().told_forks;
     let tell = |(name, seconds): &(String, i64)| {
         let time = rustic_core::jiff::Timestamp::from_second(*seconds).unwrap_or_default().to_string();
-        let notice = p2p_node_fs::FsNotice::OnlyInBackup { name: name.clone(), time };
+        let notice = p2p_node_vfs::FsNotice::OnlyInBackup { name: name.clone(), time };
         let fs = job.fs().clone();
         matches!(job.bridge.run(async move { fs.give_notice(notice).await }), Ok(Ok(())))
     };
@@ -290,7 +290,7 @@ impl BackupRun<'_> {
         let fs = job.fs().clone();
         let walk = async move {
             let top = fs.walk(version).await?;
-            Ok::<_, p2p_node_fs::FsError>((top.two_way_state().await, top))
+            Ok::<_, p2p_node_vfs::FsError>((top.two_way_state().await, top))
         };
         let (state, top) = match job.bridge.run(walk)? {
             Ok(walked) => walked,

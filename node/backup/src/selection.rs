@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt as _;
-use p2p_node_fs::{FolderTrace, Fs, FsError};
 use p2p_node_util::plain_text::composed;
+use p2p_node_vfs::{FolderTrace, Fs, FsError};
 use p2p_protocol::catalogue::{ContentKind, Publication, label_from};
 
 use crate::{

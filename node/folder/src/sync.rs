@@ -44,7 +44,6 @@ use p2p_node_content::{
     migrate::synced::NameOnDisk,
     scanner::PatternList,
 };
-use p2p_node_fs::{Fs, FsError, SyncedSource};
 use p2p_node_platform::{Dir, FileId};
 use p2p_node_store::{Store, StoreError};
 use p2p_node_util::{
@@ -55,6 +54,7 @@ use p2p_node_util::{
     progress::JobProgress,
     worker::TaskGroup,
 };
+use p2p_node_vfs::{Fs, FsError, SyncedSource};
 use p2p_protocol::catalogue::{Publication, Timeline};
 use tokio::{
     sync::{mpsc, oneshot, watch},

@@ -17,7 +17,7 @@ use p2p_node_api::{
     wire::WirePath,
 };
 use p2p_node_content::{ingest, ingest::ReadOptions, scanner};
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind, Result},
     report::{AddOptions, Added, ChunkerChoice, Encryption, SkippedFile},
     settings::{MAX_REPLICAS, units::parse_size},

@@ -5,7 +5,7 @@ mod webhook;
 use std::collections::BTreeMap;
 
 use futures::FutureExt as _;
-use p2p_node_local::{
+use p2p_node_daemon::{
     monitor::AlertSender,
     node::LocalNode,
     report::AlertEvent,

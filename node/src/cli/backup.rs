@@ -16,7 +16,7 @@ use p2p_node_api::{
         },
     },
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     backups::BackupChoices,
     error::{Error, Kind},
     report::{BackupRestoreLine, BackupState},

@@ -8,7 +8,7 @@ use p2p_node_api::{
     commands::cat::{CatRequest, DatabaseLogsRequest},
 };
 use p2p_node_content::export::ReferencedLogs;
-use p2p_node_local::{error::Result, settings::units::parse_size};
+use p2p_node_daemon::{error::Result, settings::units::parse_size};
 
 use super::{
     help, others,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Command};
 use clap_complete::Shell;
-use p2p_node_local::error::Error;
+use p2p_node_daemon::error::Error;
 
 use super::output::{CliFailure, Printer};
 

@@ -5,7 +5,7 @@ use p2p_node_api::{
     client::ApiClient,
     commands::conflicts::{ConflictsRequest, ResolveConflictRequest},
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind},
     report::ConflictResolution,
 };

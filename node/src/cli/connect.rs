@@ -3,7 +3,7 @@
 use clap::Args;
 use libp2p::Multiaddr;
 use p2p_node_api::{client::ApiClient, commands::connect::ConnectRequest};
-use p2p_node_local::settings;
+use p2p_node_daemon::settings;
 use serde::Serialize;
 
 use super::output::{CliFailure, Printer, single_result};

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use p2p_node_api::{client::ApiClient, commands::copies::CopiesRequest};
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind},
     report::CopiesLine,
 };

@@ -14,7 +14,7 @@ use p2p_node_api::{
     log_buffer::LogBuffer,
     server::{ServerShutdown, serve},
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Result},
     identity::{network::SavedNetwork, web::local_address},
     node,

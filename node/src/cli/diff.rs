@@ -2,7 +2,7 @@
 
 use clap::Args;
 use p2p_node_api::{client::ApiClient, commands::diff::DiffRequest};
-use p2p_node_local::report::PathEvent;
+use p2p_node_daemon::report::PathEvent;
 
 use super::{
     global::GlobalOptions,

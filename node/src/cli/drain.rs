@@ -7,7 +7,7 @@ use p2p_node_api::{
     client::ApiClient,
     commands::{drain::DrainRequest, network::ShowRequest, status::StatusRequest},
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind},
     report::{ConfirmedCopies, DrainReport, MachineState},
     status::check_saved,

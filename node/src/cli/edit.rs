@@ -8,7 +8,7 @@ use p2p_node_api::{
         release::ReleaseRequest,
     },
 };
-use p2p_node_local::report::Changed;
+use p2p_node_daemon::report::Changed;
 
 use super::{
     global::GlobalOptions,

@@ -12,7 +12,7 @@ use p2p_node_api::{
     commands::{export::ExportRequest, import::ImportRequest},
 };
 use p2p_node_content::export::sync_file;
-use p2p_node_local::error::{Error, Kind};
+use p2p_node_daemon::error::{Error, Kind};
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 

@@ -13,7 +13,7 @@ use p2p_node_api::{
     wire::WirePath,
 };
 use p2p_node_content::export::GetOptions;
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind},
     report::Got,
 };

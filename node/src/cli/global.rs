@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind, Result},
     settings::DATA_DIR_VARIABLE,
     system_service,

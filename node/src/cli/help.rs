@@ -9,7 +9,7 @@ use clap::{
     builder::Styles,
     error::{ContextKind, ContextValue},
 };
-use p2p_node_local::error::Kind;
+use p2p_node_daemon::error::Kind;
 
 use super::{args::Cli, text};
 

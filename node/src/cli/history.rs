@@ -2,7 +2,7 @@
 
 use clap::Args;
 use p2p_node_api::{client::ApiClient, commands::history::HistoryRequest};
-use p2p_node_local::{
+use p2p_node_daemon::{
     report::{PathEvent, VersionChanges, VersionLine},
     settings::units::human_size,
 };

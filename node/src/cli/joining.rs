@@ -13,7 +13,7 @@ use p2p_node_api::{
     client::ApiClient,
     commands::network::{CodeRequest, JoinRequest},
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind, Result},
     identity::network::SavedNetwork,
     node,

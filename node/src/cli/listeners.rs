@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, path::Path};
 
 use p2p_node_api::socket::ApiSocket;
-use p2p_node_local::{
+use p2p_node_daemon::{
     accounts::group_id,
     error::Result,
     identity::{web, web::DashboardAccess},

@@ -3,7 +3,7 @@
 use std::io;
 
 use p2p_node_api::log_buffer::LogBuffer;
-use p2p_node_local::settings::LogFormat;
+use p2p_node_daemon::settings::LogFormat;
 use p2p_node_platform::console;
 use tracing_subscriber::{EnvFilter, Layer as _, fmt, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 

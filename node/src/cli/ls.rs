@@ -13,7 +13,7 @@ use p2p_node_api::{
         removed::LsRemovedInsideRequest,
     },
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     report::{CatalogueLine, EntryKind, RemovalScope, RemovedLine},
     settings::units::human_size,
 };

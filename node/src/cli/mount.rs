@@ -6,7 +6,7 @@ mod linux;
 use std::path::PathBuf;
 
 use clap::Args;
-use p2p_node_local::settings::units::parse_size;
+use p2p_node_daemon::settings::units::parse_size;
 
 #[cfg(target_os = "linux")]
 pub(super) use self::linux::run;
@@ -34,6 +34,6 @@ pub(super) async fn run(
     _: &p2p_node_api::client::ApiClient,
     _: &mut super::output::Printer,
 ) -> Result<(), super::output::CliFailure> {
-    let refusal = p2p_node_local::error::Error::failed("`mount` needs Linux");
+    let refusal = p2p_node_daemon::error::Error::failed("`mount` needs Linux");
     Err(refusal.hint("connect to the WebDAV drive instead: `p2p-node web --password` prints its password").into())
 }

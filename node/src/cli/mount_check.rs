@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Result},
     identity::{self, network},
 };
@@ -34,7 +34,7 @@ pub(super) fn mark(marker: &Path) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use p2p_node_local::error::Kind;
+    use p2p_node_daemon::error::Kind;
 
     use super::*;
 

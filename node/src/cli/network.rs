@@ -14,7 +14,7 @@ use p2p_node_api::{
         status::StatusRequest,
     },
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind, Result},
     identity::network::{self, FIRST_NAME, SavedNetwork},
     messages::machines,
@@ -380,7 +380,7 @@ fn format_network(page: &NetworkReport, long: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use p2p_node_local::report::NetworkMember;
+    use p2p_node_daemon::report::NetworkMember;
 
     use super::*;
 

@@ -11,7 +11,7 @@ use std::{
 
 use clap::Args;
 use p2p_node_api::client::ApiClient;
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Kind, Result},
     first_run,
     identity::browser_code::single_use_link,

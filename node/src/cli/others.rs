@@ -1,7 +1,7 @@
 //! The line on standard error about versions of a name that were changed apart.
 
 use p2p_node_api::{client::ApiClient, commands::names::OthersRequest};
-use p2p_node_local::report::OtherVersion;
+use p2p_node_daemon::report::OtherVersion;
 use p2p_protocol::Cid;
 
 use super::{output, text};

@@ -3,7 +3,7 @@
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 
 use p2p_node_api::client::EventStream;
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind, Result},
     report::ProgressReport,
 };

@@ -5,7 +5,7 @@ use p2p_node_api::{
     client::ApiClient,
     commands::{peers::PeersRequest, status::StatusRequest},
 };
-use p2p_node_local::report::{PeerLine, StatusReport};
+use p2p_node_daemon::report::{PeerLine, StatusReport};
 
 use super::{
     columns::Columns,

@@ -5,7 +5,7 @@ use p2p_node_api::{
     client::ApiClient,
     commands::pin::{PinRequest, UnpinRequest},
 };
-use p2p_node_local::report::{PinReport, UnpinReport};
+use p2p_node_daemon::report::{PinReport, UnpinReport};
 
 use super::{
     global::GlobalOptions,

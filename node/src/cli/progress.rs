@@ -10,7 +10,7 @@ use std::{
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use p2p_node_content::ingest::{ReadOptions, dry_run_add};
-use p2p_node_local::{report::ProgressReport, settings::units::human_size};
+use p2p_node_daemon::{report::ProgressReport, settings::units::human_size};
 
 use super::{global::GlobalOptions, text};
 

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _};
 
 use p2p_node_api::{client::ApiClient, commands::space::DropPreviewRequest};
-use p2p_node_local::error::{Error, Result};
+use p2p_node_daemon::error::{Error, Result};
 
 use super::{
     global::GlobalOptions,

@@ -30,13 +30,13 @@ use p2p_node_content::{
     inspect::ResolvedNode,
     record::GUEST_SCANS,
 };
-use p2p_node_fs::{ChunkSource, FetchError, folder_base::identify_async};
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Result},
     report,
     report::{AddOptions, Added, Encryption, Got},
 };
 use p2p_node_util::{blocking::BlockingPool, progress::JobProgress, worker::Workers};
+use p2p_node_vfs::{ChunkSource, FetchError, folder_base::identify_async};
 use p2p_protocol::{Chunk, Cid, PeerId, seal::ContentKey};
 use tokio::{
     sync::{mpsc, oneshot, watch},

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use p2p_node_api::{client::ApiClient, commands::ApiCommand};
-use p2p_node_local::error::{Error, Result};
+use p2p_node_daemon::error::{Error, Result};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 

@@ -10,7 +10,7 @@ use p2p_node_api::{
         space::DropPreviewRequest,
     },
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind},
     report::Changed,
 };

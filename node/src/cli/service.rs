@@ -13,7 +13,7 @@ use p2p_node_api::{
         status::StatusRequest,
     },
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Result},
     settings::{CONFIG_FILE, MachineRole, PartialSettings, Settings, save_setting},
     system_service,

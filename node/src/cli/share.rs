@@ -7,7 +7,7 @@ use p2p_node_api::{
     client::ApiClient,
     commands::share::{ShareListRequest, ShareRequest, ShareStopRequest},
 };
-use p2p_node_local::settings::units::parse_duration;
+use p2p_node_daemon::settings::units::parse_duration;
 
 use super::{
     columns::Columns,

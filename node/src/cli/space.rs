@@ -5,7 +5,7 @@ use p2p_node_api::{
     client::ApiClient,
     commands::space::{DiskUsageRequest, ForgetPreviewRequest, ForgetRequest, UsageRequest},
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind},
     report::{DiskUsageReport, ForgetReport, LabelledPeer},
     settings::units::human_size,

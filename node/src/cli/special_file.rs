@@ -7,7 +7,7 @@ use std::{
 };
 
 use p2p_node_api::client::ContentStream;
-use p2p_node_local::error::Error;
+use p2p_node_daemon::error::Error;
 use p2p_node_platform::console::{descriptor, is_device, sync_device, sync_stdout};
 use p2p_node_util::io_reason::reason;
 

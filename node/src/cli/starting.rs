@@ -9,7 +9,7 @@ use std::{
 };
 
 use p2p_node_api::client::ApiClient;
-use p2p_node_local::error::{Error, Kind, Result};
+use p2p_node_daemon::error::{Error, Kind, Result};
 use tokio::time::{Instant, sleep};
 
 use super::{global::GlobalOptions, output::note, text};

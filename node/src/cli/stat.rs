@@ -7,7 +7,7 @@ use p2p_node_api::{
     client::{ApiClient, EventStream},
     commands::stat::{StatLocalRequest, StatPart, StatRequest},
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::Error,
     report,
     report::{EntryKind, PlacementLine, StatCopies},

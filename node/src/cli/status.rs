@@ -12,7 +12,7 @@ use p2p_node_api::{
     client::ApiClient,
     commands::status::{DismissRequest, SetAsideRequest, StatusRequest, TestAlertRequest},
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Kind},
     report::{SafetyLevel, StatusReport},
 };

@@ -6,7 +6,7 @@ use p2p_node_api::{
     client::ApiClient,
     commands::machine::{StopRequest, StopResponse},
 };
-use p2p_node_local::error::{Error, Result};
+use p2p_node_daemon::error::{Error, Result};
 
 use super::output::warn;
 

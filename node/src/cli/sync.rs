@@ -12,11 +12,11 @@ use p2p_node_api::{
     wire::WirePath,
 };
 use p2p_node_content::ingest::ReadOptions;
-use p2p_node_folder::sync::{EarlierPatterns, SyncOptions};
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, FollowUp, Kind},
     report::{SyncLine, SyncState, SyncVerifyReport, WaitingLine, WaitingReason},
 };
+use p2p_node_folder::sync::{EarlierPatterns, SyncOptions};
 use p2p_node_util::{plain_text::composed, similar::most_similar};
 
 use super::{

@@ -3,8 +3,8 @@
 use jiff::ZonedDateTime;
 use p2p_node_api::{client::ApiClient, commands::interpret::InterpretRequest, wire::WirePath};
 use p2p_node_content::inspect::{DATE_FORMS, Moment};
-use p2p_node_fs::TypedReference;
-use p2p_node_local::error::{Error, Kind, Result};
+use p2p_node_daemon::error::{Error, Kind, Result};
+use p2p_node_vfs::TypedReference;
 
 use super::{args::CliCommand, output::single_result};
 

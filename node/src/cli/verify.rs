@@ -5,7 +5,7 @@ use p2p_node_api::{
     client::ApiClient,
     commands::verify::{DrillRequest, VerifyReferenceRequest, VerifyRequest},
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::Error,
     report::{DrillReport, ManifestCheck, VerifyDagReport, VerifyReport},
     settings::units::{human_duration, human_size},
@@ -202,7 +202,7 @@ fn chunks_are(chunks: u64) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
-    use p2p_node_local::error::Kind;
+    use p2p_node_daemon::error::Kind;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use p2p_node_api::{client::ApiClient, commands::watch::WatchRequest};
-use p2p_node_local::{report::Update, settings::units::human_size};
+use p2p_node_daemon::{report::Update, settings::units::human_size};
 
 use super::{
     columns::Columns,

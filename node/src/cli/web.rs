@@ -10,7 +10,7 @@ use p2p_node_api::{
         web::{CertificateRequest, LinkRequest, NewTokenRequest},
     },
 };
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::Error,
     identity::{browser_code::single_use_link, scope::LoginScope},
     report::{DashboardLink, LoginKind},

@@ -2,7 +2,7 @@
 
 use std::{io::IsTerminal as _, time::Duration};
 
-use p2p_node_local::{
+use p2p_node_daemon::{
     identity::network::RECOVERY_FILE,
     messages::machines,
     node::{LocalNode, ReadyInfo},

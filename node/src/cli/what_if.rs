@@ -2,7 +2,7 @@
 
 use clap::Args;
 use p2p_node_api::{client::ApiClient, commands::what_if::WhatIfRequest};
-use p2p_node_local::report::WhatIfReport;
+use p2p_node_daemon::report::WhatIfReport;
 
 use super::{
     global::GlobalOptions,

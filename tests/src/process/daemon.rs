@@ -493,7 +493,7 @@ mod tests {
     #[test]
     fn only_a_panic_of_our_own_code_counts() {
         let text = r#"ERROR internal error: a head is dropped location="protocol/src/catalogue.rs:1:1""#;
-        let json = r#"{"fields":{"message":"internal error: overflow","location":"node/fs/src/lib.rs:1:1"}}"#;
+        let json = r#"{"fields":{"message":"internal error: overflow","location":"node/vfs/src/lib.rs:1:1"}}"#;
         let library = r#"ERROR internal error: bad page location="/registry/redb/src/node/page.rs:1:1""#;
         for own in [text, json] {
             assert_eq!(own_panic(&format!("INFO ready\n{library}\n{own}\n")), Some(own));

@@ -8,8 +8,8 @@ use std::{
 };
 
 use p2p_node::{
+    daemon::verdict::{Finding, FindingKind},
     folder::sync::flush_watches,
-    local::verdict::{Finding, FindingKind},
 };
 use p2p_tests::{nodes::follower::findings, process::two_way::files_in};
 use tokio::time::{Instant, sleep};

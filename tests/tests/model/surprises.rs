@@ -20,8 +20,8 @@ use p2p_node::{
         sync::{SyncStartRequest, SyncStopRequest},
     },
     cluster::date,
+    daemon::verdict::FindingKind,
     folder::sync::flush_watches,
-    local::verdict::FindingKind,
     net::simulated::LinkProfile,
     report::SyncLine,
 };

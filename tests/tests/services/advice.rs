@@ -16,8 +16,8 @@ use std::{fs, path::Path, time::Duration};
 
 use futures::FutureExt as _;
 use p2p_node::{
-    cluster::date::{self, simulated::SimulatedDate},
-    local::verdict::{Act, Finding, FindingKind},
+    cluster::{date, date::simulated::SimulatedDate},
+    daemon::verdict::{Act, Finding, FindingKind},
     settings::MachineRole,
 };
 use p2p_tests::{

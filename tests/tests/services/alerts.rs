@@ -19,7 +19,7 @@ use p2p_node::{
         sync::{SyncStartRequest, SyncStopRequest},
         verify::DrillRequest,
     },
-    local::monitor::AlertSender,
+    daemon::monitor::AlertSender,
     report::AlertEvent,
     settings::MachineRole,
 };

@@ -2,9 +2,13 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use p2p_node::api::commands::backup::{BackupAddRequest, BackupPruneRequest, BackupRunRequest, BackupVerifyRequest};
-use p2p_node::api::commands::edit::MvRequest;
-use p2p_node::local::verdict::FindingKind;
+use p2p_node::{
+    api::commands::{
+        backup::{BackupAddRequest, BackupPruneRequest, BackupRunRequest, BackupVerifyRequest},
+        edit::MvRequest,
+    },
+    daemon::verdict::FindingKind,
+};
 use p2p_tests::{
     nodes::{clock::fast_forward, follower::Follower},
     process::{fixture::copy_quick_repository, tree},

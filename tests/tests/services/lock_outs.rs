@@ -4,8 +4,8 @@ use std::{fs, path::PathBuf};
 
 use p2p_node::{
     api::commands::{network::RotateRequest, web::NewTokenRequest},
-    identity::web::{self, DashboardAccess},
-    local::verdict::{Act, FindingKind},
+    daemon::verdict::{Act, FindingKind},
+    identity::{web, web::DashboardAccess},
 };
 use p2p_tests::nodes::follower::Follower;
 use serde_json::{Value, json};

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use p2p_node::{
     cluster::names::catch_up::record_log_origin,
-    fs::{Author, Durability, Transaction, TreeRequest},
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
     store::Store,
+    vfs::{Author, Durability, Transaction, TreeRequest},
 };
 use tokio::time::{advance, sleep};
 

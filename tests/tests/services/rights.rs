@@ -17,7 +17,7 @@ async fn every_route_is_listed_and_opens_only_to_its_credentials() {
     let (reader, _) = client.new_device(&[], true);
     for route in routes {
         let accepted = credentials_for(&route);
-        assert!(!accepted.is_empty(), "{route} is not in the table of node/fronts/web/src/rights.rs");
+        assert!(!accepted.is_empty(), "{route} is not in the table of node/frontends/web/src/rights.rs");
         for (login, credential) in [
             (Login::Friend, Credential::Nothing),
             (Login::Drive, Credential::DrivePassword),

@@ -272,7 +272,7 @@ async fn copies_are_set_only_once_every_storing_machine_would_obey() {
     sleep(SETTLE).await;
     let added = net.add(0, "docs", 20, Flat).await;
     let refused = net.nodes[&0].fs.set_copy_count(&added, 2).await;
-    assert!(matches!(refused, Err(p2p_node::fs::FsError::CopiesNeedUpgrade(_))), "{refused:?}");
+    assert!(matches!(refused, Err(p2p_node::vfs::FsError::CopiesNeedUpgrade(_))), "{refused:?}");
 
     net.restart(1, all).await;
     net.stop(1).await;

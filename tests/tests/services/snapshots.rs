@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use p2p_node::{
     cluster::{copies::references::ReferenceTable, names::catch_up::record_log_origin},
-    fs::{Author, Durability, TreeParent, TreeRequest, tree::EditableTree},
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
     store::Store,
+    vfs::{Author, Durability, TreeParent, TreeRequest, tree::EditableTree},
 };
 use p2p_protocol::{catalogue::VersionParent, replication::KeyRange};
 use tokio::time::{advance, sleep};

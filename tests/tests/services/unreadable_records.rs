@@ -9,7 +9,7 @@ use p2p_node::{
         status::DismissRequest,
         sync::SyncStartRequest,
     },
-    local::verdict::FindingKind,
+    daemon::verdict::FindingKind,
     store::RecordKind,
 };
 use p2p_tests::nodes::follower::Follower;

@@ -13,10 +13,13 @@ use futures::{FutureExt as _, future::ready};
 use p2p_node::{
     api::commands::{backup::BackupAddRequest, names::LsRemovedRequest, sync::SyncStartRequest},
     cluster::date::{simulated::SimulatedDate, since_epoch},
-    local::{monitor::AlertSender, verdict::FindingKind},
+    daemon::{monitor::AlertSender, verdict::FindingKind},
     report::AlertEvent,
     settings::MachineRole,
-    util::worker::WorkerFault::{self, Fail, Hang, Panic},
+    util::worker::{
+        WorkerFault,
+        WorkerFault::{Fail, Hang, Panic},
+    },
 };
 use p2p_tests::{
     nodes::{

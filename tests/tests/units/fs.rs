@@ -1,7 +1,7 @@
 //! The file system's patches, journal records and messages.
 
 use bytes::Bytes;
-use p2p_node::fs::{
+use p2p_node::vfs::{
     file::{patch::FilePatch, within},
     journal::record::JournalEntry,
     names::format_failures,

@@ -1,6 +1,6 @@
 //! The mount's inode numbers and signals.
 
-use p2p_node::fs::drive::DriveKind;
+use p2p_node::vfs::drive::DriveKind;
 use p2p_node_mount::{
     ROOT_INODE,
     inodes::{InodeStanding, InodeTable},

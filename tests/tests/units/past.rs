@@ -1,6 +1,6 @@
 //! The decisions about versions, snapshots and the trash, as tables.
 
-use p2p_node::fs::{
+use p2p_node::vfs::{
     past_rules::{
         batches::{BatchName, TrashEntry, plan_edits},
         forgetting::ForgetBounds,

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use bytes::Bytes;
 use p2p_node::{
-    local::records::stored_formats,
+    daemon::records::stored_formats,
     store::{LocalStateFile, RecordKind, RecordPurpose, RecordTable, Store, StoreError, StoredFormat},
 };
 use serde_json::Value;

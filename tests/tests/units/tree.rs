@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, HashSet};
 
 use p2p_node::{
-    fs::tree::{
+    util::{blocking::BlockingPool, worker::TaskGroup},
+    vfs::tree::{
         Placed, TreeEdit, TreePath, WhenTaken,
         diff::diff,
         draft::{DraftNodes, apply_groups},
         numbered_name,
         uses::add_difference,
     },
-    util::{blocking::BlockingPool, worker::TaskGroup},
 };
 use p2p_node_content::{distinct_chunks::DistinctChunks, memory_source::MemorySource};
 use p2p_protocol::{

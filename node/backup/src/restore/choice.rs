@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use p2p_node_fs::FolderFate;
 use p2p_node_util::plain_text::composed;
+use p2p_node_vfs::FolderFate;
 use p2p_protocol::catalogue::Publication;
 use rustic_core::repofile::Node;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use p2p_node_fs::{ChunkStaging, FsError};
+use p2p_node_vfs::{ChunkStaging, FsError};
 use p2p_protocol::{
     Chunk,
     chunker::Chunker,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use p2p_node_fs::{Author, Durability, KeyChoice, TreeParent, TreeRequest};
+use p2p_node_vfs::{Author, Durability, KeyChoice, TreeParent, TreeRequest};
 use p2p_protocol::{
     catalogue::{ContentKind, Publication, VersionParent},
     chunker::ChunkerKind,

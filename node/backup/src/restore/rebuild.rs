@@ -2,7 +2,7 @@
 //! form it had.
 
 use bytes::Bytes;
-use p2p_node_fs::{LostLeaf, two_way::STATE_SHARD_BYTES};
+use p2p_node_vfs::{LostLeaf, two_way::STATE_SHARD_BYTES};
 use p2p_protocol::{
     Chunk,
     chunker::{Chunker, ChunkerKind, STANDARD_CHUNK_BYTES},

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use p2p_node_fs::ChunkStaging;
+use p2p_node_vfs::ChunkStaging;
 use p2p_protocol::{
     chunker::{Chunker, ChunkerKind},
     dag::{DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata, attribute_name, symlink_with_profile},

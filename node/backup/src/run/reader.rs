@@ -10,8 +10,8 @@ use futures::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
-use p2p_node_fs::{Fs, FsEntry};
 use p2p_node_util::lock;
+use p2p_node_vfs::{Fs, FsEntry};
 
 use super::source::{PassContext, STATE_PATH};
 use crate::bridge::BridgedTask;

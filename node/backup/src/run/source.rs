@@ -11,8 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use p2p_node_fs::{Fs, FsError, WalkedEntry};
 use p2p_node_util::{lock, progress::JobProgress};
+use p2p_node_vfs::{Fs, FsError, WalkedEntry};
 use p2p_protocol::{catalogue::ContentKind, dag::ChildLink};
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult, TreeId, jiff::Timestamp, repofile::Node};
 use tokio::sync::watch::Sender;

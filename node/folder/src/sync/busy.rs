@@ -3,8 +3,8 @@
 use std::{collections::HashMap, fs::File, time::Duration};
 
 use p2p_node_content::ingest::is_database;
-use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{self as platform, FileHandle as _, OpenFiles};
+use p2p_node_vfs::tree::TreePath;
 use tokio::time::Instant;
 
 /// How long a file that is never quiet waits for a version. It is read whole, so its size adds to that, by this many

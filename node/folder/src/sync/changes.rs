@@ -16,8 +16,8 @@ use notify::{
     event::{AccessKind, AccessMode, ModifyKind, RenameMode},
 };
 use p2p_node_content::scanner::{DATABASE_INDEX, FolderFilter, PATTERN_FILE, SYNCTHING_FILE, database_of};
-use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{PolledFiles, WATCH_MISSES_OPEN_FILES, WATCHES_TREES, is_on_local_disk, watch_defect};
+use p2p_node_vfs::tree::TreePath;
 use tokio::{sync::Notify, time::Instant};
 
 use super::{lock, open_writers::OpenWriters, renames::ReportedRenames};

@@ -5,8 +5,8 @@
 use std::{collections::VecDeque, future::pending, mem, path::PathBuf, sync::Arc, time::Duration};
 
 use p2p_node_content::scanner::PatternEdit;
-use p2p_node_fs::tree::TreePath;
 use p2p_node_util::lock;
+use p2p_node_vfs::tree::TreePath;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},

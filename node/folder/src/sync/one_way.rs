@@ -23,8 +23,8 @@ use p2p_node_content::{
     inspect::ReadError,
     scanner::{HoldCause, PatternMemory},
 };
-use p2p_node_fs::{FsError, Receipt};
 use p2p_node_util::{io_reason::SkippedEntry, lock, progress::JobProgress};
+use p2p_node_vfs::{FsError, Receipt};
 use tokio::{sync::watch, time::Instant};
 
 use self::round::RoundOrder;

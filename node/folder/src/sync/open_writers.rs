@@ -5,9 +5,9 @@
 
 use std::{collections::BTreeSet, fs::File, mem, sync::Mutex};
 
-use p2p_node_fs::tree::TreePath;
 use p2p_node_platform as platform;
 use p2p_node_util::lock;
+use p2p_node_vfs::tree::TreePath;
 
 use super::{
     FolderCondition,

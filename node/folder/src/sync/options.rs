@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, path::Path};
 
-use p2p_node_fs::tree::TreePath;
+use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
 
 /// How a folder is read and stored. The options are [remembered](super::known) as a whole, so a new field outlasts a

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_fs::{is_side_effect, tree::TreePath};
+use p2p_node_vfs::{is_side_effect, tree::TreePath};
 use tokio::time::Instant;
 
 /// The period over which vanished files are added up.

@@ -6,8 +6,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use p2p_node_fs::tree::TreePath;
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
+use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
 
 use super::{SyncOptions, verify::CHECKS};

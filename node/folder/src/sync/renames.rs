@@ -12,8 +12,8 @@ use std::{
 };
 
 use p2p_node_content::scanner::{SearchStep, search};
-use p2p_node_fs::tree::TreePath;
 use p2p_node_util::lock;
+use p2p_node_vfs::tree::TreePath;
 
 /// Files that are remembered, and the paths of each. The older ones matter until a version has its rename.
 const MAX_FILES: usize = 4096;

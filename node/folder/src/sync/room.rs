@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_fs::{FsError, PublishError};
 use p2p_node_util::lock;
+use p2p_node_vfs::{FsError, PublishError};
 use tokio::time::Instant;
 
 use super::{

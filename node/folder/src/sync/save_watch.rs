@@ -5,8 +5,8 @@
 use std::{collections::BTreeMap, mem, time::Duration};
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
-use p2p_node_fs::tree::TreePath;
 use p2p_node_util::progress::JobProgress;
+use p2p_node_vfs::tree::TreePath;
 use tokio::{sync::watch, time::Instant};
 
 use super::{

@@ -48,9 +48,9 @@ use std::{
 };
 
 use p2p_node_content::scanner::FolderFilter;
-use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::Dir;
 use p2p_node_util::{io_reason::SkipCause, lock};
+use p2p_node_vfs::tree::TreePath;
 
 pub use self::{backlog::BatchLimit, first_contact::FirstContact, pattern_files::WithheldEntries};
 pub(super) use self::{

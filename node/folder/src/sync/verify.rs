@@ -9,10 +9,10 @@ mod compare;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
-use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{FileTime, machine::is_on_battery};
 use p2p_node_store::{RecordKind, RecordTable, StoredFormats};
 use p2p_node_util::{lock, progress::JobProgress};
+use p2p_node_vfs::tree::TreePath;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -211,7 +211,7 @@ impl FolderVerifier {
         let is_half_written = self.folder().waiting.iter().any(|file| file.cause == WaitCause::Unfinished);
         if is_half_written && reading != Reading::All {
             // The scan would save that file as it is.
-            return Err(FolderSyncError::Tree(p2p_node_fs::FsError::Busy));
+            return Err(FolderSyncError::Tree(p2p_node_vfs::FsError::Busy));
         }
         self.scan().await?;
         let reasons = FolderReasons::of(&self.deps, self.folder());

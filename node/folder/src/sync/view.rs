@@ -7,11 +7,11 @@ use std::{
 
 use p2p_node_cluster::names::catalogue::now_milliseconds;
 use p2p_node_content::scanner::FolderFilter;
-use p2p_node_fs::Fs;
 use p2p_node_util::{
     io_reason::{SkipCause, SkippedEntry},
     lock,
 };
+use p2p_node_vfs::Fs;
 use p2p_protocol::catalogue::Publication;
 use tokio::time::Instant;
 

@@ -10,9 +10,9 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_cluster::names::catalogue::LiveChange;
-use p2p_node_fs::{Receipt, tree::TreePath};
 use p2p_node_platform::{self as platform, FileId};
 use p2p_node_util::{lock, plain_text::composed, progress::JobProgress};
+use p2p_node_vfs::{Receipt, tree::TreePath};
 use tokio::{
     sync::{broadcast, oneshot, watch},
     time::{Instant, sleep, sleep_until},

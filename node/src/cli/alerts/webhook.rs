@@ -15,7 +15,7 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioExecutor,
 };
-use p2p_node_local::{report::AlertEvent, settings::AlertUrl};
+use p2p_node_daemon::{report::AlertEvent, settings::AlertUrl};
 use serde_json::json;
 use tokio::time::timeout;
 

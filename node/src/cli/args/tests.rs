@@ -1,7 +1,7 @@
 //! Tests of the grammar: every option, the position of global options, and invalid input.
 
 use clap::{CommandFactory as _, Parser as _, error::ErrorKind};
-use p2p_node_local::{error::Kind, report::ChunkerChoice};
+use p2p_node_daemon::{error::Kind, report::ChunkerChoice};
 use p2p_protocol::admission::Admission;
 
 use super::*;
@@ -90,7 +90,7 @@ fn every_option_of_the_other_commands_is_read() {
     assert_eq!(partial.relay, Some(true));
     assert_eq!((partial.network, daemon.config.is_some()), (Some(Admission::Open("lab".to_owned())), true));
     let CliCommand::Daemon(daemon) = parsed("daemon").command else { panic!("it is daemon") };
-    assert_eq!(daemon.partial().ok(), Some(p2p_node_local::settings::PartialSettings::default()));
+    assert_eq!(daemon.partial().ok(), Some(p2p_node_daemon::settings::PartialSettings::default()));
     let CliCommand::Daemon(daemon) = parsed("daemon --join p2p1qq").command else { panic!("it is daemon") };
     assert!(daemon.partial().is_err_and(|error| error.kind == Kind::Usage && !error.message.contains("p2p1qq")));
 

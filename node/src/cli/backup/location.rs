@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::Args;
-use p2p_node_local::{
+use p2p_node_daemon::{
     backups::BackupLocation,
     error::{Error, Result},
 };

@@ -1,6 +1,6 @@
 //! The lines that `backup` prints for a person. They are not escaped yet.
 
-use p2p_node_local::{
+use p2p_node_daemon::{
     report::{
         BackupAccess, BackupLine, BackupProgress, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupState,
         BackupVerifyReport,

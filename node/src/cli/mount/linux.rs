@@ -6,7 +6,7 @@ use std::{
 };
 
 use p2p_node_api::client::ApiClient;
-use p2p_node_local::{error::Error, report::MountReport};
+use p2p_node_daemon::{error::Error, report::MountReport};
 use p2p_node_mount::{DaemonLink, KernelMount, MountedTree};
 use p2p_node_platform::process::StopSignals;
 use p2p_node_util::lock;

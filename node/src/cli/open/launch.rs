@@ -8,7 +8,7 @@ use std::{
 };
 
 use p2p_node_api::{client::ApiClient, commands::status::StatusRequest};
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Result},
     settings::Settings,
 };

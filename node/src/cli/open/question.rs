@@ -10,7 +10,7 @@ use std::{
 };
 
 use p2p_node_api::server::ServerShutdown;
-use p2p_node_local::{
+use p2p_node_daemon::{
     error::{Error, Result},
     first_run,
     identity::{network::SavedNetwork, web},

@@ -1,6 +1,6 @@
 //! Lays out the text of `status`: the brief page, and the full one of `--all`.
 
-use p2p_node_local::{
+use p2p_node_daemon::{
     report::{
         AlertReceiverLine, ArchiveReport, DiskState, DiskStatus, DiskUsageReport, MachineReport, MachineState,
         SafetyLevel, StatusReport, SyncLine, TaskReport,
@@ -346,7 +346,7 @@ fn work_line(work: &TaskReport) -> String {
 
 #[cfg(test)]
 mod tests {
-    use p2p_node_local::report::SafetyReport;
+    use p2p_node_daemon::report::SafetyReport;
 
     use super::*;
 

@@ -293,7 +293,7 @@ async fn a_machine_that_uses_a_number_again_hides_no_snapshot() {
     let fs = home.on(NAS).library.fs().clone();
     assert_eq!(fs.current_named("films (restored)").await.unwrap().terms().policy.keep, Some(100));
     // Release 0.3 wrote down neither origin nor publisher.
-    let trace = |version| p2p_node::fs::FolderTrace { name: "films".to_owned(), origin: None, version };
+    let trace = |version| p2p_node::vfs::FolderTrace { name: "films".to_owned(), origin: None, version };
     assert_eq!(
         [1, 2, 3].map(|number| fs.has_missed(&trace(number), None, |it| it.version == 1 && number == 1)),
         [false, true, true]

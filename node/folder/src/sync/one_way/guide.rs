@@ -11,8 +11,8 @@ use p2p_node_content::{
     ingest::{FileAdvice, FoundFile, FoundRepository, WalkFinding, WalkGuide},
     scanner::{FolderFilter, companions},
 };
-use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{FileStatus, OpenFiles};
+use p2p_node_vfs::tree::TreePath;
 
 use crate::sync::{
     busy::{BusyFiles, BusySign, MAX_DISTRUSTED_BYTES, is_unfinished},

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use p2p_node_content::scanner::database_of;
-use p2p_node_fs::tree::{LossKind, LostEntry, TreePath};
+use p2p_node_vfs::tree::{LossKind, LostEntry, TreePath};
 
 use crate::sync::{
     SyncDecision,

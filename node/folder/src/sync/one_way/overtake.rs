@@ -10,11 +10,11 @@ use futures::{
     future::{BoxFuture, maybe_done},
 };
 use p2p_node_cluster::copies::replicate::UploadPace;
-use p2p_node_fs::{
+use p2p_node_util::lock;
+use p2p_node_vfs::{
     Transaction,
     tree::{EditableTree, PathChange, TreePath},
 };
-use p2p_node_util::lock;
 use tokio::time::{Instant, sleep};
 
 use super::{OneWayRounds, previous::PreviousLinks, round::RoundOrder};

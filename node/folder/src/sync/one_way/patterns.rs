@@ -3,7 +3,7 @@
 use std::{io, mem};
 
 use p2p_node_content::scanner::SYNCTHING_FILE;
-use p2p_node_fs::Receipt;
+use p2p_node_vfs::Receipt;
 
 use super::{OneWayRounds, round::RoundOrder};
 use crate::sync::{

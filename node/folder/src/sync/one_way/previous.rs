@@ -11,11 +11,11 @@ use p2p_node_content::{
     ingest::{PreviousEntry, PreviousVersion},
     scanner::database_of,
 };
-use p2p_node_fs::{
+use p2p_node_util::lock;
+use p2p_node_vfs::{
     Fs, FsError, View,
     tree::{EditableTree, TreePath},
 };
-use p2p_node_util::lock;
 use p2p_protocol::{
     Cid,
     catalogue::ContentKind,

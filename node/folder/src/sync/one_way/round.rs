@@ -13,13 +13,13 @@ use p2p_node_content::{
     ingest::{AddError, NoPreviousVersion, PreviousVersion, ReadOptions, StagedFolder},
     inspect::ReadError,
 };
-use p2p_node_fs::{
-    Author, CopyWait, Durability, FsError, KeyChoice, Receipt, Transaction, TreeParent, TreeRequest, View, folder_base,
-    tree::{EditableTree, LossKind, TreePath, WhenTaken},
-};
 use p2p_node_util::{
     io_reason::{SkipCause, SkippedEntry},
     progress::JobProgress,
+};
+use p2p_node_vfs::{
+    Author, CopyWait, Durability, FsError, KeyChoice, Receipt, Transaction, TreeParent, TreeRequest, View, folder_base,
+    tree::{EditableTree, LossKind, TreePath, WhenTaken},
 };
 use p2p_protocol::catalogue::{BaseVersion, ContentKind, Publication, VersionParent, WriterKind};
 use p2p_protocol::chunker::ChunkerKind;

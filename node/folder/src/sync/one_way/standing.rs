@@ -3,7 +3,7 @@
 //! A folder never replaces a version that did not come from it, whether another machine made that, or `restore`, or
 //! this machine before it was restored from a backup. The folder is then saved beside that version, and yields to it.
 
-use p2p_node_fs::Fs;
+use p2p_node_vfs::Fs;
 use p2p_protocol::catalogue::{BaseVersion, Publication, VersionParent, WriterKind};
 
 use crate::sync::record::SyncRecord;

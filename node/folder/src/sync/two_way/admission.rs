@@ -3,9 +3,9 @@
 
 use std::{collections::HashSet, mem};
 
-use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::OpenFiles;
 use p2p_node_util::{io_reason::SkipCause, lock, plain_text::composed};
+use p2p_node_vfs::tree::{TreePath, composed_path};
 use p2p_protocol::two_way::{EntryContent, StateKind, StateLayout};
 
 use super::{

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use p2p_node_fs::tree::TreePath;
+use p2p_node_vfs::tree::TreePath;
 
 use super::{RoundFindings, child_path, record::TwoWayRecord, scan::FolderScan};
 use crate::sync::changes::ChangedPaths;

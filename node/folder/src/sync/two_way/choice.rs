@@ -3,9 +3,9 @@
 use std::{collections::HashSet, io, sync::Arc};
 
 use p2p_node_content::scanner::FolderFilter;
-use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::FileHandle as _;
 use p2p_node_util::{io_reason::SkipCause, lock, plain_text::composed};
+use p2p_node_vfs::tree::{TreePath, composed_path};
 use p2p_protocol::two_way::{StateKind, StateLayout};
 
 use super::{

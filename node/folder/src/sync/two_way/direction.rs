@@ -9,12 +9,12 @@ use std::{
 
 use futures::{FutureExt as _, future::BoxFuture};
 use p2p_node_content::scanner::HoldCause;
-use p2p_node_fs::{FsError, PublishError, tree::TreePath, two_way::TwoWayName};
 use p2p_node_util::{
     io_reason::{SkipCause, SkippedList},
     lock,
     progress::JobProgress,
 };
+use p2p_node_vfs::{FsError, PublishError, tree::TreePath, two_way::TwoWayName};
 use p2p_protocol::two_way::Dot;
 use tokio::{sync::watch, time::Instant};
 

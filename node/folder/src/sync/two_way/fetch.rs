@@ -11,12 +11,12 @@ use p2p_node_content::{
     export::{ContentWriter, DiskSources},
     scanner::is_two_way_directory,
 };
-use p2p_node_fs::{
+use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind};
+use p2p_node_util::progress::JobProgress;
+use p2p_node_vfs::{
     tree::TreePath,
     two_way::{EntryReader, RepositoryMember, StoredMember},
 };
-use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileKind};
-use p2p_node_util::progress::JobProgress;
 use p2p_protocol::{
     dag::{ChildLink, FileMetadata},
     two_way::{EntryContent, StateKind, group_id},

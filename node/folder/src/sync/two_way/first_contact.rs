@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use p2p_node_fs::tree::composed_path;
 use p2p_node_util::plain_text::composed;
+use p2p_node_vfs::tree::composed_path;
 use p2p_protocol::two_way::StateLayout;
 
 use super::{

@@ -17,8 +17,8 @@ use futures::{
     FutureExt as _,
     future::{BoxFuture, maybe_done},
 };
-use p2p_node_fs::tree::TreePath;
 use p2p_node_util::lock;
+use p2p_node_vfs::tree::TreePath;
 use p2p_protocol::two_way::{Dot, StateKind};
 use tokio::time::{Instant, sleep};
 

@@ -11,12 +11,12 @@ use std::{
 
 use futures::TryStreamExt as _;
 use p2p_node_content::scanner::{HoldCause, MAX_PATTERN_BYTES, PATTERN_FILE, PatternList, WithheldPaths};
-use p2p_node_fs::{
+use p2p_node_platform::FileKind;
+use p2p_node_util::lock;
+use p2p_node_vfs::{
     tree::{TreePath, composed_path},
     two_way::{EntryReader, StoredMember},
 };
-use p2p_node_platform::FileKind;
-use p2p_node_util::lock;
 use p2p_protocol::two_way::{Dot, StateFile, StateKind, StateLayout};
 use serde::{Deserialize, Serialize};
 

@@ -7,8 +7,8 @@ mod tests;
 
 use std::{collections::HashSet, mem};
 
-use p2p_node_fs::tree::TreePath;
 use p2p_node_util::plain_text::composed;
+use p2p_node_vfs::tree::TreePath;
 use p2p_protocol::two_way::{Dot, EntryContent, StateKind, StateLayout, StateWrite};
 
 use super::{

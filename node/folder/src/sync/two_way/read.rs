@@ -14,9 +14,9 @@ use p2p_node_content::{
     ingest::{FedFile, FileFeed, capture_database, is_database},
     scanner::{FolderFilter, check_git_file, may_be_database},
 };
-use p2p_node_fs::tree::TreePath;
 use p2p_node_platform::{Dir, FileKind};
 use p2p_node_util::lock;
+use p2p_node_vfs::tree::TreePath;
 use p2p_protocol::{
     Chunk,
     dag::{ChildLink, DagLink, DagProfile, DirectoryEditor, FileAnnotation, FileMetadata, symlink_with_profile},

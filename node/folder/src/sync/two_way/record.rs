@@ -14,7 +14,7 @@ use std::{
 };
 
 use p2p_node_content::scanner::{FolderFilter, PATTERN_FILE};
-use p2p_node_fs::tree::TreePath;
+use p2p_node_vfs::tree::TreePath;
 use p2p_protocol::two_way::{
     ContentId, DirectoryHead, Dot, ShownDirectory, ShownFile, StateFile, StateKind, StateLayout, VersionVector,
 };

@@ -10,8 +10,8 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream};
-use p2p_node_fs::two_way::{EntryReader, RepositoryMember};
 use p2p_node_platform::{Dir, FileKind, PositionedIo as _};
+use p2p_node_vfs::two_way::{EntryReader, RepositoryMember};
 use p2p_protocol::two_way::{ContentId, EntryContent, is_git_object};
 
 use super::entry::{DiskEntry, EntryDigest, locate_member};

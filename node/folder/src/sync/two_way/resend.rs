@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 
 use p2p_node_content::{inspect::LostFiles, scanner::companion_endings};
-use p2p_node_fs::tree::composed_path;
 use p2p_node_util::{lock, plain_text::composed};
+use p2p_node_vfs::tree::composed_path;
 use p2p_protocol::{catalogue::Publication, chunker::ChunkerKind};
 
 use super::{

@@ -4,12 +4,12 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use p2p_node_cluster::copies::replicate::UploadPace;
 use p2p_node_content::scanner::HoldCause;
-use p2p_node_fs::{
+use p2p_node_util::{lock, progress::JobProgress};
+use p2p_node_vfs::{
     CopyWait, Receipt,
     tree::TreePath,
     two_way::{TwoWaySnapshot, TwoWayWishes},
 };
-use p2p_node_util::{lock, progress::JobProgress};
 use tokio::sync::watch;
 
 use super::{

@@ -14,9 +14,9 @@ use p2p_node_content::{
         companion_endings, companions, database_of, is_two_way_directory, may_be_database,
     },
 };
-use p2p_node_fs::tree::{TreePath, composed_path};
 use p2p_node_platform::{Dir, FileHandle as _, FileKind};
 use p2p_node_util::{io_reason::reason, lock, plain_text::composed};
+use p2p_node_vfs::tree::{TreePath, composed_path};
 use p2p_protocol::two_way::{StateKind, StateLayout, is_repository_name};
 
 use super::{
@@ -418,7 +418,7 @@ impl OpenFolder {
         Ok(())
     }
 
-    /// Keeps the [scraps](p2p_node_fs::two_way::database_scraps) of a `database` from counting as new or as deleted.
+    /// Keeps the [scraps](p2p_node_vfs::two_way::database_scraps) of a `database` from counting as new or as deleted.
     /// The record has one that arrived before its database, or under an earlier release.
     fn hide_scraps(
         &self,

@@ -12,8 +12,8 @@ use p2p_node_content::{
     ingest::{SentCopies, scratch},
     scanner::TWO_WAY_DIRECTORY,
 };
-use p2p_node_fs::{FsError, Receipt, folder_base};
 use p2p_node_util::{io_reason::reason, lock};
+use p2p_node_vfs::{FsError, Receipt, folder_base};
 use p2p_protocol::{
     chunker::ChunkerKind,
     dag::DagProfile,

@@ -4,8 +4,8 @@
 //! The merge cannot tell the two apart. So the writer sends a side effect only after it has heard the other machines,
 //! and only if the entry that it has changed still stands.
 
-use p2p_node_fs::tree::composed_path;
 use p2p_node_util::{lock, plain_text::composed};
+use p2p_node_vfs::tree::composed_path;
 use p2p_protocol::two_way::{StateKind, StateLayout};
 
 use super::{

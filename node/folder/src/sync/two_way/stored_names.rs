@@ -8,9 +8,9 @@ use std::{
 };
 
 use p2p_node_content::scanner::TWO_WAY_DIRECTORY;
-use p2p_node_fs::StandInNames;
 use p2p_node_platform::{Dir, FileHandle as _};
 use p2p_node_util::lock;
+use p2p_node_vfs::StandInNames;
 
 use super::record::{RecordFile, TOP, TwoWayRecord};
 

@@ -11,8 +11,8 @@ use futures::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
-use p2p_node_fs::tree::composed_path;
 use p2p_node_util::{lock, plain_text::composed};
+use p2p_node_vfs::tree::composed_path;
 use p2p_protocol::two_way::{ContentId, StateKind, StateLayout};
 
 use super::{

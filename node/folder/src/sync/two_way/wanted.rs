@@ -6,8 +6,8 @@ use std::{
 };
 
 use p2p_node_content::scanner::{PATTERN_FILE, is_two_way_directory};
-use p2p_node_fs::two_way::database_scraps;
 use p2p_node_platform::FileHandle as _;
+use p2p_node_vfs::two_way::database_scraps;
 use p2p_protocol::{
     dag::ChildLink,
     two_way::{Dot, ShownFile, StateFile, StateKind, StateLayout},

@@ -13,9 +13,9 @@ use p2p_node_content::{
         is_two_way_directory, may_be_database,
     },
 };
-use p2p_node_fs::{StandInNames as _, StoredLeaves, StoredNode, ViewedEntry, tree::TreePath};
 use p2p_node_platform::{self as platform, Dir, FileHandle as _, FileId, FileKind, FileStatus};
 use p2p_node_util::{io_reason::reason, plain_text::composed, progress::JobProgress};
+use p2p_node_vfs::{StandInNames as _, StoredLeaves, StoredNode, ViewedEntry, tree::TreePath};
 use p2p_protocol::{dag::ChildLink, two_way::is_repository_name};
 use tokio::{
     sync::watch,

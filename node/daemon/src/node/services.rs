@@ -1,0 +1,414 @@
+//! A node's services and their dependencies.
+//!
+//! ```text
+//! store ─┐
+//!        ├─ transfer ─ locate ─ replicate ─ ingest        (add)
+//! net ───┤                   └─ fetch ───── export        (get, cat, ls, stat)
+//!        └─ catalogue + catch-up                          (publications)
+//! ```
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use libp2p::identity::Keypair;
+use p2p_node_cluster::{
+    copies::{
+        archive::ArchiveRecords,
+        audit,
+        audit::AuditService,
+        baseline::Baselines,
+        copy_check::CopyCheck,
+        fetch::{FetchPurpose, FetchService, ReadCache},
+        locate::LocateService,
+        references::ReferenceTable,
+        repair::{RepairDeps, RepairService, drain},
+        replicate::ReplicateService,
+        scrub::ScrubService,
+        transfer::TransferService,
+    },
+    names::{catalogue::Catalogue, catch_up, catch_up::CatchUpService, estates, rollout::ManifestRollout, trash},
+    peers::leaving::LeavingService,
+};
+use p2p_node_content::{
+    archive::{ArchiveDeps, ArchiveService},
+    export::ExportService,
+    import::ImportService,
+    ingest,
+    ingest::IngestService,
+    inspect::Inspect,
+    pin::PinService,
+    record::SCANS,
+};
+use p2p_node_folder::sync::{BatchLimit, SyncDeps, SyncService};
+use p2p_node_net::{Keyring, Network};
+use p2p_node_store::{Store, StoreError};
+use p2p_node_util::{
+    blocking::BlockingPool,
+    boxed,
+    worker::{TaskGroup, WorkerHandle, Workers},
+};
+use p2p_node_vfs::{Fs, FsDeps, protect_unpublished};
+use p2p_protocol::{Label, catalogue::CatalogueLimits, manifest::ManifestForm, placement::PairPolicy, replication};
+
+use super::Result;
+use crate::settings::DEFAULT_REPLICAS;
+
+/// Mixed into the repair service's seed, so that no two services draw the same random numbers.
+const REPAIR_SEED_SALT: u64 = 0x6b65_6570;
+
+/// Configuration of a node's services.
+#[derive(Clone, Debug)]
+pub struct ServiceConfig<'a> {
+    /// The network's name.
+    pub network_name: &'a str,
+    /// This node's display name.
+    pub label: Label,
+    /// Default number of copies for an add.
+    pub replicas: u8,
+    /// Whether two machines are a complete network.
+    pub pair_policy: PairPolicy,
+    /// Settings of the repair loop.
+    pub replication: replication::RepairConfig,
+    /// Period within which every chunk is scrubbed. Zero disables scrubbing.
+    pub scrub_period: Duration,
+    /// How long this node keeps its versions of removed content.
+    pub trash_period: Duration,
+    /// Size limits of the catalogue.
+    pub limits: CatalogueLimits,
+    /// Keys of a private network, which decrypt content that members encrypted for each other.
+    pub keyring: Option<Keyring>,
+    /// Directory whose `tmp` holds data that does not fit in memory. `None` selects the system's temporary directory.
+    pub data_dir: Option<&'a Path>,
+    /// The most space for the cache of what is read, in the data directory. Zero disables it.
+    pub cache_bytes: u64,
+    /// Seed of all randomness in the services. The same seed on the same network gives the same run.
+    pub seed: u64,
+}
+
+impl<'a> ServiceConfig<'a> {
+    /// Returns the default configuration: no label, no data directory and no scrubbing.
+    pub fn new(network_name: &'a str, seed: u64) -> Self {
+        Self {
+            network_name,
+            label: Label::default(),
+            replicas: DEFAULT_REPLICAS,
+            pair_policy: PairPolicy::default(),
+            replication: replication::RepairConfig::default(),
+            scrub_period: Duration::ZERO,
+            trash_period: trash::DEFAULT_TRASH_PERIOD,
+            limits: CatalogueLimits::default(),
+            keyring: None,
+            data_dir: None,
+            cache_bytes: 0,
+            seed,
+        }
+    }
+}
+
+/// A node's services, on top of any network handle and store. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Services {
+    /// The network's handle.
+    pub network: Network,
+    /// The local chunk store.
+    pub store: Store,
+    /// Transfers chunks to and from peers.
+    pub transfer: TransferService,
+    /// Tracks storing peers and finds the nearest.
+    pub locate: LocateService,
+    /// Places copies of new chunks.
+    pub replicate: ReplicateService,
+    /// Reads files and directories into DAGs.
+    pub ingest: IngestService,
+    /// Knows the earlier versions that adds can rely on.
+    pub baselines: Baselines,
+    /// Imports DAGs built by other programs.
+    pub import: ImportService,
+    /// Fetches chunks.
+    pub fetch: FetchService,
+    /// Stores and gossips publications.
+    pub catalogue: Catalogue,
+    /// Lets tests of the lower layers publish without the file system.
+    #[cfg(feature = "simulated")]
+    pub publisher: p2p_node_cluster::names::catalogue::CataloguePublisher,
+    /// Reconciles the catalogue with peers and confirms publications.
+    pub catch_up: CatchUpService,
+    /// Decides when manifests become prefix trees.
+    pub rollout: ManifestRollout,
+    /// Compares holdings with neighbours.
+    pub audit: AuditService,
+    /// Repairs this node's assigned replicas.
+    pub repair: RepairService,
+    /// Lets this machine or others leave the network.
+    pub leaving: LeavingService,
+    /// Set on an archive.
+    pub archive: Option<ArchiveService>,
+    /// Checks on request whether the neighbours hold their copies.
+    pub copy_check: CopyCheck,
+    /// Keeps complete local copies for the user.
+    pub pin: PinService,
+    /// Re-verifies every local chunk.
+    pub scrub: ScrubService,
+    /// Resolves references and inspects DAGs.
+    pub inspect: Inspect,
+    /// Writes DAGs out as files.
+    pub export: ExportService,
+    /// Reads and changes names.
+    pub fs: Fs,
+    /// Keeps local folders in the store.
+    pub sync: SyncService,
+    /// Default number of copies for an add.
+    pub replicas: u8,
+    /// How long this node keeps its versions of removed content.
+    pub trash_period: Duration,
+    /// All background tasks.
+    pub workers: Arc<Workers>,
+    /// Task group for work above the services. It stops first.
+    pub top_tasks: TaskGroup,
+}
+
+impl Services {
+    /// Starts the services bottom-up, each with its own task group. With a light store, the node only reads and
+    /// publishes.
+    pub async fn build(network: Network, store: Store, keypair: Keypair, config: ServiceConfig<'_>) -> Result<Self> {
+        let ServiceConfig {
+            network_name,
+            label,
+            replicas,
+            pair_policy,
+            replication,
+            scrub_period,
+            trash_period,
+            limits,
+            keyring,
+            data_dir,
+            cache_bytes,
+            seed,
+        } = config;
+        let storing = store.takes_copies();
+        let workers = Arc::new(Workers::default());
+        let blocking = BlockingPool::new(workers.group());
+        let scratch = ingest::scratch(data_dir);
+        let references = ReferenceTable::open_with(store.clone(), replication.grace)?;
+        protect_unpublished(&store, &references)?;
+        let is_private = keyring.as_ref().is_some_and(|keys| keys.current().is_private());
+        if is_private {
+            references.trust_members();
+        }
+        let tasks = workers.group();
+        let transfer =
+            TransferService::start(network.clone(), store.clone(), references.clone(), network_name, storing, &tasks)
+                .await?;
+        transfer.set_label(label);
+        let locate = LocateService::start(network.clone(), transfer.clone(), storing, &workers.group());
+        let replicate = ReplicateService::new(
+            store.clone(),
+            references.clone(),
+            locate.clone(),
+            transfer.clone(),
+            replication.grace,
+            scratch.clone(),
+            &workers.group(),
+        );
+        let mut cache = None;
+        if let Some(data_dir) = data_dir {
+            let opened = ReadCache::open(data_dir.join("cache"), cache_bytes, store.clone(), workers.group()).await;
+            cache = Some(opened.map_err(StoreError::from)?);
+        }
+        replicate.start_outbox(cache.clone(), is_private && !replication.is_archive);
+        let fetch =
+            FetchService::new(network.clone(), store.clone(), locate.clone(), transfer.clone(), workers.group())
+                .with_read_cache(cache);
+        let import = ImportService::new(network.local(), scratch.clone(), blocking.clone());
+        let ingest = IngestService::new(replicate.clone(), data_dir.map(Path::to_owned), blocking.clone())
+            .with_scan_records(scrub_period);
+        let publisher = Catalogue::start(
+            network.clone(),
+            store.clone(),
+            keypair.clone(),
+            (network_name, keyring.clone()),
+            limits,
+            &workers,
+        )
+        .await?;
+        let catalogue = Catalogue::clone(&publisher);
+        let catch_up =
+            catch_up::start(network.clone(), &catalogue, references.clone(), blocking.clone(), seed, &workers.group())
+                .await?;
+        let rollout = ManifestRollout::start(&catalogue, locate.clone(), catch_up.clone(), &workers.group())?;
+        let audit_deps = audit::AuditDeps {
+            store: store.clone(),
+            references: references.clone(),
+            catalogue: catalogue.clone(),
+            transfer: transfer.clone(),
+            blocking: blocking.clone(),
+        };
+        let audit = AuditService::start(network.clone(), audit_deps, network_name, &workers.group()).await?;
+        let archive_records = replication
+            .is_archive
+            .then(|| ArchiveRecords::new(store.clone(), catalogue.clone(), references.clone(), trash_period));
+        let repair_deps = RepairDeps {
+            archive: archive_records.clone(),
+            store: store.clone(),
+            references: references.clone(),
+            locate: locate.clone(),
+            transfer: transfer.clone(),
+            fetch: fetch.for_purpose(FetchPurpose::Background),
+            catalogue: catalogue.clone(),
+            catch_up: catch_up.clone(),
+            audit: audit.clone(),
+            blocking: blocking.clone(),
+        };
+        if drain::was_draining(&store)? {
+            tracing::info!(
+                "This machine is being emptied by `p2p-node drain`. Run `p2p-node drain --cancel` to keep it in use."
+            );
+            locate.set_draining(true);
+        }
+        let leaving = LeavingService::new(repair_deps.clone(), keypair);
+        let repair = RepairService::start(repair_deps, replication, storing, seed ^ REPAIR_SEED_SALT, &workers.group());
+        let archive = archive_records.clone().map(|records| {
+            let deps = ArchiveDeps {
+                store: store.clone(),
+                records,
+                catalogue: catalogue.clone(),
+                locate: locate.clone(),
+                fetch: fetch.for_purpose(FetchPurpose::Background),
+                repair: repair.clone(),
+                blocking: blocking.clone(),
+                grace_period: replication.grace,
+            };
+            ArchiveService::start(deps, &workers.group())
+        });
+        let scrub = ScrubService::start(
+            store.clone(),
+            repair.clone(),
+            transfer.clone(),
+            locate.clone(),
+            blocking.clone(),
+            scrub_period,
+            &workers.group(),
+        );
+        let inspect = Inspect::new(
+            network.clone(),
+            store.clone(),
+            transfer.clone(),
+            locate.clone(),
+            fetch.for_purpose(FetchPurpose::Read),
+            catalogue.clone(),
+            catch_up.clone(),
+            replicas,
+            keyring.clone(),
+            scratch.clone(),
+            blocking.clone(),
+        )
+        .with_archive(archive_records.clone());
+        let pin = PinService::new(store.clone(), repair.clone(), fetch.clone(), inspect.clone(), blocking.clone());
+        let export = ExportService::new(
+            inspect.clone(),
+            scratch.clone(),
+            data_dir.map(|data| data.join(SCANS)),
+            blocking.clone(),
+        );
+        let baselines = Baselines::new(repair.clone());
+        let fs = Fs::start(FsDeps {
+            network: network.clone(),
+            store: store.clone(),
+            locate: locate.clone(),
+            transfer: transfer.clone(),
+            fetch: fetch.clone(),
+            replicate: replicate.clone(),
+            baselines: baselines.clone(),
+            repair: repair.clone(),
+            catalogue: publisher.clone(),
+            catch_up: catch_up.clone(),
+            rollout: rollout.clone(),
+            inspect: inspect.clone(),
+            ingest: ingest.clone(),
+            import: import.clone(),
+            export: export.clone(),
+            pin: pin.clone(),
+            references,
+            archive: archive_records,
+            keyring,
+            replicas,
+            pair_policy,
+            trash_period,
+            grace_period: replication.grace,
+            scratch,
+            blocking,
+            tasks: workers.group(),
+        })?;
+        let sync_deps = SyncDeps {
+            fs: fs.clone(),
+            ingest: ingest.clone(),
+            catalogue: catalogue.clone(),
+            locate: locate.clone(),
+            store: store.clone(),
+            batch_limit: BatchLimit::default(),
+            verify_period: scrub_period,
+        };
+        let sync = SyncService::start(sync_deps, workers.group())?;
+        let top_tasks = workers.group();
+        if catalogue.shares_names() {
+            trash::start(repair.clone(), rollout.clone(), trash_period, &top_tasks);
+            estates::start(repair.clone(), trash_period, &top_tasks);
+        }
+        catalogue.obey_copy_settings(repair.clone(), trash_period, &top_tasks);
+        let (task_catalogue, task_locate) = (catalogue.clone(), locate.clone());
+        top_tasks.spawn("known publishers", |work| track_known_publishers(task_catalogue, task_locate, work));
+        Ok(Self {
+            network,
+            store,
+            transfer,
+            locate,
+            replicate,
+            ingest,
+            baselines,
+            import,
+            fetch,
+            catalogue,
+            #[cfg(feature = "simulated")]
+            publisher,
+            catch_up,
+            rollout,
+            audit,
+            copy_check: CopyCheck::new(repair.clone(), top_tasks.clone()),
+            repair,
+            leaving,
+            archive,
+            pin,
+            scrub,
+            inspect,
+            export,
+            fs,
+            sync,
+            replicas,
+            trash_period,
+            workers,
+            top_tasks,
+        })
+    }
+
+    /// Returns the form that new manifests take.
+    #[boxed]
+    pub async fn manifest_form(&self) -> ManifestForm {
+        self.rollout.form().await
+    }
+
+    /// Stops all background work top-down, within `grace`. The network and the store stay open.
+    pub async fn stop(&self, grace: Duration) {
+        self.workers.stop(grace).await;
+    }
+}
+
+/// Marks each storing peer that this node meets as a known publisher in the catalogue.
+async fn track_known_publishers(catalogue: Catalogue, locate: LocateService, work: WorkerHandle) {
+    let mut changes = locate.changes();
+    loop {
+        catalogue.add_known_publishers(locate.last_seen().into_keys());
+        work.idle();
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}

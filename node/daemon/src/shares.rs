@@ -1,0 +1,360 @@
+//! Links that open one file or folder without a login (`protocol/SPEC.md`, "Share links").
+//!
+//! Every machine of a private network has the whole [`table`], which travels with the status cards.
+
+pub(crate) mod revocations;
+mod table;
+
+use std::{
+    collections::HashMap,
+    net::SocketAddr,
+    sync::{Mutex, OnceLock},
+    time::Duration,
+};
+
+use p2p_node_cluster::peers::clock_check::unix_seconds;
+use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
+use p2p_node_util::{boxed, lock};
+use p2p_node_vfs::{AnchorTrail, GapKind, PathAnchor, SaveGap, SaveState};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+pub(crate) use self::table::ShareTable;
+use self::table::{MAX_LINKS, ShareLink, id_of};
+use crate::{
+    error::{Error, Result},
+    identity::{io_error, scope::LoginScope, web},
+    monitor::{self, DAY},
+    node::{LocalNode, WeakNode},
+    report::{LinkReach, ShareLine, rfc3339},
+    settings::{NodeOptions, Settings},
+};
+
+/// In the data directory. If it is lost, the links come back from the peers.
+const FILE: LocalStateFile<SavedShares> = LocalStateFile::json(
+    "shares.json",
+    RecordPurpose { what: "the shared links", loss: "revokes the links that no other machine knows" },
+);
+pub(crate) const FORMATS: StoredFormats = &[&FILE];
+
+const MAX_DAYS: u64 = 366;
+/// How long a link lasts unless its maker says otherwise.
+pub const DEFAULT_LIFETIME: Duration = Duration::from_secs(7 * DAY);
+/// Seconds after which a visit makes this machine ask a peer again. It may have slept through a stop.
+const FRESH_SECONDS: u64 = 10;
+
+#[derive(Serialize, Deserialize)]
+struct SavedShares {
+    network: String,
+    links: ShareTable,
+}
+
+/// A node's links.
+#[derive(Debug)]
+pub(crate) struct Shares {
+    pub(crate) table: watch::Sender<ShareTable>,
+    /// As [`Settings::share_origin`], or else the outside address.
+    origin: Option<String>,
+    listener: OnceLock<SocketAddr>,
+    dashboard: OnceLock<SocketAddr>,
+    /// The digest of the table on the disk.
+    saved: Mutex<String>,
+    /// When a peer was last asked for a visitor, in Unix seconds.
+    asked: tokio::sync::Mutex<u64>,
+    /// By the ids of open links.
+    trails: Mutex<HashMap<String, AnchorTrail>>,
+}
+
+impl Shares {
+    /// Loads the links. Blocks.
+    pub(crate) fn open(
+        settings: &Settings,
+        options: &NodeOptions,
+        network: &str,
+        unreadable: &UnreadableRecords,
+    ) -> Self {
+        let saved = FILE.load_readable(&settings.data_dir.join(FILE.name), unreadable);
+        let table = saved.filter(|saved| saved.network == network).map(|saved| saved.links).unwrap_or_default();
+        Self {
+            saved: Mutex::new(table.digest()),
+            table: watch::Sender::new(table),
+            origin: settings.share_origin.as_ref().or(options.outside_address.as_ref()).map(ToString::to_string),
+            listener: OnceLock::new(),
+            dashboard: OnceLock::new(),
+            asked: tokio::sync::Mutex::default(),
+            trails: Mutex::default(),
+        }
+    }
+
+    /// Returns the address at which this machine serves links to the world, if it is set.
+    pub(crate) fn origin(&self) -> Option<String> {
+        self.origin.clone()
+    }
+}
+
+impl LocalNode {
+    /// Notes the address of the listener that serves links alone.
+    pub fn serve_shares_at(&self, address: SocketAddr) {
+        let _earlier = self.shares().listener.set(address);
+        self.monitor().review_soon();
+    }
+
+    /// Notes the address of the dashboard, which serves links too.
+    pub fn serve_dashboard_at(&self, address: SocketAddr) {
+        let _earlier = self.shares().dashboard.set(address);
+        self.monitor().review_soon();
+    }
+
+    /// Returns where other machines of the local network reach this one's links, if they do.
+    pub(crate) fn nearby_origin(&self) -> Option<String> {
+        let listener = self.shares().listener.get();
+        let reached = web::address_for_others(*listener.or(self.shares().dashboard.get())?)?;
+        // No friend's browser trusts this machine's own certificate, so the listener for links does without it.
+        let may_use_tls = listener.is_none() || self.https().is_some_and(|https| !https.is_own());
+        Some(if may_use_tls { self.origin_at(reached) } else { format!("http://{reached}") })
+    }
+
+    /// Makes a link, and tells the machines that are connected.
+    ///
+    /// # Errors
+    /// Fails if the reference cannot be read, no listener serves links, or there are too many.
+    #[boxed]
+    pub async fn share(&self, reference: &str, lifetime: Duration) -> Result<ShareLine> {
+        if !(1..=MAX_DAYS * DAY).contains(&lifetime.as_secs()) {
+            return Err(Error::usage(format!("A link must last between 1 second and {MAX_DAYS} days")));
+        }
+        let (origin, reach) = self.share_origin().ok_or_else(|| {
+            Error::refused("This machine does not serve links")
+                .hint("start the daemon with --share-listen, or without `--http off`")
+        })?;
+        let (anchor, reference) = self.fs().anchor(reference).await?;
+        if self.shares().table.borrow().is_full(unix_seconds(), self.key_version()) {
+            return Err(Error::refused(format!("There are too many links: at most {MAX_LINKS} can be active"))
+                .hint("`p2p-node share` lists them, and `p2p-node share --stop` revokes one"));
+        }
+        let secret = format!("{:032x}", rand::random::<u128>());
+        let link = ShareLink { secret, reference, anchor, key_version: self.key_version() };
+        let until = unix_seconds() + lifetime.as_secs();
+        let mut line = share_line(&origin, &link, until);
+        line.reach = reach;
+        line.warnings.extend(reach.map(reach_warning));
+        line.warnings.extend(self.unsaved_warning(&link.anchor).await);
+        line.warnings.extend(self.monitor().older_server(&origin).map(|peer| {
+            let machine = self.fs().machine_name(&peer);
+            format!("Until you upgrade {machine}, the link also opens any file that later replaces a deleted one.")
+        }));
+        if !self.fs().shares_names() {
+            line.warnings.push("In an open network only this machine serves the link.".to_owned());
+        }
+        line.warnings.extend(self.take_shares(ShareTable::of(link, until)).await.err().map(|why| why.message));
+        monitor::tell_all(self).await;
+        Ok(line)
+    }
+
+    /// Says so if the link opens something else than its maker sees, or only while this machine is on.
+    async fn unsaved_warning(&self, anchor: &PathAnchor) -> Option<String> {
+        let name = anchor.name()?;
+        let SaveGap { kind, reason, .. } = match self.status().save_briefly(Some(name)).await {
+            SaveState::Replicated(_) => return None,
+            SaveState::LocalOnly(gaps) => gaps.into_iter().next()?,
+            SaveState::Unknown(cause) => return Some(format!("The link to {name} may need this machine: {cause}")),
+        };
+        Some(match kind {
+            GapKind::Changed | GapKind::Sending | GapKind::Blocked => {
+                format!(
+                    "The link opens the last saved version of {name}, including files you have since deleted. Folder \
+                     state: {reason}"
+                )
+            }
+            GapKind::Journal | GapKind::StuckJournal | GapKind::Unacknowledged => {
+                format!("The last changes to {name} are only on this machine, so the link needs this machine: {reason}")
+            }
+        })
+    }
+
+    /// Returns the open links of all machines, those that end first at the top.
+    #[boxed]
+    pub async fn list_shares(&self) -> Vec<ShareLine> {
+        self.list_shares_in(&LoginScope::default()).await
+    }
+
+    /// Returns those of the [open links](Self::list_shares) that a login sees.
+    #[boxed]
+    pub async fn list_shares_in(&self, scope: &LoginScope) -> Vec<ShareLine> {
+        self.refresh_shares().await;
+        let (origin, _) = self.share_origin().unwrap_or_default();
+        let table = self.shares().table.borrow();
+        let open =
+            table.open(unix_seconds(), self.key_version()).filter(|(link, _)| scope.sees_content(link.anchor.name()));
+        let line = |(link, until): (&ShareLink, u64)| {
+            let is_removed = self.fs().anchored_version(&link.anchor).is_none();
+            let warnings = Vec::from_iter(
+                is_removed.then(|| format!("{} was removed, so its link shows nothing.", link.reference)),
+            );
+            ShareLine { warnings, ..share_line(&origin, link, until) }
+        };
+        let mut lines: Vec<_> = open.map(line).collect();
+        lines.sort_by(|a, b| a.until.cmp(&b.until));
+        lines
+    }
+
+    /// Ends the link with this id or address, and tells the machines that are connected.
+    ///
+    /// # Errors
+    /// Fails if there is no such link.
+    #[boxed]
+    pub async fn stop_share(&self, typed: &str) -> Result<ShareLine> {
+        let secret = typed.split_once("/s/").and_then(|(_, rest)| rest.trim().split(['/', '?', '#']).next());
+        let id = secret.map_or_else(|| typed.trim().to_ascii_lowercase(), id_of);
+        let line = self.list_shares().await.into_iter().find(|line| line.id == id);
+        let unknown =
+            || Error::not_found(format!("There is no active link {typed:.100}")).hint("`p2p-node share` lists them");
+        let mut line = ShareLine { warnings: Vec::new(), ..line.ok_or_else(unknown)? };
+        let stopped = self.shares().table.borrow().stopping(|link| id_of(&link.secret) == id);
+        line.warnings.extend(self.take_shares(stopped).await.err().map(|why| why.message));
+        let untold: Vec<_> = monitor::tell_all(self).await.iter().map(|peer| self.fs().machine_name(peer)).collect();
+        if !untold.is_empty() {
+            line.warnings.push(format!(
+                "Could not reach {}. The link will be revoked there at the next connection.",
+                untold.join(", ")
+            ));
+        }
+        Ok(ShareLine { until: rfc3339(unix_seconds() * 1000), ..line })
+    }
+
+    /// Returns what the link with this secret opens, and until which Unix second.
+    ///
+    /// # Errors
+    /// Fails while it is unknown whether something else has taken the link's path.
+    #[boxed]
+    pub async fn shared(&self, secret: &str) -> Result<Option<(PathAnchor, u64)>> {
+        self.refresh_shares().await;
+        let found = {
+            let table = self.shares().table.borrow();
+            table.find(secret, unix_seconds(), self.key_version()).map(|(link, until)| (link.clone(), until))
+        };
+        let Some((link, until)) = found else { return Ok(None) };
+        // The view publishes the drive's last writes, which the trail must see.
+        let _viewed_again_by_the_caller = self.fs().view_anchor(&link.anchor).await;
+        if self.end_if_taken_over(&link).await? {
+            return Ok(None);
+        }
+        Ok(Some((link.anchor, until)))
+    }
+
+    /// Ends a link whose file or folder has gone and given its path to another. Returns whether it has.
+    async fn end_if_taken_over(&self, link: &ShareLink) -> Result<bool> {
+        let id = id_of(&link.secret);
+        let mut trail = lock(&self.shares().trails).get(&id).cloned().unwrap_or_default();
+        let followed = self.fs().follow_anchor(&link.anchor, &mut trail).await;
+        if !trail.is_taken_over() {
+            lock(&self.shares().trails).insert(id, trail);
+            followed?;
+            return Ok(false);
+        }
+        let stopped = self.shares().table.borrow().stopping(|other| other == link);
+        let _kept_by_the_peers = self.take_shares(stopped).await;
+        self.fs().note_ended_link(&link.anchor).await;
+        Ok(true)
+    }
+
+    /// Resolves within a second after the link with this secret has ended.
+    #[boxed]
+    pub async fn share_ended(&self, secret: &str) {
+        while self.shares().table.borrow().find(secret, unix_seconds(), self.key_version()).is_some() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Merges `news` into the table, and saves that. After an error the change holds until a restart.
+    pub(crate) async fn take_shares(&self, news: ShareTable) -> Result<()> {
+        self.shares().table.send_if_modified(|table| table.merge(news, unix_seconds()));
+        let node = self.clone();
+        let save = move || {
+            let mut saved = lock(&node.shares().saved);
+            let links = node.shares().table.borrow().clone();
+            let digest = links.digest();
+            if *saved != digest {
+                let path = node.data_dir().join(FILE.name);
+                let shares = SavedShares { network: node.network_id().to_owned(), links };
+                FILE.save(&path, &shares, node.services().store.unreadable())
+                    .map_err(|why| io_error("create", &path, why))?;
+                *saved = digest;
+            }
+            Ok(())
+        };
+        tokio::task::spawn_blocking(save).await.map_err(|why| Error::failed(format!("Cannot save the links: {why}")))?
+    }
+
+    async fn refresh_shares(&self) {
+        let mut asked = self.shares().asked.lock().await;
+        if asked.abs_diff(self.monitor().now()) >= FRESH_SECONDS {
+            self.services().locate.discovered().await;
+            monitor::ask_any(self).await;
+            *asked = self.monitor().now();
+        }
+    }
+
+    /// Returns the address that friends most likely reach, and how far it reaches unless it was configured.
+    fn share_origin(&self) -> Option<(String, Option<LinkReach>)> {
+        let dashboard = web::load(self.data_dir()).ok().flatten().filter(|web| web.served);
+        let listener = self.shares().listener.get().copied();
+        let proxy = || dashboard.as_ref().filter(|_| listener.is_none())?.origins.first().cloned();
+        if let Some(origin) = self.shares().origin().or_else(|| self.monitor().share_origin(self)).or_else(proxy) {
+            return Some((origin, None));
+        }
+        if let Some(origin) = self.nearby_origin().or_else(|| self.monitor().nearby_origin(self)) {
+            return Some((origin, Some(LinkReach::Network)));
+        }
+        let address = listener.or_else(|| dashboard?.address)?;
+        Some((format!("http://{}", web::local_address(address)), Some(LinkReach::Machine)))
+    }
+}
+
+fn share_line(origin: &str, link: &ShareLink, until: u64) -> ShareLine {
+    ShareLine {
+        id: id_of(&link.secret),
+        url: format!("{origin}/s/{}", link.secret),
+        reference: link.reference.clone(),
+        until: rfc3339(until.saturating_mul(1000)),
+        warnings: Vec::new(),
+        reach: None,
+    }
+}
+
+fn reach_warning(reach: LinkReach) -> String {
+    let place = match reach {
+        LinkReach::Machine => "on this machine",
+        LinkReach::Network => "where its address is reachable, such as on your home network",
+    };
+    format!("The link works only {place}. To share more widely, set --share-listen and --share-origin on one daemon.")
+}
+
+/// Ends the links that would open a namesake of what they were made for, before thinning removes the evidence.
+pub(crate) async fn end_abandoned(node: WeakNode) -> Option<()> {
+    let mut table = node.upgrade()?.shares().table.subscribe();
+    let fs = node.upgrade()?.fs().clone();
+    loop {
+        table.wait_for(|table| table.open(unix_seconds(), 0).next().is_some()).await.ok()?;
+        // Subscribed first, so that no removal falls between the two.
+        let mut changes = fs.watch(None).await.ok()?;
+        let abandoned = table.borrow().stopping(|link| fs.is_abandoned(&link.anchor));
+        let _kept_by_the_peers = node.upgrade()?.take_shares(abandoned).await;
+        let open = Vec::from_iter(table.borrow().open(unix_seconds(), 0).map(|(link, _)| link.clone()));
+        let ids = Vec::from_iter(open.iter().map(|link| id_of(&link.secret)));
+        lock(&node.upgrade()?.shares().trails).retain(|id, _| ids.contains(id));
+        for link in &open {
+            let _tried_again_at_a_visit = node.upgrade()?.end_if_taken_over(link).await;
+        }
+        while let Ok(change) = changes.next().await?
+            && !change.publication.removed
+        {
+            let name = change.publication.name.as_deref();
+            let mut links = Vec::from_iter(table.borrow().open(unix_seconds(), 0).map(|(link, _)| link.clone()));
+            links.retain(|link| link.anchor.name() == name);
+            for link in &links {
+                let _tried_again_at_a_visit = node.upgrade()?.end_if_taken_over(link).await;
+            }
+        }
+    }
+}

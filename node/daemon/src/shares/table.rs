@@ -1,0 +1,136 @@
+//! The links of a network. Tables merge to the same result in any order, because a row only ever changes to stopped.
+
+use std::{collections::BTreeMap, fmt};
+
+use p2p_node_vfs::PathAnchor;
+use serde::{Deserialize, Serialize};
+
+use crate::monitor::WEEK;
+
+/// Open links from which no more are made. With the longest paths they take 4 MB of a message.
+pub(super) const MAX_LINKS: usize = 500;
+/// Rows, stopped ones included, from which no more links are made. Twice as many are taken from peers.
+const MAX_ROWS: usize = 10_000;
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ShareLink {
+    /// 128 random bits in hex.
+    pub(super) secret: String,
+    /// For people.
+    pub(super) reference: String,
+    pub(super) anchor: PathAnchor,
+    /// That of the network's key. A machine that a later key locks out knows the secret.
+    pub(super) key_version: usize,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct ShareRow {
+    /// Unix seconds.
+    until: u64,
+    /// `None` once it is stopped.
+    link: Option<ShareLink>,
+}
+
+impl ShareRow {
+    fn open(&self, now: u64, key_version: usize) -> Option<(&ShareLink, u64)> {
+        Some((self.link.as_ref().filter(|link| now < self.until && link.key_version >= key_version)?, self.until))
+    }
+}
+
+/// Rows by id.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct ShareTable(BTreeMap<String, ShareRow>);
+
+impl fmt::Debug for ShareTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+/// Returns the id of a link, which does not open it.
+pub(super) fn id_of(secret: &str) -> String {
+    blake3::hash(secret.as_bytes()).to_hex()[..12].to_owned()
+}
+
+impl ShareTable {
+    pub(super) fn of(link: ShareLink, until: u64) -> Self {
+        Self([(id_of(&link.secret), ShareRow { until, link: Some(link) })].into())
+    }
+
+    /// Returns stopped rows with these keys.
+    pub(super) fn of_stopped(keys: impl IntoIterator<Item = String>, until: u64) -> Self {
+        Self(keys.into_iter().map(|key| (key, ShareRow { until, link: None })).collect())
+    }
+
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.0.contains_key(key)
+    }
+
+    /// Returns the links that work, each with its end.
+    pub(super) fn open(&self, now: u64, key_version: usize) -> impl Iterator<Item = (&ShareLink, u64)> {
+        self.0.values().filter_map(move |row| row.open(now, key_version))
+    }
+
+    pub(super) fn find(&self, secret: &str, now: u64, key_version: usize) -> Option<(&ShareLink, u64)> {
+        let found = self.0.get(&id_of(secret))?.open(now, key_version);
+        // Hashes compare in constant time.
+        found.filter(|(link, _)| blake3::hash(link.secret.as_bytes()) == blake3::hash(secret.as_bytes()))
+    }
+
+    pub(super) fn is_full(&self, now: u64, key_version: usize) -> bool {
+        let rows = self.0.values().filter(|row| now < row.until);
+        self.open(now, key_version).count() >= MAX_LINKS || rows.count() >= MAX_ROWS
+    }
+
+    /// Returns the rows that stop the `chosen` links.
+    pub(super) fn stopping(&self, chosen: impl Fn(&ShareLink) -> bool) -> Self {
+        let rows = self.0.iter().filter(|(_, row)| row.link.as_ref().is_some_and(&chosen));
+        Self(rows.map(|(id, row)| (id.clone(), ShareRow { until: row.until, link: None })).collect())
+    }
+
+    /// Returns whether `other` had news. A row stays for a week after its end, for machines whose clocks are behind.
+    pub(super) fn merge(&mut self, other: Self, now: u64) -> bool {
+        let is_kept = |row: &ShareRow| now < row.until.saturating_add(WEEK);
+        self.0.retain(|_, row| is_kept(row));
+        let mut has_news = false;
+        for (id, row) in other.0.into_iter().filter(|(_, row)| is_kept(row)) {
+            let stops = |known: &ShareRow| known.link.is_some() && row.link.is_none();
+            if self.0.get(&id).map_or(self.0.len() < 2 * MAX_ROWS, stops) {
+                self.0.insert(id, row);
+                has_news = true;
+            }
+        }
+        has_news
+    }
+
+    pub(crate) fn digest(&self) -> String {
+        let mut hasher = blake3::Hasher::new();
+        for (id, row) in &self.0 {
+            hasher.update(id.as_bytes()).update(&[row.link.is_some().into()]);
+        }
+        hasher.finalize().to_hex()[..16].to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The table as it is on the wire and on the disk.
+    const VECTOR: &str = r#"{"6437b3ac3846":{"until":100,"link":{"secret":"abc","reference":"a/b","anchor":{"name":"a","origins":["0000000000000001/0"],"since":2,"root":null,"path":["b"]},"key_version":1}}}"#;
+
+    #[test]
+    fn link_ends_by_time_key_or_stop_in_any_order() {
+        let made: ShareTable = serde_json::from_str(VECTOR).expect("it is valid");
+        assert_eq!(serde_json::to_string(&made).expect("it is text"), VECTOR);
+        let visits = [("abc", 99, 1), ("abd", 99, 1), ("abc", 100, 1), ("abc", 99, 2)];
+        assert_eq!(visits.map(|(secret, now, key)| made.find(secret, now, key).is_some()), [true, false, false, false]);
+
+        let mut stopped = made.stopping(|_| true);
+        assert_ne!(stopped.digest(), made.digest());
+        let mut late = made.clone();
+        assert!(late.merge(stopped.clone(), 0) && !stopped.merge(made.clone(), 0));
+        assert!(late == stopped && late.find("abc", 0, 1).is_none());
+        assert!(!late.merge(made, 100 + WEEK) && late.0.is_empty());
+    }
+}

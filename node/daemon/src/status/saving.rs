@@ -1,0 +1,104 @@
+//! Answers "is it saved?" for a folder or for this machine. Commands only put the answer into words.
+//!
+//! The file system knows the journal and the versions. This adds what synced folders have not put into a version yet.
+
+use std::time::Duration;
+
+use p2p_node_folder::sync::{FolderCondition, FolderSyncError, SyncCommand, SyncedFolder};
+use p2p_node_vfs::{Fs, GapKind, SaveCheck, SaveGap, SaveState};
+use tokio::{sync::watch::Sender, time::timeout};
+
+use super::{NodeStatus, sync_line};
+use crate::report::{SyncLine, SyncState, WaitingReason};
+
+/// After a signal, a stop has 5 s for this and for its last status report.
+const BRIEF_SAVE_TIME: Duration = Duration::from_secs(3);
+
+impl NodeStatus<'_> {
+    /// Returns the state of a stored name, or of this machine. `folders` are the synced folders as the caller has seen
+    /// them, since a command answers only for the changes that were made before it began.
+    pub async fn save_state(self, folders: &[SyncLine], name: Option<&str>, check: SaveCheck) -> SaveState {
+        self.services.fs.save_state(name, check).await.with_gaps(folder_gaps(folders, name))
+    }
+
+    /// Saves and sends the known changes of a name, or all, for as long as a command that must not block can wait.
+    pub(crate) async fn save_briefly(self, name: Option<&str>) -> SaveState {
+        let is_changed = |folder: &SyncedFolder| {
+            name.is_none_or(|name| name == folder.name)
+                && matches!(folder.condition, FolderCondition::Saving)
+                && folder.has_unsaved
+        };
+        let saving = async {
+            let folders = self.scan_folders(is_changed).await;
+            self.save_state(&folders, name, SaveCheck::Send).await
+        };
+        timeout(BRIEF_SAVE_TIME, saving).await.unwrap_or_else(|_| {
+            let known = known_gaps(&self.services.fs, &self.folder_lines(), name);
+            SaveState::Unknown("the last changes were not confirmed in time".to_owned()).with_gaps(known)
+        })
+    }
+
+    /// Returns the synced folders as they are now.
+    pub(crate) fn folder_lines(self) -> Vec<SyncLine> {
+        self.services.sync.list().into_iter().map(|folder| sync_line(&self.services.fs, folder, 1)).collect()
+    }
+
+    /// Returns the synced folders, after a scan of those that are `wanted`.
+    pub(crate) async fn scan_folders(self, wanted: impl Fn(&SyncedFolder) -> bool) -> Vec<SyncLine> {
+        let sync = &self.services.sync;
+        let mut lines = Vec::new();
+        for mut folder in sync.list() {
+            // A worker that hangs would never answer.
+            if wanted(&folder) && !matches!(folder.condition, FolderCondition::Failed(FolderSyncError::Stalled)) {
+                let place = (folder.path.as_path(), folder.name.clone());
+                match sync.keep(place, SyncCommand::default(), Sender::default()).await {
+                    Ok((scanned, _)) => folder = scanned,
+                    Err(why) => folder.condition = FolderCondition::Failed(why),
+                }
+            }
+            lines.push(sync_line(&self.services.fs, folder, 1));
+        }
+        lines
+    }
+}
+
+/// Returns the gaps that [`NodeStatus::save_state`] is known to have, without any traffic.
+pub(crate) fn known_gaps(fs: &Fs, folders: &[SyncLine], name: Option<&str>) -> Vec<SaveGap> {
+    [folder_gaps(folders, name), fs.known_gaps(name)].concat()
+}
+
+fn folder_gaps(folders: &[SyncLine], name: Option<&str>) -> Vec<SaveGap> {
+    folders.iter().filter(|folder| name.is_none_or(|name| name == folder.name)).filter_map(folder_gap).collect()
+}
+
+fn folder_gap(folder: &SyncLine) -> Option<SaveGap> {
+    let gap = |kind, reason: String| Some(SaveGap { name: folder.name.clone(), kind, reason });
+    match folder.state {
+        SyncState::InStep | SyncState::Saving => {}
+        SyncState::DeletionsWait
+        | SyncState::Apart
+        | SyncState::Waiting
+        | SyncState::Paused
+        | SyncState::Removed
+        | SyncState::Failed
+        | SyncState::Stopped => return gap(GapKind::Blocked, folder.summary.clone()),
+    }
+    // A two-way folder also skips what it cannot write, which is no change of this machine.
+    let skipped = folder.skipped.first().filter(|_| folder.unsaved);
+    if let Some(file) = folder.differing.first().or(skipped) {
+        return gap(GapKind::Blocked, format!("{}: {}", file.path, file.reason));
+    }
+    let is_sending =
+        folder.version.is_none() || folder.waiting.iter().any(|file| file.reason == WaitingReason::Sending);
+    let kind = if is_sending && folder.state == SyncState::Saving { GapKind::Sending } else { GapKind::Changed };
+    gap(kind, "its last changes are still being saved".to_owned()).filter(|_| folder.unsaved)
+}
+
+/// Returns a line for each gap of a state, or for the cause that it is unknown. There is none if all is saved.
+pub fn unsaved_lines(state: &SaveState) -> Vec<String> {
+    match state {
+        SaveState::Replicated(_) => Vec::new(),
+        SaveState::LocalOnly(gaps) => gaps.iter().map(|gap| format!("{}: {}", gap.name, gap.reason)).collect(),
+        SaveState::Unknown(cause) => vec![cause.clone()],
+    }
+}

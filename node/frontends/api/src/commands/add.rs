@@ -1,0 +1,186 @@
+//! `add`: reads, stores, replicates and publishes content.
+
+use futures::{FutureExt as _, future::ready};
+use p2p_node_content::ingest::{IngestOutcome, ReadOptions};
+use p2p_node_daemon::{
+    error::{Error, Result},
+    node::LocalNode,
+    report::{AddOptions, Added, ChunkerChoice, ConfirmedCopies, Encryption, SkippedFile},
+};
+use p2p_node_util::progress::JobProgress;
+use p2p_node_vfs::{
+    AddSource, Author, CopyWait, Durability, Fs, KeyChoice, Transaction, TreeParent, TreeRequest,
+    folder_base::{FolderId, identify_async},
+};
+use p2p_protocol::{Cid, Codec, chunker::ChunkerKind, seal::RootKey};
+use serde::{Deserialize, Serialize};
+use tokio::{sync::watch, time::Instant};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, add_into::TargetFolder, receipt, single_item};
+use crate::wire::WirePath;
+
+/// `add PATH`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AddRequest {
+    /// Absolute path to add.
+    pub path: WirePath,
+    /// The path as the user typed it.
+    pub shown: String,
+    /// Options of the add.
+    pub options: AddOptions,
+}
+
+impl ApiCommand for AddRequest {
+    const PATH: &'static str = "add";
+    const USES_PATHS: bool = true;
+    type Answer = Added;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Added> {
+        let Self { path: WirePath(path), shown, options } = self;
+        async move {
+            // A name that is not UTF-8 is rejected later, during reading.
+            let label = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+            let folder = if options.name.is_some() { identify_async(&path).await } else { None };
+            let adding = Adding { node: &node, options: &options, label, shown: &shown, folder };
+            Ok(single_item(adding.run(AddSource::Path(&path), &call.progress).await?))
+        }
+        .boxed()
+    }
+}
+
+/// `add -`. The content is the request body.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct AddStreamRequest {
+    /// Options of the add.
+    pub options: AddOptions,
+}
+
+impl ApiCommand for AddStreamRequest {
+    const PATH: &'static str = "add-stream";
+    const SENDS_CONTENT: bool = true;
+    type Answer = Added;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Added> {
+        let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
+        async move {
+            check_no_folder(&self.options)?;
+            let adding = Adding { node: &node, options: &self.options, label: "", shown: "-", folder: None };
+            Ok(single_item(adding.run(AddSource::Stream(content), &call.progress).await?))
+        }
+        .boxed()
+    }
+}
+
+/// Converts the user's options to ingest options.
+pub fn read_options(options: &AddOptions, keep_going: bool) -> ReadOptions {
+    let chunker = match options.chunker {
+        ChunkerChoice::Size(bytes) => ChunkerKind::Fixed { bytes },
+        ChunkerChoice::Fastcdc => ChunkerKind::FastCdc,
+    };
+    ReadOptions {
+        chunker,
+        preserve: options.preserve,
+        attributes: false,
+        key: None,
+        exclude: options.exclude.clone(),
+        one_file_system: options.one_file_system,
+        no_dereference: options.no_dereference,
+        keep_going: options.keep_going.unwrap_or(keep_going),
+        dry_run: false,
+        reread: options.reread,
+    }
+}
+
+/// Refuses `--into` for content that has no file name.
+pub(super) fn check_no_folder(options: &AddOptions) -> Result<()> {
+    let refusal = || Error::usage("A stream has no file name, which --into needs").hint("save it as a file first");
+    options.into.as_ref().map_or(Ok(()), |_| Err(refusal()))
+}
+
+pub(super) fn copy_wait(options: &AddOptions) -> CopyWait {
+    CopyWait { copies: options.wait, local: options.local, leaves_slow: false }
+}
+
+/// Begins the add of a whole tree, which comes from the local `folder` if there is one.
+pub(super) async fn begin_tree(fs: &Fs, options: &AddOptions, folder: Option<FolderId>) -> Result<Transaction> {
+    let request = TreeRequest {
+        name: options.name.clone(),
+        parent: if options.replace { TreeParent::Everything } else { TreeParent::Recalled },
+        folder,
+        keep: options.keep,
+        replicas: options.replicas,
+        key: match options.encrypt {
+            None => KeyChoice::Inherited,
+            Some(Encryption::Random) => KeyChoice::Random,
+            Some(Encryption::Convergent) => KeyChoice::Convergent,
+        },
+        preserve: (options.preserve || options.no_preserve).then_some(options.preserve),
+        allow_empty: options.allow_empty,
+        is_resumed: false,
+        wait: copy_wait(options),
+    };
+    Ok(fs.begin_tree(request, Author::Command).await?)
+}
+
+/// One add, from any source.
+pub(super) struct Adding<'a> {
+    pub(super) node: &'a LocalNode,
+    pub(super) options: &'a AddOptions,
+    /// The content's file name, or empty.
+    pub(super) label: &'a str,
+    /// Its path as the user typed it.
+    pub(super) shown: &'a str,
+    pub(super) folder: Option<FolderId>,
+}
+
+impl Adding<'_> {
+    /// Stores the content, and publishes it as a whole tree or in its folder.
+    pub(super) async fn run(self, source: AddSource<'_>, progress: &watch::Sender<JobProgress>) -> Result<Added> {
+        let Self { node, options, label, shown, folder } = self;
+        let (fs, began) = (node.fs(), Instant::now());
+        let read = read_options(options, node.keeps_going());
+        if let Some(mut into) = TargetFolder::find(fs, options).await? {
+            if label.is_empty() {
+                return Err(Error::usage(format!("{shown} does not end in a UTF-8 file name, which --into needs")));
+            }
+            let content = into.transaction.add(source, label, shown, read, progress).await?;
+            let attributes = content.attributes.map(|root| root.to_string());
+            let added = describe(content, &into.transaction, shown, began);
+            // Until it is put, `stored_as` is only the file name.
+            let staged = Added { stored_as: Some(label.to_owned()), attributes, ..added };
+            return if options.stage { Ok(staged) } else { into.put(fs, vec![staged]).await?.remove(0) };
+        }
+        let mut transaction = begin_tree(fs, options, folder).await?;
+        let content = transaction.add(source, label, shown, read, progress).await?;
+        let mut added = describe(content, &transaction, shown, began);
+        let receipt = transaction.commit(Durability::Copies).await?;
+        let changed = receipt::changed(fs, &receipt, options);
+        added.notes.extend(receipt::removal_note(fs, &receipt).await);
+        added.notes.extend(receipt::notes(fs, &receipt));
+        Ok(Added { seconds: began.elapsed().as_secs_f64(), warnings: changed.warnings, short: changed.short, ..added })
+    }
+}
+
+/// Reports content that `transaction` has stored.
+fn describe(content: IngestOutcome, transaction: &Transaction, shown: &str, began: Instant) -> Added {
+    let IngestOutcome { root, size, chunks, chunks_new, report, skipped, notes, unmatched, .. } = content;
+    let key = transaction.key().map(|key| RootKey { codec: root.codec, key });
+    Added {
+        cid: if key.is_some() { Cid { codec: Codec::Raw, ..root } } else { root }.to_string(),
+        key: key.map(|key| key.to_text().to_string()),
+        path: shown.to_owned(),
+        size,
+        chunks,
+        chunks_new,
+        replicas: ConfirmedCopies { wanted: transaction.replicas(), min: report.min },
+        seconds: began.elapsed().as_secs_f64(),
+        warnings: Vec::new(),
+        short: None,
+        skipped: skipped.into_iter().map(SkippedFile::of).collect(),
+        notes,
+        stored_as: None,
+        unmatched,
+        attributes: None,
+    }
+}

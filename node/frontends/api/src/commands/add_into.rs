@@ -1,0 +1,153 @@
+//! `add --into`: content is first *staged*, which stores it without a publication, and then put into its folder.
+
+use std::collections::HashSet;
+
+use futures::{FutureExt as _, future::ready};
+use p2p_node_daemon::{
+    error::{Error, Result},
+    node::LocalNode,
+    report::{AddOptions, Added, ConfirmedCopies},
+};
+use p2p_node_util::plain_text;
+use p2p_node_vfs::{
+    Durability, Fs, FsError, Transaction,
+    tree::{TreePath, WhenTaken, join_path},
+};
+use p2p_protocol::{Cid, seal::RootKey};
+use serde::{Deserialize, Serialize};
+use tokio::{io::AsyncReadExt as _, time::Instant};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, add::copy_wait, item_stream, receipt};
+
+/// Size of the list of staged adds: about as many as a command line can name.
+const MAX_STAGED_BYTES: u64 = 32 << 20;
+
+/// The folder that an add goes into.
+pub(super) struct TargetFolder {
+    pub(super) transaction: Transaction,
+    path: TreePath,
+    options: AddOptions,
+}
+
+impl TargetFolder {
+    /// Returns the folder of `options.into`, if that is set. Refuses an add that would fail, before anything is read.
+    pub(super) async fn find(fs: &Fs, options: &AddOptions) -> Result<Option<Self>> {
+        let Some(into) = &options.into else { return Ok(None) };
+        let AddOptions { name: None, keep: None, replicas: None, encrypt: None, replace: false, .. } = options else {
+            return Err(Error::usage("With --into, the folder determines the name, copies, versions and encryption"));
+        };
+        // The edit itself asks the peers for newer versions, so a known name need not be asked for here.
+        let mut found = fs.resolve_tree(into).await;
+        if found.is_err() && !options.local {
+            fs.refresh(std::slice::from_ref(into)).await;
+            found = fs.resolve_tree(into).await;
+        }
+        let (tree, path) = found.map_err(|why| match why.is_unused_name() {
+            true => {
+                Error::from(why).hint("`p2p-node mkdir` creates a folder; `p2p-node ls` lists the existing folders")
+            }
+            false => why.into(),
+        })?;
+        let transaction =
+            fs.begin(tree.clone())?.waiting_for(copy_wait(options)).omitting_attributes(options.no_preserve);
+        match fs.locate_entry(&tree, &path).await {
+            Ok(entry) if !entry.is_directory => Err(FsError::NotFolder(join_path(&tree.name, &path)).into()),
+            Ok(_) | Err(FsError::NotFound(_)) => Ok(Some(Self { transaction, path, options: options.clone() })),
+            Err(why) => Err(why.into()),
+        }
+    }
+
+    /// Makes one version of the staged adds, and returns the outcome of each.
+    pub(super) async fn put(mut self, fs: &Fs, staged: Vec<Added>) -> Result<Vec<Result<Added>>> {
+        let (began, mut linked, mut file_names) = (Instant::now(), Vec::new(), HashSet::new());
+        for added in &staged {
+            linked.push(self.link(added, &mut file_names).await);
+            self.transaction.next_group();
+        }
+        let mut receipt = self.transaction.commit(Durability::Copies).await?;
+        let mut min = staged.iter().map(|added| added.replicas.min).fold(u8::MAX, u8::min);
+        if let Some(report) = &mut receipt.report {
+            min = min.min(report.min);
+            report.min = min;
+        }
+        let mut changed = receipt::changed(fs, &receipt, &self.options);
+        let root = fs.short_reference(&receipt.publication);
+        let earlier = receipt.before.as_ref().map(|before| fs.exact_reference(before)).unwrap_or_default();
+        let mut placed = receipt.placed.into_iter();
+        let outcomes = staged.into_iter().zip(linked).map(|(mut added, linked)| {
+            linked?;
+            let placed = placed.next().ok_or_else(unreadable)??;
+            let stored_as = join_path(&root, &placed.path);
+            added.notes.extend(match placed.replaced {
+                0 => None,
+                1 => Some(format!("1 file was replaced at {stored_as}; {earlier} has the previous one")),
+                files => Some(format!("{files} files were replaced in {stored_as}; {earlier} has the previous ones")),
+            });
+            Ok(Added {
+                stored_as: Some(stored_as),
+                replicas: ConfirmedCopies { min, ..added.replicas },
+                seconds: added.seconds + began.elapsed().as_secs_f64(),
+                warnings: std::mem::take(&mut changed.warnings),
+                short: changed.short.clone(),
+                ..added
+            })
+        });
+        Ok(outcomes.collect())
+    }
+
+    async fn link(&mut self, added: &Added, file_names: &mut HashSet<String>) -> Result<()> {
+        let key = added.key.as_deref().map(str::parse::<RootKey>).transpose();
+        let (Ok(cid), Ok(key), Some(file_name)) = (added.cid.parse::<Cid>(), key, added.stored_as.clone()) else {
+            return Err(unreadable());
+        };
+        let root = key.as_ref().map_or(cid, |key| Cid { codec: key.codec, ..cid });
+        self.transaction.take_key(key.map(|root| root.key))?;
+        if !file_names.insert(plain_text::composed(&file_name).into_owned()) && !self.options.keep_both {
+            return Err(Error::failed(format!(
+                "cannot add {}: an earlier path is also called {file_name}",
+                added.path
+            ))
+            .hint("use --keep-both to number files with the same name"));
+        }
+        let link = self.transaction.link_to(root, added.size).await?;
+        let mut attributes = None;
+        if let Some(root) = &added.attributes {
+            attributes = Some(self.transaction.link_to(root.parse().map_err(|_| unreadable())?, 0).await?);
+        }
+        let taken = if self.options.keep_both { WhenTaken::KeepBoth } else { WhenTaken::Merge };
+        self.transaction.mkdir(&self.path, true);
+        let path = [&self.path[..], &[file_name]].concat();
+        self.transaction.put(&path, link, taken);
+        attributes.into_iter().for_each(|link| self.transaction.put_attributes(&path, link));
+        Ok(())
+    }
+}
+
+fn unreadable() -> Error {
+    Error::usage("The list of files to add is too long or cannot be read")
+}
+
+/// Puts staged adds into their folder as one version. The body is a JSON array of their results.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PutStagedRequest {
+    /// Options of the adds.
+    pub options: AddOptions,
+}
+
+impl ApiCommand for PutStagedRequest {
+    const PATH: &'static str = "put-staged";
+    const SENDS_CONTENT: bool = true;
+    type Answer = Result<Added>;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Result<Added>> {
+        let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
+        async move {
+            let mut bytes = Vec::new();
+            content.take(MAX_STAGED_BYTES).read_to_end(&mut bytes).await.map_err(|_| unreadable())?;
+            let staged = serde_json::from_slice(&bytes).map_err(|_| unreadable())?;
+            let folder = TargetFolder::find(node.fs(), &self.options).await?.ok_or_else(unreadable)?;
+            Ok(item_stream(folder.put(node.fs(), staged).await?))
+        }
+        .boxed()
+    }
+}

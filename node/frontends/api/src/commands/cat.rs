@@ -1,0 +1,57 @@
+//! `cat`: streams a file's bytes, and names the logs that a database lacks without them.
+
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use p2p_node_content::export::ReferencedLogs;
+use p2p_node_daemon::node::LocalNode;
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
+use crate::encoding::ContentPiece;
+
+/// `cat`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CatRequest {
+    /// Reference to the file.
+    pub reference: String,
+    /// Offset of the first byte.
+    #[serde(default)]
+    pub offset: u64,
+    /// Number of bytes; `None` reads to the end.
+    pub length: Option<u64>,
+    /// Whether to ask a quorum for the newest version of the name.
+    #[serde(default)]
+    pub fresh: bool,
+}
+
+impl ApiCommand for CatRequest {
+    const PATH: &'static str = "cat";
+    const READ_ONLY: bool = true;
+    type Answer = ContentPiece;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ContentPiece> {
+        let Self { reference, offset, length, fresh } = self;
+        async move {
+            let file = node.fs().resolve(&reference, fresh).await?;
+            Ok(node.fs().read(file, &reference, offset, length)?.map_ok(ContentPiece).err_into().boxed())
+        }
+        .boxed()
+    }
+}
+
+/// Asks for the logs of a database, for a client that writes the file itself. Any other content has no answer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DatabaseLogsRequest {
+    /// Reference to the file.
+    pub reference: String,
+}
+
+impl ApiCommand for DatabaseLogsRequest {
+    const PATH: &'static str = "database-logs";
+    const READ_ONLY: bool = true;
+    const LOCAL_ONLY: bool = true;
+    type Answer = ReferencedLogs;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ReferencedLogs> {
+        async move { Ok(item_stream(node.fs().database_logs(&self.reference).await?)) }.boxed()
+    }
+}

@@ -1,0 +1,88 @@
+//! `conflicts`: the files of two-way names that were changed on several machines, and the choice of a side.
+
+use futures::FutureExt as _;
+use p2p_node_daemon::{
+    error::Error,
+    node::LocalNode,
+    report::{ConflictCopyLine, ConflictLine, ConflictResolution, rfc3339},
+};
+use p2p_node_vfs::two_way::{ConflictChoice, ConflictCopy, FileConflict};
+use p2p_protocol::Cid;
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, receipt, single_item};
+
+/// `conflicts [NAME]`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ConflictsRequest {
+    /// Reference to a name, or to a folder in it. Without it, all names are examined.
+    #[serde(default)]
+    pub reference: Option<String>,
+}
+
+impl ApiCommand for ConflictsRequest {
+    const PATH: &'static str = "conflicts";
+    const READ_ONLY: bool = true;
+    type Answer = ConflictLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ConflictLine> {
+        async move {
+            let conflicts = node.fs().conflicts(self.reference.as_deref()).await?;
+            Ok(item_stream(conflicts.into_iter().map(line).collect::<Vec<_>>()))
+        }
+        .boxed()
+    }
+}
+
+fn line(FileConflict { name, path, label, copies }: FileConflict) -> ConflictLine {
+    let copy = |ConflictCopy { path, label, seconds }| ConflictCopyLine {
+        path: path.join("/"),
+        label,
+        time: rfc3339(seconds.saturating_mul(1000)),
+    };
+    ConflictLine { name, path: path.join("/"), label, copies: copies.into_iter().map(copy).collect() }
+}
+
+/// `conflicts PATH --keep MACHINE`, or `--keep-both`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ResolveConflictRequest {
+    /// Reference to the file, or to one of its copies.
+    pub reference: String,
+    /// The label or id of the machine whose side stays.
+    #[serde(default)]
+    pub keep: Option<String>,
+    /// Whether all sides stay instead.
+    #[serde(default)]
+    pub keep_both: bool,
+    /// The CIDs of the sides that the user has compared. The request fails if the conflict has another by now.
+    #[serde(default)]
+    pub seen: Option<Vec<String>>,
+}
+
+impl ApiCommand for ResolveConflictRequest {
+    const PATH: &'static str = "resolve-conflict";
+    type Answer = ConflictResolution;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ConflictResolution> {
+        async move {
+            let choice = match (self.keep, self.keep_both) {
+                (Some(machine), false) => ConflictChoice::Machine(machine),
+                (None, true) => ConflictChoice::All,
+                _ => return Err(Error::usage("Specify either keep or keep_both")),
+            };
+            let parse = |cids: Vec<String>| cids.iter().map(|cid| cid.parse::<Cid>()).collect::<Result<Vec<_>, _>>();
+            let seen = self.seen.map(parse).transpose().map_err(|_| Error::usage("seen must be a list of CIDs"))?;
+            let fs = node.fs();
+            let resolved = fs.resolve_conflict(&self.reference, &choice, seen.as_deref()).await?;
+            let above = &resolved.path[..resolved.path.len() - 1];
+            Ok(single_item(ConflictResolution {
+                changed: receipt::plain(fs, &resolved.receipt),
+                path: resolved.path.join("/"),
+                label: resolved.label,
+                beside: resolved.beside.into_iter().map(|name| [above, &[name]].concat().join("/")).collect(),
+                before: resolved.receipt.before.map(|before| fs.exact_reference(&before)),
+            }))
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,54 @@
+//! `copies`: shows or sets how many machines store a name.
+
+use futures::{FutureExt as _, StreamExt as _, stream};
+use p2p_node_daemon::{error::Error, node::LocalNode, report::CopiesLine};
+use p2p_node_vfs::CopyCount;
+use p2p_protocol::catalogue::{MAX_REPLICAS, MIN_REPLICAS};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, receipt};
+
+/// `copies NAME [K]` and `copies --all [K]`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CopiesRequest {
+    /// Reference to the name.
+    #[serde(default, alias = "name")]
+    pub reference: Option<String>,
+    /// Whether every name is meant instead.
+    #[serde(default)]
+    pub all: bool,
+    /// The new number of copies. Without it, nothing changes.
+    #[serde(default)]
+    pub copies: Option<u8>,
+}
+
+impl ApiCommand for CopiesRequest {
+    const PATH: &'static str = "copies";
+    type Answer = CopiesLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<CopiesLine> {
+        let Self { reference, all, copies } = self;
+        async move {
+            if all == reference.is_some() {
+                return Err(Error::usage("Specify either one name or --all"));
+            }
+            if let Some(copies) = copies.filter(|copies| !(MIN_REPLICAS..=MAX_REPLICAS).contains(copies)) {
+                let hint = format!("use a number from {MIN_REPLICAS} to {MAX_REPLICAS}");
+                return Err(Error::usage(format!("{copies} is not a valid number of copies")).hint(hint));
+            }
+            let lines = stream::iter(node.fs().find_whole_names(reference).await?).then(move |version| {
+                let fs = node.fs().clone();
+                async move {
+                    let CopyCount { name, copies, lowered_from, receipt } = match copies {
+                        Some(copies) => fs.set_copy_count(&version, copies).await?,
+                        None => fs.copy_count(&version).await?,
+                    };
+                    let short = receipt.and_then(|receipt| receipt::plain(&fs, &receipt).short);
+                    Ok(CopiesLine { name, copies, lowered_from, short })
+                }
+            });
+            Ok(lines.boxed())
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,215 @@
+//! `mkdir` and `mv`.
+
+use std::collections::HashSet;
+
+use futures::{FutureExt as _, StreamExt as _, stream};
+use p2p_node_daemon::{
+    error::{Error, Result},
+    node::LocalNode,
+    report::Changed,
+};
+use p2p_node_util::plain_text;
+use p2p_node_vfs::{
+    Durability, Fs, FsError, Transaction, View,
+    tree::{EditableTree, WhenTaken, join_path},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, ResponseStream, item_stream, receipt};
+
+/// The transactions of one command, each with its tree.
+#[derive(Default)]
+struct EditPlan(Vec<(EditableTree, Transaction)>);
+
+impl EditPlan {
+    /// Returns the transaction of `tree`. `new` is used if there is none yet.
+    fn of(&mut self, tree: &EditableTree, new: Transaction) -> &mut Transaction {
+        let at = self.0.iter().position(|(known, _)| known.is_same(tree)).unwrap_or_else(|| {
+            self.0.push((tree.clone(), new));
+            self.0.len() - 1
+        });
+        &mut self.0[at].1
+    }
+
+    fn into_transactions(self) -> impl Iterator<Item = Transaction> {
+        self.0.into_iter().map(|(_, transaction)| transaction)
+    }
+}
+
+async fn commit(fs: &Fs, transaction: Transaction) -> Result<Changed> {
+    Ok(receipt::plain(fs, &transaction.commit(Durability::Copies).await?))
+}
+
+/// Commits the transactions one after the other, as their results are read.
+fn commit_each(fs: Fs, transactions: Vec<Transaction>) -> ResponseStream<Changed> {
+    let commit = move |transaction| {
+        let fs = fs.clone();
+        async move { commit(&fs, transaction).await }
+    };
+    stream::iter(transactions).then(commit).boxed()
+}
+
+/// `mkdir REF…`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MkdirRequest {
+    /// The folders to make: `NAME/path`, or a new `NAME`.
+    pub references: Vec<String>,
+    /// Whether missing folders above are made too, and existing folders are accepted.
+    #[serde(default)]
+    pub parents: bool,
+}
+
+impl ApiCommand for MkdirRequest {
+    const PATH: &'static str = "mkdir";
+    type Answer = Changed;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
+        let Self { references, parents } = self;
+        async move {
+            let (fs, mut plan) = (node.fs(), EditPlan::default());
+            let mut new: Vec<(String, Transaction)> = Vec::new();
+            fs.refresh(&references).await;
+            for reference in &references {
+                match fs.resolve_tree(reference).await {
+                    Ok((tree, path)) => plan.of(&tree, fs.begin(tree.clone())?).mkdir(&path, parents),
+                    Err(why) if why.is_unused_name() => {
+                        let mut parts = reference.split('/').filter(|part| !part.is_empty());
+                        let name = fs.valid_name(parts.next().unwrap_or_default().trim())?;
+                        let path: Vec<_> = parts.map(str::to_owned).collect();
+                        let parents = parents || path.is_empty();
+                        if new.iter().all(|(known, _)| *known != name) {
+                            if !parents {
+                                return Err(FsError::NoFolder(name).into());
+                            }
+                            new.push((name.clone(), fs.begin_new(&name).await?));
+                        }
+                        new.iter_mut().filter(|(known, _)| *known == name).for_each(|(_, of)| of.mkdir(&path, parents));
+                    }
+                    Err(why) => return Err(why.into()),
+                }
+            }
+            let created = new.into_iter().map(|(_, transaction)| transaction);
+            Ok(commit_each(fs.clone(), plan.into_transactions().chain(created).collect()))
+        }
+        .boxed()
+    }
+}
+
+/// `mv SOURCE… DESTINATION`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MvRequest {
+    /// The paths or whole names to move.
+    pub sources: Vec<String>,
+    /// The folder to move them into, or else the new path or name. With a final slash it must be a folder.
+    pub destination: String,
+    /// Whether a file may replace a file.
+    #[serde(default)]
+    pub force: bool,
+}
+
+impl ApiCommand for MvRequest {
+    const PATH: &'static str = "mv";
+    type Answer = Changed;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
+        async move {
+            let fs = node.fs();
+            if self.sources.is_empty() {
+                return Err(Error::usage("There is nothing to move"));
+            }
+            fs.refresh(&[&self.sources[..], std::slice::from_ref(&self.destination)].concat()).await;
+            let (arrived, plan, names) = match fs.resolve_tree(&self.destination).await {
+                Ok((tree, path)) => self.move_into(fs, &tree, path).await?,
+                Err(why) if why.is_unused_name() && !self.destination.contains('/') && self.sources.len() == 1 => {
+                    return Ok(item_stream(self.rename(fs).await?));
+                }
+                Err(why) => return Err(why.into()),
+            };
+            // Content leaves a name only after it has arrived in the other, so a failure leaves it in both.
+            let paths = commit_each(fs.clone(), plan.into_transactions().collect());
+            let names = stream::iter(names).then(move |moved| {
+                let node = node.clone();
+                async move { Ok(receipt::plain(node.fs(), &node.fs().remove_moved(&moved).await?)) }
+            });
+            Ok(item_stream([arrived]).chain(paths).chain(names).boxed())
+        }
+        .boxed()
+    }
+}
+
+/// The change of the destination, and the paths and whole names that are yet to be removed.
+type HalfMove = (Changed, EditPlan, Vec<EditableTree>);
+
+impl MvRequest {
+    async fn rename(&self, fs: &Fs) -> Result<[Changed; 2]> {
+        let ((tree, path), name) = (fs.resolve_tree(&self.sources[0]).await?, fs.valid_name(self.destination.trim())?);
+        if let Some((_, above)) = path.split_last() {
+            let hint = format!("to rename it within its folder, use {}/{name}", join_path(&tree.name, above));
+            return Err(Error::from(FsError::NoFolder(name)).hint(hint));
+        }
+        Ok(fs.rename(&tree, &name).await?.map(|receipt| receipt::plain(fs, &receipt)))
+    }
+
+    async fn move_into(&self, fs: &Fs, target: &EditableTree, path: Vec<String>) -> Result<HalfMove> {
+        let needs_folder = self.sources.len() > 1 || self.destination.ends_with('/') || path.is_empty();
+        let folder = match fs.locate_entry(target, &path).await {
+            Ok(entry) if entry.is_directory => Some(entry.path),
+            Ok(_) | Err(FsError::NotFound(_)) if !needs_folder => None,
+            Ok(_) => return Err(FsError::NotFolder(join_path(&target.name, &path)).into()),
+            Err(FsError::NotFound(path)) => return Err(FsError::NoFolder(path).into()),
+            Err(why) => return Err(why.into()),
+        };
+        let mut arrival = fs.begin(target.clone())?;
+        let (mut plan, mut names) = (EditPlan::default(), Vec::new());
+        let (mut file_names, mut remarks) = (HashSet::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut carried = HashSet::new();
+        for source in &self.sources {
+            let (tree, from) = fs.resolve_tree(source).await?;
+            let entry = fs.locate_entry(&tree, &from).await?;
+            let logs = View::of(fs, tree.clone()).logs_of(&entry.path).await?;
+            carried.extend(logs.beside(&entry.path).map(|(log, _)| join_path(&tree.name, &log)));
+            found.push((source, tree, from, entry, logs));
+        }
+        for (source, tree, from, entry, logs) in found {
+            if carried.contains(&join_path(&tree.name, &entry.path)) {
+                continue;
+            }
+            let file_name = entry.path.last().unwrap_or(&tree.name).clone();
+            if !file_names.insert(plain_text::composed(&file_name).into_owned()) {
+                return Err(Error::usage(format!("Several of the items to move are called {file_name}")));
+            }
+            let to = folder.as_ref().map_or_else(|| path.clone(), |folder| [&folder[..], &[file_name]].concat());
+            if tree.is_same(target) {
+                if from.is_empty() {
+                    return Err(FsError::IntoItself(tree.name).into());
+                }
+                arrival.rename(&from, &to, self.force);
+                continue;
+            }
+            if tree.name == target.name || tree.content_key() != target.content_key() {
+                let why =
+                    if tree.name == target.name { "two versions of the same folder" } else { "encrypted differently" };
+                return Err(Error::refused(format!(
+                    "{source} cannot be moved to {}: they are {why}",
+                    self.destination
+                ))
+                .hint("`p2p-node get` it, add it with `p2p-node add --into`, and then remove it"));
+            }
+            let taken = if self.force { WhenTaken::Replace } else { WhenTaken::Refuse };
+            View::of(fs, tree.clone()).check_path_lengths(&from, &target.name, &to).await?;
+            arrival.put_logs(&to, &logs);
+            arrival.put(&to, entry.link, taken);
+            if from.is_empty() {
+                remarks.extend(fs.check_whole_move(&tree)?);
+                names.push(tree);
+            } else {
+                let departure = plan.of(&tree, fs.begin_removal(tree.clone(), &[from]).await?);
+                departure.remove_copied(&entry.path, entry.link.cid, &logs);
+            }
+        }
+        let mut receipt = arrival.commit(Durability::Copies).await?;
+        receipt.remarks.extend(remarks);
+        Ok((receipt::plain(fs, &receipt), plan, names))
+    }
+}

@@ -1,0 +1,30 @@
+//! `gc`: deletes unreferenced chunks whose grace period has expired.
+
+use futures::FutureExt as _;
+use p2p_node_daemon::{node::LocalNode, status::GcResponse};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+
+/// `gc`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct GcRequest {
+    /// Names whose unreadable versions shall no longer keep this machine from freeing space.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub give_up: Vec<String>,
+}
+
+impl ApiCommand for GcRequest {
+    const PATH: &'static str = "gc";
+    type Answer = GcResponse;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<GcResponse> {
+        async move {
+            if !self.give_up.is_empty() {
+                node.status().give_up_unreadable(&self.give_up).await?;
+            }
+            Ok(single_item(node.status().collect_garbage(&call.progress).await?))
+        }
+        .boxed()
+    }
+}

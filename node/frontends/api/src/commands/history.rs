@@ -1,0 +1,94 @@
+//! `history`: lists the stored versions of a name, or those in which a path changed.
+
+use futures::FutureExt as _;
+use p2p_node_daemon::{
+    node::LocalNode,
+    report::{VersionChanges, VersionLine, rfc3339},
+};
+use p2p_node_vfs::{ChangeCounts, FileChangeKind, Fs, FsError, PathVersion};
+use p2p_protocol::catalogue::{ContentKind, Publication};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ApiCommand, CommandContext, ResponseFuture, item_stream,
+    ls::{display_name, entry_kind},
+};
+
+/// `history NAME`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HistoryRequest {
+    /// Reference to the entry.
+    pub reference: String,
+    /// Whether the changes are left uncounted, which can save seconds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub brief: bool,
+}
+
+impl ApiCommand for HistoryRequest {
+    const PATH: &'static str = "history";
+    const READ_ONLY: bool = true;
+    type Answer = VersionLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<VersionLine> {
+        async move {
+            let fs = node.fs();
+            if fs.is_path(&self.reference) {
+                return Ok(item_stream(path_lines(fs, &self.reference).await?));
+            }
+            let versions = fs.history(&self.reference).await?;
+            let current = versions.first().and_then(|newest| fs.current_of(newest));
+            let counts = if self.brief { vec![None; versions.len()] } else { fs.past().count_changes(&versions).await };
+            let devices = if self.brief { vec![None; versions.len()] } else { fs.authoring_devices(&versions).await };
+            let lines = versions.iter().zip(counts).zip(devices).map(|((version, counts), device)| VersionLine {
+                device,
+                current: current.as_ref() == Some(version),
+                changes: counts.map(|ChangeCounts { added, changed, removed, moved }| VersionChanges {
+                    added,
+                    changed,
+                    removed,
+                    moved,
+                }),
+                ..version_line(version, fs)
+            });
+            Ok(item_stream(lines.collect::<Vec<_>>()))
+        }
+        .boxed()
+    }
+}
+
+async fn path_lines(fs: &Fs, reference: &str) -> Result<Vec<VersionLine>, FsError> {
+    let (path, versions) = fs.past().path_history(reference).await?;
+    let devices = fs.authoring_devices(&Vec::from_iter(versions.iter().map(|it| it.version.clone()))).await;
+    let line = |(at, (PathVersion { version, change, entry }, device))| VersionLine {
+        device,
+        cid: entry.link.cid.to_string(),
+        kind: entry_kind(entry.kind),
+        size: if entry.kind == ContentKind::Directory { entry.link.tsize } else { entry.content.size },
+        removed: change == FileChangeKind::Removed,
+        current: at == 0 && change != FileChangeKind::Removed,
+        path: Some(path.join("/")),
+        change: Some(super::diff::path_event(&change)),
+        ..version_line(&version, fs)
+    };
+    Ok(versions.into_iter().zip(devices).enumerate().map(line).collect())
+}
+
+fn version_line(version: &Publication, fs: &Fs) -> VersionLine {
+    VersionLine {
+        name: display_name(version),
+        version: version.version,
+        cid: version.root.to_string(),
+        kind: entry_kind(version.kind),
+        size: version.size,
+        publisher: version.publisher.to_string(),
+        publisher_label: fs.label(&version.publisher),
+        device: None,
+        time: rfc3339(version.time_milliseconds),
+        removed: !version.is_content(),
+        snapshot: version.lineage.snapshot_of.is_some(),
+        current: false,
+        changes: None,
+        path: None,
+        change: None,
+    }
+}

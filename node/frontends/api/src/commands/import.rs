@@ -1,0 +1,104 @@
+//! `import`: stores the content of a CAR and publishes its roots.
+
+use std::collections::VecDeque;
+
+use futures::{FutureExt as _, StreamExt as _, future::ready, stream};
+use p2p_node_content::{import::VerifiedCar, ingest::CompleteDag};
+use p2p_node_daemon::{
+    error::{Error, Result},
+    node::LocalNode,
+    report::{AddOptions, Added},
+};
+use p2p_node_vfs::AddSource;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ApiCommand, CommandContext, ResponseFuture,
+    add::{Adding, begin_tree, check_no_folder},
+};
+
+/// File extension of CAR archives.
+const EXTENSION: &str = ".car";
+
+/// `import`. The archive is the request body.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ImportRequest {
+    /// The archive's path as the user typed it.
+    pub shown: String,
+    /// Options of the add. Chunking and encryption options are ignored.
+    pub options: AddOptions,
+}
+
+impl ApiCommand for ImportRequest {
+    const PATH: &'static str = "import";
+    const SENDS_CONTENT: bool = true;
+    type Answer = Added;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Added> {
+        let shown = self.shown;
+        let options = AddOptions { encrypt: None, ..self.options };
+        let Some(content) = call.content else { return ready(Err(Error::failed("nothing was sent"))).boxed() };
+        async move {
+            let fs = node.fs();
+            check_no_folder(&options)?;
+            // What would be refused is refused before the archive is read.
+            begin_tree(fs, &options, None).await?.take_key(None)?;
+            let archive = fs.archives().read(content, &shown, &call.progress).await?;
+            if options.name.is_some() && archive.roots.len() > 1 {
+                return Err(Error::usage(format!(
+                    "{shown} has {} roots, which cannot share one name",
+                    archive.roots.len()
+                ))
+                .hint("omit --name to publish each root under its CID"));
+            }
+            // All roots are checked for completeness before anything is stored.
+            let mut roots = VecDeque::new();
+            for root in &archive.roots {
+                roots.push_back(archive.complete_dag(*root).await?);
+            }
+            let label = if roots.len() == 1 { label(&shown) } else { String::new() };
+            let importing = ImportJob { node: node.clone(), archive, roots, label, options, progress: call.progress };
+            Ok(stream::try_unfold(importing, ImportJob::next).boxed())
+        }
+        .boxed()
+    }
+}
+
+/// Derives the label of an unnamed root from the archive's file name.
+fn label(shown: &str) -> String {
+    let name = shown.rsplit(std::path::is_separator).next().unwrap_or_default();
+    name.strip_suffix(EXTENSION).unwrap_or_default().to_owned()
+}
+
+/// An import in progress, which adds its roots one at a time.
+struct ImportJob {
+    node: LocalNode,
+    archive: VerifiedCar,
+    roots: VecDeque<CompleteDag>,
+    label: String,
+    options: AddOptions,
+    progress: tokio::sync::watch::Sender<p2p_node_util::progress::JobProgress>,
+}
+
+impl ImportJob {
+    async fn next(mut self) -> Result<Option<(Added, Self)>> {
+        let Some(whole) = self.roots.pop_front() else { return Ok(None) };
+        let shown = whole.shown.clone();
+        let adding =
+            Adding { node: &self.node, options: &self.options, label: &self.label, shown: &shown, folder: None };
+        let added = adding.run(AddSource::Archive(&self.archive, whole), &self.progress).await?;
+        Ok(Some((added, self)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::label;
+
+    #[test]
+    fn label_is_derived_from_file_name() {
+        for (shown, expected) in [("a/photos.car", "photos"), ("notes.txt.car", "notes.txt"), ("-", ""), ("x", "")] {
+            assert_eq!(label(shown), expected);
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Queries about shared names: the trash, and versions that were changed apart.
+
+use std::{cmp::Reverse, future::ready};
+
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use p2p_node_daemon::{
+    node::LocalNode,
+    report::{LabelledPeer, OtherVersion, RemovalScope, RemovedLine, rfc3339},
+};
+use p2p_node_vfs::{DroppedVersion, Fs, FsError, RemovedPath, tree::join_path};
+use p2p_protocol::catalogue::{ContentKind, MAX_TIME_MILLISECONDS, Publication, Timeline};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ApiCommand, CommandContext, ResponseFuture, item_stream,
+    ls::{display_name, entry_kind},
+};
+
+/// `ls --removed`.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct LsRemovedRequest {
+    /// Whether dropped versions are listed too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub versions: bool,
+    /// Whether the deleted paths of all folders are listed too, which compares all their versions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paths: bool,
+}
+
+impl ApiCommand for LsRemovedRequest {
+    const PATH: &'static str = "ls-removed";
+    const READ_ONLY: bool = true;
+    type Answer = RemovedLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RemovedLine> {
+        async move {
+            let fs = node.fs();
+            let gap = fs.check_first_names().await.err();
+            let mut lines = Vec::new();
+            for line in fs.trashed().await {
+                let content = fs.past().content_in_trash(&line).await;
+                lines.push((line.current().time_milliseconds, removed_line(fs, &line, &content)));
+            }
+            if self.versions {
+                for dropped in fs.past().dropped_versions(None)? {
+                    lines.push((dropped.dropped_milliseconds, dropped_line(fs, &dropped)));
+                }
+            }
+            let failure = if self.paths { add_deleted_paths(fs, &mut lines).await.err() } else { None };
+            lines.sort_by_key(|(time, _)| Reverse(*time));
+            let lines = lines.into_iter().map(|(_, line)| Ok(line));
+            Ok(stream::iter(lines.chain(gap.or(failure).map(|why| Err(why.into())))).boxed())
+        }
+        .boxed()
+    }
+}
+
+/// Adds the deleted paths of all folders, each with its time. A folder that cannot be read hides no other.
+async fn add_deleted_paths(fs: &Fs, lines: &mut Vec<(u64, RemovedLine)>) -> Result<(), FsError> {
+    let mut first_failure = None;
+    let mut names = fs.names().await;
+    while let Some(current) = names.try_next().await? {
+        let is_folder = matches!(current.kind, ContentKind::Directory | ContentKind::Sealed);
+        if current.name.is_none() || current.version == 1 || !is_folder || !fs.may_change(&current) {
+            continue;
+        }
+        let (paths, failure) = match fs.past().removed_paths(&fs.exact_reference(&current), None, usize::MAX).await {
+            Ok(found) => found,
+            Err(FsError::NoKey(_)) => continue,
+            Err(why) => (Vec::new(), Some(why)),
+        };
+        first_failure = first_failure.or(failure);
+        for removed in paths {
+            lines.push((removed.removed_milliseconds, path_line(fs, &current, removed)));
+        }
+    }
+    first_failure.map_or(Ok(()), Err)
+}
+
+fn path_line(fs: &Fs, current: &Publication, removed: RemovedPath) -> RemovedLine {
+    RemovedLine {
+        scope: RemovalScope::Path,
+        name: join_path(&removed.name, &removed.path),
+        cid: removed.entry.link.cid.to_string(),
+        kind: entry_kind(removed.entry.kind),
+        size: removed.entry.content.size,
+        publisher: current.publisher.to_string(),
+        publisher_label: fs.label(&current.publisher),
+        version: removed.version,
+        updated: rfc3339(removed.removed_milliseconds),
+        saved: None,
+        until: rfc3339(removed.until_milliseconds),
+        versions: 1,
+        waits_for: Vec::new(),
+        reference: removed.reference,
+    }
+}
+
+fn dropped_line(fs: &Fs, dropped: &DroppedVersion) -> RemovedLine {
+    let version = &dropped.version;
+    RemovedLine {
+        scope: RemovalScope::Version,
+        name: format!("{}@{}", display_name(version), version.version),
+        cid: version.root.to_string(),
+        kind: entry_kind(version.kind),
+        size: version.size,
+        publisher: version.publisher.to_string(),
+        publisher_label: fs.label(&version.publisher),
+        version: version.version,
+        updated: rfc3339(dropped.dropped_milliseconds),
+        saved: Some(rfc3339(version.time_milliseconds)),
+        until: rfc3339(dropped.until_milliseconds),
+        versions: 1,
+        waits_for: Vec::new(),
+        reference: fs.exact_reference(version),
+    }
+}
+
+fn removed_line(fs: &Fs, line: &Timeline, content: &Publication) -> RemovedLine {
+    let (mark, period) = (line.current(), u64::try_from(fs.trash_period().as_millis()).unwrap_or(u64::MAX));
+    let labelled = |peer| LabelledPeer { label: fs.label(&peer), peer_id: peer.to_string() };
+    let is_only =
+        |name: &&String| fs.named(name).timelines().iter().all(|other| other == line || other.keepers().is_empty());
+    RemovedLine {
+        scope: RemovalScope::Name,
+        name: display_name(mark),
+        cid: content.root.to_string(),
+        kind: entry_kind(mark.kind),
+        size: content.size,
+        publisher: mark.publisher.to_string(),
+        publisher_label: fs.label(&mark.publisher),
+        version: mark.version,
+        updated: rfc3339(mark.time_milliseconds),
+        saved: None,
+        until: rfc3339(mark.time_milliseconds.saturating_add(period).min(MAX_TIME_MILLISECONDS)),
+        versions: line.versions().iter().filter(|version| version.is_content()).count().max(1) as u64,
+        waits_for: line.keepers().into_iter().map(labelled).collect(),
+        reference: mark.name.as_ref().filter(is_only).cloned().unwrap_or_else(|| fs.exact_reference(mark)),
+    }
+}
+
+/// Lists the versions that a reference passes over.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OthersRequest {
+    /// Reference to the content.
+    pub reference: String,
+}
+
+impl ApiCommand for OthersRequest {
+    const PATH: &'static str = "others";
+    const READ_ONLY: bool = true;
+    type Answer = OtherVersion;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<OtherVersion> {
+        ready(Ok(item_stream(others_of(node.fs(), &self.reference)))).boxed()
+    }
+}
+
+/// Returns the versions that `reference` passes over.
+pub(super) fn others_of(fs: &Fs, reference: &str) -> Vec<OtherVersion> {
+    fs.passed_over(reference).iter().map(|other| other_version(fs, other)).collect()
+}
+
+pub(super) fn other_version(fs: &Fs, version: &Publication) -> OtherVersion {
+    OtherVersion {
+        publisher: version.publisher.to_string(),
+        label: fs.label(&version.publisher),
+        version: version.version,
+        cid: version.root.to_string(),
+        reference: fs.exact_reference(version),
+    }
+}

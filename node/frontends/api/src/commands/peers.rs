@@ -1,0 +1,21 @@
+//! `peers`: lists the connected peers.
+
+use futures::{FutureExt as _, future::ready};
+use p2p_node_daemon::{node::LocalNode, report::PeerLine};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream};
+
+/// `peers`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PeersRequest {}
+
+impl ApiCommand for PeersRequest {
+    const PATH: &'static str = "peers";
+    const READ_ONLY: bool = true;
+    type Answer = PeerLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<PeerLine> {
+        ready(Ok(item_stream(node.status().peers()))).boxed()
+    }
+}

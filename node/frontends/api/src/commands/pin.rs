@@ -1,0 +1,91 @@
+//! `pin`, `unpin` and `ls --pinned`: manage full local copies.
+
+use futures::FutureExt as _;
+use p2p_node_content::pin::ResolvedPin;
+use p2p_node_daemon::{
+    node::LocalNode,
+    report::{CatalogueLine, PinReport, PinnedBy, UnpinReport},
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{
+    ApiCommand, CommandContext, ResponseFuture, item_stream,
+    ls::{catalogue_line, display_name},
+    single_item,
+};
+
+/// `pin REF`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PinRequest {
+    /// Reference to the content.
+    pub reference: String,
+}
+
+impl ApiCommand for PinRequest {
+    const PATH: &'static str = "pin";
+    type Answer = PinReport;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<PinReport> {
+        async move {
+            let began = Instant::now();
+            let whole = node.fs().pin(&self.reference, &call.progress).await?;
+            let ResolvedPin { content, .. } = &whole.pinned;
+            Ok(single_item(PinReport {
+                cid: content.root.to_string(),
+                name: display_name(content),
+                pinned: pinned_by(&whole.pinned),
+                size: content.size,
+                chunks: whole.chunks,
+                bytes: whole.bytes,
+                seconds: began.elapsed().as_secs_f64(),
+            }))
+        }
+        .boxed()
+    }
+}
+
+/// `unpin REF`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UnpinRequest {
+    /// Reference to the content.
+    pub reference: String,
+}
+
+impl ApiCommand for UnpinRequest {
+    const PATH: &'static str = "unpin";
+    type Answer = UnpinReport;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<UnpinReport> {
+        async move {
+            let (cid, name) = node.fs().unpin(&self.reference).await?;
+            Ok(single_item(UnpinReport { cid: cid.to_string(), name }))
+        }
+        .boxed()
+    }
+}
+
+/// `ls --pinned`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LsPinnedRequest {}
+
+impl ApiCommand for LsPinnedRequest {
+    const PATH: &'static str = "ls-pinned";
+    const READ_ONLY: bool = true;
+    type Answer = CatalogueLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<CatalogueLine> {
+        async move {
+            let pinned = node.fs().pins()?;
+            Ok(item_stream(pinned.into_iter().map(move |pinned| CatalogueLine {
+                pinned: Some(pinned_by(&pinned)),
+                ..catalogue_line(&pinned.content, node.fs())
+            })))
+        }
+        .boxed()
+    }
+}
+
+fn pinned_by(pinned: &ResolvedPin) -> PinnedBy {
+    if pinned.by_name { PinnedBy::Name } else { PinnedBy::Cid }
+}

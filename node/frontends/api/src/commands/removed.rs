@@ -1,0 +1,96 @@
+//! `ls --removed NAME` and `find --removed`: the paths that were deleted inside a name.
+
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use p2p_node_content::inspect::NameFilter;
+use p2p_node_daemon::{
+    error::Result,
+    node::LocalNode,
+    report::{FoundLine, RemovedPathLine, rfc3339},
+};
+use p2p_node_vfs::{Fs, RemovedPath, tree::join_path};
+use p2p_protocol::catalogue::ContentKind;
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, ls::entry_kind};
+
+/// `ls --removed NAME`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LsRemovedInsideRequest {
+    /// Reference to a name, or to a folder in it.
+    pub reference: String,
+}
+
+impl ApiCommand for LsRemovedInsideRequest {
+    const PATH: &'static str = "ls-removed-inside";
+    const READ_ONLY: bool = true;
+    type Answer = RemovedPathLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<RemovedPathLine> {
+        async move {
+            let (removed, failure) = node.fs().past().removed_paths(&self.reference, None, usize::MAX).await?;
+            let lines: Vec<_> = removed.iter().map(|removed| Ok(removed_line(removed))).collect();
+            Ok(stream::iter(lines).chain(stream::iter(failure.map(|why| Err(why.into())))).boxed())
+        }
+        .boxed()
+    }
+}
+
+fn removed_line(removed: &RemovedPath) -> RemovedPathLine {
+    let RemovedPath { path, entry, .. } = removed;
+    RemovedPathLine {
+        path: path.join("/"),
+        name: entry.name.clone(),
+        cid: entry.link.cid.to_string(),
+        kind: entry_kind(entry.kind),
+        size: entry.content.size,
+        version: removed.version,
+        updated: rfc3339(removed.removed_milliseconds),
+        until: rfc3339(removed.until_milliseconds),
+        reference: removed.reference.clone(),
+    }
+}
+
+/// Finds up to `limit` deleted entries whose names contain `text`, below a reference, or else in all names or `only`
+/// in some.
+pub(super) async fn find(
+    fs: &Fs,
+    text: &str,
+    reference: Option<String>,
+    limit: usize,
+    only: Option<&dyn NameFilter>,
+) -> Result<Vec<FoundLine>> {
+    let (is_asked, mut references) = (reference.is_some(), Vec::from_iter(reference));
+    if !is_asked {
+        let mut names = fs.names().await;
+        while let Some(version) = names.try_next().await? {
+            let is_wanted = version.name.as_deref().is_some_and(|name| only.is_none_or(|only| only.allows(name)));
+            if is_wanted && matches!(version.kind, ContentKind::Directory | ContentKind::Sealed) {
+                references.push(fs.short_reference(&version));
+            }
+        }
+    }
+    let (mut lines, mut left) = (Vec::new(), limit);
+    for reference in references {
+        let (removed, failure) = match fs.past().removed_paths(&reference, Some(text.to_owned()), left).await {
+            Err(why) if !is_asked => (Vec::new(), Some(why)),
+            found => found?,
+        };
+        left -= removed.len();
+        lines.extend(removed.iter().map(|removed| {
+            let RemovedPathLine { name, cid, kind, size, reference, .. } = removed_line(removed);
+            let path = join_path(&removed.name, &removed.path);
+            FoundLine { path, reference, name, cid: Some(cid), kind: Some(kind), size, skipped: None, unlisted: false }
+        }));
+        lines.extend(failure.map(|why| FoundLine {
+            path: reference.clone(),
+            name: reference.clone(),
+            reference,
+            cid: None,
+            kind: None,
+            size: 0,
+            skipped: Some(why.to_string()),
+            unlisted: false,
+        }));
+    }
+    Ok(lines)
+}

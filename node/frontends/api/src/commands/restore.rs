@@ -1,0 +1,73 @@
+//! `restore`: undoes a removal, or brings an earlier version of a name or of its paths back.
+
+use futures::{FutureExt as _, StreamExt as _, stream};
+use p2p_node_daemon::{
+    error::{Error, Kind, Result},
+    node::LocalNode,
+    report::Changed,
+};
+use p2p_protocol::catalogue::Publication;
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, receipt};
+
+/// `restore REF`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RestoreRequest {
+    /// Reference to the content.
+    pub reference: String,
+}
+
+impl ApiCommand for RestoreRequest {
+    const PATH: &'static str = "restore";
+    type Answer = Changed;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
+        async move {
+            if node.fs().is_path(&self.reference) {
+                let (receipt, restored) = node.fs().past().restore_path(&self.reference).await?;
+                let changed = Changed { restored: Some(restored), ..receipt::plain(node.fs(), &receipt) };
+                return Ok(super::single_item(changed));
+            }
+            let versions = node.fs().find_to_restore(&self.reference).await?;
+            Ok(stream::iter(versions).then(move |version| restore(node.clone(), version)).boxed())
+        }
+        .boxed()
+    }
+}
+
+/// Restores several paths, with one version for each name.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RestorePathsRequest {
+    /// References to paths inside names.
+    pub references: Vec<String>,
+}
+
+impl ApiCommand for RestorePathsRequest {
+    const PATH: &'static str = "restore-paths";
+    type Answer = Changed;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Changed> {
+        async move {
+            let receipts = node.fs().past().restore_paths(&self.references).await?;
+            Ok(super::item_stream(receipts.into_iter().map(move |made| receipt::plain(node.fs(), &made))))
+        }
+        .boxed()
+    }
+}
+
+async fn restore(node: LocalNode, content: Publication) -> Result<Changed> {
+    let receipt = node.fs().restore(content).await.map_err(|why| with_gc_hint(why.into()))?;
+    Ok(receipt::plain(node.fs(), &receipt))
+}
+
+/// Adds a hint to a not-found error: the chunks were most likely garbage-collected.
+fn with_gc_hint(error: Error) -> Error {
+    if error.kind != Kind::NotFound {
+        return error;
+    }
+    error.hint(
+        "removed content is deleted after the trash period and --gc-grace: add it again from the original files, or \
+         try again when a machine that may have it is back online",
+    )
+}

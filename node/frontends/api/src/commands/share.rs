@@ -1,0 +1,59 @@
+//! `share`: makes, lists and stops links for friends.
+
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use p2p_node_daemon::{node::LocalNode, report::ShareLine, shares::DEFAULT_LIFETIME};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
+
+/// `share REF`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ShareRequest {
+    /// Reference to a file or folder.
+    pub reference: String,
+    /// How long the link lasts, if not the default.
+    #[serde(default)]
+    pub seconds: Option<u64>,
+}
+
+impl ApiCommand for ShareRequest {
+    const PATH: &'static str = "share";
+    type Answer = ShareLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ShareLine> {
+        let lifetime = self.seconds.map_or(DEFAULT_LIFETIME, Duration::from_secs);
+        async move { Ok(single_item(node.share(&self.reference, lifetime).await?)) }.boxed()
+    }
+}
+
+/// `share`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ShareListRequest {}
+
+impl ApiCommand for ShareListRequest {
+    const PATH: &'static str = "shares";
+    const READ_ONLY: bool = true;
+    type Answer = ShareLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ShareLine> {
+        async move { Ok(item_stream(node.list_shares().await)) }.boxed()
+    }
+}
+
+/// `share --stop ID`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ShareStopRequest {
+    /// The link's id or address.
+    pub id: String,
+}
+
+impl ApiCommand for ShareStopRequest {
+    const PATH: &'static str = "share-stop";
+    type Answer = ShareLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ShareLine> {
+        async move { Ok(single_item(node.stop_share(&self.id).await?)) }.boxed()
+    }
+}

@@ -1,0 +1,157 @@
+//! `du` and `forget`: where the space went, and how to get it back.
+
+use futures::{FutureExt as _, StreamExt as _, stream};
+use p2p_node_daemon::{
+    node::LocalNode,
+    report::{DiskUsageReport, ForgetReport, LabelledPeer, UsageLine, rfc3339, rfc3339_in},
+};
+use p2p_node_vfs::{ForgetMode, Forgotten, NameUsage, RemovalTarget};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, ls::display_name, receipt, single_item};
+
+/// `du [NAME]`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UsageRequest {
+    /// Reference to a name. Without it, everything is listed.
+    #[serde(default)]
+    pub reference: Option<String>,
+}
+
+impl ApiCommand for UsageRequest {
+    const PATH: &'static str = "du";
+    const READ_ONLY: bool = true;
+    type Answer = UsageLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<UsageLine> {
+        async move {
+            let lines = stream::iter(node.fs().past().space_takers(self.reference).await?).then(move |version| {
+                let fs = node.fs().clone();
+                async move {
+                    let NameUsage { version, current, trash, versions, is_incomplete } = fs.past().usage(version).await;
+                    let (name, replicas) = (display_name(&version), version.replicas);
+                    Ok(UsageLine { name, current, versions, trash, replicas, incomplete: is_incomplete })
+                }
+            });
+            Ok(lines.boxed())
+        }
+        .boxed()
+    }
+}
+
+/// `du --disk`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiskUsageRequest {}
+
+impl ApiCommand for DiskUsageRequest {
+    const PATH: &'static str = "du-disk";
+    const READ_ONLY: bool = true;
+    type Answer = DiskUsageReport;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DiskUsageReport> {
+        async move { Ok(single_item(node.status().disk_usage().await?)) }.boxed()
+    }
+}
+
+/// `forget NAME --before DATE`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ForgetRequest {
+    /// Reference to the name.
+    pub reference: String,
+    /// The time in Unix milliseconds before which versions are dropped.
+    pub before: i64,
+}
+
+impl ApiCommand for ForgetRequest {
+    const PATH: &'static str = "forget";
+    type Answer = ForgetReport;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ForgetReport> {
+        self.run(node, ForgetMode::Drop)
+    }
+}
+
+impl ForgetRequest {
+    fn run(self, node: LocalNode, mode: ForgetMode) -> ResponseFuture<ForgetReport> {
+        async move {
+            let fs = node.fs();
+            let before = self.before.try_into().unwrap_or(0);
+            let Forgotten { name, versions, bytes, delay, others, receipt } =
+                fs.past().forget(&self.reference, before, mode).await?;
+            let waits_for = others.iter().map(|peer| LabelledPeer { peer_id: peer.to_base58(), label: fs.label(peer) });
+            Ok(single_item(ForgetReport {
+                name,
+                before: rfc3339(before),
+                dry_run: mode == ForgetMode::DryRun,
+                versions,
+                bytes,
+                freed: rfc3339_in(delay),
+                waits_for: waits_for.collect(),
+                archives: node.status().other_archives(),
+                short: receipt.and_then(|receipt| receipt::plain(fs, &receipt).short),
+            }))
+        }
+        .boxed()
+    }
+}
+
+/// `forget --dry-run`. It has a path of its own, because an older daemon would ignore a field and drop the versions.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ForgetPreviewRequest {
+    /// The request that is tried.
+    pub request: ForgetRequest,
+}
+
+impl ApiCommand for ForgetPreviewRequest {
+    const PATH: &'static str = "forget-preview";
+    const READ_ONLY: bool = true;
+    type Answer = ForgetReport;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ForgetReport> {
+        self.request.run(node, ForgetMode::DryRun)
+    }
+}
+
+/// Counts the versions that `rm --now` or `add --keep` would drop.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DropPreviewRequest {
+    /// The argument of `rm`, or the name of the add.
+    pub reference: String,
+    /// The `--keep` of the add.
+    #[serde(default)]
+    pub keep: Option<u64>,
+}
+
+/// What a command would drop.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DropPreview {
+    /// Number of versions and snapshots.
+    pub versions: u64,
+    /// As [`ForgetReport::archives`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub archives: Vec<LabelledPeer>,
+}
+
+impl ApiCommand for DropPreviewRequest {
+    const PATH: &'static str = "drop-preview";
+    const READ_ONLY: bool = true;
+    type Answer = DropPreview;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DropPreview> {
+        async move {
+            let fs = node.fs();
+            let versions = match self.keep {
+                Some(keep) => fs.past().count_dropped_by_keep(&self.reference, keep),
+                None => match fs.find_to_remove(&self.reference, true).await? {
+                    RemovalTarget::Whole(all) => {
+                        all.iter().map(|current| fs.past().count_dropped_by_removal(current)).sum()
+                    }
+                    RemovalTarget::Path(..) => 0,
+                },
+            };
+            Ok(single_item(DropPreview { versions, archives: node.status().other_archives() }))
+        }
+        .boxed()
+    }
+}

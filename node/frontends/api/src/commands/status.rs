@@ -1,0 +1,77 @@
+//! `status`: summarises the node's state.
+
+use futures::FutureExt as _;
+use p2p_node_daemon::{
+    node::LocalNode,
+    report::{AlertReceiverLine, NoticeLine, StatusReport, UnreadableLine},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, single_item};
+
+/// `status`.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct StatusRequest {
+    /// Whether to add `safety` and `machines`, for which other machines are asked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub check: bool,
+    /// Whether to test the disk with a write first, which wakes it. Only a person's request sets this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub probe_disk: bool,
+}
+
+impl ApiCommand for StatusRequest {
+    const PATH: &'static str = "status";
+    const READ_ONLY: bool = true;
+    type Answer = StatusReport;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<StatusReport> {
+        async move {
+            let status = node.status();
+            if self.probe_disk {
+                status.probe_disk().await;
+            }
+            Ok(single_item(if self.check { status.checked_report().await } else { status.report() }))
+        }
+        .boxed()
+    }
+}
+
+/// `status --dismiss`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DismissRequest {}
+
+impl ApiCommand for DismissRequest {
+    const PATH: &'static str = "dismiss";
+    type Answer = NoticeLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<NoticeLine> {
+        async move { Ok(item_stream(node.dismiss().await?)) }.boxed()
+    }
+}
+
+/// `status --set-aside`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SetAsideRequest {}
+
+impl ApiCommand for SetAsideRequest {
+    const PATH: &'static str = "set-aside";
+    type Answer = UnreadableLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<UnreadableLine> {
+        async move { Ok(item_stream(node.set_aside_unreadable().await?)) }.boxed()
+    }
+}
+
+/// `status --test-alert`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TestAlertRequest {}
+
+impl ApiCommand for TestAlertRequest {
+    const PATH: &'static str = "test-alert";
+    type Answer = AlertReceiverLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Self::Answer> {
+        async move { Ok(item_stream(node.test_alert().await)) }.boxed()
+    }
+}

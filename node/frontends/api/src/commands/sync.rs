@@ -1,0 +1,332 @@
+//! `sync`: starts, lists, confirms and stops the folders that are kept by themselves.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use futures::FutureExt as _;
+use p2p_node_daemon::{
+    error::{Error, Result},
+    node::LocalNode,
+    report::{SkippedFile, SyncLine, SyncState, SyncVerifyReport, rfc3339_in},
+    status::{difference_line, sync_line},
+};
+use p2p_node_folder::sync::{
+    EarlierPatterns, FolderSyncError, RoundReport, SyncCommand, SyncDecision, SyncOptions, SyncedFolder,
+};
+use p2p_node_vfs::{FsError, GapKind, SaveCheck, SaveState, VersionRemark};
+use p2p_protocol::catalogue::WriterKind;
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, item_stream, receipt, single_item};
+use crate::wire::WirePath;
+
+/// What a user can mean whose folder has the name of another machine's.
+const BOTH_CHOICES: &str =
+    "use --two-way on both machines to keep the folders in sync, or --name to back this one up under a separate name";
+
+/// Skipped files that a verification lists beside its own paths, as many as `status` does.
+const MAX_VERIFY_SKIPPED: usize = 20;
+
+/// `sync DIR`.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct SyncStartRequest {
+    /// Absolute path of the folder.
+    pub path: WirePath,
+    /// The path as it was typed, which may be the name of a synced folder instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub typed: Option<String>,
+    /// The name, if not the one that the folder has or its file name.
+    pub name: Option<String>,
+    /// How the folder is read and stored.
+    pub options: SyncOptions,
+    /// Whether new patterns replace the earlier ones.
+    #[serde(default)]
+    pub earlier_patterns: EarlierPatterns,
+    /// Whether the answer to the folder's open question is yes.
+    pub confirm: bool,
+    /// Whether the folder replaces whatever has its name.
+    pub replace: bool,
+    /// Whether an empty folder may become the current version of a name with content.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_empty: bool,
+    /// Whether the folder is synced in both directions from now on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub two_way: bool,
+    /// Whether it may join a name although both have files that differ.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub yes: bool,
+    /// Whether the files that have vanished are fetched again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undo: bool,
+    /// Whether the folder is paused or resumed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<bool>,
+}
+
+impl ApiCommand for SyncStartRequest {
+    const PATH: &'static str = "sync-start";
+    const USES_PATHS: bool = true;
+    type Answer = SyncLine;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncLine> {
+        let Self {
+            path: WirePath(path),
+            typed,
+            name,
+            options,
+            earlier_patterns,
+            confirm,
+            replace,
+            allow_empty,
+            two_way,
+            yes,
+            undo,
+            paused,
+        } = self;
+        async move {
+            let fs = node.fs();
+            let path = if tokio::fs::try_exists(&path).await.unwrap_or(true) && !confirm && !undo && paused.is_none() {
+                path
+            } else {
+                by_path_or_name(&node, path, typed).await
+            };
+            let known = node.folders().name_of(&path).await;
+            let takes_over = confirm && known.is_none();
+            if takes_over && !node.folders().is_of_other_network(&path).await {
+                return Err(FolderSyncError::Unknown(path).into());
+            }
+            let two_way = two_way || takes_over;
+            let mut name = name.or(known);
+            if name.is_none() && two_way {
+                name = node.folders().recorded_name(&path).await;
+            }
+            let name = match name {
+                Some(name) => name,
+                None => file_name(&path).await?,
+            };
+            let decision = match (replace, confirm) {
+                (true, _) => SyncDecision::Replace,
+                (_, true) => SyncDecision::Confirm,
+                _ if undo => SyncDecision::Undo,
+                _ => SyncDecision::Scan,
+            };
+            let command = SyncCommand { options, earlier_patterns, decision, allow_empty, two_way, yes, paused };
+            Ok(single_item(keep(&node, (&path, fs.valid_name(name.trim())?), command, call).await?))
+        }
+        .boxed()
+    }
+}
+
+/// Returns `path`, unless no folder is synced there and one has the name that was `typed`.
+async fn by_path_or_name(node: &LocalNode, path: PathBuf, typed: Option<String>) -> PathBuf {
+    let named = typed.and_then(|typed| node.folders().path_of(typed.trim().trim_end_matches(std::path::is_separator)));
+    if node.folders().name_of(&path).await.is_some() { path } else { named.unwrap_or(path) }
+}
+
+/// Returns the note for a folder that is saved without modes and times, unless the user has had it.
+async fn preserve_note(node: &LocalNode, path: &Path) -> Option<String> {
+    let quoted = p2p_node_platform::shell::quote(path);
+    node.folders().tell_of_preserve(path).await.then(|| {
+        format!("{quoted} is saved without times, modes and attributes; `p2p-node sync --preserve {quoted}` adds them")
+    })
+}
+
+/// Returns the last component of a path, which may end in `..`.
+async fn file_name(path: &Path) -> Result<String> {
+    let resolved = tokio::fs::canonicalize(path).await.unwrap_or_default();
+    let name = path.file_name().or(resolved.file_name()).and_then(|name| name.to_str());
+    let unnamed =
+        || Error::usage(format!("{} does not end in a UTF-8 name", path.display())).hint("set a name with --name");
+    name.map(str::to_owned).ok_or_else(unnamed)
+}
+
+async fn keep(
+    node: &LocalNode,
+    folder: (&Path, String),
+    command: SyncCommand,
+    call: CommandContext,
+) -> Result<SyncLine> {
+    let fs = node.fs();
+    let is_one_way = !command.two_way;
+    // A pause or a pattern must reach a running round at once.
+    if command.decision == SyncDecision::Scan && command.options.exclude.is_empty() {
+        fs.publish_writes(&folder.1).await;
+    }
+    let (folder, RoundReport { receipt, mut notes, unmatched, warnings, withheld }) =
+        match node.folders().keep(folder, command, call.progress).await {
+            Err(FolderSyncError::Tree(
+                why @ (FsError::OtherWriter { kind: WriterKind::Sync, .. } | FsError::Emptied { .. }),
+            )) if is_one_way => {
+                let error = Error::from(why);
+                let hint = format!("{BOTH_CHOICES}; {}", error.hint.clone().unwrap_or_default());
+                return Err(error.hint(hint));
+            }
+            kept => kept?,
+        };
+    notes.extend(preserve_note(node, &folder.path).await);
+    let unsaved = Vec::from_iter(withheld.iter().map(|repository| SkippedFile {
+        path: folder.path.join(repository).to_string_lossy().into_owned(),
+        reason: "it is not saved until you answer the question about its git stash".to_owned(),
+    }));
+    let mut line = SyncLine { unmatched, ..sync_line(fs, folder, usize::MAX) };
+    line.skipped.extend(unsaved);
+    line.notes.extend(notes);
+    line.warnings.extend(warnings);
+    if line.state != SyncState::Paused {
+        let state = node.status().save_state(std::slice::from_ref(&line), Some(&line.name), SaveCheck::Send).await;
+        line.short = shortfall(state);
+        line.local_only = fs.known_gaps(Some(&line.name)).iter().any(|gap| gap.kind == GapKind::Unacknowledged);
+    }
+    let Some(mut receipt) = receipt else { return Ok(line) };
+    // The folder's state says that in its own words.
+    receipt.remarks.retain(|remark| !matches!(remark, VersionRemark::Yields(_)));
+    let changed = receipt::plain(fs, &receipt);
+    line.warnings.extend(changed.warnings);
+    // Machines of a two-way folder are often off, so a second copy is enough. Repair makes the others.
+    if !line.two_way {
+        line.short = changed.short.or(line.short);
+    }
+    if fs.named(&line.name).offered().iter().any(|other| !other.includes(&receipt.publication)) {
+        let own = fs.machine_in_reference(&receipt.publication.publisher);
+        line.warnings.push(format!(
+            "Another machine uses the same name, so this folder is {own}/{}; {BOTH_CHOICES}.",
+            line.name
+        ));
+    }
+    Ok(line)
+}
+
+/// Returns the error for exit code 5. A folder that is blocked says why in its own state, which has another code.
+fn shortfall(state: SaveState) -> Option<String> {
+    match state {
+        SaveState::Replicated(_) => None,
+        SaveState::LocalOnly(gaps) => {
+            let gap = gaps.into_iter().find(|gap| gap.kind != GapKind::Blocked)?;
+            Some(format!("The last changes to {} are only on this machine: {}", gap.name, gap.reason))
+        }
+        SaveState::Unknown(cause) => Some(format!("The last changes may be only on this machine: {cause}")),
+    }
+}
+
+/// `sync DIR --verify`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SyncVerifyRequest {
+    /// Absolute path of the folder.
+    pub path: WirePath,
+    /// The path as it was typed, which may be the name of a synced folder instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub typed: Option<String>,
+}
+
+impl ApiCommand for SyncVerifyRequest {
+    const PATH: &'static str = "sync-verify";
+    const USES_PATHS: bool = true;
+    type Answer = SyncVerifyReport;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncVerifyReport> {
+        async move {
+            let path = by_path_or_name(&node, self.path.0, self.typed).await;
+            let (folder, found) = node.folders().verify(&path, call.progress).await?;
+            let in_store = |path: &Vec<String>| format!("{}/{}", folder.name, path.join("/"));
+            Ok(single_item(SyncVerifyReport {
+                equal: found.equal,
+                excluded: found.excluded,
+                waiting: found.waiting,
+                unexplained: found.unexplained.iter().map(|found| difference_line(&folder.path, found)).collect(),
+                stored_but_excluded: found.stored_but_excluded.iter().map(in_store).collect(),
+                folder: SyncLine { differing: Vec::new(), ..sync_line(node.fs(), folder, MAX_VERIFY_SKIPPED) },
+            }))
+        }
+        .boxed()
+    }
+}
+
+/// `sync`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SyncListRequest {}
+
+impl ApiCommand for SyncListRequest {
+    const PATH: &'static str = "sync";
+    const READ_ONLY: bool = true;
+    type Answer = SyncLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<SyncLine> {
+        async move {
+            let mut lines = Vec::new();
+            for folder in node.folders().list() {
+                let note = preserve_note(&node, &folder.path).await;
+                let mut line = sync_line(node.fs(), folder, usize::MAX);
+                line.notes.extend(note);
+                lines.push(line);
+            }
+            Ok(item_stream(lines))
+        }
+        .boxed()
+    }
+}
+
+/// Answers the open question of a synced folder with yes. It names no path, so the dashboard may send it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SyncConfirmRequest {
+    /// The folder's name in the store.
+    pub name: String,
+    /// The state whose question is answered.
+    pub state: SyncState,
+}
+
+impl ApiCommand for SyncConfirmRequest {
+    const PATH: &'static str = "sync-confirm";
+    type Answer = SyncLine;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<SyncLine> {
+        async move {
+            let fs = node.fs();
+            let asks = |folder: &SyncedFolder| {
+                let line = sync_line(fs, folder.clone(), 0);
+                line.name == self.name && line.state == self.state && line.confirm.is_some()
+            };
+            let folder = node.folders().list().into_iter().find(asks);
+            let folder = folder
+                .ok_or_else(|| Error::not_found(format!("{} is no longer waiting for that approval", self.name)))?;
+            let command = SyncCommand { decision: SyncDecision::Confirm, yes: true, ..SyncCommand::default() };
+            let kept = keep(&node, (&folder.path, folder.name), command, call);
+            Ok(single_item(kept.await?))
+        }
+        .boxed()
+    }
+}
+
+/// `sync --stop DIR`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SyncStopRequest {
+    /// Absolute path of the folder.
+    pub path: WirePath,
+    /// The path as it was typed, which may be the name of a synced folder instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub typed: Option<String>,
+}
+
+impl ApiCommand for SyncStopRequest {
+    const PATH: &'static str = "sync-stop";
+    const USES_PATHS: bool = true;
+    type Answer = SyncLine;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<SyncLine> {
+        async move {
+            let path = by_path_or_name(&node, self.path.0, self.typed).await;
+            let mut last = sync_line(node.fs(), node.folders().stop(&path).await?, 0);
+            // They are about a folder that goes on.
+            last.notes.clear();
+            last.warnings.clear();
+            if matches!(last.state, SyncState::Saving | SyncState::Paused) || last.unsaved {
+                last.warnings.push(format!("The last changes in {} may not have been saved", last.path));
+            }
+            let state = SyncState::Stopped;
+            let summary = "no longer synced; its versions are kept".to_owned();
+            Ok(single_item(SyncLine { state, summary, since: rfc3339_in(Duration::ZERO), confirm: None, ..last }))
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,61 @@
+//! `watch`: streams catalogue updates, from now or from an earlier position.
+
+use futures::{FutureExt as _, StreamExt as _, stream};
+use p2p_node_daemon::{
+    error::Error,
+    node::LocalNode,
+    report::{Update, rfc3339},
+};
+use p2p_node_vfs::{CatalogueChange, ChangeKind, Fs};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, ls::display_name};
+
+/// `watch`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct WatchRequest {
+    /// Position after which past updates are replayed first.
+    #[serde(default)]
+    pub since: Option<u64>,
+}
+
+impl ApiCommand for WatchRequest {
+    const PATH: &'static str = "watch";
+    const READ_ONLY: bool = true;
+    const UNTIL_STOPPED: bool = true;
+    type Answer = Update;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<Update> {
+        async move {
+            // The subscription precedes the response stream, so that the client misses no later update.
+            let changes = node.fs().watch(self.since).await?;
+            let fs = node.fs().clone();
+            let updates = stream::try_unfold((changes, fs), |(mut changes, fs)| async move {
+                let Some(change) = changes.next().await.transpose()? else { return Ok::<_, Error>(None) };
+                Ok(Some((update(&change, &fs), (changes, fs))))
+            });
+            Ok(updates.boxed())
+        }
+        .boxed()
+    }
+}
+
+fn update(change: &CatalogueChange, fs: &Fs) -> Update {
+    let publication = &change.publication;
+    let event = match change.event {
+        ChangeKind::Added => "added",
+        ChangeKind::Updated => "updated",
+        ChangeKind::Removed => "removed",
+    };
+    Update {
+        event: event.to_owned(),
+        cid: publication.root.to_string(),
+        name: display_name(publication),
+        size: publication.size,
+        publisher: publication.publisher.to_string(),
+        publisher_label: fs.label(&publication.publisher),
+        version: publication.version,
+        time: rfc3339(publication.time_milliseconds),
+        position: change.position,
+    }
+}

@@ -1,0 +1,97 @@
+//! `web`: returns the dashboard's login links, passwords and certificate, and replaces them.
+
+use futures::FutureExt as _;
+use p2p_node_daemon::{
+    error::Error,
+    identity::web::{self, DashboardAccess},
+    node::LocalNode,
+    report::{CertificateReport, DashboardLink},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+
+/// `web`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LinkRequest {}
+
+impl ApiCommand for LinkRequest {
+    const PATH: &'static str = "web";
+    const READ_ONLY: bool = true;
+    // A script in the page must not learn the token.
+    const LOCAL_ONLY: bool = true;
+    type Answer = DashboardLink;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<DashboardLink> {
+        let not_served = || {
+            Error::failed("The daemon is not serving the dashboard")
+                .hint("start it without `--http off`, or see its log for the cause")
+        };
+        async move { web::load(node.data_dir())?.and_then(|web| link(&node, &web)).map(single_item).ok_or_else(not_served) }
+            .boxed()
+    }
+}
+
+/// The answer to `web --new-token`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplacedToken {
+    /// Whether the daemon serves a dashboard, so that there is a link to ask for.
+    pub served: bool,
+}
+
+/// `web --new-token`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NewTokenRequest {}
+
+impl ApiCommand for NewTokenRequest {
+    const PATH: &'static str = "web-new-token";
+    // A holder of the token must not lock the owner's devices out.
+    const LOCAL_ONLY: bool = true;
+    type Answer = ReplacedToken;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<ReplacedToken> {
+        async move {
+            let web = node.replace_token().await?;
+            Ok(single_item(ReplacedToken { served: web.served }))
+        }
+        .boxed()
+    }
+}
+
+/// `web --certificate` and `web --new-certificate`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CertificateRequest {
+    /// Whether it is replaced first.
+    pub replace: bool,
+}
+
+impl ApiCommand for CertificateRequest {
+    const PATH: &'static str = "web-certificate";
+    const LOCAL_ONLY: bool = true;
+    type Answer = CertificateReport;
+
+    fn execute(self, node: LocalNode, _: CommandContext) -> ResponseFuture<CertificateReport> {
+        async move {
+            let is_off = || Error::refused("HTTPS is off").hint("start the daemon with --https");
+            let https = node.https().ok_or_else(is_off)?.clone();
+            let reading =
+                tokio::task::spawn_blocking(move || if self.replace { https.replace() } else { https.report() });
+            reading.await.map_err(|why| Error::failed(format!("The certificate was not read: {why}")))?.map(single_item)
+        }
+        .boxed()
+    }
+}
+
+fn link(node: &LocalNode, web: &DashboardAccess) -> Option<DashboardLink> {
+    if !web.served {
+        return None;
+    }
+    let urls = node.login_links(web.address?, web);
+    Some(DashboardLink {
+        url: urls[0].clone(),
+        urls,
+        token: web.token.to_string(),
+        restic_password: web.restic_password().to_string(),
+        drive_password: web.drive_password().to_string(),
+    })
+}

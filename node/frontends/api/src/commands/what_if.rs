@@ -1,0 +1,23 @@
+//! `what-if`: the cost of losing machines.
+
+use futures::FutureExt as _;
+use p2p_node_daemon::{node::LocalNode, report::WhatIfReport};
+use serde::{Deserialize, Serialize};
+
+use super::{ApiCommand, CommandContext, ResponseFuture, single_item};
+
+/// `what-if`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WhatIfRequest {
+    /// Labels or ids.
+    pub machines: Vec<String>,
+}
+
+impl ApiCommand for WhatIfRequest {
+    const PATH: &'static str = "what-if";
+    type Answer = WhatIfReport;
+
+    fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<WhatIfReport> {
+        async move { Ok(single_item(node.status().what_if(&self.machines, &call.progress).await?)) }.boxed()
+    }
+}

@@ -1,0 +1,40 @@
+//! Reads parts of a stored file into memory.
+
+use std::ops::Range;
+
+use futures::TryStreamExt as _;
+use p2p_node_pictures::{EXCERPT_BYTES, FileExcerpts, MAX_EXCERPTS, MissingExcerpt};
+use p2p_node_vfs::{Fs, FsEntry};
+
+use super::files::HttpResult;
+
+/// Appends a range within a file to `bytes`.
+pub async fn read_into(bytes: &mut Vec<u8>, fs: &Fs, file: &FsEntry, range: Range<u64>) -> HttpResult<()> {
+    let mut pieces = fs.open(file, range.start, range.end - range.start).await?;
+    while let Some(piece) = pieces.try_next().await? {
+        bytes.extend_from_slice(&piece);
+    }
+    Ok(())
+}
+
+/// Gives `parse` the parts that it asks for. Returns `None` if those are too many. The first part may be unverified.
+pub async fn parse_headers<T>(
+    fs: &Fs,
+    file: &FsEntry,
+    parse: impl Fn(&FileExcerpts) -> Result<T, MissingExcerpt>,
+) -> HttpResult<Option<T>> {
+    let mut excerpts = FileExcerpts::new(file.content.size);
+    if let Some(start) = fs.peek(file, EXCERPT_BYTES as usize).await {
+        excerpts.insert(0, start.into());
+    }
+    for _ in 0..MAX_EXCERPTS {
+        let range = match parse(&excerpts) {
+            Ok(parsed) => return Ok(Some(parsed)),
+            Err(MissingExcerpt(range)) => range,
+        };
+        let mut bytes = Vec::new();
+        read_into(&mut bytes, fs, file, range.clone()).await?;
+        excerpts.insert(range.start, bytes);
+    }
+    Ok(None)
+}

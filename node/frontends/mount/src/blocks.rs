@@ -1,0 +1,102 @@
+//! Reads files in blocks, and ahead of a reader that goes from one block to the next.
+
+use std::{
+    collections::VecDeque,
+    ops::Range,
+    sync::{Arc, Mutex},
+};
+
+use bytes::Bytes;
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, Shared},
+};
+use p2p_node_util::lock;
+use p2p_node_vfs::drive::{FileToken, LEAF_BYTES};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{DaemonLink, MountFaultKind, Result, wire::MountRequest};
+
+/// A leaf is fetched whole in any case.
+const BLOCK_BYTES: u64 = LEAF_BYTES;
+/// Blocks in memory, of all files. The least recently used leave first.
+const MAX_BLOCKS: usize = 48;
+/// Blocks ahead of one reader: 100 MB/s at a round trip of 80 ms.
+const MAX_AHEAD: u64 = 8;
+
+/// Its fetch ends with the last clone.
+type BlockFetch = Shared<BoxFuture<'static, Result<Bytes>>>;
+
+#[derive(Debug)]
+struct FileBlock {
+    file: Arc<FileToken>,
+    index: u64,
+    fetch: BlockFetch,
+    /// The number of blocks that were read in a row before it, once it is read itself.
+    run: Option<u64>,
+}
+
+/// The blocks that are being read.
+#[derive(Debug)]
+pub(crate) struct BlockReader {
+    link: Arc<DaemonLink>,
+    blocks: Mutex<VecDeque<FileBlock>>,
+}
+
+impl BlockReader {
+    pub(crate) fn new(link: Arc<DaemonLink>) -> Self {
+        Self { link, blocks: Mutex::default() }
+    }
+
+    /// Returns a `range` that lies within the file, in pieces. Cancel-safe.
+    pub(crate) async fn read(&self, file: &Arc<FileToken>, mut range: Range<u64>) -> Result<Vec<Bytes>> {
+        let mut pieces = Vec::new();
+        while !range.is_empty() {
+            let start = range.start % BLOCK_BYTES;
+            let end = BLOCK_BYTES.min(start + range.end - range.start);
+            let block = self.block(file, range.start / BLOCK_BYTES).await?;
+            pieces.push(block.slice_ref(block.get(start as usize..end as usize).ok_or(MountFaultKind::Io)?));
+            range.start += end - start;
+        }
+        Ok(pieces)
+    }
+
+    /// Drops the blocks of a file, and ends its read-ahead.
+    pub(crate) fn forget(&self, file: &Arc<FileToken>) {
+        lock(&self.blocks).retain(|block| !Arc::ptr_eq(&block.file, file));
+    }
+
+    fn block(&self, file: &Arc<FileToken>, index: u64) -> BlockFetch {
+        let is_block = |block: &FileBlock, index| block.index == index && Arc::ptr_eq(&block.file, file);
+        let mut blocks = lock(&self.blocks);
+        let known = blocks.iter().position(|block| is_block(block, index)).and_then(|at| blocks.remove(at));
+        let usable = known.filter(|block| !matches!(block.fetch.clone().now_or_never(), Some(Err(_))));
+        let mut block = usable.unwrap_or_else(|| self.fetch(file, index, MountRequest::Read));
+        if block.run.is_none() {
+            let before = blocks.iter().find(|block| is_block(block, index.wrapping_sub(1)));
+            let run = before.and_then(|before| before.run).map_or(0, |run| run + 1);
+            block.run = Some(run);
+            blocks.retain(|block| run < 2 || !is_block(block, index - 2));
+            // Many readers share the blocks, or each would push out what the others are about to read.
+            let readers = blocks.iter().filter(|block| block.run > Some(0)).count() / 2 + 1;
+            let ahead = (run * run).min(MAX_AHEAD).min((MAX_BLOCKS / 2 / readers) as u64);
+            for next in (index + 1..=index + ahead).take_while(|next| next * BLOCK_BYTES < file.size()) {
+                if !blocks.iter().any(|block| is_block(block, next)) {
+                    blocks.push_front(self.fetch(file, next, MountRequest::ReadAhead));
+                }
+            }
+        }
+        let fetch = block.fetch.clone();
+        blocks.push_front(block);
+        blocks.truncate(MAX_BLOCKS);
+        fetch
+    }
+
+    fn fetch(&self, file: &Arc<FileToken>, index: u64, kind: fn(FileToken, Range<u64>) -> MountRequest) -> FileBlock {
+        let link = self.link.clone();
+        let request = kind(FileToken::clone(file), index * BLOCK_BYTES..(index + 1) * BLOCK_BYTES);
+        let task = AbortOnDropHandle::new(tokio::spawn(async move { link.call_raw(request).await }));
+        let fetch = task.map(|done| done.unwrap_or(Err(MountFaultKind::Io.into()))).boxed().shared();
+        FileBlock { file: file.clone(), index, fetch, run: None }
+    }
+}

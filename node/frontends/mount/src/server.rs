@@ -1,0 +1,108 @@
+//! The daemon's end of a mount's connections.
+
+use std::{
+    io,
+    ops::Range,
+    pin::pin,
+    sync::{Arc, Mutex, Weak},
+};
+
+use axum::Router;
+use bytes::Bytes;
+use p2p_node_api::upgrade::{self, RawConnection};
+use p2p_node_daemon::node::LocalNode;
+use p2p_node_util::{boxed, lock};
+use p2p_node_vfs::{FsError, drive::Drive};
+use tokio::time::timeout;
+
+use crate::{
+    MountFault,
+    wire::{
+        FAULT, HEARTBEAT, HEARTBEAT_INTERVAL, MountConnection, MountRequest, ROUTE, VALUE, encode, read_request,
+        write_frame,
+    },
+};
+
+/// Several times what a mount asks for.
+const MAX_READ_BYTES: u64 = 4 << 20;
+
+/// Serves the mounts of a node. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct MountServer {
+    node: LocalNode,
+    /// Its caches go with the last connection.
+    drive: Arc<Mutex<Weak<Drive>>>,
+}
+
+impl MountServer {
+    /// Creates the server.
+    pub fn new(node: LocalNode) -> Self {
+        Self { node, drive: Arc::default() }
+    }
+
+    /// Returns its route for the local socket.
+    pub fn router(self) -> Router {
+        upgrade::router(ROUTE, move |connection| self.accept(connection))
+    }
+
+    /// Serves a connection in a task, until it closes or the node stops.
+    pub fn accept(&self, connection: RawConnection) {
+        let mut shared = lock(&self.drive);
+        let drive = shared.upgrade().unwrap_or_else(|| Arc::new(Drive::new(self.node.fs().clone())));
+        *shared = Arc::downgrade(&drive);
+        let node = self.node.clone();
+        drop(self.node.tasks().task(async move {
+            let stopping = node.stopping();
+            // The mount repeats its request when the node is back, so it gets no error of a node that is stopping.
+            tokio::select! {
+                biased;
+                () = stopping.cancelled() => {}
+                _closed = serve(&node, &drive, MountConnection::new(connection)) => {}
+            }
+        }));
+    }
+}
+
+async fn serve(node: &LocalNode, drive: &Drive, mut stream: MountConnection) -> io::Result<()> {
+    loop {
+        let request = read_request(&mut stream).await?;
+        let mut work = pin!(answer(node, drive, request));
+        let (kind, pieces) = loop {
+            match timeout(HEARTBEAT_INTERVAL, &mut work).await {
+                Ok(Ok(pieces)) => break (VALUE, pieces),
+                Ok(Err(why)) => break (FAULT, vec![encode(&MountFault::from(why))]),
+                // A mount that is suspended must not suspend work that holds the lock of a name.
+                Err(_) => timeout(HEARTBEAT_INTERVAL, write_frame(&mut stream, HEARTBEAT, &[])).await??,
+            }
+        };
+        write_frame(&mut stream, kind, &pieces).await?;
+    }
+}
+
+#[boxed]
+async fn answer(node: &LocalNode, drive: &Drive, request: MountRequest) -> Result<Vec<Bytes>, FsError> {
+    let bounded = |range: Range<u64>| range.start..range.end.min(range.start.saturating_add(MAX_READ_BYTES));
+    Ok(vec![match request {
+        MountRequest::Read(file, range) => return drive.read(&file, bounded(range)).await,
+        MountRequest::ReadAhead(file, range) => return drive.read_ahead(&file, bounded(range)).await,
+        MountRequest::Locate(reference) => encode(&drive.locate(&reference).await?),
+        MountRequest::UseCache(bytes) => encode(&drive.use_cache(bytes).await),
+        MountRequest::Space => {
+            let space = node.status().network_space();
+            encode(&(space.used_bytes, space.free_bytes))
+        }
+        MountRequest::WriteBackPeriod => encode(&drive.write_back_period()),
+        MountRequest::Lookup(at) => encode(&drive.lookup(&at).await?),
+        MountRequest::LookupToWrite(at) => encode(&drive.lookup_to_write(&at).await?),
+        MountRequest::Revision(at) => encode(&drive.revision(&at).await?),
+        MountRequest::List(at) => encode(&drive.list(&at).await?),
+        MountRequest::VersionTimes(name) => encode(&drive.version_times(&name).await?),
+        MountRequest::Stage(at, draft) => encode(&drive.stage(&at, &draft).await?),
+        MountRequest::Save(at, draft) => encode(&drive.save(&at, &draft).await?),
+        MountRequest::MakeDirectory { at, mode } => encode(&drive.make_directory(&at, mode).await?),
+        MountRequest::MakeSymlink { at, target } => encode(&drive.make_symlink(&at, &target).await?),
+        MountRequest::SetAttributes { at, mode, modified } => encode(&drive.set_attributes(&at, mode, modified).await?),
+        MountRequest::Remove { at, is_directory } => encode(&drive.remove(&at, is_directory).await?),
+        MountRequest::Rename { from, to, replaces } => encode(&drive.rename(&from, &to, replaces).await?),
+    }])
+}

@@ -1,0 +1,141 @@
+//! The messages between a mount and its daemon.
+//!
+//! A connection carries one request at a time, and closing it cancels that. A frame is `[kind u8][length u32 BE]` and
+//! that many bytes. Values are in postcard's format, which has no field names: a change needs a new [`ROUTE`].
+
+use std::{io, ops::Range, time::Duration};
+
+use bytes::{Buf as _, Bytes};
+use p2p_node_api::upgrade::RawConnection;
+use p2p_node_platform::FileTime;
+use p2p_node_util::buffers::Buffer;
+use p2p_node_vfs::drive::{DrivePath, FileDraft, FileToken, LEAF_BYTES, MAX_FILE_BYTES};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufStream};
+
+/// The route of the local API whose connections are upgraded to these frames.
+pub(crate) const ROUTE: &str = "mount-2";
+/// Time between two signs of life while the daemon works on a request.
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Frame kind: a request, or its result.
+pub(crate) const VALUE: u8 = 0;
+pub(crate) const FAULT: u8 = 1;
+/// Frame kind: a sign of life.
+pub(crate) const HEARTBEAT: u8 = 2;
+/// Frame kind: `[offset u64 BE]` and bytes, a write of the draft in the request that follows.
+const WRITE: u8 = 3;
+
+/// Several times the writes that a mount holds of one file.
+const MAX_REQUEST_BYTES: usize = 64 << 20;
+/// Memory that a received write takes beside its bytes.
+const WRITE_OVERHEAD_BYTES: usize = 128;
+
+pub(crate) type MountConnection = BufStream<RawConnection>;
+
+/// A call of the [`Drive`](p2p_node_vfs::drive::Drive)'s method with that name.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum MountRequest {
+    Locate(String),
+    UseCache(Option<u64>),
+    /// The answer is the used and the free bytes of the network.
+    Space,
+    WriteBackPeriod,
+    Lookup(DrivePath),
+    LookupToWrite(DrivePath),
+    Revision(DrivePath),
+    List(DrivePath),
+    VersionTimes(String),
+    /// The answer is the plain bytes.
+    Read(FileToken, Range<u64>),
+    ReadAhead(FileToken, Range<u64>),
+    Stage(DrivePath, Box<FileDraft>),
+    Save(DrivePath, Box<FileDraft>),
+    MakeDirectory {
+        at: DrivePath,
+        mode: u32,
+    },
+    MakeSymlink {
+        at: DrivePath,
+        target: Vec<u8>,
+    },
+    SetAttributes {
+        at: DrivePath,
+        mode: Option<u32>,
+        modified: Option<FileTime>,
+    },
+    Remove {
+        at: DrivePath,
+        is_directory: bool,
+    },
+    Rename {
+        from: DrivePath,
+        to: DrivePath,
+        replaces: bool,
+    },
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
+    // Only a sequence of unknown length does not encode.
+    postcard::to_allocvec(value).unwrap_or_default().into()
+}
+
+async fn queue_frame(stream: &mut MountConnection, kind: u8, pieces: &[Bytes]) -> io::Result<()> {
+    let length: usize = pieces.iter().map(Bytes::len).sum();
+    stream.write_u8(kind).await?;
+    stream.write_u32(length.try_into().map_err(io::Error::other)?).await?;
+    for piece in pieces {
+        stream.write_all(piece).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn write_frame(stream: &mut MountConnection, kind: u8, pieces: &[Bytes]) -> io::Result<()> {
+    queue_frame(stream, kind, pieces).await?;
+    stream.flush().await
+}
+
+pub(crate) async fn read_frame(stream: &mut MountConnection, max_bytes: usize) -> io::Result<(u8, Bytes)> {
+    let kind = stream.read_u8().await?;
+    let length = stream.read_u32().await? as usize;
+    if length > max_bytes {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut bytes = Buffer::new(length);
+    stream.read_exact(&mut bytes).await?;
+    Ok((kind, bytes.freeze()))
+}
+
+pub(crate) async fn write_request(stream: &mut MountConnection, request: &MountRequest) -> io::Result<()> {
+    if let MountRequest::Stage(_, draft) | MountRequest::Save(_, draft) = request {
+        let writes = Vec::from_iter(draft.patch.writes().map(|(offset, bytes)| (offset, bytes.clone())));
+        // Adjacent writes within a leaf share a frame, whose buffer can then be the leaf.
+        let runs = writes.chunk_by(|(start, bytes), (next, _)| {
+            start + bytes.len() as u64 == *next && start / LEAF_BYTES == next / LEAF_BYTES
+        });
+        for run in Vec::from_iter(runs) {
+            let mut pieces = vec![Bytes::copy_from_slice(&run[0].0.to_be_bytes())];
+            pieces.extend(run.iter().map(|(_, bytes)| bytes.clone()));
+            queue_frame(stream, WRITE, &pieces).await?;
+        }
+    }
+    write_frame(stream, VALUE, &[encode(request)]).await
+}
+
+pub(crate) async fn read_request(stream: &mut MountConnection) -> io::Result<MountRequest> {
+    let mut writes = Vec::new();
+    let mut room = MAX_REQUEST_BYTES;
+    let mut request = loop {
+        let (kind, mut frame) = read_frame(stream, room).await?;
+        if kind != WRITE {
+            break postcard::from_bytes(&frame).map_err(|_| io::ErrorKind::InvalidData)?;
+        }
+        room = room.saturating_sub(frame.len() + WRITE_OVERHEAD_BYTES);
+        let offset = frame.try_get_u64().ok().filter(|offset| *offset <= MAX_FILE_BYTES);
+        writes.push((offset.ok_or(io::ErrorKind::InvalidData)?, frame));
+    };
+    if let MountRequest::Stage(_, draft) | MountRequest::Save(_, draft) = &mut request {
+        writes.into_iter().for_each(|(offset, bytes)| draft.patch.write_at(offset, bytes));
+    }
+    Ok(request)
+}

@@ -1,0 +1,224 @@
+//! restic's REST protocol at `/restic/NAME/` (restic's references, "REST Backend", versions 1 and 2).
+//!
+//! A name has the layout of a local repository, so `get NAME` gives one. A pack is acknowledged once its chunks are
+//! copied, and any other file once it is published, together with all packs before it. So no version has an index
+//! without its packs. Locks make no version.
+
+use aws_lc_rs::digest::SHA256;
+use axum::{
+    Json, Router,
+    extract::{Request, State},
+    http::{Method, StatusCode, header, request::Parts},
+    response::{IntoResponse as _, Response},
+    routing::any,
+};
+use p2p_node_api::{
+    http::files::{
+        BodyClaims, HttpFailure, HttpResult, IncomingBody, failure, file_response, header_text, path_below_top,
+    },
+    routes::ApiState,
+};
+use p2p_node_daemon::node::LocalNode;
+use p2p_node_vfs::{
+    Author, Durability, Fs, FsEntry, FsError, If, MAX_LOCK_BYTES, REPOSITORY_CONFIG as CONFIG,
+    REPOSITORY_FOLDERS as FOLDERS, View, is_restic_id, tree::TreePath,
+};
+use p2p_protocol::catalogue::ContentKind;
+use serde_json::json;
+
+const V1: &str = "application/vnd.x.restic.rest.v1";
+const V2: &str = "application/vnd.x.restic.rest.v2";
+const PACKS: &str = "data";
+const LOCKS: &str = "locks";
+
+#[derive(Clone)]
+struct ResticServer {
+    api: ApiState<LocalNode>,
+    append_only: bool,
+}
+
+/// One request for a repository.
+struct ResticCall<'a> {
+    server: &'a ResticServer,
+    name: &'a str,
+    fs: &'a Fs,
+    request: &'a Parts,
+    body: &'a IncomingBody,
+}
+
+/// Returns the routes below `/restic/`. With `append_only`, nothing but locks can be deleted.
+pub fn routes(api: ApiState<LocalNode>, append_only: bool) -> Router {
+    let server = ResticServer { api, append_only };
+    let paths = ["/restic", "/restic/", "/restic/{*path}"];
+    paths.into_iter().fold(Router::new(), |all, path| all.route(path, any(serve))).with_state(server)
+}
+
+async fn serve(State(server): State<ResticServer>, request: Request) -> HttpResult {
+    let (request, body) = request.into_parts();
+    let outcome = dispatch(&server, &request, &IncomingBody::new(body)).await;
+    outcome.map_err(|why| if why.status == StatusCode::CONFLICT { lasting(why) } else { why })
+}
+
+/// Gives a refusal a status at which restic stops. It repeats all but 401, 403, 404, 416 and 507 for fifteen minutes.
+fn lasting(why: HttpFailure) -> HttpFailure {
+    HttpFailure { status: StatusCode::FORBIDDEN, ..why }
+}
+
+async fn dispatch(server: &ResticServer, request: &Parts, body: &IncomingBody) -> HttpResult {
+    let path = path_below_top(request.uri.path()).map_err(lasting)?;
+    let path: Vec<_> = path.iter().map(String::as_str).collect();
+    let malformed = || {
+        failure(StatusCode::FORBIDDEN, "the address of a repository is /restic/NAME/, and NAME cannot contain a slash")
+    };
+    let (name, path) = path.split_first().ok_or_else(malformed)?;
+    let call = ResticCall { server, name, fs: server.api.node.fs(), request, body };
+    let file = match (path, &request.method) {
+        ([], &Method::POST) if request.uri.query() == Some("create=true") => return call.create().await,
+        ([], &Method::DELETE) => {
+            return Err(failure(StatusCode::FORBIDDEN, "use `p2p-node rm` to remove a whole repository"));
+        }
+        ([CONFIG], _) => vec![CONFIG],
+        ([kind], &Method::GET) if FOLDERS.contains(kind) => return call.list(kind).await,
+        ([PACKS, id], _) if is_restic_id(id) => vec![PACKS, &id[..2], id],
+        ([kind, id], _) if FOLDERS.contains(kind) && is_restic_id(id) => vec![*kind, id],
+        ([kind, file], &Method::GET | &Method::HEAD) if FOLDERS.contains(kind) && *file != CONFIG => {
+            return Err(not_found());
+        }
+        _ => return Err(malformed()),
+    };
+    let file: TreePath = file.into_iter().map(str::to_owned).collect();
+    // Every restic command begins with the configuration. Its other files never change.
+    if file[0] == CONFIG || !matches!(request.method, Method::GET | Method::HEAD) {
+        call.fs.refresh_name(name).await;
+    }
+    call.check_access().await?;
+    match request.method {
+        Method::GET | Method::HEAD => call.read(&file).await,
+        Method::POST => call.save(&file).await.map(|()| Response::default()),
+        Method::DELETE => call.delete(&file).await.map(|()| Response::default()),
+        _ => Err(failure(StatusCode::METHOD_NOT_ALLOWED, "only GET, HEAD, POST and DELETE are supported")),
+    }
+}
+
+fn not_found() -> HttpFailure {
+    failure(StatusCode::NOT_FOUND, "the repository has no such file")
+}
+
+impl ResticCall<'_> {
+    /// Refuses a name that has, or had, other content than a repository. An unused name is not found later.
+    async fn check_access(&self) -> HttpResult<()> {
+        match self.fs.is_open_to_restic(self.name).await {
+            Ok(false) => Err(failure(
+                StatusCode::FORBIDDEN,
+                format!("{} is in use and is not a restic repository; choose another name", self.name),
+            )),
+            Err(why) if !why.is_unused_name() => Err(why.into()),
+            _ => Ok(()),
+        }
+    }
+
+    async fn create(&self) -> HttpResult {
+        self.fs.refresh_name(self.name).await;
+        self.check_access().await?;
+        if self.fs.view(self.name).await.is_err_and(|why| why.is_unused_name()) {
+            if self.name.trim() != self.name {
+                return Err(failure(StatusCode::FORBIDDEN, "a name cannot begin or end with a space"));
+            }
+            let mut transaction = self.fs.begin_new(self.name).await.map_err(|why| match why {
+                FsError::BadName { .. } => lasting(why.into()),
+                why => why.into(),
+            })?;
+            FOLDERS.into_iter().for_each(|name| transaction.mkdir(&[name.to_owned()], true));
+            transaction.commit(Durability::Copies).await?;
+        }
+        Ok(Response::default())
+    }
+
+    async fn list(&self, kind: &str) -> HttpResult {
+        self.fs.refresh_name(self.name).await;
+        self.check_access().await?;
+        let view = self.fs.view(self.name).await?;
+        let mut entries = entries_of(&view, &[kind.to_owned()]).await?;
+        let directories: Vec<_> = entries.extract_if(.., |entry| entry.kind != ContentKind::File).collect();
+        for directory in directories.into_iter().filter(|entry| kind == PACKS && entry.kind == ContentKind::Directory) {
+            entries.extend(entries_of(&view, &[PACKS.to_owned(), directory.name]).await?);
+        }
+        let mut files: Vec<_> = entries.into_iter().map(|entry| (entry.name, entry.content.size)).collect();
+        if kind == LOCKS {
+            files.extend(self.fs.repository_locks(self.name)?.into_iter().map(|(id, lock)| (id, lock.len() as u64)));
+        }
+        let is_v2 = header_text(&self.request.headers, "accept").is_some_and(|accept| accept.contains(V2));
+        let item = |(name, size)| if is_v2 { json!({ "name": name, "size": size }) } else { json!(name) };
+        let items: Vec<_> = files.into_iter().map(item).collect();
+        Ok(([(header::CONTENT_TYPE, if is_v2 { V2 } else { V1 })], Json(items)).into_response())
+    }
+
+    async fn lookup(&self, path: &[String]) -> HttpResult<Option<FsEntry>> {
+        Ok(self.fs.view(self.name).await?.lookup(path).await?)
+    }
+
+    async fn read(&self, path: &[String]) -> HttpResult {
+        if path[0] == LOCKS
+            && let Some((_, lock)) = self.fs.repository_locks(self.name)?.into_iter().find(|(id, _)| *id == path[1])
+        {
+            return Ok(lock.into_response());
+        }
+        let file = self.lookup(path).await?.filter(|file| file.kind == ContentKind::File).ok_or_else(not_found)?;
+        let range = header_text(&self.request.headers, "range");
+        file_response(&self.server.api, &file, &self.request.method, range).await
+    }
+
+    async fn save(&self, path: &[String]) -> HttpResult<()> {
+        if path[0] == LOCKS {
+            // An unknown repository has no locks.
+            self.fs.view(self.name).await?;
+            return Ok(self.fs.lock_repository(self.name, &path[1], self.body.bytes(MAX_LOCK_BYTES).await?).await?);
+        }
+        let mut transaction = self.fs.begin_write(self.name, Author::Restic).await?;
+        // All other files are named after their hash, so that saving one again changes nothing.
+        let digest = path.last().filter(|id| *id != CONFIG).map(|id| (&SHA256, id.clone()));
+        let reader = self.body.reader(BodyClaims { digest, ..BodyClaims::default() });
+        let file = transaction.stage(path, reader, None).await?;
+        // The name may have been replaced while the file arrived.
+        self.check_access().await?;
+        if path[0] == CONFIG {
+            match self.lookup(path).await? {
+                Some(old) if old.link.cid == file.link.cid => {}
+                Some(_) => return Err(failure(StatusCode::FORBIDDEN, "the repository already exists")),
+                None => transaction.expect(path, If::Absent),
+            }
+        }
+        transaction.mkdir(&path[..path.len() - 1], true);
+        transaction.put_file(path, file);
+        Ok(transaction.commit(durability(path)).await.map(drop)?)
+    }
+
+    async fn delete(&self, path: &[String]) -> HttpResult<()> {
+        if path[0] == LOCKS && self.fs.unlock_repository(self.name, &path[1]).await? {
+            return Ok(());
+        }
+        if self.server.append_only && path[0] != LOCKS {
+            return Err(failure(StatusCode::FORBIDDEN, "this machine is append-only: only locks can be deleted"));
+        }
+        // A repeated request succeeds too. A lock among the files is one of an earlier release.
+        if self.lookup(path).await?.is_some() {
+            let mut transaction = self.fs.begin_write(self.name, Author::Restic).await?;
+            transaction.remove(path);
+            transaction.commit(durability(path)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Lists a directory, which is empty until it is made.
+async fn entries_of(view: &View, path: &[String]) -> HttpResult<Vec<FsEntry>> {
+    match view.list(path).await {
+        Err(FsError::NoFolder(_)) => Ok(Vec::new()),
+        entries => Ok(entries?),
+    }
+}
+
+/// A pack is published with the index that follows it.
+fn durability(path: &[String]) -> Durability {
+    if path[0] == PACKS { Durability::Journal } else { Durability::Copies }
+}

@@ -1,0 +1,119 @@
+//! `/api/v1/browse`: a file, or one page of a folder's rows, sorted and searched.
+
+pub(crate) mod calendar;
+pub mod listing;
+pub(crate) mod live;
+pub(crate) mod taken;
+
+use axum::{Router, extract::State, routing::get};
+use jiff::Timestamp;
+use p2p_node_daemon::{error::Error, node::LocalNode};
+use p2p_node_vfs::ViewedEntry;
+use p2p_protocol::catalogue::ContentKind;
+use serde::{Deserialize, Serialize};
+
+use self::calendar::{MonthRun, clock_time};
+pub(crate) use self::listing::{FolderPage, FolderRow, OpenFolders, PageRequest, RowOrder};
+use crate::answer::{JsonAnswer, SentQuery, lines, query};
+
+const MAX_ROWS: usize = 1000;
+
+#[derive(Deserialize)]
+struct BrowseQuery {
+    reference: String,
+}
+
+#[derive(Serialize)]
+struct BrowsedRow {
+    name: String,
+    kind: &'static str,
+    cid: String,
+    size: u64,
+    modified: Option<String>,
+    /// By the camera's clock, which has no zone.
+    taken: Option<String>,
+    picture: bool,
+    video: bool,
+    /// The length of a video.
+    seconds: Option<u32>,
+    /// The name of a Live Photo's video.
+    motion: Option<String>,
+}
+
+#[derive(Serialize)]
+struct BrowsedEntry {
+    #[serde(flatten)]
+    own: BrowsedRow,
+    /// Why this machine may not change it.
+    refusal: Option<String>,
+    total: usize,
+    pictures: usize,
+    videos: usize,
+    undated: usize,
+    install: Vec<&'static str>,
+    months: Vec<MonthRun>,
+    index: Option<usize>,
+    entries: Vec<BrowsedRow>,
+}
+
+impl From<FolderRow> for BrowsedRow {
+    fn from(row: FolderRow) -> Self {
+        let time = |seconds| Some(Timestamp::from_second(seconds).ok()?.to_string());
+        Self {
+            picture: row.is_picture(),
+            video: row.is_video(),
+            seconds: row.facts.seconds,
+            motion: row.motion,
+            kind: match row.kind {
+                ContentKind::Directory => "directory",
+                ContentKind::Symlink => "symlink",
+                ContentKind::File | ContentKind::Sealed => "file",
+            },
+            cid: row.link.cid.to_string(),
+            size: row.size,
+            modified: row.modified.and_then(time),
+            taken: row.facts.taken.and_then(clock_time).map(|time| time.to_string()),
+            name: row.name,
+        }
+    }
+}
+
+pub(crate) fn routes(node: LocalNode) -> Router {
+    Router::new().route("/api/v1/browse", get(browse)).with_state((node, OpenFolders::default()))
+}
+
+async fn browse(
+    State((node, folders)): State<(LocalNode, OpenFolders)>,
+    sent: SentQuery<BrowseQuery>,
+    request: SentQuery<PageRequest>,
+) -> JsonAnswer {
+    let request = query(request)?;
+    check_limit(request.limit)?;
+    let found = node.fs().view_entry(&query(sent)?.reference).await?;
+    let mut page = FolderPage::default();
+    if found.entry.kind == ContentKind::Directory && (request.limit > 0 || request.find.is_some()) {
+        page = folders.page(&node, &found, &request).await?;
+    }
+    let FolderPage { rows, total, pictures, videos, undated, install, months, index } = page;
+    let refusal = found.refusal().map(|why| why.to_string());
+    let entries = rows.into_iter().map(BrowsedRow::from).collect();
+    let own = own_row(found).await.into();
+    Ok(lines([BrowsedEntry { own, refusal, total, pictures, videos, undated, install, months, index, entries }]))
+}
+
+pub(crate) fn check_limit(rows: usize) -> Result<(), Error> {
+    if rows > MAX_ROWS {
+        return Err(Error::usage(format!("A page can have at most {MAX_ROWS} rows")));
+    }
+    Ok(())
+}
+
+/// Returns the row that an entry has in its folder.
+pub(crate) async fn own_row(ViewedEntry { view, path, mut entry }: ViewedEntry) -> FolderRow {
+    if let Some((_, above)) = path.split_last() {
+        view.date(above, std::slice::from_mut(&mut entry), false).await;
+    } else if entry.kind == ContentKind::Directory {
+        entry.link.tsize = view.tree().head.size;
+    }
+    FolderRow::of(entry)
+}

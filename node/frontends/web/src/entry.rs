@@ -1,0 +1,99 @@
+//! Tells the dashboard which timeline of a name one of its addresses stands for.
+//!
+//! An address names a version that was current once. The catalogue's listing cannot say which row continues it.
+
+use axum::{
+    Extension, Router,
+    extract::{Query, State},
+    response::Response,
+    routing::get,
+};
+use futures::{StreamExt as _, stream};
+use p2p_node_api::{http::commands::stream_response, routes::ApiState};
+use p2p_node_daemon::{identity::scope::LoginScope, node::LocalNode, report::LabelledPeer};
+use p2p_node_util::plain_text;
+use p2p_node_vfs::Fs;
+use p2p_protocol::catalogue::{Publication, Timeline};
+use serde::{Deserialize, Serialize};
+
+/// Describes any retained version of a name.
+#[derive(Deserialize)]
+struct EntryQuery {
+    name: String,
+    /// The end of its publisher's id.
+    #[serde(default)]
+    machine: String,
+    /// The end of its CID.
+    #[serde(default)]
+    cid: String,
+    version: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct EntryTimeline {
+    /// Denotes the timeline in `history`, `rm` and uploads: `OWNER/NAME`, which no later namesake makes ambiguous.
+    reference: String,
+    /// Denotes its current version in edits.
+    target: String,
+    /// A machine whose own this timeline is. If each publisher has another one, the reference is the CID.
+    owner: Option<LabelledPeer>,
+    /// Whether this machine and this login may change it.
+    changeable: bool,
+    /// The current version, then those that were changed apart.
+    heads: Vec<EntryHead>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct EntryHead {
+    publisher: String,
+    version: u64,
+    cid: String,
+}
+
+pub(super) fn routes(api: ApiState<LocalNode>) -> Router {
+    Router::new().route("/api/v1/entry", get(entry)).with_state(api)
+}
+
+/// Answers with one line, or with none if no timeline matches.
+async fn entry(
+    State(api): State<ApiState<LocalNode>>,
+    Extension(scope): Extension<LoginScope>,
+    Query(query): Query<EntryQuery>,
+) -> Response {
+    let found =
+        plain_text::unicode_forms(&query.name).iter().find_map(|name| find(api.node.fs(), &scope, name, &query));
+    stream_response(&api, stream::iter(found.map(Ok)).boxed(), false).await
+}
+
+fn find(fs: &Fs, scope: &LoginScope, name: &str, query: &EntryQuery) -> Option<EntryTimeline> {
+    if !scope.sees(name) {
+        return None;
+    }
+    let shared = fs.named(name);
+    let matches = |version: &&Publication| {
+        version.is_content()
+            && query.version.is_none_or(|number| number == version.version)
+            && version.publisher.to_string().ends_with(&query.machine)
+            && version.root.to_string().ends_with(&query.cid)
+    };
+    let find = |line: &Timeline| {
+        let snapshot = || fs.snapshots(line).iter().find(matches).cloned();
+        line.versions().iter().find(matches).cloned().or_else(snapshot)
+    };
+    let candidates = shared.active().filter_map(|line| Some((line, find(line)?)));
+    let (line, _) = candidates.min_by_key(|(line, version)| shared.timeline_by(&version.publisher) != Some(line))?;
+    let head = |head: &Publication| EntryHead {
+        publisher: head.publisher.to_string(),
+        version: head.version,
+        cid: head.root.to_string(),
+    };
+    let mut publishers = line.heads().chain(line.versions()).map(|version| version.publisher);
+    let owner = publishers.find(|publisher| shared.timeline_by(publisher) == Some(line));
+    Some(EntryTimeline {
+        reference: owner.map_or_else(|| line.current().root.to_string(), |owner| format!("{owner}/{name}")),
+        target: fs.edit_reference(name, line.current()),
+        owner: owner.map(|owner| LabelledPeer { peer_id: owner.to_string(), label: fs.label(&owner) }),
+        changeable: !scope.read_only && fs.may_change(line.current()),
+        heads: [line.current()].into_iter().chain(line.others()).map(head).collect(),
+    })
+}

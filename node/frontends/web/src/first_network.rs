@@ -1,0 +1,99 @@
+//! The page of a machine that has no network yet. It is served at the dashboard's address, behind the same guard and
+//! with the same token, so the browser stays logged in when the daemon takes over.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{Extension, Router, extract::State, middleware, routing::get};
+use p2p_node_api::server::{ServerShutdown, accept_loop};
+use p2p_node_daemon::{
+    error::{Error, Result},
+    first_run::pasted_network,
+    identity::{network::SavedNetwork, web::DashboardAccess},
+};
+use p2p_node_util::boxed;
+use serde::Deserialize;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::{
+    BoundHttpListener,
+    answer::{JsonAnswer, SentJson, json, lines},
+    guard::{self, DashboardGuard},
+    login, page,
+};
+
+/// The time that the last answer has to reach the browser.
+const GRACE: Duration = Duration::from_secs(3);
+
+/// What a person has answered.
+pub struct NetworkChoice {
+    /// The network to join. Without one, a new one is wanted.
+    pub joined: Option<SavedNetwork>,
+    /// Whether the daemon is to start at each login.
+    pub start_at_login: bool,
+    /// Takes the outcome. After an error the page asks again.
+    pub outcome: oneshot::Sender<Result<()>>,
+}
+
+/// What the page offers, and where its answers go.
+#[derive(Clone)]
+pub struct NetworkQuestion {
+    /// Whether a service can be installed.
+    pub can_start_at_login: bool,
+    /// Why the daemon has not started after the answer.
+    pub failure: Option<Error>,
+    /// Takes the answers.
+    pub choices: mpsc::Sender<NetworkChoice>,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "network", rename_all = "snake_case")]
+enum SentNetwork {
+    New,
+    Join { code: String },
+}
+
+#[derive(Deserialize)]
+struct SentChoice {
+    #[serde(flatten)]
+    network: SentNetwork,
+    #[serde(default)]
+    start_at_login: bool,
+}
+
+/// Serves the page until `stop.stopping`, or until it has been told of a failure.
+#[boxed]
+pub async fn serve(
+    listener: BoundHttpListener,
+    access: DashboardAccess,
+    question: NetworkQuestion,
+    stop: ServerShutdown,
+) {
+    let guard = Arc::new(DashboardGuard::before_first_start(access, listener.address()));
+    let router = Router::new()
+        .route("/login", get(login::follow_link).with_state(guard.clone()))
+        .route("/api/v1/first-network", get(describe).post(choose).layer(Extension(stop.clone())).with_state(question))
+        .merge(page::routes(page::FIRST_NETWORK))
+        .layer(middleware::from_fn_with_state(guard, guard::check));
+    accept_loop(listener, router, stop, GRACE).await;
+}
+
+async fn describe(State(question): State<NetworkQuestion>, Extension(stop): Extension<ServerShutdown>) -> JsonAnswer {
+    if question.failure.is_some() {
+        stop.stopping.cancel();
+    }
+    let failure = question.failure.as_ref().map(Error::to_string);
+    Ok(lines([serde_json::json!({ "can_start_at_login": question.can_start_at_login, "failure": failure })]))
+}
+
+async fn choose(State(question): State<NetworkQuestion>, sent: SentJson<SentChoice>) -> JsonAnswer {
+    let SentChoice { network, start_at_login } = json(sent)?;
+    let joined = match network {
+        SentNetwork::New => None,
+        SentNetwork::Join { code } => Some(pasted_network(&code)?),
+    };
+    let (outcome, answer) = oneshot::channel();
+    let start_at_login = start_at_login && question.can_start_at_login;
+    let _drops_the_outcome = question.choices.send(NetworkChoice { joined, start_at_login, outcome }).await.is_ok();
+    answer.await.map_err(|_| Error::refused("This was answered in another tab").hint("reload this page"))??;
+    Ok(lines([serde_json::json!({})]))
+}

@@ -1,0 +1,106 @@
+//! The dashboard's questions on a [new machine](p2p_node_daemon::first_run). Role and folders have their usual routes.
+
+use std::{
+    fs,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use axum::{
+    Router,
+    extract::State,
+    routing::{get, post},
+};
+use p2p_node_daemon::{
+    error::{Error, Result},
+    first_run::FirstRun,
+    node::LocalNode,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    answer::{JsonAnswer, SentJson, SentQuery, json, lines, query},
+    folders::absolute,
+};
+
+/// A person waits for the size of a folder.
+const MEASURING_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Deserialize)]
+struct MeasuredFolder {
+    path: String,
+}
+
+#[derive(Serialize)]
+struct FolderBytes {
+    bytes: u64,
+    /// Otherwise the folder has more.
+    is_whole: bool,
+}
+
+#[derive(Deserialize)]
+struct OtherCode {
+    code: String,
+}
+
+#[derive(Deserialize)]
+struct LastAnswer {
+    #[serde(default)]
+    remove_recovery_code: bool,
+}
+
+pub(crate) fn routes(node: LocalNode) -> Router {
+    Router::new()
+        .route("/api/v1/first-run", get(describe))
+        .route("/api/v1/first-run/join", post(join))
+        .route("/api/v1/first-run/finish", post(finish))
+        .route("/api/v1/first-run/size", get(size))
+        .with_state(node)
+}
+
+fn open(node: &LocalNode) -> Result<FirstRun<'_>> {
+    node.first_run().ok_or_else(|| Error::not_found("This machine is already set up").hint("reload this page"))
+}
+
+async fn describe(State(node): State<LocalNode>) -> JsonAnswer {
+    Ok(lines([open(&node)?.facts().await?]))
+}
+
+async fn join(State(node): State<LocalNode>, sent: SentJson<OtherCode>) -> JsonAnswer {
+    open(&node)?.join_instead(&json(sent)?.code)?;
+    Ok(lines([serde_json::json!({})]))
+}
+
+async fn finish(State(node): State<LocalNode>, sent: SentJson<LastAnswer>) -> JsonAnswer {
+    let first_run = open(&node)?;
+    if json(sent)?.remove_recovery_code {
+        first_run.remove_recovery_code()?;
+    }
+    first_run.finish()?;
+    Ok(lines([serde_json::json!({})]))
+}
+
+async fn size(State(node): State<LocalNode>, sent: SentQuery<MeasuredFolder>) -> JsonAnswer {
+    open(&node)?;
+    let path = absolute(&query(sent)?.path)?;
+    let measured = tokio::task::spawn_blocking(|| measure(path)).await;
+    Ok(lines([measured.map_err(|why| Error::failed(format!("The folder cannot be measured: {why}")))?]))
+}
+
+/// Follows no link. What cannot be read would not be stored either.
+fn measure(top: PathBuf) -> FolderBytes {
+    let began = Instant::now();
+    let mut bytes = 0_u64;
+    let mut folders = vec![top];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                _ if began.elapsed() > MEASURING_TIME => return FolderBytes { bytes, is_whole: false },
+                Ok(found) if found.is_dir() => folders.push(entry.path()),
+                Ok(found) => bytes = bytes.saturating_add(found.len()),
+                Err(_) => {}
+            }
+        }
+    }
+    FolderBytes { bytes, is_whole: true }
+}

@@ -1,0 +1,514 @@
+//! Access control and security headers of the dashboard.
+//!
+//! Any page open in the user's browser can send requests to the loopback, and an attacker's domain can resolve to it
+//! (DNS rebinding). So every request needs a Host of this machine, no foreign Origin, and the token. For WebDAV,
+//! Nextcloud's apps and restic, that front's password does instead of the token.
+//!
+//! A Host is accepted if no remote attacker can serve a page under it: an IP address, `localhost` and, when listening
+//! beyond the loopback, the machine's dotless name with or without `.local` (RFC 6762). Other names must be configured
+//! or be in the certificate: a third party controls their DNS, and the host name may come from an untrusted DHCP server.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use axum::{
+    body::{Body, HttpBody as _},
+    extract::{MatchedPath, Request, State},
+    http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, uri::Authority},
+    middleware::Next,
+    response::{AppendHeaders, IntoResponse as _, Response},
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use p2p_node_api::{
+    http::{
+        commands::{error_response, owner_only},
+        files::{HttpResult, OwnerRights, ReceivedUri, failure},
+    },
+    server::{Caller, OverTls},
+};
+use p2p_node_daemon::{
+    error::Error,
+    https::HttpsCertificate,
+    identity::{
+        browser_code::BrowserCodes,
+        logins::{DeviceLogins, LOGIN_SECONDS},
+        scope::LoginScope,
+        web::{DashboardAccess, ReplacedAccess, machine_hosts, password_as_made},
+    },
+    node::LocalNode,
+    report::LoginKind,
+    settings::HttpOrigin,
+};
+use p2p_node_dav::clients::ClientKind;
+
+use crate::{
+    login,
+    rights::{Credential, OWNERS, credentials_for},
+    session::Visitor,
+};
+
+/// Content security policy: the page loads only its own files. Inline scripts are forbidden, so injected markup cannot
+/// run.
+pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; media-src 'self'; \
+                      connect-src 'self'; frame-src 'self'; manifest-src 'self'; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'self'";
+/// Browsers take a cookie with this prefix only over TLS, so no plain page can replace it.
+const SECURE_PREFIX: &str = "__Host-";
+/// Headers by which a proxy says that the browser is elsewhere.
+const PROXY_HEADERS: [&str; 5] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip"];
+
+/// Host names under which the dashboard may be reached, besides its IP addresses.
+#[derive(Clone, Default, Debug)]
+pub struct DashboardNames {
+    /// This machine's names, without a domain.
+    machine: Vec<String>,
+    /// Origins from the settings.
+    pub(crate) origins: Vec<HttpOrigin>,
+}
+
+impl DashboardNames {
+    /// Takes the machine's host name and label as `names`. Only the part before the first dot is used.
+    pub fn new<'a>(names: impl IntoIterator<Item = &'a str>, origins: Vec<HttpOrigin>) -> Self {
+        Self { machine: machine_hosts(names), origins }
+    }
+}
+
+/// A front whose clients know only a user name and a password.
+#[derive(Clone, Copy)]
+pub enum PasswordFront {
+    Drive,
+    Restic,
+}
+
+impl PasswordFront {
+    fn serving(path: &str) -> Option<Self> {
+        match path.split('/').nth(1)? {
+            "dav" | "remote.php" | "ocs" | "index.php" => Some(Self::Drive),
+            "restic" => Some(Self::Restic),
+            _ => None,
+        }
+    }
+}
+
+/// Checks the token, Host and Origin of dashboard requests.
+pub struct DashboardGuard {
+    /// The token at the start, which counts until `replaced` has another.
+    first: DashboardAccess,
+    replaced: ReplacedAccess,
+    /// Cookie name. It includes the port, because browsers share cookies across ports.
+    cookie: String,
+    listen_ip: IpAddr,
+    logins: Option<Arc<DeviceLogins>>,
+    browser_codes: BrowserCodes,
+    /// As [`MachineInfo::has_guests`](crate::MachineInfo::has_guests).
+    has_guests: bool,
+    names: DashboardNames,
+    https: Option<Arc<HttpsCertificate>>,
+    outside: Option<HttpOrigin>,
+}
+
+impl DashboardGuard {
+    pub fn new(first: DashboardAccess, replaced: ReplacedAccess, address: SocketAddr, names: DashboardNames) -> Self {
+        Self {
+            first,
+            replaced,
+            cookie: format!("p2p-node-{}", address.port()),
+            listen_ip: address.ip(),
+            logins: None,
+            browser_codes: BrowserCodes::new(Duration::ZERO),
+            has_guests: true,
+            names,
+            https: None,
+            outside: None,
+        }
+    }
+
+    /// Guards the page of a machine that has no node yet, and whose token only its user can read.
+    pub(super) fn before_first_start(access: DashboardAccess, address: SocketAddr) -> Self {
+        Self { has_guests: false, ..Self::new(access, ReplacedAccess::new(None), address, DashboardNames::default()) }
+    }
+
+    pub(super) fn serving(self, node: &LocalNode, has_guests: bool) -> Self {
+        let outside = node.options().outside_address;
+        Self {
+            logins: Some(node.logins().clone()),
+            browser_codes: BrowserCodes::new(node.uptime()),
+            has_guests,
+            https: node.https().cloned(),
+            outside,
+            ..self
+        }
+    }
+
+    /// Says what `secret` is to a request for `front`, or for the dashboard.
+    fn recognise(&self, secret: &[u8], front: Option<PasswordFront>) -> Option<Credential> {
+        let access = self.access();
+        // Hashes compare in constant time.
+        let is = |known: &str| blake3::hash(known.as_bytes()) == blake3::hash(secret);
+        if is(&access.token) {
+            return Some(Credential::Token);
+        }
+        let (password, credential) = match front? {
+            PasswordFront::Drive => (access.drive_password(), Credential::DrivePassword),
+            PasswordFront::Restic => (access.restic_password(), Credential::ResticPassword),
+        };
+        is(&password).then_some(credential)
+    }
+
+    /// Looks for one of the machine's own secrets in `Authorization` and in the cookie.
+    pub fn authenticate(&self, headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Credential> {
+        let authorised = sent_secret(headers, front).and_then(|secret| self.recognise(&secret, front));
+        authorised.or_else(|| self.recognise(self.cookie(headers)?.as_bytes(), None))
+    }
+
+    /// A browser that logged in before HTTPS was on has only the plain one.
+    fn cookie<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        cookie_named(headers, &format!("{SECURE_PREFIX}{}", self.cookie))
+            .or_else(|| cookie_named(headers, &self.cookie))
+    }
+
+    /// Returns the headers that keep a browser logged in with `secret`.
+    pub(super) fn set_cookie(
+        &self,
+        secret: &str,
+        headers: &HeaderMap,
+        connection: &Extensions,
+    ) -> AppendHeaders<Vec<(HeaderName, String)>> {
+        let is_tls = connection.get::<OverTls>().is_some();
+        // A proxy that replaces the Host names the browser's scheme. A false claim only restricts the sender's cookie.
+        let secure =
+            if is_tls || is_forwarded_https(headers) || self.is_secure(host(headers)) { "; Secure" } else { "" };
+        let prefix = if is_tls { SECURE_PREFIX } else { "" };
+        let name = &self.cookie;
+        let mut cookies = vec![format!(
+            "{prefix}{name}={secret}; HttpOnly; SameSite=Strict; Path=/; Max-Age={LOGIN_SECONDS}{secure}"
+        )];
+        // An old bookmark would send the plain one in the clear.
+        if is_tls && connection.get() == Some(&Caller::Guest) && cookie_named(headers, name).is_some() {
+            cookies.push(format!("{name}=; Path=/; Max-Age=0"));
+        }
+        AppendHeaders(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)).collect())
+    }
+
+    /// Returns whether a secret opens the drive and nothing else.
+    pub(super) fn is_drive_password(&self, secret: &str) -> bool {
+        let of_device =
+            |logins: &Arc<DeviceLogins>| logins.recognise(self.access().login_salt(), secret, LoginKind::Drive);
+        self.recognise(secret.as_bytes(), Some(PasswordFront::Drive)) == Some(Credential::DrivePassword)
+            || self.logins.as_ref().and_then(of_device).is_some()
+    }
+
+    /// Returns the origin under which a request was sent.
+    pub(super) fn origin_of(&self, headers: &HeaderMap, connection: &Extensions) -> String {
+        let host = host(headers);
+        let proxy = self.names.origins.iter().find(|origin| origin.is_secure());
+        match proxy {
+            _ if connection.get::<OverTls>().is_some() || self.is_secure(host) => format!("https://{host}"),
+            Some(proxy) if is_forwarded_https(headers) => proxy.to_string(),
+            _ => format!("http://{host}"),
+        }
+    }
+
+    pub(super) fn is_token(&self, secret: &str) -> bool {
+        self.recognise(secret.as_bytes(), None).is_some()
+    }
+
+    /// Exchanges a single-use code of `open` for the token.
+    pub(super) fn redeem_browser_code(&self, code: &str) -> Option<String> {
+        let token = self.access().token;
+        self.browser_codes.redeem(&token, code).then(|| token.to_string())
+    }
+
+    /// Returns what the credentials in `headers` may read on the drive, or `None` if they are not valid.
+    pub(super) fn drive_scope(&self, headers: &HeaderMap) -> Option<LoginScope> {
+        let front = Some(PasswordFront::Drive);
+        match self.authenticate(headers, front) {
+            Some(_) => Some(LoginScope::default()),
+            None => Some(self.device(headers, front)?.scope()),
+        }
+    }
+
+    /// Trades a code for the secret of a device. Blocks.
+    pub(super) fn redeem(&self, code: &str, label: String) -> Option<String> {
+        self.logins.as_ref()?.redeem(self.access().login_salt(), code, label)
+    }
+
+    fn access(&self) -> DashboardAccess {
+        self.replaced.borrow().as_ref().unwrap_or(&self.first).clone()
+    }
+
+    /// Returns who has sent a request, if it has a valid secret.
+    fn visitor(&self, request: &Request, front: Option<PasswordFront>) -> Option<Visitor> {
+        let credential = match self.authenticate(request.headers(), front) {
+            None => return self.device(request.headers(), front),
+            Some(Credential::Token) if self.is_local(request) && self.has_guests => Credential::GroupToken,
+            Some(Credential::Token) if self.is_local(request) => Credential::LocalToken,
+            Some(credential) => credential,
+        };
+        Some(Visitor { credential, login: None })
+    }
+
+    /// Looks for a device's own cookie, or on the drive for its own password.
+    fn device(&self, headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Visitor> {
+        let (kind, secret) = match front {
+            None => (LoginKind::Browser, self.cookie(headers)?.to_owned()),
+            Some(PasswordFront::Drive) => (LoginKind::Drive, String::from_utf8(sent_secret(headers, front)?).ok()?),
+            Some(PasswordFront::Restic) => return None,
+        };
+        let logins = self.logins.clone()?;
+        let (login, is_due) = logins.recognise(self.access().login_salt(), &secret, kind)?;
+        if is_due {
+            drop(tokio::task::spawn_blocking(move || logins.save_or_warn()));
+        }
+        let credential = match kind {
+            LoginKind::Drive => Credential::DrivePassword,
+            LoginKind::Browser if login.scope.read_only => Credential::ReadingLogin,
+            LoginKind::Browser => Credential::PhoneLogin,
+        };
+        Some(Visitor { credential, login: Some(login) })
+    }
+
+    /// Whether a request comes from this machine. A proxy connects from the loopback too, and need not say that it is
+    /// one, so any configured origin rules that out.
+    fn is_local(&self, request: &Request) -> bool {
+        let has_proxy =
+            !self.names.origins.is_empty() || PROXY_HEADERS.iter().any(|name| request.headers().contains_key(*name));
+        request.extensions().get() == Some(&Caller::Owner)
+            && !has_proxy
+            && !self.is_outside_host(host(request.headers()))
+    }
+
+    fn is_outside_host(&self, host: &str) -> bool {
+        self.outside.as_ref().is_some_and(|outside| outside.host().eq_ignore_ascii_case(host))
+    }
+
+    /// Whether `host` is this machine's address or a name that cannot resolve elsewhere. A listener on all addresses
+    /// accepts any IP address.
+    pub fn is_own_host(&self, host: &str) -> bool {
+        let Ok(host) = host.parse::<Authority>() else { return false };
+        let name = host.host().to_ascii_lowercase();
+        if name == "localhost" || self.https.as_ref().is_some_and(|https| https.names(&name)) {
+            return true;
+        }
+        let bare = name.trim_start_matches('[').trim_end_matches(']');
+        if let Ok(ip) = bare.parse::<IpAddr>() {
+            return self.listen_ip.is_unspecified() || ip == self.listen_ip;
+        }
+        let name = name.strip_suffix(".local").unwrap_or(&name);
+        !self.listen_ip.is_loopback() && self.names.machine.iter().any(|own| own == name)
+    }
+
+    /// Whether `host` belongs to a configured origin.
+    pub fn is_configured_host(&self, host: &str) -> bool {
+        self.is_outside_host(host) || self.names.origins.iter().any(|origin| origin.host().eq_ignore_ascii_case(host))
+    }
+
+    /// Whether `origin` is the dashboard's own. A proxy may forward the browser's Host or replace it with this
+    /// machine's.
+    pub fn is_own_origin(&self, origin: &[u8], host: &str, is_tls: bool) -> bool {
+        let scheme = if is_tls || self.is_outside_host(host) { "https" } else { "http" };
+        let is_known = self.is_own_host(host) || self.is_outside_host(host) || is_tls && self.is_configured_host(host);
+        self.names.origins.iter().any(|own| own.to_string().as_bytes() == origin)
+            || is_known && origin == format!("{scheme}://{host}").as_bytes()
+    }
+
+    /// Whether `host` is reached only over TLS, so that the cookie can be marked `Secure`.
+    pub fn is_secure(&self, host: &str) -> bool {
+        let mut named = self.names.origins.iter().filter(|origin| origin.host().eq_ignore_ascii_case(host)).peekable();
+        self.is_outside_host(host)
+            || named.peek().is_some() && named.all(HttpOrigin::is_secure) && !self.is_own_host(host)
+    }
+}
+
+/// Returns the secret in `Authorization`. Browsers send a Basic password (RFC 7617) by themselves, so it opens neither
+/// the page nor the commands. Any user name goes with it.
+fn sent_secret(headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Vec<u8>> {
+    let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(value.trim().into());
+    }
+    if front.is_none() || !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let pair = BASE64_STANDARD.decode(value.trim()).ok()?;
+    let password = pair.rsplit(|byte| *byte == b':').next()?;
+    Some(password_as_made(password).map_or_else(|| password.to_vec(), String::into_bytes))
+}
+
+/// Rejects unauthorised requests and adds security headers to every response.
+pub(super) async fn check(State(guard): State<Arc<DashboardGuard>>, request: Request, next: Next) -> Response {
+    let (headers, path) = (request.headers(), request.uri().path());
+    let host = host(headers);
+    let is_tls = request.extensions().get::<OverTls>().is_some();
+    let own_origin = |origin: &HeaderValue| guard.is_own_origin(origin.as_bytes(), host, is_tls);
+    // Health is not secret, and probes may use any Host.
+    let probe = path.starts_with("/health/");
+    let mut response = if !(probe || guard.is_own_host(host) || guard.is_configured_host(host)) {
+        forbidden(
+            "this is not an address of this node: open the one that `p2p-node web` prints, or start the daemon with \
+             `--http-origin` set to this address",
+        )
+    } else if !headers.get_all(header::ORIGIN).iter().all(own_origin) {
+        forbidden("requests from other sites are not allowed")
+    } else if request.method() == Method::OPTIONS && path == "/" {
+        // Explorer asks this first, and without a password.
+        p2p_node_dav::capabilities()
+    } else if path == "/" && ClientKind::of(headers) == ClientKind::Desktop {
+        // It takes a demand for a password here for a proxy's, and would not offer the login page.
+        StatusCode::NO_CONTENT.into_response()
+    } else if accepted_credentials(&request).contains(&Credential::Nothing) {
+        next.run(request).await
+    } else {
+        serve_authorised(guard, request, next).await
+    };
+    let headers = response.headers_mut();
+    for (name, value) in [
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::CACHE_CONTROL, "no-store"),
+        (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+        (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
+        // Without it nginx holds live updates back until its buffer is full.
+        (HeaderName::from_static("x-accel-buffering"), "no"),
+    ] {
+        headers.entry(name).or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+fn accepted_credentials(request: &Request) -> &'static [Credential] {
+    request.extensions().get::<MatchedPath>().map_or(&[], |route| credentials_for(route.as_str()))
+}
+
+/// Answers a request whose credential is valid, but not among the `accepted` ones.
+fn refusal(accepted: &[Credential]) -> Response {
+    match accepted {
+        [] => (StatusCode::NOT_FOUND, "not found\n").into_response(),
+        [Credential::LocalToken] => error_response(
+            &Error::refused("Synced folders can only be managed on the machine itself")
+                .hint("use `p2p-node sync` there"),
+        ),
+        [Credential::GroupToken, Credential::LocalToken] => {
+            error_response(&Error::refused("Settings can only be changed in a browser on the machine itself"))
+        }
+        _ if accepted.contains(&Credential::PhoneLogin) => error_response(&LoginScope::reading_refusal()),
+        _ => error_response(&owner_only()),
+    }
+}
+
+/// Serves a request if it has a secret for its route, and for as long as that secret holds.
+async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next: Next) -> Response {
+    // Subscribed before the check, so that no replacement falls between the two.
+    let mut replaced = guard.replaced.subscribe();
+    let front = PasswordFront::serving(request.uri().path());
+    let Some(visitor) = guard.visitor(&request, front) else {
+        let is_person = front.is_none() && login::wants_page(request.headers());
+        return if is_person { login::logged_out() } else { unauthorised(front) };
+    };
+    let accepted = accepted_credentials(&request);
+    if !accepted.contains(&visitor.credential) {
+        return refusal(accepted);
+    }
+    request.extensions_mut().insert(visitor.clone());
+    request.extensions_mut().insert(visitor.scope());
+    if let Some(login) = visitor.login.clone() {
+        request.extensions_mut().insert(login);
+    }
+    if OWNERS.contains(&visitor.credential) {
+        request.extensions_mut().insert(OwnerRights);
+    }
+    // Each visit renews the cookie, so that a login in use does not expire.
+    let cookie = if request.uri().path() == "/" { guard.cookie(request.headers()) } else { None };
+    let renewal = cookie.map(|secret| guard.set_cookie(secret, request.headers(), request.extensions()));
+    // A lock-out ends the token that has asked for it. That takes the recovery code, and its answer has no secret.
+    let outlasts_token = matches!(request.uri().path(), "/api/v1/network/rotate" | "/api/v1/remedy");
+    let token_changes = (visitor.login.is_none() && !outlasts_token).then(|| replaced.clone());
+    let revoked = async move {
+        match (visitor.login, &guard.logins) {
+            (Some(login), Some(logins)) => logins.ended(&login.id).await,
+            _ if outlasts_token => std::future::pending().await,
+            _ => drop(replaced.changed().await),
+        }
+    };
+    let answer = run_until(revoked, next.run(request).map(Ok)).await;
+    // An answer that is ready in the same moment as a new token may have the new join code.
+    if token_changes.is_some_and(|changes| changes.has_changed().unwrap_or(false)) {
+        return unauthorised(front);
+    }
+    answer.map_or_else(|| unauthorised(front), |answer| (renewal, answer).into_response())
+}
+
+/// Ends a request, or breaks its answer off, when its secret is `revoked`. Live updates would go on for ever otherwise.
+pub(super) async fn run_until(
+    revoked: impl Future<Output = ()> + Send + 'static,
+    answering: impl Future<Output = HttpResult>,
+) -> Option<HttpResult> {
+    let mut revoked = Box::pin(revoked);
+    let response = tokio::select! {
+        response = answering => response,
+        () = &mut revoked => return None,
+    };
+    let until_revoked = |body: Body| {
+        if body.size_hint().exact().is_some() {
+            return body;
+        }
+        let mut pieces = body.into_data_stream().map_err(io::Error::other).take_until(revoked);
+        Body::from_stream(stream::poll_fn(move |context| {
+            let broken_off = |()| Err(io::Error::other("access was revoked"));
+            pieces.poll_next_unpin(context).map(|piece| piece.or_else(|| pieces.take_result().map(broken_off)))
+        }))
+    };
+    Some(response.map(|response| response.map(until_revoked)))
+}
+
+fn unauthorised(front: Option<PasswordFront>) -> Response {
+    const BASIC: &str = "Basic realm=\"p2p-node\"";
+    let (challenge, why) = match front {
+        Some(PasswordFront::Drive) => (BASIC, "Any user name works. `p2p-node web --password` prints the password."),
+        Some(PasswordFront::Restic) => {
+            (BASIC, "Any user name works. `p2p-node web --password restic` prints the password.")
+        }
+        None => (
+            "Bearer",
+            "This browser is not logged in. To log in, run `p2p-node web` on this machine and open the link that \
+             it prints. On a phone, scan the code from `p2p-node web --phone`.",
+        ),
+    };
+    ([(header::WWW_AUTHENTICATE, challenge)], failure(StatusCode::UNAUTHORIZED, why)).into_response()
+}
+
+/// Serves `/PREFIX/dav/…` and `/PREFIX/restic/…`, which match no route, for a proxy that leaves its prefix in the path.
+pub(super) async fn strip_proxy_prefix(mut request: Request) -> Request {
+    let (path, whole) = (request.uri().path(), request.uri().path_and_query().map_or("", |whole| whole.as_str()));
+    let is_front = |rest: &str| matches!(rest.split('/').nth(1), Some("dav" | "remote.php" | "restic"));
+    let front = path.match_indices('/').find(|(at, _)| is_front(&path[*at..]));
+    if let Some(rest) = front.and_then(|(at, _)| whole[at..].parse().ok()) {
+        let received = std::mem::replace(request.uri_mut(), rest);
+        request.extensions_mut().insert(ReceivedUri(received));
+    }
+    request
+}
+
+fn cookie_named<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
+    let lines = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
+    let mut cookies = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    Some(cookies.find(|(name, _)| *name == wanted)?.1)
+}
+
+fn is_forwarded_https(headers: &HeaderMap) -> bool {
+    headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https")
+}
+
+pub(super) fn host(headers: &HeaderMap) -> &str {
+    headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
+}
+
+fn forbidden(why: &'static str) -> Response {
+    failure(StatusCode::FORBIDDEN, why).into_response()
+}

@@ -1,0 +1,187 @@
+//! HTTP over TCP: the dashboard, the commands as plain JSON, and content.
+//!
+//! On the dashboard's listener, [`rights`] says what needs the [token](p2p_node_daemon::identity::web), a password or a
+//! phone's [`session`]; [`guard`] has the other checks. The commands are
+//! offered too, except those that access files by path: browsers send files through [`upload`]. [`gateway`] serves
+//! files, [`browse`] the rows of folders, [`events`] changes, and [`page`] the static files. WebDAV, restic and the routes
+//! for [`nextcloud`]'s apps share the listener.
+
+mod answer;
+#[doc(hidden)]
+pub mod archive;
+#[doc(hidden)]
+pub mod browse;
+mod copy;
+mod diagnostics;
+mod entry;
+#[doc(hidden)]
+pub mod events;
+pub mod first_network;
+mod first_run;
+mod folders;
+#[doc(hidden)]
+pub mod gateway;
+#[doc(hidden)]
+pub mod guard;
+mod html;
+mod https;
+mod limited;
+#[doc(hidden)]
+pub mod listen;
+mod login;
+mod metrics;
+mod nextcloud;
+#[doc(hidden)]
+pub mod page;
+mod photos;
+#[doc(hidden)]
+pub mod preview_cache;
+mod qr_code;
+#[doc(hidden)]
+pub mod remedies;
+pub mod rights;
+mod session;
+mod settings;
+mod share;
+mod thumbnails;
+mod upload;
+mod zip;
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use axum::{Router, http::StatusCode, middleware, routing::get};
+use p2p_node_api::{
+    routes::ApiState,
+    server::{ServerShutdown, accept_loop},
+};
+use p2p_node_daemon::{identity::web::DashboardAccess, node::LocalNode, report::DiskStatus, settings::HttpOrigin};
+use p2p_node_dav::nextcloud::NextcloudState;
+use p2p_node_util::boxed;
+use tokio_util::task::AbortOnDropHandle;
+
+pub use self::{
+    diagnostics::MachineInfo,
+    guard::DashboardNames,
+    listen::{BoundHttpListener, HttpBinding, listen, listen_at},
+};
+use self::{
+    gateway::{Audience, Gateway},
+    guard::DashboardGuard,
+};
+
+/// How long the dashboard waits for the first bytes of content from peers.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Serves the public gateway, with shutdown as in [`serve`]. `first_byte_timeout` bounds the wait for peers.
+#[boxed]
+pub async fn serve_gateway(
+    listener: BoundHttpListener,
+    node: LocalNode,
+    first_byte_timeout: Duration,
+    stop: ServerShutdown,
+    grace: Duration,
+) {
+    let api = ApiState { node, stop: stop.clone() };
+    let router = Gateway { api, audience: Audience::Public, first_byte_timeout }.routes();
+    accept_loop(listener, router, stop, grace).await;
+}
+
+/// Serves share links and nothing else, with shutdown as in [`serve`].
+#[boxed]
+pub async fn serve_shares(
+    listener: BoundHttpListener,
+    node: LocalNode,
+    origin: Option<HttpOrigin>,
+    stop: ServerShutdown,
+    grace: Duration,
+) {
+    node.serve_shares_at(listener.address());
+    // No friend's browser trusts this machine's own certificate.
+    let certificate = node.https().filter(|https| !https.is_own());
+    let router = share::routes(ApiState { node: node.clone(), stop: stop.clone() });
+    let router = https::require(router, certificate, Vec::from_iter(origin));
+    accept_loop(listener.with_certificate(certificate), router, stop, grace).await;
+}
+
+/// Serves the Prometheus metrics, with shutdown as in [`serve`].
+#[boxed]
+pub async fn serve_metrics(listener: BoundHttpListener, node: LocalNode, stop: ServerShutdown, grace: Duration) {
+    accept_loop(listener, metrics::routes(node), stop, grace).await;
+}
+
+/// Serves the dashboard until `stop.stopping`. Requests in flight then have `grace` to finish.
+#[boxed]
+pub async fn serve(
+    listener: BoundHttpListener,
+    (web, names): (&DashboardAccess, DashboardNames),
+    node: LocalNode,
+    machine: MachineInfo,
+    stop: ServerShutdown,
+    grace: Duration,
+) {
+    let _preparing =
+        AbortOnDropHandle::new(node.tasks().serve("thumbnails", photos::prepare_after_changes(node.clone())));
+    let listener = listener.with_certificate(node.https());
+    let router = router(listener.address(), (web, names), node, machine, &stop);
+    accept_loop(listener, router, stop, grace).await;
+}
+
+/// Returns all that the dashboard's listener at `address` serves, behind its guard.
+pub fn router(
+    address: SocketAddr,
+    (web, names): (&DashboardAccess, DashboardNames),
+    node: LocalNode,
+    machine: MachineInfo,
+    stop: &ServerShutdown,
+) -> Router {
+    node.serve_dashboard_at(address);
+    let proxied = names.origins.clone();
+    let certificate = node.https().cloned();
+    let apps = Arc::new(NextcloudState::new(&node));
+    let guard = DashboardGuard::new(web.clone(), node.replaced_access().clone(), address, names);
+    let guard = Arc::new(guard.serving(&node, machine.has_guests));
+    let probed = node.clone();
+    let (api, jobs) = (ApiState { node, stop: stop.clone() }, upload::UploadJobs::default());
+    let routes = Router::new()
+        .route("/health/live", get(|| async { "ok\n" }))
+        .route("/health/ready", get(async move || readiness(&probed.status().disk())))
+        .route("/login", get(login::follow_link))
+        .with_state(guard.clone())
+        .merge(page::routes(page::DASHBOARD))
+        .merge(first_run::routes(api.node.clone()))
+        .merge(remedies::routes(api.clone()))
+        .merge(p2p_node_dav::routes(api.clone(), apps.clone()))
+        .merge(nextcloud::routes(api.clone(), guard.clone(), apps))
+        .merge(https::routes(certificate.clone()))
+        .merge(p2p_node_restic::routes(api.clone(), machine.append_only))
+        .merge(diagnostics::routes(machine))
+        .merge(settings::routes(api.node.clone(), address.port()))
+        .merge(copy::routes(api.node.clone()))
+        .merge(qr_code::routes(api.clone()))
+        .merge(session::routes(api.clone()))
+        .merge(folders::routes(api.clone()))
+        .merge(browse::routes(api.node.clone()))
+        .merge(photos::routes(api.node.clone()))
+        .merge(thumbnails::routes(api.node.clone()))
+        .merge(zip::routes(api.clone()))
+        .merge(Gateway { api: api.clone(), audience: Audience::Owner, first_byte_timeout: FIRST_BYTE_TIMEOUT }.routes())
+        .merge(entry::routes(api.clone()))
+        .merge(events::routes(api.clone(), jobs.clone()))
+        .merge(upload::routes(api.clone(), jobs))
+        .merge(p2p_node_api::http::commands::routes(api.clone()))
+        .fallback(|| async { (StatusCode::NOT_FOUND, "not found\n") })
+        .layer(middleware::from_fn_with_state(api.clone(), limited::confine))
+        .layer(middleware::from_fn_with_state(guard, guard::check));
+    // The second routing comes before the guard, which thus sees the path that is served.
+    let prefixed =
+        Router::new().fallback_service(routes.clone()).layer(middleware::map_request(guard::strip_proxy_prefix));
+    https::require(routes.merge(share::routes(api)).fallback_service(prefixed), certificate.as_ref(), proxied)
+}
+
+/// Answers the readiness probe. A node that cannot store new data is not ready, although it still serves reads.
+fn readiness(disk: &DiskStatus) -> (StatusCode, String) {
+    match disk.problem().filter(|_| !disk.writable) {
+        None => (StatusCode::OK, "ok\n".to_owned()),
+        Some(complaint) => (StatusCode::SERVICE_UNAVAILABLE, format!("{complaint}\n")),
+    }
+}

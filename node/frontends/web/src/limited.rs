@@ -1,0 +1,270 @@
+//! Serves a login that is limited to some names, to their current files, or by a quota (law 19).
+//!
+//! Each reference in its requests must stay within them, and each list is cut down to them. A route that is not named
+//! here is closed to it. Requests are taken apart without `..`, so that a new field does not compile unchecked.
+
+use axum::{
+    RequestExt as _,
+    extract::{MatchedPath, Path, Query, Request, State},
+    middleware::Next,
+    response::Response,
+};
+use futures::{StreamExt as _, TryStreamExt as _, future::ready};
+use p2p_node_api::{
+    commands::{
+        ApiCommand, CommandContext, ResponseStream,
+        cat::CatRequest,
+        conflicts::{ConflictsRequest, ResolveConflictRequest},
+        diff::DiffRequest,
+        edit::{MkdirRequest, MvRequest},
+        find::FindRequest,
+        history::HistoryRequest,
+        ls::{LsInsideRequest, LsRequest},
+        names::LsRemovedRequest,
+        removed::LsRemovedInsideRequest,
+        restore::{RestorePathsRequest, RestoreRequest},
+        rm::RmRequest,
+        share::{ShareRequest, ShareStopRequest},
+        watch::WatchRequest,
+    },
+    http::commands::{read_command, read_ls, run_command, stream_response},
+    routes::{ApiState, start_command},
+};
+use p2p_node_daemon::{
+    error::{Error, Result},
+    identity::scope::LoginScope,
+    node::LocalNode,
+    report::ShareLine,
+};
+use p2p_node_vfs::Fs;
+use serde::Deserialize;
+
+use crate::{
+    answer::{JsonAnswer, lines, query},
+    page,
+};
+
+/// These show no file, or take the [`LoginScope`] from the request themselves, and write through
+/// [`LocalNode::for_login`].
+const SELF_CHECKING: &[&str] = &[
+    "/",
+    "/dav",
+    "/dav/",
+    "/dav/{*path}",
+    "/index.php/apps/files/api/v1/thumbnail/{width}/{height}/{*path}",
+    "/index.php/core/preview",
+    "/index.php/core/preview.png",
+    "/ocs/{version}/apps/dav/api/v1/direct",
+    "/ocs/{version}/cloud/capabilities",
+    "/ocs/{version}/cloud/user",
+    "/remote.php/{*path}",
+    "/api/v1/entry",
+    "/api/v1/live",
+    "/api/v1/login-end",
+    "/api/v1/logins",
+    "/api/v1/photos",
+    "/api/v1/session",
+    "/api/v1/uploads",
+    "/api/v1/uploads/{id}",
+    "/api/v1/zip",
+    "/api/v1/zip/{id}",
+];
+
+#[derive(Deserialize)]
+struct ReferenceQuery {
+    reference: String,
+}
+
+#[derive(Clone)]
+struct LimitedLogin {
+    api: ApiState<LocalNode>,
+    scope: LoginScope,
+}
+
+/// Runs after the guard, which gives a scope to each request that needs a secret.
+pub(crate) async fn confine(State(api): State<ApiState<LocalNode>>, request: Request, next: Next) -> JsonAnswer {
+    match request.extensions().get::<LoginScope>().cloned() {
+        Some(scope) if !scope.sees_all() => {
+            let api = ApiState { node: api.node.for_login(request.extensions().get()), ..api };
+            Ok(Box::pin(LimitedLogin { api, scope }.serve(request, next)).await?)
+        }
+        _ => Ok(next.run(request).await),
+    }
+}
+
+/// Returns whether a login sees a line of the catalogue. Unnamed content is listed under a label, which may equal a name.
+pub(crate) fn sees_line(scope: &LoginScope, fs: &Fs, name: &str, cid: &str) -> bool {
+    scope.sees_all() || scope.sees(name) && fs.named(name).versions().any(|version| version.root.to_string() == cid)
+}
+
+impl LimitedLogin {
+    async fn serve(self, mut request: Request, next: Next) -> Result<Response> {
+        let route = request.extensions().get::<MatchedPath>().cloned().ok_or_else(|| self.scope.refusal())?;
+        match route.as_str() {
+            "/content/{*path}" | "/thumbnail/{*reference}" => {
+                let Path(reference) = request.extract_parts().await.map_err(|_| self.scope.refusal())?;
+                self.check(vec![&reference]).await?;
+            }
+            "/api/v1/browse" => {
+                let ReferenceQuery { reference } = query(Query::try_from_uri(request.uri()))?;
+                self.check(vec![&reference]).await?;
+            }
+            route if SELF_CHECKING.contains(&route) || page::is_file(route) => {}
+            route => return self.command(route.trim_start_matches("/api/v1/"), request).await,
+        }
+        Ok(next.run(request).await)
+    }
+
+    async fn command(self, name: &str, request: Request) -> Result<Response> {
+        match name {
+            "history" if self.scope.current_only => self.current_version(read_command(request).await?).await,
+            "ls-removed" | "ls-removed-inside" if self.scope.current_only => Ok(lines([(); 0])),
+            "restore" | "restore-paths" if self.scope.current_only => Err(self.scope.refusal()),
+            "cat" => {
+                self.run(request, |CatRequest { reference, offset: _, length: _, fresh: _ }| vec![reference]).await
+            }
+            "diff" => self.run(request, |DiffRequest { old, new }| new.iter().chain([old]).collect()).await,
+            "history" => self.run(request, |HistoryRequest { reference, brief: _ }| vec![reference]).await,
+            "ls-inside" => self.run(request, |LsInsideRequest { reference, fresh: _ }| vec![reference]).await,
+            "ls-removed-inside" => self.run(request, |LsRemovedInsideRequest { reference }| vec![reference]).await,
+            "resolve-conflict" => {
+                self.run(request, |ResolveConflictRequest { reference, keep: _, keep_both: _, seen: _ }| {
+                    vec![reference]
+                })
+                .await
+            }
+            "restore" => self.run(request, |RestoreRequest { reference }| vec![reference]).await,
+            "restore-paths" => {
+                self.run(request, |RestorePathsRequest { references }| references.iter().collect()).await
+            }
+            "rm" => self.run(request, |RmRequest { references, now: _ }| references.iter().collect()).await,
+            "share" => self.run(request, |ShareRequest { reference, seconds: _ }| vec![reference]).await,
+            "mkdir" => self.mkdir(read_command(request).await?).await,
+            "mv" => self.mv(read_command(request).await?).await,
+            "find" => self.find(read_command(request).await?).await,
+            "conflicts" => self.conflicts(read_command(request).await?).await,
+            "ls-removed" => self.trash(read_command(request).await?).await,
+            "ls" => match read_ls(request).await? {
+                Some(inside) => {
+                    self.check(vec![&inside.reference]).await?;
+                    Ok(run_command(self.api, inside).await)
+                }
+                None => self.catalogue(LsRequest {}, |line| (&line.name, &line.cid)).await,
+            },
+            "watch" => {
+                self.catalogue::<WatchRequest>(read_command(request).await?, |line| (&line.name, &line.cid)).await
+            }
+            "shares" => Ok(lines(self.links().await)),
+            "share-stop" => self.stop_link(read_command(request).await?).await,
+            _ => Err(self.scope.refusal()),
+        }
+    }
+
+    fn fs(&self) -> &Fs {
+        self.api.node.fs()
+    }
+
+    async fn check(&self, references: Vec<&String>) -> Result<()> {
+        for reference in references {
+            self.scope.check(self.fs(), reference).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a command that touches nothing but its `references`.
+    async fn run<V: ApiCommand>(self, request: Request, references: fn(&V) -> Vec<&String>) -> Result<Response> {
+        let command = read_command(request).await?;
+        self.check(references(&command)).await?;
+        Ok(run_command(self.api, command).await)
+    }
+
+    async fn mkdir(self, command: MkdirRequest) -> Result<Response> {
+        let MkdirRequest { references, parents: _ } = &command;
+        for reference in references {
+            self.scope.check_new(self.fs(), reference).await?;
+        }
+        Ok(run_command(self.api, command).await)
+    }
+
+    async fn mv(self, command: MvRequest) -> Result<Response> {
+        let MvRequest { sources, destination, force: _ } = &command;
+        self.check(sources.iter().collect()).await?;
+        self.scope.check_new(self.fs(), destination).await?;
+        Ok(run_command(self.api, command).await)
+    }
+
+    /// Other names are not searched at all: their matches would use up the limit, and so show that they exist.
+    async fn find(self, command: FindRequest) -> Result<Response> {
+        let FindRequest { reference, text: _, limit: _, removed } = &command;
+        if *removed && self.scope.current_only {
+            return Ok(lines([(); 0]));
+        }
+        self.check(reference.iter().collect()).await?;
+        let found = command.search(self.api.node.clone(), Some(&self.scope)).await?;
+        Ok(stream_response(&self.api, found, false).await)
+    }
+
+    /// Starts a command that lists all names. Its errors lose their text, which may be about any of them.
+    fn list<V: ApiCommand>(&self, command: V) -> ResponseStream<V::Answer> {
+        let all = start_command(&self.api, command, CommandContext { progress: Default::default(), content: None });
+        all.map_err(|why| Error::new(why.kind, "Part of this list cannot be read right now")).boxed()
+    }
+
+    async fn catalogue<V: ApiCommand>(
+        self,
+        command: V,
+        name_and_cid: fn(&V::Answer) -> (&String, &String),
+    ) -> Result<Response> {
+        let api = self.api.clone();
+        let seen = self.list(command).try_filter(move |line| {
+            let (name, cid) = name_and_cid(line);
+            ready(sees_line(&self.scope, self.fs(), name, cid))
+        });
+        Ok(stream_response(&api, seen.boxed(), V::UNTIL_STOPPED).await)
+    }
+
+    /// The page reads the size and date of a name from its history.
+    async fn current_version(self, HistoryRequest { reference, brief: _ }: HistoryRequest) -> Result<Response> {
+        self.check(vec![&reference]).await?;
+        if self.fs().is_path(&reference) {
+            return Err(self.scope.refusal());
+        }
+        let seen = self.list(HistoryRequest { reference, brief: true }).try_filter(|line| ready(line.current));
+        Ok(stream_response(&self.api, seen.boxed(), false).await)
+    }
+
+    async fn conflicts(self, command: ConflictsRequest) -> Result<Response> {
+        let ConflictsRequest { reference } = &command;
+        self.check(reference.iter().collect()).await?;
+        let seen = self.list(command).try_filter(move |line| ready(self.scope.sees(&line.name)));
+        Ok(stream_response(&self.api, seen.boxed(), false).await)
+    }
+
+    async fn trash(self, command: LsRemovedRequest) -> Result<Response> {
+        let api = self.api.clone();
+        let seen = self.list(command).try_filter(move |line| {
+            let login = self.clone();
+            let reference = line.reference.clone();
+            async move { login.check(vec![&reference]).await.is_ok() }
+        });
+        Ok(stream_response(&api, seen.boxed(), false).await)
+    }
+
+    async fn links(&self) -> Vec<ShareLine> {
+        let mut links = Vec::new();
+        for link in self.api.node.list_shares_in(&self.scope).await {
+            if !self.scope.current_only || self.check(vec![&link.reference]).await.is_ok() {
+                links.push(link);
+            }
+        }
+        links
+    }
+
+    async fn stop_link(self, command: ShareStopRequest) -> Result<Response> {
+        let ShareStopRequest { id } = &command;
+        if self.links().await.iter().all(|link| link.id != *id) {
+            return Err(self.scope.refusal());
+        }
+        Ok(run_command(self.api, command).await)
+    }
+}

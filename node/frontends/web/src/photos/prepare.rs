@@ -1,0 +1,109 @@
+//! Reads the dates of new photos, and makes the thumbnails of the first screens, before a page opens them.
+//!
+//! A round follows the start and each burst of changes. Between rounds there is no timer, and only a hash in memory.
+
+use std::{collections::HashMap, time::Duration};
+
+use futures::{Stream, StreamExt as _, stream};
+use p2p_node_daemon::{node::LocalNode, settings::MachineRole};
+use p2p_node_pictures::{Converter, ThumbnailSize, ThumbnailUrgency};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    MAX_NAMES, PhotoSource, newest_first,
+    scan::{FoundAlbums, find_albums},
+    stored_folders,
+};
+use crate::{preview_cache::has_room, thumbnails::thumbnail};
+
+/// A round waits until an upload has ended and its copies have arrived, but not for a folder that always changes.
+const QUIET_TIME: Duration = Duration::from_secs(60);
+const MAX_DELAY: Duration = Duration::from_secs(3600);
+/// A smaller folder has a few photos at most, which are soon made when they are opened.
+const MIN_FOLDER_BYTES: u64 = 8 << 20;
+/// The newest of all, for some screens of the Photos view.
+const NEWEST: usize = 200;
+/// The newest of each directory, for its first screen.
+const NEWEST_OF_ALBUM: usize = 60;
+/// A seventh of the cache, so that they do not displace each other.
+const MAX_THUMBNAILS: usize = 2000;
+
+/// Runs until it is dropped.
+pub(crate) async fn prepare_after_changes(node: LocalNode) {
+    let mut prepared = None;
+    // A subscription that has failed may have missed changes, so each begins with a round.
+    while let Ok(changes) = node.fs().watch(None).await {
+        let changes =
+            stream::unfold(changes, |mut changes| async move { Some((changes.next().await?.ok()?, changes)) });
+        let mut changes = changes.boxed().fuse();
+        loop {
+            wait_for_quiet(&mut changes).await;
+            // A light machine would have to fetch every photo.
+            if node.role() == MachineRole::Full && has_room(&node) {
+                prepare(&node, &mut prepared).await;
+            }
+            if changes.next().await.is_none() {
+                break;
+            }
+        }
+        sleep(QUIET_TIME).await;
+    }
+}
+
+async fn wait_for_quiet(changes: &mut (impl Stream + Unpin)) {
+    let latest = Instant::now() + MAX_DELAY;
+    while Instant::now() < latest && matches!(timeout(QUIET_TIME, changes.next()).await, Ok(Some(_))) {}
+}
+
+/// Runs one round. `prepared` stands for the thumbnails of the last, which a saved document does not change.
+async fn prepare(node: &LocalNode, prepared: &mut Option<blake3::Hash>) {
+    let wanted = first_screens(node).await;
+    let state = blake3::hash(format!("{wanted:?} {:?}", Converter::missing()).as_bytes());
+    if wanted.is_empty() || prepared.replace(state) == Some(state) {
+        return;
+    }
+    for reference in &wanted {
+        let Ok(file) = node.fs().view_entry(reference).await else { continue };
+        let key = file.view.tree().content_key();
+        let made = thumbnail(node, &file.entry, key, ThumbnailSize::Small, ThumbnailUrgency::Background).await;
+        // The machine that has it may be back for the next round.
+        if made.is_err_and(|why| why.status.is_server_error()) {
+            *prepared = None;
+        }
+    }
+    tracing::info!(count = wanted.len(), "the newest photos are prepared");
+}
+
+/// Scans the stored folders, and returns the references of the photos that are seen first.
+async fn first_screens(node: &LocalNode) -> Vec<String> {
+    let versions = stored_folders(node).await.unwrap_or_default();
+    let mut sources = Vec::new();
+    // They hold the room for their albums.
+    let mut scans = Vec::new();
+    for version in versions.into_iter().take(MAX_NAMES) {
+        if version.size < MIN_FOLDER_BYTES {
+            continue;
+        }
+        let (sender, found) = watch::channel(FoundAlbums::default());
+        find_albums(node.clone(), version.clone(), sender).await;
+        let albums = found.borrow().albums.clone();
+        sources.push(PhotoSource { reference: node.fs().short_reference(&version), version, albums });
+        scans.push(found);
+    }
+    let mut wanted = Vec::new();
+    let mut counts = HashMap::new();
+    for placed in newest_first(&sources) {
+        let of_album = counts.entry((&placed.source.reference, &placed.album.path)).or_insert(0);
+        *of_album += 1;
+        if wanted.len() < NEWEST || *of_album <= NEWEST_OF_ALBUM {
+            wanted.push(placed.reference());
+        }
+        if wanted.len() == MAX_THUMBNAILS {
+            break;
+        }
+    }
+    wanted
+}

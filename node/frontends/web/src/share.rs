@@ -1,0 +1,156 @@
+//! `/s/SECRET/path`: what a link for a friend opens, without a login.
+//!
+//! The path is looked up below the shared entry, and is never read as a reference. No answer names what is above that
+//! entry, or a CID or machine. The [`pages`] have no script, and their sandbox gives them an origin of their own.
+
+mod pages;
+
+use axum::{
+    Router,
+    extract::{Request, State},
+    http::{HeaderName, HeaderValue, StatusCode, header, request::Parts},
+    response::{IntoResponse as _, Response},
+    routing::get,
+};
+use p2p_node_api::{
+    http::{
+        content::{attachment, inline},
+        files::{HttpResult, decode_path, failure, file_response, header_text},
+    },
+    routes::ApiState,
+};
+use p2p_node_content::scanner::is_unlisted;
+use p2p_node_daemon::node::LocalNode;
+use p2p_node_vfs::ViewedEntry;
+use p2p_protocol::catalogue::ContentKind;
+use serde::Deserialize;
+use tokio::time::timeout;
+
+use self::pages::SharePage;
+use crate::{
+    FIRST_BYTE_TIMEOUT,
+    answer::query,
+    browse::OpenFolders,
+    guard::run_until,
+    thumbnails::{self, AskedSize},
+    zip,
+};
+
+/// In a sandbox some browsers match nothing with `'self'`. The pages link only to their own host. WebKit runs its
+/// player's controls as a script, which the sandbox must allow; `default-src` forbids those of the page.
+const PAGE_POLICY: &str = "sandbox allow-downloads allow-scripts; default-src 'none'; img-src * data:; media-src *; \
+    style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// The answers with these statuses name nothing.
+const SHOWN_FAILURES: [StatusCode; 2] = [StatusCode::RANGE_NOT_SATISFIABLE, StatusCode::PAYLOAD_TOO_LARGE];
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ShareQuery {
+    /// Asks for the file as an attachment, or the folder as ZIP.
+    download: Option<String>,
+    /// Asks for the file to be shown.
+    raw: Option<String>,
+    thumbnail: Option<AskedSize>,
+    /// The first row of a folder's page.
+    from: usize,
+}
+
+fn is_set(flag: Option<&str>) -> bool {
+    flag.is_some_and(|value| !matches!(value, "0" | "false"))
+}
+
+#[derive(Clone)]
+struct ShareServer {
+    api: ApiState<LocalNode>,
+    folders: OpenFolders,
+}
+
+pub(crate) fn routes(api: ApiState<LocalNode>) -> Router {
+    Router::new().route("/s/{*path}", get(visit)).with_state(ShareServer { api, folders: OpenFolders::default() })
+}
+
+async fn visit(State(server): State<ShareServer>, request: Request) -> Response {
+    let (request, _) = request.into_parts();
+    let mut response = match timeout(FIRST_BYTE_TIMEOUT, server.open(&request)).await {
+        Ok(Ok(response)) if response.status().as_u16() < 400 || SHOWN_FAILURES.contains(&response.status()) => response,
+        // The messages are for the owner, and name more than was shared.
+        Ok(Err(why)) => pages::failure(why.status),
+        Ok(Ok(_)) | Err(_) => pages::failure(StatusCode::SERVICE_UNAVAILABLE),
+    };
+    for (name, value) in [
+        (header::CONTENT_SECURITY_POLICY, PAGE_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        // A proxy must not go on serving a link that has ended.
+        (header::CACHE_CONTROL, "no-store"),
+        (HeaderName::from_static("x-robots-tag"), "noindex, nofollow"),
+    ] {
+        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+impl ShareServer {
+    async fn open(&self, request: &Parts) -> HttpResult {
+        let ended = || failure(StatusCode::NOT_FOUND, "");
+        let mut parts = request.uri.path().split('/').filter(|part| !part.is_empty()).skip(1);
+        // Mail programs take the end of a sentence for a part of the link.
+        let secret = parts.next().unwrap_or_default().trim_end_matches(['.', ',', ')', '!']).to_owned();
+        let inside = decode_path(parts).map_err(|_| ended())?;
+        // The owner does not see it either, and a NAS's `#recycle` has what was deleted.
+        if inside.iter().any(|name| is_unlisted(name)) {
+            return Err(ended());
+        }
+        let node = self.api.node.clone();
+        let shared = node.shared(&secret).await.map_err(|_| failure(StatusCode::SERVICE_UNAVAILABLE, ""))?;
+        let (anchor, until) = shared.ok_or_else(ended)?;
+        let top = node.fs().view_anchor(&anchor).await?;
+        let found = top.below(&inside).await?;
+        let page =
+            SharePage { node: &self.api.node, folders: &self.folders, secret: secret.clone(), until, top, inside };
+        run_until(async move { node.share_ended(&secret).await }, self.respond(request, page, found))
+            .await
+            .ok_or_else(ended)?
+    }
+
+    async fn respond(&self, request: &Parts, page: SharePage<'_>, found: ViewedEntry) -> HttpResult {
+        let asked: ShareQuery = query(axum::extract::Query::try_from_uri(&request.uri))?;
+        if let Some(size) = asked.thumbnail {
+            return match thumbnails::respond(&self.api.node, &found.entry, found.view.tree().content_key(), size).await
+            {
+                Err(why) if why.status == StatusCode::UNSUPPORTED_MEDIA_TYPE => Ok(pages::file_icon(&found.entry.name)),
+                thumbnail => thumbnail,
+            };
+        }
+        let downloads = is_set(asked.download.as_deref());
+        match found.entry.kind {
+            ContentKind::Directory if downloads => {
+                let entries = vec![found.clone()];
+                if !zip::is_within_limits(&entries).await? {
+                    return Ok(pages::too_large(&zip::beyond_limits().message));
+                }
+                Ok(zip::respond(&self.api, &found.entry.name, entries, zip::ZipContent::Listed).await)
+            }
+            ContentKind::Directory => page.folder(&found, asked.from).await,
+            ContentKind::File if downloads || is_set(asked.raw.as_deref()) => {
+                self.file(request, &page.secret, &found, downloads).await
+            }
+            ContentKind::File => page.file(&found).await,
+            ContentKind::Symlink | ContentKind::Sealed => Err(failure(StatusCode::NOT_FOUND, "")),
+        }
+    }
+
+    async fn file(&self, request: &Parts, secret: &str, found: &ViewedEntry, downloads: bool) -> HttpResult {
+        let file = &found.entry;
+        // With the CID a gateway would give the file after the link has ended.
+        let tag =
+            format!("\"{:.32}\"", blake3::hash(format!("{secret}{}", file.content.cid).as_bytes()).to_hex().as_str());
+        let is_same = header_text(&request.headers, "if-range").is_none_or(|known| known == tag);
+        let range = header_text(&request.headers, "range").filter(|_| is_same);
+        let response = file_response(&self.api, file, &request.method, range).await?;
+        let disposition = if downloads { attachment(&file.name) } else { inline(&file.name) };
+        Ok((disposition.map(|value| [(header::CONTENT_DISPOSITION, value)]), [(header::ETAG, tag)], response)
+            .into_response())
+    }
+}

@@ -1,0 +1,73 @@
+//! Uploads (`docs/reference/http-api.md`): the page's [`resumable`] files, and a program's [`tar`] archive.
+//!
+//! Both pass their bytes straight to the [file system](p2p_node_vfs::upload). An incomplete upload is never added.
+
+mod jobs;
+mod resumable;
+mod tar;
+
+use axum::Router;
+use p2p_node_api::{commands::receipt, routes::ApiState};
+use p2p_node_daemon::{
+    error::{Error, Result},
+    node::LocalNode,
+    report::{Added, ConfirmedCopies},
+};
+use p2p_node_vfs::{
+    Fs,
+    upload::{StagedUpload, UploadOutcome, UploadPlace},
+};
+use p2p_protocol::{Cid, Codec, seal::RootKey};
+use tokio::time::Instant;
+
+pub(crate) use self::jobs::UploadJobs;
+
+/// The client chooses the id.
+const MAX_ID_BYTES: usize = 64;
+
+pub(crate) fn routes(api: ApiState<LocalNode>, jobs: UploadJobs) -> Router {
+    resumable::routes(api.node.clone()).merge(tar::routes(api.node, jobs))
+}
+
+fn check_id(id: &str) -> Result<()> {
+    if (1..=MAX_ID_BYTES).contains(&id.len()) {
+        Ok(())
+    } else {
+        Err(Error::usage("The upload's id is empty or too long"))
+    }
+}
+
+/// Returns the components of a path that a client has sent. The file system refuses `..`.
+fn split_path(path: &str) -> Vec<String> {
+    path.split('/').filter(|name| !matches!(*name, "" | ".")).map(str::to_owned).collect()
+}
+
+fn stopping() -> Error {
+    Error::failed("The daemon is stopping").hint("send it again")
+}
+
+/// Reports an upload as `add` would.
+fn describe(fs: &Fs, upload: &StagedUpload, place: UploadPlace, began: Instant) -> Added {
+    let root = upload.link.cid;
+    let key = upload.key.clone().map(|key| RootKey { codec: root.codec, key });
+    let receipt = if let UploadOutcome::Added(receipt) = &place.outcome { Some(receipt) } else { None };
+    let changed = receipt.map(|receipt| receipt::plain(fs, receipt));
+    let report = receipt.and_then(|receipt| receipt.report.as_ref()).unwrap_or(&upload.report);
+    Added {
+        cid: if key.is_some() { Cid { codec: Codec::Raw, ..root } } else { root }.to_string(),
+        key: key.map(|key| key.to_text().to_string()),
+        path: upload.path.join("/"),
+        size: upload.size,
+        chunks: upload.chunks,
+        chunks_new: upload.chunks_new,
+        replicas: ConfirmedCopies { wanted: upload.replicas, min: report.min },
+        seconds: began.elapsed().as_secs_f64(),
+        short: changed.as_ref().and_then(|changed| changed.short.clone()),
+        warnings: changed.map(|changed| changed.warnings).unwrap_or_default(),
+        skipped: Vec::new(),
+        notes: receipt.map(|receipt| receipt::notes(fs, receipt)).unwrap_or_default(),
+        stored_as: place.reference,
+        unmatched: Vec::new(),
+        attributes: None,
+    }
+}
