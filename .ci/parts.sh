@@ -9,7 +9,7 @@ slow_targets=(
   -p p2p-protocol -p p2p-simulator -p p2p-tests --lib
   --test daemons --test machines --test model --test services --test simulation
 )
-# Each takes minutes, so `scripts/long-trials.sh` runs them, and the gate does not.
+# Each takes minutes, so `scripts/soak.sh` runs them, and the gate does not.
 longest_tests='(binary(simulation) & test(/^offices::year_|^small::the_(second|third|fourth)_fifty/))
   | (binary(services) & test(/^office::year_|::each_promised_snapshot_of_three_years|::twenty_days_after_ransomware/))
   | (binary(machines) & test(/^backup::(each_fault_of_each_file|kill_at_each_request_of_a_prune)/))'
@@ -94,10 +94,10 @@ part_suites() {
   scripts/check-page.sh --install
   local before
   before=$(scripts/earlier-program.sh)
-  # `cargo test` runs the model's short stories.
-  local stories='binary(model) & test(/^stories::/) - test(/^stories::long::/)'
+  # `cargo test` runs the model's short scenarios.
+  local scenarios='binary(model) & test(/^scenarios::/) - test(/^scenarios::long::/)'
   P2P_NODE_BEFORE=$before cargo nextest run --locked --profile gate --run-ignored all "${slow_targets[@]}" \
-    --filterset "not ($stories) & not ($longest_tests)"
+    --filterset "not ($scenarios) & not ($longest_tests)"
   P2P_TEST_BUTTONS=1 cargo nextest run --locked --profile gate --status-level fail "${slow_targets[@]}" \
     --filterset 'binary(services) & test(/^advice::/)'
 }

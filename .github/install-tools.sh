@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what a GitHub runner lacks for the build and for scripts/story.sh.
+# Installs what a GitHub runner lacks for the build and for scripts/end-to-end.sh.
 
 set -euo pipefail
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the release files, and runs story.sh with the programs in them: natively, under Wine and under qemu.
+# Builds the release files, and runs end-to-end.sh with the programs in them: natively, under Wine and under qemu.
 #
 #   scripts/platforms.sh [--quick | --no-build] [PART...]    --no-build checks the files of the last release.sh
 #
@@ -9,7 +9,7 @@
 #   deb                     the Debian package, unpacked outside the checkout
 #   cargo-install           `cargo install` of the last commit from a git URL
 #
-# Needs what release.sh and story.sh need, and Wine, qemu-user, unzip, binutils and llvm-objdump.
+# Needs what release.sh and end-to-end.sh need, and Wine, qemu-user, unzip, binutils and llvm-objdump.
 
 set -euo pipefail
 
@@ -48,15 +48,15 @@ unpack() {
     ls "$scratch"/*-"$1/$(program_name "$1")"
 }
 
-story() { scripts/story.sh --host "$host" "$@"; }
+end_to_end() { scripts/end-to-end.sh --host "$host" "$@"; }
 
 check_x86_64() {
     inspect_elf "$1" 4096
     check_memory_functions "$part"
-    story "$1"
+    end_to_end "$1"
     echo "-- a processor without AES, SSE4 or AVX"
     need qemu-x86_64 qemu-user
-    story --short --cipher ChaCha20 qemu-x86_64 -cpu qemu64 "$1"
+    end_to_end --short --cipher ChaCha20 qemu-x86_64 -cpu qemu64 "$1"
 }
 
 check_arm() {
@@ -64,12 +64,12 @@ check_arm() {
     check_memory_functions "$part"
     # The Cortex-A53 has ARMv8.0 only. qemu gives AES to every ARM64 processor.
     local qemu=(qemu-aarch64 -cpu cortex-a53) page
-    story --cipher AES "${qemu[@]}" "$1"
+    end_to_end --cipher AES "${qemu[@]}" "$1"
     build_c "$part" page-size
     for page in 16384 65536; do
         echo "-- pages of $page bytes"
         if [[ $("${qemu[@]}" -p "$page" "$scratch/page-size") == "$page" ]]; then
-            story "${qemu[@]}" -p "$page" "$1"
+            end_to_end "${qemu[@]}" -p "$page" "$1"
         else
             echo "skipped: this qemu does not emulate such pages"
         fi
@@ -93,7 +93,7 @@ check_windows() {
     inspect_pe "$1"
     # A prefix of its own, because the story installs the service.
     set_up_wine "$scratch/wine"
-    story --service "$wine" "$1"
+    end_to_end --service "$wine" "$1"
 }
 
 check_target_program() {
@@ -113,14 +113,14 @@ check_deb() {
         [[ $(dpkg-deb --field "$package" Depends) != *libc* ]] || fail "$package depends on a C library"
     done
     dpkg-deb --extract "$files"/*_amd64.deb "$scratch/deb"
-    scripts/story.sh "$scratch/deb/usr/bin/p2p-node"
+    scripts/end-to-end.sh "$scratch/deb/usr/bin/p2p-node"
 }
 
 check_cargo_install() {
     # From another directory, as for a user, who does not have .cargo/config.toml.
     env -C "$scratch" cargo install --locked --git "file://$PWD" --root installed \
         --target-dir "$target_directory" p2p-node
-    scripts/story.sh "$scratch/installed/bin/p2p-node"
+    scripts/end-to-end.sh "$scratch/installed/bin/p2p-node"
 }
 
 declare -A needed=()

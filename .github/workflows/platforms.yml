@@ -33,7 +33,7 @@ jobs:
       - run: .github/install-tools.sh
       - run: rustup update --no-self-update stable
       - run: cargo build --locked
-      - run: scripts/story.sh --service target/debug/p2p-node${{ runner.os == 'Windows' && '.exe' || '' }}
+      - run: scripts/end-to-end.sh --service target/debug/p2p-node${{ runner.os == 'Windows' && '.exe' || '' }}
       - if: ${{ !cancelled() }}
         run: cargo test --locked --no-fail-fast --lib --package=p2p-node-{platform,store,content,folder}
 
@@ -71,4 +71,4 @@ jobs:
         with:
           name: release-files
       - run: ${{ matrix.unpack }}
-      - run: scripts/story.sh --service p2p-node-*/${{ matrix.program }}
+      - run: scripts/end-to-end.sh --service p2p-node-*/${{ matrix.program }}

@@ -24,8 +24,8 @@ use p2p_protocol::{
         },
         fresh_read::{FreshRequest, FreshResponse, NameQuery},
         session::SessionFrame as _,
-        sync::CatchUpFrame,
-        transfer::{Greeting, HeldChunk, TransferMessage},
+        sync::CatalogueSyncFrame,
+        transfer::{HeldChunk, PeerHandshake, TransferMessage},
         version::Hello,
     },
 };
@@ -43,7 +43,7 @@ fn main() -> io::Result<()> {
             "prefix_tree" => prefix_trees(),
             "transfer" => transfers(),
             "publication" => publications(),
-            "catalogue_sync" => catch_ups(),
+            "catalogue_sync" => catalogue_syncs(),
             "reconcile" => reconcile_sessions(),
             "audit" => audits(),
             "archive" => archives(),
@@ -238,7 +238,7 @@ fn transfers() -> Vec<Vec<u8>> {
     let offer = ChunkRef { cid, length: 5 };
     let held = |length| Some(HeldChunk { length });
     let hello = Hello { version: 1, features: 0 };
-    let greeting = Greeting {
+    let handshake = PeerHandshake {
         hello,
         storing: true,
         full: false,
@@ -248,16 +248,16 @@ fn transfers() -> Vec<Vec<u8>> {
         free_bytes: 1 << 30,
         label: Label::default(),
     };
-    let draining = TransferMessage::Greeting(Greeting {
+    let draining = TransferMessage::PeerHandshake(PeerHandshake {
         full: true,
         draining: true,
         label: Label::new("nas"),
-        ..greeting.clone()
+        ..handshake.clone()
     });
-    let greeting = TransferMessage::Greeting(greeting);
+    let handshake = TransferMessage::PeerHandshake(handshake);
     let content = Bytes::from_static(b"bytes");
     let exchanges = [
-        vec![greeting, TransferMessage::Greet, draining],
+        vec![handshake, TransferMessage::Greet, draining],
         vec![
             TransferMessage::Want(vec![cid.hash; 2]),
             TransferMessage::Chunk(content.clone()),
@@ -337,31 +337,31 @@ fn publications() -> Vec<Vec<u8>> {
     gossiped.into_iter().chain(bodies).collect()
 }
 
-fn catch_ups() -> Vec<Vec<u8>> {
+fn catalogue_syncs() -> Vec<Vec<u8>> {
     let entries: Vec<Bytes> = signed().iter().map(|signed| Bytes::copy_from_slice(signed.bytes())).collect();
     let fresh_response = entries[..1].to_vec();
-    let hello = CatchUpFrame::Greeting(Hello { version: 1, features: 0 });
+    let hello = CatalogueSyncFrame::PeerHandshake(Hello { version: 1, features: 0 });
     let request = Initiator::new(ReconcileLimits::default()).initiate(&fuzz_ids());
     let difference = respond(&IdSet::default(), &request, MIN_MESSAGE_BYTES).expect("a good request");
     let exchanges = [
         vec![
             hello.clone(),
             hello,
-            CatchUpFrame::Reconcile(request.into()),
-            CatchUpFrame::Difference(difference.into()),
+            CatalogueSyncFrame::Reconcile(request.into()),
+            CatalogueSyncFrame::Difference(difference.into()),
         ],
         vec![
-            CatchUpFrame::Want(vec![fuzz_id(1); 3]),
-            CatchUpFrame::Entries { answered: 3, entries: entries[..1].to_vec() },
+            CatalogueSyncFrame::Want(vec![fuzz_id(1); 3]),
+            CatalogueSyncFrame::Entries { answered: 3, entries: entries[..1].to_vec() },
         ],
-        vec![CatchUpFrame::Push(entries), CatchUpFrame::Taken(2), CatchUpFrame::Unsupported],
+        vec![CatalogueSyncFrame::Push(entries), CatalogueSyncFrame::Taken(2), CatalogueSyncFrame::Unsupported],
         vec![
-            CatchUpFrame::Want(Vec::new()),
-            CatchUpFrame::Entries { answered: 0, entries: Vec::new() },
-            CatchUpFrame::Push(Vec::new()),
+            CatalogueSyncFrame::Want(Vec::new()),
+            CatalogueSyncFrame::Entries { answered: 0, entries: Vec::new() },
+            CatalogueSyncFrame::Push(Vec::new()),
         ],
     ];
-    let encode = |(request, frame): (u32, &CatchUpFrame)| frame.encode(request);
+    let encode = |(request, frame): (u32, &CatalogueSyncFrame)| frame.encode(request);
     let member = |seed| ReportedMember { peer: peer(seed), ago_seconds: 60, complete: seed == 1 };
     let members = vec![member(1), member(2)];
     let name = |publisher| Some(NameQuery { publisher, name: "site".to_owned() });
@@ -375,14 +375,14 @@ fn catch_ups() -> Vec<Vec<u8>> {
     };
     let exchanges = exchanges.into_iter().chain([
         vec![
-            CatchUpFrame::Ask(FreshRequest { stores: true, members, name: name(Some(peer(1))) }),
-            CatchUpFrame::Told(fresh_response),
+            CatalogueSyncFrame::Ask(FreshRequest { stores: true, members, name: name(Some(peer(1))) }),
+            CatalogueSyncFrame::Told(fresh_response),
         ],
         vec![
-            CatchUpFrame::Ask(FreshRequest { name: name(None), ..Default::default() }),
-            CatchUpFrame::Told(FreshResponse::default()),
+            CatalogueSyncFrame::Ask(FreshRequest { name: name(None), ..Default::default() }),
+            CatalogueSyncFrame::Told(FreshResponse::default()),
         ],
-        vec![CatchUpFrame::Ask(FreshRequest::default())],
+        vec![CatalogueSyncFrame::Ask(FreshRequest::default())],
     ]);
     let exchanges: Vec<_> = exchanges.collect();
     exchanges.iter().map(|frames| (0..).zip(frames).flat_map(encode).collect()).collect()
@@ -396,7 +396,7 @@ fn audits() -> Vec<Vec<u8>> {
     let exchanges = [
         vec![compare, Compared { missing: 0, message: Some(response.into()) }, Compared { missing: 9, message: None }],
         vec![Prove { nonce: [3; 32], hashes }, Proofs(vec![Some([4; 16]), None]), auditing::AuditFrame::Unsupported],
-        vec![auditing::AuditFrame::Greeting(Hello { version: 1, features: 0 })],
+        vec![auditing::AuditFrame::PeerHandshake(Hello { version: 1, features: 0 })],
     ];
     let encode = |(request, frame): (u32, &auditing::AuditFrame)| frame.encode(request);
     exchanges.iter().map(|frames| (0..).zip(frames).flat_map(encode).collect()).collect()

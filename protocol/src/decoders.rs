@@ -413,8 +413,8 @@ fn transfer_frame(header: frame::FrameHeader, body: &[u8]) {
     }
     // These messages do not round-trip byte for byte: greetings and UNSUPPORTED may have trailing data, reasons are
     // sanitised, and the fields of absent holdings are ignored.
-    use transfer::TransferMessage::{Greeting, Holdings, Refused, Unsupported};
-    if !matches!(message, Greeting(_) | Unsupported | Refused(_) | Holdings(_)) {
+    use transfer::TransferMessage::{Holdings, PeerHandshake, Refused, Unsupported};
+    if !matches!(message, PeerHandshake(_) | Unsupported | Refused(_) | Holdings(_)) {
         assert_eq!(written, body);
     }
 }
@@ -448,7 +448,7 @@ pub fn publication(bytes: &[u8]) {
 
 /// Fuzzes frames of the catch-up protocol.
 pub fn catalogue_sync(bytes: &[u8]) {
-    session_frames::<sync::CatchUpFrame>(bytes);
+    session_frames::<sync::CatalogueSyncFrame>(bytes);
 }
 
 /// Fuzzes frames of the audit protocol.
@@ -465,7 +465,7 @@ fn session_frames<T: session::SessionFrame>(bytes: &[u8]) {
         if let Ok(read) = T::decode(header.kind, Bytes::copy_from_slice(payload)) {
             let written = read.encode(header.request);
             // A greeting and UNSUPPORTED may carry more than this version reads.
-            let whole = read.as_greeting().is_none() && read != T::UNSUPPORTED;
+            let whole = read.as_handshake().is_none() && read != T::UNSUPPORTED;
             assert!(if whole {
                 written[frame::HEADER_BYTES..] == *payload
             } else {

@@ -245,7 +245,7 @@ impl<A: Clone + Eq> Discovery<A> {
             next_dial,
             tried: false,
             is_storing_member: false,
-            is_long_away: false,
+            is_long_offline: false,
         });
     }
 
@@ -348,7 +348,7 @@ impl<A: Clone + Eq> Discovery<A> {
         known.tried = true;
         known.failures = known.failures.saturating_add(1);
         let (min, max) = match known.last_seen {
-            _ if known.is_long_away => (self.config.redial_min, member_backoff),
+            _ if known.is_long_offline => (self.config.redial_min, member_backoff),
             Some(_) => (self.config.redial_min * OFFLINE_BACKOFF_FACTOR, self.config.redial_max),
             None if known.is_storing_member => (self.config.redial_min, member_backoff),
             None => (self.config.redial_min, MAX_UNSEEN_BACKOFF),
@@ -545,7 +545,7 @@ impl<A: Clone + Eq> Discovery<A> {
     /// Returns the nearest peers, and all other storing members.
     fn mesh(&self) -> impl Iterator<Item = &DiscoveredPeer<A>> {
         let further = self.known.recent().skip(self.config.full_mesh).filter(|known| known.is_storing_member);
-        self.nearest().chain(further).chain(self.known.iter().filter(|known| known.is_long_away))
+        self.nearest().chain(further).chain(self.known.iter().filter(|known| known.is_long_offline))
     }
 
     /// Returns the `full_mesh` nearest known peers.

@@ -1,9 +1,9 @@
 //! Tracks greeted peers and ranks the storing peers by distance to a key.
 //!
-//! [`LocateTable`] holds the known peers; [`greeter::Greeter`] schedules greetings. Both are pure: the driver reports
+//! [`LocateTable`] holds the known peers; [`handshake_scheduler::HandshakeScheduler`] schedules greetings. Both are pure: the driver reports
 //! connections, greetings and the time.
 
-pub mod greeter;
+pub mod handshake_scheduler;
 #[cfg(test)]
 mod tests;
 
@@ -92,7 +92,7 @@ impl LocateTable {
 
     /// Records a greeting received on connection `epoch`. Returns whether a storing peer appeared, changed its status
     /// or reconnected; after a reconnect it may have lost its chunks.
-    pub fn on_greeting(
+    pub fn on_handshake(
         &mut self,
         now: Instant,
         (peer, label): (PeerId, Label),

@@ -311,7 +311,7 @@ pub enum RepairOutput {
     /// Audit a neighbour.
     Audit(PeerId),
     /// Run a catch-up with a peer.
-    CatchUp(PeerId),
+    CatalogueSync(PeerId),
     /// Delete these chunks. The driver must check [`ReferenceRow::grace_ends`] again as it deletes.
     Free(Vec<ChunkRef>),
     /// Evict these copies, which enough nearer peers have proved.

@@ -127,9 +127,9 @@ impl World {
                 let (wait, peer) = (self.delay(), self.by_peer[&peer]);
                 self.after(wait, Event::Audit { node: id, starts, peer });
             }
-            RepairOutput::CatchUp(peer) => {
+            RepairOutput::CatalogueSync(peer) => {
                 let (wait, peer, begun) = (self.delay(), self.by_peer[&peer], self.instant());
-                self.after(wait, Event::CatchUp { node: id, starts, peer, begun });
+                self.after(wait, Event::CatalogueSync { node: id, starts, peer, begun });
             }
             RepairOutput::Free(entries) => {
                 // The delay lets a renewal race with the deletion.
@@ -481,7 +481,7 @@ impl World {
     }
 
     /// Runs a catch-up, after which both nodes have the union of their catalogues.
-    pub(crate) fn catch_up(&mut self, id: NodeId, starts: u32, peer: NodeId, begun: Instant) {
+    pub(crate) fn catalogue_sync(&mut self, id: NodeId, starts: u32, peer: NodeId, begun: Instant) {
         if self.running(id, starts).is_none() || !self.reaches(id, peer) {
             return;
         }

@@ -121,9 +121,9 @@ impl World {
 
     /// Returns whether a node takes it that a nearer one of the older release stands in, beyond that one's reach.
     fn relies_on_old(&self, id: NodeId, key: &Key) -> bool {
-        let has_room = |other: NodeId| self.nodes[other].running.as_ref().is_some_and(|running| !running.full);
+        let has_space = |other: NodeId| self.nodes[other].running.as_ref().is_some_and(|running| !running.full);
         let mut nearer = self.nearest_up(key, self.nodes.len()).into_iter().take_while(|other| *other != id);
-        nearer.any(|other| has_room(other) && self.is_beyond_old_reach(other, key))
+        nearer.any(|other| has_space(other) && self.is_beyond_old_reach(other, key))
     }
 
     /// Checks that an archive with room has everything, and that no other machine with room leaves a copy missing.

@@ -67,7 +67,7 @@ pub fn run(seed: u64) -> Result<RunStats, String> {
 
 /// What a network takes before the first add lacks a copy.
 #[derive(Clone, Copy, Debug)]
-pub struct UsableRoom {
+pub struct UsableSpace {
     /// The wanted copies, as a share of all disks.
     pub share: f64,
     /// The peers that a reader then asks for a chunk, on average.
@@ -75,7 +75,7 @@ pub struct UsableRoom {
 }
 
 /// Fills a network whose disks hold so many chunks.
-pub fn fill(seed: u64, disks: &[u64]) -> UsableRoom {
+pub fn fill(seed: u64, disks: &[u64]) -> UsableSpace {
     let mut world = World::new(seed, home_settings());
     for chunks in disks {
         world.join_home(NodeTraits::default(), chunks * CHUNK);
@@ -98,7 +98,7 @@ pub fn fill(seed: u64, disks: &[u64]) -> UsableRoom {
         let asked = placement::sources(&world.members, key, usize::MAX, |peer| node(peer).flags().full);
         requests += 1 + asked.iter().take_while(|peer| !node(peer).disk.holds(key)).count();
     }
-    UsableRoom {
+    UsableSpace {
         share: (stored * usize::from(COPIES)) as f64 / disks.iter().sum::<u64>() as f64,
         requests: requests as f64 / world.model.live().count() as f64,
     }

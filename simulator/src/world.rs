@@ -212,7 +212,7 @@ impl World {
                 }
             }
             Event::Audit { node, starts, peer } => self.audit(node, starts, peer),
-            Event::CatchUp { node, starts, peer, begun } => self.catch_up(node, starts, peer, begun),
+            Event::CatalogueSync { node, starts, peer, begun } => self.catalogue_sync(node, starts, peer, begun),
             Event::Read { node, starts, .. } | Event::Update { node, starts, .. } | Event::Sweep { node, starts }
                 if self.running(node, starts).is_none() => {}
             Event::Read { node, source, ranges, add, covers, .. } if source.is_history() => {
@@ -401,9 +401,9 @@ impl World {
                 let wait = self.delay();
                 let (starts, begun) = (self.nodes[a].starts, self.instant());
                 // Every new connection starts a catch-up.
-                self.after(wait, Event::CatchUp { node: a, starts, peer: b, begun });
+                self.after(wait, Event::CatalogueSync { node: a, starts, peer: b, begun });
                 let starts = self.nodes[b].starts;
-                self.after(wait, Event::CatchUp { node: b, starts, peer: a, begun });
+                self.after(wait, Event::CatalogueSync { node: b, starts, peer: a, begun });
             }
             (true, false) => {
                 self.disconnect(a, b);

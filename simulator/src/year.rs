@@ -1,6 +1,6 @@
 //! A year of an office: 40 machines, a tenth of them off, ten containers a day, and each machine replaced once.
 //!
-//! Each machine has a real repair loop and a real [`Roster`]. Cards and notes spread once a day among those that run,
+//! Each machine has a real repair loop and a real [`MemberList`]. Cards and notes spread once a day among those that run,
 //! and a build is withdrawn after a month. `tests/tests/services/office.rs` has whole nodes, on a smaller scale.
 
 use std::{
@@ -12,9 +12,9 @@ use libp2p_identity::Keypair;
 use p2p_protocol::{
     Label, PeerId,
     admission::{Membership, RecoveryCode},
+    member_list::{Departure, MemberList, MembershipNote, PeerReportSummary, SignedMembershipNote},
     replication::{RepairConfig, RepairInput},
     rng::SeededRng,
-    roster::{CardSummary, Departure, Roster, RosterNote, SignedRosterNote},
 };
 
 use crate::{
@@ -32,9 +32,9 @@ const DAYS_PER_REPLACEMENT: u32 = 9;
 /// One machine goes off and one comes back in so many days, so each is off for longer than the barrier waits.
 const DAYS_PER_SWITCH: u32 = 3;
 const BUILD_DAYS: usize = 30;
-const CONTAINER: CardSummary =
-    CardSummary { stores: false, has_duties: true, has_backups: false, trash_seconds: Some(0) };
-const SERVER: CardSummary = CardSummary { stores: true, has_duties: false, ..CONTAINER };
+const CONTAINER: PeerReportSummary =
+    PeerReportSummary { stores: false, has_duties: true, has_backups: false, trash_seconds: Some(0) };
+const SERVER: PeerReportSummary = PeerReportSummary { stores: true, has_duties: false, ..CONTAINER };
 
 /// The greatest sizes on any running machine, at the end of one day.
 #[derive(Clone, Copy, Default, Debug)]
@@ -53,7 +53,7 @@ pub struct OfficeSizes {
 
 struct OfficeMachine {
     key: Keypair,
-    roster: Roster,
+    member_list: MemberList,
 }
 
 struct SimulatedOffice {
@@ -129,8 +129,8 @@ impl SimulatedOffice {
         running[self.rng.below(running.len())]
     }
 
-    fn roster(&mut self, id: NodeId) -> &mut Roster {
-        &mut self.machines.get_mut(&id).expect("only machines that have left are removed").roster
+    fn member_list(&mut self, id: NodeId) -> &mut MemberList {
+        &mut self.machines.get_mut(&id).expect("only machines that have left are removed").member_list
     }
 
     fn new_key(&mut self) -> Keypair {
@@ -141,17 +141,17 @@ impl SimulatedOffice {
         let key = self.new_key();
         let peer = key.public().to_peer_id();
         let id = self.world.add_node(Node { peer, key: (&peer).into(), ..Node::new(&mut self.rng) }, None);
-        self.machines.insert(id, OfficeMachine { key, roster: Roster::new(true) });
+        self.machines.insert(id, OfficeMachine { key, member_list: MemberList::new(true) });
     }
 
     /// Gives one running machine a note about the machine with this key.
     fn tell(&mut self, key: &Keypair, departure: Departure) {
         let network = Membership::private(&self.code.first_secret()).id().to_owned();
         let time = self.world.now().as_secs();
-        let note = RosterNote { machine: key.public().to_peer_id(), time, departure, label: Label::default() };
+        let note = MembershipNote { machine: key.public().to_peer_id(), time, departure, label: Label::default() };
         let signed = note.sign(key, &network).or_else(|| note.sign_with_code(&self.code, &network));
         let hearer = self.any_running();
-        self.roster(hearer).merge_note(signed.expect("one of the two may sign"));
+        self.member_list(hearer).merge_note(signed.expect("one of the two may sign"));
     }
 
     /// Every other machine is drained. The rest die, and are forgotten.
@@ -173,7 +173,7 @@ impl SimulatedOffice {
         let peer = key.public().to_peer_id();
         let now = self.world.now().as_secs();
         for id in self.running() {
-            self.roster(id).on_card(now, peer, now, CONTAINER);
+            self.member_list(id).on_report(now, peer, now, CONTAINER);
         }
         let departure = if self.rng.below(3) == 0 { Departure::WhenSilent } else { Departure::Ended };
         self.tell(&key, departure);
@@ -182,7 +182,7 @@ impl SimulatedOffice {
         self.world.apply(TraceEvent::Add(through, 1, 3, Duration::ZERO));
         if self.builds.len() > BUILD_DAYS * CONTAINERS_A_DAY
             && let Some(&(builder, build)) = self.builds.front()
-            && self.roster(through).is_gone(now, &builder)
+            && self.member_list(through).is_gone(now, &builder)
         {
             self.builds.pop_front();
             self.world.publications[build as usize].publisher = through;
@@ -197,33 +197,33 @@ impl SimulatedOffice {
         let running = self.running();
         let connected = BTreeSet::from_iter(running.iter().map(|id| self.world.nodes[*id].peer));
         let builders = BTreeSet::from_iter(self.builds.iter().map(|(builder, _)| *builder));
-        let mut notes = BTreeMap::<_, SignedRosterNote>::new();
+        let mut notes = BTreeMap::<_, SignedMembershipNote>::new();
         let mut seen = BTreeMap::from_iter(connected.iter().map(|peer| (*peer, now)));
-        for roster in running.iter().map(|id| &self.machines[id].roster) {
-            notes.extend(roster.notes().map(|note| (note.id(), note.clone())));
-            for (peer, entry) in roster.entries() {
+        for member_list in running.iter().map(|id| &self.machines[id].member_list) {
+            notes.extend(member_list.notes().map(|note| (note.id(), note.clone())));
+            for (peer, entry) in member_list.entries() {
                 let latest = seen.entry(*peer).or_default();
                 *latest = entry.last_seen.max(*latest);
             }
         }
-        for (id, OfficeMachine { roster, .. }) in self.machines.iter_mut().filter(|(id, _)| running.contains(id)) {
+        for (id, OfficeMachine { member_list, .. }) in self.machines.iter_mut().filter(|(id, _)| running.contains(id)) {
             for note in notes.values() {
-                roster.merge_note(note.clone());
+                member_list.merge_note(note.clone());
             }
-            roster.on_connections(now, &connected);
+            member_list.on_connections(now, &connected);
             for (peer, time) in &seen {
-                roster.on_card(
+                member_list.on_report(
                     now,
                     *peer,
                     *time,
                     if self.world.by_peer.contains_key(peer) { SERVER } else { CONTAINER },
                 );
             }
-            roster.expire(now);
-            for spent in roster.spent_notes(now, |peer| builders.contains(peer)) {
-                roster.remove_note(&spent);
+            member_list.expire(now);
+            for spent in member_list.spent_notes(now, |peer| builders.contains(peer)) {
+                member_list.remove_note(&spent);
             }
-            for peer in roster.retired() {
+            for peer in member_list.retired() {
                 self.world.send(*id, RepairInput::Retired(peer));
             }
         }
@@ -241,13 +241,14 @@ impl SimulatedOffice {
         let mut sizes =
             OfficeSizes { bytes: self.world.nodes.iter().map(|node| node.disk.used).sum(), ..OfficeSizes::default() };
         for id in self.running() {
-            let roster = &self.machines[&id].roster;
-            let missed = roster.entries().filter(|(peer, entry)| roster.is_watched(peer) && !entry.is_connected);
+            let member_list = &self.machines[&id].member_list;
+            let missed =
+                member_list.entries().filter(|(peer, entry)| member_list.is_watched(peer) && !entry.is_connected);
             if !missed.map(|(peer, _)| peer).eq(&off) {
                 return Err(format!("machine {id} misses others than those that are off"));
             }
-            sizes.entries = sizes.entries.max(roster.entries().count());
-            sizes.notes = sizes.notes.max(roster.notes().count());
+            sizes.entries = sizes.entries.max(member_list.entries().count());
+            sizes.notes = sizes.notes.max(member_list.notes().count());
             sizes.tracked = sizes.tracked.max(self.world.view(id).map_or(0, |view| view.tracked()));
             sizes.rows = sizes.rows.max(self.world.nodes[id].disk.rows.len());
         }

@@ -30,8 +30,8 @@ use crate::{
 };
 
 /// The files of a drill, and the blobs that it reads of each, of about 1 MiB.
-const DRILL_FILES: usize = 100;
-const DRILL_BLOBS: usize = 2;
+const RESTORE_TEST_FILES: usize = 100;
+const RESTORE_TEST_BLOBS: usize = 2;
 
 /// What a check has read.
 #[derive(Clone, Default, Debug)]
@@ -189,13 +189,13 @@ impl<'a> BackupCheck<'a> {
     /// Restores a random part of a file, and compares it with the stored one if the snapshot's version is still current.
     fn compare(&mut self, repository: &IndexedRepository, file: &SampledFile<'_>) -> Result<()> {
         let blobs = file.node.content.as_deref().unwrap_or_default();
-        let first = rand::rng().random_range(0..=blobs.len().saturating_sub(DRILL_BLOBS));
+        let first = rand::rng().random_range(0..=blobs.len().saturating_sub(RESTORE_TEST_BLOBS));
         let mut offset = 0;
         for blob in &blobs[..first] {
             offset += u64::from(self.session.backend.outcome(repository.get_index_entry(blob))?.data_length());
         }
         let mut restored = Vec::new();
-        for blob in blobs.iter().skip(first).take(DRILL_BLOBS) {
+        for blob in blobs.iter().skip(first).take(RESTORE_TEST_BLOBS) {
             let bytes = repository.get_blob_cached(&(**blob).into(), BlobType::Data);
             self.session.backend.check()?;
             let bytes = bytes.ok().filter(|bytes| RepositoryPart::Data.file_for(bytes).id == **blob);
@@ -246,7 +246,7 @@ struct FileSample<'a> {
 impl<'a> FileSample<'a> {
     fn offer(&mut self, file: SampledFile<'a>) {
         self.offered += 1;
-        if self.files.len() < DRILL_FILES {
+        if self.files.len() < RESTORE_TEST_FILES {
             self.files.push(file);
         } else if let Some(replaced) = self.files.get_mut(rand::rng().random_range(0..self.offered)) {
             *replaced = file;

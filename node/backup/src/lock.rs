@@ -36,7 +36,7 @@ pub(crate) enum LockMode {
     /// For deleting.
     Exclusive,
     /// For deleting that can wait. It also yields to a stale lock, whose program may only be asleep.
-    Thinning,
+    Pruning,
 }
 
 impl LockMode {
@@ -189,7 +189,7 @@ impl LockHolder {
                     if !is_stale {
                         return Err(BackupError::Locked { host, pid: other.pid });
                     }
-                    if self.mode == LockMode::Thinning {
+                    if self.mode == LockMode::Pruning {
                         return Err(BackupError::StaleLock { host, pid: other.pid });
                     }
                     stale.push(file);

@@ -57,8 +57,8 @@ pub enum PruneMode {
 
 /// Removes the snapshots whose time is over, at most once a day, unless that frees too much. A stale lock in its way is
 /// noted for a person, and fails no run.
-pub(crate) fn thin(job: &BackupJob, session: &RepositorySession, snapshots: &SnapshotList) -> Result<()> {
-    let stale_lock = match thin_if_due(job, session, snapshots) {
+pub(crate) fn forget_expired(job: &BackupJob, session: &RepositorySession, snapshots: &SnapshotList) -> Result<()> {
+    let stale_lock = match prune_if_due(job, session, snapshots) {
         Ok(()) => None,
         Err(BackupError::StaleLock { host, .. }) => Some(host),
         Err(why) => return Err(why),
@@ -69,7 +69,7 @@ pub(crate) fn thin(job: &BackupJob, session: &RepositorySession, snapshots: &Sna
     Ok(())
 }
 
-fn thin_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &SnapshotList) -> Result<()> {
+fn prune_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &SnapshotList) -> Result<()> {
     let now = job.fs().running_seconds();
     let expired = expired(job, snapshots);
     let ledger = job.ledger();
@@ -85,7 +85,7 @@ fn thin_if_due(job: &BackupJob, session: &RepositorySession, snapshots: &Snapsho
         }
         probed => probed?,
     }
-    let lock = session.lock(LockMode::Thinning)?;
+    let lock = session.lock(LockMode::Pruning)?;
     let plan = plan(session, &expired, Repacking::Some)?;
     let mut freed = ledger.freed;
     freed.retain(|(at, _)| now.saturating_sub(*at) < BUDGET_SECONDS);

@@ -3,9 +3,9 @@
 mod choice;
 mod chunks;
 mod journal;
-mod mend;
 mod publish;
 mod rebuild;
+mod repair;
 mod tree;
 
 use std::{collections::BTreeSet, fmt};
@@ -16,7 +16,7 @@ use p2p_protocol::{Cid, catalogue::Publication};
 use tokio::sync::watch::Sender;
 use zeroize::Zeroizing;
 
-use self::{choice::ChosenSnapshot, mend::MendOutcome};
+use self::{choice::ChosenSnapshot, repair::VersionRepairOutcome};
 use crate::{
     BackupDeps, BackupError, BackupTarget, Result,
     blobs::BlobReader,
@@ -86,7 +86,7 @@ pub enum RestoralKind {
     /// Nothing, since every chunk was found.
     Found,
     /// It has stored the chunks again that the name's versions had lost.
-    Mended,
+    Repaired,
     /// It has published the snapshot under this other name, because a synced folder has its own.
     Beside(String),
     /// It has published the snapshot under this other name, because the network has never heard of its version.
@@ -190,7 +190,7 @@ impl BackupRestore<'_> {
         let snapshot = chosen.snapshot;
         let occupant = self.current_at(&snapshot.path)?;
         if let Some(current) = chosen.heir.as_ref().or(occupant.as_ref()) {
-            let MendOutcome { has_mended, lost, lacks_records } = self.mend(current, chosen.folder)?;
+            let VersionRepairOutcome { has_repaired, lost, lacks_records } = self.repair(current, chosen.folder)?;
             if snapshot.tags.network == self.deps.network() && is_ahead(&self.deps.fs, snapshot, current) {
                 let (other, done) = self.publish_beside(chosen, &snapshot.path, None)?;
                 let kind = RestoralKind::Ahead(other);
@@ -206,8 +206,8 @@ impl BackupRestore<'_> {
                     ..NameRestoral::of(current)
                 });
             }
-            if snapshot.tags.traits.describes(current) || has_mended && self.options.at.is_none() {
-                let kind = if has_mended { RestoralKind::Mended } else { RestoralKind::Found };
+            if snapshot.tags.traits.describes(current) || has_repaired && self.options.at.is_none() {
+                let kind = if has_repaired { RestoralKind::Repaired } else { RestoralKind::Found };
                 return Ok(NameRestoral { kind, ..NameRestoral::of(current) });
             }
         }

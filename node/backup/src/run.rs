@@ -86,7 +86,7 @@ struct DueVersion {
     done: u64,
     is_retry: bool,
     /// Set if the version has had a snapshot, which this pass is to make whole.
-    mends: Option<BrokenSnapshot>,
+    repairs: Option<BrokenSnapshot>,
 }
 
 /// A pass whose snapshot is not saved yet.
@@ -221,7 +221,7 @@ impl BackupRun<'_> {
                 self.whole_trees.insert(last.tree);
             }
             if !self.has(selected) {
-                due.push_back(DueVersion { selected: selected.clone(), done: 0, is_retry: false, mends: None });
+                due.push_back(DueVersion { selected: selected.clone(), done: 0, is_retry: false, repairs: None });
             }
         }
         Ok(due)
@@ -303,14 +303,14 @@ impl BackupRun<'_> {
         let earlier = self.snapshots.at_path(&path);
         let last_complete = earlier.iter().rfind(|snapshot| snapshot.tags.is_complete);
         let mut parents = Vec::from_iter(job.ledger().checkpoints.get(&path).copied());
-        match &due.mends {
+        match &due.repairs {
             Some(broken) => parents.extend(&broken.parents),
             None => parents.extend(earlier.last().into_iter().chain(last_complete).map(|snapshot| snapshot.tree)),
         }
         parents.dedup();
         let slice = (Duration::from_secs(job.settings.every) / SLICES_PER_INTERVAL).clamp(MIN_SLICE, MAX_SLICE);
         let whole = self.whole_tops(repository, &due.selected)?;
-        let model = due.mends.as_ref().map(|broken| broken.snapshot.tree);
+        let model = due.repairs.as_ref().map(|broken| broken.snapshot.tree);
         let plan = PassPlan {
             path,
             top,
@@ -361,7 +361,7 @@ impl BackupRun<'_> {
             return Ok(Some(DueVersion { is_retry: true, ..due }));
         }
         self.whole_trees.insert(snapshot.tree);
-        if let Some(broken) = &due.mends {
+        if let Some(broken) = &due.repairs {
             return self.replace(lock, repository, &broken.snapshot, snapshot.tree, &findings).map(|()| None);
         }
         if findings.lacking_count > 0 {
@@ -431,8 +431,8 @@ impl BackupRun<'_> {
         let shown = selected.shown();
         let is_all = paths == [""];
         self.outcome.lacking.insert(shown.to_owned(), if is_all { 0 } else { count });
-        let room = MAX_SHOWN_PATHS.saturating_sub(self.outcome.lacking_paths.len());
+        let space = MAX_SHOWN_PATHS.saturating_sub(self.outcome.lacking_paths.len());
         let full = |path: &String| format!("{shown}/{path}").trim_end_matches('/').to_owned();
-        self.outcome.lacking_paths.extend(paths.iter().take(room).map(full));
+        self.outcome.lacking_paths.extend(paths.iter().take(space).map(full));
     }
 }

@@ -91,13 +91,13 @@ impl SpareFiles<'_> {
     }
 
     /// Writes those of these files again that the target has spoilt.
-    pub(crate) fn mend(&self) -> Result<()> {
+    pub(crate) fn repair(&self) -> Result<()> {
         let config = RepositoryFile::config();
         if self.job.faults.files().contains(&config) {
-            self.mend_config()?;
+            self.repair_config()?;
         }
         self.keep(config)?;
-        self.mend_keys()?;
+        self.repair_keys()?;
         let listed = BTreeMap::from_iter(self.session.storage().list(RepositoryPart::Snapshots)?);
         for file in self.job.ledger().all_suspects() {
             if file.part == RepositoryPart::Snapshots
@@ -111,7 +111,7 @@ impl SpareFiles<'_> {
         Ok(())
     }
 
-    fn mend_config(&self) -> Result<()> {
+    fn repair_config(&self) -> Result<()> {
         let file = RepositoryFile::config();
         let bytes = match (self.load(file), self.session.connection.check_faults()) {
             (Some(spare), _) => spare,
@@ -125,7 +125,7 @@ impl SpareFiles<'_> {
         self.session.connection.check_faults()
     }
 
-    fn mend_keys(&self) -> Result<()> {
+    fn repair_keys(&self) -> Result<()> {
         let part = RepositoryPart::Keys;
         let mut listed = BTreeMap::from_iter(self.session.storage().list(part)?);
         // restic removes no last key.

@@ -5,7 +5,7 @@ use crate::{
     faults::take_left_suspects,
     job::BackupJob,
     lock::remove_unreadable_locks,
-    prune::{note_ages, thin},
+    prune::{forget_expired, note_ages},
     repair, run,
     snapshot::SnapshotList,
     spares::SpareFiles,
@@ -36,7 +36,7 @@ fn attempt(job: &BackupJob) -> Result<RunOutcome> {
     }
     let mut session = job.open()?;
     let has_substitute_config = !job.faults.files().is_empty();
-    SpareFiles { job, session: &session }.mend()?;
+    SpareFiles { job, session: &session }.repair()?;
     if has_substitute_config {
         session = job.open()?;
     }
@@ -56,13 +56,13 @@ fn attempt(job: &BackupJob) -> Result<RunOutcome> {
     };
     let mut snapshots = read_snapshots()?;
     let selection = job.selection(&snapshots)?;
-    let mut mended_bytes = 0;
+    let mut repaired_bytes = 0;
     if repairs {
-        mended_bytes = run::store_again(job, session, &selection, &mut snapshots)?;
+        repaired_bytes = run::store_again(job, session, &selection, &mut snapshots)?;
         snapshots = read_snapshots()?;
     }
     let mut outcome = run::run(job, session, &selection, &mut snapshots)?;
-    outcome.added_bytes += mended_bytes;
+    outcome.added_bytes += repaired_bytes;
     outcome.vanished = SpareFiles { job, session }.vanished()?;
     note_ages(job, &snapshots);
     for own in snapshots.folders_of(job.deps.network()).flatten() {
@@ -72,7 +72,7 @@ fn attempt(job: &BackupJob) -> Result<RunOutcome> {
     if repairs {
         repair::conclude(job, session)?;
     }
-    match thin(job, session, &snapshots) {
+    match forget_expired(job, session, &snapshots) {
         Ok(()) | Err(BackupError::Locked { .. } | BackupError::UnreadableLock(_)) => Ok(outcome),
         Err(why) => Err(why),
     }

@@ -18,12 +18,12 @@ pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
         copies::repair::pins::FORMATS,
         names::catalogue::copy_rules::FORMATS,
         names::catalogue::records::FORMATS,
-        names::catch_up::fresh::FORMATS,
-        names::catch_up::joining::FORMATS,
+        names::catalogue_sync::fresh::FORMATS,
+        names::catalogue_sync::joining::FORMATS,
         names::rollout::FORMATS,
         names::trash::FORMATS,
         peers::duplicate_identity::FORMATS,
-        peers::roster::FORMATS,
+        peers::member_list::FORMATS,
     ]
     .concat()
 }

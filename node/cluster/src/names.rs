@@ -1,8 +1,8 @@
 //! Spreads and retains the signed versions of names.
 
 pub mod catalogue;
-pub mod catch_up;
-pub mod estates;
+pub mod catalogue_sync;
+pub mod departed_versions;
 pub mod rollout;
 mod timers;
 pub mod trash;

@@ -4,5 +4,5 @@ pub mod clock_check;
 pub mod duplicate_identity;
 pub mod key_rotation;
 pub mod leaving;
+pub mod member_list;
 pub mod peer_cache;
-pub mod roster;

@@ -89,10 +89,10 @@ impl<T: SessionFrame> SessionRequester<T> {
     /// Fails if the stream breaks or the write times out.
     pub(super) async fn begin(
         mut stream: Stream,
-        greeting: Hello,
+        handshake: Hello,
         frame_timeout: Duration,
     ) -> Result<Self, SessionError> {
-        let bytes = write(&mut stream, frame_timeout, 0, &T::greeting(greeting)).await?;
+        let bytes = write(&mut stream, frame_timeout, 0, &T::handshake(handshake)).await?;
         Ok(Self { stream, frame_timeout, request: 0, features: None, bytes, frame_type: PhantomData })
     }
 
@@ -110,12 +110,12 @@ impl<T: SessionFrame> SessionRequester<T> {
     ///
     /// # Errors
     /// Fails on a protocol violation, timeout or disconnect.
-    pub(super) async fn greeting(&mut self) -> Result<u64, SessionError> {
+    pub(super) async fn handshake(&mut self) -> Result<u64, SessionError> {
         if self.features.is_none() {
             let first = read::<T>(&mut self.stream, self.frame_timeout).await?;
             let first = first.ok_or_else(unexpected_eof)?;
             self.bytes += first.bytes;
-            self.features = Some(check_greeting::<T>(first)?);
+            self.features = Some(check_handshake::<T>(first)?);
         }
         Ok(self.features())
     }
@@ -126,7 +126,7 @@ impl<T: SessionFrame> SessionRequester<T> {
     /// [`SessionError::Unsupported`] if the peer does not support the request. Also fails on a protocol violation,
     /// timeout or disconnect.
     pub(super) async fn receive(&mut self) -> Result<T, SessionError> {
-        self.greeting().await?;
+        self.handshake().await?;
         let received = read::<T>(&mut self.stream, self.frame_timeout).await?.ok_or_else(unexpected_eof)?;
         if received.request != self.request {
             return Err(unexpected_frame());
@@ -184,13 +184,13 @@ impl<T: SessionFrame> SessionResponder<T> {
     /// Fails if the opener does not start with a greeting, times out or disconnects.
     pub(super) async fn begin(
         mut stream: Stream,
-        greeting: Hello,
+        handshake: Hello,
         frame_timeout: Duration,
         max_frames: usize,
     ) -> Result<Option<Self>, SessionError> {
-        write(&mut stream, frame_timeout, 0, &T::greeting(greeting)).await?;
+        write(&mut stream, frame_timeout, 0, &T::handshake(handshake)).await?;
         let Some(first) = read(&mut stream, frame_timeout).await? else { return Ok(None) };
-        let features = check_greeting::<T>(first)?;
+        let features = check_handshake::<T>(first)?;
         Ok(Some(Self { stream, frame_timeout, features, remaining: max_frames, request: 0, frame_type: PhantomData }))
     }
 
@@ -231,8 +231,8 @@ fn unexpected_eof() -> SessionError {
 }
 
 /// Checks that the peer's first frame is a greeting and returns the features that it offers.
-fn check_greeting<T: SessionFrame>(first: SessionFrameRead<T>) -> Result<u64, SessionError> {
-    match first.frame.map(|frame| frame.as_greeting()) {
+fn check_handshake<T: SessionFrame>(first: SessionFrameRead<T>) -> Result<u64, SessionError> {
+    match first.frame.map(|frame| frame.as_handshake()) {
         Ok(Some(hello)) if first.request == 0 => Ok(hello.features),
         Err(error @ (SessionFrameError::Frame(_) | SessionFrameError::Malformed(_))) => Err(error.into()),
         _ => Err(SessionError::Hostile("it did not begin with a handshake".to_owned())),

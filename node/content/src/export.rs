@@ -84,7 +84,7 @@ use super::{
 use crate::{
     attributes::{AttributeNode, AttributePlace},
     record::RecordedEntry,
-    scanner::{PATTERN_FILE, is_left_out},
+    scanner::{PATTERN_FILE, is_excluded_path},
 };
 
 /// Chunk bytes in flight for a lone `get`, from request to disk. Enough for several peers at 20 ms, and a fraction of a
@@ -418,7 +418,7 @@ fn spare_excluded(extras: &mut Vec<PathBuf>, target: &Path, synced: &[(PathBuf, 
             let Ok(inside) = path.strip_prefix(&top) else { return true };
             // Without its patterns, the folder would send what stays.
             !inside.ends_with(PATTERN_FILE)
-                && !is_left_out(
+                && !is_excluded_path(
                     folder,
                     patterns,
                     &Vec::from_iter(inside.iter().map(|name| name.to_string_lossy().into_owned())),

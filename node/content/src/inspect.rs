@@ -2,7 +2,6 @@
 
 mod check;
 mod confine;
-mod drill;
 mod error;
 mod label;
 mod lengths;
@@ -14,6 +13,7 @@ mod normalise;
 mod pin;
 mod placement;
 mod resolve;
+mod restore_test;
 mod select;
 mod subtree;
 #[cfg(test)]
@@ -31,7 +31,7 @@ use p2p_node_cluster::{
     },
     names::{
         catalogue::Catalogue,
-        catch_up::{CatchUpService, NoQuorum},
+        catalogue_sync::{CatalogueSyncService, NoQuorum},
     },
 };
 use p2p_node_net::{Keyring, Network};
@@ -51,7 +51,6 @@ pub(crate) use self::resolve::resolve_root;
 pub use self::{
     check::{DagCheck, ListingDiff},
     confine::NameFilter,
-    drill::{DRILL_FILES, DrillOutcome},
     error::{ReadError, dag_error, fetch_error},
     lengths::{MAX_PATH_BYTES, check_lengths},
     level_walk::measure_dag,
@@ -62,6 +61,7 @@ pub use self::{
     placement::{ChunkCopies, DagStat},
     resolve::ResolvedNode,
     resolve::file_name,
+    restore_test::{RESTORE_TEST_FILES, RestoreTestOutcome},
     select::{NumberedPath, RestoreChoice},
 };
 
@@ -95,7 +95,7 @@ pub struct Inspect {
     locate: LocateService,
     fetch: FetchService,
     catalogue: Catalogue,
-    catch_up: CatchUpService,
+    catalogue_sync: CatalogueSyncService,
     /// Number of copies to assume if no publication specifies it.
     replicas: u8,
     /// Keys that decrypt content encrypted for the network's members.
@@ -116,7 +116,7 @@ impl Inspect {
         locate: LocateService,
         fetch: FetchService,
         catalogue: Catalogue,
-        catch_up: CatchUpService,
+        catalogue_sync: CatalogueSyncService,
         replicas: u8,
         keyring: Option<Keyring>,
         scratch: PathBuf,
@@ -129,7 +129,7 @@ impl Inspect {
             locate,
             fetch,
             catalogue,
-            catch_up,
+            catalogue_sync,
             replicas,
             keyring,
             archive: None,
@@ -223,7 +223,7 @@ impl Inspect {
         let versioned =
             resolve::split_version(&text).map(|(name, _)| name).or_else(|| normalise::without_latest(&text));
         for name in [text.as_str()].into_iter().chain(versioned) {
-            self.catch_up.fresh_read(peer, name).await.map_err(|NoQuorum { answered, needed, silent }| {
+            self.catalogue_sync.fresh_read(peer, name).await.map_err(|NoQuorum { answered, needed, silent }| {
                 ReadError::NotFresh {
                     name: name.to_owned(),
                     answered,

@@ -35,7 +35,7 @@ pub(crate) use self::{
 /// Subdirectory of the data directory for the daemon's records.
 pub const SCANS: &str = "scans";
 /// Subdirectory of a guest's cache directory for its records. An add leaves it out if it has the [`MARKER`].
-pub const GUEST_SCANS: &str = "p2p-node-scans";
+pub const OTHER_USER_SCANS: &str = "p2p-node-scans";
 /// An empty file beside the records. Its time is that of the last search for unused records.
 pub(crate) const MARKER: &str = "scan-records";
 /// The header: the root's id, the end of the committed blocks (8 bytes), and the time of the last scan (8).

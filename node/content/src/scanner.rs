@@ -46,7 +46,7 @@ pub(crate) use self::{
     groups::{OBJECTS, is_database_log, is_unfinished},
 };
 use self::{editors::UnnamedCompanion, filter::DirectoryRules, litter::file_of_cloud_stub};
-use crate::record::{GUEST_SCANS, MARKER};
+use crate::record::{MARKER, OTHER_USER_SCANS};
 
 pub(crate) const NOT_UTF8: &str = "its name is not UTF-8; rename it";
 
@@ -179,7 +179,7 @@ impl<'a> EntryScanner<'a> {
             return Ok(EntryVerdict::Excluded(kind));
         }
         if self.filter.leaves_out(self.path, name, is_directory, &status_of) {
-            self.filter.note_left_out(self.path, name, is_directory);
+            self.filter.note_excluded(self.path, name, is_directory);
             return Ok(EntryVerdict::Excluded(kind));
         }
         if kind == FileKind::File
@@ -216,7 +216,7 @@ impl<'a> EntryScanner<'a> {
         if self.own_data.contains(&self.directory.status_of(name)?.id) {
             return Ok(EntryVerdict::DataDirectory);
         }
-        if name == GUEST_SCANS && self.directory.open_directory(name)?.status_of(MARKER).is_ok() {
+        if name == OTHER_USER_SCANS && self.directory.open_directory(name)?.status_of(MARKER).is_ok() {
             return Ok(EntryVerdict::Records);
         }
         if self.filter.withholds_repository(self.directory, self.path, name)? {
@@ -228,7 +228,7 @@ impl<'a> EntryScanner<'a> {
 
 /// Returns whether a walk of the folder at `top` would not find `path`: the filter leaves out it or a directory above
 /// it, or it is not on the disk.
-pub fn is_left_out(top: &Path, exclude: &[String], path: &[String]) -> bool {
+pub fn is_excluded_path(top: &Path, exclude: &[String], path: &[String]) -> bool {
     let filter = FolderFilter::default();
     filter.set_given(exclude, top);
     for (depth, name) in path.iter().enumerate() {

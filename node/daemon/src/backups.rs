@@ -279,7 +279,7 @@ fn restore_line(RestoredName { name, time, namesakes, outcome }: RestoredName) -
             match done.kind {
                 RestoralKind::Published => line,
                 RestoralKind::Found => BackupRestoreLine { existed: true, ..line },
-                RestoralKind::Mended => BackupRestoreLine { existed: true, mended: true, ..line },
+                RestoralKind::Repaired => BackupRestoreLine { existed: true, mended: true, ..line },
                 RestoralKind::Beside(other) => BackupRestoreLine { restored_as: Some(other), ..line },
                 RestoralKind::Ahead(other) => BackupRestoreLine { restored_as: Some(other), ahead: true, ..line },
                 RestoralKind::LacksRecords => {

@@ -48,7 +48,7 @@ impl DeviceAccount {
 
     /// Returns the room on this machine, and then that in the network. Either will do: one small disk that is full must
     /// not stop the phones.
-    fn rooms(&self) -> impl Iterator<Item = u64> {
+    fn spare_bytes(&self) -> impl Iterator<Item = u64> {
         let store = &self.node.services().store;
         let usage = store.usage();
         let own =
@@ -106,7 +106,7 @@ impl DeviceAccount {
         if self.meter(|meter| self.allowance(meter)) < refused.bytes {
             return Some(DeviceShortage::Quota);
         }
-        self.rooms().all(|room| room <= refused.bytes).then_some(DeviceShortage::Room)
+        self.spare_bytes().all(|space| space <= refused.bytes).then_some(DeviceShortage::Space)
     }
 }
 
@@ -120,8 +120,8 @@ impl LoginAccount for DeviceAccount {
     }
 
     fn reserve(&self, bytes: u64, outside: u64) -> Result<(), FsError> {
-        if self.is_limited() && self.rooms().all(|room| room <= bytes.saturating_add(outside)) {
-            return Err(FsError::NoRoomForLogin("the store is nearly full".to_owned()));
+        if self.is_limited() && self.spare_bytes().all(|space| space <= bytes.saturating_add(outside)) {
+            return Err(FsError::NoSpaceForLogin("the store is nearly full".to_owned()));
         }
         let is_over = self.meter(|meter| {
             let is_over = self.allowance(meter) < bytes;
@@ -131,7 +131,7 @@ impl LoginAccount for DeviceAccount {
         if is_over {
             let quota = human_size(self.login.scope.quota.unwrap_or_default());
             let period = human_duration(self.period() as f64);
-            return Err(FsError::NoRoomForLogin(format!("this device has a quota of {quota} in {period}")));
+            return Err(FsError::NoSpaceForLogin(format!("this device has a quota of {quota} in {period}")));
         }
         Ok(())
     }
@@ -158,10 +158,10 @@ impl LocalNode {
     pub fn space_for(&self, login: Option<&LoginLine>) -> Option<StoreSpace> {
         let Some(login) = login.filter(|login| !login.scope.sees_all()) else { return self.status().space() };
         let account = DeviceAccount { node: self.clone(), login: login.clone() };
-        let room = account.rooms().max().unwrap_or(0);
+        let space = account.spare_bytes().max().unwrap_or(0);
         Some(StoreSpace {
             used_bytes: account.meter(|meter| meter.used(unix_seconds(), account.period())),
-            free_bytes: account.meter(|meter| account.allowance(meter)).min(room),
+            free_bytes: account.meter(|meter| account.allowance(meter)).min(space),
         })
     }
 

@@ -161,7 +161,7 @@ impl From<FsError> for Error {
             FsError::NotFolder(_) => Self::failed(message),
             FsError::NotEmpty(_) | FsError::AtTop | FsError::InVersion(_) => Self::refused(message),
             FsError::HugeUpload => Self::refused(message),
-            FsError::Protected(_) | FsError::TopFolder(_) | FsError::NoRoomForLogin(_) => {
+            FsError::Protected(_) | FsError::TopFolder(_) | FsError::NoSpaceForLogin(_) => {
                 Self::refused(message).hint("ask the owner of the folder")
             }
             FsError::Unanswered(_) => Self::not_found(message),

@@ -1,21 +1,21 @@
 //! Watches over the network in the background (`docs/dev/monitor.md`).
 //!
-//! A [`review`] takes the [verdict](crate::verdict), and writes this machine's part on its [card](cards), which the
+//! A [`review`] takes the [verdict](crate::verdict), and writes this machine's part on its [card](peer_reports), which the
 //! [`exchange`] spreads. It opens or closes [`alerts`], whose messages wait for their [`delivery`], and allows the
-//! [`heartbeat`]. The [`census`], the [`dates`], the [`archives`], the [`backups`] and a weekly [`drill`] add to
+//! [`heartbeat`]. The [`replica_count`], the [`dates`], the [`archives`], the [`backups`] and a weekly [`restore_test`] add to
 //! the facts. Only the [`saver`] writes to the disk, and the [`watchdog`] speaks up if the reviews stop.
 
 mod alerts;
 mod archives;
 mod backups;
-mod cards;
-mod census;
 mod dates;
 mod delivery;
 mod dismissals;
-mod drill;
 mod exchange;
 mod heartbeat;
+mod peer_reports;
+mod replica_count;
+mod restore_test;
 mod review;
 mod saver;
 mod watchdog;
@@ -27,7 +27,7 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_cluster::peers::roster::SharedRoster;
+use p2p_node_cluster::peers::member_list::SharedMemberList;
 use p2p_node_net::{NetError, protocol_name};
 use p2p_node_store::{LocalStateFile, RecordPurpose, StoredFormats, UnreadableRecords};
 use p2p_node_util::{boxed, lock, rest::REST_INTERVAL};
@@ -37,25 +37,25 @@ use tokio::sync::{Notify, watch};
 
 use self::{
     alerts::AlertLedger,
-    archives::{ArchiveCard, ArchiveSighting},
-    cards::CardBoard,
-    census::CensusState,
+    archives::{ArchiveSighting, SharedArchiveStatus},
     dates::FolderLag,
+    peer_reports::PeerReports,
+    replica_count::ReplicaCountState,
     review::ReviewOutcome,
 };
 pub(crate) use self::{
     archives::{archive_peers, archive_reports},
     backups::backup_lines,
-    cards::MachineCard,
-    census::take_census,
-    dates::CardDates,
-    exchange::{ask_any, ask_for_card, ask_for_verdict, tell_all},
-    review::{refresh_own_card, tell_folders},
+    dates::PeerReportDates,
+    exchange::{ask_any, ask_for_report, ask_for_verdict, tell_all},
+    peer_reports::PeerReport,
+    replica_count::count_replicas,
+    review::{refresh_own_report, tell_folders},
 };
 pub use self::{delivery::AlertSender, heartbeat::HeartbeatSender};
 use crate::{
     node::{LocalNode, Services},
-    report::{Alert, DrillReport, NoticeLine, SafetyLevel},
+    report::{Alert, NoticeLine, RestoreTestReport, SafetyLevel},
     settings::{HttpOrigin, Settings},
 };
 
@@ -89,21 +89,21 @@ struct MonitorRecord {
     kept_running: bool,
     /// The ends of its last long absences.
     wakings: Vec<u64>,
-    own: MachineCard,
-    others: CardBoard,
+    own: PeerReport,
+    others: PeerReports,
     /// The folders that are not up to date, by name.
     lags: BTreeMap<String, FolderLag>,
     /// All pins by name, the incomplete ones with the time since which they are.
     pins: BTreeMap<String, Option<u64>>,
     /// Set if this machine is an archive.
-    archive: Option<ArchiveCard>,
+    archive: Option<SharedArchiveStatus>,
     /// Whether it then hears of new files.
     #[serde(skip)]
     is_in_contact: bool,
     /// All archives, by peer id.
     archives: BTreeMap<String, ArchiveSighting>,
     alerts: AlertLedger,
-    drill: Option<DrillReport>,
+    drill: Option<RestoreTestReport>,
     /// The time of that drill, or of the first start.
     drilled: u64,
 }
@@ -137,21 +137,21 @@ pub struct Monitor {
     repair_delay: Duration,
     /// How long work that is due may wait for other machines before that is a finding.
     pub(crate) max_absence: Duration,
-    roster: Arc<SharedRoster>,
+    member_list: Arc<SharedMemberList>,
     record: Mutex<MonitorRecord>,
     /// Keeps two saves in order.
     saving: Arc<tokio::sync::Mutex<()>>,
     /// Signals that the record is to be saved.
     unsaved: Notify,
     /// Signals that the own card is to be sent.
-    card_changed: watch::Sender<()>,
+    report_changed: watch::Sender<()>,
     /// Signals that a receiver's queue has changed.
     queues_changed: watch::Sender<()>,
     /// Signals that the verdict may have changed.
     news: watch::Sender<()>,
     /// Signals that a notice may have been dismissed on another machine.
     dismissals_due: watch::Sender<()>,
-    census: watch::Sender<CensusState>,
+    replica_count: watch::Sender<ReplicaCountState>,
     reviewed: watch::Sender<ReviewOutcome>,
 }
 
@@ -161,14 +161,14 @@ impl Monitor {
         let path = settings.data_dir.join(FILE.name);
         let unreadable = services.store.unreadable().clone();
         let saved = FILE.load_readable(&path, &unreadable);
-        let roster = services.catalogue.roster().clone();
-        let now = roster.now();
+        let member_list = services.catalogue.member_list().clone();
+        let now = member_list.now();
         let network = membership.id().to_owned();
         let saved = saved.filter(|saved| saved.network == network);
         let mut record =
             saved.unwrap_or(MonitorRecord { network, awake: now, drilled: now, ..MonitorRecord::default() });
         record.note_start(now);
-        record.others.follow(&mut roster.current(), now);
+        record.others.follow(&mut member_list.current(), now);
         services.locate.restore_labels(record.others.labels());
         Arc::new(Self {
             path,
@@ -176,15 +176,15 @@ impl Monitor {
             protocol: membership.is_private().then(|| protocol_name(membership.id(), "cards", 1)),
             repair_delay: settings.duty.repair_delay,
             max_absence: settings.duty.grace.saturating_mul(ABSENCE_GRACES).max(Duration::from_secs(HOUR)),
-            roster,
+            member_list,
             record: Mutex::new(record),
             saving: Arc::default(),
             unsaved: Notify::new(),
-            card_changed: watch::Sender::default(),
+            report_changed: watch::Sender::default(),
             queues_changed: watch::Sender::default(),
             dismissals_due: watch::Sender::new(()),
             news: watch::Sender::default(),
-            census: watch::Sender::default(),
+            replica_count: watch::Sender::default(),
             reviewed: watch::Sender::default(),
         })
     }
@@ -195,18 +195,18 @@ impl Monitor {
 
     /// Returns the date, which counts a sleep, in Unix seconds. It runs on if the clock is set back.
     pub(crate) fn now(&self) -> u64 {
-        self.roster.now()
+        self.member_list.now()
     }
 
     /// Returns the last card of another machine.
-    pub(crate) fn card(&self, peer: &str) -> Option<Arc<MachineCard>> {
-        self.record().others.card(peer)
+    pub(crate) fn peer_report(&self, peer: &str) -> Option<Arc<PeerReport>> {
+        self.record().others.peer_report(peer)
     }
 
     /// Locks the record, with the cards and times that the roster has now.
     fn current_record(&self) -> MutexGuard<'_, MonitorRecord> {
         let mut record = self.record();
-        record.others.follow(&mut self.roster.current(), self.now());
+        record.others.follow(&mut self.member_list.current(), self.now());
         record
     }
 
@@ -216,16 +216,18 @@ impl Monitor {
         let members = record
             .others
             .absences(self.now())
-            .filter(|(peer, _)| !node.services().catalogue.is_excluded(peer) && !self.roster.is_gone(peer));
-        let origins =
-            members.filter_map(|(peer, ago)| Some((ago, record.others.card(&peer.to_string())?.share_origin.clone()?)));
+            .filter(|(peer, _)| !node.services().catalogue.is_excluded(peer) && !self.member_list.is_gone(peer));
+        let origins = members
+            .filter_map(|(peer, ago)| Some((ago, record.others.peer_report(&peer.to_string())?.share_origin.clone()?)));
         Some(origins.min()?.1.parse::<HttpOrigin>().ok()?.to_string())
     }
 
     /// Returns where a connected machine serves links to its local network. One that stays on comes first.
     pub(crate) fn nearby_origin(&self, node: &LocalNode) -> Option<String> {
-        let cards = node.status().peers().into_iter().filter_map(|peer| self.card(&peer.peer_id));
-        let (_, origin) = cards.filter_map(|card| Some((card.sleeps, card.nearby_origin.clone()?))).min()?;
+        let peer_reports = node.status().peers().into_iter().filter_map(|peer| self.peer_report(&peer.peer_id));
+        let (_, origin) = peer_reports
+            .filter_map(|peer_report| Some((peer_report.sleeps, peer_report.nearby_origin.clone()?)))
+            .min()?;
         Some(origin.parse::<HttpOrigin>().ok()?.to_string())
     }
 
@@ -234,8 +236,10 @@ impl Monitor {
         let record = self.record();
         let mut machines = record.others.absences(self.now()).map(|(peer, _)| peer);
         machines.find(|peer| {
-            let card = record.others.card(&peer.to_string());
-            card.is_some_and(|card| card.trash_seconds.is_none() && card.share_origin.as_deref() == Some(origin))
+            let peer_report = record.others.peer_report(&peer.to_string());
+            peer_report.is_some_and(|peer_report| {
+                peer_report.trash_seconds.is_none() && peer_report.share_origin.as_deref() == Some(origin)
+            })
         })
     }
 
@@ -251,15 +255,15 @@ impl Monitor {
         self.record().alerts.open()
     }
 
-    pub(crate) fn last_drill(&self) -> Option<DrillReport> {
+    pub(crate) fn last_restore_test(&self) -> Option<RestoreTestReport> {
         self.record().drill.clone()
     }
 
-    pub(crate) fn own_card(&self) -> Arc<MachineCard> {
+    pub(crate) fn own_report(&self) -> Arc<PeerReport> {
         Arc::new(self.record().own.clone())
     }
 
-    pub(crate) fn dates(&self) -> CardDates {
+    pub(crate) fn dates(&self) -> PeerReportDates {
         self.record().dates()
     }
 
@@ -302,6 +306,6 @@ pub(crate) async fn start(node: &LocalNode) -> Result<(), NetError> {
     review::start(node);
     saver::start(node);
     dismissals::start(node);
-    drill::start_weekly(node);
+    restore_test::start_weekly(node);
     exchange::start(node).await
 }

@@ -31,11 +31,11 @@ use p2p_node_cluster::{
     copies::{archive, fetch::ReadCache, locate::LocateService},
     names::{
         catalogue::{Catalogue, CatalogueStartError},
-        catch_up,
+        catalogue_sync,
     },
     peers::{
         clock_check, clock_check::WrongClock, duplicate_identity, duplicate_identity::DuplicateDetector, key_rotation,
-        peer_cache, roster,
+        member_list, peer_cache,
     },
 };
 use p2p_node_folder::sync::SyncService;
@@ -329,10 +329,12 @@ impl LocalNode {
                     Admission::Open(_) => settings.bootstrap.is_empty() && known.is_empty(),
                     Admission::Invited(_) => network_state.saved.founded,
                 };
-                catch_up::record_log_origin(&store, &keypair.public().to_peer_id(), alone)
+                catalogue_sync::record_log_origin(&store, &keypair.public().to_peer_id(), alone)
                     .await
                     .map_err(NodeError::from)?;
-                catch_up::record_joining(&store, !alone && !is_founderless_test()).await.map_err(NodeError::from)?;
+                catalogue_sync::record_joining(&store, !alone && !is_founderless_test())
+                    .await
+                    .map_err(NodeError::from)?;
             }
             let opened = OpenedDataDir { store: store.clone(), keypair, network_state, known, port };
             Self::join(&settings, options, opened, seed, bandwidth, connect).await
@@ -437,7 +439,7 @@ impl LocalNode {
         services.repair.restore_meetings(met);
         services.locate.restore_peers(storing);
         services.locate.restore_labels(labels);
-        peer_cache::fill_roster(services.catalogue.roster(), &known);
+        peer_cache::fill_member_list(services.catalogue.member_list(), &known);
         // The cards say which machines are watched, so they come before anything lets the roster expire.
         let monitor = Monitor::open(settings, &membership, &services);
         services.leaving.start(&services.top_tasks).await?;
@@ -447,7 +449,7 @@ impl LocalNode {
         let duplicate_detector = duplicate_identity::start(
             (network.clone(), store.clone()),
             (keypair, &name, moved),
-            (catalogue.clone(), services.catch_up.clone()),
+            (catalogue.clone(), services.catalogue_sync.clone()),
             &services.top_tasks,
         )
         .await?;
@@ -456,7 +458,7 @@ impl LocalNode {
                 network.clone(),
                 keyring.clone(),
                 locate.clone(),
-                services.catch_up.clone(),
+                services.catalogue_sync.clone(),
                 &services.top_tasks,
             )
             .await?;
@@ -477,7 +479,7 @@ impl LocalNode {
         };
         services.top_tasks.spawn("journal", |work| journal::run(sources, log, work));
         services.top_tasks.spawn("remembering peers", |work| {
-            peer_cache::run(network.clone(), store, locate.clone(), catalogue.roster().clone(), name, known, work)
+            peer_cache::run(network.clone(), store, locate.clone(), catalogue.member_list().clone(), name, known, work)
         });
         services
             .top_tasks
@@ -759,7 +761,7 @@ fn open(settings: &Settings, store: Store) -> Result<OpenedDataDir> {
     upgrade::restore_peers(&store, &network_state.saved.admission)?;
     let known = peer_cache::load(&store, network_state.saved.admission.membership().id())?;
     let is_used = !known.is_empty() || store.usage().bytes > 0;
-    if roster::was_ephemeral(&store, &keypair.public().to_peer_id())? {
+    if member_list::was_ephemeral(&store, &keypair.public().to_peer_id())? {
         // A restart without the option must not give a container copies to keep.
         tracing::info!("This data directory belongs to an ephemeral machine, which holds no copies.");
         store.make_ephemeral();

@@ -31,7 +31,7 @@ pub use self::{
         BackupVerifyReport,
     },
     household::{
-        Alert, AlertChange, AlertEvent, AlertReceiverLine, ArchiveReport, DrillReport, MachineFolder, MachinePin,
+        Alert, AlertChange, AlertEvent, AlertReceiverLine, ArchiveReport, MachineFolder, MachinePin, RestoreTestReport,
         UnsavedMachine, WhatIfReport,
     },
     names::{CopiesLine, OtherVersion, RemovalScope, RemovedLine},

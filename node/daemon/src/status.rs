@@ -46,7 +46,7 @@ const MAX_DAMAGED_COUNT: usize = 10_000;
 /// Unreadable files that are listed for each synced folder.
 const MAX_SKIPPED: usize = 20;
 /// How long after a request for the status a census is still waited for. The answer is due in two seconds.
-const CENSUS_DEADLINE: Duration = Duration::from_millis(1500);
+const REPLICA_COUNT_DEADLINE: Duration = Duration::from_millis(1500);
 
 /// The status facade of a running node.
 #[derive(Clone, Copy, Debug)]
@@ -114,8 +114,8 @@ impl NodeStatus<'_> {
             draining: services.repair.is_draining(),
             cautious: health.cautious,
             catalogue_full: services.catalogue.has_overflowed(),
-            complete: services.catch_up.is_complete(),
-            members: services.catch_up.members().iter().map(ToString::to_string).collect(),
+            complete: services.catalogue_sync.is_complete(),
+            members: services.catalogue_sync.members().iter().map(ToString::to_string).collect(),
             catalogue: format!("{:032x}", u128::from_be_bytes(services.catalogue.fingerprint().0)),
             indexing: services.repair.is_indexing(),
             strangers: table.foreign_peers,
@@ -139,7 +139,7 @@ impl NodeStatus<'_> {
             offers_archive: false,
             alerts: node.monitor().open_alerts(),
             receivers: node.monitor().receivers(),
-            drill: node.monitor().last_drill(),
+            drill: node.monitor().last_restore_test(),
             recovery_file: self.recovery_file(),
             safety: None,
             overview: None,
@@ -198,7 +198,7 @@ impl NodeStatus<'_> {
     }
 
     async fn checked_facts(self) -> Facts {
-        let deadline = Instant::now() + CENSUS_DEADLINE;
+        let deadline = Instant::now() + REPLICA_COUNT_DEADLINE;
         self.counted_facts(self.services.copy_check.findings().await, deadline).await
     }
 

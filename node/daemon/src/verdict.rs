@@ -33,7 +33,7 @@ use std::{
 use jiff::Timestamp;
 use p2p_node_cluster::copies::copy_check::CopyFindings;
 use p2p_node_util::worker::{Stall, WorkerSnapshot};
-use p2p_node_vfs::{CensusOutcome, SaveGap};
+use p2p_node_vfs::{ReplicaCountOutcome, SaveGap};
 use p2p_protocol::placement::PairPolicy;
 
 use self::finding::report;
@@ -65,8 +65,8 @@ pub(crate) struct Facts {
     pub(crate) status: StatusReport,
     /// The comparison of chunk sets; `None` while it runs. The monitor's has asked no peer.
     pub(crate) check: Option<CopyFindings>,
-    /// The count that [`census_scope`](Self::census_scope) asks for; `None` while it runs.
-    pub(crate) census: Option<CensusFacts>,
+    /// The count that [`replica_count_scope`](Self::replica_count_scope) asks for; `None` while it runs.
+    pub(crate) replica_count: Option<ReplicaCountFacts>,
     /// Another machine's verdict on the copies, if this one cannot check them.
     pub(crate) borrowed: Option<SafetyReport>,
     /// By peer id, the problems on each machine's last card, this one's included.
@@ -82,7 +82,7 @@ pub(crate) struct Facts {
     pub(crate) devices: Vec<devices::DeviceFacts>,
     pub(crate) certificate: Option<crate::https::CertificateFault>,
     pub(crate) awaited_writers: Vec<trash::AwaitedWriter>,
-    pub(crate) roster: limits::RosterFacts,
+    pub(crate) member_list: limits::MemberFacts,
     /// For each name with a notice of a conflict, the exact references of its sides, the current one first.
     pub(crate) sides: BTreeMap<String, Vec<String>>,
     /// By name, the number of copies that another machine has set, while this one keeps to a higher one.
@@ -99,8 +99,8 @@ pub(crate) struct Facts {
 }
 
 #[derive(Clone, PartialEq, Default, Debug)]
-pub(crate) struct CensusFacts {
-    pub(crate) names: CensusOutcome,
+pub(crate) struct ReplicaCountFacts {
+    pub(crate) names: ReplicaCountOutcome,
     pub(crate) incomplete_pins: BTreeSet<String>,
     /// Whether the catalogue has changed since. The count then still shows trouble, but no safety.
     pub(crate) is_outdated: bool,
@@ -160,8 +160,8 @@ pub(crate) fn judge(facts: &Facts, voice: Voice) -> Verdict {
 
 fn undecided(facts: &Facts) -> Vec<String> {
     let mut keys = Vec::new();
-    let is_checked = match facts.census_scope() {
-        Some(_) => facts.census.is_some(),
+    let is_checked = match facts.replica_count_scope() {
+        Some(_) => facts.replica_count.is_some(),
         None => facts.check.as_ref().is_some_and(|check| !check.local.indexing),
     };
     if !is_checked || facts.is_travelling() {
@@ -246,7 +246,7 @@ impl Facts {
 
     /// Returns `None` if the comparison of chunk sets is evidence enough. Otherwise the pins must be counted, and the
     /// names that want at most this many copies.
-    pub(crate) fn census_scope(&self) -> Option<u8> {
+    pub(crate) fn replica_count_scope(&self) -> Option<u8> {
         let check = self.check.as_ref()?;
         let local = &check.local;
         let is_blind = local.lacks_manifest || local.unavailable > 0 || local.is_full;
@@ -266,15 +266,18 @@ impl Facts {
     }
 
     /// Returns the census if it covers every name as it is now.
-    fn whole_census(&self) -> Option<&CensusOutcome> {
-        let census = self.census.as_ref().filter(|census| !census.is_outdated && !census.names.is_partial)?;
-        (self.census_scope() == Some(u8::MAX)).then_some(&census.names)
+    fn whole_replica_count(&self) -> Option<&ReplicaCountOutcome> {
+        let replica_count = self
+            .replica_count
+            .as_ref()
+            .filter(|replica_count| !replica_count.is_outdated && !replica_count.names.is_partial)?;
+        (self.replica_count_scope() == Some(u8::MAX)).then_some(&replica_count.names)
     }
 
     /// Returns whether this machine has all of a pin, or `None` if that is not known.
     pub(crate) fn is_pin_complete(&self, name: &str) -> Option<bool> {
-        if let Some(census) = &self.census {
-            return Some(!census.incomplete_pins.contains(name));
+        if let Some(replica_count) = &self.replica_count {
+            return Some(!replica_count.incomplete_pins.contains(name));
         }
         let local = &self.check.as_ref()?.local;
         let lacks_nothing = local.missing == 0 && !local.indexing && !local.lacks_manifest && !local.is_full;
@@ -305,7 +308,7 @@ impl Verdict {
     }
 
     /// Returns the findings that other machines cannot see for themselves.
-    pub(crate) fn for_card(&self) -> impl Iterator<Item = &Finding> {
+    pub(crate) fn for_report(&self) -> impl Iterator<Item = &Finding> {
         self.own.iter().chain(&self.names).filter(|finding| finding.alarm.is_some())
     }
 

@@ -210,8 +210,8 @@ async fn read_complaint(printed: Option<ChildStderr>) -> io::Result<Vec<u8>> {
 
 fn stage(scratch: &Path, file: &[u8]) -> io::Result<TempDir> {
     let memory = Path::new(MEMORY_DIRECTORY);
-    let has_room = disk_space(memory).is_ok_and(|space| space.free_bytes >= file.len() as u64 + MAX_OUTPUT_BYTES);
-    let parent = if cfg!(target_os = "linux") && has_room && is_writable(memory) { memory } else { scratch };
+    let has_space = disk_space(memory).is_ok_and(|space| space.free_bytes >= file.len() as u64 + MAX_OUTPUT_BYTES);
+    let parent = if cfg!(target_os = "linux") && has_space && is_writable(memory) { memory } else { scratch };
     let directory = TempDir::with_prefix_in("p2p-thumbnail-", parent)?;
     // Other users can read a temporary directory itself.
     let work = directory.path().join(WORK);

@@ -21,7 +21,7 @@ pub enum LocalUser {
     /// The daemon's user, or root.
     Owner,
     /// A member of the group that the socket is shared with.
-    Guest,
+    Other,
 }
 
 /// Why [`connect`] failed.

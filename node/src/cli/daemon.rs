@@ -546,7 +546,7 @@ async fn serve_all(
             settings: [settings.shown(), node.options().shown()].concat(),
             log: recent.clone(),
             append_only: settings.append_only,
-            has_guests: settings.group.is_some(),
+            has_other_users: settings.group.is_some(),
         };
         http::serve(dashboard, (&web, names), node.clone(), machine, stop.for_one_listener(), COMMANDS_GRACE).await;
     };

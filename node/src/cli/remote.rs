@@ -28,7 +28,7 @@ use p2p_node_content::{
     export::{ExportOutcome, GetOptions, ReferencedLogs, write_out},
     ingest::{AddError, ForwardedTree, PreviousEntry, PreviousVersion, ScanOptions, forward_path},
     inspect::ResolvedNode,
-    record::GUEST_SCANS,
+    record::OTHER_USER_SCANS,
 };
 use p2p_node_daemon::{
     error::{Error, Result},
@@ -73,7 +73,7 @@ pub(super) async fn add(
 
 /// Returns the directory for this user's folder records.
 pub(super) fn scan_directory() -> Option<PathBuf> {
-    Some(directories::BaseDirs::new()?.cache_dir().join(GUEST_SCANS))
+    Some(directories::BaseDirs::new()?.cache_dir().join(OTHER_USER_SCANS))
 }
 
 async fn forward(

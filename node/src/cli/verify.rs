@@ -3,11 +3,11 @@
 use clap::Args;
 use p2p_node_api::{
     client::ApiClient,
-    commands::verify::{DrillRequest, VerifyReferenceRequest, VerifyRequest},
+    commands::verify::{RestoreTestRequest, VerifyReferenceRequest, VerifyRequest},
 };
 use p2p_node_daemon::{
     error::Error,
-    report::{DrillReport, ManifestCheck, VerifyDagReport, VerifyReport},
+    report::{ManifestCheck, RestoreTestReport, VerifyDagReport, VerifyReport},
     settings::units::{human_duration, human_size},
 };
 
@@ -66,7 +66,7 @@ pub(super) async fn run(
 }
 
 async fn drill(client: &ApiClient, global: &GlobalOptions, output: &mut Printer) -> Result<(), CliFailure> {
-    let answer = client.call(&DrillRequest {}).await?;
+    let answer = client.call(&RestoreTestRequest {}).await?;
     let meter = ProgressMeter::new("test", "the other machines", global);
     let report = single_result(answer, |now| meter.show(now)).await;
     meter.finish();
@@ -74,7 +74,7 @@ async fn drill(client: &ApiClient, global: &GlobalOptions, output: &mut Printer)
     if output.is_json() {
         output.json(&report)?;
     } else {
-        output.line(&describe_drill(&report))?;
+        output.line(&describe_restore_test(&report))?;
         report.failed.iter().try_for_each(|file| output.line(&format!("  {}", text::escape(file))))?;
     }
     output.flush()?;
@@ -87,7 +87,7 @@ async fn drill(client: &ApiClient, global: &GlobalOptions, output: &mut Printer)
     Err(CliFailure::Reported(failure.kind))
 }
 
-pub(super) fn describe_drill(DrillReport { files, failed, time, .. }: &DrillReport) -> String {
+pub(super) fn describe_restore_test(RestoreTestReport { files, failed, time, .. }: &RestoreTestReport) -> String {
     let day = local_time::day(time);
     match failed.len() {
         0 => format!(

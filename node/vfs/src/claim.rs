@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use p2p_node_content::{inspect::ReadError, scanner::is_left_out};
+use p2p_node_content::{inspect::ReadError, scanner::is_excluded_path};
 use p2p_node_util::boxed;
 use p2p_protocol::{
     Cid,
@@ -125,7 +125,7 @@ impl Fs {
         let claimed = head.writer_kind().or(restored);
         let Some(theirs) = claimed else { return Ok(()) };
         let catalogue = &self.deps.catalogue;
-        if catalogue.is_excluded(&head.publisher) || !is_local && catalogue.roster().is_gone(&head.publisher) {
+        if catalogue.is_excluded(&head.publisher) || !is_local && catalogue.member_list().is_gone(&head.publisher) {
             return Ok(());
         }
         if is_local && (theirs == WriterKind::Drive || kind == Some(theirs)) {
@@ -210,6 +210,10 @@ impl Fs {
         let Err(refusal) = self.check_claim(head, None) else { return Ok(()) };
         let Some(SyncedSource { path: folder, exclude, .. }) = self.synced_source(head) else { return Err(refusal) };
         let path = path.to_vec();
-        if self.deps.blocking.run(move || is_left_out(&folder, &exclude, &path)).await? { Ok(()) } else { Err(refusal) }
+        if self.deps.blocking.run(move || is_excluded_path(&folder, &exclude, &path)).await? {
+            Ok(())
+        } else {
+            Err(refusal)
+        }
     }
 }

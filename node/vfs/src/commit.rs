@@ -11,7 +11,7 @@ use p2p_node_cluster::{
     copies::replicate::{ReplicationOptions, ReplicationReport},
     names::{
         catalogue::{PublicationDraft, now_milliseconds},
-        catch_up::Confirmation,
+        catalogue_sync::Confirmation,
     },
 };
 use p2p_protocol::{
@@ -149,7 +149,7 @@ impl NewVersion {
         let catalogue = &fs.deps.catalogue;
         let Some(name) = draft.name.clone() else { return Ok(catalogue.publish(draft).await?) };
         // A data directory from a backup gets its later versions and their policy back first.
-        catalogue.wait_for_first_catch_up().await;
+        catalogue.wait_for_first_catalogue_sync().await;
         let shared = catalogue.writable(&name);
         match fs.continued(&shared, &draft.parent) {
             Some(line) => fs.update_copy_setting(line, copies).await?,
@@ -215,7 +215,7 @@ impl Fs {
             // What only an ephemeral machine has is as good as lost, however few machines it has seen.
             expected = expected.max(is_ephemeral.into());
             receipt.confirmation =
-                Some((self.deps.catch_up.confirm(publication, candidates, expected).await, expected));
+                Some((self.deps.catalogue_sync.confirm(publication, candidates, expected).await, expected));
         }
         receipt.saved = self.note_receipt(&receipt, peer_changes).await;
         receipt

@@ -107,15 +107,15 @@ impl Fs {
 
     /// Returns whether every machine that may hold a copy is connected.
     pub fn is_all_connected(&self) -> bool {
-        self.deps.catch_up.is_complete() && self.absent_members().is_empty()
+        self.deps.catalogue_sync.is_complete() && self.absent_members().is_empty()
     }
 
     /// Returns the machines that may hold a copy, and are not connected.
     pub fn absent_members(&self) -> Vec<PeerId> {
         let connected = self.deps.locate.connected();
-        let mut members = BTreeSet::from_iter(self.deps.catch_up.members());
+        let mut members = BTreeSet::from_iter(self.deps.catalogue_sync.members());
         // The quorum drops a member after 30 days of silence, which say nothing about its disk (law 23).
-        members.extend(self.deps.catalogue.roster().current().dialled());
+        members.extend(self.deps.catalogue.member_list().current().dialled());
         members.retain(|member| !self.deps.catalogue.is_excluded(member) && !connected.contains(member));
         Vec::from_iter(members)
     }

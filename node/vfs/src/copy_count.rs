@@ -49,7 +49,7 @@ impl Fs {
             return Ok(vec![trashed.current().clone()]);
         }
         let plain = self.deps.inspect.disambiguate(&reference).await?;
-        let (version, path) = match self.find_after_catch_up(&plain, || self.find_version(&plain)).await {
+        let (version, path) = match self.find_after_catalogue_sync(&plain, || self.find_version(&plain)).await {
             Err(ReadError::FreshRoot(_) | ReadError::OnlyLabel { .. }) => return Err(FsError::Unnamed(reference)),
             found => found?,
         };
@@ -113,7 +113,7 @@ impl Fs {
             self.named(&name).timeline_of(version).filter(|line| line.is_active() || line.is_in_trash()).cloned();
         let line = line.ok_or(FsError::Changed(name))?;
         for entry in self.deps.catalogue.copy_setting_entries(&line) {
-            self.deps.catch_up.refresh(&entry).await;
+            self.deps.catalogue_sync.refresh(&entry).await;
         }
         Ok(line)
     }

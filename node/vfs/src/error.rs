@@ -102,7 +102,7 @@ pub enum FsError {
     #[error("This login cannot change {0} as a whole: removing or renaming it would stop its sync on every machine")]
     TopFolder(String),
     #[error("Not enough space: {0}")]
-    NoRoomForLogin(String),
+    NoSpaceForLogin(String),
     #[error("An upload can be at most {} TiB", crate::file::patch::MAX_FILE_BYTES >> 40)]
     HugeUpload,
     #[error("{0} is not empty")]
@@ -153,7 +153,7 @@ impl FsError {
                 | Self::Read(ReadError::NoSpace { .. })
                 | Self::Store(StoreError::NoSpace { .. } | StoreError::ReadOnly)
                 | Self::Publish(PublishError::Store(StoreError::NoSpace { .. }) | PublishError::QuotaExceeded(_))
-                | Self::NoRoomForLogin(_)
+                | Self::NoSpaceForLogin(_)
                 | Self::HugeUpload
                 | Self::NoSecondCopy { are_full: true, .. }
         )

@@ -122,15 +122,15 @@ impl Fs {
         if !self.shares_names() {
             return Vec::new();
         }
-        let shared = self.deps.catalogue.roster();
+        let shared = self.deps.catalogue.member_list();
         let now = shared.now();
         let mut offline = BTreeSet::from_iter(self.absent_members());
-        let roster = shared.current();
-        offline.extend(roster.members(now).filter(|(_, entry)| !entry.is_connected).map(|(peer, _)| *peer));
-        let period = roster.longest_trash_seconds().unwrap_or(0).max(self.deps.trash_period.as_secs());
+        let member_list = shared.current();
+        offline.extend(member_list.members(now).filter(|(_, entry)| !entry.is_connected).map(|(peer, _)| *peer));
+        let period = member_list.longest_trash_seconds().unwrap_or(0).max(self.deps.trash_period.as_secs());
         let trash_end = (removed_milliseconds / 1000).saturating_add(period);
-        let may_know = |peer: &PeerId| roster.get(peer).is_none_or(|entry| entry.last_seen <= trash_end);
-        offline.into_iter().filter(|peer| !roster.is_given_up(peer) && may_know(peer)).collect()
+        let may_know = |peer: &PeerId| member_list.get(peer).is_none_or(|entry| entry.last_seen <= trash_end);
+        offline.into_iter().filter(|peer| !member_list.is_given_up(peer) && may_know(peer)).collect()
     }
 
     /// Returns the versions with content that the timeline of `version` retains.

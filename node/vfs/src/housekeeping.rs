@@ -37,7 +37,7 @@ impl Fs {
     /// passed `due`. A quorum tells it at once. Where some machines are always off, the barrier does in time.
     pub(crate) async fn informed_until(&self, name: &str, due: u64) -> Result<u64, Setback> {
         let now = self.now();
-        if self.deps.catch_up.refresh(name).await {
+        if self.deps.catalogue_sync.refresh(name).await {
             return Ok(now);
         }
         let barrier = self.deps.repair.barrier_past(LocalTime(due.min(now))).await;

@@ -8,7 +8,6 @@
 //! with its logs.
 
 mod anchor;
-mod census;
 mod claim;
 mod commit;
 mod conflicted_copy;
@@ -26,7 +25,6 @@ mod housekeeping;
 pub mod journal;
 mod limited;
 mod login;
-mod mend;
 mod name_list;
 #[doc(hidden)]
 pub mod names;
@@ -39,6 +37,8 @@ mod records;
 mod reference;
 mod remove;
 mod rename;
+mod repair;
+mod replica_count;
 mod repository;
 mod rewrites;
 mod save_state;
@@ -65,7 +65,7 @@ use p2p_node_cluster::{
         archive::ArchiveRecords, baseline::Baselines, fetch::FetchService, locate::LocateService,
         references::ReferenceTable, repair::RepairService, replicate::ReplicateService, transfer::TransferService,
     },
-    names::{catalogue::CataloguePublisher, catch_up::CatchUpService, rollout::ManifestRollout},
+    names::{catalogue::CataloguePublisher, catalogue_sync::CatalogueSyncService, rollout::ManifestRollout},
 };
 pub use p2p_node_cluster::{
     copies::{
@@ -74,7 +74,7 @@ pub use p2p_node_cluster::{
     },
     names::{
         catalogue::{CatalogueChange, ChangeKind, PublishError},
-        catch_up::Confirmation,
+        catalogue_sync::Confirmation,
     },
 };
 use p2p_node_content::{
@@ -91,7 +91,6 @@ pub use p2p_node_content::scanner::is_log_header;
 pub use self::past::rules as past_rules;
 pub use self::{
     anchor::{AnchorTrail, PathAnchor},
-    census::{AilingName, CensusOutcome, CopyCensus, NameHealth},
     claim::{Author, StandInNames, SyncedSource},
     commit::{CopyWait, Receipt, VersionRemark},
     conflicted_copy::original_name,
@@ -100,8 +99,7 @@ pub use self::{
     error::FsError,
     fate::{FolderFate, FolderTrace},
     journal::{UnpublishedWrites, protect_unpublished},
-    login::{LoginAccount, LoginMark, RoomClaim},
-    mend::{EntryGap, LostLeaf, VersionGaps},
+    login::{LoginAccount, LoginMark, SpaceClaim},
     notices::FsNotice,
     past::{
         ChangeCounts, DroppedVersion, FileChange, FileChangeKind, ForgetMode, Forgotten, NameUsage, Past, PathVersion,
@@ -109,6 +107,8 @@ pub use self::{
     },
     reference::TypedReference,
     remove::RemovalTarget,
+    repair::{EntryGap, LostLeaf, VersionGaps},
+    replica_count::{AilingName, NameHealth, ReplicaCount, ReplicaCountOutcome},
     repository::{MAX_LOCK_BYTES, REPOSITORY_CONFIG, REPOSITORY_FOLDERS, is_restic_id},
     rewrites::{RewriteUndo, VersionMark, text::is_ordinary_text},
     save_state::{GapKind, Proof, SaveCheck, SaveGap, SaveState},
@@ -139,7 +139,7 @@ pub struct FsDeps {
     pub baselines: Baselines,
     pub repair: RepairService,
     pub catalogue: CataloguePublisher,
-    pub catch_up: CatchUpService,
+    pub catalogue_sync: CatalogueSyncService,
     pub rollout: ManifestRollout,
     pub inspect: Inspect,
     pub ingest: IngestService,

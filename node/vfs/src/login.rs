@@ -31,7 +31,7 @@ pub trait LoginAccount: fmt::Debug + Send + Sync {
     /// Counts `bytes` as arriving, behind those that are counted and still `outside` the store.
     ///
     /// # Errors
-    /// [`FsError::NoRoomForLogin`] if they do not fit. They are not counted then.
+    /// [`FsError::NoSpaceForLogin`] if they do not fit. They are not counted then.
     fn reserve(&self, bytes: u64, outside: u64) -> Result<()>;
     /// Counts reserved bytes no longer.
     fn release(&self, bytes: u64);
@@ -45,16 +45,16 @@ pub trait LoginAccount: fmt::Debug + Send + Sync {
 
 /// Bytes that count against a login while they arrive. Without a login it admits everything.
 #[derive(Default, Debug)]
-pub struct RoomClaim {
+pub struct SpaceClaim {
     login: Option<Arc<dyn LoginAccount>>,
     bytes: u64,
 }
 
-impl RoomClaim {
+impl SpaceClaim {
     /// Claims further bytes.
     ///
     /// # Errors
-    /// [`FsError::NoRoomForLogin`] if they do not fit.
+    /// [`FsError::NoSpaceForLogin`] if they do not fit.
     pub fn grow(&mut self, bytes: u64) -> Result<()> {
         self.reserve(bytes, 0)
     }
@@ -81,7 +81,7 @@ impl RoomClaim {
     }
 }
 
-impl Drop for RoomClaim {
+impl Drop for SpaceClaim {
     fn drop(&mut self) {
         if let Some(login) = &self.login {
             login.release(self.bytes);
@@ -91,16 +91,16 @@ impl Drop for RoomClaim {
 
 /// Claims room for all that a reader delivers. The ingest knows only the text of a reader's error, so this keeps it.
 #[derive(Clone)]
-pub(crate) struct RoomMeter(Arc<Mutex<Result<RoomClaim>>>);
+pub(crate) struct SpaceMeter(Arc<Mutex<Result<SpaceClaim>>>);
 
 struct MeteredReader {
     reader: Box<dyn AsyncRead + Send + Unpin>,
-    meter: RoomMeter,
+    meter: SpaceMeter,
 }
 
-impl RoomMeter {
+impl SpaceMeter {
     pub(crate) fn new(fs: &Fs) -> Self {
-        Self(Arc::new(Mutex::new(Ok(fs.claim_room()))))
+        Self(Arc::new(Mutex::new(Ok(fs.claim_space()))))
     }
 
     pub(crate) fn watch(&self, reader: Box<dyn AsyncRead + Send + Unpin>) -> Box<dyn AsyncRead + Send + Unpin> {
@@ -108,8 +108,8 @@ impl RoomMeter {
     }
 
     /// Returns what was `staged` of the reader, with its claim.
-    pub(crate) fn finish<T>(self, staged: Result<T>) -> Result<(T, RoomClaim)> {
-        let claim = std::mem::replace(&mut *lock(&self.0), Ok(RoomClaim::default()))?;
+    pub(crate) fn finish<T>(self, staged: Result<T>) -> Result<(T, SpaceClaim)> {
+        let claim = std::mem::replace(&mut *lock(&self.0), Ok(SpaceClaim::default()))?;
         if let Some(login) = &claim.login
             && staged.as_ref().is_err_and(FsError::is_out_of_space)
         {
@@ -151,8 +151,8 @@ impl Fs {
     }
 
     /// Returns an empty claim of this handle's login.
-    pub fn claim_room(&self) -> RoomClaim {
-        RoomClaim { login: self.login.clone(), bytes: 0 }
+    pub fn claim_space(&self) -> SpaceClaim {
+        SpaceClaim { login: self.login.clone(), bytes: 0 }
     }
 
     /// Refuses an upload of the announced size before its first byte, if that could never succeed.
@@ -160,7 +160,7 @@ impl Fs {
     /// # Errors
     /// Fails if no file can be so large, or the login has no room for it.
     pub fn check_announced(&self, bytes: u64) -> Result<()> {
-        self.claim_room().grow(bytes)?;
+        self.claim_space().grow(bytes)?;
         if bytes > MAX_FILE_BYTES { Err(FsError::HugeUpload) } else { Ok(()) }
     }
 

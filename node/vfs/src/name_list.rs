@@ -6,7 +6,7 @@ use futures::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
-use p2p_node_cluster::names::catalogue::FirstCatchUp;
+use p2p_node_cluster::names::catalogue::FirstCatalogueSync;
 use p2p_node_store::StoreError;
 use p2p_node_util::boxed;
 use p2p_protocol::catalogue::Publication;
@@ -63,16 +63,16 @@ impl Fs {
     /// Fails on a machine that has just joined, if its first catch-up has broken off or is still running.
     #[boxed]
     pub async fn check_first_names(&self) -> Result<()> {
-        match self.first_catch_up().await {
-            FirstCatchUp::Begun => Err(FsError::missing_names()),
+        match self.first_catalogue_sync().await {
+            FirstCatalogueSync::Begun => Err(FsError::missing_names()),
             // It may be the only machine that is left.
-            FirstCatchUp::NoPeer | FirstCatchUp::Finished => Ok(()),
+            FirstCatalogueSync::NoPeer | FirstCatalogueSync::Finished => Ok(()),
         }
     }
 
     /// Returns whether this machine has joined a private network, and has never received its catalogue.
     pub fn is_joining(&self) -> bool {
-        self.shares_names() && *self.deps.catch_up.joining().borrow()
+        self.shares_names() && *self.deps.catalogue_sync.joining().borrow()
     }
 
     /// Waits until a machine that [is joining](Self::is_joining) has the catalogue.
@@ -82,7 +82,7 @@ impl Fs {
     #[boxed]
     pub async fn check_joined(&self) -> Result<()> {
         if self.is_joining() {
-            let mut joining = self.deps.catch_up.joining();
+            let mut joining = self.deps.catalogue_sync.joining();
             let _may_be_running = timeout(FIRST_PEER_TIMEOUT, joining.wait_for(|is_joining| !is_joining)).await.is_ok();
         }
         if self.is_joining() {
@@ -92,9 +92,9 @@ impl Fs {
     }
 
     /// Waits for a newcomer's first names, and returns how far it has come. Any other machine has finished.
-    pub(crate) async fn first_catch_up(&self) -> FirstCatchUp {
+    pub(crate) async fn first_catalogue_sync(&self) -> FirstCatalogueSync {
         self.await_first_names().await;
-        if self.is_newcomer() { self.deps.catalogue.first_catch_up().await } else { FirstCatchUp::Finished }
+        if self.is_newcomer() { self.deps.catalogue.first_catalogue_sync().await } else { FirstCatalogueSync::Finished }
     }
 
     /// A machine that has just joined would show a part of the names, or an old version, as all there is.
@@ -105,6 +105,6 @@ impl Fs {
     }
 
     fn is_newcomer(&self) -> bool {
-        self.shares_names() && !self.deps.catch_up.is_complete()
+        self.shares_names() && !self.deps.catalogue_sync.is_complete()
     }
 }

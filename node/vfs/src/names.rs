@@ -24,13 +24,13 @@ impl Fs {
     #[boxed]
     pub async fn current_named(&self, name: &str) -> Option<Publication> {
         self.deps.inspect.wait_for_catalogue().await;
-        self.deps.catch_up.refresh(name).await;
+        self.deps.catalogue_sync.refresh(name).await;
         self.writable(&self.published_form(name)).active().next().map(|line| line.current().clone())
     }
 
     /// Returns whether a name that this machine does not know is in fact not stored.
     pub fn knows_all_names(&self) -> bool {
-        self.deps.catch_up.is_complete() && !self.deps.catalogue.has_overflowed()
+        self.deps.catalogue_sync.is_complete() && !self.deps.catalogue.has_overflowed()
     }
 
     /// Waits a few seconds for the first comparison with the connected peers, and returns whether that has ended.
@@ -72,7 +72,7 @@ impl Fs {
     #[boxed]
     pub async fn history(&self, reference: &str) -> Result<Vec<Publication>, ReadError> {
         self.prepare_read(reference, false).await?;
-        let mut versions = self.find_after_catch_up(reference, || self.deps.inspect.history(reference)).await?;
+        let mut versions = self.find_after_catalogue_sync(reference, || self.deps.inspect.history(reference)).await?;
         // Such a removal only drops a machine's last version.
         versions.retain(|version| !version.removed || version.lineage.snapshot_of.is_none());
         // So does one on behalf of a machine that is excluded or has left, below a later version.
@@ -80,7 +80,7 @@ impl Fs {
         let catalogue = &self.deps.catalogue;
         let is_on_behalf = |old: &Publication| {
             catalogue.is_excluded(&old.publisher)
-                || old.lineage.is_empty() && catalogue.roster().departure(&old.publisher).is_some()
+                || old.lineage.is_empty() && catalogue.member_list().departure(&old.publisher).is_some()
         };
         versions.retain(|old| !old.removed || old.version == highest || !is_on_behalf(old));
         Ok(versions)
@@ -117,7 +117,7 @@ impl Fs {
         };
         if currents().is_empty() {
             self.deps.inspect.wait_for_catalogue().await;
-            self.deps.catch_up.refresh(name).await;
+            self.deps.catalogue_sync.refresh(name).await;
         }
         currents()
     }
@@ -144,7 +144,7 @@ impl Fs {
     }
 
     /// Runs `find`. If the entry is unknown, waits for the catalogue to catch up and tries again.
-    pub(crate) async fn find_after_catch_up<T>(
+    pub(crate) async fn find_after_catalogue_sync<T>(
         &self,
         reference: &str,
         find: impl Fn() -> Result<T, ReadError>,

@@ -58,7 +58,7 @@ impl Past<'_> {
     async fn find_past(&self, reference: &str) -> Result<(Publication, TreePath, Vec<Publication>)> {
         self.fs.prepare_read(reference, false).await?;
         let reference = &self.fs.deps.inspect.disambiguate(reference).await?;
-        let (version, path) = self.fs.find_after_catch_up(reference, || self.fs.find_version(reference)).await?;
+        let (version, path) = self.fs.find_after_catalogue_sync(reference, || self.fs.find_version(reference)).await?;
         let shared = self.fs.deps.catalogue.shared(&version.subject());
         let line = shared.timeline_of(&version).ok_or_else(|| ReadError::UnknownName(reference.clone()))?;
         let mut versions = [line.versions(), &self.fs.snapshots(line)].concat();

@@ -265,7 +265,7 @@ impl Fs {
         only: Option<&dyn NameFilter>,
     ) -> Result<Vec<(Publication, TreeMatches)>, FsError> {
         self.check_first_names().await?;
-        self.deps.catalogue.wait_for_first_catch_up().await;
+        self.deps.catalogue.wait_for_first_catalogue_sync().await;
         self.prepare_listing().await;
         Ok(self.shared.search.find(text, limit, only).await?)
     }

@@ -117,7 +117,7 @@ impl Worker for EditSettler {
         deps.inspect.wait_for_catalogue().await;
         // The answer says nothing about a version that is published while it is awaited.
         let mut confirmed = volume.publisher.lock().await.unsettled.clone();
-        let is_fresh = deps.catch_up.refresh(&volume.published_name()).await;
+        let is_fresh = deps.catalogue_sync.refresh(&volume.published_name()).await;
         if !is_fresh && let Some(first) = confirmed.first() {
             // Time alone must not settle what a laptop has edited on a long journey.
             let barrier = match deps.locate.reachable() {

@@ -94,7 +94,7 @@ impl Fs {
         // Other text is a path only if it is no CID, address or label, and no name that has yet to arrive.
         let is_path = typed.starts_with('.') || Path::new(typed).has_root();
         if !is_path || typed.starts_with("/ipfs/") {
-            let found = self.find_after_catch_up(typed, || self.find_version(typed)).await;
+            let found = self.find_after_catalogue_sync(typed, || self.find_version(typed)).await;
             if !matches!(
                 found,
                 Err(ReadError::UnknownName(_) | ReadError::NotCidOrName(_) | ReadError::DotComponent { .. })

@@ -53,7 +53,7 @@ impl Fs {
                 found => return found,
             }
         }
-        match self.find_after_catch_up(reference, find).await {
+        match self.find_after_catalogue_sync(reference, find).await {
             // An archive's versions outlast the trash.
             Err(ReadError::UnknownName(_)) if now && !self.past().held(Some(reference))?.is_empty() => {
                 let shared = self.writable(reference);
@@ -114,7 +114,7 @@ impl Fs {
     pub async fn find_to_restore(&self, reference: &str) -> Result<Vec<Publication>> {
         self.prepare_read(reference, false).await?;
         self.refresh_whole(reference).await;
-        let found = self.find_after_catch_up(reference, || self.deps.inspect.entries_to_restore(reference)).await;
+        let found = self.find_after_catalogue_sync(reference, || self.deps.inspect.entries_to_restore(reference)).await;
         if matches!(found, Err(ReadError::NoVersion { .. }))
             && let Some((dropped, _)) = self.past().find_dropped(reference)?
         {
@@ -193,7 +193,7 @@ impl Fs {
     #[boxed]
     pub async fn release(&self, reference: &str) -> Result<Receipt> {
         self.refresh_whole(reference).await;
-        let (version, path) = self.find_after_catch_up(reference, || self.find_version(reference)).await?;
+        let (version, path) = self.find_after_catalogue_sync(reference, || self.find_version(reference)).await?;
         if !path.is_empty() {
             return Err(ReadError::PathNotAllowed(reference.to_owned()).into());
         }
@@ -229,7 +229,7 @@ impl Fs {
         }
         let claimed = self.set_claim(&head, Some(LOCK_CLAIM)).await?;
         // Of two machines that claim at once, at least one sees the other now.
-        self.deps.catch_up.refresh(&self.published_form(name)).await;
+        self.deps.catalogue_sync.refresh(&self.published_form(name)).await;
         let shared = self.named(&self.published_form(name));
         let line = shared.timeline_of(&claimed.publication);
         line.map_or(Ok(()), |line| self.check_claim(line.current(), Some(WriterKind::Drive)))
@@ -270,9 +270,9 @@ impl Fs {
     async fn refresh_whole(&self, reference: &str) {
         if self.shares_names() {
             self.deps.locate.discovered().await;
-            self.deps.catalogue.wait_for_first_catch_up().await;
+            self.deps.catalogue.wait_for_first_catalogue_sync().await;
             if let Ok(ContentPathForm::Name(_, name)) = self.deps.inspect.reference_form(reference) {
-                self.deps.catch_up.refresh(&name).await;
+                self.deps.catalogue_sync.refresh(&name).await;
             }
         }
     }

@@ -131,13 +131,13 @@ impl Fs {
         loop {
             // A catch-up may bring the removal first.
             for entry in catalogue.rename_entries(&line) {
-                self.deps.catch_up.refresh(&entry).await;
+                self.deps.catalogue_sync.refresh(&entry).await;
             }
             let Some(note) = catalogue.rename_of(&line) else { return Some(line) };
             if !followed.insert(note.version_key()) {
                 return None;
             }
-            self.deps.catch_up.refresh(&note.label).await;
+            self.deps.catalogue_sync.refresh(&note.label).await;
             line = catalogue.writable(&note.label).timeline_of(&note)?.clone();
             if line.is_active() {
                 return Some(line);

@@ -24,7 +24,7 @@ pub use self::{
     stage::{AddSource, StagedFile},
 };
 use crate::{
-    Author, CopyWait, DatabaseLogs, Fs, FsError, Receipt, Result, RoomClaim, View,
+    Author, CopyWait, DatabaseLogs, Fs, FsError, Receipt, Result, SpaceClaim, View,
     commit::{NewRoot, WholeCommit, WholeTree},
     database::keep_databases_whole,
     journal::{JournalWrite, WriteStep},
@@ -273,7 +273,7 @@ impl Transaction {
     /// Asks the peers for newer versions now, rather than at the commit of a whole tree.
     #[boxed]
     pub async fn refresh(&mut self) {
-        let is_fresh = self.fs.deps.catch_up.refresh(self.name()).await;
+        let is_fresh = self.fs.deps.catalogue_sync.refresh(self.name()).await;
         self.change_whole(|whole| whole.is_fresh = Some(is_fresh));
     }
 
@@ -300,25 +300,25 @@ impl Transaction {
             self.check_limits().await?;
         }
         let linked = self.claim_linked()?;
-        let bytes = self.files.iter().map(|file| file.room.bytes()).fold(linked.bytes(), u64::saturating_add);
+        let bytes = self.files.iter().map(|file| file.space.bytes()).fold(linked.bytes(), u64::saturating_add);
         let receipt = self.commit_with_logs(durability).await?;
         login.note_write(bytes);
         Ok(receipt)
     }
 
     /// Claims room for the content that was not staged here. Even a copy takes room in the synced folders.
-    fn claim_linked(&self) -> Result<RoomClaim> {
-        let mut room = self.fs.claim_room();
+    fn claim_linked(&self) -> Result<SpaceClaim> {
+        let mut space = self.fs.claim_space();
         for edit in self.groups.iter().flatten() {
             match edit {
                 TreeEdit::Put { link, .. } if self.files.iter().all(|file| file.link.cid != link.cid) => {
-                    room.grow(link.tsize)?;
+                    space.grow(link.tsize)?;
                 }
-                TreeEdit::MakeDirectory { .. } => room.grow(0)?,
+                TreeEdit::MakeDirectory { .. } => space.grow(0)?,
                 _ => {}
             }
         }
-        Ok(room)
+        Ok(space)
     }
 
     #[boxed]

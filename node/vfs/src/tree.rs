@@ -159,9 +159,9 @@ impl Fs {
     /// Asks the peers for the newest versions of the names in `references`, once for each name.
     #[boxed]
     pub async fn refresh(&self, references: &[String]) {
-        let FsDeps { catalogue, catch_up, inspect, locate, .. } = &*self.deps;
+        let FsDeps { catalogue, catalogue_sync, inspect, locate, .. } = &*self.deps;
         locate.discovered().await;
-        catalogue.wait_for_first_catch_up().await;
+        catalogue.wait_for_first_catalogue_sync().await;
         let mut asked = HashSet::new();
         for reference in references {
             let names: Vec<_> = match inspect.find_version(reference) {
@@ -172,7 +172,7 @@ impl Fs {
             };
             for name in names {
                 if p2p_protocol::catalogue::check_name(&name).is_ok() && asked.insert(name.clone()) {
-                    catch_up.refresh(&name).await;
+                    catalogue_sync.refresh(&name).await;
                 }
             }
         }

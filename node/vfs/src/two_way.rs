@@ -2,7 +2,7 @@
 //!
 //! Each version has a [state](p2p_protocol::two_way) beside its tree, [`stored`] as blocks. A machine's state is the
 //! [`merge`] of the retained versions. A [`commit`] changes it and [`draw`]s the tree. A synced folder writes the state
-//! itself. The other [`fronts`] make a tree, and [`absorb`] finds their changes. The [`merger`] joins heads that no
+//! itself. The other [`frontends`] make a tree, and [`absorb`] finds their changes. The [`merger`] joins heads that no
 //! writer does. A user can [`resolve`] a conflict. At rest, the entries of a large state lie on a [`shelf`].
 
 mod absorb;
@@ -11,11 +11,11 @@ mod authors;
 mod commit;
 mod content;
 mod draw;
-mod fronts;
+mod frontends;
 mod groups;
-mod mend;
 mod merge;
 mod merger;
+mod repair;
 mod reseal;
 mod resolve;
 mod shelf;
@@ -41,7 +41,7 @@ pub use self::{
 };
 pub(crate) use self::{
     content::{DescribedLink, describe_root, is_same_content},
-    fronts::acknowledged,
+    frontends::acknowledged,
     groups::{continue_repositories, repositories_in},
     merge::MergedState,
     shelf::StateShelving,
@@ -173,7 +173,8 @@ impl Fs {
         let (versions, below) = match reference {
             Some(reference) => {
                 self.prepare_read(reference, false).await?;
-                let (version, path) = self.find_after_catch_up(reference, || self.find_version(reference)).await?;
+                let (version, path) =
+                    self.find_after_catalogue_sync(reference, || self.find_version(reference)).await?;
                 (vec![version], crate::tree::composed_path(&path))
             }
             None => (self.names().await.try_collect().await?, Vec::new()),
@@ -249,7 +250,7 @@ impl TwoWayName {
     pub async fn hear_all(&self) -> bool {
         let fs = &self.0.fs;
         fs.deps.catalogue.caught_up().await;
-        fs.deps.catch_up.refresh(&self.0.published_name()).await && fs.is_all_connected()
+        fs.deps.catalogue_sync.refresh(&self.0.published_name()).await && fs.is_all_connected()
     }
 
     /// Returns the entries with which a get, an add or a one-way sync left a folder, if the name continues them.

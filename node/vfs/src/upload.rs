@@ -25,7 +25,7 @@ use p2p_protocol::{
 
 pub use self::place::{UploadClash, UploadOutcome, UploadPlace};
 use crate::{
-    Author, CopyWait, Fs, FsError, Result, RoomClaim, TreeParent, TreeRequest,
+    Author, CopyWait, Fs, FsError, Result, SpaceClaim, TreeParent, TreeRequest,
     tree::{DraftNodes, TreePath, join_path},
 };
 
@@ -88,7 +88,7 @@ pub struct UploadStage {
     distinct: HashSet<[u8; 8]>,
     chunks_new: u64,
     size: u64,
-    room: RoomClaim,
+    space: SpaceClaim,
 }
 
 impl Fs {
@@ -133,7 +133,7 @@ impl Fs {
             distinct: HashSet::new(),
             chunks_new: 0,
             size: 0,
-            room: self.claim_room(),
+            space: self.claim_space(),
         })
     }
 }
@@ -178,7 +178,7 @@ impl UploadStage {
     /// Appends to the file. The caller bounds the memory by a [`flush`](Self::flush) between two calls.
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         let mut file = self.file.take().ok_or_else(|| FsError::NotFound(self.nodes.name.clone()))?;
-        self.room.grow(bytes.len() as u64)?;
+        self.space.grow(bytes.len() as u64)?;
         self.size += bytes.len() as u64;
         while !bytes.is_empty() {
             let spare = file.chunker.spare();

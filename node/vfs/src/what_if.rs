@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use futures::TryStreamExt as _;
 use p2p_node_cluster::{
     copies::{holders::HolderFinder, repair::pins::load_pins},
-    names::catalogue::FirstCatchUp,
+    names::catalogue::FirstCatalogueSync,
 };
-use p2p_node_content::inspect::{DRILL_FILES, DrillOutcome};
+use p2p_node_content::inspect::{RESTORE_TEST_FILES, RestoreTestOutcome};
 use p2p_node_util::{boxed, progress::JobProgress};
 use p2p_protocol::{ChunkRef, PeerId, catalogue::Publication, manifest::ManifestRef};
 use rand::seq::SliceRandom as _;
@@ -17,8 +17,8 @@ use tokio::sync::watch::Sender;
 
 use crate::{
     Fs, Result,
-    census::{ListedChunks, LiveName},
     past::short_id,
+    replica_count::{ListedChunks, LiveName},
 };
 
 /// What would happen if some machines died now.
@@ -47,7 +47,7 @@ pub struct LossForecast {
 }
 
 /// Asks the survivors which chunks they have. Memory is 16 bytes for each chunk that is lost or copied.
-struct SurvivorCensus {
+struct SurvivorCount {
     fs: Fs,
     dead: BTreeSet<PeerId>,
     full: BTreeSet<PeerId>,
@@ -66,7 +66,7 @@ enum VersionFate {
     Unlisted,
 }
 
-impl SurvivorCensus {
+impl SurvivorCount {
     async fn add_name(&mut self, live: LiveName) {
         let mut base = None;
         let mut is_lost = false;
@@ -172,9 +172,9 @@ impl Fs {
         progress: &Sender<JobProgress>,
     ) -> Result<LossForecast> {
         self.deps.inspect.wait_for_catalogue().await;
-        let may_lack_names = self.first_catch_up().await != FirstCatchUp::Finished;
+        let may_lack_names = self.first_catalogue_sync().await != FirstCatalogueSync::Finished;
         let full = self.deps.locate.storing().into_iter().filter(|(.., flags)| flags.full).map(|(peer, ..)| peer);
-        let mut census = SurvivorCensus {
+        let mut replica_count = SurvivorCount {
             fs: self.clone(),
             dead: dead.clone(),
             full: full.chain(self.deps.store.usage().full.then(|| self.local())).collect(),
@@ -189,19 +189,19 @@ impl Fs {
         // A chunk counts once, for the name that wants the most copies of it.
         names.sort_by_cached_key(|live| std::cmp::Reverse(live.versions().map(|version| version.replicas).max()));
         for live in names {
-            census.add_name(live).await;
+            replica_count.add_name(live).await;
         }
         if dead.contains(&self.local()) {
-            census.add_pins().await?;
-            census.forecast.lost_history.extend(census.forecast.lost_pins.clone());
+            replica_count.add_pins().await?;
+            replica_count.forecast.lost_history.extend(replica_count.forecast.lost_pins.clone());
         }
 
-        let mut silent = census.finder.unresponsive().clone();
+        let mut silent = replica_count.finder.unresponsive().clone();
         silent.extend(self.absent_members());
         silent.retain(|peer| !dead.contains(peer) && !self.deps.catalogue.is_excluded(peer));
-        census.forecast.lost.sort();
-        census.forecast.lost_paths.sort();
-        Ok(LossForecast { silent, may_lack_names, ..census.forecast })
+        replica_count.forecast.lost.sort();
+        replica_count.forecast.lost_paths.sort();
+        Ok(LossForecast { silent, may_lack_names, ..replica_count.forecast })
     }
 
     /// Rebuilds the `suspects`, and random files of the names that want `min_replicas` or more, from the other machines.
@@ -214,11 +214,11 @@ impl Fs {
         suspects: Vec<String>,
         min_replicas: u8,
         progress: &Sender<JobProgress>,
-    ) -> Result<DrillOutcome> {
+    ) -> Result<RestoreTestOutcome> {
         let mut names: Vec<_> = self.all_names().await.try_collect().await?;
         names.retain(|version| version.replicas >= min_replicas);
         names.shuffle(&mut rand::rng());
-        names.truncate(DRILL_FILES);
+        names.truncate(RESTORE_TEST_FILES);
         names.sort_by_key(|version| version.chunks);
         let names = names.iter().map(|version| self.short_reference(version)).collect();
         Ok(self.deps.inspect.drill(&self.deps.export, suspects, names, progress).await)

@@ -236,7 +236,7 @@ impl CatalogueMap {
     }
 
     /// Returns whether `count` more publications fit a publisher's quota without evicting another.
-    pub fn has_room(&self, publisher: &PeerId, count: usize) -> bool {
+    pub fn has_space(&self, publisher: &PeerId, count: usize) -> bool {
         body::public_key_bytes(publisher).is_ok_and(|publisher| self.quotas.fits(&publisher, count.cast_signed()))
     }
 

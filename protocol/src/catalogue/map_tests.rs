@@ -289,7 +289,7 @@ proptest! {
 
     /// A node forwards only its retained publications, not all that it ever received.
     #[test]
-    fn catch_ups_may_be_grouped_in_any_way(a in vec(any_publication(), 0..12), b in vec(any_publication(), 0..12), c in vec(any_publication(), 0..12)) {
+    fn catalogue_syncs_may_be_grouped_in_any_way(a in vec(any_publication(), 0..12), b in vec(any_publication(), 0..12), c in vec(any_publication(), 0..12)) {
         let join = |left: &CatalogueMapFixture, right: &CatalogueMapFixture| {
             let mut joined = left.clone();
             for id in right.ids().ids(&(IdBound::START..IdBound::End), usize::MAX) {

@@ -245,7 +245,7 @@ mod tests {
         }
 
         /// Catches up with `member`, republishes, and returns the number of republished versions.
-        fn catch_up(&mut self, member: &mut Self) -> usize {
+        fn catalogue_sync(&mut self, member: &mut Self) -> usize {
             member.retained().iter().for_each(|theirs| self.receive_own(theirs));
             self.retained().iter().for_each(|ours| drop(member.merge(ours)));
             let plan = republish(&self.retained(), self.versions.floor(), std::mem::take(&mut self.displaced));
@@ -273,12 +273,12 @@ mod tests {
                     copies[copy].add(number, time, keep);
                     added.insert(Cid::of(Codec::Raw, &[number]).to_bytes());
                 } else {
-                    copies[copy].catch_up(&mut member);
+                    copies[copy].catalogue_sync(&mut member);
                 }
             }
             let mut rounds = 0;
             loop {
-                let plan: usize = copies.iter_mut().map(|copy| copy.catch_up(&mut member)).sum();
+                let plan: usize = copies.iter_mut().map(|copy| copy.catalogue_sync(&mut member)).sum();
                 let equal = copies.iter().all(|copy| copy.versions == member.versions && copy.displaced.is_empty());
                 if plan == 0 && equal {
                     break;

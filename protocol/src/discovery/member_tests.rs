@@ -97,10 +97,10 @@ fn next_list_brings_a_member_back_after_a_ban_or_a_stranger_at_its_address() {
     let peer = node.peers[0];
     node.set_member(peer);
     node.dialled_within(TEN_MINUTES);
-    for mishap in
+    for accident in
         [DiscoveryInput::WrongAddress { peer, address: 1 }, DiscoveryInput::Banned { peer, duration: TEN_MINUTES }]
     {
-        node.send(mishap);
+        node.send(accident);
         assert!(node.dialled_within(TEN_MINUTES).is_empty());
         node.set_member(peer);
         assert_eq!(node.dialled_within(TEN_MINUTES), [peer].into());

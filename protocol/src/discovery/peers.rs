@@ -40,7 +40,7 @@ pub(super) struct DiscoveredPeer<A> {
     /// Whether it is a storing member of a private network.
     pub is_storing_member: bool,
     /// Whether it has expired, and stays only as a storing member. It then takes no other peer's place in the mesh.
-    pub is_long_away: bool,
+    pub is_long_offline: bool,
 }
 
 impl<A> DiscoveredPeer<A> {
@@ -129,14 +129,14 @@ impl<A> DiscoveredPeers<A> {
 
     /// Iterates over the peers that have not expired, nearest first.
     pub fn recent(&self) -> impl Iterator<Item = &DiscoveredPeer<A>> {
-        self.iter().filter(|known| !known.is_long_away)
+        self.iter().filter(|known| !known.is_long_offline)
     }
 
     /// Removes disconnected peers that have expired, except for storing members.
     pub fn forget_old(&mut self, now: Instant) {
         self.peers.retain(|_, known| {
-            known.is_long_away = !known.connected && known.expires_at() <= now;
-            known.is_storing_member || !known.is_long_away
+            known.is_long_offline = !known.connected && known.expires_at() <= now;
+            known.is_storing_member || !known.is_long_offline
         });
     }
 }

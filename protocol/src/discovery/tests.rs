@@ -330,7 +330,7 @@ fn known_peers_are_bounded_and_only_the_nearest_are_dialled() {
     let mut peers: Vec<_> = (0..MAX_KNOWN + 100).map(|_| PeerId::random()).collect();
     for peer in &peers {
         discovery.known.insert(DiscoveredPeer {
-            is_long_away: false,
+            is_long_offline: false,
             is_storing_member: false,
             peer: *peer,
             addresses: vec![1],

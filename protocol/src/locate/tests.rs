@@ -4,7 +4,9 @@ use libp2p_identity::Keypair;
 use proptest::{collection::vec, prelude::*};
 
 use super::{
-    greeter::{GreetRequest, Greeter, GreeterInput, MAX_CONCURRENT_GREETINGS, TIE_BREAK_DELAY},
+    handshake_scheduler::{
+        HandshakeInput, HandshakeRequest, HandshakeScheduler, MAX_CONCURRENT_HANDSHAKES, TIE_BREAK_DELAY,
+    },
     *,
 };
 use crate::{
@@ -29,10 +31,10 @@ fn unlabelled(peer: PeerId) -> (PeerId, Label) {
 #[test]
 fn storing_peer_counts_until_an_hour_after_disconnect() {
     let (mut now, mut table) = (Instant::now(), LocateTable::new(peer(1), true));
-    assert!(table.on_greeting(now, unlabelled(peer(2)), 1, true, STORING), "a storing peer appeared");
-    assert!(!table.on_greeting(now, unlabelled(peer(3)), 1, true, CLIENT), "a client is not a storing peer");
-    assert!(!table.on_greeting(now, unlabelled(peer(2)), 1, true, STORING), "a repeated greeting changes nothing");
-    assert!(table.on_greeting(now, unlabelled(peer(2)), 2, true, STORING), "a reconnected peer may have lost chunks");
+    assert!(table.on_handshake(now, unlabelled(peer(2)), 1, true, STORING), "a storing peer appeared");
+    assert!(!table.on_handshake(now, unlabelled(peer(3)), 1, true, CLIENT), "a client is not a storing peer");
+    assert!(!table.on_handshake(now, unlabelled(peer(2)), 1, true, STORING), "a repeated greeting changes nothing");
+    assert!(table.on_handshake(now, unlabelled(peer(2)), 2, true, STORING), "a reconnected peer may have lost chunks");
     assert_eq!((table.reachable(), table.recent_count(now), table.missing(now)), (1, 2, vec![]));
     assert!(table.update_connected(now, |other| *other != peer(2)), "it left");
     now += MINUTE * 59;
@@ -49,7 +51,7 @@ fn restored_peers_count_but_are_not_candidates() {
     table.restore(now, [(peer(2), Duration::ZERO), (peer(3), MINUTE * 61)]);
     table.update_connected(now, |_| true);
     assert_eq!((table.reachable(), table.recent_count(now), table.recently_greeted(now).len()), (0, 2, 0));
-    table.on_greeting(now, unlabelled(peer(2)), 1, true, CLIENT);
+    table.on_handshake(now, unlabelled(peer(2)), 1, true, CLIENT);
     assert_eq!(
         (table.missing(now), table.recent_count(now)),
         (vec![], 1),
@@ -61,15 +63,15 @@ fn restored_peers_count_but_are_not_candidates() {
 fn draining_peer_serves_but_accepts_no_chunks() {
     let (now, mut table) = (Instant::now(), LocateTable::new(peer(1), true));
     let draining = PeerFlags { draining: true, ..STORING };
-    table.on_greeting(now, (peer(2), Label::new("nas")), 1, true, STORING);
-    table.on_greeting(now, unlabelled(peer(3)), 1, true, STORING);
+    table.on_handshake(now, (peer(2), Label::new("nas")), 1, true, STORING);
+    table.on_handshake(now, unlabelled(peer(3)), 1, true, STORING);
     assert!(
-        table.on_greeting(now, (peer(2), Label::new("nas")), 1, true, PeerFlags { full: true, ..STORING }),
+        table.on_handshake(now, (peer(2), Label::new("nas")), 1, true, PeerFlags { full: true, ..STORING }),
         "it filled up"
     );
     assert_eq!((table.reachable(), table.ranking().len(), table.recent_count(now)), (2, 3, 3));
-    assert!(table.on_greeting(now, (peer(2), Label::new("nas")), 1, true, draining));
-    assert!(!table.on_greeting(now, (peer(2), Label::new("nas")), 1, true, draining), "nothing changed");
+    assert!(table.on_handshake(now, (peer(2), Label::new("nas")), 1, true, draining));
+    assert!(!table.on_handshake(now, (peer(2), Label::new("nas")), 1, true, draining), "nothing changed");
     assert_eq!((table.reachable(), table.recent_count(now), table.sources().len()), (1, 2, 3));
     assert!(table.all_storing().any(|known| known == (peer(2), true, draining)));
     assert_eq!((table.label(&peer(2)), table.label(&peer(3))), (Some(Label::new("nas")), None));
@@ -91,7 +93,7 @@ fn table_is_bounded_and_failed_lookup_backs_off() {
     for number in 0..MAX_KNOWN_PEERS + 10 {
         let seed = *blake3::hash(&number.to_be_bytes()).as_bytes();
         let other = Keypair::ed25519_from_bytes(seed).expect("32 bytes are a key").public().to_peer_id();
-        table.on_greeting(now, unlabelled(other), 1, false, STORING);
+        table.on_handshake(now, unlabelled(other), 1, false, STORING);
     }
     assert_eq!(table.all_storing().count(), MAX_KNOWN_PEERS);
     let key = Key([7; 32]);
@@ -107,7 +109,7 @@ fn lookup_that_omits_known_peers_covers_only_its_key() {
     let (honest, liars) = (candidates(2..202), candidates(202..252));
     // The peers of a result are greeted before it is recorded, and malicious peers greet normally.
     for known in honest.iter().step_by(2).chain(&liars) {
-        table.on_greeting(now, unlabelled(known.peer), 1, true, STORING);
+        table.on_handshake(now, unlabelled(known.peer), 1, true, STORING);
     }
     let (key, mut adjacent) = (Key([7; 32]), Key([7; 32]));
     adjacent.0[31] ^= 1;
@@ -118,7 +120,7 @@ fn lookup_that_omits_known_peers_covers_only_its_key() {
     assert!(table.covers(now, &adjacent));
     // A single omitted peer may just have been busy, so the result is still trusted.
     let mut answer = closest(&key, &all, LOOKUP_RESULT_SIZE + 1);
-    table.on_greeting(now, unlabelled(answer.remove(1)), 1, true, STORING);
+    table.on_handshake(now, unlabelled(answer.remove(1)), 1, true, STORING);
     let later = now + REGION_TTL;
     assert!(!table.covers(later, &key));
     table.on_lookup(later, &adjacent, &answer);
@@ -131,78 +133,80 @@ fn pair() -> [PeerId; 2] {
     [find(|id| *id < peer(50)), find(|id| *id > peer(50))]
 }
 
-/// Runs `greeter` until `end`, with `answer` deciding whether each greeting succeeds. Returns the timed greetings.
-fn run_greeter(
-    greeter: &mut Greeter,
+/// Runs `handshake_scheduler` until `end`, with `answer` deciding whether each greeting succeeds. Returns the timed greetings.
+fn run_handshakes(
+    handshake_scheduler: &mut HandshakeScheduler,
     mut now: Instant,
     end: Instant,
-    mut answer: impl FnMut(GreetRequest) -> bool,
-) -> Vec<(Instant, GreetRequest)> {
+    mut answer: impl FnMut(HandshakeRequest) -> bool,
+) -> Vec<(Instant, HandshakeRequest)> {
     let mut sent = Vec::new();
     loop {
-        while let Some(greet) = greeter.poll_output() {
+        while let Some(greet) = handshake_scheduler.poll_output() {
             sent.push((now, greet));
-            let GreetRequest { peer, epoch, .. } = greet;
+            let HandshakeRequest { peer, epoch, .. } = greet;
             let input = if answer(greet) {
-                GreeterInput::Greeted { peer, epoch }
+                HandshakeInput::Greeted { peer, epoch }
             } else {
-                GreeterInput::Failed { peer, epoch }
+                HandshakeInput::Failed { peer, epoch }
             };
-            greeter.handle(now, input);
+            handshake_scheduler.handle(now, input);
         }
-        match greeter.poll_timeout() {
+        match handshake_scheduler.poll_timeout() {
             Some((at, _)) if at <= end => now = now.max(at),
             _ => return sent,
         }
-        greeter.handle_timeout(now);
+        handshake_scheduler.handle_timeout(now);
     }
 }
 
 #[test]
 fn every_peer_is_greeted_once_per_connection_and_refreshed() {
-    let (now, mut greeter) = (Instant::now(), Greeter::new(peer(99)));
+    let (now, mut handshake_scheduler) = (Instant::now(), HandshakeScheduler::new(peer(99)));
     let connected: Vec<_> = (0..50).map(|seed| (peer(seed), 1)).collect();
-    greeter.handle(now, GreeterInput::Peers { connected: connected.clone(), discovered: false });
-    let sent = run_greeter(&mut greeter, now, now + MINUTE, |_| true);
+    handshake_scheduler.handle(now, HandshakeInput::Peers { connected: connected.clone(), discovered: false });
+    let sent = run_handshakes(&mut handshake_scheduler, now, now + MINUTE, |_| true);
     assert_eq!(sent.iter().filter(|(_, greet)| !greet.refresh).count(), 50);
-    assert_eq!((sent.len(), greeter.is_settled(), greeter.counts()), (50, false, (50, 50)));
-    greeter.handle(now, GreeterInput::Peers { connected: connected.clone(), discovered: true });
-    assert!(greeter.is_settled());
-    let refreshed = run_greeter(&mut greeter, now, now + MINUTE * 61, |_| true);
+    assert_eq!((sent.len(), handshake_scheduler.is_settled(), handshake_scheduler.counts()), (50, false, (50, 50)));
+    handshake_scheduler.handle(now, HandshakeInput::Peers { connected: connected.clone(), discovered: true });
+    assert!(handshake_scheduler.is_settled());
+    let refreshed = run_handshakes(&mut handshake_scheduler, now, now + MINUTE * 61, |_| true);
     assert!(refreshed.iter().all(|(_, greet)| greet.refresh));
     assert_eq!(refreshed.len(), 50, "not only the first few of them");
     let reconnected: Vec<_> = connected.iter().map(|(peer, _)| (*peer, 2)).take(1).collect();
-    greeter.handle(now, GreeterInput::Peers { connected: reconnected, discovered: true });
-    assert_eq!(run_greeter(&mut greeter, now, now + TIE_BREAK_DELAY, |_| true).len(), 1);
+    handshake_scheduler.handle(now, HandshakeInput::Peers { connected: reconnected, discovered: true });
+    assert_eq!(run_handshakes(&mut handshake_scheduler, now, now + TIE_BREAK_DELAY, |_| true).len(), 1);
 }
 
 #[test]
 fn greater_id_greets_only_if_the_other_does_not() {
     let now = Instant::now();
-    let ([low, high], peers_input) = (pair(), GreeterInput::Peers { connected: vec![(peer(50), 1)], discovered: true });
-    let mut first = Greeter::new(low);
+    let ([low, high], peers_input) =
+        (pair(), HandshakeInput::Peers { connected: vec![(peer(50), 1)], discovered: true });
+    let mut first = HandshakeScheduler::new(low);
     first.handle(now, peers_input.clone());
-    assert_eq!(run_greeter(&mut first, now, now, |_| true).len(), 1);
+    assert_eq!(run_handshakes(&mut first, now, now, |_| true).len(), 1);
 
-    let mut second = Greeter::new(high);
+    let mut second = HandshakeScheduler::new(high);
     second.handle(now, peers_input.clone());
-    assert!(run_greeter(&mut second, now, now + TIE_BREAK_DELAY / 2, |_| true).is_empty() && !second.is_settled());
-    second.handle(now + TIE_BREAK_DELAY / 2, GreeterInput::Received { peer: peer(50), epoch: 0 });
+    assert!(run_handshakes(&mut second, now, now + TIE_BREAK_DELAY / 2, |_| true).is_empty() && !second.is_settled());
+    second.handle(now + TIE_BREAK_DELAY / 2, HandshakeInput::Received { peer: peer(50), epoch: 0 });
     assert!(!second.is_settled(), "that was another connection");
-    second.handle(now + TIE_BREAK_DELAY / 2, GreeterInput::Received { peer: peer(50), epoch: 1 });
-    assert!(second.is_settled() && run_greeter(&mut second, now, now + MINUTE * 59, |_| true).is_empty());
+    second.handle(now + TIE_BREAK_DELAY / 2, HandshakeInput::Received { peer: peer(50), epoch: 1 });
+    assert!(second.is_settled() && run_handshakes(&mut second, now, now + MINUTE * 59, |_| true).is_empty());
 
-    let mut ungreeted = Greeter::new(high);
+    let mut ungreeted = HandshakeScheduler::new(high);
     ungreeted.handle(now, peers_input);
-    assert_eq!(run_greeter(&mut ungreeted, now, now + TIE_BREAK_DELAY, |_| true).len(), 1);
+    assert_eq!(run_handshakes(&mut ungreeted, now, now + TIE_BREAK_DELAY, |_| true).len(), 1);
 }
 
 #[test]
-fn failed_greeting_backs_off_without_blocking_others() {
-    let (now, mut greeter) = (Instant::now(), Greeter::new(peer(99)));
-    greeter.handle(now, GreeterInput::Peers { connected: vec![(peer(1), 1), (peer(2), 1)], discovered: true });
-    let sent = run_greeter(&mut greeter, now, now + MINUTE * 10, |greet| greet.peer == peer(2));
-    assert!(greeter.is_settled(), "a failure counts as an attempt");
+fn failed_handshake_backs_off_without_blocking_others() {
+    let (now, mut handshake_scheduler) = (Instant::now(), HandshakeScheduler::new(peer(99)));
+    handshake_scheduler
+        .handle(now, HandshakeInput::Peers { connected: vec![(peer(1), 1), (peer(2), 1)], discovered: true });
+    let sent = run_handshakes(&mut handshake_scheduler, now, now + MINUTE * 10, |greet| greet.peer == peer(2));
+    assert!(handshake_scheduler.is_settled(), "a failure counts as an attempt");
     let failed: Vec<_> = sent.iter().filter(|(_, greet)| greet.peer == peer(1)).map(|(at, _)| *at - now).collect();
     assert!((10..25).contains(&failed.len()), "{failed:?}");
     assert!(failed.windows(2).all(|pair| pair[1] - pair[0] <= MINUTE));
@@ -213,27 +217,27 @@ proptest! {
     /// responds is eventually greeted.
     #[test]
     fn greeter_invariants_hold(steps in vec((0..30_u8, 0..3_u64, any::<bool>(), 0..2000_u64), 1..120)) {
-        let (mut now, mut greeter) = (Instant::now(), Greeter::new(peer(15)));
-        let (mut connected, mut open) = (BTreeMap::new(), Vec::<GreetRequest>::new());
+        let (mut now, mut handshake_scheduler) = (Instant::now(), HandshakeScheduler::new(peer(15)));
+        let (mut connected, mut open) = (BTreeMap::new(), Vec::<HandshakeRequest>::new());
         for (seed, epoch, present, wait) in steps {
             now += Duration::from_millis(wait);
             if present { connected.insert(peer(seed), epoch); } else { connected.remove(&peer(seed)); }
             let all = connected.iter().map(|(peer, epoch)| (*peer, *epoch)).collect();
-            greeter.handle(now, GreeterInput::Peers { connected: all, discovered: true });
-            greeter.handle_timeout(now);
-            open.extend(std::iter::from_fn(|| greeter.poll_output()));
-            prop_assert!(open.len() <= MAX_CONCURRENT_GREETINGS);
+            handshake_scheduler.handle(now, HandshakeInput::Peers { connected: all, discovered: true });
+            handshake_scheduler.handle_timeout(now);
+            open.extend(std::iter::from_fn(|| handshake_scheduler.poll_output()));
+            prop_assert!(open.len() <= MAX_CONCURRENT_HANDSHAKES);
             prop_assert!(open.iter().all(|one| open.iter().filter(|other| other.peer == one.peer).count() == 1));
             if wait % 3 == 0 && !open.is_empty() {
-                let GreetRequest { peer, epoch, .. } = open.swap_remove(usize::try_from(wait).expect("small") % open.len());
-                greeter.handle(now, if present { GreeterInput::Greeted { peer, epoch } } else { GreeterInput::Failed { peer, epoch } });
+                let HandshakeRequest { peer, epoch, .. } = open.swap_remove(usize::try_from(wait).expect("small") % open.len());
+                handshake_scheduler.handle(now, if present { HandshakeInput::Greeted { peer, epoch } } else { HandshakeInput::Failed { peer, epoch } });
             }
         }
-        for GreetRequest { peer, epoch, .. } in open {
-            greeter.handle(now, GreeterInput::Greeted { peer, epoch });
+        for HandshakeRequest { peer, epoch, .. } in open {
+            handshake_scheduler.handle(now, HandshakeInput::Greeted { peer, epoch });
         }
-        run_greeter(&mut greeter, now, now + MINUTE * 2, |_| true);
-        prop_assert_eq!(greeter.counts(), (connected.len(), connected.len()));
-        prop_assert!(greeter.is_settled());
+        run_handshakes(&mut handshake_scheduler, now, now + MINUTE * 2, |_| true);
+        prop_assert_eq!(handshake_scheduler.counts(), (connected.len(), connected.len()));
+        prop_assert!(handshake_scheduler.is_settled());
     }
 }

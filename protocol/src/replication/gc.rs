@@ -25,7 +25,7 @@ const SCANS_PER_GRACE: u32 = 24;
 /// time alone.
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval between catch-up requests to one peer, capped by the grace period.
-const CATCH_UP_RETRY: Duration = Duration::from_secs(60);
+const CATALOGUE_SYNC_RETRY: Duration = Duration::from_secs(60);
 /// Lower bound on the intervals, however short the grace period.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -72,7 +72,7 @@ pub(super) enum GcAction {
     /// Scan every row, because some may have expired.
     Scan,
     /// Catch up with these connected peers.
-    CatchUp(Vec<PeerId>),
+    CatalogueSync(Vec<PeerId>),
 }
 
 /// Tracks the barrier and schedules garbage collection.
@@ -83,7 +83,7 @@ pub(super) struct GcSchedule {
     started: (Instant, LocalTime),
     /// Start of the last completed catch-up with each peer. Bounded to seven grace periods and the size of a view.
     caught_up: BTreeMap<PeerId, LocalTime>,
-    /// Catch-up requests made within [`CATCH_UP_RETRY`], with their times.
+    /// Catch-up requests made within [`CATALOGUE_SYNC_RETRY`], with their times.
     requested: BTreeMap<PeerId, Instant>,
     /// Earliest end of a grace period among stored chunks.
     grace_ends: Option<LocalTime>,
@@ -257,12 +257,12 @@ impl GcSchedule {
             return Some(GcAction::Scan);
         }
         let unreferenced = blocked?;
-        Some(GcAction::CatchUp(self.request_catch_ups(now, unreferenced, view)))
+        Some(GcAction::CatalogueSync(self.request_catalogue_syncs(now, unreferenced, view)))
     }
 
     /// Selects the connected peers that have not caught up since `unreferenced` and were not asked recently.
-    fn request_catch_ups(&mut self, now: Instant, unreferenced: LocalTime, view: &PeerView) -> Vec<PeerId> {
-        let interval = self.cap_to_grace(CATCH_UP_RETRY);
+    fn request_catalogue_syncs(&mut self, now: Instant, unreferenced: LocalTime, view: &PeerView) -> Vec<PeerId> {
+        let interval = self.cap_to_grace(CATALOGUE_SYNC_RETRY);
         let known = |peer: &PeerId| self.caught_up.get(peer).is_some_and(|begun| *begun > unreferenced);
         let seen = view.seen_within(now, self.grace * GC_WAIT_GRACES);
         let mut waited_for: Vec<PeerId> = seen.filter(|peer| !known(peer) && view.is_connected(peer)).collect();
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn barrier_is_the_oldest_catch_up_within_seven_grace_periods() {
+    fn barrier_is_the_oldest_catalogue_sync_within_seven_grace_periods() {
         let start = Instant::now();
         let at = |seconds| start + SECOND * seconds;
         let (mut gc, mut view) = node(start);
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn scans_when_grace_ends_and_again_after_all_catch_ups() {
+    fn scans_when_grace_ends_and_again_after_all_catalogue_syncs() {
         let start = Instant::now();
         let (mut gc, view) = node(start);
         assert!(gc.deadline().is_none() && gc.take_due(start, &view).is_none());
@@ -393,17 +393,17 @@ mod tests {
         // A newly blocked row is checked soon, and connected storing peers are asked at intervals.
         let now = now + SCAN_INTERVAL;
         assert_eq!(gc.deadline(), Some(now));
-        assert_eq!(gc.take_due(now, &view), Some(GcAction::CatchUp(vec_sorted([1, 2]))));
+        assert_eq!(gc.take_due(now, &view), Some(GcAction::CatalogueSync(vec_sorted([1, 2]))));
         gc.on_caught_up(peer(1), now);
         assert_eq!(
             gc.take_due(now + SCAN_INTERVAL, &view),
-            Some(GcAction::CatchUp(vec![])),
+            Some(GcAction::CatalogueSync(vec![])),
             "the other was asked just now"
         );
-        assert_eq!(gc.take_due(now + CATCH_UP_RETRY, &view), Some(GcAction::CatchUp(vec![peer(2)])));
-        gc.on_caught_up(peer(2), now + CATCH_UP_RETRY);
-        assert_eq!(gc.take_due(now + CATCH_UP_RETRY + SCAN_INTERVAL, &view), Some(GcAction::Scan));
-        assert!(may_free(&mut gc, now + CATCH_UP_RETRY + SCAN_INTERVAL, &view, FIRST));
+        assert_eq!(gc.take_due(now + CATALOGUE_SYNC_RETRY, &view), Some(GcAction::CatalogueSync(vec![peer(2)])));
+        gc.on_caught_up(peer(2), now + CATALOGUE_SYNC_RETRY);
+        assert_eq!(gc.take_due(now + CATALOGUE_SYNC_RETRY + SCAN_INTERVAL, &view), Some(GcAction::Scan));
+        assert!(may_free(&mut gc, now + CATALOGUE_SYNC_RETRY + SCAN_INTERVAL, &view, FIRST));
         assert!(gc.deadline().is_none(), "nothing waits any more");
     }
 
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn pruning_old_catch_ups_does_not_change_the_barrier() {
+    fn pruning_old_catalogue_syncs_does_not_change_the_barrier() {
         let start = Instant::now();
         let (mut gc, mut view) = node(start);
         // The model keeps every catch-up.
@@ -452,7 +452,7 @@ mod tests {
             all.insert(other, gc.local_time(now));
             view.on_left(now, &other, now);
             // The two connected peers have not caught up, so they are asked.
-            asked += gc.request_catch_ups(now, gc.local_time(now), &view).len();
+            asked += gc.request_catalogue_syncs(now, gc.local_time(now), &view).len();
             let seen: Vec<PeerId> = view.seen_within(now, GRACE * GC_WAIT_GRACES).collect();
             // No behaviour shows this memory bound.
             assert!(gc.caught_up.len() <= seen.len() + 1, "{} of {}", gc.caught_up.len(), seen.len());
@@ -464,7 +464,7 @@ mod tests {
         // Requests to departed peers are forgotten.
         let now = start + GRACE * 20;
         [1, 2].into_iter().for_each(|other| drop(view.on_left(now, &peer(other), now)));
-        assert!(gc.request_catch_ups(now, gc.local_time(now), &view).is_empty());
+        assert!(gc.request_catalogue_syncs(now, gc.local_time(now), &view).is_empty());
         // No behaviour shows this memory bound.
         assert!(gc.requested.is_empty());
         [1, 2].into_iter().for_each(|other| gc.on_caught_up(peer(other), now));
@@ -473,7 +473,7 @@ mod tests {
 
     #[test]
     #[ignore = "run by .ci/run"]
-    fn catch_up_records_are_bounded() {
+    fn catalogue_sync_records_are_bounded() {
         let start = Instant::now();
         let (mut gc, _) = node(start);
         for number in 0..MAX_PEERS as u64 + 10 {

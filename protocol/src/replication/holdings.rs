@@ -48,8 +48,8 @@ impl PeerHoldings {
     /// Records that a full `peer` has the chunk, by proof or by a claim that is safe to believe.
     pub(super) fn set_held(&mut self, key: Key, peer: PeerId) {
         self.clear_missing(key, &peer);
-        let has_room = self.held.values().map(BTreeSet::len).sum::<usize>() < MAX_HELD;
-        if has_room && self.held.entry(peer).or_default().insert(key.head()) {
+        let has_space = self.held.values().map(BTreeSet::len).sum::<usize>() < MAX_HELD;
+        if has_space && self.held.entry(peer).or_default().insert(key.head()) {
             self.changes.push(KeyRange::single(key));
         }
     }

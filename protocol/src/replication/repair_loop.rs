@@ -428,7 +428,9 @@ impl RepairLoop {
     fn poll_gc(&mut self, now: Instant) {
         match self.gc.take_due(now, &self.view) {
             Some(GcAction::Scan) => self.scanner.start_full_scan(now),
-            Some(GcAction::CatchUp(peers)) => self.outputs.extend(peers.into_iter().map(RepairOutput::CatchUp)),
+            Some(GcAction::CatalogueSync(peers)) => {
+                self.outputs.extend(peers.into_iter().map(RepairOutput::CatalogueSync))
+            }
             None => {}
         }
     }

@@ -285,8 +285,8 @@ fn pinned_chunk_is_counted_and_never_freed_or_evicted() {
     let mut node = LoopFixture::new(&all, order[8]).with(pinned(ReferenceRow::new(chunk, LocalTime(0))), true);
     assert_eq!(node.repair.assigned(), 1, "at once");
     node.wait(2 * MINUTE);
-    let catch_ups: Vec<_> = order[..8].iter().map(|peer| RepairInput::CaughtUp(*peer, node.now)).collect();
-    catch_ups.into_iter().for_each(|input| assert!(node.send(input).is_empty()));
+    let catalogue_syncs: Vec<_> = order[..8].iter().map(|peer| RepairInput::CaughtUp(*peer, node.now)).collect();
+    catalogue_syncs.into_iter().for_each(|input| assert!(node.send(input).is_empty()));
     assert!(!frees(&node.wait(3 * grace)));
     assert_eq!(node.repair.assigned(), 1);
     node = node.with(ReferenceRow::new(chunk, LocalTime(0)), true);
@@ -298,23 +298,23 @@ fn pinned_chunk_is_counted_and_never_freed_or_evicted() {
 
 /// Catch-ups are awaited for at most seven grace periods. An unreadable manifest pauses deletion, also by `gc`.
 #[test]
-fn unreferenced_chunk_is_freed_after_grace_and_catch_ups() {
+fn unreferenced_chunk_is_freed_after_grace_and_catalogue_syncs() {
     let (all, chunk) = (peers(3), entry("a chunk"));
     let grace = RepairConfig::default().grace;
     let fresh = || LoopFixture::new(&all, all[0]).with(ReferenceRow::new(chunk, LocalTime(0)), true);
-    let catch_ups =
+    let catalogue_syncs =
         |node: &mut LoopFixture| all[1..].iter().map(|peer| RepairInput::CaughtUp(*peer, node.now)).collect::<Vec<_>>();
     // Without catch-ups, the node requests them and keeps the chunk.
     let mut node = fresh();
     let outputs = node.wait(grace + HOUR);
-    assert!(!frees(&outputs) && outputs.iter().any(|output| matches!(output, RepairOutput::CatchUp(_))));
+    assert!(!frees(&outputs) && outputs.iter().any(|output| matches!(output, RepairOutput::CatalogueSync(_))));
     // Connected peers that never catch up are awaited no longer than departed peers.
     assert!(!frees(&node.wait(6 * grace - HOUR - MINUTE)));
     assert!(frees(&node.wait(20 * MINUTE)));
     // Both peers catch up within the grace period.
     let mut node = fresh();
     node.wait(2 * MINUTE);
-    catch_ups(&mut node).into_iter().for_each(|input| assert!(node.send(input).is_empty()));
+    catalogue_syncs(&mut node).into_iter().for_each(|input| assert!(node.send(input).is_empty()));
     assert!(!frees(&node.wait(grace - 3 * MINUTE)));
     assert!(frees(&node.wait(3 * MINUTE)), "within two minutes");
     // One catch-up did not begin after the chunk became unreferenced.
@@ -326,7 +326,7 @@ fn unreferenced_chunk_is_freed_after_grace_and_catch_ups() {
     // An unreadable manifest may reference the chunk.
     let mut node = fresh();
     node.wait(MINUTE);
-    catch_ups(&mut node).into_iter().for_each(|input| assert!(node.send(input).is_empty()));
+    catalogue_syncs(&mut node).into_iter().for_each(|input| assert!(node.send(input).is_empty()));
     let until = node.now + 2 * grace;
     node.send(RepairInput::PauseGc(Some(GcPause::Until(until))));
     assert!(!frees(&node.wait(2 * grace - MINUTE)));
@@ -335,12 +335,12 @@ fn unreferenced_chunk_is_freed_after_grace_and_catch_ups() {
     // The chunk is referenced again.
     let mut node = fresh().with(published(chunk), true);
     node.wait(MINUTE);
-    catch_ups(&mut node).into_iter().for_each(|input| assert!(node.send(input).is_empty()));
+    catalogue_syncs(&mut node).into_iter().for_each(|input| assert!(node.send(input).is_empty()));
     assert!(!frees(&node.wait(3 * grace)));
 }
 
 #[test]
-fn catch_up_counts_from_its_start_and_departed_peers_are_awaited() {
+fn catalogue_sync_counts_from_its_start_and_departed_peers_are_awaited() {
     let (all, chunk) = (peers(3), entry("a chunk"));
     let grace = RepairConfig::default().grace;
     // Both catch-ups begin before the removal and end after it, so their data may be older.
@@ -374,11 +374,12 @@ fn short_grace_period_shortens_the_gc_intervals() {
     let grace = Duration::from_secs(5);
     let settings = RepairConfig { grace, ..RepairConfig::default() };
     let mut node = LoopFixture::with_config(settings, &all, all[0]).with(ReferenceRow::new(chunk, LocalTime(0)), true);
-    let count_catch_ups =
-        |outputs: Vec<RepairOutput>| outputs.iter().filter(|output| matches!(output, RepairOutput::CatchUp(_))).count();
+    let count_catalogue_syncs = |outputs: Vec<RepairOutput>| {
+        outputs.iter().filter(|output| matches!(output, RepairOutput::CatalogueSync(_))).count()
+    };
     // Silent peers are asked again after an interval.
-    assert_eq!(count_catch_ups(node.wait(grace * 3 - Duration::from_millis(1))), 2);
-    assert_eq!(count_catch_ups(node.wait(grace * 2)), 4);
+    assert_eq!(count_catalogue_syncs(node.wait(grace * 3 - Duration::from_millis(1))), 2);
+    assert_eq!(count_catalogue_syncs(node.wait(grace * 2)), 4);
     all[1..].iter().for_each(|peer| assert!(node.send(RepairInput::CaughtUp(*peer, node.now)).is_empty()));
     assert!(frees(&node.wait(grace)));
     // Full scans keep a minimum interval even without a grace period.

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 
 use super::{
-    frame::{EXTENSIBLE_LIMIT, GREETING, UNSUPPORTED},
-    session::{SessionFrame, SessionFrameError, read_greeting},
+    frame::{EXTENSIBLE_LIMIT, HANDSHAKE, UNSUPPORTED},
+    session::{SessionFrame, SessionFrameError, read_handshake},
     version::Hello,
 };
 use crate::{
@@ -39,7 +39,7 @@ const DIVERGED: u8 = 1;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AuditFrame {
     /// The first frame from each side (request 0).
-    Greeting(Hello),
+    PeerHandshake(Hello),
     /// Compares the chunks that the opener expects with those the acceptor holds.
     Compare {
         /// Fingerprint of all publications in the catalogue.
@@ -72,20 +72,20 @@ pub enum AuditFrame {
 impl SessionFrame for AuditFrame {
     const UNSUPPORTED: Self = Self::Unsupported;
 
-    fn greeting(hello: Hello) -> Self {
-        Self::Greeting(hello)
+    fn handshake(hello: Hello) -> Self {
+        Self::PeerHandshake(hello)
     }
 
-    fn as_greeting(&self) -> Option<Hello> {
+    fn as_handshake(&self) -> Option<Hello> {
         match self {
-            Self::Greeting(hello) => Some(*hello),
+            Self::PeerHandshake(hello) => Some(*hello),
             _ => None,
         }
     }
 
     fn limit(kind: u8) -> Option<u32> {
         Some(match kind {
-            GREETING | UNSUPPORTED => EXTENSIBLE_LIMIT,
+            HANDSHAKE | UNSUPPORTED => EXTENSIBLE_LIMIT,
             COMPARE => (2 * 16 + MAX_MESSAGE_BYTES) as u32,
             COMPARED => (1 + 4 + MAX_MESSAGE_BYTES) as u32,
             PROVE => (NONCE_BYTES + MAX_PROOFS * MULTIHASH_BYTES) as u32,
@@ -96,9 +96,9 @@ impl SessionFrame for AuditFrame {
 
     fn encode_payload(&self, out: &mut Vec<u8>) -> u8 {
         match self {
-            Self::Greeting(hello) => {
+            Self::PeerHandshake(hello) => {
                 hello.encode(out);
-                GREETING
+                HANDSHAKE
             }
             Self::Compare { catalogue, range, message } => {
                 out.extend_from_slice(&catalogue.0);
@@ -130,7 +130,7 @@ impl SessionFrame for AuditFrame {
 
     fn decode(kind: u8, payload: Bytes) -> Result<Self, SessionFrameError> {
         Ok(match kind {
-            GREETING => Self::Greeting(read_greeting(&payload)?),
+            HANDSHAKE => Self::PeerHandshake(read_handshake(&payload)?),
             COMPARE => {
                 let Some((fingerprints, _)) = payload.split_first_chunk::<32>() else {
                     return Err(SessionFrameError::Malformed("no fingerprints"));

@@ -6,7 +6,7 @@
 /// Size of a frame header.
 pub const HEADER_BYTES: usize = 9;
 /// Kind of each side's first frame in every protocol. Its body starts with a [`Hello`](super::version::Hello).
-pub const GREETING: u8 = 0x01;
+pub const HANDSHAKE: u8 = 0x01;
 /// Kind of the response to a frame that is not understood. It carries that frame's (first) request id.
 pub const UNSUPPORTED: u8 = 0x7f;
 /// Maximum payload bytes of a greeting or UNSUPPORTED. Fields appended by later versions are ignored.

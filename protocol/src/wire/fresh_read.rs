@@ -224,7 +224,7 @@ mod tests {
     use proptest::{collection::vec, prelude::*};
 
     use super::*;
-    use crate::wire::{frame::HEADER_BYTES, session::SessionFrame as _, sync::CatchUpFrame};
+    use crate::wire::{frame::HEADER_BYTES, session::SessionFrame as _, sync::CatalogueSyncFrame};
 
     fn peer(seed: u8) -> PeerId {
         Keypair::ed25519_from_bytes([seed; 32]).expect("32 bytes are a key").public().to_peer_id()
@@ -257,10 +257,10 @@ mod tests {
             ),
         ];
         for (request, golden) in requests {
-            let frame = CatchUpFrame::Ask(request);
+            let frame = CatalogueSyncFrame::Ask(request);
             assert_eq!(&frame.encode(7)[HEADER_BYTES..], golden);
             assert_eq!(frame.encode(7)[0], 0x40);
-            assert_eq!(CatchUpFrame::decode(0x40, golden.into()), Ok(frame));
+            assert_eq!(CatalogueSyncFrame::decode(0x40, golden.into()), Ok(frame));
         }
         let response = FreshResponse {
             complete: true,
@@ -271,10 +271,10 @@ mod tests {
             entries: vec![Bytes::from_static(b"xyz")],
         };
         let golden = [&[5, 0, 1][..], &id(3), &[0, 0, 0, 0, 0, 0, 3, b'x', b'y', b'z']].concat();
-        let frame = CatchUpFrame::Told(response);
+        let frame = CatalogueSyncFrame::Told(response);
         assert_eq!((frame.encode(7)[0], &frame.encode(7)[HEADER_BYTES..]), (0x41, &golden[..]));
-        assert_eq!(CatchUpFrame::decode(0x41, golden.into()), Ok(frame));
-        assert_eq!((CatchUpFrame::limit(0x40), CatchUpFrame::limit(0x41)), (Some(65_536), Some(65_536)));
+        assert_eq!(CatalogueSyncFrame::decode(0x41, golden.into()), Ok(frame));
+        assert_eq!((CatalogueSyncFrame::limit(0x40), CatalogueSyncFrame::limit(0x41)), (Some(65_536), Some(65_536)));
         // Each flag has one bit, in this order.
         for (bit, response) in [
             (1, FreshResponse { complete: true, ..FreshResponse::default() }),
@@ -282,7 +282,7 @@ mod tests {
             (4, FreshResponse { stores: true, ..FreshResponse::default() }),
             (8, FreshResponse { truncated: true, ..FreshResponse::default() }),
         ] {
-            assert_eq!(&CatchUpFrame::Told(response).encode(0)[HEADER_BYTES..], [bit, 0, 0]);
+            assert_eq!(&CatalogueSyncFrame::Told(response).encode(0)[HEADER_BYTES..], [bit, 0, 0]);
         }
     }
 
@@ -307,7 +307,7 @@ mod tests {
             (0x41, vec![0, 0, 0, 0]),
         ];
         for (kind, payload) in bad {
-            let read = CatchUpFrame::decode(kind, payload.clone().into());
+            let read = CatalogueSyncFrame::decode(kind, payload.clone().into());
             assert!(matches!(read, Err(SessionFrameError::Malformed(_))), "{kind:x} {payload:?}: {read:?}");
         }
     }
@@ -318,16 +318,16 @@ mod tests {
         let mut bytes = FreshResponse::bytes_before_entries(response.members.len());
         while response.try_add(&mut bytes, &[1; 1500]) {}
         assert!(response.entries.len() > 10 && !response.try_add(&mut 0, &[1; MAX_ENTRY_BYTES + 1]));
-        let encoded = CatchUpFrame::Told(response.clone()).encode(0);
+        let encoded = CatalogueSyncFrame::Told(response.clone()).encode(0);
         assert!(encoded.len() - HEADER_BYTES == bytes && bytes <= MAX_PAYLOAD_BYTES);
-        let read = CatchUpFrame::decode(0x41, Bytes::copy_from_slice(&encoded[HEADER_BYTES..]));
-        assert_eq!(read, Ok(CatchUpFrame::Told(response)));
+        let read = CatalogueSyncFrame::decode(0x41, Bytes::copy_from_slice(&encoded[HEADER_BYTES..]));
+        assert_eq!(read, Ok(CatalogueSyncFrame::Told(response)));
     }
 
     proptest! {
         #[test]
         fn arbitrary_bytes_round_trip_or_fail(bytes in vec(0..4_u8, 0..120), kind in 0x40_u8..0x42) {
-            if let Ok(frame) = CatchUpFrame::decode(kind, bytes.clone().into()) {
+            if let Ok(frame) = CatalogueSyncFrame::decode(kind, bytes.clone().into()) {
                 prop_assert_eq!(&frame.encode(7)[HEADER_BYTES..], bytes);
             }
         }

@@ -14,10 +14,10 @@ pub trait SessionFrame: Sized + PartialEq {
     const UNSUPPORTED: Self;
 
     /// Creates the greeting that each side sends first (request 0).
-    fn greeting(hello: Hello) -> Self;
+    fn handshake(hello: Hello) -> Self;
 
     /// Returns the content if this frame is a greeting.
-    fn as_greeting(&self) -> Option<Hello>;
+    fn as_handshake(&self) -> Option<Hello>;
 
     /// Returns the maximum payload bytes for `kind`, or `None` if it is unknown.
     fn limit(kind: u8) -> Option<u32>;
@@ -58,7 +58,7 @@ pub enum SessionFrameError {
 }
 
 /// Decodes a greeting's payload, ignoring fields appended by later versions.
-pub(super) fn read_greeting(payload: &[u8]) -> Result<Hello, SessionFrameError> {
+pub(super) fn read_handshake(payload: &[u8]) -> Result<Hello, SessionFrameError> {
     let hello = payload.split_first_chunk().and_then(|(hello, _)| Hello::decode(*hello));
     hello.ok_or(SessionFrameError::Malformed("no greeting"))
 }
@@ -80,7 +80,7 @@ pub(super) fn round_trips_or_fails<T: SessionFrame>(kind: u8, bytes: &[u8]) -> b
     let _ = decode_whole::<T>(bytes);
     match T::decode(kind, Bytes::copy_from_slice(bytes)) {
         // Greetings and UNSUPPORTED are exempt, because decoding drops their trailing data.
-        Ok(frame) if frame.as_greeting().is_none() && frame != T::UNSUPPORTED => {
+        Ok(frame) if frame.as_handshake().is_none() && frame != T::UNSUPPORTED => {
             frame.encode(7)[HEADER_BYTES..] == *bytes
         }
         _ => true,

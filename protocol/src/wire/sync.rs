@@ -6,9 +6,9 @@
 use bytes::Bytes;
 
 use super::{
-    frame::{EXTENSIBLE_LIMIT, GREETING, UNKNOWN_LIMIT, UNSUPPORTED},
+    frame::{EXTENSIBLE_LIMIT, HANDSHAKE, UNKNOWN_LIMIT, UNSUPPORTED},
     fresh_read::{FreshRequest, FreshResponse, StateDigest},
-    session::{SessionFrame, SessionFrameError, read_greeting},
+    session::{SessionFrame, SessionFrameError, read_handshake},
     version::Hello,
 };
 use crate::{catalogue::MAX_ENTRY_BYTES, reconcile::ItemId};
@@ -33,9 +33,9 @@ const MEMBERS_DIFFER: u8 = 0x49;
 
 /// A frame of the catch-up protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum CatchUpFrame {
+pub enum CatalogueSyncFrame {
     /// The first frame from each side (request 0).
-    Greeting(Hello),
+    PeerHandshake(Hello),
     /// A set reconciliation request.
     Reconcile(Bytes),
     /// The same for the set of roster notes.
@@ -67,23 +67,23 @@ pub enum CatchUpFrame {
     Unsupported,
 }
 
-impl SessionFrame for CatchUpFrame {
+impl SessionFrame for CatalogueSyncFrame {
     const UNSUPPORTED: Self = Self::Unsupported;
 
-    fn greeting(hello: Hello) -> Self {
-        Self::Greeting(hello)
+    fn handshake(hello: Hello) -> Self {
+        Self::PeerHandshake(hello)
     }
 
-    fn as_greeting(&self) -> Option<Hello> {
+    fn as_handshake(&self) -> Option<Hello> {
         match self {
-            Self::Greeting(hello) => Some(*hello),
+            Self::PeerHandshake(hello) => Some(*hello),
             _ => None,
         }
     }
 
     fn limit(kind: u8) -> Option<u32> {
         Some(match kind {
-            GREETING | UNSUPPORTED => EXTENSIBLE_LIMIT,
+            HANDSHAKE | UNSUPPORTED => EXTENSIBLE_LIMIT,
             MEMBERS_DIFFER => 0,
             RECONCILE | RECONCILE_NOTES | DIFFERENCE | ENTRIES | PUSH | ASK | ASK_BRIEFLY | TOLD => {
                 MAX_PAYLOAD_BYTES as u32
@@ -97,9 +97,9 @@ impl SessionFrame for CatchUpFrame {
     /// Appends the payload. All entries must have been accepted by [`try_pack`].
     fn encode_payload(&self, out: &mut Vec<u8>) -> u8 {
         match self {
-            Self::Greeting(hello) => {
+            Self::PeerHandshake(hello) => {
                 hello.encode(out);
-                GREETING
+                HANDSHAKE
             }
             Self::Reconcile(message) => {
                 out.extend_from_slice(message);
@@ -150,7 +150,7 @@ impl SessionFrame for CatchUpFrame {
 
     fn decode(kind: u8, payload: Bytes) -> Result<Self, SessionFrameError> {
         Ok(match kind {
-            GREETING => Self::Greeting(read_greeting(&payload)?),
+            HANDSHAKE => Self::PeerHandshake(read_handshake(&payload)?),
             RECONCILE => Self::Reconcile(payload),
             RECONCILE_NOTES => Self::ReconcileNotes(payload),
             DIFFERENCE => Self::Difference(payload),

@@ -1,13 +1,13 @@
 //! Messages of the chunk transfer protocol `/p2p-node/<network>/transfer/1` (`SPEC.md`, "Chunk transfer").
 //!
-//! Both sides start with a [`Greeting`]; the opener then sends requests. A batch of n uses the wrapping request ids
+//! Both sides start with a [`PeerHandshake`]; the opener then sends requests. A batch of n uses the wrapping request ids
 //! `request .. request + n`, which are answered individually, in any order.
 
 use bytes::{BufMut as _, Bytes};
 use libp2p_identity::PeerId;
 
 use super::{
-    frame::{EXTENSIBLE_LIMIT, FrameError, FrameHeader, GREETING, HEADER_BYTES, UNSUPPORTED},
+    frame::{EXTENSIBLE_LIMIT, FrameError, FrameHeader, HANDSHAKE, HEADER_BYTES, UNSUPPORTED},
     version::Hello,
 };
 use crate::{
@@ -62,7 +62,7 @@ const FLAG_FAILING: u8 = 8;
 
 /// A peer's status, sent at the start of a session and whenever it changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Greeting {
+pub struct PeerHandshake {
     /// Supported version and features.
     pub hello: Hello,
     /// Whether the peer accepts chunks.
@@ -93,7 +93,7 @@ pub struct HeldChunk {
 pub enum TransferMessage {
     /// The first frame from each side (request 0), and the response to [`Greet`](Self::Greet). The opener also sends it
     /// when its status changes, and gets no response.
-    Greeting(Greeting),
+    PeerHandshake(PeerHandshake),
     /// Asks for a fresh greeting.
     Greet,
     /// Asks for chunks, 1 to [`MAX_WANTS`]; each is answered by `Chunk` or `Missing`.
@@ -127,7 +127,7 @@ pub enum TransferMessage {
     /// Asks the receiver to fetch a chunk from the given peer and store it; answered like `Put`, or by `Missing` if the
     /// fetch fails.
     Take(PeerId, ChunkRef),
-    /// Hands back one acknowledgement of each chunk, because its write has failed; answered by a `Greeting`.
+    /// Hands back one acknowledgement of each chunk, because its write has failed; answered by a `PeerHandshake`.
     GiveUp {
         /// Time since the oldest of these acknowledgements.
         age_seconds: u32,
@@ -146,7 +146,7 @@ pub enum TransferMessage {
 /// Returns the maximum payload bytes for `kind`, or `None` if it is unknown.
 pub const fn limit(kind: u8) -> Option<u32> {
     let bytes = match kind {
-        GREETING | UNSUPPORTED => EXTENSIBLE_LIMIT as usize,
+        HANDSHAKE | UNSUPPORTED => EXTENSIBLE_LIMIT as usize,
         GREET | MISSING | KEPT | SEND | NO_SPACE => 0,
         WANT => MAX_WANTS * MULTIHASH_BYTES,
         CHUNK | COMPRESSED => MAX_CHUNK_BYTES,
@@ -173,14 +173,14 @@ pub const fn carries_chunk(kind: u8) -> bool {
 
 /// Returns whether the opener of a stream may send a frame of `kind` after its greeting.
 pub const fn is_request(kind: u8) -> bool {
-    matches!(kind, GREETING | GREET | WANT | HAVE | OFFER | PUT | RENEW | TAKE | GIVE_UP | PUT_IN_RESERVE | PUT_ALL)
+    matches!(kind, HANDSHAKE | GREET | WANT | HAVE | OFFER | PUT | RENEW | TAKE | GIVE_UP | PUT_IN_RESERVE | PUT_ALL)
 }
 
 /// Returns whether the acceptor of a stream may send a frame of `kind`.
 pub const fn is_response(kind: u8) -> bool {
     matches!(
         kind,
-        GREETING | CHUNK | COMPRESSED | MISSING | HOLDINGS | KEPT | SEND | NO_SPACE | REFUSED | RENEWED | UNSUPPORTED
+        HANDSHAKE | CHUNK | COMPRESSED | MISSING | HOLDINGS | KEPT | SEND | NO_SPACE | REFUSED | RENEWED | UNSUPPORTED
     )
 }
 
@@ -188,7 +188,7 @@ impl TransferMessage {
     /// Returns the frame kind.
     pub const fn kind(&self) -> u8 {
         match self {
-            Self::Greeting(_) => GREETING,
+            Self::PeerHandshake(_) => HANDSHAKE,
             Self::Greet => GREET,
             Self::Want(_) => WANT,
             Self::Chunk(_) => CHUNK,
@@ -219,17 +219,17 @@ impl TransferMessage {
         out.extend_from_slice(&[0; HEADER_BYTES]);
         let mut payload = Bytes::new();
         match self {
-            Self::Greeting(greeting) => {
-                greeting.hello.encode(out);
+            Self::PeerHandshake(handshake) => {
+                handshake.hello.encode(out);
                 let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-                let (full, draining) = (flag(greeting.full, FLAG_FULL), flag(greeting.draining, FLAG_DRAINING));
-                let failing = flag(greeting.failing, FLAG_FAILING);
-                out.put_u8(flag(greeting.storing, FLAG_STORING) | full | draining | failing);
-                out.put_u64(greeting.capacity_bytes);
-                out.put_u64(greeting.free_bytes);
+                let (full, draining) = (flag(handshake.full, FLAG_FULL), flag(handshake.draining, FLAG_DRAINING));
+                let failing = flag(handshake.failing, FLAG_FAILING);
+                out.put_u8(flag(handshake.storing, FLAG_STORING) | full | draining | failing);
+                out.put_u64(handshake.capacity_bytes);
+                out.put_u64(handshake.free_bytes);
                 // A label has at most 64 bytes.
-                out.put_u8(greeting.label.as_str().len() as u8);
-                out.extend_from_slice(greeting.label.as_str().as_bytes());
+                out.put_u8(handshake.label.as_str().len() as u8);
+                out.extend_from_slice(handshake.label.as_str().as_bytes());
             }
             Self::Greet | Self::Missing | Self::Kept | Self::Send | Self::NoSpace | Self::Unsupported => {}
             Self::Want(hashes) | Self::Have(hashes) | Self::Renew(hashes) => {
@@ -281,7 +281,7 @@ impl TransferMessage {
             return Err(FrameError::TooLong { kind, length, limit: max_bytes }.into());
         }
         Ok(match kind {
-            GREETING => Self::Greeting(decode_greeting(&body)?),
+            HANDSHAKE => Self::PeerHandshake(decode_handshake(&body)?),
             GREET => Self::Greet,
             WANT => Self::Want(decode_hashes(&body)?),
             CHUNK => Self::Chunk(body),
@@ -322,7 +322,7 @@ fn encode_held(held: Option<HeldChunk>, out: &mut Vec<u8>) {
     }
 }
 
-fn decode_greeting(mut rest: &[u8]) -> Result<Greeting, WireError> {
+fn decode_handshake(mut rest: &[u8]) -> Result<PeerHandshake, WireError> {
     let hello = Hello::decode(take(&mut rest)?).ok_or(WireError::Value { field: "version", value: 0 })?;
     let [flags] = take(&mut rest)?;
     let capacity_bytes = u64::from_be_bytes(take(&mut rest)?);
@@ -338,7 +338,16 @@ fn decode_greeting(mut rest: &[u8]) -> Result<Greeting, WireError> {
     };
     let has_flag = |flag: u8| flags & flag != 0;
     let (storing, full, draining) = (has_flag(FLAG_STORING), has_flag(FLAG_FULL), has_flag(FLAG_DRAINING));
-    Ok(Greeting { hello, storing, full, failing: has_flag(FLAG_FAILING), draining, capacity_bytes, free_bytes, label })
+    Ok(PeerHandshake {
+        hello,
+        storing,
+        full,
+        failing: has_flag(FLAG_FAILING),
+        draining,
+        capacity_bytes,
+        free_bytes,
+        label,
+    })
 }
 
 fn decode_hashes(body: &[u8]) -> Result<Vec<Multihash>, WireError> {

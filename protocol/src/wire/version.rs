@@ -7,7 +7,7 @@ pub const COPY_SETTINGS: u64 = 2;
 /// Feature bit of a node that takes compressed chunks, and several chunks in one frame.
 pub const PACKED_CHUNKS: u64 = 4;
 /// Feature bit of a node that compares roster notes, and takes a digest in place of a list of members.
-pub const ROSTER: u64 = 8;
+pub const MEMBER_LIST: u64 = 8;
 /// Feature bit of a transfer greeting, set only while the node has indexed all keys and so can stand in at any rank.
 pub const ALL_KEYS: u64 = 16;
 
@@ -54,7 +54,7 @@ impl Default for ProtocolSupport {
             transfer: VersionRange::up_to(1),
             catalogue: VersionRange::up_to(1),
             audit: VersionRange::up_to(1),
-            features: PREFIX_TREES | COPY_SETTINGS | PACKED_CHUNKS | ROSTER,
+            features: PREFIX_TREES | COPY_SETTINGS | PACKED_CHUNKS | MEMBER_LIST,
         }
     }
 }

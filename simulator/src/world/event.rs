@@ -63,7 +63,7 @@ pub(crate) enum Event {
         starts: u32,
         peer: NodeId,
     },
-    CatchUp {
+    CatalogueSync {
         node: NodeId,
         starts: u32,
         peer: NodeId,

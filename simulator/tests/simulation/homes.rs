@@ -57,7 +57,7 @@ fn two_sleeping_laptops_leave_two_running_copies() {
 }
 
 #[test]
-fn standing_in_for_a_laptop_leaves_room_and_is_not_repeated_each_night() {
+fn standing_in_for_a_laptop_leaves_space_and_is_not_repeated_each_night() {
     let mut world = home(&[(DESKTOP, 999), (DESKTOP, 300), (LAPTOP, 999)], 2);
     let mut pulls = Vec::new();
     for _ in 0..4 {

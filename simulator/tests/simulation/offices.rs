@@ -22,9 +22,9 @@ fn seeds_never_drop_a_needed_copy() {
 
 #[test]
 fn four_large_disks_among_36_small_ones_are_used() {
-    let room = offices::fill(1, &[[640; 4].as_slice(), &[20; 36]].concat());
-    println!("{room:?}");
-    assert!(room.share >= 0.8 && room.requests <= 4.0, "{room:?}");
+    let space = offices::fill(1, &[[640; 4].as_slice(), &[20; 36]].concat());
+    println!("{space:?}");
+    assert!(space.share >= 0.8 && space.requests <= 4.0, "{space:?}");
 }
 
 #[test]

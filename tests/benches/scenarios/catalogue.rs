@@ -23,7 +23,7 @@ use p2p_tests::process::{
 use super::NODE;
 
 const MIB: f64 = 1024.0 * 1024.0;
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
+const CATALOGUE_SYNC_TIMEOUT: Duration = Duration::from_secs(300);
 /// Content of every publication.
 const CONTENT: &[u8; 8] = b"constant";
 
@@ -114,7 +114,7 @@ pub fn million_entries() {
     let before = cpu_seconds(&first);
     let started = Instant::now();
     let newcomer = options().bootstrap(&first).start();
-    wait_until("the new node has caught up", CATCH_UP_TIMEOUT, || {
+    wait_until("the new node has caught up", CATALOGUE_SYNC_TIMEOUT, || {
         check(newcomer.log().contains("caught up"), newcomer.log())
     });
     print("newcomer_s", started.elapsed().as_secs_f64());

@@ -7,7 +7,7 @@ use p2p_protocol::Cid;
 
 use super::{
     Cluster, Daemon, Program, ScratchDir,
-    evil::{EvilPeer, Tactic, frame, greeting, hello},
+    evil::{EvilPeer, Tactic, frame, handshake, hello},
     forge::{self, Chunks},
     placement, sybil, text, tree, utf8,
 };
@@ -85,8 +85,8 @@ fn flood_publications(fixture: &AttackFixture) -> Vec<EvilPeer> {
 fn hold_sessions(fixture: &AttackFixture) -> Vec<EvilPeer> {
     let attackers = fixture.start_attackers(Tactic::RequestOnly, keys());
     for (attacker, node) in pairs(&attackers, fixture) {
-        for (protocol, greeting) in [("transfer", greeting()), ("catalogue", hello()), ("audit", hello())] {
-            attacker.open_trickling_streams(node, protocol, &greeting, 16);
+        for (protocol, handshake) in [("transfer", handshake()), ("catalogue", hello()), ("audit", hello())] {
+            attacker.open_trickling_streams(node, protocol, &handshake, 16);
         }
     }
     attackers
@@ -130,7 +130,7 @@ fn slow_readers(fixture: &AttackFixture) -> Vec<EvilPeer> {
         fixture.chunks.iter().map(|chunk| chunk.parse::<Cid>().expect("a CID").hash.to_bytes()).collect();
     let wants: Vec<u8> = (0..8_u32).flat_map(|round| frame(WANT, 1 + round * 1000, &hashes.concat())).collect();
     for (attacker, node) in pairs(&attackers, fixture) {
-        attacker.open_stalled_streams(node, "transfer", &[greeting(), wants.clone()].concat(), 4);
+        attacker.open_stalled_streams(node, "transfer", &[handshake(), wants.clone()].concat(), 4);
     }
     attackers
 }

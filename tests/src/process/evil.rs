@@ -14,8 +14,8 @@ use std::{
 };
 
 pub(super) use frames::read_frame;
-use frames::{GREETING, STREAM_ACCEPTED, serve_catch_up, serve_transfer};
-pub use frames::{frame, greeting, greeting_reply, hello, oversized_header};
+use frames::{HANDSHAKE, STREAM_ACCEPTED, serve_catalogue_sync, serve_transfer};
+pub use frames::{frame, handshake, handshake_reply, hello, oversized_header};
 use futures::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt as _};
 use libp2p::{
     Multiaddr, PeerId, StreamProtocol, Swarm,
@@ -163,7 +163,7 @@ impl EvilPeer {
                         let _ = if tactic == Tactic::Acknowledge {
                             sybil::acknowledge_all(stream, protocol, requester, &request_stats).await
                         } else if catalogue {
-                            serve_catch_up(stream, tactic).await
+                            serve_catalogue_sync(stream, tactic).await
                         } else {
                             serve_transfer(stream, tactic, &chunks).await
                         };
@@ -280,7 +280,7 @@ impl EvilPeer {
         let mut control = self.control.clone();
         let name = protocol_name(&self.network, "transfer");
         let target: PeerId = daemon.peer_id().parse().expect("a peer id");
-        let bytes = [&greeting(), &requests.concat()[..]].concat();
+        let bytes = [&handshake(), &requests.concat()[..]].concat();
         let asked = async {
             let stream = control.open_stream(target, name).await.map_err(io::Error::other)?;
             let (mut read, mut write) = stream.split();
@@ -293,7 +293,7 @@ impl EvilPeer {
                 let mut found = BTreeMap::new();
                 while found.len() < answers {
                     let (kind, request, _) = read_frame(&mut read).await?;
-                    if kind != GREETING {
+                    if kind != HANDSHAKE {
                         found.insert(request, kind);
                     }
                 }

@@ -14,7 +14,7 @@ use futures::AsyncWriteExt as _;
 use libp2p::{PeerId, Stream, identity::Keypair};
 
 use super::{
-    evil::{frame, greeting, greeting_reply, hello, read_frame},
+    evil::{frame, handshake, handshake_reply, hello, read_frame},
     placement,
 };
 
@@ -76,7 +76,7 @@ pub fn nearest_keys(chunks: &[&str], others: &[&str], count: usize) -> Vec<Keypa
 }
 
 /// Frame kinds of the transfer protocol.
-const GREETING: u8 = 0x01;
+const HANDSHAKE: u8 = 0x01;
 const GREET: u8 = 0x02;
 const WANT: u8 = 0x10;
 const MISSING: u8 = 0x12;
@@ -113,14 +113,14 @@ pub(super) async fn acknowledge_all(
     requester: PeerId,
     stats: &RequestStats,
 ) -> io::Result<()> {
-    let greeting = if protocol == "transfer" { greeting() } else { hello() };
-    stream.write_all(&greeting).await?;
+    let handshake = if protocol == "transfer" { handshake() } else { hello() };
+    stream.write_all(&handshake).await?;
     stream.flush().await?;
     loop {
         let (kind, request, body) = read_frame(&mut stream).await?;
         let response = match (protocol, kind) {
-            (_, GREETING) => continue,
-            ("transfer", GREET) => greeting_reply(request),
+            (_, HANDSHAKE) => continue,
+            ("transfer", GREET) => handshake_reply(request),
             ("transfer", _) => transfer_responses(kind, request, &body, requester, stats),
             ("audit", COMPARE) => frame(COMPARED, request, &[&[0; 5][..], &EQUAL].concat()),
             ("audit", PROVE) => {

@@ -32,7 +32,7 @@ fn offers_with_copy_count(chunks: &[String], copies: u8, flags: u8) -> Vec<u8> {
 }
 
 fn frames(chunks: &[String], offer: impl Fn(&String) -> Vec<u8>) -> Vec<u8> {
-    let mut out = evil::greeting();
+    let mut out = evil::handshake();
     for (index, part) in chunks.chunks(200).enumerate() {
         let body: Vec<u8> = part.iter().flat_map(&offer).collect();
         out.extend(evil::frame(OFFER, 1 + 200 * index as u32, &body));

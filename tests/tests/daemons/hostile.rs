@@ -161,7 +161,7 @@ fn streams_full_of_garbage_are_closed_and_memory_stays_bounded() {
     let file = work.join("file");
     let root = cluster[0].add_random(&file, 331, 3 << 20);
     let payloads = |protocol: &str| -> Vec<Vec<u8>> {
-        let after_greeting = |frame: Vec<u8>| [evil::greeting(), frame].concat();
+        let after_handshake = |frame: Vec<u8>| [evil::handshake(), frame].concat();
         let after_hello = |frame: Vec<u8>| [evil::hello(), frame].concat();
         let mut cid = vec![1, 0x55, 0x1e, 32];
         cid.extend_from_slice(&[7; 32]);
@@ -180,17 +180,17 @@ fn streams_full_of_garbage_are_closed_and_memory_stays_bounded() {
         vec![
             tree::seeded_bytes(336, 100_000),
             evil::oversized_header(1, 0),
-            after_greeting(evil::oversized_header(0x31, 1)),
-            after_greeting(evil::oversized_header(0x77, 1)),
-            after_greeting(evil::frame(0x10, 1, &[])),
-            after_greeting(evil::frame(0x10, 1, &[0x1e, 33])),
-            after_greeting(evil::frame(0x10, 1, &tree::seeded_bytes(337, 340))),
+            after_handshake(evil::oversized_header(0x31, 1)),
+            after_handshake(evil::oversized_header(0x77, 1)),
+            after_handshake(evil::frame(0x10, 1, &[])),
+            after_handshake(evil::frame(0x10, 1, &[0x1e, 33])),
+            after_handshake(evil::frame(0x10, 1, &tree::seeded_bytes(337, 340))),
             // These frames have bytes that do not match their CID, or impossible parameters.
-            after_greeting(evil::frame(0x31, 1, &[&cid[..], &[3, 0], &tree::seeded_bytes(338, 1 << 20)].concat())),
-            after_greeting(evil::frame(0x31, 1, &[&cid[..], &[200, 0xff], b"x"].concat())),
-            after_greeting(evil::frame(0x30, 1, &[&cid[..], &u32::MAX.to_be_bytes(), &[3, 0]].concat())),
+            after_handshake(evil::frame(0x31, 1, &[&cid[..], &[3, 0], &tree::seeded_bytes(338, 1 << 20)].concat())),
+            after_handshake(evil::frame(0x31, 1, &[&cid[..], &[200, 0xff], b"x"].concat())),
+            after_handshake(evil::frame(0x30, 1, &[&cid[..], &u32::MAX.to_be_bytes(), &[3, 0]].concat())),
             // This frame is a response where a request is expected.
-            after_greeting(evil::frame(0x11, 1, &[0; 1000])),
+            after_handshake(evil::frame(0x11, 1, &[0; 1000])),
             Vec::new(),
         ]
     };
@@ -213,7 +213,7 @@ fn streams_full_of_garbage_are_closed_and_memory_stays_bounded() {
     for row in stat["placement"].as_array().expect("rows") {
         wants.extend_from_slice(&p2p_tests::process::placement::decode_base32(&text(&row["cid"]))[2..]);
     }
-    let mut requests = evil::greeting();
+    let mut requests = evil::handshake();
     for request in 0..2000_u32 {
         requests.extend(evil::frame(0x10, request * 16, &wants));
     }
@@ -237,9 +237,9 @@ fn unknown_frames_are_answered_with_bounded_memory_and_no_ban() {
     let root = cluster[0].add_random(&file, 381, 1 << 20);
     let evil = EvilPeer::start("main", &[&cluster[0]], Tactic::Serve, Chunks::new());
     evil.wait_until_known_by(&cluster[0], 1);
-    for (protocol, greeting) in [("transfer", evil::greeting()), ("catalogue", evil::hello())] {
+    for (protocol, handshake) in [("transfer", evil::handshake()), ("catalogue", evil::hello())] {
         // The peer sends ten frames of maximum size and reads the responses.
-        let mut few = greeting.clone();
+        let mut few = handshake.clone();
         for request in 1..=10 {
             few.extend(evil::frame(0x42, request, &[9; 65_536]));
         }
@@ -247,7 +247,7 @@ fn unknown_frames_are_answered_with_bounded_memory_and_no_ban() {
         let responses: Vec<u8> = (1..=10).flat_map(|request| evil::frame(0x7f, request, &[])).collect();
         assert!(received.ends_with(&responses), "{protocol}: {received:?}");
         // The peer sends 100,000 frames and reads no response.
-        let mut many = greeting;
+        let mut many = handshake;
         for request in 0..100_000 {
             many.extend(evil::frame(0x42, request, &[]));
         }
@@ -274,7 +274,7 @@ fn slow_puts_from_unknown_peers_do_not_block_known_peers() {
     let chunk = forge::raw(&mut Chunks::new(), &[0; 2 * MIB]);
     let mut partial = evil::frame(0x31, 1, &[&chunk.cid[..], &[0; 2 * MIB]].concat());
     partial.truncate(64 << 10);
-    let partial = [evil::greeting(), partial].concat();
+    let partial = [evil::handshake(), partial].concat();
     let received = || cluster[0].status()["transfers"]["received_bytes"].as_u64().expect("a number");
     let before = received();
     let attackers: Vec<_> =

@@ -60,7 +60,7 @@ pub(super) fn versions(node: &Daemon, name: &str) -> Vec<u64> {
 }
 
 /// Each step runs while the machine `away` is off, unless it is that machine's turn.
-fn story(away: usize) {
+fn scenario(away: usize) {
     let (mut cluster, work) = (machines(3, &[]), ScratchDir::new("story"));
     let step = |cluster: &mut Cluster, on: usize, action: &dyn Fn(&Daemon)| {
         if on == away {
@@ -105,18 +105,18 @@ fn story(away: usize) {
 }
 
 #[test]
-fn story_with_the_laptop_away() {
-    story(0);
+fn scenario_with_the_laptop_away() {
+    scenario(0);
 }
 
 #[test]
-fn story_with_the_nas_away() {
-    story(1);
+fn scenario_with_the_nas_away() {
+    scenario(1);
 }
 
 #[test]
-fn story_with_the_server_away() {
-    story(2);
+fn scenario_with_the_server_away() {
+    scenario(2);
 }
 
 #[test]

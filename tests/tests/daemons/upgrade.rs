@@ -614,7 +614,7 @@ fn older_cuts_make_no_conflict_and_an_upgrade_sends_nothing_again() {
 
 #[test]
 #[ignore = "run by scripts/upgrade.sh"]
-fn backup_of_the_last_release_mends_a_name_and_follows_its_rename() {
+fn backup_of_the_last_release_repairs_a_name_and_follows_its_rename() {
     let founder = last_release().daemon().environment("P2P_NODE_JOIN", "");
     let setup = "mkdir -p old/a; echo 1 >old/a/sector-is-fine; echo 2 >old/deleted; echo secret >password";
     let mut home = UserHome::new(founder.start(), setup);

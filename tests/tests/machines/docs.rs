@@ -113,7 +113,7 @@ const LAB: &str = r#"
     on lab-03; lab stop"#;
 
 /// Returns what a page takes for granted, and a check of what it has done. A new page needs neither.
-fn story(page: &str) -> (&'static str, &'static str) {
+fn scenario(page: &str) -> (&'static str, &'static str) {
     match page {
         "README" => ("get_on_other_machine", "diff -r holiday other/holiday; p2p-node stat Documents"),
         "leaving" => ("versions Films 2 scans", "diff -r scans Films; grep -x 1 Films-old/count"),
@@ -164,10 +164,10 @@ pub fn trials() -> Vec<Trial> {
     let trial = |path: &Path| {
         let page = path.file_stem()?.to_str()?.to_owned();
         let mut text = fs::read_to_string(path).expect("read");
-        if story(&page).0.contains("start_daemon") {
+        if scenario(&page).0.contains("start_daemon") {
             text = text.replace("p2p-node daemon &", "start_daemon");
         }
-        if story(&page).0 == LAB {
+        if scenario(&page).0 == LAB {
             text = text.replace("\np2p-node ", "\nlab ").replace("# On ", "on ").replace(":\n", "\n");
             text = text.replace("lab-02 &", "lab-02 & wait_for lab-01");
         }
@@ -197,7 +197,7 @@ fn script_of(page: &str) -> String {
 }
 
 fn run(page: &str, script: &str) -> Result<(), String> {
-    let (before, after) = story(page);
+    let (before, after) = scenario(page);
     // A machine that has joined forgets nothing before it knows the programs of the others.
     let cluster =
         NODE.cluster(if before.contains("other_machine") || script.contains("p2p-node forget") { 2 } else { 1 });

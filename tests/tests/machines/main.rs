@@ -8,6 +8,7 @@ mod backup;
 mod bad_input;
 mod browser;
 mod changed_tests;
+mod ci_report;
 mod clients;
 mod clocks;
 mod disks;
@@ -16,7 +17,6 @@ mod faults;
 mod file_systems;
 mod folders;
 mod full_disks;
-mod gate_report;
 mod guests;
 mod hanging_disk;
 mod https;
@@ -90,7 +90,7 @@ fn main() -> ExitCode {
         file_systems::trials(),
         bad_input::trials(),
         changed_tests::trials(),
-        gate_report::trials(),
+        ci_report::trials(),
     ];
     let trials = trials.into_iter().flatten();
     #[cfg(target_os = "linux")]

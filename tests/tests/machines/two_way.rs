@@ -35,7 +35,7 @@ pub fn trials() -> Vec<Trial> {
         trial_with("two_way::a_new_key_shares_no_chunk_with_the_old_and_rewrites_no_file", &[], rotation),
         trial_with("two_way::a_malformed_state_is_named_and_not_merged", &[], disks::malformed),
         trial_with("two_way::changes_arrive_by_themselves", &[], watched),
-        trial_with("two_way::without_leases_replaced_files_make_room", &["setpriv"], systems::room),
+        trial_with("two_way::without_leases_replaced_files_make_room", &["setpriv"], systems::space),
         trial_with("two_way::without_leases_an_open_database_stays", &["setpriv", "python3"], systems::open_database),
         trial_with("two_way::a_file_that_another_program_has_leased_is_read", &["python3"], systems::leased),
         trial_with("two_way::scans_begin_when_the_watches_run_out", &["unshare"], systems::too_few_watches),

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::{
     SETTLE, World,
-    laws::{self, Verdict, Violation, require},
+    invariants::{self, Verdict, Violation, require},
     neglect::BUSY_FILE,
     progress,
     steps::{self, Step},
@@ -163,7 +163,7 @@ async fn perform(world: &mut World, ShownRemedy { at, remedy }: &ShownRemedy) ->
 
 fn follower(world: &mut World, at: Machine) -> Follower<'_> {
     // No step damages a user's folder, so there is nothing to mend in it.
-    let follower = Follower::new(&mut world.machines, at).by_hand(|act| matches!(act, Act::MendFolder(..)));
+    let follower = Follower::new(&mut world.machines, at).by_hand(|act| matches!(act, Act::FixFolder(..)));
     world.neglect.gone.iter().copied().fold(follower, Follower::without)
 }
 
@@ -201,12 +201,12 @@ async fn nothing_is_lost(world: &World, expected: &BTreeSet<String>) -> Verdict 
     let mut read = BTreeSet::new();
     for line in client.ls().await.into_iter().filter(|line| steps::is_name(&line.name)) {
         // A machine can have versions in two namesakes, and `history` shows only one of them.
-        for head in laws::heads(std::slice::from_ref(&line), &line.name) {
+        for head in invariants::heads(std::slice::from_ref(&line), &line.name) {
             tick_off(&client, head, &mut read, &mut lost).await;
         }
         let history = client.history(&format!("{}/{}", line.publisher, line.name)).await.unwrap_or_default();
         for version in history.iter().filter(|version| !version.removed) {
-            tick_off(&client, laws::version_reference(version), &mut read, &mut lost).await;
+            tick_off(&client, invariants::version_reference(version), &mut read, &mut lost).await;
         }
     }
     for cid in world.record.unnamed.keys() {

@@ -6,7 +6,7 @@ use p2p_tests::process::two_way::files_in;
 
 use super::{
     World,
-    laws::{Verdict, Violation, require, version_reference},
+    invariants::{Verdict, Violation, require, version_reference},
     two_way::NAME,
 };
 use crate::machines::{LABELS, Machine};

@@ -7,7 +7,7 @@ use p2p_protocol::replication::GC_WAIT_GRACES;
 
 use super::{
     SETTLE, World,
-    laws::{self, Verdict},
+    invariants::{self, Verdict},
     record::{DAY, MachineImage},
     steps::Step,
 };
@@ -106,7 +106,7 @@ pub async fn wipe(world: &mut World, step: &Step) -> Verdict {
 async fn lose_disk(world: &mut World, machine: Machine, image: MachineImage) -> Verdict {
     if !(world.machines.is_running(machine) && world.machines.client(machine).is_safe().await) {
         reunite(world).await;
-        laws::after_healing(world, machine).await?;
+        invariants::after_healing(world, machine).await?;
     }
     world.record.put_back(machine, &image);
     world.machines.replace_disk(machine, image.disk).await;
@@ -152,7 +152,7 @@ pub async fn wait_day(world: &mut World, step: &Step) -> Verdict {
 /// Ends all faults, and checks every law on the step's machine.
 pub async fn heal(world: &mut World, step: &Step) -> Verdict {
     reunite(world).await;
-    laws::after_healing(world, step.machine).await
+    invariants::after_healing(world, step.machine).await
 }
 
 /// Ends all faults, and waits for the longest pause between two tries of a failed write.

@@ -11,13 +11,13 @@ use tokio::time::timeout;
 
 use super::{
     SETTLE, World, events,
-    laws::{Verdict, Violation, require},
+    invariants::{Verdict, Violation, require},
     steps::Step,
-    surprises::OwnFolder,
+    unseen_changes::OwnFolder,
 };
 use crate::machines::NEAR;
 
-const LEFT_OUT_STAYS_OUT: &str = "law 24, what was left out stays out";
+const EXCLUDED_STAYS_EXCLUDED: &str = "law 24, what was left out stays out";
 /// A first sync takes several round trips, and so outlasts one.
 const LATENCY: Duration = Duration::from_millis(300);
 
@@ -34,7 +34,7 @@ async fn plain_sync_leaves_out(own: &OwnFolder, file: &str, two_way: bool) -> Ve
     own.stop().await;
     own.client.cat(&own.reference("text")).await.unwrap();
     let found = own.client.command::<LsInsideRequest>(json!({ "reference": own.reference(file) })).await;
-    require!(LEFT_OUT_STAYS_OUT, found.is_err(), "the name has {file}");
+    require!(EXCLUDED_STAYS_EXCLUDED, found.is_err(), "the name has {file}");
     Ok(())
 }
 
@@ -68,7 +68,7 @@ pub async fn first_upload_is_interrupted(world: &mut World, step: &Step) -> Verd
                 "two_way": two_way, "confirm": false, "replace": false,
             });
             let answer = own.client.command::<SyncStartRequest>(request).await;
-            require!(LEFT_OUT_STAYS_OUT, answer.is_err(), "nothing was asked: {answer:?}");
+            require!(EXCLUDED_STAYS_EXCLUDED, answer.is_err(), "nothing was asked: {answer:?}");
         }
         world.machines.set_link(NEAR);
         plain_sync_leaves_out(&own, "key", two_way).await?;

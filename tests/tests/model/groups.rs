@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use super::{
     World,
-    laws::{Verdict, Violation, require},
+    invariants::{Verdict, Violation, require},
     steps::Step,
     two_way::{while_paused, write},
 };

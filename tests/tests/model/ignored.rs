@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::{
     World,
-    laws::{Verdict, Violation, require},
+    invariants::{Verdict, Violation, require},
     steps::Step,
     two_way::{NAME, user, while_paused},
 };

@@ -19,25 +19,25 @@
 //! A seed determines the trace, but not the order in which threads finish. So the record demands an exact tree only
 //! where every order gives the same one.
 
+mod accidents;
 mod advice;
 mod departures;
 mod events;
-mod fronts;
+mod frontends;
 mod given_patterns;
 mod groups;
-mod hindrances;
 mod ignored;
-mod laws;
-mod mishaps;
+mod invariants;
 mod neglect;
 mod progress;
 mod record;
+mod scenarios;
 mod side_effects;
+mod slow_transfers;
 mod steps;
-mod stories;
-mod surprises;
 mod truth;
 mod two_way;
+mod unseen_changes;
 
 use std::{env, time::Duration};
 
@@ -46,7 +46,7 @@ use p2p_tests::nodes::{client, machines, mounted};
 use tokio::time::sleep;
 
 use self::{
-    laws::{FinalRemoval, Verdict, Violation},
+    invariants::{FinalRemoval, Verdict, Violation},
     record::Record,
     steps::{Pace, Step},
 };
@@ -84,7 +84,7 @@ impl World {
             }
             self.wait(SETTLE).await;
             truth::safe_has_evidence(self, step.machine).await?;
-            laws::after_step(self, step).await?;
+            invariants::after_step(self, step).await?;
         }
         departures::check(self).await
     }
@@ -141,7 +141,7 @@ fn run(seed: u64, trace: &[Step], removal: FinalRemoval) -> Result<(), (usize, V
         for (index, step) in trace.iter().enumerate() {
             world.take(step).await.map_err(|violation| (index + 1, violation))?;
         }
-        laws::at_the_end(&mut world, seed, removal).await.map_err(|violation| (trace.len(), violation))
+        invariants::at_the_end(&mut world, seed, removal).await.map_err(|violation| (trace.len(), violation))
     })
 }
 
@@ -157,7 +157,7 @@ fn check(seed: u64, mut trace: Vec<Step>, removal: FinalRemoval) -> Result<(), S
             let start = end.saturating_sub(stride);
             let mut shorter = [&trace[..start], &trace[end..]].concat();
             if let Err((taken, again)) = run(seed, &shorter, removal)
-                && again.law == violation.law
+                && again.invariant == violation.invariant
             {
                 shorter.truncate(taken);
                 (trace, violation) = (shorter, again);

@@ -14,8 +14,8 @@ use p2p_protocol::Cid;
 use serde_json::json;
 
 use super::{
-    World, events, fronts,
-    laws::Verdict,
+    World, events, frontends,
+    invariants::Verdict,
     steps::{SCRATCH, Step},
     two_way,
 };
@@ -134,7 +134,7 @@ pub async fn lose_index(world: &mut World, step: &Step) -> Verdict {
 pub async fn discard(world: &mut World, step: &Step) -> Verdict {
     let client = world.machines.client(step.machine);
     let (name, folder) = world.new_name(step, "removed", 1);
-    let _may_fail = world.at_pace(step, fronts::add_path(&client, &folder, json!({ "name": name }))).await;
+    let _may_fail = world.at_pace(step, frontends::add_path(&client, &folder, json!({ "name": name }))).await;
     if let Some((_, chunk)) = file_chunks(&client, &name).await.pop_first()
         && client.command::<RmRequest>(json!({ "references": [name] })).await.is_ok()
     {
@@ -147,7 +147,7 @@ pub async fn discard(world: &mut World, step: &Step) -> Verdict {
 pub async fn discard_file(world: &mut World, step: &Step) -> Verdict {
     let client = world.machines.client(step.machine);
     let (name, folder) = world.new_name(step, "thinned", 2);
-    let add = || fronts::add_path(&client, &folder, json!({ "name": name, "reread": true }));
+    let add = || frontends::add_path(&client, &folder, json!({ "name": name, "reread": true }));
     let _may_fail = world.at_pace(step, add()).await;
     let Some((file, chunk)) = file_chunks(&client, &name).await.pop_first() else { return Ok(()) };
     fs::remove_file(folder.join(file)).expect("a writable directory");
@@ -167,7 +167,7 @@ pub async fn one_copy(world: &mut World, step: &Step) -> Verdict {
     let (name, folder) = world.new_name(step, "single", 12);
     // Without the files' times, the seed decides where the chunks go.
     let options = json!({ "name": name, "replicas": 1, "no_preserve": true });
-    let _may_fail = world.at_pace(step, fronts::add_path(&client, &folder, options)).await;
+    let _may_fail = world.at_pace(step, frontends::add_path(&client, &folder, options)).await;
     let Some(listed) = client.ls_if_caught_up().await else { return Ok(()) };
     let Some(line) = listed.into_iter().find(|line| line.name == name) else { return Ok(()) };
     let root = line.cid.parse().expect("a CID");
@@ -201,7 +201,7 @@ async fn sync_busy(world: &mut World, step: &Step, mut request: serde_json::Valu
 pub async fn busy_drive(world: &mut World, step: &Step) -> Verdict {
     let client = world.machines.client(step.machine);
     let (name, folder) = world.new_name(step, "busy", 1);
-    if world.at_pace(step, fronts::add_path(&client, &folder, json!({ "name": name }))).await.is_ok() {
+    if world.at_pace(step, frontends::add_path(&client, &folder, json!({ "name": name }))).await.is_ok() {
         world.neglect.busy.push(BusyFile { writer: step.machine, name, folder: None, saves: 0 });
     }
     Ok(())

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     World, events,
-    laws::{self, Verdict, Violation, require},
+    invariants::{self, Verdict, Violation, require},
     neglect::{BUSY_FILE, DiscardedFile},
     record::DAY,
     steps::Step,
@@ -39,7 +39,7 @@ const WHY_NOT_STORED: &[FindingKind] = &[
     FindingKind::WritesUnsaved,
     FindingKind::FolderAsks,
     FindingKind::FolderFails,
-    FindingKind::FolderLacksRoom,
+    FindingKind::FolderLacksSpace,
     FindingKind::FolderOffline,
     FindingKind::FilesLost,
     FindingKind::WorkWaits,
@@ -147,7 +147,7 @@ async fn saves_are_stored(world: &World) -> Verdict {
             // A disk that was wiped or put back has forgotten its saves.
             contents.retain(|content| !world.record.has_forgotten(writer, name, content));
             for line in listed.iter().filter(|line| line.name.starts_with(name)) {
-                for head in laws::heads(std::slice::from_ref(line), &line.name) {
+                for head in invariants::heads(std::slice::from_ref(line), &line.name) {
                     let tree = client.tree(&head).await.unwrap_or_default();
                     contents.retain(|content| tree.values().all(|stored| stored != content));
                 }

@@ -9,11 +9,12 @@ use p2p_node::{
 use serde_json::json;
 
 use super::{
-    SETTLE, World, fronts,
-    laws::{ACKNOWLEDGED_IS_KEPT, POLICY_BELONGS_TO_THE_NAME, VERSIONS_ARE_WHOLE, Verdict, Violation, require},
-    mishaps::{NOT_KNOWING_OPENS_NOTHING, neighbour},
+    SETTLE, World,
+    accidents::{NOT_KNOWING_OPENS_NOTHING, neighbour},
+    frontends,
+    invariants::{ACKNOWLEDGED_IS_KEPT, POLICY_BELONGS_TO_THE_NAME, VERSIONS_ARE_WHOLE, Verdict, Violation, require},
     steps::Step,
-    surprises::{DATABASE_IS_WHOLE, OwnFolder},
+    unseen_changes::{DATABASE_IS_WHOLE, OwnFolder},
 };
 use crate::client::Login;
 
@@ -21,7 +22,7 @@ use crate::client::Login;
 pub async fn restore_makes_a_parent(world: &mut World, step: &Step) -> Verdict {
     let own = OwnFolder::on(world, step, step.machine).await;
     own.sh("mkdir -m 700 private; echo 1 | tee private/a private/b");
-    fronts::add_path(&own.client, &own.path, json!({ "name": own.name, "preserve": true })).await.unwrap();
+    frontends::add_path(&own.client, &own.path, json!({ "name": own.name, "preserve": true })).await.unwrap();
     for entry in ["private/a", "private"] {
         own.client.command::<RmRequest>(json!({ "references": [own.reference(entry)] })).await.unwrap();
     }

@@ -12,8 +12,8 @@ use rand::{
 };
 
 use super::{
-    World, advice, events, fronts, given_patterns, groups, hindrances, ignored, laws::Verdict, mishaps, neglect,
-    progress, side_effects, surprises, truth, two_way,
+    World, accidents, advice, events, frontends, given_patterns, groups, ignored, invariants::Verdict, neglect,
+    progress, side_effects, slow_transfers, truth, two_way, unseen_changes,
 };
 use crate::machines::{LABELS, Machine};
 
@@ -26,7 +26,7 @@ const START: &str = "nas add docs/a; desk add photos/b";
 const TWO_WAY_START: &str = "desk save shared/sub/d; pi join shared; laptop join shared";
 const STEPS_PER_SEED: usize = 40;
 /// Each costs as much as ten other steps.
-const HINDRANCES_PER_SEED: u64 = 2;
+const SLOW_TRANSFERS_PER_SEED: u64 = 2;
 /// Steps of an unhealed trace before its lasting faults, and during them. Its waits cost more than its steps.
 const STEPS_BEFORE_FAULTS: usize = 10;
 const STEPS_DURING_FAULTS: usize = 5;
@@ -71,47 +71,47 @@ macro_rules! table {
 }
 
 static TABLE: &[Row] = table![
-    "add"             Folder      4  fronts::add,
-    "add-with-policy" Folder      2  fronts::add_with_policy,
-    "add-replace"     Folder      2  fronts::add_replace,
-    "add-into"        Folder      8  fronts::add_into,
-    "mkdir"           Folder      2  fronts::mkdir,
-    "mv"              Folder      3  fronts::mv,
-    "rm"              Folder      4  fronts::rm,
-    "rm-name"         AnyName     1  fronts::rm_name,
-    "restore"         AnyName     3  fronts::restore,
-    "restore-path"    Folder      3  fronts::restore_path,
-    "forget"          Folder      2  fronts::forget,
-    "release"         AnyName     3  fronts::release,
-    "upload"          Folder      3  fronts::upload,
-    "sync"            Folder      3  fronts::sync,
-    "sync-delete"     Folder      1  fronts::sync_delete,
-    "sync-confirm"    Folder      1  fronts::sync_confirm,
-    "sync-stop"       Folder      3  fronts::sync_stop,
-    "drive-put"       Folder      4  fronts::drive_put,
-    "drive-move"      Folder      2  fronts::drive_move,
-    "drive-delete"    Folder      2  fronts::drive_delete,
-    "mount-write"     Folder      4  fronts::mount_write,
-    "mount-move"      Folder      2  fronts::mount_move,
-    "mount-delete"    Folder      2  fronts::mount_delete,
-    "restic-backup"   Repository  4  fronts::restic_backup,
-    "restic-forget"   Repository  1  fronts::restic_forget,
-    "restic-look"     Repository  2  fronts::restic_look,
-    "library-add"     Folder      2  fronts::library_add,
-    "library-remove"  Folder      1  fronts::library_remove,
-    "add-unnamed"     Folder      2  fronts::add_unnamed,
-    "add-slowly"      Folder      1  fronts::add_slowly,
-    "wrong-password"  Folder      1  fronts::wrong_password,
-    "rename"          Folder      3  mishaps::rename,
-    "copies"          Folder      1  mishaps::copies,
-    "unforget"        Folder      3  mishaps::forget_and_restore,
-    "look"            Folder      2  mishaps::look,
-    "scratch"         Folder      1  mishaps::scratch,
-    "from-outside"    Folder      1  mishaps::restore_from_outside,
-    "lose-network"    Folder      1  mishaps::lose_network_file,
-    "rm-when-full"    Folder      2  mishaps::remove_when_full,
+    "add"             Folder      4  frontends::add,
+    "add-with-policy" Folder      2  frontends::add_with_policy,
+    "add-replace"     Folder      2  frontends::add_replace,
+    "add-into"        Folder      8  frontends::add_into,
+    "mkdir"           Folder      2  frontends::mkdir,
+    "mv"              Folder      3  frontends::mv,
+    "rm"              Folder      4  frontends::rm,
+    "rm-name"         AnyName     1  frontends::rm_name,
+    "restore"         AnyName     3  frontends::restore,
+    "restore-path"    Folder      3  frontends::restore_path,
+    "forget"          Folder      2  frontends::forget,
+    "release"         AnyName     3  frontends::release,
+    "upload"          Folder      3  frontends::upload,
+    "sync"            Folder      3  frontends::sync,
+    "sync-delete"     Folder      1  frontends::sync_delete,
+    "sync-confirm"    Folder      1  frontends::sync_confirm,
+    "sync-stop"       Folder      3  frontends::sync_stop,
+    "drive-put"       Folder      4  frontends::drive_put,
+    "drive-move"      Folder      2  frontends::drive_move,
+    "drive-delete"    Folder      2  frontends::drive_delete,
+    "mount-write"     Folder      4  frontends::mount_write,
+    "mount-move"      Folder      2  frontends::mount_move,
+    "mount-delete"    Folder      2  frontends::mount_delete,
+    "restic-backup"   Repository  4  frontends::restic_backup,
+    "restic-forget"   Repository  1  frontends::restic_forget,
+    "restic-look"     Repository  2  frontends::restic_look,
+    "library-add"     Folder      2  frontends::library_add,
+    "library-remove"  Folder      1  frontends::library_remove,
+    "add-unnamed"     Folder      2  frontends::add_unnamed,
+    "add-slowly"      Folder      1  frontends::add_slowly,
+    "wrong-password"  Folder      1  frontends::wrong_password,
+    "rename"          Folder      3  accidents::rename,
+    "copies"          Folder      1  accidents::copies,
+    "unforget"        Folder      3  accidents::forget_and_restore,
+    "look"            Folder      2  accidents::look,
+    "scratch"         Folder      1  accidents::scratch,
+    "from-outside"    Folder      1  accidents::restore_from_outside,
+    "lose-network"    Folder      1  accidents::lose_network_file,
+    "rm-when-full"    Folder      2  accidents::remove_when_full,
     "what-if"         Folder      2  truth::forecast_matches_the_disks,
-    "pin-survives"    Folder      0  mishaps::only_a_pin_survives,
+    "pin-survives"    Folder      0  accidents::only_a_pin_survives,
 
     "join"            TwoWay      2  two_way::join,
     "encrypt"         TwoWay      1  two_way::encrypt,
@@ -153,14 +153,14 @@ static TABLE: &[Row] = table![
     "put-back"        Machine     2  events::put_back,
     "wipe"            Machine     1  events::wipe,
     "lose-others"     Machine     0  events::lose_others,
-    "fire"            Machine     0  mishaps::fire,
-    "burglary"        Machine     0  mishaps::burglary,
-    "forgotten"       Machine     0  mishaps::forgotten,
-    "drained"         Machine     0  mishaps::drained,
+    "fire"            Machine     0  accidents::fire,
+    "burglary"        Machine     0  accidents::burglary,
+    "forgotten"       Machine     0  accidents::forgotten,
+    "drained"         Machine     0  accidents::drained,
     "sleep"           Machine     3  events::sleep,
-    "holiday"         Machine     1  mishaps::holiday,
-    "long-absence"    Machine     0  mishaps::long_absence,
-    "watch"           Machine     2  mishaps::watch,
+    "holiday"         Machine     1  accidents::holiday,
+    "long-absence"    Machine     0  accidents::long_absence,
+    "watch"           Machine     2  accidents::watch,
     "wait-repair"     Machine     1  events::wait_repair,
     "wait-grace"      Machine     1  events::wait_grace,
     "wait-trash"      Machine     1  events::wait_trash,
@@ -182,23 +182,23 @@ static UNHEALED: &[Row] = table![
     "expect-freeing"  Machine     0  progress::expect_freeing,
     "expect-freed"    Machine     0  progress::expect_freed,
     "follow-advice"   Machine     0  advice::follow,
-    "drain-others"    Folder      0  mishaps::others_drain_onto_a_bad_disk,
+    "drain-others"    Folder      0  accidents::others_drain_onto_a_bad_disk,
     "git-clean"       TwoWay      0  ignored::remove_record,
-    "new-network"     Machine     0  mishaps::new_network,
+    "new-network"     Machine     0  accidents::new_network,
 ];
 
 /// The rows of which every odd two-way seed gets a few, between its other steps.
-static HINDRANCES: &[Row] = table![
-    "slow-line"       Machine     2  hindrances::slow_line,
-    "film"            TwoWay      2  hindrances::film,
-    "overtake"        TwoWay      3  hindrances::overtake,
-    "never-quiet"     TwoWay      1  hindrances::never_quiet,
-    "does-not-fit"    TwoWay      1  hindrances::does_not_fit,
+static SLOW_TRANSFERS: &[Row] = table![
+    "slow-line"       Machine     2  slow_transfers::slow_line,
+    "film"            TwoWay      2  slow_transfers::film,
+    "overtake"        TwoWay      3  slow_transfers::overtake,
+    "never-quiet"     TwoWay      1  slow_transfers::never_quiet,
+    "does-not-fit"    TwoWay      1  slow_transfers::does_not_fit,
 ];
 
 /// The rows of which each seed of [`draw`] gets one, after its other steps.
-static SURPRISES: &[Row] = table![
-    "successor"       NewName     1  surprises::successor_takes_a_shared_path,
+static UNSEEN_CHANGES: &[Row] = table![
+    "successor"       NewName     1  unseen_changes::successor_takes_a_shared_path,
     "relocate"        NewName     1  given_patterns::folder_moves_on_its_disk,
     "interrupt-first" NewName     1  given_patterns::first_upload_is_interrupted,
     "fail-first"      NewName     1  given_patterns::first_sync_fails,
@@ -208,22 +208,22 @@ static SURPRISES: &[Row] = table![
     "private-parent"  NewName     1  side_effects::restore_makes_a_parent,
     "failed-put"      NewName     1  side_effects::rclone_cleans_up,
     "move-log"        NewName     1  side_effects::rclone_parts_a_database,
-    "open-journal"    NewName     1  surprises::database_changes_before_a_commit,
-    "open-database"   NewName     1  surprises::open_database_changes_elsewhere,
-    "refused-device"  NewName     1  surprises::claim_refuses_a_device,
-    "sync-alone"      NewName     1  surprises::sync_reaches_no_machine,
-    "file-away"       NewName     1  surprises::backed_up_folder_is_filed_away,
-    "lose-snapshot"   NewName     1  surprises::backup_loses_a_snapshot,
-    "old-login"       NewName     1  surprises::restore_brings_a_login_back,
-    "sync-on-upload"  NewName     1  surprises::first_sync_meets_an_upload,
-    "slow-upload"     NewName     0  surprises::status_meets_an_upload,
-    "newcomer"        NewName     0  surprises::newcomer_lists,
-    "broken-join"     NewName     0  surprises::newcomer_is_cut_off,
+    "open-journal"    NewName     1  unseen_changes::database_changes_before_a_commit,
+    "open-database"   NewName     1  unseen_changes::open_database_changes_elsewhere,
+    "refused-device"  NewName     1  unseen_changes::claim_refuses_a_device,
+    "sync-alone"      NewName     1  unseen_changes::sync_reaches_no_machine,
+    "file-away"       NewName     1  unseen_changes::backed_up_folder_is_filed_away,
+    "lose-snapshot"   NewName     1  unseen_changes::backup_loses_a_snapshot,
+    "old-login"       NewName     1  unseen_changes::restore_brings_a_login_back,
+    "sync-on-upload"  NewName     1  unseen_changes::first_sync_meets_an_upload,
+    "slow-upload"     NewName     0  unseen_changes::status_meets_an_upload,
+    "newcomer"        NewName     0  unseen_changes::newcomer_lists,
+    "broken-join"     NewName     0  unseen_changes::newcomer_is_cut_off,
     "rename-waiting"  NewName     0  side_effects::parent_of_a_waiting_file_is_renamed,
     "git-crash"       NewName     0  side_effects::crash_empties_a_commit,
-    "backup-ahead"    NewName     0  surprises::backup_is_ahead_of_the_network,
-    "late-forget"     NewName     0  surprises::archive_outlasts_a_late_forget,
-    "missed-save"     NewName     0  surprises::lock_out_misses_a_save,
+    "backup-ahead"    NewName     0  unseen_changes::backup_is_ahead_of_the_network,
+    "late-forget"     NewName     0  unseen_changes::archive_outlasts_a_late_forget,
+    "missed-save"     NewName     0  unseen_changes::lock_out_misses_a_save,
 ];
 
 /// What follows a step.
@@ -280,7 +280,7 @@ fn parse_step(text: &str) -> Option<Step> {
     let mut words = text.split_whitespace();
     let (label, word) = (words.next()?, words.next()?);
     let machine = LABELS.iter().position(|known| *known == label)?;
-    let row = TABLE.iter().chain(UNHEALED).chain(HINDRANCES).chain(SURPRISES).find(|row| row.word == word)?;
+    let row = TABLE.iter().chain(UNHEALED).chain(SLOW_TRANSFERS).chain(UNSEEN_CHANGES).find(|row| row.word == word)?;
     let mut step = Step { machine, row, name: REPOSITORY, path: PATHS[0], times: 1, pace: Pace::Settled };
     for word in words {
         if word == "hurried" {
@@ -306,8 +306,8 @@ fn has_archive(seed: u64) -> bool {
 pub fn draw(seed: u64) -> Vec<Step> {
     let mut trace = draw_from(seed, START, |row| row.target != Target::TwoWay);
     let mut rng = StdRng::seed_from_u64(!seed);
-    let surprise = SURPRISES.choose_weighted(&mut rng, |row| row.weight).expect("rows with weights");
-    trace.extend(parse(&format!("{} {}", LABELS[rng.random_range(0..LABELS.len())], surprise.word)));
+    let unseen_change = UNSEEN_CHANGES.choose_weighted(&mut rng, |row| row.weight).expect("rows with weights");
+    trace.extend(parse(&format!("{} {}", LABELS[rng.random_range(0..LABELS.len())], unseen_change.word)));
     if seed.is_multiple_of(3) {
         let survivor = LABELS[(seed / 9 % 4) as usize];
         let disaster = match seed / 3 % 3 {
@@ -334,10 +334,10 @@ pub fn draw_two_way(seed: u64) -> Vec<Step> {
     let mut trace =
         draw_from(seed, TWO_WAY_START, |row| matches!(row.target, Target::TwoWay | Target::Machine) && is_drawn(row));
     let mut rng = StdRng::seed_from_u64(!seed);
-    for _ in 0..HINDRANCES_PER_SEED * (seed % 2) {
+    for _ in 0..SLOW_TRANSFERS_PER_SEED * (seed % 2) {
         let step = Step {
             machine: rng.random_range(0..LABELS.len()),
-            row: HINDRANCES.choose_weighted(&mut rng, |row| row.weight).expect("rows with weights"),
+            row: SLOW_TRANSFERS.choose_weighted(&mut rng, |row| row.weight).expect("rows with weights"),
             name: two_way::NAME,
             path: PATHS[rng.random_range(0..PATHS.len())],
             times: 1,

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::{
     World, events,
-    laws::{self, Verdict, Violation, readable, require},
+    invariants::{self, Verdict, Violation, readable, require},
     record::DAY,
     steps::Step,
 };
@@ -103,7 +103,7 @@ async fn require_copies(
 async fn all_heads(client: &Client) -> Option<Vec<String>> {
     let listed = client.ls_if_caught_up().await?;
     let named = listed.iter().filter(|line| super::steps::is_name(&line.name));
-    Some(named.flat_map(|line| laws::heads(std::slice::from_ref(line), &line.name)).collect())
+    Some(named.flat_map(|line| invariants::heads(std::slice::from_ref(line), &line.name)).collect())
 }
 
 /// Law 13: while a machine that stores copies cannot read a name, it is not safe, and a `lost` alert comes.

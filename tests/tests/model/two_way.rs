@@ -14,8 +14,8 @@ use p2p_tests::process::two_way::files_in;
 use serde_json::json;
 
 use super::{
-    SETTLE, World, departures, events, fronts, groups, ignored,
-    laws::{Verdict, Violation, require},
+    SETTLE, World, departures, events, frontends, groups, ignored,
+    invariants::{Verdict, Violation, require},
     steps::{Pace, Step},
 };
 use crate::{
@@ -369,7 +369,7 @@ pub async fn get_and_add(world: &mut World, step: &Step) -> Verdict {
 pub async fn upload(world: &mut World, step: &Step) -> Verdict {
     let content = world.record.new_content();
     let client = world.machines.client(step.machine);
-    if world.at_pace(step, fronts::upload_file(&client, NAME, &content)).await.is_ok() {
+    if world.at_pace(step, frontends::upload_file(&client, NAME, &content)).await.is_ok() {
         world.two_way.saved.insert(content);
     }
     Ok(())

@@ -9,7 +9,7 @@ mod disks;
 mod folders;
 mod identities;
 mod losses;
-mod mending;
+mod repairing;
 mod writes;
 
 use std::{fs, path::Path, time::Duration};
@@ -176,7 +176,7 @@ async fn a_peer_gets_the_words_and_no_remedy() {
 }
 
 #[test]
-fn problems_on_cards_of_earlier_and_later_releases_are_read_as_text() {
+fn problems_on_reports_of_earlier_and_later_releases_are_read_as_text() {
     for alert_kind in ["disk", "not_invented_yet"] {
         let problem = json!({
             "report": { "level": "warning", "summary": "pi's disk is full", "notes": ["A note."], "advice": ["Do."] },
@@ -185,8 +185,8 @@ fn problems_on_cards_of_earlier_and_later_releases_are_read_as_text() {
         let mut later = problem.clone();
         later["kind"] = json!("NotInventedYet");
         later["remedies"] = json!([{ "acts": [{ "Run": ["rm", "docs"] }] }]);
-        for card in [problem.clone(), later] {
-            let read: Finding = serde_json::from_value(card).expect("it is read");
+        for peer_report in [problem.clone(), later] {
+            let read: Finding = serde_json::from_value(peer_report).expect("it is read");
             assert_eq!(json!(read), problem, "it is passed on as 0.3 writes it");
             assert_eq!((read.kind, read.remedies), (FindingKind::Reported, Vec::new()));
         }

@@ -17,7 +17,7 @@ use p2p_node::{
         pin::PinRequest,
         status::DismissRequest,
         sync::{SyncStartRequest, SyncStopRequest},
-        verify::DrillRequest,
+        verify::RestoreTestRequest,
     },
     daemon::monitor::AlertSender,
     report::AlertEvent,
@@ -215,7 +215,7 @@ async fn folder_that_was_not_saved_for_a_week() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn weekly_drill_finds_what_only_this_machine_has() {
+async fn weekly_restore_test_finds_what_only_this_machine_has() {
     let (mut home, _) = watched().await;
     // The others lose their copies, and have no room to repair them.
     for other in [DESK, PI] {
@@ -230,7 +230,7 @@ async fn weekly_drill_finds_what_only_this_machine_has() {
     until("a store that takes no chunk counts as full", is_full).await;
     home.restart_with(DESK, |settings| settings.capacity_bytes = Some(1 << 30)).await;
     sleep(REPAIR_DELAY).await;
-    let drill = home.on(NAS).command::<DrillRequest>(json!({})).await.expect("it runs").remove(0);
+    let drill = home.on(NAS).command::<RestoreTestRequest>(json!({})).await.expect("it runs").remove(0);
     assert_eq!((drill.files, drill.bytes, drill.failed.len()), (1, 1, 0));
     inbox.gets(&["Cleared drill nas"]).await;
 }

@@ -130,7 +130,7 @@ async fn twenty_days_after_ransomware_one_restore_brings_each_name_back() {
     for number in 0..20 {
         let path = home.write(LAPTOP, "junk", &incompressible_text(&number.to_string(), MIB as usize));
         let request = json!({ "path": path, "shown": "junk", "options": { "name": format!("junk{number}") } });
-        let _ends_without_room = home.on(LAPTOP).command::<AddRequest>(request).await;
+        let _ends_without_space = home.on(LAPTOP).command::<AddRequest>(request).await;
     }
     for kind in ["dropped", "archive"] {
         home.wait_for_alert(NAS, kind).await;
@@ -187,7 +187,7 @@ async fn withdrawn_versions_go_after_its_trash_period_or_by_a_command_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_room_it_alerts_and_keeps_the_last_whole_version_past_its_period() {
+async fn without_space_it_alerts_and_keeps_the_last_whole_version_past_its_period() {
     let mut home = Household::with_archive(4, HOUR).await;
     home.restart_with(PI, |settings| settings.capacity_bytes = Some(MIB)).await;
     let first = home.save_large(NAS, "photos", "first").await;

@@ -84,8 +84,8 @@ fn protocol_names() -> ProtocolNames {
     ProtocolNames::new(NETWORK, "audit", VersionRange::up_to(1))
 }
 
-fn greeting() -> AuditFrame {
-    AuditFrame::Greeting(Hello { version: 1, features: 0 })
+fn handshake() -> AuditFrame {
+    AuditFrame::PeerHandshake(Hello { version: 1, features: 0 })
 }
 
 /// The requesting side of an audit session.
@@ -95,9 +95,9 @@ impl AuditClient {
     /// Opens a session. Returns `None` if the remote side closes it before greeting.
     async fn open(network: &Network, peer: PeerId) -> Option<Self> {
         let (_, mut stream) = network.open_versioned(peer, &protocol_names()).await.ok()?;
-        write_frame(&mut stream, 0, &greeting()).await.ok()?;
+        write_frame(&mut stream, 0, &handshake()).await.ok()?;
         let (_, frame) = read_frame(&mut stream).await.ok()?;
-        assert!(matches!(frame, AuditFrame::Greeting(_)), "{frame:?}");
+        assert!(matches!(frame, AuditFrame::PeerHandshake(_)), "{frame:?}");
         Some(Self(stream))
     }
 
@@ -226,7 +226,7 @@ async fn sessions_are_limited_and_idle_sessions_time_out() {
             if read_frame::<AuditFrame>(&mut stream).await.is_ok() {
                 let turn = greeted.fetch_add(1, Ordering::Relaxed);
                 if turn % 2 == 0 {
-                    write_frame(&mut stream, 0, &greeting()).await.expect("the greeting is sent");
+                    write_frame(&mut stream, 0, &handshake()).await.expect("the greeting is sent");
                 }
                 assert!(read_frame::<AuditFrame>(&mut stream).await.is_err(), "it was not asked anything");
             }
@@ -286,12 +286,12 @@ async fn spawn_responder(
                 let mut greeted = false;
                 // The loop ends when the remote side closes the stream.
                 while let Ok((request, frame)) = read_frame(&mut stream).await {
-                    if matches!(frame, AuditFrame::Greeting(_)) {
+                    if matches!(frame, AuditFrame::PeerHandshake(_)) {
                         continue;
                     }
                     let Some((after, frame)) = answer(frame) else { continue };
                     sleep(after).await;
-                    let begun = if greeted { Ok(()) } else { write_frame(&mut stream, 0, &greeting()).await };
+                    let begun = if greeted { Ok(()) } else { write_frame(&mut stream, 0, &handshake()).await };
                     greeted = true;
                     if begun.is_err() || write_frame(&mut stream, request, &frame).await.is_err() {
                         return;

@@ -88,7 +88,7 @@ impl AuditCluster {
         }
     }
 
-    async fn wait_for_greetings(&self) {
+    async fn wait_for_handshakes(&self) {
         let others = self.nodes.len() - 1;
         eventually("the nodes greet each other", 2 * MINUTE, || {
             self.nodes.values().all(|node| node.locate.reachable() >= others)
@@ -157,7 +157,7 @@ async fn add(node: &Services, content: Vec<u8>) {
 async fn clean_audit_costs_under_200_bytes_and_reads_only_challenged_chunks() {
     let mut net = AuditCluster::new(1, replication::RepairConfig { audit_interval: 10 * MINUTE, ..Default::default() });
     net.join(6).await;
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     let hashes = add_file(&net.nodes[&net.order[0]], &mut StdRng::seed_from_u64(1)).await;
     assert!(hashes.len() > 300 && net.is_placed(&hashes, &net.peers()));
     // After an hour, all nodes have indexed the manifest and their views agree.
@@ -186,7 +186,7 @@ async fn clean_audit_costs_under_200_bytes_and_reads_only_challenged_chunks() {
 async fn audits_detect_and_repair_silently_lost_chunks() {
     let mut net = AuditCluster::new(2, replication::RepairConfig::default());
     net.join(6).await;
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     let hashes = add_file(&net.nodes[&net.order[0]], &mut StdRng::seed_from_u64(2)).await;
     sleep(HOUR).await;
     // The victim notices the loss only at its own full scan, every six hours.
@@ -218,7 +218,7 @@ async fn cached_copy_is_evicted_only_for_space_and_after_k_proofs() {
     let mut net = AuditCluster::new(3, settings);
     net.join(6).await;
     let small = net.join_with(SMALL_CAPACITY, |network| network).await;
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     let hashes = add_file(&net.nodes[&small], &mut StdRng::seed_from_u64(3)).await;
     let all = net.peers();
     let cached: Vec<Multihash> =
@@ -256,7 +256,7 @@ async fn node_with_full_catalogue_is_audited_and_others_cover_its_chunks() {
     net.join(5).await;
     net.limits = CatalogueLimits::with_total(16);
     net.join(1).await;
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     let (adder, small) = (&net.nodes[&net.order[0]], net.order[5]);
     let mut rng = StdRng::seed_from_u64(7);
     for _ in 0..12 {
@@ -300,9 +300,9 @@ type FakeProver = dyn Fn([u8; NONCE_BYTES], usize) -> Vec<Option<[u8; PROOF_BYTE
 
 /// Serves an audit session by claiming to hold every chunk and sending fake proofs.
 async fn serve_as_liar(mut stream: Stream, proofs: Arc<FakeProver>) -> std::io::Result<()> {
-    let mut greeting = AuditFrame::Greeting(Hello { version: 1, features: 0 }).encode(0);
+    let mut handshake = AuditFrame::PeerHandshake(Hello { version: 1, features: 0 }).encode(0);
     loop {
-        stream.write_all(&greeting).await?;
+        stream.write_all(&handshake).await?;
         stream.flush().await?;
         let (request, frame) = loop {
             let mut header = [0; HEADER_BYTES];
@@ -311,7 +311,7 @@ async fn serve_as_liar(mut stream: Stream, proofs: Arc<FakeProver>) -> std::io::
             let mut payload = vec![0; header.length as usize];
             stream.read_exact(&mut payload).await?;
             match AuditFrame::decode(header.kind, payload.into()).expect("honest peers send valid frames") {
-                AuditFrame::Greeting(_) => {}
+                AuditFrame::PeerHandshake(_) => {}
                 frame => break (header.request, frame),
             }
         };
@@ -321,7 +321,7 @@ async fn serve_as_liar(mut stream: Stream, proofs: Arc<FakeProver>) -> std::io::
             AuditFrame::Prove { nonce, hashes } => AuditFrame::Proofs(proofs(nonce, hashes.len())),
             other => panic!("{other:?} is not a request"),
         };
-        greeting = answer.encode(request);
+        handshake = answer.encode(request);
     }
 }
 
@@ -369,7 +369,7 @@ async fn audit_detects_liar_and_honest_peer_replaces_its_copy() {
     let mut net = AuditCluster::new(4, replication::RepairConfig::default());
     net.join(6).await;
     let liar = join_liar(&mut net).await;
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     let hashes = add_file(&net.nodes[&net.order[0]], &mut StdRng::seed_from_u64(4)).await;
     let all = net.peers();
     let honest: Vec<PeerId> = all.iter().copied().filter(|peer| *peer != liar).collect();
@@ -404,7 +404,7 @@ async fn liar_that_only_stands_in_for_a_full_peer_is_audited() {
     }
     let filling = Chunk::new(Codec::Raw, p2p_tests::process::tree::seeded_bytes(1, 99_000)).expect("it is short");
     net.nodes[&full].store.put(filling).await.expect("it just fits");
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     add(&net.nodes[&writer], content).await;
     assert!(net.holds(&liar, &hash) && !net.holds(&last, &hash));
     eventually("the next in line has a copy", 12 * HOUR, || net.holds(&last, &hash)).await;
@@ -417,7 +417,7 @@ async fn undetected_liar_cannot_cause_eviction() {
     net.join(5).await;
     let liar = join_liar(&mut net).await;
     let small = net.join_with(SMALL_CAPACITY, |network| network).await;
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     let hashes = add_file(&net.nodes[&small], &mut StdRng::seed_from_u64(5)).await;
     let all = net.peers();
     let cached: Vec<Multihash> =
@@ -449,7 +449,7 @@ async fn replayed_proof_is_rejected() {
         vec![Some(*first.get_or_init(|| AuditChallenge { nonce, auditor }.proof(chunk.bytes())))]
     })
     .await;
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     let audit = &net.nodes[&auditor].audit;
     assert_eq!(audit.prove(liar, &[entry; 2]).await, Some(vec![true, false]));
     assert_eq!(audit.prove(liar, &[entry]).await, Some(vec![false]));
@@ -471,7 +471,7 @@ async fn proof_from_previous_audit_is_rejected() {
         vec![Some(*first.get_or_init(|| AuditChallenge { nonce, auditor }.proof(&bytes))); count]
     })
     .await;
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     add(&net.nodes[&auditor], content).await;
     sleep(2 * MINUTE).await;
     let audit = &net.nodes[&auditor].audit;
@@ -486,7 +486,7 @@ async fn auditor_without_a_copy_identifies_liar_through_other_holders() {
     let mut net = AuditCluster::new(8, rare_audits());
     net.join(5).await;
     let liar = join_liar(&mut net).await;
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     let all = net.peers();
     // The liar is nearest to the chunk, so it is the first holder asked to cross-check a proof.
     let is_nearest =

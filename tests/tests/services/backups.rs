@@ -46,7 +46,7 @@ fn snapshots(home: &Household) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn thinning_frees_a_little_by_itself_and_leaves_much_to_a_person() {
+async fn pruning_frees_a_little_by_itself_and_leaves_much_to_a_person() {
     let home = Household::found(1).await;
     let client = home.on(NAS);
     tree::write_random(&home.write(NAS, "docs/film", ""), 1, MIB);
@@ -56,8 +56,8 @@ async fn thinning_frees_a_little_by_itself_and_leaves_much_to_a_person() {
     }
     assert_eq!(snapshots(&home), 4);
     // The date is the real one. If its midnight has come between, the last of each day stays.
-    let thinned = snapshots_tomorrow(&home).await;
-    assert!((1..=2).contains(&thinned), "{thinned}");
+    let pruned = snapshots_tomorrow(&home).await;
+    assert!((1..=2).contains(&pruned), "{pruned}");
 
     for seed in 6..10 {
         back_up(&home, seed, MIB).await;
@@ -91,7 +91,7 @@ async fn with_stale_lock() -> Household {
 }
 
 #[tokio::test(start_paused = true)]
-async fn thinning_waits_for_a_stale_lock_and_a_prune_deletes_it() {
+async fn pruning_waits_for_a_stale_lock_and_a_prune_deletes_it() {
     let mut home = with_stale_lock().await;
     let client = home.on(NAS);
     let locks = home.machines.home(NAS, "usb/locks");
@@ -118,7 +118,7 @@ async fn add_quick_backup(home: &Household, only: &[&str]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_vanished_snapshot_is_reported_and_outlasts_thinning() {
+async fn a_vanished_snapshot_is_reported_and_outlasts_pruning() {
     let mut home = Household::found(1).await;
     let client = home.on(NAS);
     tree::write_random(&home.write(NAS, "docs/film", ""), 1, MIB);

@@ -19,7 +19,7 @@ use std::{
 
 use libp2p::PeerId;
 use p2p_node::{
-    cluster::names::{catalogue::PublicationDraft, catch_up::record_log_origin},
+    cluster::names::{catalogue::PublicationDraft, catalogue_sync::record_log_origin},
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
     store::Store,
@@ -267,7 +267,7 @@ impl Run {
         };
         let keys = (0..self.nodes.len()).flat_map(|publisher| (0..NAMES.len()).map(move |name| (publisher, name)));
         let versions = keys.filter_map(|(publisher, name)| Some(((publisher, name), version(publisher, name)?)));
-        DiskSnapshot { complete: services.catch_up.is_complete(), versions: versions.collect() }
+        DiskSnapshot { complete: services.catalogue_sync.is_complete(), versions: versions.collect() }
     }
 
     /// Returns whether wiping node `number` stays within the fault model. Every settled write must remain on another
@@ -434,7 +434,7 @@ async fn publish(services: &Services, name: &str, content: usize, versions: &mut
     versions.push(published.clone());
     let candidates = services.locate.ranked(&published.key().address(), usize::from(K) + 4).await;
     let expected = K.min(u8::try_from(services.locate.seen()).expect("few"));
-    let confirmed = services.catch_up.confirm(&published, candidates, expected).await;
+    let confirmed = services.catalogue_sync.confirm(&published, candidates, expected).await;
     if confirmed.missing_acks == 0 { Outcome::Done(published.version) } else { Outcome::NoQuorum }
 }
 

@@ -49,14 +49,14 @@ fn stored_mib(home: &Household) -> usize {
 }
 
 /// Lowers the capacity of `nas` until only so many bytes are free.
-async fn leave_room(home: &mut Household, bytes: u64) {
+async fn leave_space(home: &mut Household, bytes: u64) {
     let usage = home.machines.store(NAS).usage();
     let capacity = usage.capacity_bytes - usage.free_bytes + bytes;
     home.restart_with(NAS, |settings| settings.capacity_bytes = Some(capacity)).await;
 }
 
 /// Saves a file of two chunks to the drive of `nas` for whose version there is no room, and returns its content.
-async fn save_without_room(home: &mut Household, encrypt: Option<&str>) -> String {
+async fn save_without_space(home: &mut Household, encrypt: Option<&str>) -> String {
     home.write(NAS, "work/7", "old");
     // Such names keep the directory large when it is compressed.
     for number in 0..100 {
@@ -64,7 +64,7 @@ async fn save_without_room(home: &mut Household, encrypt: Option<&str>) -> Strin
     }
     home.add(NAS, "work", json!({ "name": "work", "replicas": 1, "encrypt": encrypt })).await;
     let content = incompressible_text("new", MIB + 1000);
-    leave_room(home, content.len() as u64 + 2000).await;
+    leave_space(home, content.len() as u64 + 2000).await;
     home.on(NAS).http(Login::Drive, "PUT /dav/work/new", content.clone()).await.expect("the file fits");
     sleep(5 * SHORT_GRACE).await;
     home.on(DESK).cat("work/new").await.map(drop).expect_err("its directory does not fit");
@@ -76,7 +76,7 @@ async fn a_waiting_write_protects_only_its_own_chunks() {
     for encrypt in [None, Some("random")] {
         let mut home = small_nas(SHORT_GRACE).await;
         add(&home, NAS, "film", &seeded_bytes(1, 4 * MIB)).await.expect("it fits");
-        let content = save_without_room(&mut home, encrypt).await;
+        let content = save_without_space(&mut home, encrypt).await;
         home.restart_with(NAS, |_| ()).await;
         home.on(NAS).command::<GcRequest>(json!({})).await.expect("it runs");
         home.rm_now(NAS, "film").await;
@@ -89,7 +89,7 @@ async fn a_waiting_write_protects_only_its_own_chunks() {
 #[tokio::test(start_paused = true)]
 async fn a_removal_takes_the_waiting_writes_of_its_name_along() {
     let mut home = small_nas(SHORT_GRACE).await;
-    let content = save_without_room(&mut home, None).await;
+    let content = save_without_space(&mut home, None).await;
     home.on(NAS).http(Login::Drive, "DELETE /dav/work/7", "").await.expect("it is deleted");
     until("both are published", async || home.on(DESK).cat("work/7").await.is_err()).await;
     assert!(home.on(DESK).cat("work/new").await.is_ok_and(|read| read == content));
@@ -115,7 +115,7 @@ async fn a_full_store_takes_removals_and_nothing_else() {
         for name in ["one", "two"] {
             sync(&home, name).await.expect("it fits");
         }
-        leave_room(&mut home, 0).await;
+        leave_space(&mut home, 0).await;
 
         home.rm(machine, "added/in/7").await;
         for name in ["one", "two"] {
@@ -133,7 +133,7 @@ async fn a_full_store_takes_removals_and_nothing_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_light_member_may_use_all_the_room() {
+async fn a_light_member_may_use_all_the_space() {
     let home = small_nas(LONG_GRACE).await;
     add(&home, DESK, "film", &seeded_bytes(1, 9 * MIB)).await.expect("it fits");
     assert_eq!(stored_mib(&home), 9);
@@ -183,7 +183,7 @@ async fn a_chunk_that_another_write_was_promised_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_advice_for_a_synced_folder_without_room_works() {
+async fn the_advice_for_a_synced_folder_without_space_works() {
     for (machine, two_way) in [(NAS, false), (NAS, true), (DESK, false), (DESK, true)] {
         let home = small_nas(SHORT_GRACE).await;
         let client = home.on(machine);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use libp2p::PeerId;
 use p2p_node::{
-    cluster::names::catch_up::record_log_origin,
+    cluster::names::catalogue_sync::record_log_origin,
     net::{
         Network,
         simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, keypair},
@@ -17,7 +17,7 @@ use p2p_protocol::{
     fresh::ReportedMember,
     wire::{
         fresh_read::{FreshRequest, FreshResponse},
-        sync::CatchUpFrame,
+        sync::CatalogueSyncFrame,
         version::{Hello, ProtocolNames, VersionRange},
     },
 };
@@ -31,8 +31,8 @@ fn protocol_names() -> ProtocolNames {
     ProtocolNames::new(NETWORK, "catalogue", VersionRange::up_to(1))
 }
 
-fn greeting() -> CatchUpFrame {
-    CatchUpFrame::Greeting(Hello { version: 1, features: 0 })
+fn handshake() -> CatalogueSyncFrame {
+    CatalogueSyncFrame::PeerHandshake(Hello { version: 1, features: 0 })
 }
 
 fn peer(number: u64) -> PeerId {
@@ -49,14 +49,14 @@ async fn start(fabric: &SimulatedNetwork, store: &Store) -> Services {
 /// Sends an ASK to `node` as a storing peer that knows `members`.
 async fn ask(network: &Network, node: PeerId, members: Vec<ReportedMember>) -> FreshResponse {
     let (_, mut stream) = network.open_versioned(node, &protocol_names()).await.expect("it takes sessions");
-    write_frame(&mut stream, 0, &greeting()).await.expect("it listens");
-    write_frame(&mut stream, 1, &CatchUpFrame::Ask(FreshRequest { stores: true, members, name: None }))
+    write_frame(&mut stream, 0, &handshake()).await.expect("it listens");
+    write_frame(&mut stream, 1, &CatalogueSyncFrame::Ask(FreshRequest { stores: true, members, name: None }))
         .await
         .expect("it listens");
     loop {
         match read_frame(&mut stream).await.expect("it answers") {
-            (_, CatchUpFrame::Greeting(_)) => {}
-            (_, CatchUpFrame::Told(response)) => return response,
+            (_, CatalogueSyncFrame::PeerHandshake(_)) => {}
+            (_, CatalogueSyncFrame::Told(response)) => return response,
             (_, other) => panic!("{other:?} is not a response"),
         }
     }
@@ -85,7 +85,7 @@ async fn responder_persists_requester_and_its_members_before_responding() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn introduction_requires_catch_up_after_member_exchange() {
+async fn introduction_requires_catalogue_sync_after_member_exchange() {
     let (fabric, store) = (SimulatedNetwork::new(1, Topology::Full, LinkProfile::LAN), Store::in_memory(64 << 20));
     record_log_origin(&store, &peer(0), false).await.expect("it is kept");
     // The scripted peer is the only complete member. After the newcomer's ASK, it delays catch-up until the test
@@ -101,20 +101,20 @@ async fn introduction_requires_catch_up_after_member_exchange() {
             // Sessions are served one at a time, each until the newcomer closes it.
             while let Ok((request, frame)) = read_frame(&mut stream).await {
                 let answer = match frame {
-                    CatchUpFrame::Greeting(_) => continue,
-                    CatchUpFrame::Reconcile(_) => {
+                    CatalogueSyncFrame::PeerHandshake(_) => continue,
+                    CatalogueSyncFrame::Reconcile(_) => {
                         if *stage.borrow() == "told" {
                             stage.send_replace("comparing");
                             released.clone().wait_for(|release| *release).await.expect("the test goes on");
                         }
                         compared += 1;
                         // Skipping the whole range reports no difference.
-                        CatchUpFrame::Difference(vec![0xff, 0].into())
+                        CatalogueSyncFrame::Difference(vec![0xff, 0].into())
                     }
-                    CatchUpFrame::Ask(_) => {
+                    CatalogueSyncFrame::Ask(_) => {
                         assert!(compared > 0, "it has caught up");
                         stage.send_replace("told");
-                        CatchUpFrame::Told(FreshResponse {
+                        CatalogueSyncFrame::Told(FreshResponse {
                             complete: true,
                             has_own_history: true,
                             stores: true,
@@ -123,7 +123,7 @@ async fn introduction_requires_catch_up_after_member_exchange() {
                     }
                     other => panic!("{other:?} is not a request"),
                 };
-                let begun = if greeted { Ok(()) } else { write_frame(&mut stream, 0, &greeting()).await };
+                let begun = if greeted { Ok(()) } else { write_frame(&mut stream, 0, &handshake()).await };
                 greeted = true;
                 if begun.is_err() || write_frame(&mut stream, request, &answer).await.is_err() {
                     break;
@@ -134,9 +134,9 @@ async fn introduction_requires_catch_up_after_member_exchange() {
     let node = start(&fabric, &store).await;
     staged.wait_for(|stage| *stage == "comparing").await.expect("a catch-up follows the member exchange");
     for _ in 0..20 {
-        assert!(!node.catch_up.is_complete(), "writes settled since the first catch-up may be missing");
+        assert!(!node.catalogue_sync.is_complete(), "writes settled since the first catch-up may be missing");
         sleep(Duration::from_millis(100)).await;
     }
     release.send_replace(true);
-    eventually("it is complete", MINUTE, || node.catch_up.is_complete()).await;
+    eventually("it is complete", MINUTE, || node.catalogue_sync.is_complete()).await;
 }

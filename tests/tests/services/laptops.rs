@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use p2p_node::{
     api::commands::{
-        cat::CatRequest, gc::GcRequest, pin::PinRequest, sync::SyncStartRequest, verify::DrillRequest,
+        cat::CatRequest, gc::GcRequest, pin::PinRequest, sync::SyncStartRequest, verify::RestoreTestRequest,
         what_if::WhatIfRequest,
     },
     settings::MachineRole,
@@ -66,7 +66,7 @@ impl Household {
 }
 
 #[tokio::test(start_paused = true)]
-async fn machine_without_room_writes_through_every_front() {
+async fn machine_without_space_writes_through_every_front() {
     let mut home = Household::found(3).await;
     home.resize(PI, MachineRole::Full, 2).await;
     home.add_films(NAS, 4, 3).await;
@@ -146,7 +146,7 @@ async fn light_machine_works_offline_within_its_capacity() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pin_needs_room_for_its_compressed_bytes() {
+async fn pin_needs_space_for_its_compressed_bytes() {
     let mut home = Household::found(3).await;
     home.resize(PI, MachineRole::Light, 15).await;
     for (name, photos, fits) in [("album", 20, false), ("docs", 10, true)] {
@@ -280,11 +280,11 @@ async fn what_if_names_whole_files_also_of_an_encrypted_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn drill_draws_300_files_also_of_an_encrypted_name() {
+async fn restore_test_draws_300_files_also_of_an_encrypted_name() {
     let home = Household::found(2).await;
     (0..400)
         .for_each(|number| drop(home.write(NAS, &format!("docs/{}/{number}", number % 7), &format!("{number:04}"))));
     home.add(NAS, "docs", json!({ "name": "docs", "encrypt": "random" })).await;
-    let drill = home.on(NAS).command::<DrillRequest>(json!({})).await.expect("it runs").remove(0);
+    let drill = home.on(NAS).command::<RestoreTestRequest>(json!({})).await.expect("it runs").remove(0);
     assert_eq!((drill.files, drill.bytes, drill.failed.len()), (300, 1200, 0));
 }

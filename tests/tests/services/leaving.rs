@@ -48,7 +48,7 @@ pub async fn drain(home: &Household, machine: Machine) {
 }
 
 pub async fn reads_fresh(client: &Client, name: &str) -> bool {
-    client.library.services().catch_up.fresh_read(None, name).await.is_ok()
+    client.library.services().catalogue_sync.fresh_read(None, name).await.is_ok()
 }
 
 pub fn receive_alerts(client: &Client) -> Arc<Mutex<Vec<AlertEvent>>> {
@@ -141,7 +141,7 @@ async fn drain_without_a_quorum_stays_a_member_and_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn drain_ends_when_no_machine_has_room_for_a_last_copy() {
+async fn drain_ends_when_no_machine_has_space_for_a_last_copy() {
     let mut home = Household::found(2).await;
     home.save(NAS, "both", "both").await;
     home.restart_with(DESK, |settings| settings.capacity_bytes = Some(1)).await;
@@ -264,7 +264,7 @@ async fn removal_for_a_machine_that_has_left_waits_for_each_ones_own_period() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn builds_of_containers_are_thinned_for_the_longest_trash_period() {
+async fn builds_of_containers_are_pruned_for_the_longest_trash_period() {
     let mut home = Household::found(2).await;
     home.restart_with(DESK, |settings| settings.trash_period = 3 * TRASH_PERIOD).await;
     let mut builds = Vec::new();
@@ -308,7 +308,7 @@ async fn container_acknowledges_only_what_another_machine_has() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn power_cut_in_one_room_is_one_alert_and_hides_no_later_one() {
+async fn power_cut_in_one_space_is_one_alert_and_hides_no_later_one() {
     let mut home = Household::found(9).await;
     for name in ["a", "b", "c", "d", "e", "f"] {
         home.save(8, name, name).await;

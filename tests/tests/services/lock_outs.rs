@@ -52,8 +52,8 @@ async fn notice(client: &Client) -> Option<String> {
 #[tokio::test(start_paused = true)]
 async fn every_machine_replaces_its_token_once_and_says_so_until_dismissed() {
     let mut home = Household::found(4).await;
-    let has_cards = async || home.on(NAS).status().await.machines.iter().all(|machine| machine.version.is_some());
-    until("the versions are known", has_cards).await;
+    let has_reports = async || home.on(NAS).status().await.machines.iter().all(|machine| machine.version.is_some());
+    until("the versions are known", has_reports).await;
     let old = Vec::from_iter(home.all().iter().map(saved));
     home.machines.kill(LAPTOP).await;
     home.machines.kill(PI).await;
@@ -143,7 +143,7 @@ async fn token_ends_although_the_new_one_cannot_be_saved() {
     home.restart_with(NAS, |_| ()).await;
     let nas = home.on(NAS);
     assert_eq!(accepted(&nas, &old).await, [false; 3]);
-    let mend = move |act: &Act| matches!(act, Act::MakeWritable(_)) && fs::remove_dir(&obstacle).is_ok();
-    Follower::new(&mut home.machines, NAS).by_hand(mend).cure(FindingKind::TokenUnsaved).await;
+    let repair = move |act: &Act| matches!(act, Act::MakeWritable(_)) && fs::remove_dir(&obstacle).is_ok();
+    Follower::new(&mut home.machines, NAS).by_hand(repair).cure(FindingKind::TokenUnsaved).await;
     assert_eq!(accepted(&nas, &saved(&nas)).await, [true; 3]);
 }

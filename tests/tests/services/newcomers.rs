@@ -11,7 +11,7 @@ use p2p_node::{
         ls::LsRequest,
         names::LsRemovedRequest,
         space::UsageRequest,
-        verify::DrillRequest,
+        verify::RestoreTestRequest,
         what_if::WhatIfRequest,
     },
     net::simulated::LinkProfile,
@@ -45,7 +45,7 @@ async fn container_behind_a_slow_line_lists_all_names() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn container_whose_first_catch_up_breaks_off_says_so() {
+async fn container_whose_first_catalogue_sync_breaks_off_says_so() {
     let (mut home, job) = container_behind_a_slow_line().await;
     tokio::time::timeout(Duration::from_secs(8), home.on(job).ls()).await.expect_err("the line is slow");
     home.machines.kill(NAS).await;
@@ -78,7 +78,7 @@ async fn ask_about_all_names(client: &Client) -> Vec<(&'static str, Answer)> {
         ("du", client.command::<UsageRequest>(json!({})).await.map(drop)),
         ("conflicts", client.command::<ConflictsRequest>(json!({})).await.map(drop)),
         ("copies", client.command::<CopiesRequest>(json!({ "all": true, "copies": 2 })).await.map(drop)),
-        ("drill", client.command::<DrillRequest>(json!({})).await.map(drop)),
+        ("drill", client.command::<RestoreTestRequest>(json!({})).await.map(drop)),
         ("what-if", client.command::<WhatIfRequest>(json!({ "machines": ["nas"] })).await.map(drop)),
         ("backup", client.command::<BackupRunRequest>(json!({ "name": "usb" })).await.map(drop)),
         ("photos", client.http(Login::Dashboard, "GET /api/v1/photos", "").await.map(drop)),

@@ -64,12 +64,12 @@ fn year_loses_nothing_and_keeps_nothing_of_the_machines_that_have_gone() {
                 assert!(is_true || event.event == AlertChange::Cleared, "week {week}: {event:?}");
             }
             let services = watcher.library.services();
-            let roster = services.catalogue.roster().lock().clone();
-            let containers = roster.notes().filter(|signed| signed.note().departure.is_ephemeral()).count();
+            let member_list = services.catalogue.member_list().lock().clone();
+            let containers = member_list.notes().filter(|signed| signed.note().departure.is_ephemeral()).count();
             let records = services.store.meta("peers").unwrap().len();
             let chunks = home.stored(machines[1]).await.len();
             sizes.push([
-                roster.entries().count(),
+                member_list.entries().count(),
                 records,
                 containers,
                 services.catalogue.count_and_fingerprint().0,
@@ -84,7 +84,7 @@ fn year_loses_nothing_and_keeps_nothing_of_the_machines_that_have_gone() {
 
 /// More writers than a lineage names, and more versions than an answer holds.
 #[tokio::test(start_paused = true)]
-async fn name_with_a_hundred_writers_is_read_fresh_and_thinned() {
+async fn name_with_a_hundred_writers_is_read_fresh_and_pruned() {
     let mut home = Household::found(2).await;
     home.restart_with(NAS, |settings| settings.trash_period = 5 * TRASH_PERIOD).await;
     home.save(NAS, "build", "by a lasting machine").await;

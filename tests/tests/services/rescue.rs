@@ -207,7 +207,7 @@ async fn a_synced_folder_refills_a_new_nas() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_machine_mends_its_store_from_its_folder() {
+async fn the_only_machine_repairs_its_store_from_its_folder() {
     for two_way in [true, false] {
         let mut home = Household::found(1).await;
         write_photos(&home, NAS);

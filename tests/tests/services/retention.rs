@@ -66,7 +66,7 @@ impl RetentionCluster {
         for _ in 0..count {
             net.join().await;
         }
-        net.wait_for_greetings().await;
+        net.wait_for_handshakes().await;
         net
     }
 
@@ -89,7 +89,7 @@ impl RetentionCluster {
         ServiceConfig { replicas: self.copies, replication: self.settings, ..ServiceConfig::new("freeing", number) }
     }
 
-    async fn wait_for_greetings(&self) {
+    async fn wait_for_handshakes(&self) {
         let others = self.nodes.len() - 1;
         eventually("the nodes greet each other", TIMEOUT, || {
             self.nodes.values().all(|node| node.locate.reachable() >= others)
@@ -215,7 +215,7 @@ async fn nothing_is_freed_while_an_offline_peer_may_reference_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_sides_date_a_catch_up_by_its_start() {
+async fn both_sides_date_a_catalogue_sync_by_its_start() {
     let latency = Duration::from_secs(1);
     let net = RetentionCluster::start_on(
         SimulatedNetwork::new(5, Topology::Full, LinkProfile { latency, ..LinkProfile::LAN }),
@@ -227,8 +227,8 @@ async fn both_sides_date_a_catch_up_by_its_start() {
     sleep(2 * MINUTE).await;
     let (own, other) = (net.node(0), net.node(1));
     let now = || tokio::time::Instant::now().into_std();
-    let (mut opened, mut served, asked) = (own.catch_up.subscribe(), other.catch_up.subscribe(), now());
-    own.catch_up.request(net.order[1]);
+    let (mut opened, mut served, asked) = (own.catalogue_sync.subscribe(), other.catalogue_sync.subscribe(), now());
+    own.catalogue_sync.request(net.order[1]);
     for result in [&mut opened, &mut served] {
         // An earlier catch-up may still have been running.
         let begun = loop {
@@ -384,7 +384,7 @@ async fn drain_skips_content_removed_meanwhile() {
 async fn drain_uses_next_nearest_instead_of_full_peer() {
     let mut net = RetentionCluster::start(10, 5, 3, |_| {}).await;
     net.join_with(30 << 10).await;
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     let (_, hashes) = net.add(4, 120).await;
     sleep(2 * MINUTE).await;
     let (full, staying) = (net.order[5], [&net.order[..4], &net.order[5..]].concat());
@@ -432,7 +432,7 @@ async fn repeated_add_during_eviction_reaches_all_k_holders() {
     };
     let mut net = RetentionCluster::start_on(fabric, 6, 3, rare_audits).await;
     net.join_with(capacity).await;
-    net.wait_for_greetings().await;
+    net.wait_for_handshakes().await;
     let (_, hashes) = net.add(6, chunks).await;
     let is_cached = |hash: &&Multihash| !expected_replica_set(hash, &net.order, 3).contains(&net.order[6]);
     let cached: Vec<Multihash> = hashes.iter().filter(is_cached).copied().collect();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use p2p_node::{
-    cluster::names::catch_up::record_log_origin,
+    cluster::names::catalogue_sync::record_log_origin,
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
     store::Store,
@@ -43,7 +43,7 @@ async fn versions(node: &Services) -> Vec<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_name_is_thinned_and_a_deleted_path_stays_for_the_trash_period() {
+async fn an_idle_name_is_pruned_and_a_deleted_path_stays_for_the_trash_period() {
     let node = start().await;
     edit(&node, |transaction| transaction.remove(&["0".into()])).await;
     edit(&node, |transaction| transaction.remove(&["1".into()])).await;

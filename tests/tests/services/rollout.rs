@@ -7,7 +7,7 @@ use libp2p::PeerId;
 use p2p_node::{
     cluster::{
         copies::replicate::ReplicationOptions,
-        names::{catalogue::PublicationDraft, catch_up::record_log_origin},
+        names::{catalogue::PublicationDraft, catalogue_sync::record_log_origin},
     },
     content::ingest::{AddPlan, ReadOptions},
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, eventually, keypair},
@@ -164,7 +164,7 @@ async fn mixed_network_stays_flat_and_moves_nothing_until_the_last_upgrade() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn absent_member_counts_with_its_last_greeting_to_this_node() {
+async fn absent_member_counts_with_its_last_handshake_to_this_node() {
     let mut net = MixedNetwork::start(&[NEW; 3]).await;
     let mut store = net.stop(2).await;
     for (features, form) in [(NEW, PrefixTree), (OLD, Flat), (NEW, PrefixTree)] {
@@ -215,13 +215,13 @@ async fn sleeper_keeps_its_chunks_costs_no_sessions_and_returns_after_its_upgrad
     for node in [&net.nodes[&0], &net.nodes[&1]] {
         assert_eq!((node.locate.reachable(), node.rollout.peers_to_upgrade()), (1, vec![id(2)]));
         assert!(node.store.lookup(&offline.root.hash).expect("readable").is_some(), "the sleeper is still a source");
-        assert_eq!(node.catch_up.fresh_read(None, "tree").await, Ok(()));
+        assert_eq!(node.catalogue_sync.fresh_read(None, "tree").await, Ok(()));
     }
     for publisher in [None, Some(id(0))] {
-        assert!(net.nodes[&2].catch_up.fresh_read(publisher, "tree").await.is_err());
+        assert!(net.nodes[&2].catalogue_sync.fresh_read(publisher, "tree").await.is_err());
     }
 
-    let mut sessions = net.nodes[&2].catch_up.subscribe();
+    let mut sessions = net.nodes[&2].catalogue_sync.subscribe();
     net.add(0, "another", 31, PrefixTree).await;
     sleep(10 * GRACE).await;
     assert_eq!(sessions.try_recv().ok(), None);
@@ -232,7 +232,7 @@ async fn sleeper_keeps_its_chunks_costs_no_sessions_and_returns_after_its_upgrad
     net.restart(2, NEW).await;
     eventually("all hold the same", 9 * GRACE, || net.chunks() == [net.chunks()[0]; 3]).await;
     assert!(net.has(2, &tree) && !net.has(2, &removed));
-    assert_eq!(net.nodes[&2].catch_up.fresh_read(None, "tree").await, Ok(()));
+    assert_eq!(net.nodes[&2].catalogue_sync.fresh_read(None, "tree").await, Ok(()));
     assert_eq!((net.nodes[&0].locate.reachable(), net.fabric.bans()), (2, vec![]));
 }
 

@@ -135,7 +135,7 @@ impl Simulation {
     }
 
     /// Waits until every node has been greeted by at least `others` peers.
-    async fn wait_for_greetings(&self, others: usize) {
+    async fn wait_for_handshakes(&self, others: usize) {
         eventually("the nodes greet each other", TIMEOUT, || {
             self.nodes.values().all(|node| node.locate.reachable() >= others)
         })
@@ -207,7 +207,7 @@ async fn every_chunk_is_on_exactly_its_k_closest_and_outlives_its_adder(seed: u6
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::LAN);
     net.join(50).await;
-    net.wait_for_greetings(49).await;
+    net.wait_for_handshakes(49).await;
     let all_peers = net.alive();
 
     let added = chunks(&mut rng, 200);
@@ -238,7 +238,7 @@ async fn any_two_machines_may_die(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::WAN);
     net.join(12).await;
-    net.wait_for_greetings(11).await;
+    net.wait_for_handshakes(11).await;
     let added = chunks(&mut rng, 60);
     let job = net
         .node(3)
@@ -264,7 +264,7 @@ async fn missing_copies_are_made_as_peers_join_without_the_adder(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::LAN);
     net.join(2).await;
-    net.wait_for_greetings(1).await;
+    net.wait_for_handshakes(1).await;
     let (_, hashes) = add_file(&net, 0, &mut rng, 60 * 1024).await;
     assert!(hashes.iter().all(|hash| net.holders(hash).len() == 2), "there are two machines");
 
@@ -277,7 +277,7 @@ async fn local_add_is_fetched_by_its_replica_set(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::LAN);
     net.join(6).await;
-    net.wait_for_greetings(5).await;
+    net.wait_for_handshakes(5).await;
     let (_, hashes, min) = add(&net, 0, &mut rng, 60 * 1024, true).await;
     assert!(min <= 1);
     eventually("the k closest have fetched it", TIMEOUT * 10, || is_placed(&net, &hashes)).await;
@@ -293,7 +293,7 @@ async fn placement_uses_lookups_without_a_full_mesh(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Partial { degree: 8 }, LinkProfile::LAN);
     net.join(50).await;
-    net.wait_for_greetings(1).await;
+    net.wait_for_handshakes(1).await;
     let all_peers = net.alive();
     let added = chunks(&mut rng, 100);
     let job = net
@@ -318,7 +318,7 @@ async fn catalogues_converge_after_a_partition(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::WAN);
     net.join(30).await;
-    net.wait_for_greetings(29).await;
+    net.wait_for_handshakes(29).await;
 
     // Both halves of a partition publish, partly under the same names.
     let (left, right) = net.order.split_at(15);
@@ -367,7 +367,7 @@ async fn full_peer_is_skipped_for_the_next_nearest(seed: u64) {
     net.join(5).await;
     net.capacity = 200_000;
     net.join(2).await;
-    net.wait_for_greetings(6).await;
+    net.wait_for_handshakes(6).await;
     let added = chunks(&mut rng, 120);
     let job = net
         .node(0)
@@ -390,7 +390,7 @@ async fn long_add_renews_its_chunks_and_abandoned_add_is_freed(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::LAN).with_grace(2);
     net.join(7).await;
-    net.wait_for_greetings(6).await;
+    net.wait_for_handshakes(6).await;
     let replication = ReplicationOptions { wanted: K, wait: None, local: false, leaves_slow: false };
     let (sent, dropped) = (chunks(&mut rng, 30), chunks(&mut rng, 30));
     let job = net.node(0).replicate.begin(replication).await;
@@ -438,7 +438,7 @@ async fn services_stop_and_restart_on_the_same_network_and_store(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::LAN);
     net.join(5).await;
-    net.wait_for_greetings(4).await;
+    net.wait_for_handshakes(4).await;
     let added = chunks(&mut rng, 20);
     for round in 0..3 {
         let services = net.node(0).clone();
@@ -463,7 +463,7 @@ async fn services_stop_and_restart_on_the_same_network_and_store(seed: u64) {
 
         let again = Services::build(services.network.clone(), services.store.clone(), keypair(0), net.config());
         net.nodes.insert(net.order[0], again.await.expect("the services start"));
-        net.wait_for_greetings(4).await;
+        net.wait_for_handshakes(4).await;
         eventually("the others have it", TIMEOUT, || {
             net.nodes.values().all(|node| !node.catalogue.by_name(&format!("round {round}")).is_empty())
         })
@@ -476,7 +476,7 @@ async fn renewed_chunks_outlive_the_grace_period_and_lost_chunks_are_reported(se
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::LAN).with_grace(2);
     net.join(7).await;
-    net.wait_for_greetings(6).await;
+    net.wait_for_handshakes(6).await;
     let added = chunks(&mut rng, 30);
     let job = net
         .node(0)
@@ -570,7 +570,7 @@ async fn each_lost_copy_is_replaced_exactly_once(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::LAN);
     net.join(10).await;
-    net.wait_for_greetings(9).await;
+    net.wait_for_handshakes(9).await;
     let (publication, hashes) = add_file(&net, 0, &mut rng, 300 * 1024).await;
     assert!(matches!(publication.listing, ChunkListing::Manifest(_)) && is_placed(&net, &hashes));
     let copies = |net: &Simulation| hashes.iter().map(|hash| net.holders(hash).len()).sum::<usize>();
@@ -594,7 +594,7 @@ async fn removed_content_is_freed_after_the_grace_period(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut net = Simulation::new(seed, Topology::Full, LinkProfile::LAN).with_grace(2);
     net.join(6).await;
-    net.wait_for_greetings(5).await;
+    net.wait_for_handshakes(5).await;
     let (kept, kept_hashes) = add_file(&net, 1, &mut rng, 20 * 1024).await;
     let (removed, _) = add_file(&net, 2, &mut rng, 300 * 1024).await;
     net.node(2).publisher.remove(removed.key()).await.expect("it is withdrawn");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use p2p_node::{
-    cluster::{copies::references::ReferenceTable, names::catch_up::record_log_origin},
+    cluster::{copies::references::ReferenceTable, names::catalogue_sync::record_log_origin},
     net::simulated::{LinkProfile, SimulatedNetwork, Topology, keypair},
     node::{ServiceConfig, Services},
     store::Store,

@@ -20,7 +20,7 @@ use p2p_protocol::{
         announce,
         frame::{FrameHeader, HEADER_BYTES, UNSUPPORTED},
         session::SessionFrame as _,
-        sync::CatchUpFrame,
+        sync::CatalogueSyncFrame,
         transfer::TransferMessage,
         version::{Hello, ProtocolSupport, VersionRange},
     },
@@ -185,7 +185,7 @@ async fn check_interoperation(first: ProtocolSupport, second: ProtocolSupport) {
         names(2).iter().chain(&names(1)).all(|name| advertised.contains(name))
     })
     .await;
-    let hello = older.services.transfer.greeting(newer.id()).await.expect("it greets").hello;
+    let hello = older.services.transfer.handshake(newer.id()).await.expect("it greets").hello;
     assert_eq!(hello, Hello { version: 2, features: u64::MAX });
     let epochs = (newer.epoch(older), older.epoch(newer));
 
@@ -200,21 +200,21 @@ async fn check_interoperation(first: ProtocolSupport, second: ProtocolSupport) {
     }
 
     // A later version may send a longer greeting and unknown frame kinds.
-    let greeting = frame(1, 0, &[2; 200]);
-    let own = older.services.transfer.own_greeting();
-    let request = [greeting.clone(), frame(0x55, 1, &[9; 5000])].concat();
+    let handshake = frame(1, 0, &[2; 200]);
+    let own = older.services.transfer.own_handshake();
+    let request = [handshake.clone(), frame(0x55, 1, &[9; 5000])].concat();
     let mut greeted = Vec::new();
-    TransferMessage::Greeting(own.clone()).encode(0, &mut greeted);
+    TransferMessage::PeerHandshake(own.clone()).encode(0, &mut greeted);
     let answer = exchange(newer, older, "transfer", &request, greeted.len() + HEADER_BYTES).await;
     assert_eq!((answer[0], answer[HEADER_BYTES], own.hello.version), (1, 1, 1));
     assert_eq!(answer[greeted.len()..], frame(UNSUPPORTED, 1, &[]));
 
     // Catch-up tolerates them too. It skips an entry of unknown format and accepts the rest of the frame.
     let (extended, unknown) = future_publications(newer);
-    let push = CatchUpFrame::Push(vec![Bytes::from(unknown.clone()), Bytes::copy_from_slice(extended.bytes())]);
-    let request = [greeting, frame(0x55, 1, &[9; 5000]), push.encode(2)].concat();
+    let push = CatalogueSyncFrame::Push(vec![Bytes::from(unknown.clone()), Bytes::copy_from_slice(extended.bytes())]);
+    let request = [handshake, frame(0x55, 1, &[9; 5000]), push.encode(2)].concat();
     let answer = exchange(newer, older, "catalogue", &request, 3 * HEADER_BYTES + 9 + 2).await;
-    let expected = [frame(UNSUPPORTED, 1, &[]), CatchUpFrame::Taken(1).encode(2)].concat();
+    let expected = [frame(UNSUPPORTED, 1, &[]), CatalogueSyncFrame::Taken(1).encode(2)].concat();
     assert_eq!(answer[HEADER_BYTES + 9..], expected);
     assert!(older.has(extended.publication()));
     // The older node forwards the extended publication unchanged through catch-up.

@@ -133,7 +133,7 @@ async fn each_worker_is_reported_and_recovers(fault: WorkerFault, after: Duratio
     nas.http(Login::Drive, "PUT /dav/drive/new", "new").await.expect("it is acknowledged");
     home.put(NAS, "edited/new", "new").await;
     nas.library.end_login("lost".to_owned()).await.expect("it is saved");
-    nas.library.services().catalogue.roster().notify();
+    nas.library.services().catalogue.member_list().notify();
     for number in 0..900 {
         home.write(NAS, &format!("shared/{number:0240}"), "only a large state is shelved");
     }
@@ -216,7 +216,7 @@ async fn restart_ends_a_crash_of_which_another_machine_has_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn trash_on_a_full_disk_asks_for_room() {
+async fn trash_on_a_full_disk_asks_for_space() {
     let mut home = Household::found(1).await;
     home.save(NAS, "docs", "1").await;
     home.rm(NAS, "docs").await;

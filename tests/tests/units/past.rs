@@ -38,7 +38,7 @@ fn stored_after(writes: impl IntoIterator<Item = (u64, RetentionRule, u64)>) -> 
 fn versions_stay_for_a_day_or_by_their_count() {
     use RetentionRule::{Counted, Timed};
     let series = |step: u64, rule, count| Vec::from_iter((0..50).map(|at| (DAY + at * step, rule, count)));
-    for (story, first, then, expected) in [
+    for (scenario, first, then, expected) in [
         ("adds", series(1, Counted, 10), vec![], 10),
         ("adds that keep all", series(DAY, Counted, u64::MAX), vec![], 51),
         ("edits within a day", series(60, Timed, 10), vec![], 51),
@@ -50,7 +50,7 @@ fn versions_stay_for_a_day_or_by_their_count() {
         ("a lower count waits", series(1, Counted, 30), vec![(2 * DAY, Counted, 2), (32 * DAY, Counted, 2)], 31),
         ("for the trash period", series(1, Counted, 30), vec![(2 * DAY, Counted, 2), (33 * DAY, Counted, 2)], 2),
     ] {
-        assert_eq!(stored_after([first, then].concat()), expected, "{story}");
+        assert_eq!(stored_after([first, then].concat()), expected, "{scenario}");
     }
 }
 
@@ -127,7 +127,7 @@ fn batches_enter_once_and_leave_when_they_are_over() {
         TreeEdit::Put { .. } => "put",
         _ => "",
     };
-    for (story, old, new, edit, oldest) in [
+    for (scenario, old, new, edit, oldest) in [
         ("a new one", (1, 50), Some((2, 100)), "put", Some(50)),
         ("examined again after a crash", (1, 50), Some((1, 100)), "", Some(50)),
         ("the last one is over", (1, 9), None, "remove", None),
@@ -137,7 +137,7 @@ fn batches_enter_once_and_leave_when_they_are_over() {
             |new| TrashEntry { batch: batch(new), path: vec!["a".into()], link, attributes: None, wrapped_key: None };
         let new = new.map(entry);
         let (edits, start) = plan_edits(&[batch(old)], new.iter().collect(), &|of| of.since < 10, 100);
-        assert_eq!((&*String::from_iter(edits.iter().map(word)), start), (edit, oldest), "{story}");
+        assert_eq!((&*String::from_iter(edits.iter().map(word)), start), (edit, oldest), "{scenario}");
     }
 }
 
@@ -157,7 +157,7 @@ fn trash_leaves_out_what_programs_delete_all_day() {
 
 #[test]
 fn forgetting_spares_heads_and_all_after_the_first_later_version() {
-    for (story, times, lowest_head, below, deleted_below) in [
+    for (scenario, times, lowest_head, below, deleted_below) in [
         ("all are later", [50, 60, 70, 80], 4, 1, 0),
         ("what version 3 deleted stays", [10, 20, 70, 80], 4, 3, 2),
         ("all are earlier", [10, 20, 30, 40], 4, 4, 4),
@@ -165,6 +165,6 @@ fn forgetting_spares_heads_and_all_after_the_first_later_version() {
         ("a clock was behind", [10, 60, 30, 40], 4, 2, 1),
     ] {
         let bounds = ForgetBounds::before(50, (1..).zip(times), 4, lowest_head);
-        assert_eq!(bounds, ForgetBounds { below, deleted_below }, "{story}");
+        assert_eq!(bounds, ForgetBounds { below, deleted_below }, "{scenario}");
     }
 }

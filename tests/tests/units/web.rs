@@ -67,7 +67,7 @@ fn dashboard_is_small_and_self_contained() {
 }
 
 #[test]
-fn oldest_items_make_room() -> io::Result<()> {
+fn oldest_items_make_space() -> io::Result<()> {
     let directory = tempfile::tempdir()?;
     let paths = [0, 1, 2, 3, 4].map(|item| directory.path().join(format!("cache/7/{item}")));
     paths.iter().try_for_each(|path| insert(path, &[0; 5000], 5 * BLOCK_BYTES))?;

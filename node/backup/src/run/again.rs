@@ -60,8 +60,8 @@ impl BackupRun<'_> {
             let parents =
                 if losses.has_lost_trees { self.whole_trees.iter().copied().collect() } else { vec![snapshot.tree] };
             let selected = SelectedVersion::new(snapshot.path.clone(), version);
-            let mends = Some(BrokenSnapshot { snapshot, parents });
-            return Ok(Some(DueVersion { selected, done: 0, is_retry: false, mends }));
+            let repairs = Some(BrokenSnapshot { snapshot, parents });
+            return Ok(Some(DueVersion { selected, done: 0, is_retry: false, repairs }));
         }
         Ok(None)
     }

@@ -88,8 +88,8 @@ struct ArchiveRecordsInner {
     /// The entries that may have withdrawn versions.
     withdrawn: Mutex<BTreeSet<EntryKey>>,
     /// The entries that have lost records since the indexer last asked.
-    thinned: Mutex<BTreeSet<EntryKey>>,
-    has_thinned: Notify,
+    pruned: Mutex<BTreeSet<EntryKey>>,
+    has_pruned: Notify,
 }
 
 /// Returns whether a store is an archive. A `setting` decides that, and is remembered.
@@ -139,8 +139,8 @@ impl ArchiveRecords {
             trash_period,
             changing: tokio::sync::Mutex::default(),
             withdrawn: Mutex::default(),
-            thinned: Mutex::default(),
-            has_thinned: Notify::new(),
+            pruned: Mutex::default(),
+            has_pruned: Notify::new(),
         }))
     }
 
@@ -175,7 +175,7 @@ impl ArchiveRecords {
         let changes = below.iter().chain([&record]).map(|record| (record.key(), Some(record.encode())));
         self.0.store.change_records(changes.collect()).await?;
         if !self.is_live(version) {
-            self.on_thinned(version.key());
+            self.on_pruned(version.key());
         }
         Ok(())
     }
@@ -193,7 +193,7 @@ impl ArchiveRecords {
             }
         }
         self.0.store.change_records(changes).await?;
-        dropped.iter().for_each(|version| self.on_thinned(version.key()));
+        dropped.iter().for_each(|version| self.on_pruned(version.key()));
         Ok(())
     }
 
@@ -232,7 +232,7 @@ impl ArchiveRecords {
             let release = |record| ArchiveRecord { is_released: true, ..record };
             let changes = records.into_iter().map(release).map(|record| (record.key(), Some(record.encode())));
             self.0.store.change_records(changes.collect()).await?;
-            self.on_thinned(entry);
+            self.on_pruned(entry);
         }
         Ok(())
     }
@@ -260,9 +260,9 @@ impl ArchiveRecords {
 
     /// Waits for entries whose held versions have changed without a change of the catalogue. Cancel-safe; supports one
     /// waiter.
-    pub(super) async fn next_thinned(&self) -> BTreeSet<EntryKey> {
-        self.0.has_thinned.notified().await;
-        std::mem::take(&mut lock(&self.0.thinned))
+    pub(super) async fn next_pruned(&self) -> BTreeSet<EntryKey> {
+        self.0.has_pruned.notified().await;
+        std::mem::take(&mut lock(&self.0.pruned))
     }
 
     /// Returns the pins that reference the held versions of an entry, by id. Blocks on the disk.
@@ -349,10 +349,10 @@ impl ArchiveRecords {
         self.0.catalogue.is_live(version)
     }
 
-    fn on_thinned(&self, entry: EntryKey) {
+    fn on_pruned(&self, entry: EntryKey) {
         lock(&self.0.withdrawn).insert(entry);
-        lock(&self.0.thinned).insert(entry);
-        self.0.has_thinned.notify_one();
+        lock(&self.0.pruned).insert(entry);
+        self.0.has_pruned.notify_one();
     }
 
     /// Returns the seconds that this machine has run. No date can move them.

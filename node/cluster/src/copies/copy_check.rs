@@ -20,7 +20,7 @@ use tokio::{
 
 use super::{
     repair::{RepairDeps, RepairOverview, RepairService},
-    transfer::Greeting,
+    transfer::PeerHandshake,
 };
 
 /// Number of nearest machines that are asked.
@@ -126,7 +126,7 @@ struct CopyCheckState {
     running_since: Option<Instant>,
     last: Option<FinishedCheck>,
     /// The latest greeting of each recently seen storing peer that was asked, and its time.
-    greetings: BTreeMap<PeerId, (Greeting, Instant)>,
+    handshakes: BTreeMap<PeerId, (PeerHandshake, Instant)>,
 }
 
 /// Runs one check at a time and caches its result. Cheap to clone.
@@ -170,13 +170,13 @@ impl CopyCheck {
     }
 
     /// Returns the greeting that `peer` last sent to a check, which states its space.
-    pub fn greeting(&self, peer: &PeerId) -> Option<Greeting> {
-        self.state.borrow().greetings.get(peer).map(|(greeting, _)| greeting.clone())
+    pub fn handshake(&self, peer: &PeerId) -> Option<PeerHandshake> {
+        self.state.borrow().handshakes.get(peer).map(|(handshake, _)| handshake.clone())
     }
 
     async fn run(&self, revision: NetworkRevision) -> Option<FinishedCheck> {
         let same_catalogue = self.state.borrow().last.clone().filter(|last| last.revision.0 == revision.0);
-        let (wanted, greeting_age) = match same_catalogue {
+        let (wanted, handshake_age) = match same_catalogue {
             Some(last) => (last.findings.wanted, MAX_PAUSE),
             None => (self.wanted_copies().await?, Duration::ZERO),
         };
@@ -185,7 +185,7 @@ impl CopyCheck {
         let mut peers = self.deps.locate.ranked_cached(&Key::from(&local), MAX_ASKED);
         peers.retain(|peer| *peer != local);
         let began = Instant::now();
-        let (findings, ()) = tokio::join!(self.compare(&peers, wanted), self.refresh_greetings(&peers, greeting_age));
+        let (findings, ()) = tokio::join!(self.compare(&peers, wanted), self.refresh_handshakes(&peers, handshake_age));
         let (mut findings, took) = (findings?, began.elapsed());
         if !findings.is_conclusive() && took < MAX_WAIT {
             sleep(RETRY_DELAY).await;
@@ -239,13 +239,13 @@ impl CopyCheck {
         Some(CopyFindings { wanted, local, complete })
     }
 
-    async fn refresh_greetings(&self, peers: &[PeerId], max_age: Duration) {
+    async fn refresh_handshakes(&self, peers: &[PeerId], max_age: Duration) {
         let recent = self.deps.locate.last_seen();
-        self.state.send_modify(|state| state.greetings.retain(|peer, _| recent.contains_key(peer)));
+        self.state.send_modify(|state| state.handshakes.retain(|peer, _| recent.contains_key(peer)));
         let refresh = |peer: PeerId| async move {
-            let due = self.state.borrow().greetings.get(&peer).is_none_or(|(_, at)| at.elapsed() >= max_age);
-            if due && let Ok(Ok(greeting)) = timeout(PEER_TIMEOUT, self.deps.transfer.refresh(peer)).await {
-                self.state.send_modify(|state| drop(state.greetings.insert(peer, (greeting, Instant::now()))));
+            let due = self.state.borrow().handshakes.get(&peer).is_none_or(|(_, at)| at.elapsed() >= max_age);
+            if due && let Ok(Ok(handshake)) = timeout(PEER_TIMEOUT, self.deps.transfer.refresh(peer)).await {
+                self.state.send_modify(|state| drop(state.handshakes.insert(peer, (handshake, Instant::now()))));
             }
         };
         join_all(peers.iter().copied().map(refresh)).await;

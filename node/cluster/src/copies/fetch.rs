@@ -195,7 +195,7 @@ pub enum FetchPurpose {
     /// A user's read, which goes into the cache.
     Read,
     /// A drill, which uses nothing that this machine has.
-    Drill,
+    RestoreTest,
 }
 
 /// One reader's fetches for a root and its publishers. Cheap to clone; the driver task ends with the last clone.
@@ -392,7 +392,7 @@ impl FetchJob {
         match purpose {
             FetchPurpose::Work | FetchPurpose::Read => transfer.throttle().record_chunks(1),
             FetchPurpose::Background => {}
-            FetchPurpose::Drill => return self.inner.queue().request(cid, bytes).await,
+            FetchPurpose::RestoreTest => return self.inner.queue().request(cid, bytes).await,
         }
         let read_cache = read_cache.as_ref().filter(|cache| cache.is_on());
         let failure = match store.get(&cid.hash).await {
@@ -433,7 +433,7 @@ impl FetchJob {
 
     /// Returns whether what this machine has of a chunk may stand in for a read of it.
     fn takes_shortcuts(&self) -> bool {
-        !self.decrypts() && self.inner.fetch.purpose != FetchPurpose::Drill
+        !self.decrypts() && self.inner.fetch.purpose != FetchPurpose::RestoreTest
     }
 }
 

@@ -28,7 +28,7 @@ use p2p_protocol::{
     Key, Label, Multihash, PeerId,
     locate::{
         LocateTable,
-        greeter::{GreetRequest, Greeter, GreeterInput},
+        handshake_scheduler::{HandshakeInput, HandshakeRequest, HandshakeScheduler},
     },
     replication::PeerFlags,
     wire::version::{ALL_KEYS, COPY_SETTINGS, PREFIX_TREES},
@@ -38,8 +38,8 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::transfer::{Greeting, TransferService};
-use crate::peers::roster::SharedRoster;
+use super::transfer::{PeerHandshake, TransferService};
+use crate::peers::member_list::SharedMemberList;
 
 /// Maximum wait for the first discovery round.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,9 +53,9 @@ const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Concurrent dials to the peers from one lookup.
 const CONCURRENT_DIALS: usize = 8;
 /// Maximum buffered greetings from peers whose network is not known yet. Equals the number of concurrent handshakes.
-const MAX_EARLY_GREETINGS: usize = 128;
+const MAX_EARLY_HANDSHAKES: usize = 128;
 /// Lifetime of a buffered greeting; longer than a handshake takes.
-const EARLY_GREETING_TTL: Duration = Duration::from_secs(10);
+const EARLY_HANDSHAKE_TTL: Duration = Duration::from_secs(10);
 /// Number of peers' abilities at which those of disconnected peers are forgotten: four times the most members.
 const MAX_ABILITIES: usize = 4096;
 
@@ -108,9 +108,9 @@ impl LocateInner {
     }
 
     /// Records a peer's greeting, received on the connection with this `epoch`.
-    fn record_greeting(&self, peer: PeerId, epoch: u64, greeting: Greeting) {
+    fn record_handshake(&self, peer: PeerId, epoch: u64, handshake: PeerHandshake) {
         let connected = self.network.peers().borrow().peers.get(&peer).is_some_and(|row| row.connected);
-        let Greeting { hello, storing, full, failing, draining, label, .. } = greeting;
+        let PeerHandshake { hello, storing, full, failing, draining, label, .. } = handshake;
         let abilities = PeerAbilities {
             storing,
             prefix_trees: hello.features & PREFIX_TREES != 0,
@@ -132,7 +132,7 @@ impl LocateInner {
             draining: draining || outdated,
             indexes_all: hello.features & ALL_KEYS != 0,
         };
-        let changed = table.on_greeting(now(), (peer, label), epoch, connected, reported);
+        let changed = table.on_handshake(now(), (peer, label), epoch, connected, reported);
         drop(table);
         self.notify_if(changed || stored_before && !storing);
     }
@@ -189,37 +189,37 @@ impl LocateInner {
             Ok(table) => epoch(&table),
             Err(_) => None,
         };
-        if let (Some(epoch), Ok(greeting)) = (epoch, self.transfer.greeting(peer).await) {
-            self.record_greeting(peer, epoch, greeting);
+        if let (Some(epoch), Ok(handshake)) = (epoch, self.transfer.handshake(peer).await) {
+            self.record_handshake(peer, epoch, handshake);
         }
     }
 }
 
 /// Performs the greeter's I/O: watches the peer table and runs greetings.
-struct GreeterDriver {
+struct HandshakeDriver {
     shared: Arc<LocateInner>,
     peers: watch::Receiver<Arc<PeerTable>>,
-    incoming: mpsc::Receiver<(PeerId, Greeting)>,
+    incoming: mpsc::Receiver<(PeerId, PeerHandshake)>,
     /// The latest greeting, with its arrival time, of each peer whose network is not known yet.
-    early: Vec<(Instant, PeerId, Greeting)>,
+    early: Vec<(Instant, PeerId, PeerHandshake)>,
     /// Pending inputs for the greeter, bounded by the number of early greetings.
-    inputs: VecDeque<GreeterInput>,
+    inputs: VecDeque<HandshakeInput>,
     /// Greetings in flight, bounded by the greeter.
-    running: FuturesUnordered<BoxFuture<'static, GreeterInput>>,
+    running: FuturesUnordered<BoxFuture<'static, HandshakeInput>>,
     settled: watch::Sender<bool>,
     worker: WorkerHandle,
 }
 
-impl GreeterDriver {
+impl HandshakeDriver {
     /// Handles an unsolicited greeting. It supersedes any buffered greeting from that peer.
-    fn on_greeting(&mut self, peer: PeerId, greeting: Greeting) {
+    fn on_handshake(&mut self, peer: PeerId, handshake: PeerHandshake) {
         self.forget_early(&peer);
         if let Some(epoch) = self.shared.epoch(&peer) {
-            self.shared.record_greeting(peer, epoch, greeting);
-            self.inputs.push_back(GreeterInput::Received { peer, epoch });
-        } else if self.early.len() < MAX_EARLY_GREETINGS {
+            self.shared.record_handshake(peer, epoch, handshake);
+            self.inputs.push_back(HandshakeInput::Received { peer, epoch });
+        } else if self.early.len() < MAX_EARLY_HANDSHAKES {
             // If the buffer is full, the greeter contacts the peer shortly afterwards.
-            self.early.push((Instant::now(), peer, greeting));
+            self.early.push((Instant::now(), peer, handshake));
         }
     }
 
@@ -229,46 +229,46 @@ impl GreeterDriver {
     }
 
     /// Applies the current peer table and returns it as an input for the greeter.
-    fn on_peers_changed(&mut self) -> GreeterInput {
-        self.early.retain(|(reported, _, _)| reported.elapsed() < EARLY_GREETING_TTL);
-        let known = |(_, peer, _): &mut (Instant, PeerId, Greeting)| self.shared.epoch(peer).is_some();
+    fn on_peers_changed(&mut self) -> HandshakeInput {
+        self.early.retain(|(reported, _, _)| reported.elapsed() < EARLY_HANDSHAKE_TTL);
+        let known = |(_, peer, _): &mut (Instant, PeerId, PeerHandshake)| self.shared.epoch(peer).is_some();
         let known: Vec<_> = self.early.extract_if(.., known).collect();
         // These inputs are queued, so the greeter first receives the table that lists the peers as connected.
-        known.into_iter().for_each(|(_, peer, greeting)| self.on_greeting(peer, greeting));
+        known.into_iter().for_each(|(_, peer, handshake)| self.on_handshake(peer, handshake));
         let table = self.peers.borrow_and_update().clone();
         let is_connected = |peer: &PeerId| table.peers.get(peer).is_some_and(|row| row.connected);
         let changed = self.shared.table().update_connected(now(), is_connected);
         self.shared.notify_if(changed);
         let protocol = self.shared.transfer.protocol();
         let connected = table.peers.iter().filter(|(_, row)| row.connected && protocol.is_supported_by(&row.protocols));
-        GreeterInput::Peers {
+        HandshakeInput::Peers {
             connected: connected.map(|(peer, row)| (*peer, row.epoch)).collect(),
             discovered: table.discovered,
         }
     }
 }
 
-impl StateMachineIo<Greeter> for GreeterDriver {
-    fn execute(&mut self, GreetRequest { peer, epoch, refresh }: GreetRequest) {
+impl StateMachineIo<HandshakeScheduler> for HandshakeDriver {
+    fn execute(&mut self, HandshakeRequest { peer, epoch, refresh }: HandshakeRequest) {
         let shared = self.shared.clone();
-        let greeting = async move {
+        let handshake = async move {
             let reported =
-                if refresh { shared.transfer.refresh(peer).await } else { shared.transfer.greeting(peer).await };
+                if refresh { shared.transfer.refresh(peer).await } else { shared.transfer.handshake(peer).await };
             match reported {
-                Ok(greeting) => {
-                    shared.record_greeting(peer, epoch, greeting);
-                    GreeterInput::Greeted { peer, epoch }
+                Ok(handshake) => {
+                    shared.record_handshake(peer, epoch, handshake);
+                    HandshakeInput::Greeted { peer, epoch }
                 }
                 Err(error) => {
                     tracing::debug!(%peer, %error, "a peer could not be greeted");
-                    GreeterInput::Failed { peer, epoch }
+                    HandshakeInput::Failed { peer, epoch }
                 }
             }
         };
-        self.running.push(greeting.boxed());
+        self.running.push(handshake.boxed());
     }
 
-    async fn next_input(&mut self) -> Option<GreeterInput> {
+    async fn next_input(&mut self) -> Option<HandshakeInput> {
         loop {
             if let Some(input) = self.inputs.pop_front() {
                 return Some(input);
@@ -278,17 +278,17 @@ impl StateMachineIo<Greeter> for GreeterDriver {
                 Some(answer) = self.running.next() => {
                     // The request was sent after the peer was identified, so its reply is newer than any buffered
                     // greeting.
-                    if let GreeterInput::Greeted { peer, .. } = &answer {
+                    if let HandshakeInput::Greeted { peer, .. } = &answer {
                         self.forget_early(&peer.clone());
                     }
                     return Some(answer);
                 }
-                Some((peer, greeting)) = self.incoming.recv() => self.on_greeting(peer, greeting),
+                Some((peer, handshake)) = self.incoming.recv() => self.on_handshake(peer, handshake),
             }
         }
     }
 
-    fn on_idle(&mut self, machine: &Greeter) {
+    fn on_idle(&mut self, machine: &HandshakeScheduler) {
         self.settled.send_if_modified(|settled| std::mem::replace(settled, machine.is_settled()) != *settled);
         let (connected, greeted) = machine.counts();
         if connected == greeted {
@@ -304,7 +304,7 @@ async fn announce_changes(shared: Arc<LocateInner>, _worker: WorkerHandle) {
     let transfer = &shared.transfer;
     let mut announced = None;
     loop {
-        let reported = Some(transfer.greeting_revision());
+        let reported = Some(transfer.handshake_revision());
         if announced != reported {
             transfer.announce(shared.connected_peers()).await;
             announced = reported;
@@ -324,7 +324,7 @@ impl LocateService {
         peers.mark_changed();
         let table = Mutex::new(LocateTable::new(network.local(), storing));
         let (started, lookup_lock) = (Instant::now(), tokio::sync::Mutex::default());
-        let incoming = transfer.subscribe_greetings();
+        let incoming = transfer.subscribe_handshakes();
         let shared = Arc::new(LocateInner {
             network,
             transfer,
@@ -339,10 +339,10 @@ impl LocateService {
         let (world, announcer) = (shared.clone(), shared.clone());
         workers.spawn("greeting", |worker| {
             let (early, inputs, running) = (Vec::new(), VecDeque::new(), FuturesUnordered::new());
-            let greeter = Greeter::new(world.network.local());
+            let handshake_scheduler = HandshakeScheduler::new(world.network.local());
             runner::run(
-                greeter,
-                GreeterDriver { shared: world, peers, incoming, early, inputs, running, settled, worker },
+                handshake_scheduler,
+                HandshakeDriver { shared: world, peers, incoming, early, inputs, running, settled, worker },
             )
         });
         workers.spawn("telling of itself", |worker| announce_changes(announcer, worker));
@@ -432,15 +432,15 @@ impl LocateService {
     }
 
     /// Stops expecting the machines that have left, and keeps labels and abilities only of those that the roster knows.
-    pub(crate) fn follow_roster(&self, roster: &SharedRoster) {
-        let roster = roster.current().clone();
-        let retired = roster.retired();
+    pub(crate) fn follow_member_list(&self, member_list: &SharedMemberList) {
+        let member_list = member_list.current().clone();
+        let retired = member_list.retired();
         let changed = self.shared.table().forget(|peer| retired.contains(peer));
         self.shared.notify_if(changed);
         {
             let mut labels = lock(&self.shared.remembered_labels);
-            labels.retain(|peer, _| roster.get(peer).is_some() || roster.is_given_up(peer));
-            for note in roster.notes().map(|signed| signed.note()).filter(|note| !note.label.is_empty()) {
+            labels.retain(|peer, _| member_list.get(peer).is_some() || member_list.is_given_up(peer));
+            for note in member_list.notes().map(|signed| signed.note()).filter(|note| !note.label.is_empty()) {
                 labels.entry(note.machine).or_insert_with(|| note.label.clone());
             }
         }
@@ -449,7 +449,7 @@ impl LocateService {
             let before = known.len();
             // That of a storing machine shows a founder that it is not alone, however long it has slept.
             known.retain(|peer, of| {
-                connected.contains(peer) || roster.get(peer).is_some() || of.storing && !retired.contains(peer)
+                connected.contains(peer) || member_list.get(peer).is_some() || of.storing && !retired.contains(peer)
             });
             known.len() < before
         });
@@ -524,9 +524,9 @@ impl LocateService {
         let transfer = &self.shared.transfer;
         let connected = self.storing().into_iter().filter(|(_, connected, _)| *connected);
         let asked = connected.map(|(peer, ..)| timeout(LOOKUP_TIMEOUT, transfer.refresh(peer)));
-        let greetings = join_all(asked).await.into_iter().flatten().flatten();
-        let storing = greetings.chain([transfer.own_greeting()]).filter(|greeting| greeting.storing);
-        storing.map(|greeting| greeting.free_bytes).fold(0, u64::saturating_add)
+        let handshakes = join_all(asked).await.into_iter().flatten().flatten();
+        let storing = handshakes.chain([transfer.own_handshake()]).filter(|handshake| handshake.storing);
+        storing.map(|handshake| handshake.free_bytes).fold(0, u64::saturating_add)
     }
 
     /// Storing peers connected now, this node not counted.

@@ -63,7 +63,7 @@ use super::{
     references::{ReferenceTable, RowPage},
     transfer::TransferService,
 };
-use crate::names::{catalogue::Catalogue, catch_up::CatchUpService};
+use crate::names::{catalogue::Catalogue, catalogue_sync::CatalogueSyncService};
 
 /// Capacity of the repair loop's input queue. Inputs are small, and senders wait when it is full.
 const INPUT_QUEUE: usize = 256;
@@ -162,7 +162,7 @@ pub struct RepairDeps {
     /// The catalogue of publications.
     pub catalogue: Catalogue,
     /// Runs catch-ups with peers.
-    pub catch_up: CatchUpService,
+    pub catalogue_sync: CatalogueSyncService,
     /// Audits neighbours and requests proofs.
     pub audit: AuditService,
     /// Set on an archive.

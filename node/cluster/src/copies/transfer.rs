@@ -33,7 +33,7 @@ use p2p_node_util::{
     boxed, lock,
     worker::{TaskGroup, WorkerHandle},
 };
-pub use p2p_protocol::wire::transfer::{Greeting, HeldChunk};
+pub use p2p_protocol::wire::transfer::{HeldChunk, PeerHandshake};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Multihash, PeerId,
     token_bucket::TokenBucket,
@@ -153,7 +153,7 @@ struct TransferInner {
     /// Notified when the label or the leaving flag is set.
     presence_changed: Notify,
     /// Subscriber to the greetings of peers.
-    greeting_tx: Mutex<Option<mpsc::Sender<(PeerId, Greeting)>>>,
+    handshake_tx: Mutex<Option<mpsc::Sender<(PeerId, PeerHandshake)>>>,
     slots: Mutex<HashMap<PeerId, Arc<TransferSlot>>>,
     inbound: Mutex<HashMap<PeerId, Vec<(u64, CancellationToken)>>>,
     /// Traffic counters for direct and relayed sessions, in that order.
@@ -215,11 +215,11 @@ impl TransferInner {
         self.network.peers().borrow().peers.get(peer).is_some_and(|row| row.relayed)
     }
 
-    fn packs_chunks_with(&self, peer: &Greeting) -> bool {
+    fn packs_chunks_with(&self, peer: &PeerHandshake) -> bool {
         self.network.protocol_support().features & peer.hello.features & PACKED_CHUNKS != 0
     }
 
-    fn own_greeting(&self) -> Greeting {
+    fn own_handshake(&self) -> PeerHandshake {
         let usage = self.store.usage();
         let storing = self.storing && usage.capacity_bytes > 0;
         let dialect = self.network.protocol_support();
@@ -230,9 +230,9 @@ impl TransferInner {
         let (capacity_bytes, free_bytes) = (usage.capacity_bytes, usage.free_bytes);
         let full = storing && usage.full;
         let failing = self.store.last_disk_status().state == DiskState::Failing;
-        let greeting = Greeting { hello, storing, full, failing, draining, capacity_bytes, free_bytes, label };
-        presence.record(&greeting);
-        greeting
+        let handshake = PeerHandshake { hello, storing, full, failing, draining, capacity_bytes, free_bytes, label };
+        presence.record(&handshake);
+        handshake
     }
 
     /// Bans a peer for a protocol violation. All bans of this protocol happen here.
@@ -360,7 +360,7 @@ impl TransferService {
             storing,
             presence: Mutex::default(),
             presence_changed: Notify::new(),
-            greeting_tx: Mutex::default(),
+            handshake_tx: Mutex::default(),
             slots: Mutex::default(),
             inbound: Mutex::default(),
             traffic: Default::default(),
@@ -383,12 +383,12 @@ impl TransferService {
     }
 
     /// Returns the peer's latest greeting, opening a session if needed.
-    pub async fn greeting(&self, peer: PeerId) -> Result<Greeting, TransferError> {
-        Ok(self.shared.session(peer).await?.greeting())
+    pub async fn handshake(&self, peer: PeerId) -> Result<PeerHandshake, TransferError> {
+        Ok(self.shared.session(peer).await?.handshake())
     }
 
     /// Requests a new greeting from the peer.
-    pub async fn refresh(&self, peer: PeerId) -> Result<Greeting, TransferError> {
+    pub async fn refresh(&self, peer: PeerId) -> Result<PeerHandshake, TransferError> {
         self.shared.session(peer).await?.refresh().await
     }
 
@@ -489,8 +489,8 @@ impl TransferService {
         let session = self.shared.session(peer).await?;
         let age_seconds = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
         for batch in hashes.chunks(MAX_RENEWALS) {
-            let greeting = session.give_up(batch.to_vec(), age_seconds).await?;
-            self.shared.on_greeting(peer, greeting).await;
+            let handshake = session.give_up(batch.to_vec(), age_seconds).await?;
+            self.shared.on_handshake(peer, handshake).await;
         }
         Ok(())
     }
@@ -582,8 +582,8 @@ impl TransferService {
     }
 
     /// Returns this node's current greeting.
-    pub fn own_greeting(&self) -> Greeting {
-        self.shared.own_greeting()
+    pub fn own_handshake(&self) -> PeerHandshake {
+        self.shared.own_handshake()
     }
 
     /// Returns the session to `peer`, with its windows scaled to the round-trip time.

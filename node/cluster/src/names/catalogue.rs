@@ -18,6 +18,7 @@ pub(crate) mod ledger;
 mod list;
 mod load;
 mod lookup;
+mod membership_notes;
 pub mod migrate;
 mod notes;
 mod publish;
@@ -25,7 +26,6 @@ mod rate_limit;
 pub(crate) mod records;
 mod recovery;
 mod rename;
-mod roster_notes;
 mod shared;
 mod snapshots;
 mod trash_trees;
@@ -56,8 +56,8 @@ use p2p_node_util::{
 use p2p_protocol::{
     Cid, PeerId,
     catalogue::{CatalogueLimits, EntryKey, MergeOutcome, Publication, SignedPublication},
+    member_list::SignedMembershipNote,
     reconcile::Fingerprint,
-    roster::SignedRosterNote,
     wire::announce,
 };
 use rate_limit::GossipLimiter;
@@ -73,13 +73,13 @@ pub use self::{
     snapshots::{local_date, local_offset_minutes},
     trash_trees::trash_tree_name,
 };
-use crate::{names::trash::OverdueTrash, peers::roster::SharedRoster};
+use crate::{names::trash::OverdueTrash, peers::member_list::SharedMemberList};
 
 /// Capacity of the gossip queue. A message is under a kilobyte and takes about 50 µs to verify. Catch-up recovers any
 /// that overflow.
 const GOSSIP_QUEUE_LEN: usize = 256;
 /// Maximum wait for the first catch-up with the connected peers.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+const CATALOGUE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An error from starting the catalogue.
 #[derive(Debug, thiserror::Error)]
@@ -133,7 +133,7 @@ pub struct GossipCounts {
 
 /// How far this run has come in comparing its catalogue with a peer's.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum FirstCatchUp {
+pub enum FirstCatalogueSync {
     /// It has met no peer.
     NoPeer,
     /// Each comparison is still running, or has broken off.
@@ -195,7 +195,7 @@ impl Catalogue {
 
     /// Waits until this node has compared its catalogue with each peer that is connected (10 s at the most).
     pub async fn caught_up(&self) {
-        self.caught_up_within(CATCH_UP_TIMEOUT).await;
+        self.caught_up_within(CATALOGUE_SYNC_TIMEOUT).await;
     }
 
     /// As [`caught_up`](Self::caught_up), with another limit.
@@ -205,9 +205,9 @@ impl Catalogue {
     }
 
     /// Returns the stage of this run's first catch-up. It waits 10 s for one that has begun.
-    pub async fn first_catch_up(&self) -> FirstCatchUp {
-        let mut stage = self.ledger.first_catch_up();
-        let _ = timeout(CATCH_UP_TIMEOUT, stage.wait_for(|stage| *stage != FirstCatchUp::Begun)).await;
+    pub async fn first_catalogue_sync(&self) -> FirstCatalogueSync {
+        let mut stage = self.ledger.first_catalogue_sync();
+        let _ = timeout(CATALOGUE_SYNC_TIMEOUT, stage.wait_for(|stage| *stage != FirstCatalogueSync::Begun)).await;
         *stage.borrow()
     }
 
@@ -247,8 +247,8 @@ impl Catalogue {
     }
 
     /// Returns the machines of the network, whose notes travel with the publications.
-    pub fn roster(&self) -> &Arc<SharedRoster> {
-        &self.ledger.roster
+    pub fn member_list(&self) -> &Arc<SharedMemberList> {
+        &self.ledger.member_list
     }
 
     /// Returns whether anything of this publisher is retained.
@@ -345,7 +345,7 @@ async fn validate_gossip(ledger: &Ledger, limiter: &mut GossipLimiter, message: 
     match announce::signed_bytes(&message.data) {
         Ok(bytes) if ledger.contains(bytes) => return GossipVerdict::Ignore,
         _ if !limiter.allow_forwarder(message.from, now()) => return GossipVerdict::Ignore,
-        Ok(bytes) if SignedRosterNote::is_note(bytes) => {
+        Ok(bytes) if SignedMembershipNote::is_note(bytes) => {
             let is_new = ledger.receive_note(bytes).await == Some(true);
             return if is_new { GossipVerdict::Accept } else { GossipVerdict::Ignore };
         }

@@ -3,7 +3,7 @@
 //! An older program skips a publication with a prefix tree, so it keeps no copies for it. Manifests therefore stay flat
 //! until every peer that matters has offered the feature in a greeting. The first such publication that a node retains
 //! ends the wait, whichever node made it. From then on a peer without the feature is *outdated*: `locate` treats it as
-//! draining, and `catch_up` withholds what could make it delete chunks.
+//! draining, and `catalogue_sync` withholds what could make it delete chunks.
 
 use std::{
     collections::BTreeSet,
@@ -27,7 +27,7 @@ use crate::{
     copies::locate::{AbilitiesByPeer, LocateService, PeerAbilities},
     names::{
         catalogue::{Catalogue, ledger::Ledger, records::peer_in_key},
-        catch_up::CatchUpService,
+        catalogue_sync::CatalogueSyncService,
     },
 };
 
@@ -37,7 +37,7 @@ const ABILITIES: RecordTable<(PeerId, PeerAbilities)> =
 pub(crate) const FORMATS: StoredFormats = &[&ABILITIES];
 
 /// How long one add per run waits for peers that have just joined to greet. Exceeds the greeter's tie-break delay.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before a failed write is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -57,7 +57,7 @@ fn decode_abilities(key: &[u8], value: &Bytes) -> Option<(PeerId, PeerAbilities)
 pub struct ManifestRollout {
     ledger: Arc<Ledger>,
     locate: LocateService,
-    catch_up: CatchUpService,
+    catalogue_sync: CatalogueSyncService,
     /// Whether an add has waited for greetings.
     has_waited: Arc<AtomicBool>,
 }
@@ -70,15 +70,15 @@ impl ManifestRollout {
     pub fn start(
         catalogue: &Catalogue,
         locate: LocateService,
-        catch_up: CatchUpService,
+        catalogue_sync: CatalogueSyncService,
         tasks: &TaskGroup,
     ) -> Result<Self, StoreError> {
-        let rollout = Self { ledger: catalogue.ledger().clone(), locate, catch_up, has_waited: Arc::default() };
+        let rollout = Self { ledger: catalogue.ledger().clone(), locate, catalogue_sync, has_waited: Arc::default() };
         let records = ABILITIES.list_readable(rollout.ledger.store(), &rollout.prefix())?;
         let saved: AbilitiesByPeer = records.into_iter().map(|(_, record)| record).collect();
         // Members expire and these records do not, so a founder that slept for a month does not believe itself alone.
         let unheard = PeerAbilities { storing: true, prefix_trees: false, copy_settings: false };
-        let members = rollout.catch_up.members_at_start().iter().map(|peer| (*peer, unheard));
+        let members = rollout.catalogue_sync.members_at_start().iter().map(|peer| (*peer, unheard));
         rollout.locate.restore_abilities(members.chain(saved.clone()).collect());
         if rollout.has_begun() {
             rollout.locate.require_prefix_trees();
@@ -113,12 +113,12 @@ impl ManifestRollout {
     /// Returns the storing machines that are not known to obey a setting of copies. They would not make theirs.
     #[boxed]
     pub async fn peers_without_copy_settings(&self) -> Vec<PeerId> {
-        self.catch_up.learn_members().await;
+        self.catalogue_sync.learn_members().await;
         let mut peers = self.relevant_peers();
         let mut abilities = self.locate.abilities();
         let connected = self.locate.connected();
         let greeted = abilities.wait_for(|known| connected.iter().all(|peer| known.contains_key(peer)));
-        let _ = timeout(GREETING_TIMEOUT, greeted).await;
+        let _ = timeout(HANDSHAKE_TIMEOUT, greeted).await;
         let known = abilities.borrow();
         peers.retain(|peer| known.get(peer).is_none_or(|peer| peer.storing && !peer.copy_settings));
         peers.into_iter().collect()
@@ -138,12 +138,12 @@ impl ManifestRollout {
             self.locate.discovered().await;
         }
         self.all_have_offered().await
-            && (self.is_lone_founder() || (self.catch_up.learn_members().await && self.all_have_offered().await))
+            && (self.is_lone_founder() || (self.catalogue_sync.learn_members().await && self.all_have_offered().await))
     }
 
     /// Returns whether this node founded its network and has never met a storing peer.
     fn is_lone_founder(&self) -> bool {
-        self.catch_up.is_founder() && !self.locate.abilities().borrow().values().any(|peer| peer.storing)
+        self.catalogue_sync.is_founder() && !self.locate.abilities().borrow().values().any(|peer| peer.storing)
     }
 
     /// Returns whether no peer is awaited.
@@ -158,7 +158,7 @@ impl ManifestRollout {
         }
         let mut abilities = self.locate.abilities();
         let greeted = abilities.wait_for(|known| awaited.iter().all(|peer| known.contains_key(peer)));
-        let _ = timeout(GREETING_TIMEOUT, greeted).await;
+        let _ = timeout(HANDSHAKE_TIMEOUT, greeted).await;
         self.awaited().is_empty()
     }
 
@@ -170,14 +170,16 @@ impl ManifestRollout {
     /// Returns the storing peers that any node saw within 30 days, and connected readers. An absent reader holds no
     /// copies, so it delays nothing.
     fn relevant_peers(&self) -> BTreeSet<PeerId> {
-        let oldest = self.ledger.roster.now().saturating_sub(MEMBER_TTL.as_secs());
+        let oldest = self.ledger.member_list.now().saturating_sub(MEMBER_TTL.as_secs());
         let remembered: Vec<_> = {
-            let roster = self.ledger.roster.lock();
-            let recent = roster.entries().filter(|(peer, entry)| entry.last_seen >= oldest && roster.stores(peer));
+            let member_list = self.ledger.member_list.lock();
+            let recent =
+                member_list.entries().filter(|(peer, entry)| entry.last_seen >= oldest && member_list.stores(peer));
             recent.map(|(peer, _)| *peer).collect()
         };
         let greeted = self.locate.storing().into_iter().map(|(peer, ..)| peer);
-        let all = remembered.into_iter().chain(greeted).chain(self.catch_up.members()).chain(self.locate.connected());
+        let all =
+            remembered.into_iter().chain(greeted).chain(self.catalogue_sync.members()).chain(self.locate.connected());
         all.filter(|peer| !self.ledger.is_excluded(peer)).collect()
     }
 

@@ -29,7 +29,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::names::{catalogue::Catalogue, catch_up::CatchUpService};
+use crate::names::{catalogue::Catalogue, catalogue_sync::CatalogueSyncService};
 
 /// The peer id under which this machine has stopped publishing.
 const STOPPED: RecordTable<PeerId> = RecordTable::new(
@@ -66,7 +66,7 @@ struct DuplicateDetectorState {
     instance: Mutex<IdentityInstance>,
     store: Store,
     catalogue: Catalogue,
-    catch_up: CatchUpService,
+    catalogue_sync: CatalogueSyncService,
     /// Run id of the duplicate, while a member is connected to it.
     duplicate: watch::Sender<Option<RunId>>,
     served: Mutex<HashMap<PeerId, Vec<InstanceStream>>>,
@@ -114,7 +114,7 @@ pub async fn clear_stopped(store: &Store) -> Result<(), StoreError> {
 pub async fn start(
     (network, store): (Network, Store),
     (keypair, network_name, moved): (Keypair, &str, bool),
-    (catalogue, catch_up): (Catalogue, CatchUpService),
+    (catalogue, catalogue_sync): (Catalogue, CatalogueSyncService),
     tasks: &TaskGroup,
 ) -> Result<DuplicateDetector, DuplicateDetectorError> {
     let stopped = STOPPED.get_readable(&store, STOPPED.prefix())? == Some(network.local());
@@ -128,7 +128,7 @@ pub async fn start(
         instance: Mutex::new(IdentityInstance { run: rand::random(), stopped, moved }),
         store,
         catalogue,
-        catch_up,
+        catalogue_sync,
         duplicate: watch::Sender::new(None),
         served: Mutex::default(),
     });
@@ -202,7 +202,7 @@ async fn run(shared: Arc<DuplicateDetectorState>, mut inbound: mpsc::Receiver<In
             },
             Ok(()) = other.changed() => {}
             // Peers send gossip to only one of two machines with one identity.
-            () = sleep(RETRY_INTERVAL), if has_duplicate => announced.iter().for_each(|peer| shared.catch_up.request(*peer)),
+            () = sleep(RETRY_INTERVAL), if has_duplicate => announced.iter().for_each(|peer| shared.catalogue_sync.request(*peer)),
             changed = peers.changed() => if changed.is_err() { return },
         }
     }
@@ -236,7 +236,7 @@ async fn announce_to(shared: &DuplicateDetectorState, peer: PeerId) -> io::Resul
             {
                 shared.on_duplicate(&proof.instance).await;
                 // A catch-up exchanges both machines' publications, so that displaced versions are republished.
-                shared.catch_up.request(peer);
+                shared.catalogue_sync.request(peer);
             }
             Some(IdentityFrame::Left(run))
                 if shared.duplicate.send_if_modified(|other| other.take_if(|other| *other == run).is_some()) =>

@@ -15,7 +15,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{copies::locate::LocateService, names::catch_up::CatchUpService};
+use crate::{copies::locate::LocateService, names::catalogue_sync::CatalogueSyncService};
 
 /// Maximum queued inbound streams.
 const INBOUND_QUEUE_LEN: usize = 64;
@@ -35,7 +35,7 @@ pub async fn start(
     network: Network,
     keyring: Keyring,
     locate: LocateService,
-    catch_up: CatchUpService,
+    catalogue_sync: CatalogueSyncService,
     tasks: &TaskGroup,
 ) -> Result<(), NetError> {
     let protocol = protocol_name(keyring.current().id(), "keys", 1);
@@ -44,7 +44,7 @@ pub async fn start(
         network,
         keyring,
         locate,
-        catch_up,
+        catalogue_sync,
         protocol,
         peer_versions: HashMap::new(),
         exchanges: FuturesUnordered::new(),
@@ -57,7 +57,7 @@ struct RotationService {
     network: Network,
     keyring: Keyring,
     locate: LocateService,
-    catch_up: CatchUpService,
+    catalogue_sync: CatalogueSyncService,
     protocol: String,
     /// The key version that each connected peer is assumed to have.
     peer_versions: HashMap<PeerId, usize>,
@@ -102,7 +102,7 @@ impl RotationService {
             if applied_version != membership.key_version() {
                 applied_version = membership.key_version();
                 self.locate.exclude(membership.excluded_peers());
-                self.catch_up.exclude(membership.excluded_peers()).await;
+                self.catalogue_sync.exclude(membership.excluded_peers()).await;
             }
             previous_version = membership.key_version();
             worker.idle();

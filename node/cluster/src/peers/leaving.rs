@@ -11,14 +11,14 @@ use p2p_node_util::{
 use p2p_protocol::{
     PeerId,
     admission::RecoveryCode,
-    roster::{Departure, RosterNote},
+    member_list::{Departure, MembershipNote},
 };
 use tokio::{
     sync::{Mutex, watch},
     time::timeout,
 };
 
-use super::roster::SharedRoster;
+use super::member_list::SharedMemberList;
 use crate::copies::repair::RepairDeps;
 
 /// What an ephemeral machine's stop may add to its 10 s. If no peer hears it, its silence has the same effect.
@@ -48,25 +48,27 @@ impl LeavingService {
         if self.deps.store.is_ephemeral() {
             self.correct_own_note().await?;
         }
-        tasks
-            .drive(WorkerPlan::new("roster"), NoteFollower { service: self.clone(), changes: self.roster().changes() });
+        tasks.drive(
+            WorkerPlan::new("roster"),
+            NoteFollower { service: self.clone(), changes: self.member_list().changes() },
+        );
         Ok(())
     }
 
-    fn roster(&self) -> &SharedRoster {
-        self.deps.catalogue.roster()
+    fn member_list(&self) -> &SharedMemberList {
+        self.deps.catalogue.member_list()
     }
 
-    fn next_note(&self, machine: PeerId, departure: Departure) -> RosterNote {
-        let after = self.roster().lock().note(&machine).map_or(0, |earlier| earlier.time.saturating_add(1));
+    fn next_note(&self, machine: PeerId, departure: Departure) -> MembershipNote {
+        let after = self.member_list().lock().note(&machine).map_or(0, |earlier| earlier.time.saturating_add(1));
         let label = self.deps.locate.label(&machine).unwrap_or_default();
-        RosterNote { machine, time: self.roster().now().max(after), departure, label }
+        MembershipNote { machine, time: self.member_list().now().max(after), departure, label }
     }
 
     async fn sign(&self, departure: Departure) -> Result<(), StoreError> {
         let ledger = self.deps.catalogue.ledger();
         match self.next_note(ledger.local(), departure).sign(&self.keypair, ledger.network_name()) {
-            Some(note) => ledger.publish_roster_note(note).await,
+            Some(note) => ledger.publish_membership_note(note).await,
             // Only an ed25519 key passes admission, and that always signs.
             None => Ok(()),
         }
@@ -79,17 +81,17 @@ impl LeavingService {
     #[boxed]
     pub async fn correct_own_note(&self) -> Result<(), StoreError> {
         let _standing = self.standing.lock().await;
-        match self.roster().departure(&self.deps.locate.local()) {
+        match self.member_list().departure(&self.deps.locate.local()) {
             Some(Departure::WhenSilent) if self.deps.store.is_ephemeral() => Ok(()),
             _ if self.deps.store.is_ephemeral() => self.sign(Departure::WhenSilent).await,
             None | Some(Departure::Cancelled) => Ok(()),
             Some(Departure::Drained) if self.deps.transfer.is_draining() => {
-                self.deps.catch_up.leave_quorums();
+                self.deps.catalogue_sync.leave_quorums();
                 Ok(())
             }
             Some(_) => {
                 // In this order, no crash leaves a node that counts again and takes itself for complete.
-                self.deps.catch_up.rejoin_quorums().await?;
+                self.deps.catalogue_sync.rejoin_quorums().await?;
                 self.sign(Departure::Cancelled).await
             }
         }
@@ -102,20 +104,20 @@ impl LeavingService {
     /// Fails if the store does.
     #[boxed]
     pub async fn finish_drain(&self) -> Result<BTreeSet<PeerId>, StoreError> {
-        let RepairDeps { catalogue, catch_up, locate, .. } = &self.deps;
+        let RepairDeps { catalogue, catalogue_sync, locate, .. } = &self.deps;
         if !catalogue.shares_names() || self.deps.store.is_ephemeral() {
             return Ok(BTreeSet::new());
         }
         let _standing = self.standing.lock().await;
-        if self.roster().departure(&locate.local()) != Some(Departure::Drained) {
-            let _silent = match catch_up.hand_over_catalogue().await {
+        if self.member_list().departure(&locate.local()) != Some(Departure::Drained) {
+            let _silent = match catalogue_sync.hand_over_catalogue().await {
                 Ok(silent) => silent,
                 Err(awaited) => return Ok(awaited),
             };
             self.sign(Departure::Drained).await?;
-            catch_up.leave_quorums();
+            catalogue_sync.leave_quorums();
         }
-        catch_up.deliver_notes(&[locate.local()].into(), locate.connected()).await;
+        catalogue_sync.deliver_notes(&[locate.local()].into(), locate.connected()).await;
         Ok(BTreeSet::new())
     }
 
@@ -136,23 +138,23 @@ impl LeavingService {
             if let Some(note) =
                 self.next_note(*machine, Departure::Forgotten).sign_with_code(code, ledger.network_name())
             {
-                ledger.publish_roster_note(note).await?;
+                ledger.publish_membership_note(note).await?;
             }
         }
         self.apply_notes().await?;
-        self.deps.catch_up.deliver_notes(&machines, self.deps.locate.connected()).await;
+        self.deps.catalogue_sync.deliver_notes(&machines, self.deps.locate.connected()).await;
         Ok(())
     }
 
     /// Says that an ephemeral machine has ended. Call it when the workers have stopped, which would take that back.
     #[boxed]
     pub async fn say_farewell(&self) {
-        let RepairDeps { store, locate, catch_up, .. } = &self.deps;
+        let RepairDeps { store, locate, catalogue_sync, .. } = &self.deps;
         if store.is_ephemeral() {
             let telling = async {
                 if self.sign(Departure::Ended).await.is_ok() {
                     let nearest = locate.ranked_cached(&(&locate.local()).into(), 3);
-                    catch_up.deliver_notes(&[locate.local()].into(), nearest).await;
+                    catalogue_sync.deliver_notes(&[locate.local()].into(), nearest).await;
                 }
             };
             let _silence_will_do = timeout(FAREWELL_TIMEOUT, telling).await;
@@ -160,8 +162,8 @@ impl LeavingService {
     }
 
     async fn apply_notes(&self) -> Result<(), StoreError> {
-        self.deps.locate.follow_roster(self.roster());
-        self.deps.catch_up.follow_roster().await
+        self.deps.locate.follow_member_list(self.member_list());
+        self.deps.catalogue_sync.follow_member_list().await
     }
 }
 

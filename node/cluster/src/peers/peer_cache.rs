@@ -19,7 +19,7 @@ use p2p_protocol::{addresses::PEER_CACHE_BUDGET, locate::SEEN_WINDOW};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{clock_check::unix_seconds, roster::SharedRoster};
+use super::{clock_check::unix_seconds, member_list::SharedMemberList};
 use crate::copies::locate::LocateService;
 
 const TREE: &str = "peers";
@@ -98,32 +98,32 @@ pub fn load(store: &Store, network: &str) -> Result<Vec<CachedPeer>, StoreError>
 }
 
 /// Puts the peers of earlier runs on the roster.
-pub fn fill_roster(roster: &SharedRoster, saved: &[CachedPeer]) {
-    let now = roster.now();
+pub fn fill_member_list(member_list: &SharedMemberList, saved: &[CachedPeer]) {
+    let now = member_list.now();
     for known in saved {
         let seen = now.saturating_sub(known.last_seen_ago.as_secs());
-        roster.lock().on_greeting(now, known.peer, seen, known.last_storing_ago.is_some());
+        member_list.lock().on_handshake(now, known.peer, seen, known.last_storing_ago.is_some());
     }
 }
 
 /// Tells the roster of the latest greetings, and returns the machines that are on it.
-fn update_roster(shared: &SharedRoster, locate: &LocateService) -> BTreeSet<PeerId> {
+fn update_member_list(shared: &SharedMemberList, locate: &LocateService) -> BTreeSet<PeerId> {
     let storing = locate.last_seen();
     let not_storing = locate.not_storing();
     let now = shared.now();
-    let mut roster = shared.current();
+    let mut member_list = shared.current();
     for (peer, ago) in storing {
         // Running time leaves out this machine's own sleep, so it only dates a connection that no look has caught.
-        let seen = if roster.get(&peer).is_some() { 0 } else { now.saturating_sub(ago.as_secs()) };
-        roster.on_greeting(now, peer, seen, true);
+        let seen = if member_list.get(&peer).is_some() { 0 } else { now.saturating_sub(ago.as_secs()) };
+        member_list.on_handshake(now, peer, seen, true);
     }
     for peer in not_storing {
-        if roster.get(&peer).is_some() {
-            roster.on_greeting(now, peer, 0, false);
+        if member_list.get(&peer).is_some() {
+            member_list.on_handshake(now, peer, 0, false);
         }
     }
-    roster.expire(now);
-    roster.entries().map(|(peer, _)| *peer).collect()
+    member_list.expire(now);
+    member_list.entries().map(|(peer, _)| *peer).collect()
 }
 
 /// The last saved addresses, storing flag and label of each peer, to detect changes.
@@ -136,14 +136,14 @@ pub async fn run(
     network: Network,
     store: Store,
     locate: LocateService,
-    roster: Arc<SharedRoster>,
+    member_list: Arc<SharedMemberList>,
     name: String,
     saved: Vec<CachedPeer>,
     worker: WorkerHandle,
 ) {
     let mut addresses: BTreeMap<_, _> = saved.into_iter().map(|known| (known.peer, known.addresses)).collect();
     let mut dialled = Vec::new();
-    let mut news = roster.changes();
+    let mut news = member_list.changes();
     let (mut table, mut storing) = (network.peers(), locate.changes());
     let mut written = SavedPeerStates::new();
     let mut next_refresh = Instant::now() + REFRESH_INTERVAL;
@@ -167,24 +167,25 @@ pub async fn run(
         }
         // One reading serves all steps: a change that comes during them causes another round.
         let peers = Arc::clone(&table.borrow_and_update());
-        let known = update_roster(&roster, &locate);
+        let known = update_member_list(&member_list, &locate);
         for (peer, row) in peers.peers.iter().filter(|(peer, row)| known.contains(peer) && !row.addresses.is_empty()) {
             addresses.insert(*peer, row.addresses.clone());
         }
         let dropped = Vec::from_iter(addresses.extract_if(.., |peer, _| !known.contains(peer)).map(|(peer, _)| peer));
         written.retain(|peer, _| known.contains(peer));
         if !dropped.is_empty() {
-            roster.notify();
+            member_list.notify();
         }
         let with_addresses = |peer| (peer, addresses.get(&peer).cloned().unwrap_or_default());
-        let members = Vec::from_iter(roster.lock().dialled().map(with_addresses));
+        let members = Vec::from_iter(member_list.lock().dialled().map(with_addresses));
         // Discovery forgets a banned peer and a wrong address, so the same list is worth repeating.
         if members != dialled || is_refresh {
             dialled = members;
             network.keep_dialling(dialled.clone()).await;
         }
-        let greetings = PeerGreetings::of(&peers, &locate);
-        let Some(done) = write_now(peers, dropped, &store, greetings, &name, std::mem::take(&mut written)).await else {
+        let handshakes = PeerHandshakes::of(&peers, &locate);
+        let Some(done) = write_now(peers, dropped, &store, handshakes, &name, std::mem::take(&mut written)).await
+        else {
             return;
         };
         written = done;
@@ -208,8 +209,8 @@ pub async fn run(
 pub async fn finish(network: &Network, store: &Store, locate: &LocateService, name: &str) {
     // The write fails only on a panic, which would lose just a few peers.
     let peers = Arc::clone(&network.peers().borrow());
-    let greetings = PeerGreetings { is_stopping: true, ..PeerGreetings::of(&peers, locate) };
-    let _ = write_now(peers, Vec::new(), store, greetings, name, SavedPeerStates::new()).await;
+    let handshakes = PeerHandshakes { is_stopping: true, ..PeerHandshakes::of(&peers, locate) };
+    let _ = write_now(peers, Vec::new(), store, handshakes, name, SavedPeerStates::new()).await;
 }
 
 /// Parses a row, and returns the network in which its peer was a storing peer.
@@ -233,7 +234,7 @@ async fn write_now(
     now: Arc<PeerTable>,
     dropped: Vec<PeerId>,
     store: &Store,
-    greetings: PeerGreetings,
+    handshakes: PeerHandshakes,
     name: &str,
     written: SavedPeerStates,
 ) -> Option<SavedPeerStates> {
@@ -245,7 +246,7 @@ async fn write_now(
             let _dropped_after_the_next_start = writing.remove_meta(TREE, &peer.to_bytes());
         }
         let mut dirty = false;
-        let written = write(&writing, &now, &greetings, &name, written, &mut dirty);
+        let written = write(&writing, &now, &handshakes, &name, written, &mut dirty);
         (written, dirty)
     };
     let (written, dirty) = tokio::task::spawn_blocking(step).await.ok()?;
@@ -257,7 +258,7 @@ async fn write_now(
 
 /// What the peers have said of themselves.
 #[derive(Default)]
-struct PeerGreetings {
+struct PeerHandshakes {
     /// With the time since each was seen.
     storing: BTreeMap<PeerId, Duration>,
     not_storing: BTreeSet<PeerId>,
@@ -266,7 +267,7 @@ struct PeerGreetings {
     is_stopping: bool,
 }
 
-impl PeerGreetings {
+impl PeerHandshakes {
     fn of(table: &PeerTable, locate: &LocateService) -> Self {
         let labels = table.peers.keys().filter_map(|peer| Some((*peer, locate.label(peer)?.as_str().to_owned())));
         Self {
@@ -281,7 +282,7 @@ impl PeerGreetings {
 fn write(
     store: &Store,
     table: &PeerTable,
-    PeerGreetings { storing, not_storing, labels, is_stopping }: &PeerGreetings,
+    PeerHandshakes { storing, not_storing, labels, is_stopping }: &PeerHandshakes,
     name: &str,
     mut written: SavedPeerStates,
     dirty: &mut bool,
@@ -362,8 +363,8 @@ mod tests {
         for is_stopping in [false, true] {
             let store = Store::in_memory(1 << 20);
             let peer = PeerId::random();
-            let greetings = PeerGreetings { storing: [(peer, AGE)].into(), is_stopping, ..PeerGreetings::default() };
-            write(&store, &table(peer, 1), &greetings, "a", SavedPeerStates::new(), &mut false);
+            let handshakes = PeerHandshakes { storing: [(peer, AGE)].into(), is_stopping, ..PeerHandshakes::default() };
+            write(&store, &table(peer, 1), &handshakes, "a", SavedPeerStates::new(), &mut false);
             let known = load(&store, "a").expect("it reads").remove(0);
             assert!(known.last_seen_ago >= AGE, "{known:?}");
             assert_eq!(known.last_storing_ago.expect("it stores") >= SEEN_WINDOW, is_stopping, "{known:?}");
@@ -376,8 +377,8 @@ mod tests {
         let storing = BTreeMap::from([(peer, Duration::ZERO)]);
         let met = |port, name: &str| {
             let labels = BTreeMap::from([(peer, "nas".to_owned())]);
-            let greetings = PeerGreetings { storing: storing.clone(), labels, ..PeerGreetings::default() };
-            write(&store, &table(peer, port), &greetings, name, SavedPeerStates::new(), &mut false);
+            let handshakes = PeerHandshakes { storing: storing.clone(), labels, ..PeerHandshakes::default() };
+            write(&store, &table(peer, port), &handshakes, name, SavedPeerStates::new(), &mut false);
         };
         met(1, "a");
         let first = load(&store, "a").expect("it reads").remove(0);

@@ -24,8 +24,8 @@ impl StandardRoot {
             if self.leaf.count() == u64::from(STANDARD_CHUNK_BYTES) {
                 self.end_leaf();
             }
-            let room = STANDARD_CHUNK_BYTES as usize - self.leaf.count() as usize;
-            let (taken, rest) = bytes.split_at(room.min(bytes.len()));
+            let space = STANDARD_CHUNK_BYTES as usize - self.leaf.count() as usize;
+            let (taken, rest) = bytes.split_at(space.min(bytes.len()));
             self.leaf.update(taken);
             bytes = rest;
         }

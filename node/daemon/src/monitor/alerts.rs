@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::DAY;
 use crate::{
     report::{Alert, AlertChange, AlertEvent},
-    verdict::outage::{MANY_MACHINES, many_are_away},
+    verdict::outage::{MANY_MACHINES, many_are_offline},
 };
 
 /// Messages that wait for one receiver. The oldest give way.
@@ -101,7 +101,7 @@ impl AlertLedger {
         if parts.len() == 1 {
             return Some(first.alert.clone());
         }
-        let subject = many_are_away(parts.iter().map(|open| open.alert.label.clone()).collect());
+        let subject = many_are_offline(parts.iter().map(|open| open.alert.label.clone()).collect());
         let message =
             format!("{subject}. Bring them back online. `p2p-node status` shows whether all files can be read.");
         Some(Alert { message, ..first.alert.clone() })

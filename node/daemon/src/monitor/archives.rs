@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::TryStreamExt as _;
-use p2p_node_cluster::names::{catalogue::Catalogue, catch_up::CompletedCatchUp};
+use p2p_node_cluster::names::{catalogue::Catalogue, catalogue_sync::CompletedCatalogueSync};
 use p2p_node_store::StoreError;
 use p2p_protocol::{PeerId, catalogue::Publication};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{MachineCard, MonitorRecord};
+use super::{MonitorRecord, PeerReport};
 use crate::{
     node::LocalNode,
     report::{ArchiveReport, rfc3339_ago},
@@ -32,7 +32,7 @@ const FREE_READING: Duration = Duration::from_millis(20);
 /// What an archive says of itself.
 #[derive(Clone, Copy, PartialEq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ArchiveCard {
+pub(crate) struct SharedArchiveStatus {
     /// When it last had everything. It is left to age while `catalogue` stays, so that an idle archive sends no cards.
     pub(super) complete_at: Option<u64>,
     /// The fingerprint of its catalogue, if it has all of that.
@@ -54,7 +54,7 @@ pub(super) struct ArchiveSighting {
 /// An archive, which may be this machine.
 struct KnownArchive {
     peer: PeerId,
-    card: ArchiveCard,
+    peer_report: SharedArchiveStatus,
     sighting: ArchiveSighting,
     is_connected: bool,
     lacks_room: bool,
@@ -62,16 +62,16 @@ struct KnownArchive {
 
 impl KnownArchive {
     fn has_catalogue_of(&self, node: &LocalNode) -> bool {
-        self.card.catalogue == Some(node.services().catalogue.fingerprint().0)
+        self.peer_report.catalogue == Some(node.services().catalogue.fingerprint().0)
     }
 
     fn complete_at(&self) -> Option<u64> {
-        self.card.complete_at.max(self.sighting.complete_at)
+        self.peer_report.complete_at.max(self.sighting.complete_at)
     }
 }
 
-impl MachineCard {
-    pub(super) fn archive(&self) -> Option<ArchiveCard> {
+impl PeerReport {
+    pub(super) fn archive(&self) -> Option<SharedArchiveStatus> {
         self.dates.as_ref()?.archive
     }
 }
@@ -79,20 +79,20 @@ impl MachineCard {
 fn known_archives(node: &LocalNode, record: &MonitorRecord) -> Vec<KnownArchive> {
     let services = node.services();
     let table = services.network.peers().borrow().clone();
-    let known = |peer: PeerId, card, is_connected, lacks_room| KnownArchive {
+    let known = |peer: PeerId, peer_report, is_connected, lacks_room| KnownArchive {
         peer,
-        card,
+        peer_report,
         sighting: record.archives.get(&peer.to_string()).copied().unwrap_or_default(),
         is_connected,
         lacks_room,
     };
-    let own = record
-        .archive
-        .map(|card| known(services.network.local(), card, record.is_in_contact, services.repair.health().is_full));
-    let others = record.others.cards().filter(|(peer, _)| !services.catalogue.roster().is_given_up(peer));
-    let others = others.filter_map(|(peer, card)| {
+    let own = record.archive.map(|peer_report| {
+        known(services.network.local(), peer_report, record.is_in_contact, services.repair.health().is_full)
+    });
+    let others = record.others.peer_reports().filter(|(peer, _)| !services.catalogue.member_list().is_given_up(peer));
+    let others = others.filter_map(|(peer, peer_report)| {
         let is_connected = table.peers.get(&peer).is_some_and(|row| row.connected);
-        Some(known(peer, card.archive()?, is_connected, card.lacks_room))
+        Some(known(peer, peer_report.archive()?, is_connected, peer_report.lacks_room))
     });
     own.into_iter().chain(others).collect()
 }
@@ -107,7 +107,7 @@ pub(crate) fn archive_reports(node: &LocalNode) -> Vec<ArchiveReport> {
     let unpublished = node.fs().unpublished();
     let now = node.monitor().now();
     let report = |archive: KnownArchive| {
-        let KnownArchive { peer, card, sighting, .. } = archive;
+        let KnownArchive { peer, peer_report, sighting, .. } = archive;
         let has_all = archive.has_catalogue_of(node) && unpublished.writes == 0;
         let complete_at = if has_all && archive.is_connected { Some(now) } else { archive.complete_at() };
         ArchiveReport {
@@ -117,9 +117,9 @@ pub(crate) fn archive_reports(node: &LocalNode) -> Vec<ArchiveReport> {
             missing_bytes: if has_all {
                 0
             } else {
-                card.missing_bytes.max(sighting.newer_bytes).saturating_add(unpublished.bytes).max(1)
+                peer_report.missing_bytes.max(sighting.newer_bytes).saturating_add(unpublished.bytes).max(1)
             },
-            seconds_left: card.seconds_left.filter(|_| archive.is_connected && !archive.lacks_room),
+            seconds_left: peer_report.seconds_left.filter(|_| archive.is_connected && !archive.lacks_room),
             lacks_room: archive.lacks_room,
         }
     };
@@ -128,7 +128,7 @@ pub(crate) fn archive_reports(node: &LocalNode) -> Vec<ArchiveReport> {
 
 /// The reviewer's part in this.
 pub(super) struct ArchiveWatch {
-    catch_ups: broadcast::Receiver<CompletedCatchUp>,
+    catalogue_syncs: broadcast::Receiver<CompletedCatalogueSync>,
     /// The connected peers whose catalogue this archive has fetched.
     informants: BTreeSet<PeerId>,
     estimate_at: Instant,
@@ -138,10 +138,11 @@ impl ArchiveWatch {
     pub(super) fn start(node: &LocalNode) -> Self {
         let mut record = node.monitor().record();
         // What it had before the restart is looked at again.
-        let unchecked = ArchiveCard { catalogue: None, seconds_left: None, ..record.archive.unwrap_or_default() };
+        let unchecked =
+            SharedArchiveStatus { catalogue: None, seconds_left: None, ..record.archive.unwrap_or_default() };
         record.archive = node.services().archive.is_some().then_some(unchecked);
         Self {
-            catch_ups: node.services().catch_up.subscribe(),
+            catalogue_syncs: node.services().catalogue_sync.subscribe(),
             informants: BTreeSet::new(),
             estimate_at: Instant::now(),
         }
@@ -170,7 +171,7 @@ impl ArchiveWatch {
     /// Returns whether this machine would have heard of new files.
     fn is_in_contact(&mut self, node: &LocalNode) -> bool {
         loop {
-            match self.catch_ups.try_recv() {
+            match self.catalogue_syncs.try_recv() {
                 Ok(done) => drop(self.informants.insert(done.peer)),
                 Err(TryRecvError::Lagged(_)) => {}
                 Err(_) => break,
@@ -180,7 +181,7 @@ impl ArchiveWatch {
         let connected = BTreeSet::from_iter(table.peers.iter().filter(|(_, row)| row.connected).map(|(peer, _)| *peer));
         self.informants.retain(|peer| connected.contains(peer));
         if self.informants.is_empty() {
-            connected.iter().for_each(|peer| node.services().catch_up.request(*peer));
+            connected.iter().for_each(|peer| node.services().catalogue_sync.request(*peer));
         }
         let is_only_machine = node.expected_peers().is_none() && table.peers.is_empty();
         is_only_machine || !self.informants.is_empty()
@@ -206,7 +207,7 @@ impl ArchiveWatch {
             return Some(SHORTFALL_TIMEOUT);
         };
         let monitor = node.monitor();
-        monitor.record().archive = Some(ArchiveCard {
+        monitor.record().archive = Some(SharedArchiveStatus {
             complete_at: None,
             catalogue: shortfall.is_none().then_some(catalogue),
             missing_bytes: shortfall.map_or(0, |lacking| lacking.bytes),

@@ -14,7 +14,7 @@ use crate::{
 /// Times are Unix seconds.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct BackupCard {
+pub(crate) struct SharedBackupStatus {
     complete_at: Option<u64>,
     checked_at: Option<u64>,
     behind_at: u64,
@@ -24,7 +24,7 @@ pub(crate) struct BackupCard {
     left_out: Vec<String>,
 }
 
-impl BackupCard {
+impl SharedBackupStatus {
     fn of(standing: &BackupStanding) -> Self {
         let state = match standing {
             BackupStanding { damage: Some(_), .. } => BackupState::Damaged,
@@ -88,26 +88,26 @@ fn left_out(BackupStanding { only, keyless, unrestored, outdated, .. }: &BackupS
 }
 
 /// Returns this machine's backups, by name.
-pub(super) fn own_cards(node: &LocalNode) -> BTreeMap<String, BackupCard> {
+pub(super) fn own_backup_statuses(node: &LocalNode) -> BTreeMap<String, SharedBackupStatus> {
     let standings = node.backups().service.standings();
-    standings.iter().map(|standing| (standing.name.clone(), BackupCard::of(standing))).collect()
+    standings.iter().map(|standing| (standing.name.clone(), SharedBackupStatus::of(standing))).collect()
 }
 
 /// Returns the backups of all machines, this one's first.
 pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
     let mut lines = Vec::from_iter(node.backups().service.standings().into_iter().map(|own| own_line(node, own)));
     let mut others = Vec::new();
-    for (peer, card) in node.monitor().record().others.cards() {
-        let backups = card.dates.iter().flat_map(|dates| &dates.backups);
+    for (peer, peer_report) in node.monitor().record().others.peer_reports() {
+        let backups = peer_report.dates.iter().flat_map(|dates| &dates.backups);
         others.extend(backups.map(|(name, backup)| (peer, name.clone(), backup.clone())));
     }
-    others.sort_by_key(|(peer, ..)| node.services().catalogue.roster().is_given_up(peer));
+    others.sort_by_key(|(peer, ..)| node.services().catalogue.member_list().is_given_up(peer));
     for (peer, name, backup) in others {
-        let roster = node.services().catalogue.roster();
-        let last_seen = roster.lock().get(&peer).map_or(0, |entry| entry.last_seen);
+        let member_list = node.services().catalogue.member_list();
+        let last_seen = member_list.lock().get(&peer).map_or(0, |entry| entry.last_seen);
         // Another machine has taken it over. After a month, a backup of any name counts as that.
-        let is_old = roster.now().saturating_sub(last_seen) >= p2p_protocol::fresh::MEMBER_TTL.as_secs();
-        let is_replaced = roster.is_given_up(&peer) && lines.iter().any(|line| is_old || line.name == name);
+        let is_old = member_list.now().saturating_sub(last_seen) >= p2p_protocol::fresh::MEMBER_TTL.as_secs();
+        let is_replaced = member_list.is_given_up(&peer) && lines.iter().any(|line| is_old || line.name == name);
         if !is_replaced {
             lines.push(backup.line(node, &peer, &name));
         }
@@ -116,7 +116,7 @@ pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
 }
 
 fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
-    let line = BackupCard::of(&standing).line(node, &node.fs().local(), &standing.name);
+    let line = SharedBackupStatus::of(&standing).line(node, &node.fs().local(), &standing.name);
     let BackupStanding {
         target,
         progress,

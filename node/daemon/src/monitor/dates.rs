@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use p2p_node_content::pin::ResolvedPin;
 use serde::{Deserialize, Serialize};
 
-use super::{ArchiveCard, MonitorRecord, backups::BackupCard, cards::MAX_CARD_ROWS};
+use super::{MonitorRecord, SharedArchiveStatus, backups::SharedBackupStatus, peer_reports::MAX_REPORT_ROWS};
 use crate::{report::SyncState, verdict::Facts};
 
 /// A folder that is not up to date, and has made no complete version since then.
@@ -18,13 +18,13 @@ pub(super) struct FolderLag {
 /// What is complete has no date, so that an idle machine sends no cards. It is complete as of when it was last seen.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct CardDates {
+pub(crate) struct PeerReportDates {
     pub(crate) folders: BTreeMap<String, u64>,
     pub(crate) pins: BTreeMap<String, Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) archive: Option<ArchiveCard>,
+    pub(super) archive: Option<SharedArchiveStatus>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) backups: BTreeMap<String, BackupCard>,
+    pub(super) backups: BTreeMap<String, SharedBackupStatus>,
 }
 
 pub(super) fn pin_name(pin: &ResolvedPin) -> String {
@@ -65,12 +65,12 @@ impl MonitorRecord {
     }
 
     /// Returns the dates of all folders, and of the pins that have been incomplete for longest.
-    pub(super) fn dates(&self) -> CardDates {
+    pub(super) fn dates(&self) -> PeerReportDates {
         let mut pins = Vec::from_iter(&self.pins);
         pins.sort_by_key(|(_, since)| since.unwrap_or(u64::MAX));
-        CardDates {
+        PeerReportDates {
             folders: self.lags.iter().map(|(name, lag)| (name.clone(), lag.since)).collect(),
-            pins: pins.into_iter().take(MAX_CARD_ROWS).map(|(name, since)| (name.clone(), *since)).collect(),
+            pins: pins.into_iter().take(MAX_REPORT_ROWS).map(|(name, since)| (name.clone(), *since)).collect(),
             archive: self.archive,
             backups: BTreeMap::new(),
         }

@@ -54,7 +54,7 @@ pub(super) fn tell(node: &LocalNode, facts: &Facts) {
     own.seen.truncate(MAX_MARKS);
     own.sequence = own.sequence.saturating_add(1);
     own.shorten();
-    node.monitor().card_changed.send_replace(());
+    node.monitor().report_changed.send_replace(());
 }
 
 /// Returns this machine's notices that have been dismissed elsewhere.
@@ -66,8 +66,8 @@ fn seen_elsewhere(node: &LocalNode) -> Vec<SharedNotice> {
     if notices.is_empty() {
         return notices;
     }
-    let cards = record.others.cards().chain([(local, &record.own)]);
-    let mut seen = Vec::from_iter(cards.map(|(peer, card)| (peer, card.seen.clone())));
+    let peer_reports = record.others.peer_reports().chain([(local, &record.own)]);
+    let mut seen = Vec::from_iter(peer_reports.map(|(peer, peer_report)| (peer, peer_report.seen.clone())));
     drop(record);
     seen.retain(|(peer, _)| !node.services().catalogue.is_excluded(peer));
     let is_seen = |(mark, author): &(String, Option<PeerId>)| {

@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{
     HOUR, Monitor,
-    cards::{CardDigest, CardsByPeer},
+    peer_reports::{PeerReportDigest, ReportsByPeer},
 };
 use crate::{
     node::{LocalNode, WeakNode},
@@ -52,7 +52,7 @@ const COMPARISON_PAUSE: Duration = Duration::from_secs(5);
 
 /// The cards that an exchange is about.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum CardScope {
+enum PeerReportScope {
     All,
     /// Those of its two ends, so that it costs the same in any network.
     Pair,
@@ -61,9 +61,10 @@ enum CardScope {
 /// A request or its response.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct CardMessage {
-    known: CardDigest,
-    cards: CardsByPeer,
+struct PeerReportMessage {
+    known: PeerReportDigest,
+    #[serde(rename = "cards")]
+    peer_reports: ReportsByPeer,
     /// Whether `known` has only the two ends.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pair: bool,
@@ -83,25 +84,25 @@ struct CardMessage {
     links: Option<ShareTable>,
 }
 
-impl CardMessage {
+impl PeerReportMessage {
     /// Returns this node's digest, with its own card or with those that a peer with the digest `theirs` lacks.
-    fn of(node: &LocalNode, peer: PeerId, scope: CardScope, theirs: Option<&CardDigest>) -> Self {
+    fn of(node: &LocalNode, peer: PeerId, scope: PeerReportScope, theirs: Option<&PeerReportDigest>) -> Self {
         let local = node.fs().local().to_string();
-        let pair = scope == CardScope::Pair;
+        let pair = scope == PeerReportScope::Pair;
         let record = if pair { node.monitor().record() } else { node.monitor().current_record() };
-        let mut cards = match theirs {
+        let mut peer_reports = match theirs {
             Some(theirs) if !pair => record.others.newer_than(theirs),
-            _ => CardsByPeer::new(),
+            _ => ReportsByPeer::new(),
         };
         if theirs.and_then(|theirs| theirs.get(&local)).is_none_or(|row| row.0 != record.own.sequence) {
-            cards.insert(local.clone(), Arc::new(record.own.clone()));
+            peer_reports.insert(local.clone(), Arc::new(record.own.clone()));
         }
         let mut known = record.others.digest(node.monitor().now());
         if pair {
             known = known.remove_entry(&peer.to_string()).into_iter().collect();
         }
         known.insert(local, (record.own.sequence, 0));
-        Self { known, cards, pair, links_digest: Some(node.shares().table.borrow().digest()), ..Self::default() }
+        Self { known, peer_reports, pair, links_digest: Some(node.shares().table.borrow().digest()), ..Self::default() }
     }
 
     /// Takes over the sender's links, and returns this node's if the sender lacks some of them.
@@ -119,20 +120,24 @@ impl CardMessage {
     fn merge_into(&mut self, node: &LocalNode, sender: PeerId) {
         let monitor = node.monitor();
         let local = node.fs().local().to_string();
-        self.cards.remove(&local);
+        self.peer_reports.remove(&local);
         let mut record = monitor.record();
         if let Some((sequence, _)) = self.known.get(&local).filter(|row| row.0 > record.own.sequence) {
             record.own.sequence = sequence.saturating_add(1);
-            monitor.card_changed.send_replace(());
+            monitor.report_changed.send_replace(());
         }
-        let has_news =
-            record.others.merge(&sender.to_string(), &self.known, std::mem::take(&mut self.cards), monitor.now());
+        let has_news = record.others.merge(
+            &sender.to_string(),
+            &self.known,
+            std::mem::take(&mut self.peer_reports),
+            monitor.now(),
+        );
         if has_news || !self.pair {
-            record.others.follow(&mut monitor.roster.current(), monitor.now());
+            record.others.follow(&mut monitor.member_list.current(), monitor.now());
         }
         if has_news {
             node.services().locate.restore_labels(record.others.labels());
-            monitor.roster.notify();
+            monitor.member_list.notify();
             monitor.news.send_replace(());
         }
     }
@@ -174,14 +179,14 @@ async fn serve(node: WeakNode, mut inbound: mpsc::Receiver<InboundStream>) {
 }
 
 async fn respond(node: &LocalNode, peer: PeerId, mut stream: Stream) -> io::Result<()> {
-    let mut request = CardMessage::read(&mut stream).await?;
+    let mut request = PeerReportMessage::read(&mut stream).await?;
     request.merge_into(node, peer);
     let links = request.merge_links(node).await;
-    if request.fresh && super::refresh_own_card(node) {
-        node.monitor().card_changed.send_replace(());
+    if request.fresh && super::refresh_own_report(node) {
+        node.monitor().report_changed.send_replace(());
     }
-    let scope = if request.pair { CardScope::Pair } else { CardScope::All };
-    let mut response = CardMessage { links, ..CardMessage::of(node, peer, scope, Some(&request.known)) };
+    let scope = if request.pair { PeerReportScope::Pair } else { PeerReportScope::All };
+    let mut response = PeerReportMessage { links, ..PeerReportMessage::of(node, peer, scope, Some(&request.known)) };
     // A verdict on another catalogue would leave the peer's newest files out.
     if request.check.is_some_and(|theirs| theirs == node.services().catalogue.fingerprint().0) {
         response.verdict = Some(node.status().verdict_on_copies().await);
@@ -193,33 +198,35 @@ async fn respond(node: &LocalNode, peer: PeerId, mut stream: Stream) -> io::Resu
 async fn exchange(
     node: &LocalNode,
     peer: PeerId,
-    mut scope: CardScope,
+    mut scope: PeerReportScope,
     check: Option<[u8; 16]>,
 ) -> io::Result<Option<SafetyReport>> {
     // An older release would send every card that a digest lacks.
-    let is_older = node.monitor().card(&peer.to_string()).is_none_or(|card| card.trash_seconds.is_none());
-    if is_older || node.monitor().roster.lock().entries().count() <= ALWAYS_LISTED {
-        scope = CardScope::All;
+    let is_older =
+        node.monitor().peer_report(&peer.to_string()).is_none_or(|peer_report| peer_report.trash_seconds.is_none());
+    if is_older || node.monitor().member_list.lock().entries().count() <= ALWAYS_LISTED {
+        scope = PeerReportScope::All;
     }
-    let mut response = request(node, peer, CardMessage { check, ..CardMessage::of(node, peer, scope, None) }).await?;
+    let mut response =
+        request(node, peer, PeerReportMessage { check, ..PeerReportMessage::of(node, peer, scope, None) }).await?;
     if let links @ Some(_) = response.merge_links(node).await {
-        request(node, peer, CardMessage { links, ..CardMessage::of(node, peer, scope, None) }).await?;
+        request(node, peer, PeerReportMessage { links, ..PeerReportMessage::of(node, peer, scope, None) }).await?;
     }
     Ok(response.verdict)
 }
 
-async fn request(node: &LocalNode, peer: PeerId, message: CardMessage) -> io::Result<CardMessage> {
+async fn request(node: &LocalNode, peer: PeerId, message: PeerReportMessage) -> io::Result<PeerReportMessage> {
     let protocol = node.monitor().protocol.clone().ok_or(io::ErrorKind::Unsupported)?;
     let mut stream = node.services().network.open_stream(peer, protocol).await.map_err(io::Error::other)?;
     message.write(&mut stream).await?;
-    let mut response = CardMessage::read(&mut stream).await?;
+    let mut response = PeerReportMessage::read(&mut stream).await?;
     response.merge_into(node, peer);
     Ok(response)
 }
 
 async fn spread(node: WeakNode, monitor: Arc<Monitor>, network: Network, protocol: String) {
     let mut table = network.peers();
-    let mut card = monitor.card_changed.subscribe();
+    let mut peer_report = monitor.report_changed.subscribe();
     let Some(mut links) = node.upgrade().map(|node| node.shares().table.subscribe()) else { return };
     // The peers that get the current card, each with the epoch of its connection.
     let mut told = BTreeMap::new();
@@ -238,17 +245,17 @@ async fn spread(node: WeakNode, monitor: Arc<Monitor>, network: Network, protoco
         for (peer, row) in peers.peers.iter().filter(|(_, row)| row.connected && row.protocols.contains(&protocol)) {
             if !told.contains_key(peer) && busy.insert(*peer) {
                 told.insert(*peer, row.epoch);
-                let mut scope = CardScope::Pair;
+                let mut scope = PeerReportScope::Pair;
                 if met.insert(*peer, row.epoch).is_none() && compare_from <= Instant::now() {
                     compare_from = Instant::now() + COMPARISON_PAUSE;
-                    scope = CardScope::All;
+                    scope = PeerReportScope::All;
                 }
                 running.push(tell(node.clone(), *peer, scope));
             }
         }
         tokio::select! {
             changed = table.changed() => if changed.is_err() { return },
-            Ok(()) = card.changed() => told.clear(),
+            Ok(()) = peer_report.changed() => told.clear(),
             Ok(()) = links.changed() => told.clear(),
             Some((peer, is_told)) = running.next() => {
                 busy.remove(&peer);
@@ -268,7 +275,7 @@ async fn spread(node: WeakNode, monitor: Arc<Monitor>, network: Network, protoco
 }
 
 /// Returns whether the peer has got the own card, after a pause if not.
-async fn tell(node: WeakNode, peer: PeerId, scope: CardScope) -> (PeerId, bool) {
+async fn tell(node: WeakNode, peer: PeerId, scope: PeerReportScope) -> (PeerId, bool) {
     if let Some(node) = node.upgrade()
         && let Ok(Ok(_)) = timeout(TIMEOUT, exchange(&node, peer, scope, None)).await
     {
@@ -285,7 +292,7 @@ fn exchanges(node: &LocalNode, most: usize) -> FuturesUnordered<impl Future<Outp
     let peers =
         table.peers.iter().filter(|(_, row)| row.connected && protocol.is_some_and(|own| row.protocols.contains(own)));
     let with = |peer| async move {
-        timeout(LINK_TIMEOUT, exchange(node, peer, CardScope::Pair, None)).await.ok()?.ok().map(|_| peer)
+        timeout(LINK_TIMEOUT, exchange(node, peer, PeerReportScope::Pair, None)).await.ok()?.ok().map(|_| peer)
     };
     peers.take(most).map(|(peer, _)| with(*peer)).collect()
 }
@@ -294,12 +301,14 @@ fn exchanges(node: &LocalNode, most: usize) -> FuturesUnordered<impl Future<Outp
 pub(crate) async fn tell_all(node: &LocalNode) -> Vec<PeerId> {
     let told: Vec<_> = exchanges(node, usize::MAX).collect().await;
     let others = node.members().into_iter().map(|(peer, _)| peer);
-    others.filter(|peer| !told.contains(&Some(*peer)) && node.monitor().card(&peer.to_string()).is_some()).collect()
+    others
+        .filter(|peer| !told.contains(&Some(*peer)) && node.monitor().peer_report(&peer.to_string()).is_some())
+        .collect()
 }
 
 /// Asks a connected peer for a card that is current, and returns whether it has answered.
-pub(crate) async fn ask_for_card(node: &LocalNode, peer: PeerId) -> bool {
-    let message = CardMessage { fresh: true, ..CardMessage::of(node, peer, CardScope::All, None) };
+pub(crate) async fn ask_for_report(node: &LocalNode, peer: PeerId) -> bool {
+    let message = PeerReportMessage { fresh: true, ..PeerReportMessage::of(node, peer, PeerReportScope::All, None) };
     node.services().locate.connected().contains(&peer)
         && matches!(timeout(VERDICT_TIMEOUT, request(node, peer, message)).await, Ok(Ok(_)))
 }
@@ -314,11 +323,11 @@ pub(crate) async fn ask_any(node: &LocalNode) {
 pub(crate) async fn ask_for_verdict(node: &LocalNode) -> Option<SafetyReport> {
     let catalogue = node.services().catalogue.fingerprint().0;
     let mut judges = node.status().storing_peers();
-    judges.retain(|peer| node.monitor().card(&peer.to_string()).is_some());
+    judges.retain(|peer| node.monitor().peer_report(&peer.to_string()).is_some());
     let mut answers: FuturesUnordered<_> = judges
         .into_iter()
         .take(JUDGES)
-        .map(|peer| timeout(VERDICT_TIMEOUT, exchange(node, peer, CardScope::Pair, Some(catalogue))))
+        .map(|peer| timeout(VERDICT_TIMEOUT, exchange(node, peer, PeerReportScope::Pair, Some(catalogue))))
         .collect();
     while let Some(answer) = answers.next().await {
         if let Ok(Ok(Some(verdict))) = answer

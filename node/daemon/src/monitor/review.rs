@@ -16,18 +16,18 @@ use p2p_node_util::{
     rest::REST_INTERVAL,
     worker::{NextRound, RoundOutcome, Worker, WorkerPlan},
 };
-use p2p_protocol::{roster::Departure, token_bucket::TokenBucket};
+use p2p_protocol::{member_list::Departure, token_bucket::TokenBucket};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
 };
 
 use super::{
-    CardDates, DAY, MachineCard, Monitor, WEEK,
+    DAY, Monitor, PeerReport, PeerReportDates, WEEK,
     alerts::{AlertTimes, Trouble},
     archives::ArchiveWatch,
-    backups::{backup_lines, own_cards},
-    cards::MAX_CARD_ROWS,
+    backups::{backup_lines, own_backup_statuses},
+    peer_reports::MAX_REPORT_ROWS,
 };
 use crate::{
     node::{LocalNode, WeakNode},
@@ -117,7 +117,7 @@ impl VitalSigns {
 struct Reviewer {
     node: WeakNode,
     news: watch::Receiver<()>,
-    roster: watch::Receiver<()>,
+    member_list: watch::Receiver<()>,
     peers: watch::Receiver<Arc<PeerTable>>,
     /// Those of the last poll that came to its end.
     signs: Option<VitalSigns>,
@@ -149,7 +149,7 @@ pub(super) fn start(node: &LocalNode) {
         polled_at: now,
         last_look: None,
         woke_at: now,
-        roster: node.monitor().roster.changes(),
+        member_list: node.monitor().member_list.changes(),
         wanted: None,
         archives: ArchiveWatch::start(node),
         routine,
@@ -160,7 +160,7 @@ pub(super) fn start(node: &LocalNode) {
     name_sleepers(node);
     let facts = node.status().facts(None);
     reviewer.update_dates(node, &facts);
-    reviewer.update_card(node, &facts, &judge(&facts, Voice::Label));
+    reviewer.update_report(node, &facts, &judge(&facts, Voice::Label));
     let plan = WorkerPlan { first: NextRound::After(POLL_INTERVAL), hang_limit: HANG_LIMIT, ..WorkerPlan::new(WORKER) };
     node.tasks().drive(plan, reviewer);
     super::watchdog::start(node, facts.status.machines[0].clone());
@@ -180,14 +180,14 @@ async fn until_unwritable(node: &LocalNode) {
 /// Tells the repair which machines it waits longer for.
 fn name_sleepers(node: &LocalNode) {
     let mut sleepers = node.monitor().record().others.sleepers(node.monitor().now());
-    sleepers.retain(|peer, _| node.monitor().roster.lock().stores(peer));
+    sleepers.retain(|peer, _| node.monitor().member_list.lock().stores(peer));
     node.services().repair.set_sleepers(sleepers);
 }
 
 /// Sends one message about the watched machines that have left. It opens no alert, since nothing is left to do.
 fn report_departures(node: &LocalNode) {
     let monitor = node.monitor();
-    let notes = monitor.current_record().others.take_departures(&monitor.roster.lock());
+    let notes = monitor.current_record().others.take_departures(&monitor.member_list.lock());
     for (departure, how) in [(Departure::Drained, "drain"), (Departure::Forgotten, "network forget")] {
         let machines = notes.iter().filter(|note| note.departure == departure);
         let names = Vec::from_iter(machines.map(|note| node.services().locate.display_name(&note.machine)));
@@ -201,33 +201,34 @@ fn report_departures(node: &LocalNode) {
     }
 }
 
-fn card_folders(facts: &Facts) -> Vec<MachineFolder> {
+fn report_folders(facts: &Facts) -> Vec<MachineFolder> {
     // The date of a complete folder moves all the time, and would make each card a new one.
     let undated = |folder: &MachineFolder| MachineFolder { complete_as_of: None, ..folder.clone() };
-    facts.status.machines[0].folders.iter().take(MAX_CARD_ROWS).map(undated).collect()
+    facts.status.machines[0].folders.iter().take(MAX_REPORT_ROWS).map(undated).collect()
 }
 
-fn card_unsaved(facts: &Facts) -> Option<Vec<String>> {
+fn report_unsaved(facts: &Facts) -> Option<Vec<String>> {
     let names = BTreeSet::from_iter(facts.gaps.iter().map(|gap| &gap.name));
-    Some(names.into_iter().take(MAX_CARD_ROWS).cloned().collect())
+    Some(names.into_iter().take(MAX_REPORT_ROWS).cloned().collect())
 }
 
 /// Puts the present folders on the own card, ahead of the next review. Returns whether that has changed it.
-pub(crate) fn refresh_own_card(node: &LocalNode) -> bool {
+pub(crate) fn refresh_own_report(node: &LocalNode) -> bool {
     let facts = node.status().facts(None);
     let own = &mut node.monitor().record().own;
-    let mut card = MachineCard { folders: card_folders(&facts), unsaved: card_unsaved(&facts), ..own.clone() };
-    card.shorten();
-    let is_new = card != *own;
-    card.sequence = card.sequence.saturating_add(is_new.into());
-    *own = card;
+    let mut peer_report =
+        PeerReport { folders: report_folders(&facts), unsaved: report_unsaved(&facts), ..own.clone() };
+    peer_report.shorten();
+    let is_new = peer_report != *own;
+    peer_report.sequence = peer_report.sequence.saturating_add(is_new.into());
+    *own = peer_report;
     is_new
 }
 
 /// Gives the peers a card with the present folders. They decide whether a machine that has left is missed, and it may
 /// be off a moment later.
 pub(crate) async fn tell_folders(node: &LocalNode) {
-    refresh_own_card(node);
+    refresh_own_report(node);
     super::exchange::tell_all(node).await;
 }
 
@@ -244,7 +245,7 @@ impl Worker for Reviewer {
         self.archives.poll(&node);
         let has_news = self.news.borrow_and_update().has_changed()
             | self.peers.borrow_and_update().has_changed()
-            | self.roster.borrow_and_update().has_changed();
+            | self.member_list.borrow_and_update().has_changed();
         let signs = Some(VitalSigns::of(&node));
         // They are taken, so that a review that panics is repeated, and no poll passes for its success.
         let has_changed = self.signs.take() != signs;
@@ -267,7 +268,7 @@ impl Reviewer {
         let mut record = monitor.record();
         let before = std::mem::replace(&mut record.awake, now);
         // This look dates the connected machines.
-        drop(monitor.roster.current());
+        drop(monitor.member_list.current());
         if now > before + self.polled_at.elapsed().as_secs() + MIN_SLEEP {
             self.woke_at = Instant::now();
             self.review_at = Instant::now();
@@ -313,7 +314,7 @@ impl Reviewer {
 
         let verdict = judge(&facts, Voice::Label);
         let mut is_unsaved = self.update_dates(node, &facts);
-        is_unsaved |= self.update_card(node, &facts, &verdict);
+        is_unsaved |= self.update_report(node, &facts, &verdict);
         is_unsaved |= self.update_alerts(monitor, &facts, &verdict);
         monitor.dismissals_due.send_replace(());
         let levels: BTreeMap<_, _> =
@@ -357,16 +358,16 @@ impl Reviewer {
     }
 
     /// Returns whether the card has changed in a way that must be saved.
-    fn update_card(&mut self, node: &LocalNode, facts: &Facts, verdict: &Verdict) -> bool {
+    fn update_report(&mut self, node: &LocalNode, facts: &Facts, verdict: &Verdict) -> bool {
         let monitor = node.monitor();
         let now = monitor.now();
         let status = &facts.status;
 
-        let backups = own_cards(node);
+        let backups = own_backup_statuses(node);
         let nearby_origin = node.nearby_origin();
         let is_pressing = node.services().archive.is_some() || !backups.is_empty();
         let mut record = monitor.record();
-        let mut card = MachineCard {
+        let mut peer_report = PeerReport {
             sequence: record.own.sequence.saturating_add(1).max(now),
             label: status.label.clone().unwrap_or_default(),
             version: status.version.clone(),
@@ -377,28 +378,28 @@ impl Reviewer {
             capacity: status.capacity,
             free_bytes: node.services().store.usage().free_bytes,
             disk: status.disk.clone().unwrap_or_default(),
-            folders: card_folders(facts),
-            unsaved: card_unsaved(facts),
-            problems: card_problems(facts, verdict, &record.own.problems),
-            dates: Some(CardDates { backups, ..record.dates() }),
+            folders: report_folders(facts),
+            unsaved: report_unsaved(facts),
+            problems: report_problems(facts, verdict, &record.own.problems),
+            dates: Some(PeerReportDates { backups, ..record.dates() }),
             computer: self.computer.clone(),
             trash_seconds: Some(node.services().trash_period.as_secs()),
             share_origin: node.shares().origin(),
             nearby_origin,
             seen: record.own.seen.clone(),
         };
-        card.shorten();
-        if !differs(&record.own, &card) {
+        peer_report.shorten();
+        if !differs(&record.own, &peer_report) {
             return false;
         }
         let seconds = if is_pressing { PRESSING_SECONDS } else { ROUTINE_SECONDS };
-        if card.problems == record.own.problems && !self.routine.try_take(Instant::now().into_std(), seconds) {
+        if peer_report.problems == record.own.problems && !self.routine.try_take(Instant::now().into_std(), seconds) {
             self.review_within(Duration::from_secs(seconds.into()));
             return false;
         }
-        let is_unsaved = record.own.differs_beyond_space(&card);
-        record.own = card;
-        monitor.card_changed.send_replace(());
+        let is_unsaved = record.own.differs_beyond_space(&peer_report);
+        record.own = peer_report;
+        monitor.report_changed.send_replace(());
         is_unsaved
     }
 
@@ -423,17 +424,17 @@ impl Reviewer {
 }
 
 /// Returns one problem for each alert, the most serious first. The `earlier` ones stay where the verdict is undecided.
-fn card_problems(facts: &Facts, verdict: &Verdict, earlier: &[Finding]) -> Vec<Finding> {
+fn report_problems(facts: &Facts, verdict: &Verdict, earlier: &[Finding]) -> Vec<Finding> {
     let undecided = earlier.iter().filter(|problem| problem.key().is_some_and(|key| verdict.is_undecided(&key)));
     let mut by_key = BTreeMap::new();
-    for problem in verdict.for_card().chain(undecided) {
-        by_key.entry(problem.key()).or_insert_with(|| problem.on_card());
+    for problem in verdict.for_report().chain(undecided) {
+        by_key.entry(problem.key()).or_insert_with(|| problem.on_report());
     }
     let mut problems = Vec::from_iter(by_key.into_values());
     problems.sort_by_key(|problem| Reverse(problem.report.level));
-    if problems.len() > MAX_CARD_ROWS {
+    if problems.len() > MAX_REPORT_ROWS {
         let this = &facts.status.machines[0];
-        let more = problems.split_off(MAX_CARD_ROWS - 1).len();
+        let more = problems.split_off(MAX_REPORT_ROWS - 1).len();
         let summary = format!("{} has {more} more problems", this.name());
         let rest = Finding::new(FindingKind::MoreProblems, SafetyLevel::Warning, summary).remedy(Act::inspect(
             this,
@@ -441,15 +442,15 @@ fn card_problems(facts: &Facts, verdict: &Verdict, earlier: &[Finding]) -> Vec<F
             &[],
             "them",
         ));
-        problems.push(rest.alarm(Some(this), "more", Patience::RepairDelay).on_card());
+        problems.push(rest.alarm(Some(this), "more", Patience::RepairDelay).on_report());
     }
     problems
 }
 
 /// Free space changes all the time, so it counts from a hundredth on.
-fn differs(old: &MachineCard, new: &MachineCard) -> bool {
+fn differs(old: &PeerReport, new: &PeerReport) -> bool {
     let settle = |old: u64, new: u64, of: u64| if old.abs_diff(new) <= of / 100 { old } else { new };
-    let mut new = MachineCard { sequence: old.sequence, ..new.clone() };
+    let mut new = PeerReport { sequence: old.sequence, ..new.clone() };
     new.free_bytes = settle(old.free_bytes, new.free_bytes, new.capacity);
     new.capacity = settle(old.capacity, new.capacity, new.capacity);
     new.disk.free_bytes = settle(old.disk.free_bytes, new.disk.free_bytes, new.disk.total_bytes);

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use p2p_node_cluster::{names::catch_up, peers::peer_cache};
+use p2p_node_cluster::{names::catalogue_sync, peers::peer_cache};
 use p2p_node_content::ingest;
 use p2p_node_store::{Store, StoreError, format_1};
 use p2p_node_util::boxed;
@@ -263,8 +263,8 @@ pub async fn enter_network(directory: &Path, network: SavedNetwork) -> Result<()
     let (store, resolved, keypair) = opened.await.map_err(|_| NodeError::Opening)??;
     let entered = async {
         if let (true, Some(keypair)) = (resolved?.is_first_start, keypair) {
-            catch_up::record_log_origin(&store, &keypair.public().to_peer_id(), founded).await?;
-            catch_up::record_joining(&store, !founded).await?;
+            catalogue_sync::record_log_origin(&store, &keypair.public().to_peer_id(), founded).await?;
+            catalogue_sync::record_joining(&store, !founded).await?;
         }
         Ok(())
     };

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use libp2p::PeerId;
-use p2p_node_cluster::{names::catch_up, peers::peer_cache};
+use p2p_node_cluster::{names::catalogue_sync, peers::peer_cache};
 use p2p_node_content::{
     migrate,
     migrate::survey::{KeepContent, MigratedContent, survey},
@@ -155,8 +155,8 @@ pub(super) async fn finish(directory: &Path, store: &Store) -> Result<()> {
         migrate::network::apply(store).await?;
         network::save_rotations(directory, &[])?;
         peer_cache::clear(store)?;
-        catch_up::record_log_origin(store, &keypair.public().to_peer_id(), next.founded).await?;
-        catch_up::record_joining(store, !next.founded).await?;
+        catalogue_sync::record_log_origin(store, &keypair.public().to_peer_id(), next.founded).await?;
+        catalogue_sync::record_joining(store, !next.founded).await?;
         network::promote_next(directory)?;
         tracing::info!("This machine has joined the network \"{}\" with its content.", next.admission.name());
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use libp2p::{PeerId, identity::Keypair};
 use p2p_node_cluster::{
-    names::{catalogue, catch_up},
+    names::{catalogue, catalogue_sync},
     peers::{duplicate_identity, peer_cache},
 };
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
@@ -94,7 +94,7 @@ pub(super) async fn activate_pending(directory: &Path, store: &Store, keypair: K
     catalogue::retire_identity(store, &before).await?;
     let id = network::load(directory)?.map(|kept| kept.admission.membership().id().to_owned());
     let alone = peer_cache::load(store, id.as_deref().unwrap_or_default())?.is_empty();
-    catch_up::record_log_origin(store, &now, alone).await?;
+    catalogue_sync::record_log_origin(store, &now, alone).await?;
     duplicate_identity::clear_stopped(store).await?;
     // This step is last, so that the next start repeats the others after an interruption.
     identity::promote_next(directory)?;

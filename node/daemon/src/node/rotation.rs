@@ -6,7 +6,7 @@ use libp2p::PeerId;
 use p2p_node_util::{boxed, worker::WorkerHandle};
 use p2p_protocol::{
     admission::{Admission, InvalidRotation, JoinCode, Membership, RecoveryCode},
-    roster::{RosterEntry, RosterNote},
+    member_list::{MemberEntry, MembershipNote},
 };
 use tokio::sync::watch;
 
@@ -29,10 +29,10 @@ pub struct RotationOutcome {
 impl LocalNode {
     /// Returns the network's members and the time since each was last seen, this node first.
     pub fn members(&self) -> Vec<(PeerId, Duration)> {
-        let roster = self.services().catalogue.roster();
-        let now = roster.now();
-        let ago = |entry: &RosterEntry| Duration::from_secs(now.saturating_sub(entry.last_seen));
-        let mut members = Vec::from_iter(roster.current().members(now).map(|(peer, entry)| (*peer, ago(entry))));
+        let member_list = self.services().catalogue.member_list();
+        let now = member_list.now();
+        let ago = |entry: &MemberEntry| Duration::from_secs(now.saturating_sub(entry.last_seen));
+        let mut members = Vec::from_iter(member_list.current().members(now).map(|(peer, entry)| (*peer, ago(entry))));
         members.sort_unstable_by_key(|(peer, ago)| (*ago, *peer));
         members.insert(0, (self.services().network.local(), Duration::ZERO));
         members.retain(|(peer, _)| !self.services().catalogue.is_excluded(peer));
@@ -40,13 +40,13 @@ impl LocalNode {
     }
 
     /// Returns the notes of the other machines that have left and are not locked out, the latest first.
-    pub(crate) fn departed(&self) -> Vec<RosterNote> {
+    pub(crate) fn departed(&self) -> Vec<MembershipNote> {
         let catalogue = &self.services().catalogue;
-        let now = catalogue.roster().now();
-        let roster = catalogue.roster().current();
-        let mut notes = Vec::from_iter(roster.notes().map(|signed| signed.note().clone()));
-        notes.retain(|note| roster.is_gone(now, &note.machine));
-        drop(roster);
+        let now = catalogue.member_list().now();
+        let member_list = catalogue.member_list().current();
+        let mut notes = Vec::from_iter(member_list.notes().map(|signed| signed.note().clone()));
+        notes.retain(|note| member_list.is_gone(now, &note.machine));
+        drop(member_list);
         notes.retain(|note| note.machine != self.fs().local() && !catalogue.is_excluded(&note.machine));
         notes.sort_by_key(|note| std::cmp::Reverse(note.time));
         notes

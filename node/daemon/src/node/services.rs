@@ -25,7 +25,10 @@ use p2p_node_cluster::{
         scrub::ScrubService,
         transfer::TransferService,
     },
-    names::{catalogue::Catalogue, catch_up, catch_up::CatchUpService, estates, rollout::ManifestRollout, trash},
+    names::{
+        catalogue::Catalogue, catalogue_sync, catalogue_sync::CatalogueSyncService, departed_versions,
+        rollout::ManifestRollout, trash,
+    },
     peers::leaving::LeavingService,
 };
 use p2p_node_content::{
@@ -131,7 +134,7 @@ pub struct Services {
     #[cfg(feature = "simulated")]
     pub publisher: p2p_node_cluster::names::catalogue::CataloguePublisher,
     /// Reconciles the catalogue with peers and confirms publications.
-    pub catch_up: CatchUpService,
+    pub catalogue_sync: CatalogueSyncService,
     /// Decides when manifests become prefix trees.
     pub rollout: ManifestRollout,
     /// Compares holdings with neighbours.
@@ -231,10 +234,16 @@ impl Services {
         )
         .await?;
         let catalogue = Catalogue::clone(&publisher);
-        let catch_up =
-            catch_up::start(network.clone(), &catalogue, references.clone(), blocking.clone(), seed, &workers.group())
-                .await?;
-        let rollout = ManifestRollout::start(&catalogue, locate.clone(), catch_up.clone(), &workers.group())?;
+        let catalogue_sync = catalogue_sync::start(
+            network.clone(),
+            &catalogue,
+            references.clone(),
+            blocking.clone(),
+            seed,
+            &workers.group(),
+        )
+        .await?;
+        let rollout = ManifestRollout::start(&catalogue, locate.clone(), catalogue_sync.clone(), &workers.group())?;
         let audit_deps = audit::AuditDeps {
             store: store.clone(),
             references: references.clone(),
@@ -254,7 +263,7 @@ impl Services {
             transfer: transfer.clone(),
             fetch: fetch.for_purpose(FetchPurpose::Background),
             catalogue: catalogue.clone(),
-            catch_up: catch_up.clone(),
+            catalogue_sync: catalogue_sync.clone(),
             audit: audit.clone(),
             blocking: blocking.clone(),
         };
@@ -295,7 +304,7 @@ impl Services {
             locate.clone(),
             fetch.for_purpose(FetchPurpose::Read),
             catalogue.clone(),
-            catch_up.clone(),
+            catalogue_sync.clone(),
             replicas,
             keyring.clone(),
             scratch.clone(),
@@ -320,7 +329,7 @@ impl Services {
             baselines: baselines.clone(),
             repair: repair.clone(),
             catalogue: publisher.clone(),
-            catch_up: catch_up.clone(),
+            catalogue_sync: catalogue_sync.clone(),
             rollout: rollout.clone(),
             inspect: inspect.clone(),
             ingest: ingest.clone(),
@@ -351,7 +360,7 @@ impl Services {
         let top_tasks = workers.group();
         if catalogue.shares_names() {
             trash::start(repair.clone(), rollout.clone(), trash_period, &top_tasks);
-            estates::start(repair.clone(), trash_period, &top_tasks);
+            departed_versions::start(repair.clone(), trash_period, &top_tasks);
         }
         catalogue.obey_copy_settings(repair.clone(), trash_period, &top_tasks);
         let (task_catalogue, task_locate) = (catalogue.clone(), locate.clone());
@@ -369,7 +378,7 @@ impl Services {
             catalogue,
             #[cfg(feature = "simulated")]
             publisher,
-            catch_up,
+            catalogue_sync,
             rollout,
             audit,
             copy_check: CopyCheck::new(repair.clone(), top_tasks.clone()),

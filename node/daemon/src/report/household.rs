@@ -95,7 +95,7 @@ pub struct AlertReceiverLine {
 
 /// Output of `verify --drill --json`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct DrillReport {
+pub struct RestoreTestReport {
     /// Number of files that were rebuilt from the other machines.
     pub files: u64,
     /// Bytes read of them.

@@ -6,8 +6,8 @@ use p2p_node_store::DiskStatus;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Alert, AlertReceiverLine, ArchiveReport, BackupLine, DrillReport, IdentityFault, MachineFolder, MachinePin,
-    NoticeLine, SyncLine, UnpublishedReport,
+    Alert, AlertReceiverLine, ArchiveReport, BackupLine, IdentityFault, MachineFolder, MachinePin, NoticeLine,
+    RestoreTestReport, SyncLine, UnpublishedReport,
 };
 use crate::settings::MachineRole;
 
@@ -144,7 +144,7 @@ pub struct StatusReport {
     pub receivers: Vec<AlertReceiverLine>,
     /// This machine's last drill. Omitted before the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub drill: Option<DrillReport>,
+    pub drill: Option<RestoreTestReport>,
     /// Path of the recovery code, while it is still on this machine. Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_file: Option<String>,

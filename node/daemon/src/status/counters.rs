@@ -50,7 +50,7 @@ impl NodeStatus<'_> {
             relayed,
             commits: timings.commit.clone(),
             syncs: timings.sync.clone(),
-            sessions: services.catch_up.timing().clone(),
+            sessions: services.catalogue_sync.timing().clone(),
             transferred: services.transfer.transferred_by_path(),
             repaired_bytes: services.repair.health().repaired_bytes,
             findings: [SafetyLevel::Warning, SafetyLevel::Critical]

@@ -1,14 +1,14 @@
 //! Gathers the facts for a verdict. It decides nothing.
 
 use p2p_node_cluster::copies::copy_check::CopyFindings;
-use p2p_protocol::{catalogue::WriterKind, roster::Departure};
+use p2p_protocol::{catalogue::WriterKind, member_list::Departure};
 use tokio::time::Instant;
 
 use super::{NodeStatus, known_gaps, machines};
 use crate::{
-    monitor::{DAY, take_census},
+    monitor::{DAY, count_replicas},
     report::SyncState,
-    verdict::{Facts, NamedMachine, OverruledVersion, limits::RosterFacts, trash::AwaitedWriter},
+    verdict::{Facts, NamedMachine, OverruledVersion, limits::MemberFacts, trash::AwaitedWriter},
 };
 
 impl NodeStatus<'_> {
@@ -31,7 +31,7 @@ impl NodeStatus<'_> {
         facts.stalled = self.stalled_workers();
         facts.devices = self.node.device_facts();
         facts.certificate = self.node.https().and_then(|https| https.fault());
-        facts.roster = self.roster_facts();
+        facts.member_list = self.member_facts();
         facts.awaited_writers = self.awaited_writers();
         facts.lowered = self.services.catalogue.awaited_copy_settings();
         facts.lowered.retain(|name, asked| {
@@ -46,10 +46,11 @@ impl NodeStatus<'_> {
             facts.sides.insert(notice.name.clone(), self.sides(&notice.name));
         }
         for machine in &facts.status.machines {
-            let card = if machine.this { Some(monitor.own_card()) } else { monitor.card(&machine.peer_id) };
-            let Some(card) = card else { continue };
-            facts.reported.insert(machine.peer_id.clone(), card.problems.clone());
-            if let Some(computer) = &card.computer {
+            let peer_report =
+                if machine.this { Some(monitor.own_report()) } else { monitor.peer_report(&machine.peer_id) };
+            let Some(peer_report) = peer_report else { continue };
+            facts.reported.insert(machine.peer_id.clone(), peer_report.problems.clone());
+            if let Some(computer) = &peer_report.computer {
                 facts.computers.insert(machine.peer_id.clone(), computer.clone());
             }
         }
@@ -59,26 +60,26 @@ impl NodeStatus<'_> {
     /// Returns the facts with the census that they ask for, if that is there by the `deadline`.
     pub(crate) async fn counted_facts(self, check: Option<CopyFindings>, deadline: Instant) -> Facts {
         let mut facts = self.facts(check);
-        facts.census = take_census(self.node, &facts, deadline).await;
+        facts.replica_count = count_replicas(self.node, &facts, deadline).await;
         facts
     }
 
-    fn roster_facts(self) -> RosterFacts {
+    fn member_facts(self) -> MemberFacts {
         let catalogue = &self.services.catalogue;
         let departed = self.node.departed();
-        let now = catalogue.roster().now();
-        let roster = catalogue.roster().lock();
-        let watched = roster.entries().filter(|(peer, _)| roster.is_watched(peer)).count();
-        let mut outdated = roster.longest_trash_seconds().err().unwrap_or_default();
-        drop(roster);
+        let now = catalogue.member_list().now();
+        let member_list = catalogue.member_list().lock();
+        let watched = member_list.entries().filter(|(peer, _)| member_list.is_watched(peer)).count();
+        let mut outdated = member_list.longest_trash_seconds().err().unwrap_or_default();
+        drop(member_list);
         // One that has just connected has yet to say its release.
-        outdated.retain(|peer| self.node.monitor().card(&peer.to_string()).is_some());
+        outdated.retain(|peer| self.node.monitor().peer_report(&peer.to_string()).is_some());
         if !departed.iter().any(|note| catalogue.has_publisher(&note.machine)) {
             outdated.clear();
         }
         let recent = departed.iter().filter(|note| !note.departure.is_ephemeral() && now.abs_diff(note.time) < DAY);
         let forgotten = departed.iter().filter(|note| note.departure == Departure::Forgotten);
-        RosterFacts {
+        MemberFacts {
             forgotten: forgotten.map(|note| self.services.locate.display_name(&note.machine)).collect(),
             is_drained: self.is_drained(),
             key_version: self.node.key_version(),
@@ -96,7 +97,9 @@ impl NodeStatus<'_> {
         let connected = self.services.locate.connected();
         let mut overdue = catalogue.overdue_trash();
         overdue.retain(|peer, _| {
-            !connected.contains(peer) && !catalogue.is_excluded(peer) && catalogue.roster().departure(peer).is_none()
+            !connected.contains(peer)
+                && !catalogue.is_excluded(peer)
+                && catalogue.member_list().departure(peer).is_none()
         });
         let mut writers = Vec::new();
         for (peer, names) in overdue {

@@ -62,12 +62,13 @@ impl NodeStatus<'_> {
                 ));
             }
         }
-        for card in machines.iter().filter_map(|machine| node.monitor().card(&machine.to_string())) {
-            if !card.folders.is_empty() {
-                let names = listed(card.folders.iter().map(|folder| folder.name.clone()).collect());
-                report
-                    .warnings
-                    .push(format!("Changes that {} had not saved to {names} exist only on its disk.", card.label));
+        for peer_report in machines.iter().filter_map(|machine| node.monitor().peer_report(&machine.to_string())) {
+            if !peer_report.folders.is_empty() {
+                let names = listed(peer_report.folders.iter().map(|folder| folder.name.clone()).collect());
+                report.warnings.push(format!(
+                    "Changes that {} had not saved to {names} exist only on its disk.",
+                    peer_report.label
+                ));
             }
         }
         report.lost = forecast.lost;
@@ -77,26 +78,30 @@ impl NodeStatus<'_> {
         services.leaving.forget(code, machines).await?;
         // It may have waited for just these machines to tell it the folders.
         if services.fs.is_joining() && services.fs.absent_members().is_empty() {
-            services.catch_up.end_joining().await?;
+            services.catalogue_sync.end_joining().await?;
         }
         Ok(report)
     }
 
     fn check_absent(self, machines: &BTreeSet<PeerId>) -> Result<()> {
-        let roster = self.services.catalogue.roster();
+        let member_list = self.services.catalogue.member_list();
         for machine in machines {
             let name = self.services.locate.display_name(machine);
-            let entry = roster.current().get(machine).copied();
+            let entry = member_list.current().get(machine).copied();
             if entry.is_some_and(|entry| entry.is_connected) {
                 return Err(Error::refused(format!("{name} is connected, so it cannot be forgotten")).hint(
                     "to retire it, run `p2p-node drain` there; if stolen, use `p2p-node network rotate --without`",
                 ));
             }
             let has_published = self.services.catalogue.has_publisher(machine);
-            let is_member = self.services.catch_up.members().contains(machine);
+            let is_member = self.services.catalogue_sync.members().contains(machine);
             // A join code has no id, so a machine that has never met its inviter must take the user's word.
             let may_be_inviter = self.services.fs.is_joining();
-            if entry.is_none() && roster.departure(machine).is_none() && !has_published && !is_member && !may_be_inviter
+            if entry.is_none()
+                && member_list.departure(machine).is_none()
+                && !has_published
+                && !is_member
+                && !may_be_inviter
             {
                 return Err(Error::usage(format!("No machine of this network has the id {machine}"))
                     .hint("`p2p-node network show -l` lists them with their ids"));

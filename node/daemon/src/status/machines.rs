@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::peer_label;
 use crate::{
-    monitor::CardDates,
+    monitor::PeerReportDates,
     node::LocalNode,
     report::{
         DiskState, DiskStatus, MachineFolder, MachinePin, MachineReport, MachineState, StatusReport, SyncLine,
@@ -19,7 +19,7 @@ use crate::{
 /// Returns this machine, then the others by label.
 pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&CopyFindings>) -> Vec<MachineReport> {
     let services = node.services();
-    let (local, membership, own) = (services.network.local(), node.membership(), services.transfer.own_greeting());
+    let (local, membership, own) = (services.network.local(), node.membership(), services.transfer.own_handshake());
     let table = services.network.peers().borrow().clone();
     let mut storing: BTreeMap<_, _> =
         services.locate.storing().into_iter().map(|(peer, connected, flags)| (peer, (connected, flags))).collect();
@@ -38,16 +38,16 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             ),
         );
     }
-    let shared = services.catalogue.roster();
+    let shared = services.catalogue.member_list();
     let date = shared.now();
     let mut seen = BTreeMap::new();
-    let roster = shared.current();
-    for (peer, entry) in roster.members(date) {
-        if storing.contains_key(peer) || !roster.is_being_found(date, peer) {
+    let member_list = shared.current();
+    for (peer, entry) in member_list.members(date) {
+        if storing.contains_key(peer) || !member_list.is_being_found(date, peer) {
             seen.insert(*peer, Duration::from_secs(date.saturating_sub(entry.last_seen)));
         }
     }
-    drop(roster);
+    drop(member_list);
     seen.insert(local, Duration::ZERO);
 
     let is_copying = |peer: PeerId| {
@@ -63,15 +63,15 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
     });
     let now = crate::report::timestamp_now();
     let report = |(peer, ago): (PeerId, Duration)| {
-        let card = node.monitor().card(&peer.to_string());
+        let peer_report = node.monitor().peer_report(&peer.to_string());
         let stores = shared.lock().stores(&peer);
         let lacks_room = if peer == local {
             services.repair.health().is_full
         } else {
-            card.as_ref().is_some_and(|card| card.lacks_room)
+            peer_report.as_ref().is_some_and(|peer_report| peer_report.lacks_room)
         };
         let is_failing = storing.get(&peer).is_some_and(|(connected, flags)| *connected && flags.failing);
-        let mut disk = card.as_ref().map(|card| card.disk.clone());
+        let mut disk = peer_report.as_ref().map(|peer_report| peer_report.disk.clone());
         // The greeting is sent from memory, while a disk that hangs can hold the status report up.
         if is_failing && disk.as_ref().is_none_or(|disk| disk.state != DiskState::Failing) {
             disk = Some(DiskStatus { state: DiskState::Failing, writable: false, ..disk.unwrap_or_default() });
@@ -90,12 +90,15 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             None => MachineState::NotStoring,
         };
         let connected = peer == local || table.peers.get(&peer).is_some_and(|row| row.connected);
-        let greeting = if peer == local { Some(own.clone()) } else { services.copy_check.greeting(&peer) };
-        let greeting = greeting.filter(|greeting| greeting.storing);
+        let handshake = if peer == local { Some(own.clone()) } else { services.copy_check.handshake(&peer) };
+        let handshake = handshake.filter(|handshake| handshake.storing);
         let repair_at = repairable.filter(|_| !connected).and_then(|found| found.local.repair_at.get(&peer));
         let repair_in = repair_at.map(|at| Instant::from_std(*at).saturating_duration_since(Instant::now()));
-        let space = greeting.map(|greeting| (greeting.capacity_bytes, greeting.free_bytes));
-        let space = space.or(card.as_ref().filter(|card| card.stores).map(|card| (card.capacity, card.free_bytes)));
+        let space = handshake.map(|handshake| (handshake.capacity_bytes, handshake.free_bytes));
+        let space = space.or(peer_report
+            .as_ref()
+            .filter(|peer_report| peer_report.stores)
+            .map(|peer_report| (peer_report.capacity, peer_report.free_bytes)));
         let mut machine = MachineReport {
             peer_id: peer.to_string(),
             label: peer_label(&services.locate, &peer),
@@ -106,14 +109,19 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
             capacity: space.map(|(capacity, _)| capacity),
             free_bytes: space.map(|(_, free)| free),
             repair_at: repair_in.and_then(|wait| now.checked_add(wait).ok()).map(|at| format!("{at:.0}")),
-            role: card.as_ref().map(|card| card.role),
-            version: card.as_ref().map(|card| card.version.clone()),
+            role: peer_report.as_ref().map(|peer_report| peer_report.role),
+            version: peer_report.as_ref().map(|peer_report| peer_report.version.clone()),
             disk,
-            sleeps: card.as_ref().is_some_and(|card| card.sleeps),
-            folders: card.as_ref().map(|card| card.folders.clone()).unwrap_or_default(),
+            sleeps: peer_report.as_ref().is_some_and(|peer_report| peer_report.sleeps),
+            folders: peer_report.as_ref().map(|peer_report| peer_report.folders.clone()).unwrap_or_default(),
             pins: Vec::new(),
         };
-        add_dates(&mut machine, card.as_ref().and_then(|card| card.dates.as_ref()), ago, node.monitor().now());
+        add_dates(
+            &mut machine,
+            peer_report.as_ref().and_then(|peer_report| peer_report.dates.as_ref()),
+            ago,
+            node.monitor().now(),
+        );
         if state == MachineState::Excluded {
             // Its last card stays, but nothing on it is synced any more.
             machine.folders.clear();
@@ -134,7 +142,7 @@ pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&Co
 }
 
 /// Dates a machine's folders and pins. Nothing is known of them for the time that it has been `silent`.
-fn add_dates(machine: &mut MachineReport, dates: Option<&CardDates>, silent: Duration, now: u64) {
+fn add_dates(machine: &mut MachineReport, dates: Option<&PeerReportDates>, silent: Duration, now: u64) {
     let date = |since: Option<u64>| {
         let behind = Duration::from_secs(now.saturating_sub(since.unwrap_or(now)));
         rfc3339_ago(behind.max(silent))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use p2p_node_cluster::copies::holders::HolderFinder;
 use p2p_node_util::progress::JobProgress;
 use p2p_node_vfs::{LossForecast, SaveCheck, SaveState};
-use p2p_protocol::roster::Departure;
+use p2p_protocol::member_list::Departure;
 use tokio::{
     sync::watch::Sender,
     time::{Instant, timeout},
@@ -14,7 +14,7 @@ use tokio::{
 use super::{NodeStatus, unsaved_lines, with_labels};
 use crate::{
     error::{Error, Result},
-    monitor::{refresh_own_card, tell_all, tell_folders},
+    monitor::{refresh_own_report, tell_all, tell_folders},
     report::{ConfirmedCopies, DrainReport},
 };
 
@@ -118,14 +118,14 @@ impl NodeStatus<'_> {
         }
         let state = self.save_briefly(None).await;
         // `what-if` on the other machines goes by this machine's last status report.
-        if refresh_own_card(self.node) {
+        if refresh_own_report(self.node) {
             let _stays_outdated = timeout(STOP_REPORT_TIME, tell_all(self.node)).await;
         }
         Ok(unsaved_lines(&state))
     }
 
     pub(super) fn is_drained(self) -> bool {
-        self.services.catalogue.roster().departure(&self.services.locate.local()) == Some(Departure::Drained)
+        self.services.catalogue.member_list().departure(&self.services.locate.local()) == Some(Departure::Drained)
     }
 }
 

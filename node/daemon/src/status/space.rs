@@ -36,9 +36,10 @@ impl NodeStatus<'_> {
         peers.extend(services.locate.missing());
         peers.remove(&services.network.local());
         let told = |peer: p2p_protocol::PeerId| {
-            let card = self.node.monitor().card(&peer.to_string()).filter(|card| card.stores);
-            let greeting = || services.copy_check.greeting(&peer).map(|of| (of.capacity_bytes, of.free_bytes));
-            card.map(|card| (card.capacity, card.free_bytes)).or_else(greeting)
+            let peer_report =
+                self.node.monitor().peer_report(&peer.to_string()).filter(|peer_report| peer_report.stores);
+            let handshake = || services.copy_check.handshake(&peer).map(|of| (of.capacity_bytes, of.free_bytes));
+            peer_report.map(|peer_report| (peer_report.capacity, peer_report.free_bytes)).or_else(handshake)
         };
         let mut machines: Vec<_> = peers.into_iter().filter_map(told).collect();
         // A light machine that knows no other has its outbox.

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     error::Result,
-    monitor::ask_for_card,
+    monitor::ask_for_report,
     report::{UnsavedMachine, WhatIfReport},
 };
 
@@ -69,13 +69,18 @@ impl NodeStatus<'_> {
         }
         let is_connected = self.services.locate.connected().contains(&peer);
         // An open network has no status reports.
-        if !ask_for_card(self.node, peer).await && (self.node.membership().is_private() || !is_connected) {
-            let roster = self.services.catalogue.roster();
-            let last_seen = roster.current().get(&peer).map(|entry| entry.last_seen);
-            unsaved.seconds = last_seen.filter(|_| !is_connected).map(|seen| roster.now().saturating_sub(seen));
+        if !ask_for_report(self.node, peer).await && (self.node.membership().is_private() || !is_connected) {
+            let member_list = self.services.catalogue.member_list();
+            let last_seen = member_list.current().get(&peer).map(|entry| entry.last_seen);
+            unsaved.seconds = last_seen.filter(|_| !is_connected).map(|seen| member_list.now().saturating_sub(seen));
             unsaved.doubt = Some(if is_connected { "is not responding" } else { "is offline" }.to_owned());
         }
-        unsaved.folders = self.node.monitor().card(&peer.to_string()).map(|card| card.unsaved()).unwrap_or_default();
+        unsaved.folders = self
+            .node
+            .monitor()
+            .peer_report(&peer.to_string())
+            .map(|peer_report| peer_report.unsaved())
+            .unwrap_or_default();
         unsaved
     }
 }

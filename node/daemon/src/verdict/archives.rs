@@ -1,6 +1,6 @@
 //! Findings about archives that have fallen behind or have no room.
 
-use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, obstacles::make_room};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, obstacles::make_space};
 use crate::{
     monitor::DAY,
     report::{ArchiveReport, MachineReport, MachineState::Away, SafetyLevel::Warning},
@@ -33,7 +33,7 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
         let summary = format!("The archive {label} is full and cannot store new data");
         let forget = Remedy::when("To free space instead", [Act::run(this, "forget NAME --before DATE", &[])]);
         let full = Finding::new(FindingKind::ArchiveFull, Warning, summary)
-            .remedy(Remedy::new(make_room(&[this])))
+            .remedy(Remedy::new(make_space(&[this])))
             .remedy(forget.losing("deletes those versions on all machines"));
         found.insert(0, full.alarm(Some(this), "room", Patience::Brief));
     }
@@ -56,7 +56,7 @@ pub(super) fn behind(facts: &Facts, machine: &MachineReport) -> Option<Finding> 
     let behind = if !machine.connected {
         behind.remedy(Act::SwitchOn(vec![machine.into()])).remedy(facts.if_gone(machine))
     } else if archive.lacks_room {
-        behind.remedy(Remedy::new(make_room(&[machine])))
+        behind.remedy(Remedy::new(make_space(&[machine])))
     } else {
         behind.remedy(facts.switch_on_absent().unwrap_or(Act::Wait("until the archive has everything")))
     };

@@ -47,7 +47,7 @@ pub(super) fn own(facts: &Facts) -> Vec<Finding> {
             }
             BackupState::Failed => {
                 let find = Act::inspect(this, "backup run {}", &[name], "the cause");
-                let remedy = Remedy::new([find, Act::MendBackupTarget(this.into(), name.clone()), run]);
+                let remedy = Remedy::new([find, Act::FixBackupTarget(this.into(), name.clone()), run]);
                 found.push(trouble(FindingKind::BackupFailed, "has failed", "failed", remedy));
             }
             BackupState::Incomplete => {

@@ -91,7 +91,8 @@ fn absence(facts: &Facts, machine: &MachineReport, level: SafetyLevel, effect: &
     } else {
         format!("{label} is offline: {effect}")
     };
-    let mut absent = Finding::new(FindingKind::MachineAway, level, summary).remedy(Act::SwitchOn(vec![machine.into()]));
+    let mut absent =
+        Finding::new(FindingKind::MachineOffline, level, summary).remedy(Act::SwitchOn(vec![machine.into()]));
     absent.is_routine = !is_long && level < Critical;
     absent.effect = effect.to_owned();
     let patience = if facts.is_asleep(machine) { Patience::Endless } else { facts.patience_with_others() };
@@ -129,8 +130,10 @@ impl<'a> CopyFacts<'a> {
         let local = &self.check.local;
         // A machine that connected during the check was not asked.
         let has_asked = self.check.complete.len() + 1 >= self.keepers.min(self.fewest + EXTRA);
-        let is_counted = match self.facts.census_scope() {
-            Some(u8::MAX) => self.facts.whole_census().is_some_and(|census| census.ailing.is_empty()),
+        let is_counted = match self.facts.replica_count_scope() {
+            Some(u8::MAX) => {
+                self.facts.whole_replica_count().is_some_and(|replica_count| replica_count.ailing.is_empty())
+            }
             _ => !local.indexing,
         };
         // What a full machine was fetching stays in its queue.
@@ -197,7 +200,7 @@ impl<'a> CopyFacts<'a> {
         let mut copying = self.facts.in_state(&[Copying]);
         copying.retain(|machine| !waits_for_lost(machine));
         // Where no peer was asked, the audits tell whether one lacks its copies.
-        let audits_decide = self.check.complete.is_empty() && self.facts.census_scope().is_none();
+        let audits_decide = self.check.complete.is_empty() && self.facts.replica_count_scope().is_none();
         // They compare with the stored counts, which a complete pair never reaches.
         let has_machines =
             self.awaited == 0 && self.check.wanted.counts.iter().all(|n| self.keepers >= usize::from(*n));
@@ -315,10 +318,10 @@ impl<'a> CopyFacts<'a> {
         let open = self.unconfirmed();
         let open: Vec<_> =
             self.facts.status.machines.iter().filter(|machine| open.contains(&machine.peer_id)).collect();
-        if self.facts.census.as_ref().is_some_and(|census| census.names.is_partial) {
+        if self.facts.replica_count.as_ref().is_some_and(|replica_count| replica_count.names.is_partial) {
             Finding::new(FindingKind::Unchecked, Unknown, "Only some of the files can be checked here")
                 .remedy(Act::inspect(RunOn::Any, "verify NAME", &[], "the copies of one folder"))
-        } else if self.facts.census_scope().is_some() {
+        } else if self.facts.replica_count_scope().is_some() {
             checking.note("This machine is counting the copies of each file.")
         } else if self.check.local.indexing {
             checking.note("This machine is still indexing the files.")

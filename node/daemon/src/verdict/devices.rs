@@ -1,6 +1,6 @@
 //! Devices that are silent or refused, and a certificate that they will refuse. Their apps fail quietly.
 
-use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, obstacles::make_room};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, obstacles::make_space};
 use crate::{
     https::CertificateFault,
     report::{LoginLine, SafetyLevel::Warning},
@@ -28,7 +28,7 @@ pub(crate) struct ClaimedName {
 #[derive(Clone, Copy)]
 pub(crate) enum DeviceShortage {
     Quota,
-    Room,
+    Space,
 }
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
@@ -70,7 +70,7 @@ fn refusals(facts: &Facts, DeviceFacts { login, shortage, .. }: &DeviceFacts) ->
         )
     };
     let finding = match (*shortage)? {
-        DeviceShortage::Room => refused("the store is nearly full").remedy(Remedy::new(make_room(&[this]))),
+        DeviceShortage::Space => refused("the store is nearly full").remedy(Remedy::new(make_space(&[this]))),
         DeviceShortage::Quota => refused("they exceed the device's quota").remedy(end_login(
             facts,
             login,

@@ -103,7 +103,7 @@ impl Finding {
     }
 
     /// Returns it as it is read from a card, so that a saved card equals the same one made anew.
-    pub(crate) fn on_card(&self) -> Self {
+    pub(crate) fn on_report(&self) -> Self {
         // The notes name files, which may be encrypted.
         let report = SafetyReport { notes: Vec::new(), ..self.report.clone() };
         Self { alarm: self.alarm.clone(), ..Self::reported(report) }

@@ -50,13 +50,13 @@ finding_kinds! {
         /// Several daemons run on one computer.
         SharedComputer,
         /// A machine has left, or the roster or the key is near a limit.
-        Roster,
+        MemberList,
     }
     troubles {
         /// No other machine was ever reached.
         NeverConnected => "away",
         /// A machine that stores copies is not connected.
-        MachineAway => "away",
+        MachineOffline => "away",
         /// A machine no longer stores copies, and the others have not replaced them yet.
         MachineLeft => "away",
 
@@ -76,7 +76,7 @@ finding_kinds! {
         /// Earlier or removed versions are on no connected machine.
         HistoryLost => "lost",
         /// Files cannot be rebuilt without this machine.
-        DrillFailed => "drill",
+        RestoreTestFailed => "drill",
 
         /// This machine was excluded from the network.
         Excluded => "setup",
@@ -121,7 +121,7 @@ finding_kinds! {
         /// A synced folder has been paused for a week.
         FolderPaused => "folder",
         /// The new files of a synced folder do not fit.
-        FolderLacksRoom => "folder",
+        FolderLacksSpace => "folder",
         /// A synced folder reaches no machine that stores copies.
         FolderOffline => "folder",
         /// A synced folder makes no progress, or its worker has panicked.

@@ -1,6 +1,6 @@
 //! Remarks about the roster and the key: departures, and the limits that years of use come near.
 
-use p2p_protocol::{admission::MAX_ROTATIONS, roster::MAX_MACHINES};
+use p2p_protocol::{admission::MAX_ROTATIONS, member_list::MAX_MACHINES};
 
 use super::{Facts, Finding, FindingKind, listed};
 use crate::report::{MachineReport, SafetyLevel::Safe};
@@ -14,7 +14,7 @@ pub(crate) const NEW_NETWORK: &str = "to remove a dead machine, use `p2p-node ne
 
 /// What the roster adds to the list of machines.
 #[derive(Default)]
-pub(crate) struct RosterFacts {
+pub(crate) struct MemberFacts {
     pub(crate) key_version: usize,
     /// Whether this machine's token is older than a lock-out or a change of the network.
     pub(crate) has_old_token: bool,
@@ -62,9 +62,9 @@ pub(crate) fn old_release_warning(machine: &MachineReport) -> Option<String> {
 }
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
-    let RosterFacts { key_version, watched, just_left, outdated, .. } = &facts.roster;
+    let MemberFacts { key_version, watched, just_left, outdated, .. } = &facts.member_list;
     let mut remarks = Vec::from_iter(rotation_warning(*key_version));
-    if facts.roster.has_old_token {
+    if facts.member_list.has_old_token {
         remarks.push(format!(
             "A machine that is no longer in the network may know the dashboard link and the passwords of {}. If it was \
              stolen, run `p2p-node web --new-token` there, and then `p2p-node network rotate`; if not, `p2p-node status \
@@ -84,7 +84,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
             listed(outdated.clone())
         ));
     }
-    remarks.into_iter().map(|summary| Finding::new(FindingKind::Roster, Safe, summary)).collect()
+    remarks.into_iter().map(|summary| Finding::new(FindingKind::MemberList, Safe, summary)).collect()
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::report::{
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut full = Vec::new();
-    let has_counted = facts.whole_census().is_some();
+    let has_counted = facts.whole_replica_count().is_some();
     for machine in facts.status.machines.iter().filter(|machine| machine.state != MachineState::Excluded) {
         if !machine.connected && !machine.this {
             found.extend(silence(facts, machine));
@@ -45,7 +45,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
             found.push(unreliable.alarm(Some(machine), "damaged", Patience::RepairDelay));
         }
     }
-    found.extend(lack_of_room(facts, &full));
+    found.extend(lack_of_space(facts, &full));
     if facts.check.as_ref().is_some_and(|check| !check.wanted.counts.is_empty()) {
         found.extend(shared_computers(facts));
     }
@@ -68,7 +68,7 @@ fn absent_reporter(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
         return None;
     }
     let summary = format!("{} reported a problem and has been offline for over a week", machine.name());
-    let absent = Finding::new(FindingKind::MachineAway, Safe, summary);
+    let absent = Finding::new(FindingKind::MachineOffline, Safe, summary);
     Some(absent.remedy(Act::SwitchOn(vec![machine.into()])).remedy(facts.if_gone(machine)))
 }
 
@@ -77,7 +77,7 @@ fn unfinished_drain(facts: &Facts, machine: &MachineReport) -> Option<Finding> {
     let is_member = facts.status.members.contains(&machine.peer_id);
     (facts.status.private && is_member && machine.state == MachineState::NotStoring).then(|| {
         let summary = format!("{} is offline and stores no copies, but still counts for --fresh", machine.name());
-        Finding::new(FindingKind::MachineAway, Safe, summary).remedy(facts.if_gone(machine))
+        Finding::new(FindingKind::MachineOffline, Safe, summary).remedy(facts.if_gone(machine))
     })
 }
 
@@ -104,12 +104,12 @@ fn silence(facts: &Facts, machine: &MachineReport) -> Vec<Finding> {
 }
 
 /// A full machine needs a person only if the others cannot take its share.
-fn lack_of_room(facts: &Facts, full: &[&MachineReport]) -> Vec<Finding> {
-    let with_room = facts.in_state(&[MachineState::Online, MachineState::Copying, MachineState::Away]).len();
+fn lack_of_space(facts: &Facts, full: &[&MachineReport]) -> Vec<Finding> {
+    let with_space = facts.in_state(&[MachineState::Online, MachineState::Copying, MachineState::Away]).len();
     let most = facts.check.as_ref().and_then(|check| check.wanted.counts.last().copied());
     let wanted = usize::from(facts.required_copies(most.unwrap_or(facts.status.replication.factor)));
     let summary = match full {
-        _ if with_room < wanted => return full.iter().map(|machine| without_room(machine)).collect(),
+        _ if with_space < wanted => return full.iter().map(|machine| without_space(machine)).collect(),
         [] => return Vec::new(),
         [one] => format!("{} is full: new copies go to the other machines", one.name()),
         _ => format!("{} are full: new copies go to the other machines", labels(full)),
@@ -117,7 +117,7 @@ fn lack_of_room(facts: &Facts, full: &[&MachineReport]) -> Vec<Finding> {
     vec![Finding::new(FindingKind::FullButCovered, Safe, summary)]
 }
 
-fn without_room(machine: &MachineReport) -> Finding {
+fn without_space(machine: &MachineReport) -> Finding {
     let label = machine.name();
     let remove = Act::run(RunOn::Described("the machine that added it"), "rm NAME --now", &[]);
     let remove = Remedy::when("To free the space that a folder uses", [remove]);

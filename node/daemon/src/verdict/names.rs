@@ -14,9 +14,9 @@ use crate::report::{
 const MAX_NAMES: usize = 5;
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
-    let Some(census) = &facts.census else { return Vec::new() };
+    let Some(replica_count) = &facts.replica_count else { return Vec::new() };
     let mut found = Vec::new();
-    for alike in census.names.ailing.chunk_by(|a, b| a.health == b.health) {
+    for alike in replica_count.names.ailing.chunk_by(|a, b| a.health == b.health) {
         // The finding about the absent machine says that already.
         if alike[0].health == NameHealth::Short && facts.awaited() > 0 {
             continue;
@@ -56,8 +56,8 @@ fn describe(facts: &Facts, name: &AilingName, subject: &str) -> Finding {
     if switch_on.is_some() {
         return lost;
     }
-    if !facts.roster.forgotten.is_empty() {
-        let forgotten = listed(facts.roster.forgotten.clone());
+    if !facts.member_list.forgotten.is_empty() {
+        let forgotten = listed(facts.member_list.forgotten.clone());
         lost = lost
             .note(format!("They may still be on the disk of {forgotten}; a forgotten machine can be started again."));
     }

@@ -7,7 +7,7 @@ impl Facts {
     /// Returns what lets copies be made and read again, as far as the facts show anything in the way.
     pub(super) fn obstacles(&self) -> Vec<Act> {
         let mut acts = Vec::from_iter(self.switch_on_absent());
-        acts.extend(make_room(&[self.in_state(&[MachineState::Full]), self.failing()].concat()));
+        acts.extend(make_space(&[self.in_state(&[MachineState::Full]), self.failing()].concat()));
         acts
     }
 
@@ -38,7 +38,7 @@ impl Facts {
         // A machine that was set up again has the label of the one that it replaces.
         let is_unique = self.status.machines.iter().filter(|other| other.label == machine.label).count() == 1;
         match &machine.label {
-            Some(label) if is_unique && !self.roster.former_labels.contains(label) => label,
+            Some(label) if is_unique && !self.member_list.former_labels.contains(label) => label,
             _ => &machine.peer_id,
         }
     }
@@ -59,7 +59,7 @@ impl Facts {
 }
 
 /// Returns what lets these machines take copies again.
-pub(super) fn make_room(machines: &[&MachineReport]) -> Vec<Act> {
+pub(super) fn make_space(machines: &[&MachineReport]) -> Vec<Act> {
     let mut machines = machines.to_vec();
     machines.sort_by_key(|machine| machine.name());
     let mut acts = Vec::new();

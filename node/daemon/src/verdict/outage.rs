@@ -7,7 +7,7 @@ use crate::report::MachineState;
 pub(crate) const MANY_MACHINES: usize = 3;
 
 /// Says that the machines with these labels are away.
-pub(crate) fn many_are_away(mut labels: Vec<String>) -> String {
+pub(crate) fn many_are_offline(mut labels: Vec<String>) -> String {
     labels.sort();
     format!("{} machines are offline ({})", labels.len(), listed(labels))
 }
@@ -15,7 +15,7 @@ pub(crate) fn many_are_away(mut labels: Vec<String>) -> String {
 /// Replaces the findings about absent machines by one, if they are many. Returns those that it replaced, whose alarms
 /// stay apart: a further machine's death must not hide in an alert that is open already.
 pub(super) fn merge(facts: &Facts, findings: &mut Vec<Finding>) -> Vec<Finding> {
-    let is_absence = |finding: &Finding| finding.kind == FindingKind::MachineAway;
+    let is_absence = |finding: &Finding| finding.kind == FindingKind::MachineOffline;
     let away = facts.in_state(&[MachineState::Away]);
     let Some(place) = findings.iter().position(is_absence) else { return Vec::new() };
     if away.len() < MANY_MACHINES {
@@ -24,8 +24,9 @@ pub(super) fn merge(facts: &Facts, findings: &mut Vec<Finding>) -> Vec<Finding> 
     let mut parts = Vec::from_iter(findings.extract_if(.., |finding| is_absence(finding)));
     parts.sort_by_key(|part| std::cmp::Reverse(part.report.level));
     let Finding { report: worst, effect, .. } = &parts[0];
-    let summary = format!("{}: {effect}", many_are_away(away.iter().map(|machine| machine.name()).collect()));
-    let mut merged = Finding::new(FindingKind::MachineAway, worst.level, summary).remedy(Act::SwitchOn(named(&away)));
+    let summary = format!("{}: {effect}", many_are_offline(away.iter().map(|machine| machine.name()).collect()));
+    let mut merged =
+        Finding::new(FindingKind::MachineOffline, worst.level, summary).remedy(Act::SwitchOn(named(&away)));
     merged.is_routine = parts.iter().all(|part| part.is_routine);
     merged.report.notes.clone_from(&worst.notes);
     let awake = away.iter().filter(|machine| !facts.is_asleep(machine));

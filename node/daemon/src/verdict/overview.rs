@@ -32,7 +32,7 @@ pub(super) fn overview(facts: &Facts, mut findings: Vec<Finding>) -> StatusOverv
 
     let explanation = match first.kind {
         FindingKind::NeverConnected => facts.status.alone.as_deref().map(capitalised),
-        FindingKind::MachineAway => None,
+        FindingKind::MachineOffline => None,
         _ => first.report.notes.first().filter(|_| !is_safe).cloned(),
     };
     let is_pair = facts.is_complete_pair();
@@ -105,7 +105,7 @@ impl FindingKind {
     fn follows_from_isolation(self) -> bool {
         matches!(
             self,
-            Self::MachineAway
+            Self::MachineOffline
                 | Self::Copying
                 | Self::CopiesShort
                 | Self::FilesLost
@@ -120,6 +120,6 @@ impl FindingKind {
 
     /// Whether only the user can know which remedy applies.
     fn offers_a_choice(self) -> bool {
-        matches!(self, Self::FolderAsks | Self::Conflict | Self::MachineAway)
+        matches!(self, Self::FolderAsks | Self::Conflict | Self::MachineOffline)
     }
 }

@@ -10,7 +10,7 @@ use super::{
     Remedy, RunOn,
     copies::UNTIL_COPIED,
     limits::old_release_warning,
-    obstacles::make_room,
+    obstacles::make_space,
 };
 use crate::{
     report::{
@@ -86,7 +86,7 @@ impl FaultList<'_> {
             self.found.push(waiting.note("No network interface has that address. It is retried until one does."));
         }
         if status.draining {
-            let is_drained = self.facts.roster.is_drained;
+            let is_drained = self.facts.member_list.is_drained;
             let verb = if is_drained { "has handed" } else { "is handing" };
             let summary = format!("{} {verb} its copies over to the other machines", self.subject);
             // What was written since may be only here.
@@ -241,7 +241,7 @@ impl FaultList<'_> {
                 "Deletions in the folder are not saved either. To free the space of files that you have deleted",
                 free,
             );
-            self.with_room_remedies(finding(FindingKind::FolderLacksRoom), free)
+            self.with_space_remedies(finding(FindingKind::FolderLacksSpace), free)
         } else if folder.stalled {
             finding(FindingKind::FolderStalled).remedy(Act::Restart(this.into()))
         } else if folder.offline {
@@ -254,32 +254,32 @@ impl FaultList<'_> {
                 ))
                 .remedy(Remedy::when("If the drive should keep it", [run("sync {} --stop")]))
         } else {
-            let mend = Act::MendFolder(this.into(), folder.name.clone());
-            finding(FindingKind::FolderFails).remedy(Remedy::new([mend].into_iter().chain(facts.obstacles())))
+            let repair = Act::FixFolder(this.into(), folder.name.clone());
+            finding(FindingKind::FolderFails).remedy(Remedy::new([repair].into_iter().chain(facts.obstacles())))
         }
     }
 
     /// Adds the remedies for files that do not fit. `free` deletes versions, which does not help against a failing disk.
-    fn with_room_remedies(&self, finding: Finding, free: Remedy) -> Finding {
+    fn with_space_remedies(&self, finding: Finding, free: Remedy) -> Finding {
         let failing = self.facts.failing();
         if !failing.is_empty() {
-            return finding.remedy(Remedy::new(make_room(&failing)));
+            return finding.remedy(Remedy::new(make_space(&failing)));
         }
         // A machine that refuses a large file need not be full, so any of them may be the cause.
         let full = self.facts.in_state(&[MachineState::Full]);
         let cramped = [full, self.facts.keepers()].into_iter().find(|machines| !machines.is_empty());
-        let more_room = Remedy::new(make_room(&cramped.unwrap_or(vec![self.this])));
-        finding.remedy(more_room).remedy(free.losing("deletes all earlier versions"))
+        let more_space = Remedy::new(make_space(&cramped.unwrap_or(vec![self.this])));
+        finding.remedy(more_space).remedy(free.losing("deletes all earlier versions"))
     }
 
-    fn files_without_room(&mut self, folder: &SyncLine, file: &SkippedFile) {
+    fn files_without_space(&mut self, folder: &SyncLine, file: &SkippedFile) {
         let SyncLine { name, .. } = folder;
         let summary = format!("Some files of {name}{} do not fit into the store; the others are saved", self.place);
         let forget = Act::run(self.this, "forget {} --before now", &[name]);
         let free = Remedy::when("If deleted files use that much space", [forget]);
-        let lacking = Finding::new(FindingKind::FolderLacksRoom, Warning, summary)
+        let lacking = Finding::new(FindingKind::FolderLacksSpace, Warning, summary)
             .note(format!("{}: {}.", file.path, file.reason));
-        self.raise(self.with_room_remedies(lacking, free), &format!("{name}/room"), Brief);
+        self.raise(self.with_space_remedies(lacking, free), &format!("{name}/room"), Brief);
     }
 
     fn differing_files(&mut self, folder: &SyncLine) {
@@ -299,11 +299,11 @@ impl FaultList<'_> {
     fn skipped_files(&mut self, folder: &SyncLine) {
         let SyncLine { name, skipped_by_cause: first, .. } = folder;
         if let Some(file) = first.get(&SkipCause::NoSpace) {
-            self.files_without_room(folder, file);
+            self.files_without_space(folder, file);
         }
         let (file, remedy) = if let Some(file) = first.get(&SkipCause::Other) {
             let list = Act::inspect(self.this, "sync", &[], "the files");
-            let fix = Act::MendSkippedFiles(self.this.into(), name.clone());
+            let fix = Act::FixSkippedFiles(self.this.into(), name.clone());
             (file, Remedy::new([list, fix, Act::scan(self.this, name)]))
         } else if let Some(file) = first.get(&SkipCause::InUse) {
             (file, Act::CloseProgram(self.this.into(), name.clone()).into())
@@ -326,7 +326,7 @@ impl FaultList<'_> {
                 // A light machine is never listed as full.
                 let lacks_room = facts.check.as_ref().is_some_and(|check| check.local.is_full);
                 let complete =
-                    if lacks_room { Remedy::new(make_room(&[self.this])) } else { facts.let_finish(UNTIL_COPIED) };
+                    if lacks_room { Remedy::new(make_space(&[self.this])) } else { facts.let_finish(UNTIL_COPIED) };
                 let unpin = Remedy::when("If you no longer need it", [Act::run(self.this, "unpin {}", &[&pin.name])]);
                 let stale = Finding::new(FindingKind::PinIncomplete, Warning, summary)
                     .remedy(complete)
@@ -355,7 +355,7 @@ impl FaultList<'_> {
         for SaveGap { name, reason: why, .. } in of_kind(GapKind::StuckJournal) {
             let summary = format!("The latest changes to {name} are only on {}", self.machine);
             let has_sound_disk = this.disk.as_ref().is_none_or(|disk| disk.state == DiskState::Ok);
-            let remedy = if has_sound_disk { facts.let_finish(UNTIL_COPIED) } else { Remedy::new(make_room(&[this])) };
+            let remedy = if has_sound_disk { facts.let_finish(UNTIL_COPIED) } else { Remedy::new(make_space(&[this])) };
             let stuck = Finding::new(FindingKind::WritesUnsaved, Warning, summary).note(format!("Cause: {why}."));
             // Offline, writes are meant to wait.
             let patience = if *known_peers == 0 { Endless } else { RepairDelay };
@@ -373,7 +373,7 @@ impl FaultList<'_> {
     }
 
     fn set_aside_saves(&mut self) {
-        let saves = &self.facts.roster.set_aside;
+        let saves = &self.facts.member_list.set_aside;
         if !saves.is_empty() {
             let summary =
                 format!("These changes from a locked-out machine were not applied: {}", super::listed(saves.clone()));
@@ -463,7 +463,7 @@ impl FaultList<'_> {
         let mut acts = self.facts.obstacles();
         acts.extend([Act::Wait(UNTIL_COPIED), Act::run(self.this, "verify --drill", &[])]);
         let mut failed =
-            Finding::new(FindingKind::DrillFailed, Warning, summary).note(format!("One of them is {example}."));
+            Finding::new(FindingKind::RestoreTestFailed, Warning, summary).note(format!("One of them is {example}."));
         if let Some(drill) = &self.status.drill
             && !drill.away.is_empty()
         {

@@ -41,9 +41,9 @@ pub enum Act {
     /// Puts the synced folder of this name at its path again.
     PutFolderBack(NamedMachine, String),
     /// Removes what keeps the synced folder of this name from being read or written.
-    MendFolder(NamedMachine, String),
+    FixFolder(NamedMachine, String),
     /// Does the same for the files that it skips, or excludes them.
-    MendSkippedFiles(NamedMachine, String),
+    FixSkippedFiles(NamedMachine, String),
     /// Closes the program that has files of that folder open.
     CloseProgram(NamedMachine, String),
     /// Gives a file in that folder a new modification time, so that it is saved.
@@ -51,7 +51,7 @@ pub enum Act {
     /// Makes the target of the backup of this name reachable.
     PlugInBackup(NamedMachine, String),
     /// Removes the cause for which that target refuses a run.
-    MendBackupTarget(NamedMachine, String),
+    FixBackupTarget(NamedMachine, String),
     /// Has the device of this name connect.
     OpenApp(String),
     /// Puts a valid certificate and its key into the files that a daemon reads.
@@ -109,14 +109,14 @@ impl fmt::Display for Act {
             Self::MakeWritable(machine) => write!(f, "check the disk of {} and make it writable again", machine.label),
             Self::ReplaceDisk(machine) => write!(f, "move the data directory of {} to a new disk", machine.label),
             Self::PutFolderBack(..) => f.write_str("move the folder back, or mount its disk"),
-            Self::MendFolder(machine, name) => write!(f, "check the folder {name} and its disk on {}", machine.label),
-            Self::MendSkippedFiles(..) => f.write_str("fix them or exclude them in .p2pignore"),
+            Self::FixFolder(machine, name) => write!(f, "check the folder {name} and its disk on {}", machine.label),
+            Self::FixSkippedFiles(..) => f.write_str("fix them or exclude them in .p2pignore"),
             Self::CloseProgram(machine, _) => {
                 write!(f, "close the program that has the file open on {}", machine.label)
             }
             Self::TouchFile(..) => f.write_str("save it again or run `touch FILE`, so that it gets a new version"),
             Self::PlugInBackup(_, name) => write!(f, "plug in the disk of the backup {name}, or check its server"),
-            Self::MendBackupTarget(..) => f.write_str("fix that on the backup's disk or server"),
+            Self::FixBackupTarget(..) => f.write_str("fix that on the backup's disk or server"),
             Self::OpenApp(device) => write!(f, "open the app on {device} and check that it connects"),
             Self::RenewCertificate(machine) => {
                 write!(f, "put a current certificate and its key at --https-cert and --https-key on {}", machine.label)

@@ -55,8 +55,8 @@ impl Facts {
         self.check.as_mut().expect("a check")
     }
 
-    fn counted(&mut self) -> &mut CensusFacts {
-        self.census.get_or_insert_default()
+    fn counted(&mut self) -> &mut ReplicaCountFacts {
+        self.replica_count.get_or_insert_default()
     }
 
     fn ail(&mut self, wanted: u8, health: NameHealth) {
@@ -227,7 +227,7 @@ fn no_fault_or_doubt_is_called_safe() {
 }
 
 #[test]
-fn census_decides_beside_a_full_machine() {
+fn replica_count_decides_beside_a_full_machine() {
     let cases: &[(FactsChange, SafetyLevel, &str)] = &[
         (|_| (), Safe, ""),
         (|facts| facts.disk(DiskState::Full), Safe, "a/disk/full Brief"),

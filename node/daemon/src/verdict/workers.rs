@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use p2p_node_util::worker::{Stall, WorkerSnapshot};
 
-use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, labels, listed, obstacles::make_room};
+use super::{Act, Facts, Finding, FindingKind, Patience, Remedy, labels, listed, obstacles::make_space};
 use crate::{
     report::{DiskState, IdentityFault, MachineState, SafetyLevel::Warning},
     status::task_title,
@@ -30,14 +30,14 @@ fn finding(facts: &Facts, stall: Stall, workers: &[&WorkerSnapshot]) -> Finding 
     let has_bad_disk = this.disk.as_ref().is_some_and(|disk| disk.state != DiskState::Ok);
     let is_due_to_disk = has_bad_disk && matches!(stall, Stall::Hung | Stall::Failing);
     let stopped = |why: &str| Finding::new(FindingKind::WorkStopped, Warning, format!("{undone}, because {why}"));
-    let room = make_room(&facts.in_state(&[MachineState::Full]));
+    let space = make_space(&facts.in_state(&[MachineState::Full]));
     let restart = Act::Restart(this.into());
     let mut finding = match stall {
-        _ if is_due_to_disk => stopped("of a disk problem").remedy(Remedy::new(make_room(&[this]))),
+        _ if is_due_to_disk => stopped("of a disk problem").remedy(Remedy::new(make_space(&[this]))),
         Stall::Crashed => stopped("the task has crashed").remedy(restart),
         Stall::Hung => stopped("the task is stuck").remedy(restart),
-        Stall::Failing if !room.is_empty() => stopped("every attempt fails")
-            .remedy(Remedy::new(room))
+        Stall::Failing if !space.is_empty() => stopped("every attempt fails")
+            .remedy(Remedy::new(space))
             .remedy(Remedy::when("If free space is not the cause", [restart])),
         Stall::Failing => stopped("every attempt fails").remedy(restart),
         Stall::Blocked => blocked(facts, &undone),

@@ -1,14 +1,14 @@
 //! Decides which changed files a round reads, in either kind of folder, so that one file stops no other.
 //!
 //! Small files that are found with large ones go first, and the next round takes the large ones in any case. Files for
-//! which the store has no room are left to [`room`](super::room).
+//! which the store has no room are left to [`space`](super::space).
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
     time::Duration,
 };
 
-use super::{renames::RenameTracker, room::RoomSearch};
+use super::{renames::RenameTracker, space::SpaceSearch};
 
 /// Files from this size on are large, and a small round carries less: a few seconds of a slow line.
 pub(super) const SMALL_BYTES: u64 = 4 << 20;
@@ -86,7 +86,7 @@ pub(super) enum IntakeVerdict {
 pub(super) struct FileIntake {
     /// Set while rounds work off what an earlier one has left.
     takes_large: bool,
-    pub(super) room: RoomSearch,
+    pub(super) space: SpaceSearch,
     pub(super) renames: RenameTracker,
 }
 
@@ -102,10 +102,10 @@ impl FileIntake {
 
     /// Judges a file of the round, which may have a reason to let it wait.
     pub(super) fn admit(&mut self, file: ChangedFile, waits: bool) -> IntakeVerdict {
-        match self.room.verdict(&file) {
+        match self.space.verdict(&file) {
             IntakeVerdict::Read if waits => IntakeVerdict::Later,
             IntakeVerdict::Read => {
-                self.room.note_tried(file);
+                self.space.note_tried(file);
                 IntakeVerdict::Read
             }
             verdict => verdict,
@@ -115,7 +115,7 @@ impl FileIntake {
     /// Ends a round that has saved what it read, and that `has_more` to do.
     pub(super) fn succeed(&mut self, has_more: bool) {
         self.takes_large = has_more;
-        self.room.succeed();
+        self.space.succeed();
         self.renames.end_round();
     }
 }

@@ -149,12 +149,12 @@ impl SaveWatch {
     /// Says which paths are unsaved. Those that were so before keep their age.
     pub(super) fn set_unsaved(&mut self, paths: impl Iterator<Item = TreePath>) {
         let mut before = mem::take(&mut self.changes);
-        let mut room = MAX_CHANGES - before.len();
+        let mut space = MAX_CHANGES - before.len();
         for path in paths {
             if let Some(change) = before.remove(&path) {
                 self.changes.insert(path, UnsavedChange { cause: WaitCause::Sending, ..change });
-            } else if room > 0 {
-                room -= 1;
+            } else if space > 0 {
+                space -= 1;
                 self.changes.insert(path, self.new_change());
             }
         }

@@ -210,7 +210,7 @@ impl<D: SyncDirection> FolderWorker<D> {
                 cause = self.wait_for(AwaitedWork::Any), if is_active => {
                     lock(&self.save_watch).begin_work();
                     self.follow_link().await;
-                    self.look_for_room().await;
+                    self.look_for_space().await;
                     let closed = self.distrust_open_files(false).await;
                     let interrupter = self.interrupter(&[]);
                     if interrupter.run(requests, D::follow(&mut self, cause)).await.is_none() {
@@ -419,7 +419,7 @@ impl<D: SyncDirection> FolderWorker<D> {
         }
         self.schedule.end_round(end.left, now);
         self.report_busy();
-        let lacks_room = lock(&self.intake).room.is_short();
+        let lacks_room = lock(&self.intake).space.is_short();
         let seems_well = matches!(end.condition, FolderCondition::Saving | FolderCondition::InStep);
         let is_working_through = end.left == WorkLeft::More && end.has_version;
         let is_excused = !seems_well || is_working_through || self.deps.is_offline();

@@ -217,7 +217,7 @@ pub fn register_all(registry: &mut impl CommandRegistry) {
     registry.register::<status::DismissRequest>();
     registry.register::<status::SetAsideRequest>();
     registry.register::<status::TestAlertRequest>();
-    registry.register::<verify::DrillRequest>();
+    registry.register::<verify::RestoreTestRequest>();
     registry.register::<what_if::WhatIfRequest>();
     registry.register::<backup::BackupListRequest>();
     registry.register::<backup::BackupAddRequest>();

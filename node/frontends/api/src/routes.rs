@@ -114,7 +114,7 @@ async fn parse_request<V: ApiCommand>(request: Request) -> std::result::Result<(
 }
 
 async fn serve<V: ApiCommand, N: CommandHandler>(State(api): State<ApiState<N>>, request: Request) -> Response {
-    if V::USES_PATHS && request.extensions().get() == Some(&Caller::Guest) {
+    if V::USES_PATHS && request.extensions().get() == Some(&Caller::Other) {
         return reject_request(StatusCode::FORBIDDEN, "only the daemon's own user may access files by path");
     }
     let (command, content) = match parse_request::<V>(request).await {

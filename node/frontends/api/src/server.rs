@@ -60,7 +60,7 @@ pub enum Caller {
     /// The user that runs the node, or a TCP client on this machine, which still needs the token.
     Owner,
     /// Another local user, admitted by group, or another machine. Guests may not make the node access files by path.
-    Guest,
+    Other,
 }
 
 /// Marks a request that has come over TLS.
@@ -101,7 +101,7 @@ impl HttpListener for ApiSocket {
 
     async fn accept(&self) -> io::Result<(Self::Stream, Caller)> {
         let (stream, user) = self.accept().await?;
-        Ok((stream, if user == LocalUser::Owner { Caller::Owner } else { Caller::Guest }))
+        Ok((stream, if user == LocalUser::Owner { Caller::Owner } else { Caller::Other }))
     }
 }
 

@@ -124,13 +124,13 @@ pub(crate) async fn write_request(stream: &mut MountConnection, request: &MountR
 
 pub(crate) async fn read_request(stream: &mut MountConnection) -> io::Result<MountRequest> {
     let mut writes = Vec::new();
-    let mut room = MAX_REQUEST_BYTES;
+    let mut space = MAX_REQUEST_BYTES;
     let mut request = loop {
-        let (kind, mut frame) = read_frame(stream, room).await?;
+        let (kind, mut frame) = read_frame(stream, space).await?;
         if kind != WRITE {
             break postcard::from_bytes(&frame).map_err(|_| io::ErrorKind::InvalidData)?;
         }
-        room = room.saturating_sub(frame.len() + WRITE_OVERHEAD_BYTES);
+        space = space.saturating_sub(frame.len() + WRITE_OVERHEAD_BYTES);
         let offset = frame.try_get_u64().ok().filter(|offset| *offset <= MAX_FILE_BYTES);
         writes.push((offset.ok_or(io::ErrorKind::InvalidData)?, frame));
     };

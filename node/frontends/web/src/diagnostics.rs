@@ -16,7 +16,7 @@ pub struct MachineInfo {
     /// Whether restic may delete nothing but its locks.
     pub append_only: bool,
     /// Whether other users of this machine can get the token. It then opens no path on the disk.
-    pub has_guests: bool,
+    pub has_other_users: bool,
 }
 
 pub(super) fn routes(machine: MachineInfo) -> Router {

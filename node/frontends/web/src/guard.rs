@@ -80,12 +80,12 @@ impl DashboardNames {
 
 /// A front whose clients know only a user name and a password.
 #[derive(Clone, Copy)]
-pub enum PasswordFront {
+pub enum PasswordFrontend {
     Drive,
     Restic,
 }
 
-impl PasswordFront {
+impl PasswordFrontend {
     fn serving(path: &str) -> Option<Self> {
         match path.split('/').nth(1)? {
             "dav" | "remote.php" | "ocs" | "index.php" => Some(Self::Drive),
@@ -105,8 +105,8 @@ pub struct DashboardGuard {
     listen_ip: IpAddr,
     logins: Option<Arc<DeviceLogins>>,
     browser_codes: BrowserCodes,
-    /// As [`MachineInfo::has_guests`](crate::MachineInfo::has_guests).
-    has_guests: bool,
+    /// As [`MachineInfo::has_other_users`](crate::MachineInfo::has_other_users).
+    has_other_users: bool,
     names: DashboardNames,
     https: Option<Arc<HttpsCertificate>>,
     outside: Option<HttpOrigin>,
@@ -121,7 +121,7 @@ impl DashboardGuard {
             listen_ip: address.ip(),
             logins: None,
             browser_codes: BrowserCodes::new(Duration::ZERO),
-            has_guests: true,
+            has_other_users: true,
             names,
             https: None,
             outside: None,
@@ -130,15 +130,18 @@ impl DashboardGuard {
 
     /// Guards the page of a machine that has no node yet, and whose token only its user can read.
     pub(super) fn before_first_start(access: DashboardAccess, address: SocketAddr) -> Self {
-        Self { has_guests: false, ..Self::new(access, ReplacedAccess::new(None), address, DashboardNames::default()) }
+        Self {
+            has_other_users: false,
+            ..Self::new(access, ReplacedAccess::new(None), address, DashboardNames::default())
+        }
     }
 
-    pub(super) fn serving(self, node: &LocalNode, has_guests: bool) -> Self {
+    pub(super) fn serving(self, node: &LocalNode, has_other_users: bool) -> Self {
         let outside = node.options().outside_address;
         Self {
             logins: Some(node.logins().clone()),
             browser_codes: BrowserCodes::new(node.uptime()),
-            has_guests,
+            has_other_users,
             https: node.https().cloned(),
             outside,
             ..self
@@ -146,7 +149,7 @@ impl DashboardGuard {
     }
 
     /// Says what `secret` is to a request for `front`, or for the dashboard.
-    fn recognise(&self, secret: &[u8], front: Option<PasswordFront>) -> Option<Credential> {
+    fn recognise(&self, secret: &[u8], front: Option<PasswordFrontend>) -> Option<Credential> {
         let access = self.access();
         // Hashes compare in constant time.
         let is = |known: &str| blake3::hash(known.as_bytes()) == blake3::hash(secret);
@@ -154,14 +157,14 @@ impl DashboardGuard {
             return Some(Credential::Token);
         }
         let (password, credential) = match front? {
-            PasswordFront::Drive => (access.drive_password(), Credential::DrivePassword),
-            PasswordFront::Restic => (access.restic_password(), Credential::ResticPassword),
+            PasswordFrontend::Drive => (access.drive_password(), Credential::DrivePassword),
+            PasswordFrontend::Restic => (access.restic_password(), Credential::ResticPassword),
         };
         is(&password).then_some(credential)
     }
 
     /// Looks for one of the machine's own secrets in `Authorization` and in the cookie.
-    pub fn authenticate(&self, headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Credential> {
+    pub fn authenticate(&self, headers: &HeaderMap, front: Option<PasswordFrontend>) -> Option<Credential> {
         let authorised = sent_secret(headers, front).and_then(|secret| self.recognise(&secret, front));
         authorised.or_else(|| self.recognise(self.cookie(headers)?.as_bytes(), None))
     }
@@ -189,7 +192,7 @@ impl DashboardGuard {
             "{prefix}{name}={secret}; HttpOnly; SameSite=Strict; Path=/; Max-Age={LOGIN_SECONDS}{secure}"
         )];
         // An old bookmark would send the plain one in the clear.
-        if is_tls && connection.get() == Some(&Caller::Guest) && cookie_named(headers, name).is_some() {
+        if is_tls && connection.get() == Some(&Caller::Other) && cookie_named(headers, name).is_some() {
             cookies.push(format!("{name}=; Path=/; Max-Age=0"));
         }
         AppendHeaders(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)).collect())
@@ -199,7 +202,7 @@ impl DashboardGuard {
     pub(super) fn is_drive_password(&self, secret: &str) -> bool {
         let of_device =
             |logins: &Arc<DeviceLogins>| logins.recognise(self.access().login_salt(), secret, LoginKind::Drive);
-        self.recognise(secret.as_bytes(), Some(PasswordFront::Drive)) == Some(Credential::DrivePassword)
+        self.recognise(secret.as_bytes(), Some(PasswordFrontend::Drive)) == Some(Credential::DrivePassword)
             || self.logins.as_ref().and_then(of_device).is_some()
     }
 
@@ -226,7 +229,7 @@ impl DashboardGuard {
 
     /// Returns what the credentials in `headers` may read on the drive, or `None` if they are not valid.
     pub(super) fn drive_scope(&self, headers: &HeaderMap) -> Option<LoginScope> {
-        let front = Some(PasswordFront::Drive);
+        let front = Some(PasswordFrontend::Drive);
         match self.authenticate(headers, front) {
             Some(_) => Some(LoginScope::default()),
             None => Some(self.device(headers, front)?.scope()),
@@ -243,10 +246,10 @@ impl DashboardGuard {
     }
 
     /// Returns who has sent a request, if it has a valid secret.
-    fn visitor(&self, request: &Request, front: Option<PasswordFront>) -> Option<Visitor> {
+    fn visitor(&self, request: &Request, front: Option<PasswordFrontend>) -> Option<Visitor> {
         let credential = match self.authenticate(request.headers(), front) {
             None => return self.device(request.headers(), front),
-            Some(Credential::Token) if self.is_local(request) && self.has_guests => Credential::GroupToken,
+            Some(Credential::Token) if self.is_local(request) && self.has_other_users => Credential::GroupToken,
             Some(Credential::Token) if self.is_local(request) => Credential::LocalToken,
             Some(credential) => credential,
         };
@@ -254,11 +257,11 @@ impl DashboardGuard {
     }
 
     /// Looks for a device's own cookie, or on the drive for its own password.
-    fn device(&self, headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Visitor> {
+    fn device(&self, headers: &HeaderMap, front: Option<PasswordFrontend>) -> Option<Visitor> {
         let (kind, secret) = match front {
             None => (LoginKind::Browser, self.cookie(headers)?.to_owned()),
-            Some(PasswordFront::Drive) => (LoginKind::Drive, String::from_utf8(sent_secret(headers, front)?).ok()?),
-            Some(PasswordFront::Restic) => return None,
+            Some(PasswordFrontend::Drive) => (LoginKind::Drive, String::from_utf8(sent_secret(headers, front)?).ok()?),
+            Some(PasswordFrontend::Restic) => return None,
         };
         let logins = self.logins.clone()?;
         let (login, is_due) = logins.recognise(self.access().login_salt(), &secret, kind)?;
@@ -327,7 +330,7 @@ impl DashboardGuard {
 
 /// Returns the secret in `Authorization`. Browsers send a Basic password (RFC 7617) by themselves, so it opens neither
 /// the page nor the commands. Any user name goes with it.
-fn sent_secret(headers: &HeaderMap, front: Option<PasswordFront>) -> Option<Vec<u8>> {
+fn sent_secret(headers: &HeaderMap, front: Option<PasswordFrontend>) -> Option<Vec<u8>> {
     let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some(value.trim().into());
@@ -406,7 +409,7 @@ fn refusal(accepted: &[Credential]) -> Response {
 async fn serve_authorised(guard: Arc<DashboardGuard>, mut request: Request, next: Next) -> Response {
     // Subscribed before the check, so that no replacement falls between the two.
     let mut replaced = guard.replaced.subscribe();
-    let front = PasswordFront::serving(request.uri().path());
+    let front = PasswordFrontend::serving(request.uri().path());
     let Some(visitor) = guard.visitor(&request, front) else {
         let is_person = front.is_none() && login::wants_page(request.headers());
         return if is_person { login::logged_out() } else { unauthorised(front) };
@@ -467,11 +470,11 @@ pub(super) async fn run_until(
     Some(response.map(|response| response.map(until_revoked)))
 }
 
-fn unauthorised(front: Option<PasswordFront>) -> Response {
+fn unauthorised(front: Option<PasswordFrontend>) -> Response {
     const BASIC: &str = "Basic realm=\"p2p-node\"";
     let (challenge, why) = match front {
-        Some(PasswordFront::Drive) => (BASIC, "Any user name works. `p2p-node web --password` prints the password."),
-        Some(PasswordFront::Restic) => {
+        Some(PasswordFrontend::Drive) => (BASIC, "Any user name works. `p2p-node web --password` prints the password."),
+        Some(PasswordFrontend::Restic) => {
             (BASIC, "Any user name works. `p2p-node web --password restic` prints the password.")
         }
         None => (
@@ -486,8 +489,8 @@ fn unauthorised(front: Option<PasswordFront>) -> Response {
 /// Serves `/PREFIX/dav/…` and `/PREFIX/restic/…`, which match no route, for a proxy that leaves its prefix in the path.
 pub(super) async fn strip_proxy_prefix(mut request: Request) -> Request {
     let (path, whole) = (request.uri().path(), request.uri().path_and_query().map_or("", |whole| whole.as_str()));
-    let is_front = |rest: &str| matches!(rest.split('/').nth(1), Some("dav" | "remote.php" | "restic"));
-    let front = path.match_indices('/').find(|(at, _)| is_front(&path[*at..]));
+    let is_frontend = |rest: &str| matches!(rest.split('/').nth(1), Some("dav" | "remote.php" | "restic"));
+    let front = path.match_indices('/').find(|(at, _)| is_frontend(&path[*at..]));
     if let Some(rest) = front.and_then(|(at, _)| whole[at..].parse().ok()) {
         let received = std::mem::replace(request.uri_mut(), rest);
         request.extensions_mut().insert(ReceivedUri(received));

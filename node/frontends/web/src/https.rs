@@ -43,7 +43,7 @@ pub(crate) fn require(router: Router, https: Option<&Arc<HttpsCertificate>>, pro
 async fn check(State(rule): State<HttpsRule>, request: Request, next: Next) -> Response {
     let host = host(request.headers());
     let may_pass = request.extensions().get::<OverTls>().is_some()
-        || request.extensions().get() != Some(&Caller::Guest)
+        || request.extensions().get() != Some(&Caller::Other)
         || matches!(request.uri().path(), "/health/live" | "/health/ready")
         || rule.proxied.iter().any(|origin| origin.host().eq_ignore_ascii_case(host));
     if may_pass {

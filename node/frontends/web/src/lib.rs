@@ -139,7 +139,7 @@ pub fn router(
     let certificate = node.https().cloned();
     let apps = Arc::new(NextcloudState::new(&node));
     let guard = DashboardGuard::new(web.clone(), node.replaced_access().clone(), address, names);
-    let guard = Arc::new(guard.serving(&node, machine.has_guests));
+    let guard = Arc::new(guard.serving(&node, machine.has_other_users));
     let probed = node.clone();
     let (api, jobs) = (ApiState { node, stop: stop.clone() }, upload::UploadJobs::default());
     let routes = Router::new()

@@ -150,7 +150,7 @@ impl HttpListener for BoundHttpListener {
         let mut stream = TimeoutStream::new(stream);
         stream.set_write_timeout(Some(WRITE_TIMEOUT));
         // The guard middleware handles authorisation.
-        let caller = if from.ip().to_canonical().is_loopback() { Caller::Owner } else { Caller::Guest };
+        let caller = if from.ip().to_canonical().is_loopback() { Caller::Owner } else { Caller::Other };
         Ok((Box::pin(stream), caller))
     }
 

@@ -28,7 +28,7 @@ const PART_BYTES: usize = 512 << 10;
 /// It changes when more formats or dates are understood, so that no "there is none" of an earlier release is found.
 const KEY_CONTEXT: &str = "p2p-node 2026 preview cache 2";
 
-pub(crate) fn has_room(node: &LocalNode) -> bool {
+pub(crate) fn has_space(node: &LocalNode) -> bool {
     node.status().disk().free_bytes >= MIN_FREE_BYTES
 }
 
@@ -70,7 +70,7 @@ impl PreviewSlot {
 
     /// Stores an item, unless the disk has no room.
     pub(crate) async fn write(&self, node: &LocalNode, item: &[u8]) {
-        if !has_room(node) {
+        if !has_space(node) {
             return;
         }
         // The hash shows whether all parts are of one write. The last part is short, or even empty.

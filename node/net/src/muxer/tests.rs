@@ -176,9 +176,9 @@ async fn pair() -> (YamuxStream<MuxerTestSocket>, YamuxStream<MuxerTestSocket>, 
     stream.write_all(b"hello").await.expect("it is taken");
     stream.flush().await.expect("flush succeeds");
     let mut other_end = theirs.recv().await.expect("it comes");
-    let mut greeting = [0; 5];
-    other_end.read_exact(&mut greeting).await.expect("read succeeds");
-    assert_eq!(&greeting, b"hello");
+    let mut handshake = [0; 5];
+    other_end.read_exact(&mut handshake).await.expect("read succeeds");
+    assert_eq!(&handshake, b"hello");
     (stream, other_end, [one, other])
 }
 

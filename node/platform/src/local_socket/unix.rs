@@ -165,7 +165,7 @@ impl ApiSocket {
             match stream.peer_cred() {
                 Ok(peer) if is_trusted(peer.uid()) => return Ok((stream, LocalUser::Owner)),
                 // The kernel checked group membership when the client connected.
-                Ok(_) if self.shared => return Ok((stream, LocalUser::Guest)),
+                Ok(_) if self.shared => return Ok((stream, LocalUser::Other)),
                 Ok(peer) => {
                     tracing::warn!(uid = peer.uid(), "another user's connection to the local socket was closed")
                 }

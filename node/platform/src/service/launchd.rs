@@ -52,7 +52,7 @@ fn cut_log(log: &Path) -> io::Result<()> {
         return Ok(());
     }
     // A disk without room for the copy needs the cut all the more.
-    let _no_room = fs::copy(log, log.with_file_name(OLD_LOG_FILE));
+    let _no_space = fs::copy(log, log.with_file_name(OLD_LOG_FILE));
     File::options().write(true).open(log)?.set_len(0)
 }
 

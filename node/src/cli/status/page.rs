@@ -111,7 +111,7 @@ pub(super) fn full_page(status: &StatusReport, usage: Option<&DiskUsageReport>) 
     page.extend(status.overview.iter().flat_map(|overview| &overview.tip).map(|tip| line("Tip: ", tip)));
     page.extend(status.alerts.iter().map(|alert| line("Alert: ", &alert.message)));
     page += &outside_copies(status);
-    page.extend(status.drill.iter().map(|drill| wrap("", &verify::describe_drill(drill))));
+    page.extend(status.drill.iter().map(|drill| wrap("", &verify::describe_restore_test(drill))));
     if let Some(file) = &status.recovery_file {
         let reminder = "The recovery code would be lost with this machine. Store it elsewhere, then delete";
         page += &line("Reminder: ", &format!("{reminder} {file}"));
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_is_not_shown_as_room_for_copies() {
+    fn disk_is_not_shown_as_space_for_copies() {
         let disk = DiskStatus { free_bytes: 1 << 30, ..DiskStatus::default() };
         let light = MachineReport { disk: Some(disk), ..MachineReport::default() };
         assert!(machine_table(&[&light]).contains("1.0 GiB on its disk"));

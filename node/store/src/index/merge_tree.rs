@@ -48,7 +48,7 @@ const TRIM_BYTES_PER_KEY: usize = 16;
 /// Bytes of changes that a step of a trim merges. Each may be in a block of its own.
 const TRIM_STEP_BYTES: usize = 16 * 1024;
 /// A trim frees this fraction of the memtable once half as much is left. Merging in bulk is several times cheaper.
-const ROOM_FRACTION: usize = 8;
+const SPACE_FRACTION: usize = 8;
 /// Number of single-row writes that share one deletion of merged rows, because a deletion turns a write into a batch.
 const ROWS_PER_DELETION: u64 = 32;
 /// Map overhead per memtable entry.
@@ -285,8 +285,8 @@ impl MergeTree {
         let log_is_long = progress.logged_bytes > 4 * limit || trims && progress.done < progress.trim_to;
         // A batch merges at most twice its size, so it never waits for an earlier process's whole backlog.
         let budget = if trims { TRIM_STEP_BYTES.min(self.memtable_limit / 4) } else { 2 * new_bytes };
-        let room = if trims { limit / ROOM_FRACTION } else { new_bytes };
-        while (log_is_long || progress.memtable_bytes + room > limit + bytes) && bytes < budget {
+        let space = if trims { limit / SPACE_FRACTION } else { new_bytes };
+        while (log_is_long || progress.memtable_bytes + space > limit + bytes) && bytes < budget {
             let mut left = memtable.range::<[u8], _>((Bound::Included(&progress.cursor[..]), Bound::Unbounded));
             let Some((first, _)) = left.next() else {
                 // The cycle is complete. Merging stops here, because this batch's blocks are not readable yet.
@@ -466,14 +466,14 @@ impl Index for MergeTree {
         if !is_busy && (is_grown || progress.logged_bytes.max(progress.memtable_bytes) > allowed_bytes) {
             progress.trim_to = progress.next;
         }
-        !is_busy && (progress.is_trimming() || self.lacks_room(&progress, 2 * ROOM_FRACTION) || self.index.poll_trim())
+        !is_busy && (progress.is_trimming() || self.lacks_room(&progress, 2 * SPACE_FRACTION) || self.index.poll_trim())
     }
 
     fn trim(&self) -> Result<bool, StoreError> {
         let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if self.is_busy(&progress) {
             Ok(false)
-        } else if progress.is_trimming() || self.lacks_room(&progress, ROOM_FRACTION) {
+        } else if progress.is_trimming() || self.lacks_room(&progress, SPACE_FRACTION) {
             self.change(Vec::new(), Vec::new(), true).map(|()| true)
         } else {
             self.index.trim()

@@ -65,7 +65,7 @@ record_kinds! {
     TrashTimer: "trash/", Nothing, "when an item was moved to the trash", "restarts that item's trash period";
     Abilities: "abilities/", Nothing, "whether another machine is upgraded", NO_LOSS;
     Member: "fresh/member/", Nothing, "another machine", NO_LOSS;
-    RosterNote: "roster/", Nothing, "a machine that has left", NO_LOSS;
+    MembershipNote: "roster/", Nothing, "a machine that has left", NO_LOSS;
     LogOrigin: "fresh/born", Nothing, "how it joined the network", NO_LOSS;
     Joining: "fresh/joining", Choice, "having just joined",
         "lets it create folders before it has received the other machines' folder list";

@@ -40,9 +40,9 @@ fn capacity_bounds_the_compressed_bytes_however_the_store_is_opened() {
         assert_eq!(format_of(path), "4\n");
         assert!(matches!(store.put(compressed_chunk(2, 100_000)).await, Err(StoreError::NoSpace { .. })));
         let lose_index = |path: &Path| fs::remove_dir_all(path.join("index")).expect("it is there");
-        for mishap in [|_: &Path| {}, mark_unclean, lose_index] {
+        for accident in [|_: &Path| {}, mark_unclean, lose_index] {
             store.close().await.expect("it closes");
-            mishap(path);
+            accident(path);
             store = open(path);
             assert_eq!((store.usage().bytes, store.usage().disk_bytes), (201_000, 1000 + text.payload().len() as u64));
             assert_eq!(store.get(hash).await.expect("it reads").as_ref(), Some(&text));

@@ -116,7 +116,7 @@ impl<'a> VersionCommit<'a> {
             deps.locate.discovered().await;
         }
         deps.catalogue.caught_up().await;
-        !deps.locate.connected().contains(&base.head.publisher) && !deps.catch_up.refresh(&base.name).await
+        !deps.locate.connected().contains(&base.head.publisher) && !deps.catalogue_sync.refresh(&base.name).await
     }
 
     /// Says that the writer has `sent` all content beyond the base. If that was recent and made enough copies, the

@@ -320,7 +320,7 @@ impl Volume {
 
     /// Asks for newer versions, and returns whether none can be missing.
     async fn ask_peers(&self, wait: CopyWait) -> bool {
-        !wait.local && self.fs.deps.catch_up.refresh(&self.published_name()).await
+        !wait.local && self.fs.deps.catalogue_sync.refresh(&self.published_name()).await
     }
 }
 

@@ -216,7 +216,7 @@ impl<'a> WholeCommit<'a> {
             Some(is_fresh) => is_fresh,
             None if wait.local => false,
             // An unchanged folder replaces nothing, so it need not ask.
-            None => is_unchanged || fs.deps.catch_up.refresh(name).await,
+            None => is_unchanged || fs.deps.catalogue_sync.refresh(name).await,
         };
         let volume = fs.volume(name);
         let mut publisher = volume.publisher.lock().await;

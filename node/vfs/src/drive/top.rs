@@ -12,7 +12,7 @@ use p2p_protocol::{
 use tokio::time::timeout;
 
 use super::{
-    Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, PEER_TIMEOUT, read::kind_of, write::make_room,
+    Drive, DriveEntry, DriveKind, DriveListing, DrivePath, DriveStatus, PEER_TIMEOUT, read::kind_of, write::make_space,
 };
 use crate::{
     Author, CopyWait, Durability, FsEntry, FsError, If, Result, TreeParent, TreeRequest, View, tree::WhenTaken,
@@ -113,7 +113,7 @@ impl Drive {
             if arrival.key() != tree.content_key() {
                 return Err(FsError::OtherKey(from.shown()));
             }
-            make_room(&mut arrival, target, old);
+            make_space(&mut arrival, target, old);
             arrival.put(target, entry.link, WhenTaken::Replace);
             arrival.touch_parent(target);
             arrival.commit(Durability::Copies).await?;

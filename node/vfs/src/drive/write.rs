@@ -22,7 +22,7 @@ use crate::{
 const MAX_WRITE_BACK: Duration = Duration::from_secs(600);
 
 /// Removes `old`, which is at `path`, unless it has changed or is a directory with entries.
-pub(super) fn make_room(transaction: &mut Transaction, path: &[String], old: Option<&FsEntry>) {
+pub(super) fn make_space(transaction: &mut Transaction, path: &[String], old: Option<&FsEntry>) {
     match old {
         None => return transaction.expect(path, If::Absent),
         Some(old) if old.kind == ContentKind::Directory => transaction.expect(path, If::Empty),
@@ -232,7 +232,7 @@ impl Drive {
         if at.is_name() {
             return self.remove_name(at).await;
         }
-        make_room(&mut transaction, path, Some(&old));
+        make_space(&mut transaction, path, Some(&old));
         transaction.touch_parent(path);
         transaction.commit(Durability::Journal).await.map(drop)
     }
@@ -258,7 +258,7 @@ impl Drive {
         if composed(name) != composed(&from.path[0]) {
             return self.move_to_other_name(from, to, old.as_ref()).await;
         }
-        make_room(&mut transaction, target, old.as_ref());
+        make_space(&mut transaction, target, old.as_ref());
         transaction.rename(source, target, false);
         transaction.touch_parent(source);
         transaction.touch_parent(target);

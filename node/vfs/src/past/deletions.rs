@@ -29,7 +29,7 @@ pub(super) struct Deletion {
 
 /// Takes out of the topmost `changes` what has only moved: also a file that is now in a new folder, or has replaced
 /// another, as the chosen side of a conflict does.
-pub(super) async fn leave_out_moves(comparer: &mut TreeComparer<'_, FetchJob>, changes: &mut Vec<PathChange>) {
+pub(super) async fn skip_moves(comparer: &mut TreeComparer<'_, FetchJob>, changes: &mut Vec<PathChange>) {
     take_moves(changes);
     let gone = changes.iter().filter(|change| change.new.is_none()).filter_map(|change| change.old);
     let mut arrivals: HashMap<ChildLink, usize> = gone.map(|link| (link, 0)).collect();
@@ -68,7 +68,7 @@ impl Past<'_> {
             let entries = before.entries(old.root()).await?.into_iter().flatten();
             changes = entries.map(|(name, link)| PathChange { path: vec![name], old: Some(link), new: None }).collect();
         }
-        leave_out_moves(&mut comparer, &mut changes).await;
+        skip_moves(&mut comparer, &mut changes).await;
         let (changed, added): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| change.old.is_some());
 
         // 16 bytes for each file, so that a million fit.

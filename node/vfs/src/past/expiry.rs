@@ -43,7 +43,7 @@ impl Worker for RetentionWorker {
             }
             worst.note(started);
         }
-        worst.note(fs.past().thin_all().await);
+        worst.note(fs.past().prune_all().await);
         worst.note(fs.move_renamed_pins().await);
         worst.note(fs.past().expire_deleted().await);
         worst.note(fs.past().expire_dropped().await);

@@ -16,7 +16,7 @@ use p2p_protocol::{
 
 use super::{
     CONCURRENT_VERSIONS,
-    deletions::leave_out_moves,
+    deletions::skip_moves,
     rules::trash::{deletes_into_trash, is_scratch},
     trash_tree::TrashBatch,
 };
@@ -168,7 +168,7 @@ impl RemovalSearch<'_> {
         let start = PathChange { path: top.to_vec(), old: before.link(top).await?, new: after.link(top).await? };
         let mut comparer = TreeComparer::new(&old_nodes, &new_nodes);
         let mut gone = comparer.list(vec![start], DiffDepth::Topmost).await?;
-        leave_out_moves(&mut comparer, &mut gone).await;
+        skip_moves(&mut comparer, &mut gone).await;
         let time = new.time_milliseconds;
         let mut removed = Vec::new();
         let mut entries = Vec::new();

@@ -190,7 +190,7 @@ impl Past<'_> {
     }
 
     /// Thins the versions and snapshots of each name in which a period has ended.
-    pub(crate) async fn thin_all(&self) -> Result<(), Setback> {
+    pub(crate) async fn prune_all(&self) -> Result<(), Setback> {
         let mut worst = WorstSetback::default();
         for (_, mut record) in RETENTION.readable_of(&self.fs.deps.store, None)? {
             let due = if record.rewind(self.fs.now()) {
@@ -200,7 +200,7 @@ impl Past<'_> {
             };
             if let Some(due) = due.filter(|due| *due <= self.fs.now()) {
                 worst.note(match self.fs.informed_until(&record.name, due).await {
-                    Ok(time) => self.thin(&record.name, time).await.map_err(|error| self.fs.setback(error)),
+                    Ok(time) => self.prune(&record.name, time).await.map_err(|error| self.fs.setback(error)),
                     Err(setback) => Err(setback),
                 });
             }
@@ -247,7 +247,7 @@ impl Past<'_> {
     }
 
     /// Ends the periods of a name that were over at `time`.
-    async fn thin(&self, name: &str, time: u64) -> Result<()> {
+    async fn prune(&self, name: &str, time: u64) -> Result<()> {
         let trash_seconds = self.fs.deps.trash_period.as_secs();
         let volume = self.fs.volume(name);
         let _publisher = volume.publisher.lock().await;
@@ -277,7 +277,7 @@ impl Past<'_> {
                 self.fs.deps.catalogue.take_snapshots(name, &older, newest.time_milliseconds).await?;
                 let needed = self.keep_deleted(line, keep, CopyWait::default()).await?;
                 debug_assert!(needed >= count, "thinning drops more than the name's policy allows");
-                self.fs.deps.catalogue.thin(name, needed).await?;
+                self.fs.deps.catalogue.prune(name, needed).await?;
                 if needed > keep {
                     record.retry_later(self.fs.now(), newest.version);
                 }

@@ -192,7 +192,7 @@ impl Past<'_> {
             {
                 let due = failure.last_try.saturating_add(self.fs.deps.trash_period.as_secs());
                 worst.note(match self.fs.informed_until(&record.name, due).await {
-                    Ok(_) => self.thin_after(&record.name, failure).await.map_err(|error| self.fs.setback(error)),
+                    Ok(_) => self.prune_after(&record.name, failure).await.map_err(|error| self.fs.setback(error)),
                     Err(setback) => Err(setback),
                 });
             }
@@ -210,7 +210,7 @@ impl Past<'_> {
 
     /// Drops the versions that an add has kept because of a `failure`. Otherwise only the next add would, if one came.
     #[boxed]
-    async fn thin_after(&self, name: &str, failure: TrashFailure) -> Result<()> {
+    async fn prune_after(&self, name: &str, failure: TrashFailure) -> Result<()> {
         let volume = self.fs.volume(name);
         let _publisher = volume.publisher.lock().await;
         let shared = self.fs.writable(name);
@@ -224,7 +224,7 @@ impl Past<'_> {
             .retain(name, Some(line), RetentionRule::Counted, policy, newest.time_milliseconds, CopyWait::default())
             .await?;
         if keep > 0 {
-            self.fs.deps.catalogue.thin(name, keep).await?;
+            self.fs.deps.catalogue.prune(name, keep).await?;
         }
         // It is still there if no version was left to examine.
         let record = self.trash_record(newest)?;

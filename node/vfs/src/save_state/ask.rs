@@ -7,12 +7,12 @@ use p2p_node_util::boxed;
 use p2p_protocol::{
     ChunkRef, PeerId,
     catalogue::{EntryKey, Publication},
+    member_list::Departure,
     placement::EXTRA_CANDIDATES,
-    roster::Departure,
 };
 
 use super::{NOT_ACKNOWLEDGED, REPLICATED, SaveCheck, SaveState, acknowledgements::Acknowledgement};
-use crate::{Fs, census::ListedChunks};
+use crate::{Fs, replica_count::ListedChunks};
 
 /// The machines that have something, or else its state.
 type Witnesses = Result<BTreeSet<PeerId>, SaveState>;
@@ -20,13 +20,13 @@ type Witnesses = Result<BTreeSet<PeerId>, SaveState>;
 impl Fs {
     /// Returns whether a machine stores copies, and has not been forgotten, drained or locked out.
     pub(super) fn can_witness(&self, peer: &PeerId) -> bool {
-        let roster = self.deps.catalogue.roster();
-        let has_left = roster.departure(peer).is_some_and(Departure::ends_storing);
-        let is_on_roster = roster.lock().stores(peer);
+        let member_list = self.deps.catalogue.member_list();
+        let has_left = member_list.departure(peer).is_some_and(Departure::ends_storing);
+        let is_listed_member = member_list.lock().stores(peer);
         // The roster hears of a new machine a moment after its greeting.
         let has_greeted =
             || self.deps.locate.storing().iter().any(|(other, _, flags)| other == peer && !flags.draining);
-        !has_left && !self.deps.catalogue.is_excluded(peer) && (is_on_roster || has_greeted())
+        !has_left && !self.deps.catalogue.is_excluded(peer) && (is_listed_member || has_greeted())
     }
 
     pub(super) fn connected_witnesses(&self) -> BTreeSet<PeerId> {
@@ -99,8 +99,8 @@ impl Fs {
 
     /// Release 0.4 kept no acknowledgements, and took a storing machine that was seen after a version to have it.
     fn was_seen_since(&self, version: &Publication) -> bool {
-        let roster = self.deps.catalogue.roster().current();
-        let last_seen = roster.dialled().filter_map(|peer| Some(roster.get(&peer)?.last_seen)).max();
+        let member_list = self.deps.catalogue.member_list().current();
+        let last_seen = member_list.dialled().filter_map(|peer| Some(member_list.get(&peer)?.last_seen)).max();
         last_seen.is_none_or(|seen| seen >= version.time_milliseconds / 1000)
     }
 
@@ -129,13 +129,13 @@ impl Fs {
         }
         let mut candidates = self.deps.locate.ranked(&version.key().address(), 1 + EXTRA_CANDIDATES).await;
         candidates.retain(|peer| *peer != self.local());
-        let mut confirmed = self.deps.catch_up.confirm(version, candidates.clone(), 1).await;
+        let mut confirmed = self.deps.catalogue_sync.confirm(version, candidates.clone(), 1).await;
         // A superseded version is not sent. Its successor tells the other machines of it.
         if confirmed.witnesses.is_empty()
             && let Some(newest) = self.deps.catalogue.current(&self.local(), &version.key())
             && newest.version != version.version
         {
-            confirmed = self.deps.catch_up.confirm(&newest, candidates, 1).await;
+            confirmed = self.deps.catalogue_sync.confirm(&newest, candidates, 1).await;
         }
         if confirmed.witnesses.is_empty() {
             return Err(SaveState::Unknown(format!(

@@ -99,15 +99,15 @@ impl Fs {
     /// Fails if the name is unknown or has another writer, or if this machine cannot store the write.
     #[boxed]
     pub async fn begin_write(&self, name: &str, author: Author) -> Result<Transaction> {
-        let catch_up = async {
+        let catalogue_sync = async {
             self.refresh_name(name).await;
             let head = self.view(name).await?.tree().head.clone();
             self.prepare_two_way(&head).await;
             Result::<()>::Ok(())
         };
         match author {
-            Author::Mount => timeout(PEER_TIMEOUT, catch_up).await.unwrap_or(Ok(()))?,
-            _ => catch_up.await?,
+            Author::Mount => timeout(PEER_TIMEOUT, catalogue_sync).await.unwrap_or(Ok(()))?,
+            _ => catalogue_sync.await?,
         }
         let tree = self.view(name).await?.tree().clone();
         let volume = self.volume(name);
@@ -202,10 +202,10 @@ impl Fs {
             }
             if !request.wait.local && !matches!(request.parent, TreeParent::Given(_)) {
                 self.deps.locate.discovered().await;
-                catalogue.wait_for_first_catch_up().await;
+                catalogue.wait_for_first_catalogue_sync().await;
                 // A name that is new here may be encrypted elsewhere.
                 if request.parent == TreeParent::Everything || catalogue.by_name(name).is_empty() {
-                    is_fresh = Some(self.deps.catch_up.refresh(name).await);
+                    is_fresh = Some(self.deps.catalogue_sync.refresh(name).await);
                 }
             }
             shared = catalogue.writable(name);

@@ -28,7 +28,7 @@ use super::{KeyChoice, Transaction, TransactionBase};
 use crate::{
     Fs, FsEntry, FsError, Result,
     commit::NewRoot,
-    login::{RoomClaim, RoomMeter},
+    login::{SpaceClaim, SpaceMeter},
     tree::{TreePath, check_new_path, composed_path, join_path},
     volume::Volume,
 };
@@ -51,14 +51,14 @@ pub struct StagedFile {
     /// Its root.
     pub link: DagLink,
     pub(super) report: ReplicationReport,
-    pub(super) room: RoomClaim,
+    pub(super) space: SpaceClaim,
     /// Lasts until the file is put, so that its placeholder is not published just before.
     _upload: Option<UploadNote>,
 }
 
 impl StagedFile {
     pub(super) fn new(link: DagLink, report: ReplicationReport) -> Self {
-        Self { link, report, room: RoomClaim::default(), _upload: None }
+        Self { link, report, space: SpaceClaim::default(), _upload: None }
     }
 }
 
@@ -183,10 +183,10 @@ impl Transaction {
         let chunker = ChunkerKind::for_versions(self.key().is_some());
         let options = (ReadOptions { chunker, key: self.key(), ..ReadOptions::default() }, self.staging());
         let shown = join_path(self.name(), path);
-        let meter = RoomMeter::new(&self.fs);
+        let meter = SpaceMeter::new(&self.fs);
         let staged = self.fs.deps.ingest.stage_stream(meter.watch(reader), &shown, options, annotation).await;
-        let ((link, report), room) = meter.finish(staged.map_err(FsError::from))?;
-        Ok(StagedFile { link, report, room, _upload: Some(upload) })
+        let ((link, report), space) = meter.finish(staged.map_err(FsError::from))?;
+        Ok(StagedFile { link, report, space, _upload: Some(upload) })
     }
 
     /// Stores a new root that gives a file another annotation.
@@ -197,9 +197,9 @@ impl Transaction {
     pub async fn annotate(&self, file: &FsEntry, annotation: &FileAnnotation) -> Result<StagedFile> {
         let (root, link) =
             annotation.wrap(file.content, &self.profile()).ok_or_else(|| FsError::TooLarge(file.name.clone()))?;
-        let mut room = self.fs.claim_room();
-        room.grow(root.len() as u64)?;
-        Ok(StagedFile { room, ..self.stage_root(root, link).await? })
+        let mut space = self.fs.claim_space();
+        space.grow(root.len() as u64)?;
+        Ok(StagedFile { space, ..self.stage_root(root, link).await? })
     }
 
     /// Stores a symbolic link.

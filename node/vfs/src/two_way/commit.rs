@@ -91,7 +91,7 @@ impl<'a> TwoWayCommit<'a> {
     ) -> Result<Self> {
         let fs = &volume.fs;
         let name = volume.published_name();
-        fs.deps.catalogue.wait_for_first_catch_up().await;
+        fs.deps.catalogue.wait_for_first_catalogue_sync().await;
         let versions = fs.two_way_versions(&name);
         publisher.check_shelf();
         let state = &mut publisher.two_way;

@@ -272,6 +272,6 @@ fn name_beside(name: &str, side: &ConflictSide, number: u64) -> String {
     let label = label.replace(|letter: char| letter.is_control() || "/\\<>:\"|?*".contains(letter), "_");
     let number = if number > 1 { format!(" {number}") } else { String::new() };
     let ending = format!(" ({label}{number}){extension}");
-    let room = MAX_NAME_BYTES - DatabaseLog::Journal.ending().len() - ending.len();
-    format!("{}{ending}", &stem[..stem.floor_char_boundary(room)])
+    let space = MAX_NAME_BYTES - DatabaseLog::Journal.ending().len() - ending.len();
+    format!("{}{ending}", &stem[..stem.floor_char_boundary(space)])
 }

@@ -34,7 +34,7 @@ impl Fs {
     pub async fn view_entry(&self, reference: &str) -> Result<ViewedEntry> {
         self.prepare_read(reference, false).await?;
         let reference = &self.deps.inspect.disambiguate(&self.past().readable_reference(reference).await).await?;
-        let (version, path) = match self.find_after_catch_up(reference, || self.find_version(reference)).await {
+        let (version, path) = match self.find_after_catalogue_sync(reference, || self.find_version(reference)).await {
             Err(ReadError::FreshRoot(_) | ReadError::OnlyLabel { .. }) => {
                 let found = self.deps.inspect.resolve(reference).await?;
                 let root = found.roots[0];

@@ -199,10 +199,10 @@ impl SharedName {
     }
 
     /// Returns the highest version of `local` with the floor that keeps `keep` versions, if that drops any.
-    pub fn thin(&self, local: PeerId, keep: u64) -> Option<Publication> {
+    pub fn prune(&self, local: PeerId, keep: u64) -> Option<Publication> {
         let highest = self.by(local).max_by_key(|own| own.version).filter(|own| own.is_content())?;
-        let thinned = self.keeping(highest.clone(), keep);
-        (self.lowest_by(local)? < thinned.floor).then_some(thinned)
+        let pruned = self.keeping(highest.clone(), keep);
+        (self.lowest_by(local)? < pruned.floor).then_some(pruned)
     }
 
     /// Returns the version with which `local` drops its versions of `line` that have a number under `below`, if it has

@@ -19,7 +19,7 @@ fn paused_node() -> LoopFixture {
 }
 
 #[test]
-fn store_with_room_frees_nothing_until_the_pause_is_lifted() {
+fn store_with_space_frees_nothing_until_the_pause_is_lifted() {
     let mut node = paused_node();
     assert!(!frees(&node.wait(60 * DAY)));
     let mut outputs = node.send(RepairInput::PauseGc(None));

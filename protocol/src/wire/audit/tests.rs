@@ -18,7 +18,7 @@ fn frames_match_spec() {
     let head = |kind: u8, length: u8| vec![kind, 0, 0, 0, 7, 0, 0, 0, length];
     let cases: [(AuditFrame, Vec<u8>); 7] = [
         (
-            AuditFrame::Greeting(Hello { version: 1, features: 2 }),
+            AuditFrame::PeerHandshake(Hello { version: 1, features: 2 }),
             [head(1, 9), vec![1, 0, 0, 0, 0, 0, 0, 0, 2]].concat(),
         ),
         (

@@ -11,35 +11,41 @@ use crate::wire::{
 #[test]
 fn frames_match_spec() {
     let hello = Hello { version: 1, features: 2 };
-    let cases: [(CatchUpFrame, &[u8]); 10] = [
-        (CatchUpFrame::ReconcileNotes(Bytes::from_static(&[0xff, 0])), &[0x18, 0, 0, 0, 7, 0, 0, 0, 2, 0xff, 0]),
-        (CatchUpFrame::MembersDiffer, &[0x49, 0, 0, 0, 7, 0, 0, 0, 0]),
-        (CatchUpFrame::Greeting(hello), &[1, 0, 0, 0, 7, 0, 0, 0, 9, 1, 0, 0, 0, 0, 0, 0, 0, 2]),
-        (CatchUpFrame::Reconcile(Bytes::from_static(&[0xff, 2, 0, 0])), &[0x10, 0, 0, 0, 7, 0, 0, 0, 4, 0xff, 2, 0, 0]),
-        (CatchUpFrame::Difference(Bytes::from_static(&[0xff, 0])), &[0x11, 0, 0, 0, 7, 0, 0, 0, 2, 0xff, 0]),
-        (CatchUpFrame::Want(vec![]), &[0x20, 0, 0, 0, 7, 0, 0, 0, 0]),
+    let cases: [(CatalogueSyncFrame, &[u8]); 10] = [
+        (CatalogueSyncFrame::ReconcileNotes(Bytes::from_static(&[0xff, 0])), &[0x18, 0, 0, 0, 7, 0, 0, 0, 2, 0xff, 0]),
+        (CatalogueSyncFrame::MembersDiffer, &[0x49, 0, 0, 0, 7, 0, 0, 0, 0]),
+        (CatalogueSyncFrame::PeerHandshake(hello), &[1, 0, 0, 0, 7, 0, 0, 0, 9, 1, 0, 0, 0, 0, 0, 0, 0, 2]),
         (
-            CatchUpFrame::Entries { answered: 258, entries: vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")] },
+            CatalogueSyncFrame::Reconcile(Bytes::from_static(&[0xff, 2, 0, 0])),
+            &[0x10, 0, 0, 0, 7, 0, 0, 0, 4, 0xff, 2, 0, 0],
+        ),
+        (CatalogueSyncFrame::Difference(Bytes::from_static(&[0xff, 0])), &[0x11, 0, 0, 0, 7, 0, 0, 0, 2, 0xff, 0]),
+        (CatalogueSyncFrame::Want(vec![]), &[0x20, 0, 0, 0, 7, 0, 0, 0, 0]),
+        (
+            CatalogueSyncFrame::Entries {
+                answered: 258,
+                entries: vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")],
+            },
             &[0x21, 0, 0, 0, 7, 0, 0, 0, 9, 1, 2, 0, 2, b'a', b'b', 0, 1, b'c'],
         ),
-        (CatchUpFrame::Push(vec![Bytes::from_static(b"ab")]), &[0x30, 0, 0, 0, 7, 0, 0, 0, 4, 0, 2, b'a', b'b']),
-        (CatchUpFrame::Taken(3), &[0x31, 0, 0, 0, 7, 0, 0, 0, 2, 0, 3]),
-        (CatchUpFrame::Unsupported, &[0x7f, 0, 0, 0, 7, 0, 0, 0, 0]),
+        (CatalogueSyncFrame::Push(vec![Bytes::from_static(b"ab")]), &[0x30, 0, 0, 0, 7, 0, 0, 0, 4, 0, 2, b'a', b'b']),
+        (CatalogueSyncFrame::Taken(3), &[0x31, 0, 0, 0, 7, 0, 0, 0, 2, 0, 3]),
+        (CatalogueSyncFrame::Unsupported, &[0x7f, 0, 0, 0, 7, 0, 0, 0, 0]),
     ];
     for (frame, golden) in cases {
         assert_eq!(frame.encode(7), golden);
         assert_eq!(decode_whole(golden), Ok(frame));
     }
-    let wanted = CatchUpFrame::Want(vec![[0x11; 32]]).encode(0);
+    let wanted = CatalogueSyncFrame::Want(vec![[0x11; 32]]).encode(0);
     assert_eq!((&wanted[..9], &wanted[9..]), (&[0x20, 0, 0, 0, 0, 0, 0, 0, 32][..], &[0x11; 32][..]));
 }
 
 #[test]
 fn brief_question_is_two_digests_before_an_ask() {
     let golden = [&[0x48, 0, 0, 0, 7, 0, 0, 0, 36][..], &[1; 16], &[2; 16], &[1, 0, 0, 0]].concat();
-    let Ok(CatchUpFrame::AskBriefly(digest, request)) = decode_whole(&golden) else { panic!("another frame") };
+    let Ok(CatalogueSyncFrame::AskBriefly(digest, request)) = decode_whole(&golden) else { panic!("another frame") };
     assert_eq!([digest.members.0, digest.catalogue.0], [[1; 16], [2; 16]]);
-    assert_eq!(CatchUpFrame::AskBriefly(digest, request).encode(7), golden);
+    assert_eq!(CatalogueSyncFrame::AskBriefly(digest, request).encode(7), golden);
 }
 
 #[test]
@@ -49,7 +55,7 @@ fn oversized_frame_is_rejected_by_its_header() {
     // The chained cases are unknown kinds.
     for (kind, max) in limits.into_iter().chain([(0, 65_536), (7, 65_536), (255, 65_536)]) {
         let header =
-            |length| FrameHeader::decode(&FrameHeader { kind, request: 1, length }.encode(), CatchUpFrame::limit);
+            |length| FrameHeader::decode(&FrameHeader { kind, request: 1, length }.encode(), CatalogueSyncFrame::limit);
         assert_eq!(header(max), Ok(FrameHeader { kind, request: 1, length: max }));
         for length in [max + 1, u32::MAX] {
             assert_eq!(header(length), Err(FrameError::TooLong { kind, length, limit: max }));
@@ -58,19 +64,19 @@ fn oversized_frame_is_rejected_by_its_header() {
 }
 
 #[test]
-fn unknown_kind_is_unsupported_and_newer_greeting_is_accepted() {
+fn unknown_kind_is_unsupported_and_newer_handshake_is_accepted() {
     for kind in [0, 7, 0x50, 255] {
         assert_eq!(
-            CatchUpFrame::decode(kind, Bytes::from_static(b"whatever")),
+            CatalogueSyncFrame::decode(kind, Bytes::from_static(b"whatever")),
             Err(SessionFrameError::Unsupported(kind))
         );
     }
     let mut newer = vec![9; 256];
     newer[1..9].fill(0xff);
     let hello = Hello { version: 9, features: u64::MAX };
-    assert_eq!(CatchUpFrame::decode(1, newer.into()), Ok(CatchUpFrame::Greeting(hello)));
-    assert_eq!(CatchUpFrame::decode(0x7f, Bytes::from_static(b"why")), Ok(CatchUpFrame::Unsupported));
-    assert_eq!(CatchUpFrame::decode(1, vec![0; 9].into()), Err(SessionFrameError::Malformed("no greeting")));
+    assert_eq!(CatalogueSyncFrame::decode(1, newer.into()), Ok(CatalogueSyncFrame::PeerHandshake(hello)));
+    assert_eq!(CatalogueSyncFrame::decode(0x7f, Bytes::from_static(b"why")), Ok(CatalogueSyncFrame::Unsupported));
+    assert_eq!(CatalogueSyncFrame::decode(1, vec![0; 9].into()), Err(SessionFrameError::Malformed("no greeting")));
 }
 
 #[test]
@@ -78,12 +84,12 @@ fn malformed_payloads_are_refused() {
     let cases: [(u8, &[u8]); 7] =
         [(1, &[1]), (0x20, &[0]), (0x21, &[0]), (0x30, &[0]), (0x30, &[0, 0]), (0x30, &[0, 2, 9]), (0x31, &[0])];
     for (kind, payload) in cases {
-        let read = CatchUpFrame::decode(kind, Bytes::copy_from_slice(payload));
+        let read = CatalogueSyncFrame::decode(kind, Bytes::copy_from_slice(payload));
         assert!(matches!(read, Err(SessionFrameError::Malformed(_))), "{kind} {payload:?}");
     }
     // This entry exceeds the limit for any publication format.
-    let long = CatchUpFrame::Push(vec![vec![0; MAX_ENTRY_BYTES + 1].into()]).encode(0);
-    assert!(matches!(decode_whole::<CatchUpFrame>(&long), Err(SessionFrameError::Malformed(_))));
+    let long = CatalogueSyncFrame::Push(vec![vec![0; MAX_ENTRY_BYTES + 1].into()]).encode(0);
+    assert!(matches!(decode_whole::<CatalogueSyncFrame>(&long), Err(SessionFrameError::Malformed(_))));
 }
 
 #[test]
@@ -94,13 +100,13 @@ fn packed_entries_fit_in_a_frame() {
     }
     assert!(entries.len() > 14);
     assert!(!try_pack(&mut 0, MAX_ENTRY_BYTES + 1));
-    let frame = CatchUpFrame::Entries { answered: 0, entries };
+    let frame = CatalogueSyncFrame::Entries { answered: 0, entries };
     assert_eq!(decode_whole(&frame.encode(0)), Ok(frame));
 }
 
 proptest! {
     #[test]
     fn arbitrary_bytes_round_trip_or_fail(bytes in prop::collection::vec(any::<u8>(), 0..300), kind in 0u8..0x80) {
-        prop_assert!(round_trips_or_fails::<CatchUpFrame>(kind, &bytes));
+        prop_assert!(round_trips_or_fails::<CatalogueSyncFrame>(kind, &bytes));
     }
 }

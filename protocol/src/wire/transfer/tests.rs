@@ -40,7 +40,7 @@ fn golden_vectors() {
     let root = Cid::of(Codec::DagPb, b"");
     let empty = "1e20af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262";
     let hello = Hello { version: 1, features: 0xf0 };
-    let greeting = Greeting {
+    let handshake = PeerHandshake {
         hello,
         storing: true,
         full: false,
@@ -50,16 +50,16 @@ fn golden_vectors() {
         free_bytes: 1,
         label: Label::default(),
     };
-    let draining = Greeting { full: true, draining: true, label: Label::new("nas ü"), ..greeting.clone() };
+    let draining = PeerHandshake { full: true, draining: true, label: Label::new("nas ü"), ..handshake.clone() };
     let held = Some(HeldChunk { length: 12 });
     let longest = Some(HeldChunk { length: 2 << 20 });
     let vectors: Vec<(TransferMessage, String)> = vec![
         (
-            TransferMessage::Greeting(greeting),
+            TransferMessage::PeerHandshake(handshake),
             "01000000070000001b 01 00000000000000f0 01 0102030405060708 0000000000000001 00".replace(' ', ""),
         ),
         (
-            TransferMessage::Greeting(draining),
+            TransferMessage::PeerHandshake(draining),
             "010000000700000021 01 00000000000000f0 07 0102030405060708 0000000000000001 06 6e617320c3bc"
                 .replace(' ', ""),
         ),
@@ -181,24 +181,26 @@ fn invalid_messages_are_rejected() {
 }
 
 #[test]
-fn unknown_greeting_fields_are_ignored() {
+fn unknown_handshake_fields_are_ignored() {
     let hello = Hello { version: 9, features: u64::MAX };
     let label = Label::new("nas");
     let (storing, full, draining) = (true, false, false);
-    let greeting = Greeting { hello, storing, full, failing: false, draining, capacity_bytes: 2, free_bytes: 1, label };
-    let newer = TransferMessage::Greeting(greeting.clone());
+    let handshake =
+        PeerHandshake { hello, storing, full, failing: false, draining, capacity_bytes: 2, free_bytes: 1, label };
+    let newer = TransferMessage::PeerHandshake(handshake.clone());
     let mut out = Vec::new();
     let _ = newer.encode(0, &mut out);
     let mut body = out.split_off(HEADER_BYTES);
     body.resize(256, 0xff);
-    assert_eq!(TransferMessage::decode(GREETING, body.clone().into()), Ok(newer));
+    assert_eq!(TransferMessage::decode(HANDSHAKE, body.clone().into()), Ok(newer));
     assert_eq!(TransferMessage::decode(UNSUPPORTED, body.clone().into()), Ok(TransferMessage::Unsupported));
     // The size limit still applies.
     body.push(0xff);
-    assert!(matches!(TransferMessage::decode(GREETING, body.clone().into()), Err(WireError::Frame(_))));
+    assert!(matches!(TransferMessage::decode(HANDSHAKE, body.clone().into()), Err(WireError::Frame(_))));
     // The label is absent, unprintable, too long, then truncated.
-    let decode = |body: &[u8]| TransferMessage::decode(GREETING, Bytes::copy_from_slice(body));
-    let plain = |label| Ok(TransferMessage::Greeting(Greeting { label: Label::new(label), ..greeting.clone() }));
+    let decode = |body: &[u8]| TransferMessage::decode(HANDSHAKE, Bytes::copy_from_slice(body));
+    let plain =
+        |label| Ok(TransferMessage::PeerHandshake(PeerHandshake { label: Label::new(label), ..handshake.clone() }));
     assert_eq!(decode(&body[..26]), plain(""));
     assert_eq!(decode(&[&body[..26], b"\x05a\x1b\xff\n "].concat()), plain("a\u{fffd}"));
     let long = Err(WireError::Value { field: "label length", value: 65 });
@@ -229,7 +231,7 @@ fn any_message() -> impl Strategy<Value = TransferMessage> {
             |(version, numbers, [storing, full, draining], label)| {
                 let [features, capacity_bytes, free_bytes] = numbers;
                 let (hello, label) = (Hello { version, features }, Label::new(&label));
-                TransferMessage::Greeting(Greeting {
+                TransferMessage::PeerHandshake(PeerHandshake {
                     hello,
                     storing,
                     full,
@@ -271,8 +273,8 @@ proptest! {
         let Ok(message) = TransferMessage::decode(kind, Bytes::from(body.clone())) else { return Ok(()) };
         // These messages do not round-trip byte for byte: greetings and UNSUPPORTED may have trailing data, reasons are
         // sanitised, and the fields of absent holdings are ignored.
-        use TransferMessage::{Greeting, Holdings, Refused, Unsupported};
-        if !matches!(message, Greeting(_) | Unsupported | Refused(_) | Holdings(_)) {
+        use TransferMessage::{PeerHandshake, Holdings, Refused, Unsupported};
+        if !matches!(message, PeerHandshake(_) | Unsupported | Refused(_) | Holdings(_)) {
             prop_assert_eq!(&bytes_of(&message, 0)[HEADER_BYTES..], &body[..]);
         }
     }

@@ -25,26 +25,26 @@ pub fn oversized_header(kind: u8, request: u32) -> Vec<u8> {
 }
 
 /// Encodes the transfer greeting of an up-to-date storing peer with 1 TiB of free space.
-pub fn greeting() -> Vec<u8> {
-    greeting_reply(0)
+pub fn handshake() -> Vec<u8> {
+    handshake_reply(0)
 }
 
 /// Encodes the same greeting as the reply to `request`.
-pub fn greeting_reply(request: u32) -> Vec<u8> {
+pub fn handshake_reply(request: u32) -> Vec<u8> {
     let mut bytes = vec![1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
     bytes.extend_from_slice(&(1_u64 << 40).to_be_bytes());
     bytes.extend_from_slice(&(1_u64 << 40).to_be_bytes());
-    frame(GREETING, request, &bytes)
+    frame(HANDSHAKE, request, &bytes)
 }
 
 /// Encodes the catch-up greeting: version and features.
 pub fn hello() -> Vec<u8> {
-    frame(GREETING, 0, &[1, 0, 0, 0, 0, 0, 0, 0, 1])
+    frame(HANDSHAKE, 0, &[1, 0, 0, 0, 0, 0, 0, 0, 1])
 }
 
 /// First byte that the acceptor of a stream sends, in every protocol.
 pub(super) const STREAM_ACCEPTED: u8 = 1;
-pub(super) const GREETING: u8 = 0x01;
+pub(super) const HANDSHAKE: u8 = 0x01;
 const GREET: u8 = 0x02;
 const WANT: u8 = 0x10;
 const CHUNK: u8 = 0x11;
@@ -68,13 +68,13 @@ pub(in crate::process) async fn read_frame(stream: &mut (impl AsyncRead + Unpin)
 
 /// Serves one transfer stream.
 pub(super) async fn serve_transfer(mut stream: Stream, tactic: Tactic, chunks: &Chunks) -> io::Result<()> {
-    stream.write_all(&greeting()).await?;
+    stream.write_all(&handshake()).await?;
     stream.flush().await?;
     loop {
         let (kind, request, body) = read_frame(&mut stream).await?;
         match kind {
-            GREETING => {}
-            GREET => stream.write_all(&greeting_reply(request)).await?,
+            HANDSHAKE => {}
+            GREET => stream.write_all(&handshake_reply(request)).await?,
             HAVE => {
                 // Dishonest tactics claim to hold every chunk.
                 let rows = body.as_chunks::<34>().0.iter().flat_map(|hash| match (tactic, chunks.get(hash)) {
@@ -145,7 +145,7 @@ async fn respond_with_tactic(stream: &mut Stream, tactic: Tactic, request: u32) 
 }
 
 /// Serves one catch-up stream, never with a valid response.
-pub(super) async fn serve_catch_up(mut stream: Stream, tactic: Tactic) -> io::Result<()> {
+pub(super) async fn serve_catalogue_sync(mut stream: Stream, tactic: Tactic) -> io::Result<()> {
     // The buffer holds the daemon's greeting and the header of its first request.
     let mut opening = [0; 9 + 9 + 9];
     stream.read_exact(&mut opening).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use p2p_protocol::wire::{
     session::SessionFrame as _,
-    sync::{CatchUpFrame, try_pack},
+    sync::{CatalogueSyncFrame, try_pack},
     version::Hello,
 };
 
@@ -17,11 +17,11 @@ const PUSH_TIMEOUT: Duration = Duration::from_secs(300);
 impl EvilPeer {
     /// Pushes publications to a daemon over the catch-up protocol and returns how many it accepted.
     pub fn push_publications(&self, to: &Daemon, publications: impl IntoIterator<Item = Bytes>) -> u64 {
-        let mut requests = CatchUpFrame::Greeting(Hello { version: 1, features: 0 }).encode(0);
+        let mut requests = CatalogueSyncFrame::PeerHandshake(Hello { version: 1, features: 0 }).encode(0);
         let (mut entries, mut packed, mut request) = (Vec::new(), 0, 0);
         let mut frame = |entries: &mut Vec<Bytes>| {
             request += 1;
-            requests.extend(CatchUpFrame::Push(std::mem::take(entries)).encode(request));
+            requests.extend(CatalogueSyncFrame::Push(std::mem::take(entries)).encode(request));
         };
         for publication in publications {
             if !try_pack(&mut packed, publication.len()) {
@@ -36,8 +36,8 @@ impl EvilPeer {
         const PREFIX_BYTES: usize = 1 + 18;
         let responses = self.exchange(to, "catalogue", requests, PREFIX_BYTES + 11 * request as usize, PUSH_TIMEOUT);
         let kept = responses.get(PREFIX_BYTES..).unwrap_or_default().chunks_exact(11);
-        let taken = |frame: &[u8]| match CatchUpFrame::decode(frame[0], Bytes::copy_from_slice(&frame[9..])) {
-            Ok(CatchUpFrame::Taken(count)) => u64::from(count),
+        let taken = |frame: &[u8]| match CatalogueSyncFrame::decode(frame[0], Bytes::copy_from_slice(&frame[9..])) {
+            Ok(CatalogueSyncFrame::Taken(count)) => u64::from(count),
             other => panic!("expected a count of accepted entries, got {other:?}"),
         };
         kept.map(taken).sum()

@@ -14,7 +14,7 @@ fn check_prefix(prefix: &[&str]) -> Result<(), String> {
     if works { Ok(()) } else { Err(format!("{} needs root", prefix[0])) }
 }
 
-pub fn room() -> Result<(), String> {
+pub fn space() -> Result<(), String> {
     let disk = SmallDisk::new(8)?;
     let [desk, lap] = start("head -c 2M /dev/urandom >poster", |options| {
         options.prefix(["nsenter".into(), disk.namespace()].into_iter().chain(NO_LEASES.map(Into::into)))

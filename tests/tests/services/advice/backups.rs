@@ -34,11 +34,11 @@ async fn a_backup_whose_files_were_moved() {
     fs::rename(&usb, &moved).and_then(|()| fs::create_dir_all(usb.join("keys"))).expect("it is there");
     home.save(NAS, "docs", "second text").await;
     try_run(&mut home, NAS, "backup run usb").await.expect_err("it fails");
-    let mend = |act: &Act| {
-        matches!(act, Act::MendBackupTarget(..))
+    let repair = |act: &Act| {
+        matches!(act, Act::FixBackupTarget(..))
             && fs::remove_dir_all(&usb).and_then(|()| fs::rename(&moved, &usb)).is_ok()
     };
-    user(&mut home, NAS).by_hand(mend).cure(FindingKind::BackupFailed).await;
+    user(&mut home, NAS).by_hand(repair).cure(FindingKind::BackupFailed).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -68,7 +68,7 @@ fn a_backup_whose_disk_or_writer_is_away() {
 
         home.machines.kill(PI).await;
         skip_eight_days(date).await;
-        user(&mut home, NAS).choosing("gone for good").cure(FindingKind::MachineAway).await;
+        user(&mut home, NAS).choosing("gone for good").cure(FindingKind::MachineOffline).await;
         let heir = user(&mut home, NAS).filling("TARGET", usb.display());
         heir.filling("FILE", password.display()).cure(FindingKind::BackupBehind).await;
     });

@@ -17,7 +17,7 @@ async fn a_machine_that_is_off_or_gone() {
     let mut home = with_docs(4).await;
     for choice in ["Bring pi back online.", "`p2p-node network rotate --without pi`"] {
         home.machines.kill(PI).await;
-        user(&mut home, NAS).choosing(choice).cure(FindingKind::MachineAway).await;
+        user(&mut home, NAS).choosing(choice).cure(FindingKind::MachineOffline).await;
     }
 }
 
@@ -26,7 +26,7 @@ async fn a_gone_machine_whose_successor_has_its_label() {
     let mut home = with_docs(3).await;
     home.machines.kill(PI).await;
     home.machines.add(Some(NAS), |settings| settings.label = p2p_protocol::Label::new("pi")).await;
-    user(&mut home, NAS).choosing("gone for good").cure(FindingKind::MachineAway).await;
+    user(&mut home, NAS).choosing("gone for good").cure(FindingKind::MachineOffline).await;
     assert_eq!(home.on(LAPTOP).status().await.identity, None);
 }
 
@@ -163,7 +163,7 @@ async fn with_archive() -> Household {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_archive_without_room() {
+async fn an_archive_without_space() {
     for choice in ["--capacity", "forget"] {
         let mut home = with_archive().await;
         set_capacity(&mut home, PI, 4 << 20).await;

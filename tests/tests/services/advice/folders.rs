@@ -38,7 +38,7 @@ async fn a_missing_folder() {
         fs::rename(&folder, &moved).expect("it is there");
         scan(&mut home).await;
         let put_back = |act: &Act| {
-            matches!(act, Act::PutFolderBack(..) | Act::MendFolder(..)) && fs::rename(&moved, &folder).is_ok()
+            matches!(act, Act::PutFolderBack(..) | Act::FixFolder(..)) && fs::rename(&moved, &folder).is_ok()
         };
         if command == TWO_WAY {
             user(&mut home, DESK).choosing(choice).by_hand(put_back).cure(FindingKind::FolderMissing).await;
@@ -122,21 +122,21 @@ fn a_folder_that_is_paused_or_silent_for_a_week() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_folder_without_room() {
+async fn a_folder_without_space() {
     for choice in ["--capacity", "forget"] {
         let mut home = with_mail(ONE_WAY, 2).await;
-        let without_room = |settings: &mut p2p_node::Settings| {
+        let without_space = |settings: &mut p2p_node::Settings| {
             settings.role = MachineRole::Light;
             settings.capacity_bytes = Some(0);
         };
-        home.restart_with(DESK, without_room).await;
+        home.restart_with(DESK, without_space).await;
         set_capacity(&mut home, NAS, 10 << 20).await;
         for (seed, file) in [(1, "mail/old"), (2, "mail/new")] {
             p2p_tests::process::tree::write_random(&home.machines.home(DESK, file), seed, 6 << 20);
             scan(&mut home).await;
         }
         fs::remove_file(home.machines.home(DESK, "mail/old")).expect("it is there");
-        user(&mut home, DESK).choosing(choice).losing("mail/old").cure(FindingKind::FolderLacksRoom).await;
+        user(&mut home, DESK).choosing(choice).losing("mail/old").cure(FindingKind::FolderLacksSpace).await;
         until("the new file is saved", async || home.on(NAS).cat("mail/new").await.is_ok()).await;
     }
 }
@@ -162,12 +162,12 @@ async fn a_file_that_is_skipped() {
         let unnameable = folder.join(OsStr::from_bytes(b"caf\xe9"));
         fs::write(&unnameable, "menu").expect("a writable directory");
         scan(&mut home).await;
-        let mend = |act: &Act| match act {
-            Act::MendSkippedFiles(..) if is_excluded => fs::write(folder.join(".p2pignore"), "caf*\n").is_ok(),
-            Act::MendSkippedFiles(..) => fs::rename(&unnameable, folder.join("cafe")).is_ok(),
+        let repair = |act: &Act| match act {
+            Act::FixSkippedFiles(..) if is_excluded => fs::write(folder.join(".p2pignore"), "caf*\n").is_ok(),
+            Act::FixSkippedFiles(..) => fs::rename(&unnameable, folder.join("cafe")).is_ok(),
             _ => false,
         };
-        user(&mut home, DESK).by_hand(mend).cure(FindingKind::FilesSkipped).await;
+        user(&mut home, DESK).by_hand(repair).cure(FindingKind::FilesSkipped).await;
     }
 }
 

@@ -150,17 +150,17 @@ fn files_on_a_machine_that_is_off_for_five_weeks_are_awaited_until_it_is_forgott
         until("its files are missed", is_unreadable).await;
         assert!(!offers_to_give_up().await);
 
-        user(&mut home, DESK).choosing("gone for good").cure(FindingKind::MachineAway).await;
+        user(&mut home, DESK).choosing("gone for good").cure(FindingKind::MachineOffline).await;
         assert_eq!(uncounted().await, [""; 0]);
         until("its files count as lost", offers_to_give_up).await;
     });
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drill_that_fails_because_the_other_machine_has_no_room() {
+async fn a_restore_test_that_fails_because_the_other_machine_has_no_space() {
     let mut home = with_docs(2).await;
     set_capacity(&mut home, DESK, 50_000).await;
     add_photos(&mut home, 2).await;
     try_run(&mut home, NAS, "verify --drill").await.expect_err("desk has only a part");
-    user(&mut home, NAS).cure(FindingKind::DrillFailed).await;
+    user(&mut home, NAS).cure(FindingKind::RestoreTestFailed).await;
 }

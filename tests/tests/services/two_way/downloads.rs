@@ -49,7 +49,7 @@ async fn a_light_machine_fetches_only_what_an_edit_has_changed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_download_resumes_after_a_kill_and_mends_a_damaged_partial() {
+async fn a_download_resumes_after_a_kill_and_repairs_a_damaged_partial() {
     // One film, or photos that are placed together.
     for (count, mebibytes) in [(1, 40), (20, 2)] {
         let mut home = Household::on_slow_lines().await;

@@ -278,7 +278,7 @@ async fn the_files_of_editors_follow_their_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slip_is_named_until_it_is_mended_and_matches_what_it_did() {
+async fn a_slip_is_named_until_it_is_repaired_and_matches_what_it_did() {
     for is_two_way in [false, true] {
         let setup = "put d/tax 1; printf '# mine\\n  tax\\n' >d/.p2pignore; put e/.p2pignore '#include more'";
         let (folder, line) = DeskFolder::begin(is_two_way, setup, &[]).await;
@@ -331,7 +331,7 @@ async fn the_answer_about_a_vanished_file_leaves_stignore_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_versions_of_syncthing_stay_out_and_a_mended_stignore_hides_no_more_than_it_says() {
+async fn old_versions_of_syncthing_stay_out_and_a_repaired_stignore_hides_no_more_than_it_says() {
     for is_two_way in [false, true] {
         let setup = "put .stignore '#include .more'; put .stversions/key~1 secret; put key secret; put k 0";
         let (folder, _) = DeskFolder::begin(is_two_way, setup, &[".stignore", ".more"]).await;

@@ -184,7 +184,7 @@ async fn cramped() -> Household {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_that_does_not_fit_is_named_and_tried_again_when_the_room_changes() {
+async fn a_file_that_does_not_fit_is_named_and_tried_again_when_the_space_changes() {
     for two_way in [true, false] {
         let mut folder = EitherFolder::begin(cramped().await, two_way, "put a 0; put gone 0; put film old").await;
         folder.pause().await;

@@ -84,7 +84,7 @@ impl ArchiveRecords {
         let has_removals = changes.iter().any(|(_, value)| value.is_none());
         self.0.store.change_records(changes).await?;
         if has_removals {
-            self.on_thinned(entry);
+            self.on_pruned(entry);
         }
         Ok(())
     }

@@ -38,7 +38,7 @@ const FLOOD_PERCENT: u64 = 25;
 /// A file takes whole blocks of the disk.
 const BLOCK_BYTES: u64 = 4096;
 /// The share of the store's free space that the cache may take. The rest is for pins and writes until the next trim.
-const ROOM_PERCENT: u64 = 80;
+const SPACE_PERCENT: u64 = 80;
 /// A trim goes down to this share of the limits, because it sorts all files.
 const TRIMMED_PERCENT: u64 = 90;
 const TRIM_INTERVAL: Duration = Duration::from_secs(2);
@@ -209,9 +209,9 @@ impl ReadCache {
     fn limit(&self) -> u64 {
         let usage = self.store.usage();
         // The disk's free space is less by the cache, and the capacity is not.
-        let room =
+        let space =
             usage.capacity_bytes.saturating_sub(usage.disk_bytes).min(usage.free_bytes.saturating_add(self.bytes()));
-        (*self.max_bytes.borrow()).min(room / 100 * ROOM_PERCENT)
+        (*self.max_bytes.borrow()).min(space / 100 * SPACE_PERCENT)
     }
 
     fn path(&self, cid: Cid) -> PathBuf {

@@ -176,7 +176,7 @@ async fn peer_greeted_between_two_changes_receives_the_latest_status() {
 }
 
 /// Builds a service and a driver that the test steps by hand, without a state machine.
-async fn manual_driver(fabric: &SimulatedNetwork) -> (LocateService, GreeterDriver) {
+async fn manual_driver(fabric: &SimulatedNetwork) -> (LocateService, HandshakeDriver) {
     let (network, _, transfer) = fabric.serve(1, AMPLE_CAPACITY).await;
     let table = Mutex::new(LocateTable::new(network.local(), true));
     let peers = network.peers();
@@ -205,28 +205,28 @@ async fn manual_driver(fabric: &SimulatedNetwork) -> (LocateService, GreeterDriv
     });
     let (early, inputs, running) = (Vec::new(), VecDeque::new(), FuturesUnordered::new());
     let worker = handle.expect("a worker is listed at once");
-    (locate, GreeterDriver { shared, peers, incoming, early, inputs, running, settled, worker })
+    (locate, HandshakeDriver { shared, peers, incoming, early, inputs, running, settled, worker })
 }
 
 #[tokio::test(start_paused = true)]
-async fn latest_greeting_supersedes_buffered_greeting() {
+async fn latest_handshake_supersedes_buffered_handshake() {
     let fabric = SimulatedNetwork::default();
     let (locate, mut driver) = manual_driver(&fabric).await;
     let (_network, _, transfer) = fabric.serve(9, AMPLE_CAPACITY).await;
-    let greeting = |draining| Greeting { storing: true, full: false, draining, ..transfer.own_greeting() };
+    let handshake = |draining| PeerHandshake { storing: true, full: false, draining, ..transfer.own_handshake() };
     let counts = |locate: &LocateService, other| {
         let storing = locate.storing();
         storing.iter().find(|(known, ..)| *known == peer(other)).map(|(_, _, status)| !status.draining)
     };
     // One greeting arrives before the peer is identified and one after.
-    driver.on_greeting(peer(2), greeting(false));
+    driver.on_handshake(peer(2), handshake(false));
     let _two = fabric.serve(2, AMPLE_CAPACITY).await;
     eventually("it is connected", || driver.shared.epoch(&peer(2)).is_some()).await;
-    driver.on_greeting(peer(2), greeting(true));
+    driver.on_handshake(peer(2), handshake(true));
     driver.on_peers_changed();
     assert_eq!(counts(&locate, 2), Some(false), "it leaves");
     // Both greetings arrive before the peer is identified.
-    [false, true].into_iter().for_each(|draining| driver.on_greeting(peer(3), greeting(draining)));
+    [false, true].into_iter().for_each(|draining| driver.on_handshake(peer(3), handshake(draining)));
     // No behaviour shows this memory bound.
     assert_eq!(driver.early.len(), 1, "one buffered greeting per peer");
     let _three = fabric.serve(3, AMPLE_CAPACITY).await;
@@ -234,17 +234,17 @@ async fn latest_greeting_supersedes_buffered_greeting() {
     driver.on_peers_changed();
     assert_eq!(counts(&locate, 3), Some(false), "it leaves");
     // A requested greeting arrives before the buffered greeting is processed.
-    driver.on_greeting(peer(4), greeting(true));
+    driver.on_handshake(peer(4), handshake(true));
     let _four = fabric.serve(4, AMPLE_CAPACITY).await;
     eventually("it is connected", || driver.shared.epoch(&peer(4)).is_some()).await;
     let epoch = driver.shared.epoch(&peer(4)).expect("it is connected");
-    driver.execute(GreetRequest { peer: peer(4), epoch, refresh: false });
+    driver.execute(HandshakeRequest { peer: peer(4), epoch, refresh: false });
     let answer = driver.running.next().await.expect("it is under way");
     driver.running.push(futures::future::ready(answer).boxed());
     driver.peers.mark_unchanged();
     driver.inputs.clear();
     assert!(
-        matches!(driver.next_input().await, Some(GreeterInput::Greeted { peer: answered, .. }) if answered == peer(4))
+        matches!(driver.next_input().await, Some(HandshakeInput::Greeted { peer: answered, .. }) if answered == peer(4))
     );
     driver.on_peers_changed();
     assert_eq!(counts(&locate, 4), Some(true), "it stays");

@@ -33,7 +33,7 @@ impl ReferenceTable {
     /// # Errors
     /// Fails if the store fails or is full.
     pub async fn put(&self, chunk: Chunk) -> PutResult {
-        self.make_room().await;
+        self.make_space().await;
         self.put_hinted(self.inner.store.compress(chunk).await, false, PutTarget::Copies).await
     }
 
@@ -49,7 +49,7 @@ impl ReferenceTable {
         target: PutTarget,
     ) -> Result<Vec<PutResult>, StoreError> {
         if chunks.iter().any(|(_, missing)| *missing) {
-            self.make_room().await;
+            self.make_space().await;
         }
         let _guard = self.inner.gc_lock.read().await;
         let now = self.local_time();
@@ -81,7 +81,7 @@ impl ReferenceTable {
         target: PutTarget,
     ) -> Result<Vec<PutResult>, StoreError> {
         let target = if self.are_all_members() { target } else { PutTarget::Copies };
-        self.make_room().await;
+        self.make_space().await;
         let _guard = self.inner.gc_lock.read().await;
         let uploader = UploaderId::from(peer);
         let now = self.local_time();

@@ -259,7 +259,7 @@ impl ReferenceTable {
     /// # Errors
     /// Fails if the index cannot be read.
     pub async fn space_for(&self, peer: &PeerId, hash: &Multihash) -> Result<u64, StoreError> {
-        self.make_room().await;
+        self.make_space().await;
         let free = || self.inner.store.usage().free_bytes;
         if !self.is_built()
             || self.are_all_members()

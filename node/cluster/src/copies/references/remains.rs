@@ -26,7 +26,7 @@ const SMALL_BYTES: u32 = 64 * 1024;
 /// Least time between two searches of a crowded table for outdated entries.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
 /// Room is short below the most that one session has in flight.
-const ROOM_BYTES: u64 = 64 << 20;
+const SPACE_BYTES: u64 = 64 << 20;
 /// Chunks deleted per step, during which no chunk is acknowledged.
 const STEP_CHUNKS: usize = 256;
 /// Stands for this machine as a writer.
@@ -161,8 +161,8 @@ impl ReferenceTable {
     }
 
     /// Deletes remains while room is short. The caller must not hold the `gc_lock`.
-    pub(crate) async fn make_room(&self) {
-        while self.has_remains() && self.is_short_of_room() {
+    pub(crate) async fn make_space(&self) {
+        while self.has_remains() && self.is_short_of_space() {
             if let Err(error) = self.free_some_remains().await {
                 return tracing::warn!(%error, "cannot delete the data left by a failed write");
             }
@@ -185,9 +185,9 @@ impl ReferenceTable {
         !self.promises().given_up.is_empty()
     }
 
-    fn is_short_of_room(&self) -> bool {
+    fn is_short_of_space(&self) -> bool {
         let usage = self.inner.store.usage();
-        usage.full || usage.free_bytes < ROOM_BYTES
+        usage.full || usage.free_bytes < SPACE_BYTES
     }
 
     #[boxed]
@@ -217,10 +217,10 @@ mod tests {
         let entry = ChunkRef { cid: Cid::of(Codec::Raw, b"a"), length: 1 };
         let going = ["ng", "negg", "engg", "ngEG", "NG"];
         let staying = ["n", "eg", "neg", "nge", "ngge", "nG", "nEg", "nEGG", "ngEg", "ns", "nvg", "ngv", "ngveg"];
-        for story in going.iter().chain(&staying) {
+        for scenario in going.iter().chain(&staying) {
             let mut counts = PromiseCounts::default();
             counts.expect(&entry, LocalTime(10), Duration::from_secs(60));
-            for step in story.chars() {
+            for step in scenario.chars() {
                 let writer = if step.is_uppercase() { UploaderId(1) } else { THIS_MACHINE };
                 match step.to_ascii_lowercase() {
                     'n' => counts.promise(&entry.key(), writer, PutOutcome::New),
@@ -230,7 +230,7 @@ mod tests {
                     _ => counts.forget([&entry.key()]),
                 }
             }
-            assert_eq!(!counts.take_given_up().is_empty(), going.contains(story), "{story}");
+            assert_eq!(!counts.take_given_up().is_empty(), going.contains(scenario), "{scenario}");
         }
     }
 }

@@ -38,7 +38,7 @@ use tokio::{
 };
 
 use super::{PeerAcquaintance, RepairDeps, RepairHealth, arrivals::PeerArrivals, query::RepairQuery};
-use crate::{copies::audit::ViewSnapshot, names::catch_up::CompletedCatchUp};
+use crate::{copies::audit::ViewSnapshot, names::catalogue_sync::CompletedCatalogueSync};
 
 /// Interval at which the store is polled for space, damaged chunks and new chunks. A poll takes microseconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -65,9 +65,9 @@ pub(super) struct RepairDriver<'a> {
     /// Keeps the input channel open while the repair loop runs.
     _inputs: mpsc::Sender<RepairInput>,
     incoming: mpsc::Receiver<RepairInput>,
-    catch_ups: broadcast::Receiver<CompletedCatchUp>,
+    catalogue_syncs: broadcast::Receiver<CompletedCatalogueSync>,
     topology: watch::Receiver<u64>,
-    roster: watch::Receiver<()>,
+    member_list: watch::Receiver<()>,
     /// The absent peers that were reported as having left.
     retired: BTreeSet<PeerId>,
     rank: watch::Sender<Option<PeerRank>>,
@@ -115,7 +115,7 @@ impl<'a> RepairDriver<'a> {
         queries: &'a mut mpsc::Receiver<RepairQuery>,
         work: &'a WorkerHandle,
     ) -> Self {
-        let (catch_ups, mut topology) = (deps.catch_up.subscribe(), deps.locate.changes());
+        let (catalogue_syncs, mut topology) = (deps.catalogue_sync.subscribe(), deps.locate.changes());
         topology.mark_changed();
         acquaintances.mark_changed();
         let mut clock_timer = interval(REST_INTERVAL);
@@ -126,13 +126,13 @@ impl<'a> RepairDriver<'a> {
         let locate = deps.locate.clone();
         let discovering = async move { locate.discovered().await }.boxed();
         Self {
-            roster: deps.catalogue.roster().changes(),
+            member_list: deps.catalogue.member_list().changes(),
             retired: BTreeSet::new(),
             deps,
             settings,
             _inputs: inputs,
             incoming,
-            catch_ups,
+            catalogue_syncs,
             topology,
             rank,
             peers: BTreeMap::new(),
@@ -168,7 +168,7 @@ impl<'a> RepairDriver<'a> {
         }
         let mut present: BTreeMap<_, _> =
             self.deps.locate.storing().into_iter().map(|(peer, connected, flags)| (peer, (connected, flags))).collect();
-        let mut retired = self.deps.catalogue.roster().lock().retired();
+        let mut retired = self.deps.catalogue.member_list().lock().retired();
         retired.retain(|peer| present.get(peer).is_none_or(|(connected, _)| !connected));
         present.retain(|peer, _| !retired.contains(peer));
         for (peer, (connected, flags)) in &present {
@@ -246,8 +246,8 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                 Some(reservation) => pull(deps, entry, from, reservation, Arc::clone(&self.repaired)).boxed(),
                 None => ready(Some(RepairInput::Pulled(entry.key(), PullOutcome::NoSpace))).boxed(),
             },
-            RepairOutput::CatchUp(peer) => async move {
-                deps.catch_up.request(peer);
+            RepairOutput::CatalogueSync(peer) => async move {
+                deps.catalogue_sync.request(peer);
                 None
             }
             .boxed(),
@@ -278,10 +278,10 @@ impl StateMachineIo<RepairLoop> for RepairDriver<'_> {
                     changed.ok()?;
                     self.update_peers();
                 }
-                Ok(()) = self.roster.changed() => self.update_peers(),
+                Ok(()) = self.member_list.changed() => self.update_peers(),
                 Ok(()) = self.acquaintances.changed() => self.update_acquaintances(),
-                compared = self.catch_ups.recv() => match compared {
-                    Ok(CompletedCatchUp { peer, started }) => return Some(RepairInput::CaughtUp(peer, started)),
+                compared = self.catalogue_syncs.recv() => match compared {
+                    Ok(CompletedCatalogueSync { peer, started }) => return Some(RepairInput::CaughtUp(peer, started)),
                     // A missed catch-up is repeated if garbage collection needs it.
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return None,

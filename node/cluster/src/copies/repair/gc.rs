@@ -16,7 +16,7 @@ use super::{RepairDeps, RepairError, RepairService, query::RepairQuery};
 use crate::copies::references::RowPage;
 
 /// How long to wait for catch-ups before leaving the affected chunks to the repair loop (a guess).
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+const CATALOGUE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of whether the repair loop has seen the catch-ups.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -112,11 +112,11 @@ impl RepairService {
     /// before it. An unreadable manifest does not hold it back, or the trash could never end that version.
     pub(crate) async fn barrier(&self) -> Result<LocalTime, RepairError> {
         let (begun, began) = (self.deps.references.local_time(), Instant::now());
-        let mut compared = self.deps.catch_up.subscribe();
+        let mut compared = self.deps.catalogue_sync.subscribe();
         let mut waiting: Vec<_> = self.deps.locate.storing();
         waiting.retain(|(_, connected, _)| *connected);
         let asked = now();
-        waiting.iter().for_each(|(peer, ..)| self.deps.catch_up.request(*peer));
+        waiting.iter().for_each(|(peer, ..)| self.deps.catalogue_sync.request(*peer));
         let comparing = async {
             while !waiting.is_empty()
                 && let Ok(done) = compared.recv().await
@@ -125,12 +125,12 @@ impl RepairService {
             }
         };
         // A peer that does not answer simply holds the barrier back.
-        let _ = timeout(CATCH_UP_TIMEOUT, comparing).await;
+        let _ = timeout(CATALOGUE_SYNC_TIMEOUT, comparing).await;
         loop {
             let barrier = self.query(RepairQuery::GcBarrier).await?;
             // The results of the catch-ups take a moment to reach the repair loop.
             let known = barrier >= begun;
-            if known || began.elapsed() >= CATCH_UP_TIMEOUT || !waiting.is_empty() || !self.all_connected() {
+            if known || began.elapsed() >= CATALOGUE_SYNC_TIMEOUT || !waiting.is_empty() || !self.all_connected() {
                 return Ok(barrier);
             }
             sleep(POLL_INTERVAL).await;
@@ -141,21 +141,27 @@ impl RepairService {
     /// machines were never connected at once: each has caught up since, or has been awaited for seven grace periods.
     #[boxed]
     pub async fn barrier_past(&self, due: LocalTime) -> Option<LocalTime> {
-        let RepairDeps { catalogue, catch_up, .. } = &self.deps;
-        let shared = catalogue.roster();
+        let RepairDeps { catalogue, catalogue_sync, .. } = &self.deps;
+        let shared = catalogue.member_list();
         // Before its first catch-up, a data directory from a backup would sign an old version again.
         let retired = shared.lock().retired();
-        let has_members =
-            catch_up.members_at_start().iter().any(|peer| !catalogue.is_excluded(peer) && !retired.contains(peer));
+        let has_members = catalogue_sync
+            .members_at_start()
+            .iter()
+            .any(|peer| !catalogue.is_excluded(peer) && !retired.contains(peer));
         if has_members && !catalogue.ledger().has_compared(Duration::ZERO).await {
             return None;
         }
         // The repair loop knows only the machines of this run, and of the hour before it.
         let longest = self.settings.grace.saturating_mul(GC_WAIT_GRACES).as_secs();
         let absent = {
-            let roster = shared.current();
-            let recent = roster.entries().filter(|(_, entry)| shared.now().saturating_sub(entry.last_seen) < longest);
-            recent.filter(|(peer, entry)| !entry.is_connected && roster.stores(peer)).map(|(peer, _)| *peer).collect()
+            let member_list = shared.current();
+            let recent =
+                member_list.entries().filter(|(_, entry)| shared.now().saturating_sub(entry.last_seen) < longest);
+            recent
+                .filter(|(peer, entry)| !entry.is_connected && member_list.stores(peer))
+                .map(|(peer, _)| *peer)
+                .collect()
         };
         let heard = self.query(|answer| RepairQuery::CaughtUpWith(absent, answer)).await.ok()?;
         let heard = heard.max(LocalTime(self.local_time().0.saturating_sub(longest)));

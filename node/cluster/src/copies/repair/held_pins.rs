@@ -46,9 +46,9 @@ impl HeldPins {
     }
 
     /// Waits for entries whose held versions have changed by themselves. Cancel-safe.
-    pub(super) async fn next_thinned(&self) -> BTreeSet<EntryKey> {
+    pub(super) async fn next_pruned(&self) -> BTreeSet<EntryKey> {
         match &self.archive {
-            Some(archive) => archive.next_thinned().await,
+            Some(archive) => archive.next_pruned().await,
             None => std::future::pending().await,
         }
     }

@@ -535,7 +535,7 @@ impl StateMachineIo<ManifestIndexer> for IndexerDriver {
                         tracing::warn!(%error, "cannot read the pins");
                     }
                 }
-                entries = self.held.next_thinned(), if replayed => {
+                entries = self.held.next_pruned(), if replayed => {
                     let changes = self.held.refresh(entries);
                     self.apply_held(changes);
                 }

@@ -53,7 +53,7 @@ impl ReplicationJobState {
             let hashes: Vec<_> = entries.iter().map(|entry| entry.cid.hash).collect();
             if holder == shared.locate.local() {
                 shared.references.give_up(None, &hashes, age);
-                shared.references.make_room().await;
+                shared.references.make_space().await;
             } else if let Err(error) = shared.transfer.give_up(holder, &hashes, age).await {
                 return tracing::debug!(%holder, %error, "cannot give up the chunks of a failed write");
             }

@@ -354,10 +354,10 @@ impl ReplicationJobState {
     /// Resends a chunk in its own task. If the queue is still full at `deadline`, the chunk is left for a later round.
     async fn spawn_resend(self: &Arc<Self>, short: UnderReplicatedChunk, round: RenewalRound, deadline: Instant) {
         let (mut resends, is_last) = (self.resends.subscribe(), round == RenewalRound::Last);
-        let room = resends.wait_for(|resends| resends.all < MAX_QUEUED_RESENDS).map(drop);
+        let space = resends.wait_for(|resends| resends.all < MAX_QUEUED_RESENDS).map(drop);
         if is_last {
-            room.await;
-        } else if timeout_at(deadline, room).await.is_err() {
+            space.await;
+        } else if timeout_at(deadline, space).await.is_err() {
             return;
         }
         let awaited = usize::from(is_last && short.copies < self.options.wait.unwrap_or(self.options.wanted).max(1));

@@ -8,7 +8,7 @@ use p2p_node_store::PutOutcome;
 use p2p_protocol::{
     Key, Label, Multihash,
     wire::{
-        transfer::{Greeting, TransferMessage},
+        transfer::{PeerHandshake, TransferMessage},
         version::Hello,
     },
 };
@@ -222,7 +222,7 @@ async fn spawn_silent_peer(fabric: &SimulatedNetwork, seed: u8) {
         while let Some((_, mut stream)) = inbound.recv().await {
             let hello = Hello { version: 1, features: 0 };
             let (storing, full, draining, label) = (true, false, false, Label::new("silent"));
-            let greeting = Greeting {
+            let handshake = PeerHandshake {
                 hello,
                 storing,
                 full,
@@ -233,7 +233,7 @@ async fn spawn_silent_peer(fabric: &SimulatedNetwork, seed: u8) {
                 label,
             };
             let mut out = Vec::new();
-            TransferMessage::Greeting(greeting).encode(0, &mut out);
+            TransferMessage::PeerHandshake(handshake).encode(0, &mut out);
             stream.write_all(&out).await.expect("the other side reads");
             open.push(stream);
         }

@@ -10,7 +10,7 @@ use std::{
 
 use p2p_protocol::{
     Cid, PeerId,
-    wire::transfer::{Greeting, HeldChunk, MAX_OFFERS, MAX_WANTS},
+    wire::transfer::{HeldChunk, MAX_OFFERS, MAX_WANTS, PeerHandshake},
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -48,7 +48,7 @@ pub(super) enum PendingTransfer {
     },
     Holdings(usize, TransferReplySender<Vec<Option<HeldChunk>>>),
     Renewed(usize, TransferReplySender<Vec<bool>>),
-    Greeting(TransferReplySender<Greeting>),
+    PeerHandshake(TransferReplySender<PeerHandshake>),
 }
 
 impl PendingTransfer {
@@ -61,7 +61,7 @@ impl PendingTransfer {
             Self::Taken { answer, .. } => drop(answer.send(Err(error))),
             Self::Holdings(_, answer) => drop(answer.send(Err(error))),
             Self::Renewed(_, answer) => drop(answer.send(Err(error))),
-            Self::Greeting(answer) => drop(answer.send(Err(error))),
+            Self::PeerHandshake(answer) => drop(answer.send(Err(error))),
         }
     }
 }
@@ -86,12 +86,12 @@ pub(super) struct TransferSessionState {
     pub(super) puts: Arc<Semaphore>,
     /// Moving average of permits per fetched chunk, because the length is unknown at request time.
     pub(super) average_units: AtomicU32,
-    pub(super) greeting: Mutex<Greeting>,
+    pub(super) handshake: Mutex<PeerHandshake>,
 }
 
 impl TransferSessionState {
     /// Creates the state of a session with no requests.
-    pub(super) fn new(peer: PeerId, activity: Arc<StreamActivity>, greeting: Greeting) -> Self {
+    pub(super) fn new(peer: PeerId, activity: Arc<StreamActivity>, handshake: PeerHandshake) -> Self {
         Self {
             peer,
             table: Mutex::default(),
@@ -101,7 +101,7 @@ impl TransferSessionState {
             gets: Arc::new(Semaphore::new(WINDOW_UNITS as usize)),
             puts: Arc::new(Semaphore::new(WINDOW_UNITS as usize)),
             average_units: AtomicU32::new(UNIT_BYTES as u32),
-            greeting: Mutex::new(greeting),
+            handshake: Mutex::new(handshake),
         }
     }
 

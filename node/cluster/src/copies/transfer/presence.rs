@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
-use p2p_protocol::{Label, PeerId, wire::transfer::Greeting};
+use p2p_protocol::{Label, PeerId, wire::transfer::PeerHandshake};
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{TransferInner, TransferService, lock};
 
 /// Capacity of the queue of received greetings. When it is full, the sender's session waits.
-const GREETING_QUEUE: usize = 64;
+const HANDSHAKE_QUEUE: usize = 64;
 /// Timeout of an announcement to one peer. A peer that misses it refreshes within the hour.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent announcements (a guess). Most peers have a session; the rest need a handshake on a possibly slow link.
@@ -23,7 +23,7 @@ pub(super) struct LocalPresence {
     stands_in_anywhere: bool,
     has_all_keys: bool,
     /// The last greeting that was built, without its space.
-    last: Option<Greeting>,
+    last: Option<PeerHandshake>,
     /// Number of greetings that differed from their predecessor.
     changes: u64,
 }
@@ -35,8 +35,8 @@ impl LocalPresence {
     }
 
     /// Records a greeting that is about to be sent.
-    pub(super) fn record(&mut self, greeting: &Greeting) {
-        let status = Greeting { capacity_bytes: 0, free_bytes: 0, ..greeting.clone() };
+    pub(super) fn record(&mut self, handshake: &PeerHandshake) {
+        let status = PeerHandshake { capacity_bytes: 0, free_bytes: 0, ..handshake.clone() };
         if self.last.as_ref() != Some(&status) {
             self.changes += 1;
             self.last = Some(status);
@@ -88,22 +88,22 @@ impl TransferService {
     }
 
     /// Subscribes to the initial and updated greetings on inbound sessions. Replaces any previous subscriber.
-    pub fn subscribe_greetings(&self) -> mpsc::Receiver<(PeerId, Greeting)> {
-        let (sender, receiver) = mpsc::channel(GREETING_QUEUE);
-        *lock(&self.shared.greeting_tx) = Some(sender);
+    pub fn subscribe_handshakes(&self) -> mpsc::Receiver<(PeerId, PeerHandshake)> {
+        let (sender, receiver) = mpsc::channel(HANDSHAKE_QUEUE);
+        *lock(&self.shared.handshake_tx) = Some(sender);
         receiver
     }
 
     /// Returns how often this node's greeting has changed, up to now. Greetings that open a session count too, so that
     /// a peer which saw a short-lived status also receives an update.
-    pub fn greeting_revision(&self) -> u64 {
-        self.shared.own_greeting();
+    pub fn handshake_revision(&self) -> u64 {
+        self.shared.own_handshake();
         lock(&self.shared.presence).changes
     }
 
     /// Sends this node's current greeting to `peers`, opening outbound sessions where needed.
     pub async fn announce(&self, peers: impl IntoIterator<Item = PeerId>) {
-        let own = self.shared.own_greeting();
+        let own = self.shared.own_handshake();
         let announce = |peer| {
             let (shared, own) = (self.shared.clone(), own.clone());
             async move {
@@ -127,11 +127,11 @@ impl TransferService {
 
 impl TransferInner {
     /// Forwards a peer's greeting to the subscriber.
-    pub(super) async fn on_greeting(&self, peer: PeerId, greeting: Greeting) {
-        let subscriber = lock(&self.greeting_tx).clone();
+    pub(super) async fn on_handshake(&self, peer: PeerId, handshake: PeerHandshake) {
+        let subscriber = lock(&self.handshake_tx).clone();
         if let Some(subscriber) = subscriber {
             // The subscriber is dropped only at shutdown.
-            let _ = subscriber.send((peer, greeting)).await;
+            let _ = subscriber.send((peer, handshake)).await;
         }
     }
 }

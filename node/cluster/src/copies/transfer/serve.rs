@@ -135,12 +135,12 @@ async fn run(shared: &Arc<TransferInner>, peer: PeerId, stream: Stream) -> Resul
     let activity = StreamActivity::new(shared.traffic_with(&peer));
     let mut reader = FrameReader::new(read, activity.clone());
     let mut writer = FrameWriter::new(write, activity);
-    let greeting = timeout(OPEN_TIMEOUT, greet(shared.own_greeting(), &mut reader, &mut writer)).await;
-    let Some(greeting) = greeting.unwrap_or(Err(FrameStreamError::Stalled))? else {
+    let handshake = timeout(OPEN_TIMEOUT, greet(shared.own_handshake(), &mut reader, &mut writer)).await;
+    let Some(handshake) = handshake.unwrap_or(Err(FrameStreamError::Stalled))? else {
         return Err(InboundSessionError::Violation("it did not begin with a handshake".into()));
     };
-    let takes_frames = shared.packs_chunks_with(&greeting);
-    shared.on_greeting(peer, greeting).await;
+    let takes_frames = shared.packs_chunks_with(&handshake);
+    shared.on_handshake(peer, handshake).await;
 
     let (replies, reply_rx) = mpsc::channel(REPLY_QUEUE);
     let (wants, want_rx) = mpsc::channel(WANT_QUEUE);
@@ -207,9 +207,9 @@ async fn read_requests<R: AsyncRead + Unpin>(
             TransferMessage::Unsupported => {
                 send(&replies, QueuedReply::new(request, TransferMessage::Unsupported)).await
             }
-            TransferMessage::Greeting(greeting) => shared.on_greeting(peer, greeting).await,
+            TransferMessage::PeerHandshake(handshake) => shared.on_handshake(peer, handshake).await,
             TransferMessage::Greet => {
-                send(&replies, QueuedReply::new(request, TransferMessage::Greeting(shared.own_greeting()))).await;
+                send(&replies, QueuedReply::new(request, TransferMessage::PeerHandshake(shared.own_handshake()))).await;
             }
             TransferMessage::Want(hashes) => {
                 for (at, hash) in (0_u32..).zip(hashes) {
@@ -244,8 +244,9 @@ async fn read_requests<R: AsyncRead + Unpin>(
                 let inner = shared.clone();
                 let replies = replies.clone();
                 drop(shared.workers.task(async move {
-                    inner.references.make_room().await;
-                    send(&replies, QueuedReply::new(request, TransferMessage::Greeting(inner.own_greeting()))).await;
+                    inner.references.make_space().await;
+                    send(&replies, QueuedReply::new(request, TransferMessage::PeerHandshake(inner.own_handshake())))
+                        .await;
                     drop(slot);
                 }));
             }

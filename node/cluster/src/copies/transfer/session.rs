@@ -13,7 +13,9 @@ use futures::{AsyncReadExt as _, AsyncWrite, future::join_all};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Multihash, PeerId,
     compression::unpacked_length,
-    wire::transfer::{Greeting, HeldChunk, MAX_OFFERS, MAX_WANTS, TransferMessage, carries_chunk, is_response, limit},
+    wire::transfer::{
+        HeldChunk, MAX_OFFERS, MAX_WANTS, PeerHandshake, TransferMessage, carries_chunk, is_response, limit,
+    },
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
@@ -69,9 +71,9 @@ enum TransferRequest {
     Take { source: PeerId, offer: ChunkRef, answer: TransferReplySender<bool>, permit: OwnedSemaphorePermit },
     Have { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<Option<HeldChunk>>> },
     Renew { hashes: Vec<Multihash>, answer: TransferReplySender<Vec<bool>> },
-    GiveUp { hashes: Vec<Multihash>, age_seconds: u32, answer: TransferReplySender<Greeting> },
-    Greet { answer: TransferReplySender<Greeting> },
-    Announce(Box<Greeting>),
+    GiveUp { hashes: Vec<Multihash>, age_seconds: u32, answer: TransferReplySender<PeerHandshake> },
+    Greet { answer: TransferReplySender<PeerHandshake> },
+    Announce(Box<PeerHandshake>),
 }
 
 /// An outbound session with one peer. When it is dropped, pending requests complete before the stream closes.
@@ -108,16 +110,16 @@ impl TransferSession {
         let activity = StreamActivity::new(shared.traffic_with(&peer));
         let mut reader = FrameReader::new(read, activity.clone());
         let mut writer = FrameWriter::new(write, activity.clone());
-        let greeting = match greet(shared.own_greeting(), &mut reader, &mut writer).await {
-            Ok(Some(greeting)) => greeting,
+        let handshake = match greet(shared.own_handshake(), &mut reader, &mut writer).await {
+            Ok(Some(handshake)) => handshake,
             Ok(None) => return Err(shared.ban(peer, "it did not begin with a handshake").await),
             Err(FrameStreamError::Wire(error)) => return Err(shared.ban(peer, error.to_string()).await),
             Err(FrameStreamError::Stalled) => return Err(TransferError::Timeout { peer }),
             Err(FrameStreamError::Io(error)) => return Err(session_error(peer, error)),
         };
-        tracing::debug!(%peer, version, hello = ?greeting.hello, "a transfer session is open");
-        let packs_chunks = shared.packs_chunks_with(&greeting);
-        let state = Arc::new(TransferSessionState::new(peer, activity, greeting));
+        tracing::debug!(%peer, version, hello = ?handshake.hello, "a transfer session is open");
+        let packs_chunks = shared.packs_chunks_with(&handshake);
+        let state = Arc::new(TransferSessionState::new(peer, activity, handshake));
         let (queue, calls) = mpsc::channel(QUEUE);
         drop(shared.workers.task(run(shared.clone(), state.clone(), reader, writer, calls)));
         let epoch = Mutex::new(shared.epoch(peer));
@@ -167,17 +169,17 @@ impl TransferSession {
     }
 
     /// Returns the peer's latest greeting.
-    pub(super) fn greeting(&self) -> Greeting {
-        self.state.greeting.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn handshake(&self) -> PeerHandshake {
+        self.state.handshake.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Sends this node's current greeting. There is no reply.
-    pub(super) async fn announce(&self, own: Greeting) {
+    pub(super) async fn announce(&self, own: PeerHandshake) {
         // A closed session needs no announcement.
         let _ = self.queue.send(TransferRequest::Announce(Box::new(own))).await;
     }
 
-    pub(super) async fn refresh(&self) -> Result<Greeting, TransferError> {
+    pub(super) async fn refresh(&self) -> Result<PeerHandshake, TransferError> {
         self.call(|answer| TransferRequest::Greet { answer }).await
     }
 
@@ -250,7 +252,11 @@ impl TransferSession {
         self.call(|answer| TransferRequest::Put { message, answers: vec![answer], permit }).await
     }
 
-    pub(super) async fn give_up(&self, hashes: Vec<Multihash>, age_seconds: u32) -> Result<Greeting, TransferError> {
+    pub(super) async fn give_up(
+        &self,
+        hashes: Vec<Multihash>,
+        age_seconds: u32,
+    ) -> Result<PeerHandshake, TransferError> {
         self.call(|answer| TransferRequest::GiveUp { hashes, age_seconds, answer }).await
     }
 
@@ -367,13 +373,13 @@ async fn write<W: AsyncWrite + Unpin>(
                     (PendingTransfer::Renewed(hashes.len(), answer), TransferMessage::Renew(hashes))
                 }
                 TransferRequest::GiveUp { hashes, age_seconds, answer } => {
-                    (PendingTransfer::Greeting(answer), TransferMessage::GiveUp { age_seconds, hashes })
+                    (PendingTransfer::PeerHandshake(answer), TransferMessage::GiveUp { age_seconds, hashes })
                 }
                 TransferRequest::Greet { answer } if !answer.is_closed() => {
-                    (PendingTransfer::Greeting(answer), TransferMessage::Greet)
+                    (PendingTransfer::PeerHandshake(answer), TransferMessage::Greet)
                 }
                 TransferRequest::Announce(own) => {
-                    writer.push(0, &TransferMessage::Greeting(*own)).await?;
+                    writer.push(0, &TransferMessage::PeerHandshake(*own)).await?;
                     continue;
                 }
                 // The caller has cancelled.
@@ -551,9 +557,9 @@ fn complete_request(
         (PendingTransfer::Renewed(count, answer), TransferMessage::Renewed(renewed)) if renewed.len() == count => {
             drop(answer.send(Ok(renewed)));
         }
-        (PendingTransfer::Greeting(answer), TransferMessage::Greeting(greeting)) => {
-            *state.greeting.lock().unwrap_or_else(PoisonError::into_inner) = greeting.clone();
-            drop(answer.send(Ok(greeting)));
+        (PendingTransfer::PeerHandshake(answer), TransferMessage::PeerHandshake(handshake)) => {
+            *state.handshake.lock().unwrap_or_else(PoisonError::into_inner) = handshake.clone();
+            drop(answer.send(Ok(handshake)));
         }
         (pending, message) => {
             let error = state.violation(format!("a reply of kind 0x{:02x} does not match its request", message.kind()));

@@ -17,7 +17,7 @@ use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use p2p_node_util::buffers::Buffer;
 use p2p_protocol::wire::{
     frame::{FrameHeader, HEADER_BYTES},
-    transfer::{Greeting, TransferMessage, WireError, carries_chunk, limit},
+    transfer::{PeerHandshake, TransferMessage, WireError, carries_chunk, limit},
 };
 use tokio::time::{Instant, timeout};
 
@@ -298,18 +298,18 @@ async fn write_all<W: AsyncWrite + Unpin>(
 /// Sends `own` and reads the peer's greeting; both sides send first. Returns `None` if the first frame is not a
 /// greeting.
 pub(super) async fn greet<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
-    own: Greeting,
+    own: PeerHandshake,
     reader: &mut FrameReader<R>,
     writer: &mut FrameWriter<W>,
-) -> Result<Option<Greeting>, FrameStreamError> {
-    writer.push(0, &TransferMessage::Greeting(own)).await?;
+) -> Result<Option<PeerHandshake>, FrameStreamError> {
+    writer.push(0, &TransferMessage::PeerHandshake(own)).await?;
     writer.flush().await?;
     let header = reader.header().await?;
     if carries_chunk(header.kind) {
         return Ok(None);
     }
     match TransferMessage::decode(header.kind, reader.body(header.length).await?) {
-        Ok(TransferMessage::Greeting(greeting)) => Ok(Some(greeting)),
+        Ok(TransferMessage::PeerHandshake(handshake)) => Ok(Some(handshake)),
         Ok(_) | Err(WireError::Unsupported { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }

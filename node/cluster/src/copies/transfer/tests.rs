@@ -14,7 +14,7 @@ use p2p_protocol::{
     Chunk, Cid, Codec, Label, Multihash, PeerId,
     wire::{
         frame::{FrameHeader, HEADER_BYTES},
-        transfer::{Greeting, TransferMessage, limit},
+        transfer::{PeerHandshake, TransferMessage, limit},
         version::{Hello, ProtocolSupport, VersionRange},
     },
 };
@@ -56,11 +56,11 @@ async fn read(stream: &mut Stream) -> Option<(u32, TransferMessage)> {
     ))
 }
 
-fn greeting() -> TransferMessage {
+fn handshake() -> TransferMessage {
     let hello = Hello { version: 1, features: 0 };
     let (storing, full, draining) = (true, false, false);
     let label = Label::new("played by a test");
-    TransferMessage::Greeting(Greeting {
+    TransferMessage::PeerHandshake(PeerHandshake {
         hello,
         storing,
         full,
@@ -76,8 +76,8 @@ fn greeting() -> TransferMessage {
 async fn raw_stream(fabric: &SimulatedNetwork, seed: u8, to: PeerId) -> Stream {
     let network = fabric.join(peer(seed));
     let mut stream = network.open_stream(to, transfer_protocol()).await.expect("it accepts");
-    write(&mut stream, 0, &greeting()).await;
-    assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::Greeting(_)))));
+    write(&mut stream, 0, &handshake()).await;
+    assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::PeerHandshake(_)))));
     stream
 }
 
@@ -87,8 +87,8 @@ async fn mock_peer(fabric: &SimulatedNetwork, seed: u8) -> tokio::task::JoinHand
     let mut inbound = network.accept_streams(transfer_protocol(), 4).await.expect("the fabric accepts");
     tokio::spawn(async move {
         let (_, mut stream) = inbound.recv().await.expect("a peer opens a stream");
-        write(&mut stream, 0, &greeting()).await;
-        assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::Greeting(_)))));
+        write(&mut stream, 0, &handshake()).await;
+        assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::PeerHandshake(_)))));
         // The acceptor is leaked, so that later streams hang instead of failing.
         std::mem::forget((inbound, network));
         stream
@@ -148,7 +148,7 @@ async fn batched_chunks_are_returned_in_order() {
     let cids: Vec<Cid> = chunks.iter().map(|chunk| *chunk.cid()).collect();
     assert_eq!(a.fetch_all(peer(2), cids.clone()).await, Ok(there));
     let asked = b.transferred().1 - before;
-    let own = frame_len(&TransferMessage::Greeting(a.own_greeting()));
+    let own = frame_len(&TransferMessage::PeerHandshake(a.own_handshake()));
     assert!(asked <= own + 3 * HEADER_BYTES as u64 + 34 * 600, "{asked} bytes for three requests");
     assert_eq!(a.fetch_all(peer(2), Vec::new()).await, Ok(Vec::new()));
     // An oversized chunk in a batch counts as missing, which bounds memory.
@@ -171,7 +171,8 @@ async fn existing_chunk_is_acknowledged_without_upload() {
     a.store(peer(2), chunk.clone(), ready(None)).await.expect("it keeps it");
     let offer = TransferMessage::Offer(vec![ChunkRef { cid: *chunk.cid(), length: 1 << 20 }]);
     let (asked, answered) = (frame_len(&offer), frame_len(&TransferMessage::Kept));
-    let (own, other) = (TransferMessage::Greeting(a.own_greeting()), TransferMessage::Greeting(b.own_greeting()));
+    let (own, other) =
+        (TransferMessage::PeerHandshake(a.own_handshake()), TransferMessage::PeerHandshake(b.own_handshake()));
     assert_eq!(a.transferred(), (frame_len(&own) + asked, frame_len(&other) + answered), "the frames, and no chunk");
     assert_eq!(a.offer(peer(2), *chunk.cid(), 1 << 20).await, Ok(OfferReply::Kept));
 }
@@ -296,7 +297,7 @@ impl EncodeFrame for TransferMessage {
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_greeting_or_stalled_frame_closes_the_session() {
+async fn missing_handshake_or_stalled_frame_closes_the_session() {
     let fabric = SimulatedNetwork::default();
     let (_, _, _a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let network = fabric.join(peer(2));
@@ -377,8 +378,8 @@ async fn non_storing_peer_refuses_and_full_peer_reports_no_space() {
     let (_, _, a) = fabric.serve(1, AMPLE_CAPACITY).await;
     let (_, _, _client) = fabric.serve(2, 0).await;
     let (_, _, _full) = fabric.serve(3, 50_000).await;
-    assert!(!a.greeting(peer(2)).await.expect("it greets").storing);
-    assert!(a.greeting(peer(3)).await.expect("it greets").storing);
+    assert!(!a.handshake(peer(2)).await.expect("it greets").storing);
+    assert!(a.handshake(peer(3)).await.expect("it greets").storing);
     for length in [10, 100_000] {
         let refused = a.store(peer(2), chunk(1, length), ready(None)).await;
         assert!(matches!(refused, Err(TransferError::Refused { .. })), "{refused:?}");
@@ -437,14 +438,14 @@ async fn third_inbound_session_evicts_the_oldest() {
     let mut streams = Vec::new();
     for _ in 0..3 {
         let mut stream = network.open_stream(peer(1), transfer_protocol()).await.expect("it accepts");
-        write(&mut stream, 0, &greeting()).await;
-        assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::Greeting(_)))));
+        write(&mut stream, 0, &handshake()).await;
+        assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::PeerHandshake(_)))));
         streams.push(stream);
     }
     assert_closed(streams.remove(0)).await;
     for mut stream in streams {
         write(&mut stream, 5, &TransferMessage::Greet).await;
-        assert!(matches!(read(&mut stream).await, Some((5, TransferMessage::Greeting(_)))));
+        assert!(matches!(read(&mut stream).await, Some((5, TransferMessage::PeerHandshake(_)))));
     }
 }
 
@@ -471,7 +472,7 @@ async fn unknown_frame_kind_is_answered_unsupported_without_a_ban() {
     newer.push(0);
     newer.resize(HEADER_BYTES + 200, 0xff);
     stream.write_all(&newer).await.expect("it is read");
-    assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::Greeting(_)))));
+    assert!(matches!(read(&mut stream).await, Some((0, TransferMessage::PeerHandshake(_)))));
 
     let other = chunk(2, 10);
     for length in [0, 1, 65_536] {
@@ -617,11 +618,11 @@ async fn only_adjacent_versions_interoperate() {
         let node = &nodes[from as usize - 1];
         node.store(peer(to as u8), chunk.clone(), ready(None)).await.expect("it is kept");
         assert_eq!(node.fetch(peer(to as u8), *chunk.cid()).await, Ok(Some(chunk)));
-        let hello = node.greeting(peer(to as u8)).await.expect("it greets").hello;
+        let hello = node.handshake(peer(to as u8)).await.expect("it greets").hello;
         assert_eq!(hello, Hello { version: to as u8, features: u64::MAX });
     }
     for (from, to) in [(1, 3), (3, 1)] {
-        let refused = nodes[from - 1].greeting(peer(to)).await;
+        let refused = nodes[from - 1].handshake(peer(to)).await;
         assert!(matches!(refused, Err(TransferError::Net(NetError::Unsupported { .. }))), "{refused:?}");
     }
     assert!(fabric.bans().is_empty());

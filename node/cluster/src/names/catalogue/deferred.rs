@@ -1,5 +1,5 @@
 //! Holds back the removals that other machines sign for one that has left, until this node
-//! [agrees](crate::names::estates).
+//! [agrees](crate::names::departed_versions).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ use p2p_node_util::lock;
 use p2p_protocol::{
     PeerId,
     catalogue::{Lineage, MergeOutcome, Publication, PublicationId, SignedPublication},
-    roster::Departure,
+    member_list::Departure,
 };
 use tokio::sync::Notify;
 
@@ -72,7 +72,7 @@ impl Ledger {
     pub(super) fn receive_for_departed(&self, signed: SignedPublication) -> MergeOutcome {
         let removal = signed.publication();
         // The note or the exclusion may not have arrived yet. A later catch-up then fetches the removal again.
-        if self.roster.departure(&removal.publisher).is_none() || !is_tombstone(removal) {
+        if self.member_list.departure(&removal.publisher).is_none() || !is_tombstone(removal) {
             return MergeOutcome::Refused;
         }
         if self.dropped_by(removal).is_some_and(|dropped| dropped.is_empty()) {
@@ -107,7 +107,7 @@ impl Ledger {
     pub(crate) fn is_spent(&self, publication: &Publication) -> bool {
         publication.time_milliseconds / 1000 < self.deferred.spent_before.load(Ordering::Relaxed)
             && is_tombstone(publication)
-            && self.roster.departure(&publication.publisher).is_some_and(Departure::is_ephemeral)
+            && self.member_list.departure(&publication.publisher).is_some_and(Departure::is_ephemeral)
             && self
                 .map()
                 .version_numbers(&publication.publisher, &publication.key())

@@ -10,7 +10,7 @@ use p2p_node_store::StoreError;
 use p2p_protocol::{
     PeerId,
     catalogue::{DEFAULT_KEEP, EntryKey, EntrySubject, NamePolicy, Publication, Timeline, WriterKind},
-    roster::Departure,
+    member_list::Departure,
 };
 
 use super::{Catalogue, PublishError, snapshots::SnapshotSeries};
@@ -120,7 +120,7 @@ impl Catalogue {
         let forgotten_below = self.forgotten_below(line);
         let live = |entry: &str| self.live_versions(&writer, entry);
         // Each container's only edit would otherwise stay for ever.
-        let keeps_last_edit = !self.roster().departure(&writer).is_some_and(Departure::is_ephemeral);
+        let keeps_last_edit = !self.member_list().departure(&writer).is_some_and(Departure::is_ephemeral);
         let mut surplus = Vec::new();
         let mut has_snapshots = false;
         for series in SnapshotSeries::ALL {

@@ -23,7 +23,7 @@ use p2p_protocol::{
 use tokio::sync::{Notify, broadcast, oneshot, watch};
 
 use super::{
-    CatalogueChange, ChangeKind, FirstCatchUp, LiveChange, PublishError,
+    CatalogueChange, ChangeKind, FirstCatalogueSync, LiveChange, PublishError,
     conflicts::VersionConflicts,
     copy_rules::CopyRules,
     deferred::{DeferredRemovals, is_tombstone},
@@ -37,7 +37,7 @@ use super::{
     writer,
     writer::{AfterWrite, CatalogueWriteProgress, ChangeQueue, PendingPublish, QueuedChange},
 };
-use crate::peers::roster::SharedRoster;
+use crate::peers::member_list::SharedMemberList;
 
 /// Number of changes by which a subscriber may lag: a few seconds of catch-up, about 1 MiB.
 const CHANGE_BUFFER_LEN: usize = 1024;
@@ -68,14 +68,14 @@ pub struct Ledger {
     pub(super) conflicts: VersionConflicts,
     pub(crate) copy_rules: CopyRules,
     pub(super) recent_drops: RecentDrops,
-    pub(crate) roster: Arc<SharedRoster>,
+    pub(crate) member_list: Arc<SharedMemberList>,
     pub(crate) deferred: DeferredRemovals,
     changes: broadcast::Sender<CatalogueChange>,
     live: broadcast::Sender<LiveChange>,
     new_publications: Notify,
     /// Whether catch-up has run with all connected peers.
     caught_up: watch::Sender<bool>,
-    first_catch_up: watch::Sender<FirstCatchUp>,
+    first_catalogue_sync: watch::Sender<FirstCatalogueSync>,
     /// Whether a publication with a prefix tree was retained at startup or since.
     pub(crate) prefix_trees: watch::Sender<bool>,
     /// Whether every known machine reads prefix trees, even if none was published yet.
@@ -138,7 +138,8 @@ impl Ledger {
         let own = OwnPublications::load(&store, network_tag, (position, last_own)).await?;
         let conflicts = VersionConflicts::load(&store, network_tag)?;
         let copy_rules = CopyRules::load(&store, network_tag, with_copies)?;
-        let roster = Arc::new(SharedRoster::load(network.clone(), store.clone(), keyring.clone(), &network_tag)?);
+        let member_list =
+            Arc::new(SharedMemberList::load(network.clone(), store.clone(), keyring.clone(), &network_tag)?);
         Ok(Self {
             network,
             store,
@@ -162,13 +163,13 @@ impl Ledger {
             conflicts,
             copy_rules,
             recent_drops: RecentDrops::default(),
-            roster,
+            member_list,
             deferred: DeferredRemovals::default(),
             changes: broadcast::Sender::new(CHANGE_BUFFER_LEN),
             live: broadcast::Sender::new(CHANGE_BUFFER_LEN),
             new_publications: Notify::new(),
             caught_up: watch::Sender::new(false),
-            first_catch_up: watch::Sender::new(FirstCatchUp::NoPeer),
+            first_catalogue_sync: watch::Sender::new(FirstCatalogueSync::NoPeer),
             prefix_trees: watch::Sender::new(prefix_trees),
             all_read_trees: watch::Sender::new(false),
         })
@@ -195,12 +196,12 @@ impl Ledger {
         self.caught_up.subscribe()
     }
 
-    pub(crate) fn first_catch_up(&self) -> watch::Receiver<FirstCatchUp> {
-        self.first_catch_up.subscribe()
+    pub(crate) fn first_catalogue_sync(&self) -> watch::Receiver<FirstCatalogueSync> {
+        self.first_catalogue_sync.subscribe()
     }
 
-    pub(crate) fn advance_first_catch_up(&self, stage: FirstCatchUp) {
-        self.first_catch_up.send_modify(|before| *before = stage.max(*before));
+    pub(crate) fn advance_first_catalogue_sync(&self, stage: FirstCatalogueSync) {
+        self.first_catalogue_sync.send_modify(|before| *before = stage.max(*before));
     }
 
     /// See [`caught_up`](Self::caught_up).
@@ -476,7 +477,7 @@ impl Ledger {
         if is_taken(&current) || past.iter().any(is_taken) {
             return Err(PublishError::Outdated(name_or_label(&current)));
         }
-        if !self.map().has_room(&self.local, past.len() + 1) {
+        if !self.map().has_space(&self.local, past.len() + 1) {
             return Err(PublishError::QuotaExceeded(self.map().limits().entries_per_publisher));
         }
         let current = self.sign_and_commit(current).await?;
@@ -624,7 +625,7 @@ impl Ledger {
         if new.removed && previous.is_some_and(|last| last.version == new.version) && self.is_excluded(&new.publisher) {
             return None;
         }
-        if is_tombstone(new) && self.roster.departure(&new.publisher).is_some() {
+        if is_tombstone(new) && self.member_list.departure(&new.publisher).is_some() {
             return None;
         }
         if !self.shares_names() {

@@ -127,7 +127,7 @@ impl Catalogue {
     }
 
     /// Waits for connected peers to return this node's publications, because the data directory may be an older copy.
-    pub async fn wait_for_first_catch_up(&self) {
+    pub async fn wait_for_first_catalogue_sync(&self) {
         if !self.ledger.has_compared(Duration::ZERO).await {
             self.caught_up().await;
         }
@@ -167,7 +167,7 @@ impl CataloguePublisher {
         lineage: Lineage,
         time_milliseconds: u64,
     ) -> Result<Publication> {
-        self.wait_for_first_catch_up().await;
+        self.wait_for_first_catalogue_sync().await;
         let (local, keep) = (self.ledger.local(), if draft.name.is_some() { draft.keep } else { 1 });
         let (parent, ledger) = (draft.parent.clone(), self.ledger.clone());
         let lineage = Lineage { attributes: draft.attributes, has_state: draft.has_state, ..lineage };
@@ -185,7 +185,7 @@ impl CataloguePublisher {
     /// [`PublishError::NotFound`] if the entry does not exist; otherwise as [`publish`](Self::publish).
     #[boxed]
     pub async fn remove(&self, key: EntryKey) -> Result<Publication> {
-        self.wait_for_first_catch_up().await;
+        self.wait_for_first_catalogue_sync().await;
         let ledger = self.ledger.clone();
         let next = |current| removal_of(current).map(PublishDecision::Publish);
         let removal = self.run_to_completion(async move { ledger.publish((key, 0), next).await }).await?;

@@ -133,8 +133,8 @@ impl CataloguePublisher {
         let current = renamed(head, &first, next.max(head.version), policy);
 
         // Several machines together can retain more versions than one entry holds.
-        let room = MAX_VERSIONS.saturating_sub(1 + self.history(&first.publisher, &first.key()).len());
-        let (excess, earlier) = earlier.split_at(earlier.len().saturating_sub(room));
+        let space = MAX_VERSIONS.saturating_sub(1 + self.history(&first.publisher, &first.key()).len());
+        let (excess, earlier) = earlier.split_at(earlier.len().saturating_sub(space));
         let number_of = |old: &Publication| numbers[&place_of(old.version, &old.root)];
         let mut past: Vec<_> = earlier.iter().map(|old| renamed(old, &first, number_of(old), policy)).collect();
         past.sort_by_key(|version| version.version);

@@ -147,7 +147,7 @@ impl Catalogue {
         subject: EntrySubject,
         next: impl FnOnce(&SharedName, PeerId) -> Option<PublishDecision> + Send + 'static,
     ) -> Result<Publication> {
-        self.wait_for_first_catch_up().await;
+        self.wait_for_first_catalogue_sync().await;
         let (ledger, local) = (self.ledger.clone(), self.ledger.local());
         self.run_to_completion(async move {
             let next = |_| next(&ledger.read_writable(&subject), local).ok_or(PublishError::NotFound);

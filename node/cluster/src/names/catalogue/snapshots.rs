@@ -257,9 +257,9 @@ impl CataloguePublisher {
     /// # Errors
     /// As [`publish`](Self::publish).
     #[boxed]
-    pub async fn thin(&self, name: &str, keep: u64) -> Result<(), PublishError> {
-        let thin = move |name: &SharedName, local| name.thin(local, keep).map(PublishDecision::Publish);
-        unless_gone(self.publish_derived(EntrySubject::Name(name.to_owned()), thin).await)
+    pub async fn prune(&self, name: &str, keep: u64) -> Result<(), PublishError> {
+        let prune = move |name: &SharedName, local| name.prune(local, keep).map(PublishDecision::Publish);
+        unless_gone(self.publish_derived(EntrySubject::Name(name.to_owned()), prune).await)
     }
 
     /// Removes all of this node's snapshots of a name.

@@ -24,7 +24,7 @@ use super::*;
 use crate::{
     copies::references::ReferenceTable,
     fixture::{NETWORK, eventually, keypair},
-    names::{catch_up, catch_up::CatchUpService},
+    names::{catalogue_sync, catalogue_sync::CatalogueSyncService},
 };
 
 const TOPIC: &str = "/p2p-node/test/catalogue/1";
@@ -36,7 +36,7 @@ struct CatalogueFixture {
     keypair: Keypair,
     store: Store,
     catalogue: CataloguePublisher,
-    catch_up: CatchUpService,
+    catalogue_sync: CatalogueSyncService,
     workers: Workers,
 }
 
@@ -71,9 +71,9 @@ async fn start_in(
     let catalogue = started.expect("it starts");
     let references = ReferenceTable::open_with(store.clone(), Duration::from_secs(3600)).expect("it is read");
     let blocking = BlockingPool::new(workers.group());
-    let catch_up =
-        catch_up::start(network, &catalogue, references, blocking, 1, &workers.group()).await.expect("it starts");
-    CatalogueFixture { peer, keypair, store, catalogue, catch_up, workers }
+    let catalogue_sync =
+        catalogue_sync::start(network, &catalogue, references, blocking, 1, &workers.group()).await.expect("it starts");
+    CatalogueFixture { peer, keypair, store, catalogue, catalogue_sync, workers }
 }
 
 fn draft(name: &str) -> PublicationDraft {
@@ -273,7 +273,7 @@ async fn empty_node_catches_up_whichever_side_opens() {
 }
 
 #[tokio::test]
-async fn newer_versions_and_removals_win_in_catch_up() {
+async fn newer_versions_and_removals_win_in_catalogue_sync() {
     let fabric = SimulatedNetwork::sparse();
     let (a, b) = (node(&fabric, 1).await, node(&fabric, 2).await);
     let put = async |node: &CatalogueFixture, publication| {
@@ -289,7 +289,7 @@ async fn newer_versions_and_removals_win_in_catch_up() {
 }
 
 #[tokio::test]
-async fn catch_up_recovers_lost_gossip() {
+async fn catalogue_sync_recovers_lost_gossip() {
     let fabric = SimulatedNetwork::sparse();
     let (a, b) = (node(&fabric, 1).await, node(&fabric, 2).await);
     fabric.connect(a.peer, b.peer);

@@ -181,7 +181,7 @@ fn a_walk_with_a_record_lists_the_same_chunks_as_one_without() {
             ReadOptions { preserve, key, chunker: ChunkerKind::Fixed { bytes: 1024 }, ..ReadOptions::default() };
         let home = tempfile::tempdir().expect("a directory");
         let at = |path: &str| home.path().join(path);
-        let scan = ScanOptions { directory: at(crate::record::GUEST_SCANS), reread_period: Duration::ZERO };
+        let scan = ScanOptions { directory: at(crate::record::OTHER_USER_SCANS), reread_period: Duration::ZERO };
         let sent_after = |edit: std::io::Result<()>| {
             edit.expect("the edit succeeds");
             let (with, without) = (walk(home.path(), &options, Some(&scan)), walk(home.path(), &options, None));

@@ -258,7 +258,7 @@ impl FolderFilter {
     }
 
     /// Notes an entry that a scan leaves out, in case only held patterns do so.
-    pub fn note_left_out(&self, directory: &[String], name: &str, is_directory: bool) {
+    pub fn note_excluded(&self, directory: &[String], name: &str, is_directory: bool) {
         let rules = &mut *lock(&self.0);
         rules.note_if_open_to_git(FilterQuery::new(directory, name, is_directory));
         if rules.memory.is_some()

@@ -67,7 +67,7 @@ impl<'a> StashedFiles<'a> {
             if path.last().is_some_and(|name| name == ".git") {
                 return SearchStep::Pass;
             }
-            match self.take_if_left_out(path, is_directory, None) {
+            match self.take_if_excluded(path, is_directory, None) {
                 Ok(true) => SearchStep::Pass,
                 Ok(false) => SearchStep::Enter,
                 Err(why) => {
@@ -95,7 +95,7 @@ impl<'a> StashedFiles<'a> {
         for GitTreeEntry { name, id, is_directory } in entries {
             let before = committed.get(&name).copied();
             let path = [directory, &[name]].concat();
-            if before.is_some_and(|before| before.id == id) || self.take_if_left_out(&path, is_directory, Some(&id))? {
+            if before.is_some_and(|before| before.id == id) || self.take_if_excluded(&path, is_directory, Some(&id))? {
                 continue;
             }
             if is_directory && path.len() < MAX_DEPTH {
@@ -105,7 +105,7 @@ impl<'a> StashedFiles<'a> {
         Ok(())
     }
 
-    fn take_if_left_out(&mut self, path: &[String], is_directory: bool, id: Option<&str>) -> io::Result<bool> {
+    fn take_if_excluded(&mut self, path: &[String], is_directory: bool, id: Option<&str>) -> io::Result<bool> {
         let query = FilterQuery::at(path, is_directory);
         for depth in 0..path.len() {
             if let Entry::Vacant(unread) = self.lists.entry(path[..depth].to_vec()) {

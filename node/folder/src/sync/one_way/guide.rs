@@ -21,8 +21,8 @@ use crate::sync::{
     lock,
     open_writers::OpenWriters,
     renames::FileInFolder,
-    room::NO_ROOM,
     save_watch::{SaveWatch, WaitCause},
+    space::NO_SPACE,
 };
 
 /// A file whose time is this near counts as being written.
@@ -166,7 +166,7 @@ impl RoundGuide {
                 }
                 (FileAdvice::Keep, WaitCause::Sending)
             }
-            IntakeVerdict::NoRoom => (FileAdvice::Refuse(NO_ROOM), WaitCause::NoRoom),
+            IntakeVerdict::NoRoom => (FileAdvice::Refuse(NO_SPACE), WaitCause::NoRoom),
         };
         if lock(&self.save_watch).note_unsaved(path.clone(), cause) && advice != FileAdvice::Read {
             findings.unsaved.insert(path);
@@ -179,7 +179,7 @@ impl RoundGuide {
         match self.scope {
             WalkScope::All => intake.admit(file, false),
             WalkScope::Small => intake.admit(file, file.size >= SMALL_BYTES),
-            WalkScope::Overtaking(_) => match intake.room.verdict(&file) {
+            WalkScope::Overtaking(_) => match intake.space.verdict(&file) {
                 IntakeVerdict::Read if !lock(&self.found).allowance.take(file.size) => IntakeVerdict::Later,
                 verdict => verdict,
             },

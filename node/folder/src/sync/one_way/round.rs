@@ -375,7 +375,7 @@ impl FolderWorker<OneWayRounds> {
             _ => WalkScope::All,
         };
         if !order.overtakes {
-            lock(&self.intake).room.begin_round();
+            lock(&self.intake).space.begin_round();
         }
         let guide = Arc::new(RoundGuide {
             changed: order.changed.clone(),

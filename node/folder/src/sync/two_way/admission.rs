@@ -20,8 +20,8 @@ use crate::sync::{
     busy::{BusyFiles, BusySign, is_unfinished},
     intake::{ChangedFile, FileIntake, IntakeVerdict, SMALL_BYTES},
     renames::{FileInFolder, RenameTracker, ReportedRenames},
-    room::NO_ROOM,
     save_watch::WaitCause,
+    space::NO_SPACE,
 };
 
 /// Tells the changed entries that may be saved before the others.
@@ -164,7 +164,7 @@ impl TwoWayRound<'_> {
 
     /// Leaves the files that have changed while the round was overtaken to the next one.
     pub(super) fn leave_unread(&mut self, found: &mut FoundChanges, were_busy: &BusyFiles) {
-        self.judge(found, were_busy, |intake, file, _| match intake.room.verdict(&file) {
+        self.judge(found, were_busy, |intake, file, _| match intake.space.verdict(&file) {
             IntakeVerdict::Read => IntakeVerdict::Later,
             verdict => verdict,
         });
@@ -174,7 +174,7 @@ impl TwoWayRound<'_> {
     /// Leaves the files in `found` that the round is to read. `were_busy` are those that the last round has postponed.
     pub(super) fn admit(&mut self, found: &mut FoundChanges, were_busy: &BusyFiles) {
         if self.order.overtakes.is_some() {
-            return self.judge(found, were_busy, |intake, file, _| intake.room.verdict(&file));
+            return self.judge(found, were_busy, |intake, file, _| intake.space.verdict(&file));
         }
         if found.scan.directories.is_empty() {
             return;
@@ -186,7 +186,7 @@ impl TwoWayRound<'_> {
             && self.order.answer.is_none()
             && found.changed.iter().any(|(index, name)| directories[*index].files[name].size >= SMALL_BYTES)
             && found.changed.iter().any(|(index, name)| small.has(&directories[*index], name));
-        lock(&self.worker.intake).room.begin_round();
+        lock(&self.worker.intake).space.begin_round();
         self.judge(found, were_busy, |intake, file, (scanned, name)| {
             intake.admit(file, splits && !small.has(scanned, name))
         });
@@ -216,7 +216,7 @@ impl TwoWayRound<'_> {
                         !folder.record.is_joined && is_stored_too(scanned, name, &self.snapshot.layout);
                 }
                 IntakeVerdict::NoRoom => {
-                    folder.findings.skip_for(SkipCause::NoSpace, &scanned.path, name, NO_ROOM);
+                    folder.findings.skip_for(SkipCause::NoSpace, &scanned.path, name, NO_SPACE);
                     lock(&self.worker.save_watch).note_unsaved(path, WaitCause::NoRoom);
                 }
             }

@@ -422,7 +422,7 @@ impl OpenFolder {
     }
 
     /// Returns the bytes that arriving files may take.
-    pub(super) fn room(&self) -> io::Result<u64> {
+    pub(super) fn available_bytes(&self) -> io::Result<u64> {
         let space = self.disk.private.disk_space()?;
         Ok(if space.total_bytes == 0 { u64::MAX } else { space.free_bytes.saturating_sub(RESERVE_BYTES) })
     }
@@ -436,13 +436,16 @@ impl OpenFolder {
             Some(size) => size.saturating_add(block_bytes).saturating_sub(folder.partial_bytes(step)),
             None => 0,
         };
-        let lacking =
-            steps.iter().map(|step| bytes_of(self, step)).fold(0, u64::saturating_add).saturating_sub(self.room()?);
+        let lacking = steps
+            .iter()
+            .map(|step| bytes_of(self, step))
+            .fold(0, u64::saturating_add)
+            .saturating_sub(self.available_bytes()?);
         if lacking > 0 {
             // The next round finds the changed ones again.
             self.examine_displaced(lacking);
         }
-        let mut room = self.room()?;
+        let mut available = self.available_bytes()?;
         let mut cursor = DirectoryCursor::default();
         let mut inheritances = Inheritances::new();
         steps.retain(|step| {
@@ -451,8 +454,8 @@ impl OpenFolder {
                     if let Entry::Vacant(unknown) = inheritances.entry(step.directory) {
                         unknown.insert(Inheritance::of(&above)?.into());
                     }
-                    let rest = room.checked_sub(bytes_of(self, step));
-                    room = rest.ok_or_else(|| io::Error::other("the disk has no space for it"))?;
+                    let rest = available.checked_sub(bytes_of(self, step));
+                    available = rest.ok_or_else(|| io::Error::other("the disk has no space for it"))?;
                     Ok(())
                 });
             checked.inspect_err(|why| self.note_failed(step, why)).is_ok()

@@ -31,12 +31,12 @@ impl TwoWayRound<'_> {
         }
         let Some(versions) = deps.fs.two_way_versions(&self.worker.record.name) else { return };
         self.worker.losses_checked = Some(signs);
-        if let Err(error) = self.mend(versions.current()).await {
+        if let Err(error) = self.repair(versions.current()).await {
             tracing::warn!("Cannot send the lost files of {} again: {error}", self.worker.record.name);
         }
     }
 
-    async fn mend(&self, version: &Publication) -> Result<()> {
+    async fn repair(&self, version: &Publication) -> Result<()> {
         let name = &self.worker.direction.name;
         let fs = &self.worker.deps.fs;
         if fs.is_whole(version).await? {
@@ -49,7 +49,7 @@ impl TwoWayRound<'_> {
         let mut all_cuts = vec![self.cuts(), ChunkerKind::default()];
         all_cuts.dedup();
         for cuts in all_cuts {
-            let entries = entries_with(&name.mend_directories(version).await?, scan);
+            let entries = entries_with(&name.repair_directories(version).await?, scan);
             let to_read = |file: &(usize, String)| EntryToRead::scanned(scan, file);
             // Each reading ends after a while, with at least one entry.
             let mut done = 0;
@@ -61,7 +61,7 @@ impl TwoWayRound<'_> {
                 return Ok(());
             }
         }
-        fs.mend_manifest(version).await?;
+        fs.repair_manifest(version).await?;
         Ok(())
     }
 }

@@ -407,7 +407,7 @@ impl OpenFolder {
                 false => self.filter.excludes(&scanned.path, &shown, false),
             };
             if is_excluded {
-                self.filter.note_left_out(&path[..path.len() - 1], &path[path.len() - 1], is_directory);
+                self.filter.note_excluded(&path[..path.len() - 1], &path[path.len() - 1], is_directory);
                 let why = format!(
                     "it can be synced only together with {shown}, which is excluded; move the excluded item \
                      elsewhere, or exclude both"
@@ -461,7 +461,7 @@ impl OpenFolder {
             return Ok(None);
         }
         if kind == FileKind::Directory && self.filter.excludes_repository(&child_path(&scanned.path, name)) {
-            self.filter.note_left_out(&child_path(&scanned.path, name), "HEAD", false);
+            self.filter.note_excluded(&child_path(&scanned.path, name), "HEAD", false);
             scanned.hidden.insert(name.to_owned());
             return Ok(None);
         }

@@ -105,7 +105,8 @@ impl OpenFolder {
     /// disk without it. It goes first only if its name or its room is needed.
     fn hold_back_moved(&self, wanted: &mut Vec<WantedFile>) {
         let bytes = wanted.iter().filter_map(WantedFile::size).fold(0, u64::saturating_add);
-        if wanted.iter().all(|step| step.file.is_some()) || self.room().is_ok_and(|room| room / 2 < bytes) {
+        if wanted.iter().all(|step| step.file.is_some()) || self.available_bytes().is_ok_and(|space| space / 2 < bytes)
+        {
             return;
         }
         let place = |step: &WantedFile| (step.directory, self.disk.abilities.names.key(&step.disk_name));

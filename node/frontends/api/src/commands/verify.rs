@@ -3,7 +3,7 @@
 use futures::FutureExt as _;
 use p2p_node_daemon::{
     node::LocalNode,
-    report::{DrillReport, VerifyReport},
+    report::{RestoreTestReport, VerifyReport},
 };
 use serde::{Deserialize, Serialize};
 
@@ -40,11 +40,11 @@ impl ApiCommand for VerifyReferenceRequest {
 
 /// `verify --drill`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct DrillRequest {}
+pub struct RestoreTestRequest {}
 
-impl ApiCommand for DrillRequest {
+impl ApiCommand for RestoreTestRequest {
     const PATH: &'static str = "drill";
-    type Answer = DrillReport;
+    type Answer = RestoreTestReport;
 
     fn execute(self, node: LocalNode, call: CommandContext) -> ResponseFuture<Self::Answer> {
         async move { Ok(single_item(node.drill(&call.progress).await?)) }.boxed()

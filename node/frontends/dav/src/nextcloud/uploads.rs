@@ -19,7 +19,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use p2p_node_api::http::files::{BodyClaims, HttpFailure, HttpResult, IncomingBody, failure};
 use p2p_node_daemon::{identity::scope::LoginScope, node::LocalNode};
 use p2p_node_util::{io_reason::reason, lock};
-use p2p_node_vfs::RoomClaim;
+use p2p_node_vfs::SpaceClaim;
 use tokio::{io::AsyncReadExt as _, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -62,7 +62,7 @@ struct UploadPart {
     /// Where it begins in the file, if the client has said so.
     offset: Option<u64>,
     /// `None` while it arrives, and if it has broken off.
-    content: Option<(SealedPart, RoomClaim)>,
+    content: Option<(SealedPart, SpaceClaim)>,
 }
 
 fn unknown() -> HttpFailure {
@@ -177,12 +177,12 @@ impl PartedUploads {
         self.with(key, |upload| upload.parts.insert(number, part(None)))?;
         let (_, waiting_bytes) = self.waiting(&key.0);
         let (mut sealed, mut file) = SealedPart::create(&self.directory).await.map_err(|why| unwritable(&why))?;
-        let mut room = call.fs().claim_room();
+        let mut space = call.fs().claim_space();
         let mut body = call.body.reader(BodyClaims::default());
         let mut frame = Vec::new();
         let broken = |why: io::Error| failure(StatusCode::BAD_REQUEST, why.to_string());
         while (&mut body).take(FRAME_BYTES).read_to_end(&mut frame).await.map_err(broken)? > 0 {
-            room.grow_outside(frame.len() as u64, waiting_bytes)?;
+            space.grow_outside(frame.len() as u64, waiting_bytes)?;
             if !call.api.node.status().can_spare(SPARE_BYTES) {
                 return Err(unwritable(&io::ErrorKind::StorageFull.into()));
             }
@@ -190,7 +190,7 @@ impl PartedUploads {
         }
         self.with(key, |upload| {
             upload.announced_bytes = call.number("oc-total-length").or(upload.announced_bytes);
-            upload.parts.insert(number, part(Some((sealed, room))));
+            upload.parts.insert(number, part(Some((sealed, space))));
         })
     }
 

@@ -17,7 +17,7 @@ use super::{
     scan::{FoundAlbums, find_albums},
     stored_folders,
 };
-use crate::{preview_cache::has_room, thumbnails::thumbnail};
+use crate::{preview_cache::has_space, thumbnails::thumbnail};
 
 /// A round waits until an upload has ended and its copies have arrived, but not for a folder that always changes.
 const QUIET_TIME: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ pub(crate) async fn prepare_after_changes(node: LocalNode) {
         loop {
             wait_for_quiet(&mut changes).await;
             // A light machine would have to fetch every photo.
-            if node.role() == MachineRole::Full && has_room(&node) {
+            if node.role() == MachineRole::Full && has_space(&node) {
                 prepare(&node, &mut prepared).await;
             }
             if changes.next().await.is_none() {

@@ -31,7 +31,7 @@ const MAX_LIGHT_DATES: usize = 200;
 const HIDING_MARK: &str = ".nomedia";
 
 /// Photos and directories of all scans in memory, at about 270 bytes each.
-static ROOM: Semaphore = Semaphore::const_new(400_000);
+static SPACE: Semaphore = Semaphore::const_new(400_000);
 static SCANS: Semaphore = Semaphore::const_new(4);
 
 #[derive(Serialize, Deserialize)]
@@ -97,7 +97,7 @@ pub(super) struct FoundAlbums {
     pub(super) albums: Vec<Arc<Album>>,
     /// Whether something could not be read, or had no room.
     pub(super) has_gaps: bool,
-    room: Vec<SemaphorePermit<'static>>,
+    space: Vec<SemaphorePermit<'static>>,
 }
 
 /// Scans a version, and reports each step to `found`. Cancel-safe.
@@ -155,11 +155,11 @@ impl AlbumScan {
     /// Reports an album, if there is room for it.
     fn add(&self, album: Album) -> Option<Arc<Album>> {
         let size = album.photos.len() + album.subfolders.len();
-        let room = ROOM.try_acquire_many(size.try_into().ok()?).ok()?;
+        let space = SPACE.try_acquire_many(size.try_into().ok()?).ok()?;
         let album = Arc::new(album);
         self.found.send_modify(|found| {
             found.albums.push(album.clone());
-            found.room.push(room);
+            found.space.push(space);
         });
         Some(album)
     }

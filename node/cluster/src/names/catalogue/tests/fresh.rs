@@ -5,7 +5,7 @@ use p2p_node_util::worker::TaskGroup;
 use p2p_protocol::fresh::FOUNDING_DELAY;
 
 use super::*;
-use crate::{fixture::peer, names::catch_up::record_log_origin};
+use crate::{fixture::peer, names::catalogue_sync::record_log_origin};
 
 /// Starts the only member of a new network, which has published the name `site`.
 async fn founder(fabric: &SimulatedNetwork) -> CatalogueFixture {
@@ -14,7 +14,7 @@ async fn founder(fabric: &SimulatedNetwork) -> CatalogueFixture {
     let founder = start(fabric, keypair(1), store).await;
     founder.catalogue.publish(PublicationDraft { name: Some("site".to_owned()), ..draft("x") }).await.expect("publish");
     tokio::time::sleep(FOUNDING_DELAY).await;
-    eventually("the founder counts towards a quorum", || founder.catch_up.is_complete()).await;
+    eventually("the founder counts towards a quorum", || founder.catalogue_sync.is_complete()).await;
     founder
 }
 
@@ -34,12 +34,13 @@ async fn introduction_counts_only_once_its_publications_are_on_disk() {
             assert!(workers.stop(TIMEOUT).await);
         }
         let (references, tasks) = (ReferenceTable::open(store.clone()).expect("open"), TaskGroup::detached());
-        let started = catch_up::start(network, &catalogue, references, BlockingPool::new(tasks.clone()), 1, &tasks);
-        let catch_up = started.await.expect("start");
+        let started =
+            catalogue_sync::start(network, &catalogue, references, BlockingPool::new(tasks.clone()), 1, &tasks);
+        let catalogue_sync = started.await.expect("start");
         fabric.connect(founder.peer, peer(2));
         tokio::time::sleep(TIMEOUT).await;
         assert_eq!((catalogue.by_name("site").len(), records(&store).len()), (1, usize::from(writes)));
-        assert_eq!(catch_up.is_complete(), writes);
+        assert_eq!(catalogue_sync.is_complete(), writes);
     }
 }
 
@@ -51,7 +52,7 @@ async fn concurrent_fresh_reads_stay_within_the_peers_session_limit() {
     let reader = start(&fabric, keypair(2), Store::in_memory(0)).await;
     fabric.connect(founder.peer, reader.peer);
     wait_until_equal(&founder, &reader, 1).await;
-    for outcome in join_all((0..40).map(|_| reader.catch_up.fresh_read(None, "site"))).await {
+    for outcome in join_all((0..40).map(|_| reader.catalogue_sync.fresh_read(None, "site"))).await {
         assert_eq!(outcome, Ok(()));
     }
 }

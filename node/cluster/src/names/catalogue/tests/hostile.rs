@@ -3,36 +3,36 @@
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use p2p_protocol::{
     reconcile::{IdSet, Initiator, ReconcileLimits, respond},
-    wire::{frame::HEADER_BYTES, session::SessionFrame as _, sync::CatchUpFrame, version::Hello},
+    wire::{frame::HEADER_BYTES, session::SessionFrame as _, sync::CatalogueSyncFrame, version::Hello},
 };
 
 use super::*;
 
 /// A peer whose streams the test drives directly.
-struct RawCatchUpPeer {
+struct RawCatalogueSyncPeer {
     peer: PeerId,
     network: Network,
     inbound: mpsc::Receiver<InboundStream>,
 }
 
-async fn stranger(fabric: &SimulatedNetwork, seed: u8) -> RawCatchUpPeer {
+async fn stranger(fabric: &SimulatedNetwork, seed: u8) -> RawCatalogueSyncPeer {
     stranger_with(fabric, seed, 4).await
 }
 
 /// Creates a peer that queues `backlog` inbound streams, after which no more open.
-async fn stranger_with(fabric: &SimulatedNetwork, seed: u8, backlog: usize) -> RawCatchUpPeer {
+async fn stranger_with(fabric: &SimulatedNetwork, seed: u8, backlog: usize) -> RawCatalogueSyncPeer {
     let peer = keypair(seed).public().to_peer_id();
     let network = fabric.join(peer);
     let inbound = network.accept_streams(TOPIC, backlog).await.expect("streams are accepted");
-    RawCatchUpPeer { peer, network, inbound }
+    RawCatalogueSyncPeer { peer, network, inbound }
 }
 
 fn hello() -> Vec<u8> {
-    CatchUpFrame::Greeting(Hello { version: 1, features: 0 }).encode(0)
+    CatalogueSyncFrame::PeerHandshake(Hello { version: 1, features: 0 }).encode(0)
 }
 
 /// Opens a session and sends `frames` with request ids 1, 2, …
-async fn send_frames(stranger: &RawCatchUpPeer, to: &CatalogueFixture, frames: &[CatchUpFrame]) -> Stream {
+async fn send_frames(stranger: &RawCatalogueSyncPeer, to: &CatalogueFixture, frames: &[CatalogueSyncFrame]) -> Stream {
     let mut stream = stranger.network.open_stream(to.peer, TOPIC).await.expect("it opens");
     let bytes: Vec<u8> = (1..).zip(frames).flat_map(|(request, frame)| frame.encode(request)).collect();
     // The node may refuse the session.
@@ -62,7 +62,7 @@ pub(super) async fn accept_reconciliation(inbound: &mut mpsc::Receiver<InboundSt
         if first.0 == 0x10 {
             return (stream, first);
         }
-        stream.write_all(&CatchUpFrame::Unsupported.encode(first.1)).await.expect("it is sent");
+        stream.write_all(&CatalogueSyncFrame::Unsupported.encode(first.1)).await.expect("it is sent");
     }
 }
 
@@ -86,15 +86,15 @@ async fn peer_sending_hostile_requests_is_banned() {
     // This publication names a publisher other than its signer.
     let mut mismatch = signed(3, NETWORK, publication(3, "x", 1)).bytes().to_vec();
     mismatch[4..42].copy_from_slice(&keypair(4).public().to_peer_id().to_bytes());
-    let push = |bytes: &[u8]| CatchUpFrame::Push(vec![Bytes::copy_from_slice(bytes)]).encode(1);
+    let push = |bytes: &[u8]| CatalogueSyncFrame::Push(vec![Bytes::copy_from_slice(bytes)]).encode(1);
     let cases = [
         vec![9, 0, 0, 0, 1, 0, 1, 0, 1],
         vec![0x10, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff],
         vec![0x20, 0, 0, 0, 1, 0, 0, 0, 1, 0],
         hello(),
-        CatchUpFrame::Reconcile(Bytes::from_static(&[0xff, 7])).encode(1),
-        CatchUpFrame::Taken(1).encode(1),
-        CatchUpFrame::Difference(Bytes::new()).encode(1),
+        CatalogueSyncFrame::Reconcile(Bytes::from_static(&[0xff, 7])).encode(1),
+        CatalogueSyncFrame::Taken(1).encode(1),
+        CatalogueSyncFrame::Difference(Bytes::new()).encode(1),
         push(invalid.bytes()),
         push(&tampered),
         push(&mismatch),
@@ -121,18 +121,18 @@ async fn peer_sending_hostile_responses_is_banned() {
         let asked = Initiator::new(ReconcileLimits::default()).initiate(&empty);
         respond(&set, &asked, 4096).expect("an honest message")
     };
-    let listing = CatchUpFrame::Difference(listing.into()).encode(1);
+    let listing = CatalogueSyncFrame::Difference(listing.into()).encode(1);
     let unwanted = signed(3, NETWORK, publication(3, "x", 1));
     let entries = vec![Bytes::copy_from_slice(unwanted.bytes())];
     let cases = [
         vec![vec![0x11, 0, 0, 0, 1, 0, 0, 0, 0]],
         vec![vec![0x11, 0, 0, 0, 1, 0, 1, 0, 1]],
         // These responses match no request.
-        vec![CatchUpFrame::Difference(Bytes::new()).encode(7)],
-        vec![CatchUpFrame::Taken(0).encode(1)],
-        vec![listing.clone(), CatchUpFrame::Entries { answered: 0, entries: vec![] }.encode(2)],
-        vec![listing.clone(), CatchUpFrame::Entries { answered: 2, entries: vec![] }.encode(2)],
-        vec![listing, CatchUpFrame::Entries { answered: 1, entries }.encode(2)],
+        vec![CatalogueSyncFrame::Difference(Bytes::new()).encode(7)],
+        vec![CatalogueSyncFrame::Taken(0).encode(1)],
+        vec![listing.clone(), CatalogueSyncFrame::Entries { answered: 0, entries: vec![] }.encode(2)],
+        vec![listing.clone(), CatalogueSyncFrame::Entries { answered: 2, entries: vec![] }.encode(2)],
+        vec![listing, CatalogueSyncFrame::Entries { answered: 1, entries }.encode(2)],
     ];
     for answers in cases {
         let fabric = SimulatedNetwork::sparse();
@@ -166,7 +166,7 @@ async fn broken_stream_is_retried_without_a_ban() {
 
 /// Opening a catch-up stream times out, which frees the session for another peer.
 #[tokio::test(start_paused = true)]
-async fn stalled_peers_do_not_block_catch_up_with_others() {
+async fn stalled_peers_do_not_block_catalogue_sync_with_others() {
     let fabric = SimulatedNetwork::sparse();
     let (a, filler, mut good) = (node(&fabric, 1).await, stranger(&fabric, 8).await, stranger(&fabric, 9).await);
     // Four stalled peers occupy all concurrent sessions.
@@ -189,7 +189,8 @@ async fn a_replayed_older_version_is_ignored() {
     fabric.connect(a.peer, stranger.peer);
     a.catalogue.ledger.receive(signed(3, NETWORK, publication(3, "x", 2))).await;
     let old = signed(3, NETWORK, publication(3, "x", 1));
-    let mut stream = send_frames(&stranger, &a, &[CatchUpFrame::Push(vec![Bytes::copy_from_slice(old.bytes())])]).await;
+    let mut stream =
+        send_frames(&stranger, &a, &[CatalogueSyncFrame::Push(vec![Bytes::copy_from_slice(old.bytes())])]).await;
     assert_eq!(read_first_response(&mut stream).await, (0x31, vec![0, 0]));
     assert_eq!(entries(&a), [publication(3, "x", 2)]);
     assert!(fabric.bans().is_empty());
@@ -202,7 +203,7 @@ async fn concurrent_sessions_per_peer_are_limited() {
     fabric.connect(a.peer, stranger.peer);
     let mut streams = Vec::new();
     for _ in 0..9 {
-        streams.push(send_frames(&stranger, &a, &[CatchUpFrame::Push(vec![])]).await);
+        streams.push(send_frames(&stranger, &a, &[CatalogueSyncFrame::Push(vec![])]).await);
     }
     // The ninth session is closed without a response; the others are served.
     let mut byte = [0];
@@ -231,8 +232,11 @@ async fn unknown_frame_kind_is_answered_and_session_continues() {
     // A newer greeting is followed by an unknown frame of maximum length.
     let mut unknown = vec![0x42, 0, 0, 0, 1, 0, 1, 0, 0];
     unknown.resize(HEADER_BYTES + 65_536, 9);
-    let greeting = [&[1, 0, 0, 0, 0, 0, 0, 0, 12, 2][..], &[0xff; 11]].concat();
-    stream.write_all(&[greeting, unknown, CatchUpFrame::Push(vec![]).encode(2)].concat()).await.expect("it is sent");
+    let handshake = [&[1, 0, 0, 0, 0, 0, 0, 0, 12, 2][..], &[0xff; 11]].concat();
+    stream
+        .write_all(&[handshake, unknown, CatalogueSyncFrame::Push(vec![]).encode(2)].concat())
+        .await
+        .expect("it is sent");
     assert_eq!(read_first_response(&mut stream).await, (0x7f, vec![]));
     assert_eq!(read_frame(&mut stream).await, (0x31, 2, vec![0, 0]));
     assert!(fabric.bans().is_empty());
@@ -246,11 +250,11 @@ async fn push_skips_unknown_formats_and_accepts_the_rest() {
     let [format, flag, extended] = future_publications(3, "x");
     let plain = signed(3, NETWORK, publication(3, "y", 1)).bytes().to_vec();
     let entries = [format, flag, extended.clone(), plain].map(Bytes::from).to_vec();
-    let mut stream = send_frames(&stranger, &a, &[CatchUpFrame::Push(entries)]).await;
+    let mut stream = send_frames(&stranger, &a, &[CatalogueSyncFrame::Push(entries)]).await;
     assert_eq!(read_first_response(&mut stream).await, (0x31, vec![0, 2]));
     // The extension is passed on byte for byte.
     let id = *blake3::hash(&extended).as_bytes();
-    let mut stream = send_frames(&stranger, &a, &[CatchUpFrame::Want(vec![id])]).await;
+    let mut stream = send_frames(&stranger, &a, &[CatalogueSyncFrame::Want(vec![id])]).await;
     let length = (extended.len() as u16).to_be_bytes();
     assert_eq!(read_first_response(&mut stream).await, (0x21, [&[0, 1][..], &length, &extended].concat()));
     assert!(fabric.bans().is_empty());
@@ -261,7 +265,7 @@ async fn push_skips_unknown_formats_and_accepts_the_rest() {
 async fn serve_session(inbound: &mut mpsc::Receiver<InboundStream>, set: &IdSet, entries: &[Bytes]) -> (usize, usize) {
     let (mut stream, (_, request, message)) = accept_reconciliation(inbound).await;
     let difference =
-        |message: &[u8]| CatchUpFrame::Difference(respond(set, message, 65_536).expect("valid input").into());
+        |message: &[u8]| CatalogueSyncFrame::Difference(respond(set, message, 65_536).expect("valid input").into());
     stream.write_all(&difference(&message).encode(request)).await.expect("it is sent");
     let (mut wanted, mut pushed) = (0, 0);
     loop {
@@ -274,18 +278,18 @@ async fn serve_session(inbound: &mut mpsc::Receiver<InboundStream>, set: &IdSet,
         let request = u32::from_be_bytes([rest[0], rest[1], rest[2], rest[3]]);
         let mut payload = vec![0; u32::from_be_bytes([rest[4], rest[5], rest[6], rest[7]]) as usize];
         stream.read_exact(&mut payload).await.expect("a whole frame");
-        let answer = match CatchUpFrame::decode(first[0], payload.into()).expect("a valid frame") {
-            CatchUpFrame::Reconcile(message) => difference(&message),
-            CatchUpFrame::Want(ids) => {
+        let answer = match CatalogueSyncFrame::decode(first[0], payload.into()).expect("a valid frame") {
+            CatalogueSyncFrame::Reconcile(message) => difference(&message),
+            CatalogueSyncFrame::Want(ids) => {
                 wanted += ids.len();
                 let is_wanted = |entry: &&Bytes| ids.contains(blake3::hash(entry).as_bytes());
                 let mut entries: Vec<Bytes> = entries.iter().filter(is_wanted).cloned().collect();
                 entries.sort_by_key(|entry| *blake3::hash(entry).as_bytes());
-                CatchUpFrame::Entries { answered: ids.len() as u16, entries }
+                CatalogueSyncFrame::Entries { answered: ids.len() as u16, entries }
             }
-            CatchUpFrame::Push(entries) => {
+            CatalogueSyncFrame::Push(entries) => {
                 pushed += entries.len();
-                CatchUpFrame::Taken(0)
+                CatalogueSyncFrame::Taken(0)
             }
             frame => panic!("unexpected frame {frame:?}"),
         };
@@ -308,7 +312,7 @@ async fn unknown_formats_are_not_requested_again_and_the_rest_is_accepted() {
     assert_eq!(a.catalogue.ledger.map().len(), 1);
     let more = signed(4, NETWORK, publication(4, "y", 1));
     let entries = [&entries[..], &[Bytes::copy_from_slice(more.bytes())]].concat();
-    a.catch_up.request(stranger.peer);
+    a.catalogue_sync.request(stranger.peer);
     assert_eq!(
         serve_session(&mut stranger.inbound, &ids(&entries), &entries).await,
         (1, 0),
@@ -333,17 +337,17 @@ async fn rejected_publications_are_retried_only_after_the_refusal_expires() {
     assert_eq!(serve_session(&mut stranger.inbound, &ids(&entries), &entries).await, (8, 3));
     assert_eq!(a.catalogue.ledger.map().len(), 8, "five fit the quota");
     for _ in 0..3 {
-        a.catch_up.request(stranger.peer);
+        a.catalogue_sync.request(stranger.peer);
         let (wanted, pushed) = serve_session(&mut stranger.inbound, &ids(&entries), &entries).await;
         // Evicted publications are not recorded as refused, so they are requested once more.
         assert!(wanted <= 3 && pushed == 0, "{wanted} wanted, {pushed} pushed");
     }
-    a.catch_up.request(stranger.peer);
+    a.catalogue_sync.request(stranger.peer);
     assert_eq!(serve_session(&mut stranger.inbound, &ids(&entries), &entries).await, (0, 0));
     let began = tokio::time::Instant::now();
     loop {
         tokio::time::sleep(Duration::from_secs(10)).await;
-        a.catch_up.request(stranger.peer);
+        a.catalogue_sync.request(stranger.peer);
         match serve_session(&mut stranger.inbound, &ids(&entries), &entries).await {
             (0, 0) => assert!(began.elapsed() < Duration::from_secs(3600), "refusals must expire within an hour"),
             all => break assert_eq!(all, (3, 3)),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::{AsyncWriteExt as _, StreamExt as _};
 use p2p_protocol::{
     reconcile::{IdSet, MIN_MESSAGE_BYTES, respond},
-    wire::{session::SessionFrame as _, sync::CatchUpFrame},
+    wire::{session::SessionFrame as _, sync::CatalogueSyncFrame},
 };
 
 use super::*;
@@ -18,7 +18,7 @@ async fn list_all(node: &CatalogueFixture) -> Vec<Publication> {
 }
 
 #[tokio::test]
-async fn large_catch_up_resumes_after_a_disconnect() {
+async fn large_catalogue_sync_resumes_after_a_disconnect() {
     let fabric = SimulatedNetwork::sparse();
     let (a, b) = (node(&fabric, 1).await, node(&fabric, 2).await);
     fill(&a, 3, (0..MANY).map(|number| number.to_string())).await;
@@ -148,13 +148,13 @@ async fn each_difference_is_pulled_before_reconciling_further() {
     // A minimum-size response lists only part of this set.
     let set: IdSet = (0u32..500).map(|number| *blake3::hash(&number.to_be_bytes()).as_bytes()).collect();
     let shown = respond(&set, &asked, MIN_MESSAGE_BYTES).expect("an honest message");
-    stream.write_all(&CatchUpFrame::Difference(shown.into()).encode(request)).await.expect("it is sent");
+    stream.write_all(&CatalogueSyncFrame::Difference(shown.into()).encode(request)).await.expect("it is sent");
     let (kind, request, wanted) = hostile::read_frame(&mut stream).await;
     assert_eq!(kind, 0x20, "the node pulls the listed ids first");
     let count = wanted.len() / 32;
     assert!((10..100).contains(&count), "{count}");
     // The peer delivers none of the ids. Only then does reconciliation continue.
-    let none = CatchUpFrame::Entries { answered: count as u16, entries: vec![] };
+    let none = CatalogueSyncFrame::Entries { answered: count as u16, entries: vec![] };
     stream.write_all(&none.encode(request)).await.expect("it is sent");
     assert_eq!(hostile::read_frame(&mut stream).await.0, 0x10);
 }

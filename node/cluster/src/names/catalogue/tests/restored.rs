@@ -45,7 +45,7 @@ async fn add_with_stale_peer(fabric: &SimulatedNetwork, added: &str) -> (Catalog
     assert!(restored.catalogue.ledger.has_compared(TIMEOUT).await);
     let published = restored.catalogue.publish(diary(added)).await.expect("it is stored");
     assert_eq!(published.version, 2);
-    assert_eq!(restored.catch_up.confirm(&published, vec![behind.peer], 1).await.copies, 1);
+    assert_eq!(restored.catalogue_sync.confirm(&published, vec![behind.peer], 1).await.copies, 1);
     (restart(fabric, restored).await, behind)
 }
 
@@ -116,7 +116,7 @@ async fn content_of_the_backup_comes_back_only_if_it_was_added_again() {
             restored.catalogue.publish(diary(content)).await.expect("it is stored");
         }
         let restored = restart(&fabric, restored).await;
-        let mut compared = restored.catch_up.subscribe();
+        let mut compared = restored.catalogue_sync.subscribe();
         fabric.connect(restored.peer, ahead.peer);
         timeout(TIMEOUT, compared.recv()).await.expect("they compare").expect("the node runs");
         assert_eq!(contents(&restored), expected);
@@ -132,7 +132,7 @@ async fn first_peer_has_held_back_publications_once_caught_up() {
         first.catalogue.publish(diary("added alone")).await.expect("it is stored");
         // A publication from before a restart is not gossiped.
         let (first, second) = (restart(&fabric, first).await, node(&fabric, other).await);
-        let mut compared = second.catch_up.subscribe();
+        let mut compared = second.catalogue_sync.subscribe();
         fabric.connect(first.peer, second.peer);
         timeout(TIMEOUT, compared.recv()).await.expect("they compare").expect("the node runs");
         assert_eq!(second.catalogue.by_name("diary").len(), 1);

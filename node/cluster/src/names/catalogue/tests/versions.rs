@@ -227,21 +227,21 @@ async fn peer_confirms_only_after_writing_to_disk() {
     fabric.connect(a.peer, c.peer);
     let published = a.catalogue.publish(draft("x")).await.expect("it is stored");
     let away = keypair(9).public().to_peer_id();
-    let confirmed = a.catch_up.confirm(&published, vec![b.peer, away, a.peer, c.peer], 3).await;
+    let confirmed = a.catalogue_sync.confirm(&published, vec![b.peer, away, a.peer, c.peer], 3).await;
     assert_eq!((confirmed.copies, confirmed.failures.len(), confirmed.failures[0].0), (3, 1, away));
     for node in [&b, &c] {
         assert_eq!(records(&node.store).len(), 1, "the write precedes the confirmation");
         assert_eq!(entries(node), std::slice::from_ref(&published));
     }
     // Peers that already have the publication confirm it too, and no more peers than needed are asked.
-    let again = a.catch_up.confirm(&published, vec![b.peer, c.peer, away], 2).await;
+    let again = a.catalogue_sync.confirm(&published, vec![b.peer, c.peer, away], 2).await;
     assert_eq!((again.copies, again.failures), (2, vec![]));
-    let short = a.catch_up.confirm(&published, vec![away, b.peer], 2).await;
+    let short = a.catalogue_sync.confirm(&published, vec![away, b.peer], 2).await;
     assert_eq!((short.copies, short.failures.len()), (1, 1));
     // A peer whose disk fails retains the publication in memory but does not confirm it.
     b.store.close().await.expect("it closes");
     let second = a.catalogue.publish(draft("y")).await.expect("it is stored");
-    let confirmed = a.catch_up.confirm(&second, vec![b.peer], 1).await;
+    let confirmed = a.catalogue_sync.confirm(&second, vec![b.peer], 1).await;
     assert_eq!((confirmed.copies, confirmed.failures.len(), b.catalogue.ledger.map().len()), (0, 1, 2));
 }
 
@@ -255,7 +255,7 @@ async fn many_concurrent_and_consecutive_adds_are_all_confirmed() {
     for round in 0..20 {
         let confirmed = (0..40).map(async |number| {
             let published = a.catalogue.publish(draft(&format!("{round}/{number}"))).await.expect("it is stored");
-            a.catch_up.confirm(&published, vec![b.peer], 1).await
+            a.catalogue_sync.confirm(&published, vec![b.peer], 1).await
         });
         for confirmed in futures::future::join_all(confirmed).await {
             assert_eq!((confirmed.copies, confirmed.failures), (1, vec![]), "in round {round}");

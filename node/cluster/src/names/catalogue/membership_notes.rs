@@ -1,0 +1,56 @@
+//! Carries the roster's notes the way that publications go: by gossip, pushes and catch-ups.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use p2p_node_store::StoreError;
+use p2p_protocol::{
+    PeerId,
+    member_list::SignedMembershipNote,
+    reconcile::{IdSet, ItemId},
+    wire::announce,
+};
+
+use super::ledger::Ledger;
+
+impl Ledger {
+    /// See [`MemberList::spent_notes`](p2p_protocol::member_list::MemberList::spent_notes).
+    pub(crate) fn spent_notes(&self) -> BTreeSet<PeerId> {
+        let map = self.map();
+        self.member_list
+            .lock()
+            .spent_notes(self.member_list.now(), |peer| *peer == self.local() || map.has_publisher(peer))
+    }
+
+    /// Returns the notes that a catch-up compares. Spent ones are left out, or the machines would keep handing them
+    /// back to each other.
+    pub(crate) fn note_ids(&self) -> IdSet {
+        let spent = self.spent_notes();
+        let member_list = self.member_list.lock();
+        member_list
+            .notes()
+            .filter(|signed| !spent.contains(&signed.note().machine))
+            .map(SignedMembershipNote::id)
+            .collect()
+    }
+
+    pub(crate) fn note_bytes(&self, id: &ItemId) -> Option<Bytes> {
+        self.member_list.lock().notes().find(|note| note.id() == *id).map(|note| note.bytes().clone())
+    }
+
+    /// Returns whether a note was news, or `None` if it is void or cannot be saved. A void one may be a later
+    /// release's.
+    pub(crate) async fn receive_note(&self, bytes: &[u8]) -> Option<bool> {
+        self.member_list.merge(SignedMembershipNote::decode(self.network_name(), bytes)?).await.ok()
+    }
+
+    /// Saves a note that was signed here, and gossips it.
+    pub(crate) async fn publish_membership_note(&self, note: SignedMembershipNote) -> Result<(), StoreError> {
+        let payload = announce::encode_bytes(note.bytes());
+        if self.member_list.merge(note).await? {
+            self.gossip(payload.into()).await;
+            self.notify_new();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,418 @@
+//! Catch-up: exchanges the publications that gossip missed.
+//!
+//! One session makes two catalogues equal: the opener finds the difference by set reconciliation, then pulls and pushes
+//! the missing publications. [`p2p_protocol::catalogue_sync`] schedules the sessions, and [`session`] implements both sides.
+//! A node that was away is up to date within seconds of its first connection.
+
+mod confirm;
+pub(crate) mod fresh;
+pub(crate) mod joining;
+mod leave;
+mod outdated;
+mod peer_limit;
+mod refused;
+mod session;
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use fresh::MemberStore;
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use libp2p::PeerId;
+use outdated::DeclinedComparisons;
+use p2p_node_net::{BAN_DURATION, NetError, Network, PeerTable, Stream};
+use p2p_node_util::{
+    blocking::BlockingPool,
+    boxed,
+    runner::{self, StateMachineIo, now},
+    timing::DurationHistogram,
+    worker::{TaskGroup, WorkerHandle},
+};
+use p2p_protocol::{
+    catalogue_sync::{CatalogueSyncInput, CatalogueSyncOutput, CatalogueSyncScheduler},
+    rng::SeededRng,
+    state_machine::StateMachine as _,
+    wire::version::{Hello, ProtocolNames},
+};
+use peer_limit::ExchangeLimiter;
+use refused::RefusalCache;
+use session::{CatalogueSyncBudget, CatalogueSyncSummary};
+use tokio::sync::{broadcast, mpsc, watch};
+
+use super::catalogue::{Catalogue, CatalogueStartError, FirstCatalogueSync, ledger::Ledger};
+use crate::{
+    copies::references::ReferenceTable,
+    sessions::{
+        SessionError, serve,
+        serve::{SESSION_TIMEOUT, SessionHandler},
+    },
+};
+
+/// Capacity of the queue that reports served sessions to the scheduler. A dropped report costs one redundant session.
+const SERVED_QUEUE_LEN: usize = 64;
+/// Capacity of the channels for completed and for requested catch-ups.
+const CHANNEL_CAPACITY: usize = 256;
+/// How long a stream may take to open.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Delays before repeating a session in which the peer withheld publications. A peer that has just started releases its
+/// own publications after its first catch-up, and this node is not caught up without them.
+const WITHHELD_RETRY_DELAYS: [Duration; 3] =
+    [Duration::from_millis(50), Duration::from_millis(500), Duration::from_secs(2)];
+
+pub use confirm::Confirmation;
+pub use fresh::{NoQuorum, record_log_origin};
+pub use joining::record_joining;
+
+/// Handle to the catch-up service. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct CatalogueSyncService {
+    ledger: Arc<Ledger>,
+    network: Network,
+    protocol: ProtocolNames,
+    completed: broadcast::Sender<CompletedCatalogueSync>,
+    requests: mpsc::Sender<PeerId>,
+    member_store: Arc<MemberStore>,
+    refused: Arc<RefusalCache>,
+    blocking: BlockingPool,
+    timing: DurationHistogram,
+    limiter: ExchangeLimiter,
+    joining: watch::Sender<bool>,
+}
+
+/// A completed catch-up: both sides have every publication that either had at its start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CompletedCatalogueSync {
+    /// The other side.
+    pub peer: PeerId,
+    /// Start of the session.
+    pub started: Instant,
+}
+
+impl CatalogueSyncService {
+    /// Schedules a catch-up with `peer`, if it is connected.
+    pub fn request(&self, peer: PeerId) {
+        // A request that overflows the queue is repeated later by its caller.
+        let _ = self.requests.try_send(peer);
+    }
+
+    /// Returns the durations of the completed sessions that this node opened.
+    pub fn timing(&self) -> &DurationHistogram {
+        &self.timing
+    }
+
+    /// Subscribes to completed catch-ups, opened by either side. A lagging receiver loses the oldest.
+    pub fn subscribe(&self) -> broadcast::Receiver<CompletedCatalogueSync> {
+        self.completed.subscribe()
+    }
+}
+
+/// Starts serving and opening catch-up sessions for `catalogue`. `seed` seeds the schedule.
+///
+/// # Errors
+/// Fails if the store cannot be read or the protocol's streams cannot be accepted.
+#[boxed]
+pub async fn start(
+    network: Network,
+    catalogue: &Catalogue,
+    references: ReferenceTable,
+    blocking: BlockingPool,
+    seed: u64,
+    workers: &TaskGroup,
+) -> Result<CatalogueSyncService, CatalogueStartError> {
+    let ledger = catalogue.ledger().clone();
+    let member_store = Arc::new(MemberStore::load(ledger.clone(), network.clone())?);
+    let protocol = ProtocolNames::new(ledger.network_name(), "catalogue", network.protocol_support().catalogue);
+    let inbound =
+        network.accept_versioned(&protocol, serve::ACCEPT_BACKLOG).await.map_err(|why| CatalogueStartError::Join {
+            topic: protocol.names().next().map_or_else(String::new, |(_, name)| name.to_owned()),
+            why: Box::new(why),
+        })?;
+    let (served, served_rx) = mpsc::channel(SERVED_QUEUE_LEN);
+    let refused = Arc::new(RefusalCache::new());
+    let (completed, (requests, requests_rx)) =
+        (broadcast::Sender::new(CHANNEL_CAPACITY), mpsc::channel(CHANNEL_CAPACITY));
+    let server = CatalogueSyncServer {
+        ledger: ledger.clone(),
+        references,
+        member_store: member_store.clone(),
+        blocking: blocking.clone(),
+        network: network.clone(),
+        served,
+        requests: requests.clone(),
+        declined: DeclinedComparisons::default(),
+        has_asked_back: false,
+        completed: completed.clone(),
+    };
+    workers.spawn("catch-up, served", |work| serve::run(server, inbound, work));
+    let mut peers = network.peers();
+    peers.mark_changed();
+    let handle = CatalogueSyncService {
+        ledger: ledger.clone(),
+        network: network.clone(),
+        protocol: protocol.clone(),
+        completed: completed.clone(),
+        requests,
+        member_store,
+        refused: refused.clone(),
+        blocking: blocking.clone(),
+        timing: DurationHistogram::default(),
+        limiter: ExchangeLimiter::default(),
+        joining: joining::load(&ledger, workers),
+    };
+    let timing = handle.timing.clone();
+    let introducing = handle.clone();
+    workers.spawn("introductions", |work| fresh::run(introducing, work));
+    let scheduler = CatalogueSyncScheduler::new(ledger.local(), SeededRng::new(seed), now());
+    workers.spawn("catch-up", |work| {
+        let sessions = FuturesUnordered::new();
+        runner::run(
+            scheduler,
+            CatalogueSyncDriver {
+                ledger,
+                refused,
+                blocking,
+                network,
+                protocol,
+                peers,
+                served_rx,
+                completed,
+                requests_rx,
+                sessions,
+                timing,
+                opened: 0,
+                work,
+            },
+        )
+    });
+    Ok(handle)
+}
+
+/// The scheduler's I/O: the peer table, ledger notifications and outbound sessions.
+struct CatalogueSyncDriver {
+    ledger: Arc<Ledger>,
+    refused: Arc<RefusalCache>,
+    blocking: BlockingPool,
+    network: Network,
+    protocol: ProtocolNames,
+    peers: watch::Receiver<Arc<PeerTable>>,
+    served_rx: mpsc::Receiver<PeerId>,
+    completed: broadcast::Sender<CompletedCatalogueSync>,
+    requests_rx: mpsc::Receiver<PeerId>,
+    /// Running sessions, bounded by the scheduler.
+    sessions: FuturesUnordered<BoxFuture<'static, CatalogueSyncInput>>,
+    timing: DurationHistogram,
+    /// Number of sessions opened since startup.
+    opened: u64,
+    work: WorkerHandle,
+}
+
+impl StateMachineIo<CatalogueSyncScheduler> for CatalogueSyncDriver {
+    fn execute(&mut self, CatalogueSyncOutput::Open(peer): CatalogueSyncOutput) {
+        self.opened += 1;
+        let (ledger, network, protocol) = (self.ledger.clone(), self.network.clone(), self.protocol.clone());
+        let (blocking, refused) = (self.blocking.clone(), self.refused.clone());
+        let (completed, timing, started) = (self.completed.clone(), self.timing.clone(), now());
+        let session = async move {
+            let mut outcome = run_session(&ledger, &refused, &blocking, &network, peer, &protocol).await;
+            if outcome.is_ok() {
+                ledger.advance_first_catalogue_sync(FirstCatalogueSync::Finished);
+            }
+            for pause in WITHHELD_RETRY_DELAYS {
+                let Some(before) = outcome.as_ref().ok().filter(|summary| summary.withheld).copied() else { break };
+                tokio::time::sleep(pause).await;
+                let again = run_session(&ledger, &refused, &blocking, &network, peer, &protocol).await;
+                outcome = again.map(|summary| summary.combine(before));
+            }
+            // A completed catch-up allows garbage collection, so none counts until the peer has republished its
+            // conflicts.
+            let returned = outcome.as_ref().is_ok_and(|summary| summary.returned);
+            if outcome.is_ok() && !returned {
+                timing.record_since(started);
+                // There may be no subscribers.
+                let _ = completed.send(CompletedCatalogueSync { peer, started });
+            }
+            let outdated = outcome.as_ref().is_ok_and(|summary| summary.outdated);
+            let retry = handle_outcome(&ledger, &network, peer, outcome).await || returned;
+            if outdated && !retry {
+                CatalogueSyncInput::EndedOutdated(peer)
+            } else {
+                CatalogueSyncInput::Ended { peer, retry }
+            }
+        };
+        self.sessions.push(session.boxed());
+    }
+
+    async fn next_input(&mut self) -> Option<CatalogueSyncInput> {
+        tokio::select! {
+            changed = self.peers.changed() => {
+                changed.ok()?;
+                Some(CatalogueSyncInput::Peers(capable_peers(&self.peers.borrow_and_update(), &self.protocol)))
+            }
+            () = self.ledger.wait_for_new() => Some(CatalogueSyncInput::NewPublication),
+            Some(peer) = self.served_rx.recv() => {
+                // Only the side that opens a session can return publications.
+                Some(if self.ledger.conflicts_of(&peer).is_empty() { CatalogueSyncInput::Served(peer) } else { CatalogueSyncInput::Request(peer) })
+            }
+            Some(peer) = self.ledger.next_conflict() => Some(CatalogueSyncInput::Request(peer)),
+            Some(peer) = self.requests_rx.recv() => Some(CatalogueSyncInput::Request(peer)),
+            Some(ended) = self.sessions.next() => Some(ended),
+        }
+    }
+
+    fn on_idle(&mut self, scheduler: &CatalogueSyncScheduler) {
+        self.ledger.set_caught_up(scheduler.is_caught_up());
+        if !scheduler.is_caught_up() {
+            self.ledger.advance_first_catalogue_sync(FirstCatalogueSync::Begun);
+        }
+        match scheduler.running() as u64 {
+            0 => self.work.idle(),
+            running => self.work.working(self.opened - running, Some(self.opened)),
+        }
+        if let Some((at, _)) = scheduler.poll_timeout() {
+            self.work.reports_again(at.into());
+        }
+    }
+}
+
+async fn run_session(
+    ledger: &Arc<Ledger>,
+    refused: &RefusalCache,
+    blocking: &BlockingPool,
+    network: &Network,
+    peer: PeerId,
+    protocol: &ProtocolNames,
+) -> Result<CatalogueSyncSummary, SessionError> {
+    let timeout = |_| SessionError::Timeout;
+    let opening = tokio::time::timeout(OPEN_TIMEOUT, network.open_versioned(peer, protocol));
+    let (version, stream) = opening.await.map_err(timeout)??;
+    tracing::debug!(%peer, version, "opened a catch-up session");
+    let started = ledger.position();
+    let session = session::catalogue_sync(ledger, (peer, refused), blocking, hello(network), stream);
+    let summary = tokio::time::timeout(SESSION_TIMEOUT, session).await.map_err(timeout)??;
+    ledger.on_compared(started).await;
+    Ok(summary)
+}
+
+/// Returns this node's greeting.
+fn hello(network: &Network) -> Hello {
+    let dialect = network.protocol_support();
+    Hello { version: dialect.catalogue.newest(), features: dialect.features }
+}
+
+/// Handles the outcome of a session and returns whether it failed transiently.
+async fn handle_outcome(
+    ledger: &Ledger,
+    network: &Network,
+    peer: PeerId,
+    outcome: Result<CatalogueSyncSummary, SessionError>,
+) -> bool {
+    match outcome {
+        Ok(summary) => {
+            if summary.pulled > 0 || summary.pushed > 0 {
+                tracing::debug!(%peer, pulled = summary.pulled, pushed = summary.pushed, "caught up");
+            }
+            if summary.pulled > 0 {
+                ledger.notify_new();
+            }
+            false
+        }
+        Err(SessionError::Hostile(reason)) => {
+            tracing::warn!(%peer, reason, "a machine violated the catch-up protocol and is refused for an hour");
+            network.ban(peer, BAN_DURATION, reason).await;
+            false
+        }
+        Err(SessionError::Unsupported | SessionError::Net(NetError::Unsupported { .. } | NetError::Stopped)) => false,
+        Err(error) => {
+            tracing::debug!(%peer, %error, "could not catch up");
+            true
+        }
+    }
+}
+
+/// Serves inbound catch-up sessions.
+struct CatalogueSyncServer {
+    ledger: Arc<Ledger>,
+    /// Used to distinguish known peers from strangers.
+    references: ReferenceTable,
+    member_store: Arc<MemberStore>,
+    blocking: BlockingPool,
+    network: Network,
+    /// Reports to the scheduler each peer whose session completed.
+    served: mpsc::Sender<PeerId>,
+    /// Asks the scheduler to open a session in place of a declined one.
+    requests: mpsc::Sender<PeerId>,
+    declined: DeclinedComparisons,
+    /// Whether it has asked for one to confirm the first. Only once, or two failing peers would never pause.
+    has_asked_back: bool,
+    completed: broadcast::Sender<CompletedCatalogueSync>,
+}
+
+impl SessionHandler for CatalogueSyncServer {
+    const MAX_PER_PEER: usize = peer_limit::MAX_SESSIONS_PER_PEER;
+    type Budget = CatalogueSyncBudget;
+    type Done = CatalogueSyncSummary;
+
+    fn is_known(&self, peer: &PeerId) -> bool {
+        self.references.is_established(peer)
+    }
+
+    fn session(
+        &self,
+        peer: PeerId,
+        stream: Stream,
+        budget: Arc<CatalogueSyncBudget>,
+    ) -> BoxFuture<'static, Result<CatalogueSyncSummary, SessionError>> {
+        let (ledger, member_store, blocking) = (self.ledger.clone(), self.member_store.clone(), self.blocking.clone());
+        let own = hello(&self.network);
+        let started = ledger.position();
+        async move {
+            let summary =
+                session::serve_session(&ledger, &member_store, &blocking, own, (peer, stream), &budget).await?;
+            // A session that broke off may have left a difference, and only its opener knows whether it did.
+            if summary.was_equal {
+                ledger.on_compared(started).await;
+            }
+            Ok(summary)
+        }
+        .boxed()
+    }
+
+    async fn on_ended(&mut self, peer: PeerId, started: Instant, outcome: Result<CatalogueSyncSummary, SessionError>) {
+        if let Ok(CatalogueSyncSummary { declined: Some(message), .. }) = outcome
+            && let Ok(request) = self.requests.try_reserve()
+            && self.declined.record(peer, message)
+        {
+            request.send(peer);
+        }
+        // A session that only pushed a publication or queried a name is not a catch-up.
+        let reconciled = outcome.as_ref().is_ok_and(|summary| summary.compared);
+        // A stream that breaks ends like one that is closed, so only its opener knows whether a difference is gone.
+        let was_equal = outcome.as_ref().is_ok_and(|summary| summary.was_equal);
+        handle_outcome(&self.ledger, &self.network, peer, outcome).await;
+        if was_equal {
+            self.ledger.advance_first_catalogue_sync(FirstCatalogueSync::Finished);
+        }
+        let lacks_first = *self.ledger.first_catalogue_sync().borrow() != FirstCatalogueSync::Finished;
+        if reconciled && lacks_first && !self.has_asked_back {
+            self.has_asked_back = self.requests.try_send(peer).is_ok();
+        } else if reconciled {
+            // A dropped report costs one redundant session.
+            let _ = self.served.try_send(peer);
+            if was_equal && self.ledger.conflicts_of(&peer).is_empty() {
+                let _ = self.completed.send(CompletedCatalogueSync { peer, started });
+            }
+        }
+    }
+}
+
+/// Returns the connected peers that support an accepted protocol version, with their connection epochs.
+fn capable_peers(table: &PeerTable, protocol: &ProtocolNames) -> Vec<(PeerId, u64)> {
+    table
+        .peers
+        .iter()
+        .filter(|(_, peer)| peer.connected && protocol.is_supported_by(&peer.protocols))
+        .map(|(id, peer)| (*id, peer.epoch))
+        .collect()
+}

@@ -1,0 +1,559 @@
+//! One catch-up session, from either side (`protocol/SPEC.md`, "Catch-up").
+
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use libp2p::PeerId;
+use p2p_node_net::Stream;
+use p2p_node_util::{blocking::BlockingPool, runner::now};
+use p2p_protocol::{
+    catalogue::{InvalidPublication, MergeOutcome, SignedPublication},
+    member_list::SignedMembershipNote,
+    reconcile::{IdSet, Initiator, ItemId, ReconcileLimits, ReconcileStep, respond},
+    token_bucket::TokenBucket,
+    wire::{
+        fresh_read::{FreshRequest, FreshResponse},
+        session::SessionFrameError,
+        sync::{CatalogueSyncFrame, MAX_PAYLOAD_BYTES, MAX_WANT_IDS, try_pack},
+        version::{Hello, MEMBER_LIST},
+    },
+};
+use tokio::time::sleep;
+
+use super::{
+    fresh::{MemberQuestion, MemberStore},
+    outdated,
+    refused::RefusalCache,
+};
+use crate::{
+    names::catalogue::ledger::Ledger,
+    sessions,
+    sessions::{SessionError, SessionResponder, serve, unexpected_frame},
+};
+
+/// Timeout for sending or receiving one frame.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum frames per served session: twice the number needed to pull a million entries.
+const MAX_FRAMES: usize = 16_384;
+/// Signatures verified per blocking task (about 3 ms). One frame fills a few tasks.
+const VERIFY_BATCH: usize = 64;
+/// A peer's burst budget in frames, about 300,000 entries. A new session costs [`OPENING_COST`] frames.
+const BUDGET: u32 = 1600;
+/// Refill rate of the budget in frames: a million entries per minute, using a quarter of a core.
+const BUDGET_PER_SECOND: u32 = 150;
+/// Cost of opening a session, in frames. A confirmation takes two more, which allows a sustained 37 per second.
+const OPENING_COST: u32 = 2;
+/// Debt, in refill time, at which a peer's new sessions are refused. A peer that awaits its responses never reaches it.
+const MAX_DEBT: Duration = Duration::from_secs(2);
+
+/// The result of one session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct CatalogueSyncSummary {
+    /// Publications that were new here.
+    pub(super) pulled: usize,
+    /// Pushed publications that the peer has on disk.
+    pub(super) pushed: usize,
+    /// Whether the session reconciled the catalogues, rather than only querying or pushing.
+    pub(super) compared: bool,
+    /// Whether the peer opened the session, and described its catalogue just as this node would its own.
+    pub(super) was_equal: bool,
+    /// Whether conflicting publications were returned to the peer, which will republish them.
+    pub(super) returned: bool,
+    /// The peer listed publications that it then did not send.
+    pub(super) withheld: bool,
+    /// The peer took none of a push with content, as when its disk is full.
+    pub(super) was_refused: bool,
+    /// Whether this node opened the session and found the peer [`outdated`].
+    pub(super) outdated: bool,
+    /// Hash of the message with which an outdated peer began a comparison.
+    pub(super) declined: Option<blake3::Hash>,
+}
+
+impl CatalogueSyncSummary {
+    /// Combines this summary with that of the session it repeated.
+    pub(super) fn combine(self, before: Self) -> Self {
+        let (pulled, pushed) = (self.pulled + before.pulled, self.pushed + before.pushed);
+        Self { pulled, pushed, returned: self.returned || before.returned, ..self }
+    }
+}
+
+type CatalogueSyncRequester = sessions::SessionRequester<CatalogueSyncFrame>;
+
+/// Runs the opener's side: finds the difference, pulls, then pushes. Publications pulled before a failure are kept, and
+/// if the peer supports only one direction, that direction still runs.
+///
+/// The difference in each response is transferred before the next is requested, which bounds memory and limits the work
+/// lost to a broken session. Publications that either side recently `refused` are skipped.
+pub(super) async fn catalogue_sync(
+    ledger: &Ledger,
+    (peer, refused): (PeerId, &RefusalCache),
+    blocking: &BlockingPool,
+    handshake: Hello,
+    stream: Stream,
+) -> Result<CatalogueSyncSummary, SessionError> {
+    let mut summary = CatalogueSyncSummary { compared: true, ..CatalogueSyncSummary::default() };
+    let held_back = ledger.holds_back();
+    let mut requester = CatalogueSyncRequester::begin(stream, handshake, FRAME_TIMEOUT).await?;
+    reconcile(ledger, (peer, refused), blocking, &mut requester, &mut summary).await?;
+    if held_back {
+        // The peer counts as caught up when the session ends, so it gets this node's own publications before that.
+        ledger.release_held_back().await;
+        reconcile(ledger, (peer, refused), blocking, &mut requester, &mut summary).await?;
+    }
+    ignore_unsupported(return_conflicts(ledger, peer, &mut requester, &mut summary).await)?;
+    requester.close().await;
+    Ok(summary)
+}
+
+/// Runs one reconciliation and transfers the difference.
+async fn reconcile(
+    ledger: &Ledger,
+    (peer, refused): (PeerId, &RefusalCache),
+    blocking: &BlockingPool,
+    requester: &mut CatalogueSyncRequester,
+    summary: &mut CatalogueSyncSummary,
+) -> Result<(), SessionError> {
+    let mut initiator = Initiator::new(ReconcileLimits::default());
+    let mut message = initiator.initiate(ledger.map().ids());
+    let mut wants_notes = ledger.shares_names();
+    loop {
+        let CatalogueSyncFrame::Difference(response) =
+            requester.request(&CatalogueSyncFrame::Reconcile(message.into())).await?
+        else {
+            return Err(unexpected_frame());
+        };
+        let step = initiator.handle(ledger.map().ids(), &response)?;
+        summary.outdated = ledger.is_outdated(requester.features());
+        // Notes come first, because a removal for a machine that has left is refused without its note.
+        if std::mem::take(&mut wants_notes) && requester.features() & MEMBER_LIST != 0 {
+            ignore_unsupported(reconcile_notes(ledger, peer, refused, blocking, requester, summary).await)?;
+        }
+        let (mut need, mut have) = initiator.take_found();
+        ledger.deferred.record_holder(peer, &need);
+        refused.remove_refused(&ledger.local(), &mut need);
+        refused.remove_refused(&peer, &mut have);
+        ignore_unsupported(pull(ledger, refused, blocking, requester, need, summary).await)?;
+        ignore_unsupported(push(ledger, (peer, refused), requester, &have, summary).await)?;
+        match step {
+            ReconcileStep::Send(next) => message = next,
+            ReconcileStep::Done => return Ok(()),
+        }
+    }
+}
+
+/// Makes the two sets of roster notes equal.
+async fn reconcile_notes(
+    ledger: &Ledger,
+    peer: PeerId,
+    refused: &RefusalCache,
+    blocking: &BlockingPool,
+    requester: &mut CatalogueSyncRequester,
+    summary: &mut CatalogueSyncSummary,
+) -> Result<(), SessionError> {
+    let own: IdSet = ledger.note_ids();
+    let mut initiator = Initiator::new(ReconcileLimits::default());
+    let mut step = ReconcileStep::Send(initiator.initiate(&own));
+    // A note that was replaced meanwhile is neither withheld nor refused.
+    let mut moved = CatalogueSyncSummary::default();
+    while let ReconcileStep::Send(message) = step {
+        let CatalogueSyncFrame::Difference(response) =
+            requester.request(&CatalogueSyncFrame::ReconcileNotes(message.into())).await?
+        else {
+            return Err(unexpected_frame());
+        };
+        step = initiator.handle(&own, &response)?;
+        let (need, have) = initiator.take_found();
+        pull(ledger, refused, blocking, requester, need, &mut moved).await?;
+        push(ledger, (peer, refused), requester, &have, &mut moved).await?;
+    }
+    summary.pulled += moved.pulled;
+    Ok(())
+}
+
+/// Sends a digest of the members if the peer takes one, and the list if theirs differs.
+async fn ask(requester: &mut CatalogueSyncRequester, question: MemberQuestion) -> Result<FreshResponse, SessionError> {
+    let MemberQuestion { request, digest, agreed } = question;
+    if let Some(digest) = digest
+        && requester.handshake().await? & MEMBER_LIST != 0
+    {
+        let brief = FreshRequest { stores: request.stores, members: Vec::new(), name: request.name.clone() };
+        match requester.request(&CatalogueSyncFrame::AskBriefly(digest, brief)).await? {
+            CatalogueSyncFrame::Told(response) => return Ok(FreshResponse { members: agreed, ..response }),
+            CatalogueSyncFrame::MembersDiffer => {}
+            _ => return Err(unexpected_frame()),
+        }
+    }
+    match requester.request(&CatalogueSyncFrame::Ask(request)).await? {
+        CatalogueSyncFrame::Told(response) => Ok(response),
+        _ => Err(unexpected_frame()),
+    }
+}
+
+/// Returns to a peer its own publications whose version number it used twice.
+async fn return_conflicts(
+    ledger: &Ledger,
+    peer: PeerId,
+    requester: &mut CatalogueSyncRequester,
+    summary: &mut CatalogueSyncSummary,
+) -> Result<(), SessionError> {
+    let mut conflicts = ledger.conflicts_of(&peer).into_iter().peekable();
+    while conflicts.peek().is_some() {
+        let mut packed = 0;
+        let entries: Vec<_> =
+            std::iter::from_fn(|| conflicts.next_if(|next| try_pack(&mut packed, next.len()))).collect();
+        let CatalogueSyncFrame::Taken(_) = requester.request(&CatalogueSyncFrame::Push(entries.clone())).await? else {
+            return Err(unexpected_frame());
+        };
+        ledger.forget_conflicts(&peer, &entries).await;
+        summary.returned = true;
+    }
+    Ok(())
+}
+
+/// Pushes one publication. Returns whether the peer has it on disk, and the response to a `question` that is given and
+/// supported.
+pub(super) async fn push_one(
+    handshake: Hello,
+    stream: Stream,
+    signed_bytes: Bytes,
+    question: Option<MemberQuestion>,
+) -> Result<(bool, Option<FreshResponse>), SessionError> {
+    let mut requester = CatalogueSyncRequester::begin(stream, handshake, FRAME_TIMEOUT).await?;
+    let CatalogueSyncFrame::Taken(count) = requester.request(&CatalogueSyncFrame::Push(vec![signed_bytes])).await?
+    else {
+        return Err(unexpected_frame());
+    };
+    let mut answer = None;
+    if count > 0
+        && let Some(question) = question
+    {
+        answer = match ask(&mut requester, question).await {
+            Ok(response) => Some(response),
+            Err(SessionError::Unsupported) => None,
+            Err(error) => return Err(error),
+        };
+    }
+    requester.close().await;
+    Ok((count > 0, answer))
+}
+
+/// Queries a peer and merges the publications in its response.
+pub(super) async fn query(
+    ledger: &Ledger,
+    blocking: &BlockingPool,
+    handshake: Hello,
+    stream: Stream,
+    question: MemberQuestion,
+) -> Result<FreshResponse, SessionError> {
+    let mut requester = CatalogueSyncRequester::begin(stream, handshake, FRAME_TIMEOUT).await?;
+    let mut response = ask(&mut requester, question).await?;
+    verify_and_merge(ledger, blocking, std::mem::take(&mut response.entries), None).await?;
+    // An outdated peer does not know which versions it has skipped.
+    response.complete &= !ledger.is_outdated(requester.features());
+    requester.close().await;
+    Ok(response)
+}
+
+/// Treats an unsupported request as success, because the peer may support the rest of the session.
+fn ignore_unsupported(outcome: Result<(), SessionError>) -> Result<(), SessionError> {
+    match outcome {
+        Err(SessionError::Unsupported) => Ok(()),
+        other => other,
+    }
+}
+
+/// Requests once each id in `need` that is still missing. The next request is in flight while a response is verified.
+async fn pull(
+    ledger: &Ledger,
+    refused: &RefusalCache,
+    blocking: &BlockingPool,
+    requester: &mut CatalogueSyncRequester,
+    need: Vec<ItemId>,
+    summary: &mut CatalogueSyncSummary,
+) -> Result<(), SessionError> {
+    let mut need = need.into_iter();
+    let mut asked = Vec::new();
+    fill_request(ledger, &mut need, &mut asked);
+    if asked.is_empty() {
+        return Ok(());
+    }
+    requester.send(&CatalogueSyncFrame::Want(asked.clone())).await?;
+    loop {
+        let CatalogueSyncFrame::Entries { answered, entries } = requester.receive().await? else {
+            return Err(unexpected_frame());
+        };
+        let answered = usize::from(answered);
+        if answered == 0 || answered > asked.len() {
+            return Err(SessionError::Hostile("it answered none of the requested ids, or too many".to_owned()));
+        }
+        summary.withheld |= entries.len() < answered;
+        let rest = asked.split_off(answered);
+        let answered = std::mem::replace(&mut asked, rest);
+        fill_request(ledger, &mut need, &mut asked);
+        if !asked.is_empty() {
+            requester.send(&CatalogueSyncFrame::Want(asked.clone())).await?;
+        }
+        let received = verify_and_merge(ledger, blocking, entries, Some(&answered)).await?;
+        refused.record(&ledger.local(), received.refused);
+        summary.pulled += received.new;
+        if asked.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+/// Pushes the publications in `have` that are still retained.
+async fn push(
+    ledger: &Ledger,
+    (peer, refused): (PeerId, &RefusalCache),
+    requester: &mut CatalogueSyncRequester,
+    have: &[ItemId],
+    summary: &mut CatalogueSyncSummary,
+) -> Result<(), SessionError> {
+    let mut have = have.iter().peekable();
+    while have.peek().is_some() {
+        let entries =
+            pack_publications(ledger, &mut have, |bytes| !summary.outdated || outdated::may_send(&peer, bytes));
+        if entries.is_empty() {
+            break;
+        }
+        let pushed: Vec<ItemId> = entries.iter().map(|entry| *blake3::hash(entry).as_bytes()).collect();
+        let has_content = entries
+            .iter()
+            .any(|entry| SignedPublication::decode_trusted(entry).is_ok_and(|signed| !signed.publication().removed));
+        let CatalogueSyncFrame::Taken(count) = requester.request(&CatalogueSyncFrame::Push(entries)).await? else {
+            return Err(unexpected_frame());
+        };
+        summary.was_refused |= has_content && count == 0;
+        summary.pushed += usize::from(count);
+        // The peer does not say which it refused, so all are recorded. Accepted ids leave the difference anyway.
+        if usize::from(count) < pushed.len() {
+            refused.record(&peer, pushed);
+        }
+    }
+    Ok(())
+}
+
+/// Runs the acceptor's side until the opener closes the stream. The summary counts received pushes as pulled.
+pub(super) async fn serve_session(
+    ledger: &Ledger,
+    member_store: &MemberStore,
+    blocking: &BlockingPool,
+    handshake: Hello,
+    (peer, stream): (PeerId, Stream),
+    budget: &CatalogueSyncBudget,
+) -> Result<CatalogueSyncSummary, SessionError> {
+    let mut summary = CatalogueSyncSummary::default();
+    let Some(mut responder) = SessionResponder::begin(stream, handshake, FRAME_TIMEOUT, MAX_FRAMES).await? else {
+        return Ok(summary);
+    };
+    while let Some(asked) = responder.next().await? {
+        budget.charge_frame().await;
+        let answer = match asked {
+            Ok(CatalogueSyncFrame::Reconcile(message)) if ledger.is_outdated(responder.features) => {
+                (summary.compared, summary.declined) = (false, Some(blake3::hash(&message)));
+                CatalogueSyncFrame::Unsupported
+            }
+            Ok(CatalogueSyncFrame::Reconcile(message)) => {
+                summary.compared = true;
+                summary.was_equal = Initiator::new(ReconcileLimits::default()).initiate(ledger.map().ids()) == message;
+                let response = respond(ledger.map().ids(), &message, MAX_PAYLOAD_BYTES)?;
+                CatalogueSyncFrame::Difference(response.into())
+            }
+            Ok(CatalogueSyncFrame::ReconcileNotes(message)) => {
+                CatalogueSyncFrame::Difference(respond(&ledger.note_ids(), &message, MAX_PAYLOAD_BYTES)?.into())
+            }
+            Ok(CatalogueSyncFrame::AskBriefly(digest, request)) => {
+                let response = member_store.handle_brief_request(peer, digest, request).await?;
+                response.map_or(CatalogueSyncFrame::MembersDiffer, CatalogueSyncFrame::Told)
+            }
+            Ok(CatalogueSyncFrame::Want(ids)) => {
+                let mut ids = ids.iter().peekable();
+                let asked = ids.len();
+                let entries = pack_publications(ledger, &mut ids, |_| true);
+                // The count is at most `MAX_WANT_IDS`, so the cast is lossless.
+                CatalogueSyncFrame::Entries { answered: (asked - ids.len()) as u16, entries }
+            }
+            Ok(CatalogueSyncFrame::Push(entries)) => {
+                let ReceivedPublications { new, retained, .. } =
+                    verify_and_merge(ledger, blocking, entries, None).await?;
+                summary.pulled += new;
+                // The response counts publications on disk, so a failed flush acknowledges none.
+                let kept = ledger.flushed().await.map_or(0, |()| retained);
+                CatalogueSyncFrame::Taken(u16::try_from(kept).unwrap_or(u16::MAX))
+            }
+            Ok(CatalogueSyncFrame::Ask(ask)) => {
+                let mut response = member_store.handle_request(peer, &ask).await?;
+                // The peer would skip the newest version and take an earlier one for fresh. The first prefix tree may
+                // have arrived during the request.
+                if ask.name.is_some() && ledger.is_outdated(responder.features) {
+                    (response.complete, response.has_own_history) = (false, false);
+                    response.entries.retain(|bytes| outdated::may_send(&peer, bytes));
+                }
+                CatalogueSyncFrame::Told(response)
+            }
+            Err(SessionFrameError::Unsupported(_)) => CatalogueSyncFrame::Unsupported,
+            Ok(_) => return Err(unexpected_frame()),
+            Err(error) => return Err(error.into()),
+        };
+        responder.respond(&answer).await?;
+    }
+    Ok(summary)
+}
+
+/// Fills `asked` up to one frame with ids from `need` that are still missing.
+fn fill_request(ledger: &Ledger, need: &mut impl Iterator<Item = ItemId>, asked: &mut Vec<ItemId>) {
+    let map = ledger.map();
+    let capacity = MAX_WANT_IDS.saturating_sub(asked.len());
+    asked.extend(need.filter(|id| !map.ids().contains(id)).take(capacity));
+}
+
+/// Returns as many publications as fit in one frame, consuming their ids and skipping dropped or held-back
+/// publications and those that `may_send` rejects.
+fn pack_publications<'a>(
+    ledger: &Ledger,
+    ids: &mut std::iter::Peekable<impl Iterator<Item = &'a ItemId>>,
+    may_send: impl Fn(&[u8]) -> bool,
+) -> Vec<Bytes> {
+    let mut packed = 0;
+    let mut entries = Vec::new();
+    while let Some(id) = ids.peek() {
+        let key = ledger.map().key_of(id);
+        if key.is_some_and(|key| ledger.is_held_back(&key)) {
+            ids.next();
+            continue;
+        }
+        if let Some(bytes) = ledger.signed_bytes(id).or_else(|| ledger.note_bytes(id)).filter(|bytes| may_send(bytes)) {
+            if !try_pack(&mut packed, bytes.len()) {
+                break;
+            }
+            entries.push(bytes);
+        }
+        ids.next();
+    }
+    entries
+}
+
+/// The result of merging received publications.
+#[derive(Default)]
+struct ReceivedPublications {
+    /// Number of new publications.
+    new: usize,
+    /// Number of publications that are now retained, new or not.
+    retained: usize,
+    /// Publications that exceed the limits or have a newer format.
+    refused: Vec<ItemId>,
+}
+
+/// Verifies and merges publications, skipping newer formats without penalty. If `wanted` is given, all must be among
+/// these ids, in the same order.
+async fn verify_and_merge(
+    ledger: &Ledger,
+    blocking: &BlockingPool,
+    entries: Vec<Bytes>,
+    wanted: Option<&[ItemId]>,
+) -> Result<ReceivedPublications, SessionError> {
+    let mut received = ReceivedPublications::default();
+    let mut wanted = wanted.map(<[ItemId]>::iter);
+    let mut new = Vec::new();
+    for entry in entries {
+        if ledger.contains(&entry) {
+            received.retained += 1;
+            continue;
+        }
+        if let Some(wanted) = &mut wanted {
+            let id = blake3::hash(&entry);
+            if !wanted.any(|other| id == *other) {
+                return Err(SessionError::Hostile("it sent a publication that was not requested".to_owned()));
+            }
+        }
+        if SignedMembershipNote::is_note(&entry) {
+            let is_new = ledger.receive_note(&entry).await;
+            received.new += usize::from(is_new == Some(true));
+            received.retained += usize::from(is_new.is_some());
+            continue;
+        }
+        new.push(entry);
+    }
+    let ids: Vec<ItemId> = new.iter().map(|entry| *blake3::hash(entry).as_bytes()).collect();
+    for (id, checked) in ids.into_iter().zip(verify_signatures(ledger.network_name(), blocking, new).await?) {
+        let signed = match checked {
+            Ok(signed) => signed,
+            Err(error) if error.is_unknown() => {
+                tracing::debug!(%error, "skipped a publication in a newer format");
+                received.refused.push(id);
+                continue;
+            }
+            Err(error) => return Err(SessionError::Hostile(error.to_string())),
+        };
+        match ledger.receive(signed).await {
+            MergeOutcome::Accepted { .. } => {
+                received.new += 1;
+                received.retained += 1;
+            }
+            MergeOutcome::Duplicate => received.retained += 1,
+            MergeOutcome::Refused => received.refused.push(id),
+            MergeOutcome::Obsolete => {}
+        }
+    }
+    Ok(received)
+}
+
+/// Verifies signatures on several threads, preserving order. Batch verification is faster, but can accept a signature
+/// that single verification rejects (the equation holds only up to the cofactor), so nodes would disagree.
+async fn verify_signatures(
+    network_name: &str,
+    blocking: &BlockingPool,
+    entries: Vec<Bytes>,
+) -> Result<Vec<PublicationResult>, SessionError> {
+    let parts = entries.chunks(VERIFY_BATCH).map(|part| {
+        let (part, network_name) = (part.to_vec(), network_name.to_owned());
+        blocking.run(move || {
+            part.iter().map(|entry| SignedPublication::decode(&network_name, entry)).collect::<Vec<PublicationResult>>()
+        })
+    });
+    let checked = try_join_all(parts).await.map_err(|_| SessionError::NotReady("the signatures were not checked"))?;
+    Ok(checked.into_iter().flatten().collect())
+}
+
+type PublicationResult = Result<SignedPublication, InvalidPublication>;
+
+/// One peer's request budget.
+#[derive(Debug)]
+pub(super) struct CatalogueSyncBudget(Mutex<TokenBucket>);
+
+impl Default for CatalogueSyncBudget {
+    fn default() -> Self {
+        Self(Mutex::new(TokenBucket::new(now(), BUDGET, BUDGET_PER_SECOND)))
+    }
+}
+
+impl CatalogueSyncBudget {
+    fn bucket(&self) -> MutexGuard<'_, TokenBucket> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Charges for one frame, waiting for the budget to refill. At most one caller waits per session of the peer.
+    async fn charge_frame(&self) {
+        let wait = self.bucket().take(now(), 1);
+        // A zero-length sleep would still take a timer tick.
+        if !wait.is_zero() {
+            sleep(wait).await;
+        }
+    }
+}
+
+impl serve::SessionBudget for CatalogueSyncBudget {
+    fn try_open(&self) -> bool {
+        // The session's first frame waits until this cost is paid.
+        self.bucket().take(now(), OPENING_COST) < MAX_DEBT
+    }
+
+    fn is_full(&self) -> bool {
+        self.bucket().is_full(now())
+    }
+}

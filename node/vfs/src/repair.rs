@@ -1,0 +1,197 @@
+//! Finds the chunks that a published version lacks, and takes them back. Nothing is published: chunks follow from their
+//! content.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures::{StreamExt as _, stream};
+use p2p_node_cluster::copies::fetch::FetchJob;
+use p2p_node_content::inspect::ReadError;
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    Chunk, Cid, Codec,
+    catalogue::Publication,
+    dag::{DagNode, decode},
+};
+
+use crate::{
+    ChunkStaging, CopyWait, Fs, FsError, Result,
+    tree::{DraftNodes, TreePath},
+};
+
+/// Chunks that are looked for in one request.
+const BATCH: usize = 1024;
+const CONCURRENT_READS: usize = 64;
+
+/// A part of a file that no connected machine holds.
+#[derive(Clone, Copy, Debug)]
+pub struct LostLeaf {
+    /// The CID of its plaintext.
+    pub cid: Cid,
+    /// Its place in the file, in bytes.
+    pub offset: u64,
+    /// Its length in bytes.
+    pub size: u64,
+}
+
+/// A file, link or directory that lacks chunks of its own.
+#[derive(Clone, Debug)]
+pub struct EntryGap {
+    /// The CID of its root's plaintext.
+    pub root: Cid,
+    /// That of the root's only part if it is known to have one, and else the same.
+    pub content: Cid,
+    /// The lost leaves that surviving nodes name.
+    pub leaves: Vec<LostLeaf>,
+    /// The lost nodes. Nothing is known of what is below them.
+    pub nodes: Vec<Cid>,
+}
+
+/// What a version lacks, apart from its manifest.
+#[derive(Clone, Default, Debug)]
+pub struct VersionGaps {
+    /// In its files.
+    pub content: BTreeMap<TreePath, EntryGap>,
+    /// In its attribute tree or its two-way state.
+    pub second: BTreeMap<TreePath, EntryGap>,
+}
+
+/// A chunk that is still to be looked for.
+struct SoughtChunk {
+    /// The path and the root of its entry.
+    entry: Arc<(TreePath, Cid)>,
+    content: Cid,
+    cid: Cid,
+    offset: u64,
+    size: u64,
+}
+
+impl SoughtChunk {
+    fn root(path: TreePath, cid: Cid, size: u64) -> Self {
+        Self { entry: Arc::new((path, cid)), content: cid, cid, offset: 0, size }
+    }
+
+    fn children(&self, node: DagNode) -> Vec<Self> {
+        let content = match &node {
+            DagNode::File { parts, .. } if parts.len() == 1 && self.cid == self.entry.1 => parts[0].cid,
+            _ => self.content,
+        };
+        let inner = |cid, offset, size| Self { entry: self.entry.clone(), content, cid, offset, size };
+        let named = |name, cid, size| Self::root([&self.entry.0[..], &[name]].concat(), cid, size);
+        match node {
+            DagNode::Leaf(_) | DagNode::Symlink { .. } => Vec::new(),
+            DagNode::File { inline, parts, .. } => {
+                let mut offset = self.offset.saturating_add(inline.len() as u64);
+                let mut children = Vec::new();
+                for part in parts {
+                    children.push(inner(part.cid, offset, part.size));
+                    offset = offset.saturating_add(part.size);
+                }
+                children
+            }
+            DagNode::Directory { entries, .. } => {
+                entries.into_iter().map(|it| named(it.name, it.cid, it.tsize)).collect()
+            }
+            DagNode::Shard { links, .. } => Vec::from_iter(links.into_iter().map(|link| match link.name {
+                Some(name) => named(name, link.cid, link.tsize),
+                None => inner(link.cid, 0, 0),
+            })),
+        }
+    }
+
+    fn add_to(&self, gaps: &mut BTreeMap<TreePath, EntryGap>) {
+        let Self { content, cid, offset, size, .. } = *self;
+        let (path, root) = &*self.entry;
+        let gap = gaps.entry(path.clone()).or_insert(EntryGap {
+            root: *root,
+            content,
+            leaves: Vec::new(),
+            nodes: Vec::new(),
+        });
+        match cid.codec {
+            Codec::Raw => gap.leaves.push(LostLeaf { cid, offset, size }),
+            Codec::DagPb => gap.nodes.push(cid),
+        }
+    }
+}
+
+impl Fs {
+    /// Returns whether the connected machines say that they hold every chunk of `version`. Fails if the store does.
+    #[boxed]
+    pub async fn is_whole(&self, version: &Publication) -> Result<bool> {
+        Ok(self.deps.inspect.is_whole(version).await?)
+    }
+
+    /// Begins to store chunks with the key and the copies of a version. Fails without that key.
+    #[boxed]
+    pub async fn stage_for(&self, version: Publication) -> Result<ChunkStaging> {
+        let tree = self.open_content(version)?;
+        ChunkStaging::begin(self, self.nodes(&tree), CopyWait::default(), tree.head.replicas).await
+    }
+
+    /// Looks for every chunk of a version, and reads this machine's copies. What only a cache has goes to `staging`.
+    #[boxed]
+    pub async fn find_gaps(&self, version: Publication, staging: &ChunkStaging) -> Result<VersionGaps> {
+        let tree = self.open_content(version)?;
+        let search = GapSearch { fs: self, nodes: self.nodes(&tree), replicas: tree.head.replicas, staging };
+        let mut gaps = VersionGaps { content: search.below(tree.root(), tree.head.size).await?, ..Default::default() };
+        if let Some(root) = tree.head.lineage.attributes {
+            gaps.second = search.below(root, 0).await?;
+        }
+        Ok(gaps)
+    }
+
+    /// Stores the manifest of `version` again. Fails if a directory or the root of a file is still lost.
+    #[boxed]
+    pub async fn repair_manifest(&self, version: &Publication) -> Result<()> {
+        let Some((form, _)) = version.listing.manifest() else { return Ok(()) };
+        let tree = self.open_content(version.clone())?;
+        let job = self.begin_job(CopyWait::default().replication(version.replicas)).await?;
+        self.store_manifest(&tree, form, &job).await?;
+        job.finish().await?;
+        Ok(())
+    }
+}
+
+struct GapSearch<'a> {
+    fs: &'a Fs,
+    nodes: DraftNodes<FetchJob>,
+    replicas: u8,
+    staging: &'a ChunkStaging,
+}
+
+impl GapSearch<'_> {
+    async fn below(&self, root: Cid, size: u64) -> Result<BTreeMap<TreePath, EntryGap>> {
+        let mut gaps = BTreeMap::new();
+        let mut waiting = vec![SoughtChunk::root(TreePath::new(), root, size)];
+        while !waiting.is_empty() {
+            let batch = waiting.split_off(waiting.len().saturating_sub(BATCH));
+            let hashes = Vec::from_iter(batch.iter().map(|sought| sought.cid.hash));
+            let held = self.fs.deps.inspect.are_held(&hashes, self.replicas).await?;
+            let mut unread = Vec::from_iter(batch.into_iter().zip(held));
+            unread.retain(|(sought, is_held)| !is_held || sought.cid.codec != Codec::Raw);
+            let read =
+                |(sought, is_held): (SoughtChunk, bool)| async move { (self.read(sought.cid, is_held).await, sought) };
+            let mut reads = stream::iter(unread).map(read).buffer_unordered(CONCURRENT_READS);
+            while let Some((read, sought)) = reads.next().await {
+                match read {
+                    Ok(chunk) => waiting.extend(sought.children(self.nodes.valid(decode(&chunk))?)),
+                    Err(FsError::Read(ReadError::Missing { .. })) => sought.add_to(&mut gaps),
+                    Err(why) => return Err(why),
+                }
+            }
+        }
+        Ok(gaps)
+    }
+
+    async fn read(&self, cid: Cid, is_held: bool) -> Result<Chunk> {
+        let chunk = self.nodes.read(cid).await?;
+        if !is_held {
+            let stored = match self.nodes.key() {
+                Some(key) => key.seal(cid.codec, chunk.bytes()).map(|(_, sealed)| sealed),
+                None => Some(chunk.clone()),
+            };
+            self.staging.submit(Vec::from_iter(stored)).await?;
+        }
+        Ok(chunk)
+    }
+}

@@ -1,0 +1,310 @@
+//! Counts the copies of each name: reads its manifests, and asks the machines for every chunk.
+//!
+//! This is the evidence of law 12 where a comparison of chunk sets gives none. It costs some 40 bytes for each chunk and
+//! machine, so a [`ReplicaCount`] remembers its counts, and reads of a new version only what differs.
+
+mod listed;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, HashMap, HashSet},
+    time::Duration,
+};
+
+use futures::TryStreamExt as _;
+use p2p_node_cluster::copies::{
+    copy_check::{MAX_PUBLICATIONS, owner_name},
+    fetch::{FetchJob, FetchPurpose},
+    holders::HolderFinder,
+};
+use p2p_node_util::boxed;
+use p2p_protocol::{
+    ChunkRef, Cid, PeerId,
+    catalogue::{EntrySubject, Publication, Timeline},
+    manifest::ManifestRef,
+};
+use tokio::time::Instant;
+
+pub(crate) use self::listed::ListedChunks;
+use crate::{Fs, Result};
+
+/// A count lasts this long for each chunk, doubled each time that it comes out the same. That brings the traffic down
+/// to about 1 KB/s for each machine.
+const LIFETIME_PER_CHUNK: Duration = Duration::from_millis(1);
+const MAX_DOUBLINGS: u32 = 5;
+
+/// What the connected machines have of a name, from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum NameHealth {
+    /// Every chunk of every version has its copies.
+    Whole,
+    /// All can be read, but a chunk has fewer copies than the connected machines should hold.
+    Short,
+    /// An earlier or removed version lacks a chunk or its manifest.
+    HistoryUnreadable,
+    /// A current version does.
+    Unreadable,
+}
+
+/// A name that is not whole.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AilingName {
+    /// The name, or the label of unnamed content.
+    pub name: String,
+    /// What denotes it in a command.
+    pub reference: String,
+    /// The fewest copies that one of its versions asks for.
+    pub wanted: u8,
+    /// What it lacks.
+    pub health: NameHealth,
+    /// Whether it is in the trash.
+    pub is_removed: bool,
+    /// Who has published its earlier versions. Only a version's publisher can drop it at once.
+    pub publishers: BTreeSet<PeerId>,
+}
+
+/// The result of a census.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ReplicaCountOutcome {
+    /// The worst first.
+    pub ailing: Vec<AilingName>,
+    /// Whether names were left out: those of a huge catalogue, and those of strangers in an open network.
+    pub is_partial: bool,
+}
+
+/// The live versions of a name from all machines, with its snapshots.
+pub(crate) struct LiveName {
+    subject: EntrySubject,
+    pub(crate) name: String,
+    pub(crate) heads: Vec<Publication>,
+    /// In an order in which neighbours differ little.
+    pub(crate) earlier: Vec<Publication>,
+}
+
+impl LiveName {
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &Publication> {
+        self.heads.iter().chain(&self.earlier)
+    }
+}
+
+#[derive(Debug)]
+struct NameCount {
+    health: NameHealth,
+    /// The [`count_key`] of each version.
+    counted: HashSet<(Cid, u8)>,
+    /// The manifest of the newest version, and the copies that were looked for.
+    base: Option<(ManifestRef, u8)>,
+    /// When the oldest part of the count was made.
+    at: Instant,
+    doublings: u32,
+}
+
+/// Versions with the same key need the same copies of the same chunks.
+fn count_key(version: &Publication) -> (Cid, u8) {
+    (version.listing.manifest().map_or(version.root, |(_, root)| root), version.replicas)
+}
+
+/// The counts so far. They hold only while no storing machine comes, goes or restarts.
+#[derive(Default, Debug)]
+pub struct ReplicaCount {
+    /// The connected machines whose copies count. What the others have can only be read.
+    keepers: BTreeSet<PeerId>,
+    counts: HashMap<EntrySubject, NameCount>,
+}
+
+impl ReplicaCount {
+    /// Begins a census of the copies on these machines.
+    pub fn new(keepers: BTreeSet<PeerId>) -> Self {
+        Self { keepers, counts: HashMap::new() }
+    }
+
+    /// Counts the names that have a version with at most `max_wanted` copies.
+    ///
+    /// # Errors
+    /// Fails if the catalogue cannot be read.
+    #[boxed]
+    pub async fn take(&mut self, fs: &Fs, finder: &mut HolderFinder, max_wanted: u8) -> Result<ReplicaCountOutcome> {
+        let mut outcome = ReplicaCountOutcome::default();
+        let mut taken = 0;
+        let takes = |version: &Publication| {
+            let is_taken = taken < MAX_PUBLICATIONS && fs.may_change(version);
+            taken += usize::from(is_taken);
+            outcome.is_partial |= !is_taken;
+            is_taken
+        };
+        let names = fs.live_names(takes).await?;
+        let mut before = std::mem::take(&mut self.counts);
+        for live in names {
+            let wanted = live.versions().map(|version| version.replicas).min().unwrap_or_default();
+            if wanted > max_wanted {
+                continue;
+            }
+            let count = self.count(fs, finder, &live, before.remove(&live.subject)).await;
+            if count.health != NameHealth::Whole {
+                let reference = match &live.subject {
+                    EntrySubject::Name(name) => name.clone(),
+                    EntrySubject::Root(root) => root.to_string(),
+                };
+                outcome.ailing.push(AilingName {
+                    name: live.name,
+                    reference,
+                    wanted,
+                    health: count.health,
+                    is_removed: live.heads.is_empty(),
+                    publishers: live.earlier.iter().map(|version| version.publisher).collect(),
+                });
+            }
+            self.counts.insert(live.subject, count);
+        }
+        outcome.ailing.sort_by_key(|name| Reverse(name.health));
+        Ok(outcome)
+    }
+
+    async fn count(&self, fs: &Fs, finder: &mut HolderFinder, live: &LiveName, last: Option<NameCount>) -> NameCount {
+        let all: HashSet<_> = live.versions().map(count_key).collect();
+        let chunks = live.versions().map(|version| version.chunks).max().unwrap_or_default();
+        let lifetime = LIFETIME_PER_CHUNK * u32::try_from(chunks).unwrap_or(u32::MAX);
+        let mut count = NameCount {
+            health: NameHealth::Whole,
+            counted: HashSet::new(),
+            base: None,
+            at: Instant::now(),
+            doublings: 0,
+        };
+        if let Some(last) = last {
+            // A new version may have mended the name.
+            let may_be_repaired = last.health != NameHealth::Whole && last.counted != all;
+            let doublings = if may_be_repaired { 0 } else { last.doublings };
+            if last.at.elapsed() >= lifetime * (1 << doublings) {
+                count.doublings = MAX_DOUBLINGS.min(doublings + 1);
+            } else if last.health == NameHealth::Whole {
+                count = last;
+            } else {
+                return last;
+            }
+        }
+
+        let mut base = count.base;
+        for (index, version) in live.versions().enumerate() {
+            if !count.counted.insert(count_key(version)) {
+                continue;
+            }
+            let job = fs.listing_job(version);
+            let vouching = base.filter(|(_, copies)| *copies >= version.replicas);
+            let mut listed = ListedChunks::new(version, vouching.map(|(manifest, _)| manifest), &job);
+            let health = self.count_version(fs, finder, &mut listed, version.replicas).await;
+            if health == NameHealth::Unreadable {
+                count.health = if index < live.heads.len() { health } else { NameHealth::HistoryUnreadable };
+                break;
+            }
+            count.health = count.health.max(health);
+            base = listed.as_base().map(|manifest| (manifest, version.replicas));
+            if index == 0 {
+                count.base = base;
+            }
+        }
+        NameCount { counted: all, ..count }
+    }
+
+    async fn count_version(
+        &self,
+        fs: &Fs,
+        finder: &mut HolderFinder,
+        listed: &mut ListedChunks<'_>,
+        wanted: u8,
+    ) -> NameHealth {
+        // Too few machines are a finding of their own.
+        let possible = self.keepers.len().min(wanted.into());
+        let mut health = NameHealth::Whole;
+        while let Some(chunks) = listed.next().await {
+            for holders in fs.holders_of(finder, &chunks, wanted).await {
+                if holders.is_empty() {
+                    return NameHealth::Unreadable;
+                }
+                if holders.iter().filter(|holder| self.keepers.contains(holder)).count() < possible {
+                    health = NameHealth::Short;
+                }
+            }
+        }
+        if listed.is_unreadable { NameHealth::Unreadable } else { health }
+    }
+}
+
+impl Fs {
+    /// Groups the live publications that the caller `takes`, and sorts the groups by name.
+    pub(crate) async fn live_names(&self, mut takes: impl FnMut(&Publication) -> bool) -> Result<Vec<LiveName>> {
+        let mut groups = HashMap::<_, Vec<_>>::new();
+        let mut pages = self.deps.catalogue.live_pages();
+        while let Some(page) = pages.try_next().await? {
+            for version in page.into_iter().filter(&mut takes) {
+                let subject = match owner_name(&version) {
+                    Some(name) => EntrySubject::Name(name.to_owned()),
+                    None => version.subject(),
+                };
+                groups.entry(subject).or_default().push(version);
+            }
+        }
+        let mut names = Vec::new();
+        for (subject, mut versions) in groups {
+            tokio::task::coop::consume_budget().await;
+            versions.sort_by(|a, b| a.name.cmp(&b.name).then(b.version.cmp(&a.version)));
+            let name = owner_name(&versions[0]).unwrap_or(&versions[0].label).to_owned();
+            let shared = self.deps.catalogue.shared(&subject);
+            let is_head = |version: &Publication| {
+                let mut heads = shared.active().flat_map(Timeline::heads);
+                heads.any(|head| head.version == version.version && head.key() == version.key())
+            };
+            let (heads, earlier) = versions.into_iter().partition(is_head);
+            names.push(LiveName { subject, name, heads, earlier });
+        }
+        names.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(names)
+    }
+
+    pub(crate) fn listing_job(&self, version: &Publication) -> FetchJob {
+        let fetch = self.deps.fetch.for_purpose(FetchPurpose::Background);
+        fetch.begin(version.root, vec![version.publisher], version.replicas)
+    }
+
+    /// Returns the holders of each chunk, this machine included.
+    pub(crate) async fn holders_of(
+        &self,
+        finder: &mut HolderFinder,
+        chunks: &[ChunkRef],
+        wanted: u8,
+    ) -> Vec<Vec<PeerId>> {
+        let hashes: Vec<_> = chunks.iter().map(|chunk| chunk.cid.hash).collect();
+        let mut found = finder.find(&hashes, wanted).await;
+        for (holders, is_here) in found.iter_mut().zip(self.held_here(chunks.to_vec()).await) {
+            if is_here {
+                holders.push(self.local());
+            }
+        }
+        found
+    }
+
+    /// Chunks that cannot be looked up count as absent.
+    async fn held_here(&self, chunks: Vec<ChunkRef>) -> Vec<bool> {
+        let count = chunks.len();
+        self.try_held_here(chunks).await.unwrap_or_else(|_| vec![false; count])
+    }
+
+    pub(crate) async fn try_held_here(&self, chunks: Vec<ChunkRef>) -> Result<Vec<bool>> {
+        let references = self.deps.references.clone();
+        let look_up = move || chunks.iter().map(|chunk| references.holds(chunk)).collect::<Result<_, _>>();
+        Ok(self.deps.blocking.run(look_up).await??)
+    }
+
+    /// Returns whether this machine has all of a version.
+    #[boxed]
+    pub async fn holds_all(&self, version: &Publication) -> bool {
+        let job = self.listing_job(version);
+        let mut listed = ListedChunks::new(version, None, &job);
+        while let Some(chunks) = listed.next().await {
+            if self.held_here(chunks).await.contains(&false) {
+                return false;
+            }
+        }
+        !listed.is_unreadable
+    }
+}
