@@ -152,7 +152,7 @@ part_clients() {
 
 part_benchmark() {
   build_tested
-  P2P_NODE=$tested scripts/bench.sh -s 1 -f 10
+  P2P_NODE=$tested cargo benchmark transfer -s 1 -f 10
 }
 
 # Private items are documented too, for contributors.

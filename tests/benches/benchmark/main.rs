@@ -1,5 +1,5 @@
 //! The benchmark program: `cargo benchmark --help`. It times the release build of `p2p-node` on Linux, beside baselines
-//! and other programs. The scripts `bench.sh`, `again.sh` and so on each run one of its commands.
+//! and other programs.
 
 mod again;
 mod archive;

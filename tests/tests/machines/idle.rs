@@ -1,4 +1,4 @@
-//! Traffic of an idle network and of a restart, and detection of a vanished machine. `scripts/idle.sh` measures the
+//! Traffic of an idle network and of a restart, and detection of a vanished machine. `cargo benchmark idle` measures the
 //! first two at realistic size and duration.
 //!
 //! Needs root and iproute2. Without them every test is reported as ignored, with the reason.
