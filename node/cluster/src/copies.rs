@@ -7,6 +7,7 @@ pub mod copy_check;
 pub mod fetch;
 pub mod holders;
 pub mod locate;
+pub mod read_cache;
 pub mod references;
 pub mod repair;
 pub mod replicate;

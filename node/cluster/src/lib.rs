@@ -1,10 +1,12 @@
-//! What the machines of a network do together: they keep [`copies`] of chunks, agree on [`names`], and know their
-//! [`peers`]. Nothing here knows a file or a folder.
+//! The distributed part of a node. It deals in chunks and signed versions, not in files or folders.
+//!
+//! Each module imports only those after it: [`maintenance`], [`copies`] of chunks, [`names`] and [`peers`].
 
 pub mod copies;
 pub mod date;
 #[cfg(any(test, feature = "simulated"))]
 pub mod fixture;
+pub mod maintenance;
 pub mod names;
 pub mod peers;
 mod sessions;
@@ -20,9 +22,9 @@ pub fn stored_formats() -> Vec<&'static dyn p2p_node_store::StoredFormat> {
         names::catalogue::records::FORMATS,
         names::catalogue_sync::fresh::FORMATS,
         names::catalogue_sync::joining::FORMATS,
-        names::rollout::FORMATS,
-        names::trash::FORMATS,
-        peers::duplicate_identity::FORMATS,
+        maintenance::rollout::FORMATS,
+        maintenance::trash::FORMATS,
+        maintenance::duplicate_identity::FORMATS,
         peers::member_list::FORMATS,
     ]
     .concat()

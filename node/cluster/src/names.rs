@@ -1,8 +1,5 @@
-//! Spreads and retains the signed versions of names.
+//! The catalogue of signed versions, and its synchronisation between peers. It knows nothing about chunks.
 
 pub mod catalogue;
 pub mod catalogue_sync;
-pub mod departed_versions;
-pub mod rollout;
-mod timers;
-pub mod trash;
+pub mod trash_clock;

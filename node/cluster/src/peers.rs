@@ -1,8 +1,4 @@
-//! Remembers the other machines, and checks their keys, identities and clocks.
+//! The list of known members, and a check of this machine's clock against theirs.
 
 pub mod clock_check;
-pub mod duplicate_identity;
-pub mod key_rotation;
-pub mod leaving;
 pub mod member_list;
-pub mod peer_cache;

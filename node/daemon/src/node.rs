@@ -28,15 +28,13 @@ use futures::StreamExt as _;
 use libp2p::{Multiaddr, PeerId, identity::Keypair, multiaddr::Protocol};
 use p2p_node_backup::{BackupDeps, BackupService};
 use p2p_node_cluster::{
-    copies::{archive, fetch::ReadCache, locate::LocateService},
+    copies::{archive, locate::LocateService, read_cache::ReadCache},
+    maintenance::{duplicate_identity, duplicate_identity::DuplicateDetector, key_rotation, peer_cache},
     names::{
         catalogue::{Catalogue, CatalogueStartError},
         catalogue_sync,
     },
-    peers::{
-        clock_check, clock_check::WrongClock, duplicate_identity, duplicate_identity::DuplicateDetector, key_rotation,
-        member_list, peer_cache,
-    },
+    peers::{clock_check, clock_check::WrongClock, member_list},
 };
 use p2p_node_folder::sync::SyncService;
 use p2p_node_net as net;

@@ -478,7 +478,7 @@ impl Settings {
             duty,
             scrub_period: partial.scrub_period.unwrap_or(DEFAULT_SCRUB_PERIOD),
             trash_unnamed: partial.trash_period.is_some() || partial.gc_grace.is_none(),
-            trash_period: partial.trash_period.unwrap_or(p2p_node_cluster::names::trash::DEFAULT_TRASH_PERIOD),
+            trash_period: partial.trash_period.unwrap_or(p2p_node_cluster::maintenance::trash::DEFAULT_TRASH_PERIOD),
             listen: partial.listen.unwrap_or_default(),
             bootstrap: partial.bootstrap.unwrap_or_default(),
             mdns: partial.mdns.unwrap_or(true),

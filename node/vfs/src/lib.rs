@@ -65,7 +65,8 @@ use p2p_node_cluster::{
         archive::ArchiveRecords, baseline::Baselines, fetch::FetchService, locate::LocateService,
         references::ReferenceTable, repair::RepairService, replicate::ReplicateService, transfer::TransferService,
     },
-    names::{catalogue::CataloguePublisher, catalogue_sync::CatalogueSyncService, rollout::ManifestRollout},
+    maintenance::rollout::ManifestRollout,
+    names::{catalogue::CataloguePublisher, catalogue_sync::CatalogueSyncService},
 };
 pub use p2p_node_cluster::{
     copies::{

@@ -12,10 +12,13 @@ use std::{
 };
 
 use futures::TryStreamExt as _;
-use p2p_node_cluster::copies::{
-    copy_check::{MAX_PUBLICATIONS, owner_name},
-    fetch::{FetchJob, FetchPurpose},
-    holders::HolderFinder,
+use p2p_node_cluster::{
+    copies::{
+        copy_check::MAX_PUBLICATIONS,
+        fetch::{FetchJob, FetchPurpose},
+        holders::HolderFinder,
+    },
+    names::catalogue::owner_name,
 };
 use p2p_node_util::boxed;
 use p2p_protocol::{

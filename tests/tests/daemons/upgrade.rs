@@ -3,7 +3,7 @@
 
 use std::{env, fs, ops::Range, os::unix::fs::MetadataExt as _, path::Path, thread::sleep, time::Duration};
 
-use p2p_node::{cluster::peers::peer_cache, store::Store};
+use p2p_node::{cluster::maintenance::peer_cache, store::Store};
 use p2p_protocol::{HashCode, Multihash};
 use p2p_tests::{
     drive::DriveClient,

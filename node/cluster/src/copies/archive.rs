@@ -31,7 +31,7 @@ use self::{
     record::{ARCHIVED, ArchiveRecord, IS_ARCHIVE, PREFIX, entry_prefix},
     rules::{HeldAs, held_as},
 };
-use super::{references::ReferenceTable, repair::short_hash};
+use super::references::{ReferenceTable, short_hash};
 use crate::names::catalogue::{Catalogue, migrate::is_stored, now_milliseconds, trash_tree_name};
 
 /// Records that are read at a time: about a millisecond.

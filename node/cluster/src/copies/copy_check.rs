@@ -22,6 +22,7 @@ use super::{
     repair::{RepairDeps, RepairOverview, RepairService},
     transfer::PeerHandshake,
 };
+use crate::names::catalogue::owner_name;
 
 /// Number of nearest machines that are asked.
 const MAX_ASKED: usize = 20;
@@ -83,15 +84,6 @@ impl WantedCopies {
         if publication.lineage.yields && publication.publisher == local {
             self.yielded.extend(publication.name.clone());
         }
-    }
-}
-
-/// Returns the name by which a user knows a publication. That of a snapshot is `NAME@SERIES`.
-pub fn owner_name(publication: &Publication) -> Option<&str> {
-    let name = publication.name.as_deref()?;
-    match name.rsplit_once('@') {
-        Some((owner, _series)) if publication.lineage.snapshot_of.is_some() => Some(owner),
-        _ => Some(name),
     }
 }
 

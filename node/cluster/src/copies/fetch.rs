@@ -10,7 +10,6 @@ mod driver;
 mod manifest_diff;
 mod node_cache;
 mod prefetch;
-mod read_cache;
 #[cfg(test)]
 mod tests;
 
@@ -34,15 +33,16 @@ use p2p_protocol::{
 use tokio::{sync::Mutex, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
+pub use self::prefetch::ManifestPrefetcher;
 use self::{
     absent::AbsentPeers,
     asked::AskedPeers,
     driver::{FetchPeers, FetchQueue, PeerFetchError, driver},
     node_cache::NodeCache,
 };
-pub use self::{prefetch::ManifestPrefetcher, read_cache::ReadCache};
 use super::{
     locate::LocateService,
+    read_cache::ReadCache,
     transfer::{TransferError, TransferService},
 };
 

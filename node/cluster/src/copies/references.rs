@@ -588,3 +588,9 @@ fn edit(entry: &ChunkRef, change: RowChange) -> (Key, TableEdit) {
 
 #[cfg(test)]
 mod tests;
+
+/// Returns the first eight bytes of the BLAKE3 hash. No key is needed: the id protects no secret, and rows are local.
+pub(crate) fn short_hash(bytes: &[u8]) -> u64 {
+    let [a, b, c, d, e, f, g, h, ..] = Multihash::of(p2p_protocol::HashCode::Blake3, bytes).digest;
+    u64::from_be_bytes([a, b, c, d, e, f, g, h])
+}

@@ -46,7 +46,6 @@ use tokio::{
     time::Duration,
 };
 
-pub(super) use self::index_source::short_hash;
 use self::{
     driver::RepairDriver, index_progress::SharedIndexProgress, indexer_driver::IndexerDriver, query::RepairQuery,
     table_check::RepairSenders, unreadable::UnreadableVersions,

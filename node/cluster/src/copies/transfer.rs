@@ -52,7 +52,7 @@ pub use self::session::OfferReply;
 use self::{
     bulk::BulkPace, presence::LocalPresence, serve::TransferBudget, session::TransferSession, stream::TransferTraffic,
 };
-use super::{fetch::ReadCache, references::ReferenceTable, throttle::BackgroundThrottle};
+use super::{read_cache::ReadCache, references::ReferenceTable, throttle::BackgroundThrottle};
 
 /// Bytes per permit of the semaphores that limit chunks in flight.
 pub(crate) const UNIT_BYTES: u64 = 1024;

@@ -73,7 +73,7 @@ pub use self::{
     snapshots::{local_date, local_offset_minutes},
     trash_trees::trash_tree_name,
 };
-use crate::{names::trash::OverdueTrash, peers::member_list::SharedMemberList};
+use crate::{names::trash_clock::OverdueTrash, peers::member_list::SharedMemberList};
 
 /// Capacity of the gossip queue. A message is under a kilobyte and takes about 50 µs to verify. Catch-up recovers any
 /// that overflow.
@@ -369,4 +369,13 @@ async fn validate_gossip(ledger: &Ledger, limiter: &mut GossipLimiter, message: 
 /// Encodes a publication as a gossip message.
 fn gossip_payload(signed: &SignedPublication) -> bytes::Bytes {
     announce::encode(signed).into()
+}
+
+/// Returns the name by which a user knows a publication. That of a snapshot is `NAME@SERIES`.
+pub fn owner_name(publication: &Publication) -> Option<&str> {
+    let name = publication.name.as_deref()?;
+    match name.rsplit_once('@') {
+        Some((owner, _series)) if publication.lineage.snapshot_of.is_some() => Some(owner),
+        _ => Some(name),
+    }
 }

@@ -42,12 +42,9 @@ use session::{CatalogueSyncBudget, CatalogueSyncSummary};
 use tokio::sync::{broadcast, mpsc, watch};
 
 use super::catalogue::{Catalogue, CatalogueStartError, FirstCatalogueSync, ledger::Ledger};
-use crate::{
-    copies::references::ReferenceTable,
-    sessions::{
-        SessionError, serve,
-        serve::{SESSION_TIMEOUT, SessionHandler},
-    },
+use crate::sessions::{
+    SessionError, serve,
+    serve::{SESSION_TIMEOUT, SessionHandler},
 };
 
 /// Capacity of the queue that reports served sessions to the scheduler. A dropped report costs one redundant session.
@@ -108,7 +105,11 @@ impl CatalogueSyncService {
     }
 }
 
-/// Starts serving and opening catch-up sessions for `catalogue`. `seed` seeds the schedule.
+/// A test of a peer, supplied by a higher layer.
+pub type PeerPredicate = Box<dyn Fn(&PeerId) -> bool + Send + Sync>;
+
+/// Starts serving and opening catch-up sessions for `catalogue`. `seed` seeds the schedule, and peers
+/// for which `is_established` holds are served before strangers.
 ///
 /// # Errors
 /// Fails if the store cannot be read or the protocol's streams cannot be accepted.
@@ -116,7 +117,7 @@ impl CatalogueSyncService {
 pub async fn start(
     network: Network,
     catalogue: &Catalogue,
-    references: ReferenceTable,
+    is_established: PeerPredicate,
     blocking: BlockingPool,
     seed: u64,
     workers: &TaskGroup,
@@ -135,7 +136,7 @@ pub async fn start(
         (broadcast::Sender::new(CHANNEL_CAPACITY), mpsc::channel(CHANNEL_CAPACITY));
     let server = CatalogueSyncServer {
         ledger: ledger.clone(),
-        references,
+        is_established,
         member_store: member_store.clone(),
         blocking: blocking.clone(),
         network: network.clone(),
@@ -335,7 +336,7 @@ async fn handle_outcome(
 struct CatalogueSyncServer {
     ledger: Arc<Ledger>,
     /// Used to distinguish known peers from strangers.
-    references: ReferenceTable,
+    is_established: PeerPredicate,
     member_store: Arc<MemberStore>,
     blocking: BlockingPool,
     network: Network,
@@ -355,7 +356,7 @@ impl SessionHandler for CatalogueSyncServer {
     type Done = CatalogueSyncSummary;
 
     fn is_known(&self, peer: &PeerId) -> bool {
-        self.references.is_established(peer)
+        (self.is_established)(peer)
     }
 
     fn session(

@@ -13,6 +13,7 @@ use p2p_node_cluster::{
         archive::withdrawn_versions,
         repair::{pins, pins::PinTarget},
     },
+    maintenance::peer_cache,
     names::catalogue::{
         adoption::{AdoptedFolder, name_of_setting, series_names},
         migrate::{
@@ -20,7 +21,6 @@ use p2p_node_cluster::{
             stored_entry,
         },
     },
-    peers::peer_cache,
 };
 use p2p_node_store::{RecordKind, Store, StoreError};
 use p2p_node_util::boxed;

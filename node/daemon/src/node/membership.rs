@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use p2p_node_cluster::{names::catalogue_sync, peers::peer_cache};
+use p2p_node_cluster::{maintenance::peer_cache, names::catalogue_sync};
 use p2p_node_content::ingest;
 use p2p_node_store::{Store, StoreError, format_1};
 use p2p_node_util::boxed;

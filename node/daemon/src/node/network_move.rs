@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use libp2p::PeerId;
-use p2p_node_cluster::{names::catalogue_sync, peers::peer_cache};
+use p2p_node_cluster::{maintenance::peer_cache, names::catalogue_sync};
 use p2p_node_content::{
     migrate,
     migrate::survey::{KeepContent, MigratedContent, survey},

@@ -6,8 +6,8 @@ use std::path::Path;
 use bytes::Bytes;
 use libp2p::{PeerId, identity::Keypair};
 use p2p_node_cluster::{
+    maintenance::{duplicate_identity, peer_cache},
     names::{catalogue, catalogue_sync},
-    peers::{duplicate_identity, peer_cache},
 };
 use p2p_node_store::{RecordKind, RecordTable, Store, StoreError, StoredFormats};
 use p2p_node_util::boxed;

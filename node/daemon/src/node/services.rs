@@ -17,19 +17,17 @@ use p2p_node_cluster::{
         audit::AuditService,
         baseline::Baselines,
         copy_check::CopyCheck,
-        fetch::{FetchPurpose, FetchService, ReadCache},
+        fetch::{FetchPurpose, FetchService},
         locate::LocateService,
+        read_cache::ReadCache,
         references::ReferenceTable,
         repair::{RepairDeps, RepairService, drain},
         replicate::ReplicateService,
         scrub::ScrubService,
         transfer::TransferService,
     },
-    names::{
-        catalogue::Catalogue, catalogue_sync, catalogue_sync::CatalogueSyncService, departed_versions,
-        rollout::ManifestRollout, trash,
-    },
-    peers::leaving::LeavingService,
+    maintenance::{copy_settings, departed_versions, leaving::LeavingService, rollout::ManifestRollout, trash},
+    names::{catalogue::Catalogue, catalogue_sync, catalogue_sync::CatalogueSyncService},
 };
 use p2p_node_content::{
     archive::{ArchiveDeps, ArchiveService},
@@ -234,10 +232,11 @@ impl Services {
         )
         .await?;
         let catalogue = Catalogue::clone(&publisher);
+        let table = references.clone();
         let catalogue_sync = catalogue_sync::start(
             network.clone(),
             &catalogue,
-            references.clone(),
+            Box::new(move |peer| table.is_established(peer)),
             blocking.clone(),
             seed,
             &workers.group(),
@@ -362,7 +361,7 @@ impl Services {
             trash::start(repair.clone(), rollout.clone(), trash_period, &top_tasks);
             departed_versions::start(repair.clone(), trash_period, &top_tasks);
         }
-        catalogue.obey_copy_settings(repair.clone(), trash_period, &top_tasks);
+        copy_settings::start(repair.clone(), trash_period, &top_tasks);
         let (task_catalogue, task_locate) = (catalogue.clone(), locate.clone());
         top_tasks.spawn("known publishers", |work| track_known_publishers(task_catalogue, task_locate, work));
         Ok(Self {

@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use libp2p::identity::Keypair;
-use p2p_node_cluster::copies::fetch::FetchPurpose;
-use p2p_node_cluster::peers::peer_cache;
+use p2p_node_cluster::{copies::fetch::FetchPurpose, maintenance::peer_cache};
 use p2p_node_content::{
     ingest,
     migrate::format_1::{ADOPT_AFTER, PassReport, Republisher},

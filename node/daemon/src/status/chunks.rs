@@ -2,7 +2,7 @@
 
 use futures::{StreamExt as _, future::OptionFuture, stream, stream::BoxStream};
 use p2p_node_cluster::copies::{
-    fetch::ReadCache,
+    read_cache::ReadCache,
     repair::{CopyKind, gc::GcOutcome},
 };
 use p2p_node_content::inspect::{DagCheck, ListingDiff};

@@ -1,13 +1,12 @@
 //! Maps publications to the sources that the indexer reads, and to their ids in the reference table.
 
 use p2p_protocol::{
-    HashCode, Multihash,
     catalogue::Publication,
     manifest::ManifestRef,
     replication::{history::HistoryVersions, indexer::IndexerSource},
 };
 
-use crate::names::catalogue::Catalogue;
+use crate::{copies::references::short_hash, names::catalogue::Catalogue};
 
 /// Returns a publication's id in the reference table. All versions of a history have the same id.
 pub(super) fn reference_id(publication: &Publication) -> u64 {
@@ -16,12 +15,6 @@ pub(super) fn reference_id(publication: &Publication) -> u64 {
     }
     let bytes = [&publication.key().0[..], &publication.version.to_be_bytes(), &publication.root.to_bytes()].concat();
     short_hash(&bytes)
-}
-
-/// Returns the first eight bytes of the BLAKE3 hash. No key is needed: the id protects no secret, and rows are local.
-pub(crate) fn short_hash(bytes: &[u8]) -> u64 {
-    let [a, b, c, d, e, f, g, h, ..] = Multihash::of(HashCode::Blake3, bytes).digest;
-    u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
 /// Returns the id of a publication whose number of copies is not the signed one. Rows record that number with the id.

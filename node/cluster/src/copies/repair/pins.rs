@@ -14,8 +14,8 @@ use p2p_protocol::{
     replication::{PIN, indexer::IndexerSource},
 };
 
-use super::{RepairError, RepairService, index_source::short_hash};
-use crate::names::catalogue::Catalogue;
+use super::{RepairError, RepairService};
+use crate::{copies::references::short_hash, names::catalogue::Catalogue};
 
 /// Maximum number of pins. All are read at start and on every change, at under a kilobyte each. Users who need more can
 /// pin a directory or ask for more copies.

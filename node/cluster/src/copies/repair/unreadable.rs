@@ -23,10 +23,10 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{RepairDeps, RepairError, RepairService, short_hash};
-use crate::copies::{
-    copy_check::owner_name,
-    references::{ReferenceTable, UnreadableKey, UnreadableNote},
+use super::{RepairDeps, RepairError, RepairService};
+use crate::{
+    copies::references::{ReferenceTable, UnreadableKey, UnreadableNote, short_hash},
+    names::catalogue::owner_name,
 };
 
 /// Running time after which the user is told, or the grace period if that is shorter. A laptop's night stays below it.

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{ReplicateInner, ReplicateService, renew::CONCURRENT_RESENDS};
-use crate::copies::{fetch::ReadCache, references::NeededChunks};
+use crate::copies::{read_cache::ReadCache, references::NeededChunks};
 
 /// Bounds of the pause between two passes. It doubles while nothing is written and nothing leaves.
 const MIN_PAUSE: Duration = Duration::from_secs(1);

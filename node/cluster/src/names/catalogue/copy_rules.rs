@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use super::{copy_settings::name_of_setting, records::NetworkTag};
-use crate::names::trash::TrashClock;
+use crate::names::trash_clock::TrashClock;
 
 /// By the network tag and the name's [tag](tag_of).
 const RULES: RecordTable<RuledName> = RecordTable::json(RecordKind::CopyRule);

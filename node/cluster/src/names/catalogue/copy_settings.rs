@@ -6,10 +6,8 @@ use std::{
     time::Duration,
 };
 
-use p2p_node_util::{
-    boxed, lock,
-    worker::{NextRound, RoundOutcome, TaskGroup, Worker, WorkerPlan},
-};
+use p2p_node_store::StoreError;
+use p2p_node_util::{boxed, lock};
 use p2p_protocol::{
     PeerId,
     catalogue::{EntrySubject, Lineage, MAX_REPLICAS, Publication, ShortPublisher, Timeline},
@@ -20,10 +18,7 @@ use super::{
     copy_rules::{CopyRule, RuledTimeline},
     notes::NoteKind,
 };
-use crate::{
-    copies::repair::RepairService,
-    names::trash::{TrashClock, check_interval},
-};
+use crate::names::trash_clock::TrashClock;
 
 /// Returns the name that a publication may be a setting for.
 pub fn name_of_setting(note: &Publication) -> Option<String> {
@@ -33,35 +28,6 @@ pub fn name_of_setting(note: &Publication) -> Option<String> {
 
 fn count_in(note: &Publication) -> u8 {
     note.lineage.snapshot_of.unwrap_or(0).min(MAX_REPLICAS.into()) as u8
-}
-
-struct CopySettingsWorker {
-    catalogue: Catalogue,
-    repair: RepairService,
-    trash_period: Duration,
-}
-
-impl Worker for CopySettingsWorker {
-    async fn round(&mut self) -> RoundOutcome {
-        let catalogue = &self.catalogue;
-        let rules = &catalogue.ledger.copy_rules;
-        while let Some(name) = rules.next_unreviewed() {
-            catalogue.review_copies(&name);
-            tokio::task::coop::consume_budget().await;
-        }
-        let now = TrashClock::now(&self.repair);
-        // The machine that asked may have been excluded during the wait, which merges nothing.
-        for name in rules.ending_waits(now, self.trash_period) {
-            catalogue.review_copies(&name);
-        }
-        rules.advance(now, self.trash_period);
-        rules.save(catalogue.ledger.store()).await?;
-        Ok(NextRound::After(check_interval(self.trash_period)))
-    }
-
-    async fn woken(&mut self) {
-        self.catalogue.ledger.copy_rules.has_work.notified().await;
-    }
 }
 
 impl Catalogue {
@@ -80,10 +46,29 @@ impl Catalogue {
         NoteKind::Copies.entry_names(line)
     }
 
-    /// Keeps the rules in line with the settings until the node stops.
-    pub fn obey_copy_settings(&self, repair: RepairService, trash_period: Duration, tasks: &TaskGroup) {
-        let worker = CopySettingsWorker { catalogue: self.clone(), repair, trash_period };
-        tasks.drive(WorkerPlan::new("numbers of copies"), worker);
+    /// Brings the rules in line with the settings, and saves them.
+    pub(crate) async fn apply_copy_settings(
+        &self,
+        clock: impl Fn() -> TrashClock,
+        trash_period: Duration,
+    ) -> Result<(), StoreError> {
+        let rules = &self.ledger.copy_rules;
+        while let Some(name) = rules.next_unreviewed() {
+            self.review_copies(&name);
+            tokio::task::coop::consume_budget().await;
+        }
+        let now = clock();
+        // The machine that asked may have been excluded during the wait, which merges nothing.
+        for name in rules.ending_waits(now, trash_period) {
+            self.review_copies(&name);
+        }
+        rules.advance(now, trash_period);
+        rules.save(self.ledger.store()).await
+    }
+
+    /// Waits until [`apply_copy_settings`](Self::apply_copy_settings) has work to do.
+    pub(crate) async fn copy_settings_changed(&self) {
+        self.ledger.copy_rules.has_work.notified().await;
     }
 
     fn review_copies(&self, name: &str) {

@@ -1,5 +1,5 @@
 //! Holds back the removals that other machines sign for one that has left, until this node
-//! [agrees](crate::names::departed_versions).
+//! [agrees](crate::maintenance::departed_versions).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

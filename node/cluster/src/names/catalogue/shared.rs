@@ -15,7 +15,7 @@ use super::{
     ledger::{Ledger, PublishDecision},
     publish::now_milliseconds,
 };
-use crate::names::trash::OverdueTrash;
+use crate::names::trash_clock::OverdueTrash;
 
 type Result<T> = std::result::Result<T, PublishError>;
 

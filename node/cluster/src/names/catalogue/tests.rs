@@ -71,8 +71,16 @@ async fn start_in(
     let catalogue = started.expect("it starts");
     let references = ReferenceTable::open_with(store.clone(), Duration::from_secs(3600)).expect("it is read");
     let blocking = BlockingPool::new(workers.group());
-    let catalogue_sync =
-        catalogue_sync::start(network, &catalogue, references, blocking, 1, &workers.group()).await.expect("it starts");
+    let catalogue_sync = catalogue_sync::start(
+        network,
+        &catalogue,
+        Box::new(move |peer| references.is_established(peer)),
+        blocking,
+        1,
+        &workers.group(),
+    )
+    .await
+    .expect("it starts");
     CatalogueFixture { peer, keypair, store, catalogue, catalogue_sync, workers }
 }
 

@@ -34,8 +34,14 @@ async fn introduction_counts_only_once_its_publications_are_on_disk() {
             assert!(workers.stop(TIMEOUT).await);
         }
         let (references, tasks) = (ReferenceTable::open(store.clone()).expect("open"), TaskGroup::detached());
-        let started =
-            catalogue_sync::start(network, &catalogue, references, BlockingPool::new(tasks.clone()), 1, &tasks);
+        let started = catalogue_sync::start(
+            network,
+            &catalogue,
+            Box::new(move |peer| references.is_established(peer)),
+            BlockingPool::new(tasks.clone()),
+            1,
+            &tasks,
+        );
         let catalogue_sync = started.await.expect("start");
         fabric.connect(founder.peer, peer(2));
         tokio::time::sleep(TIMEOUT).await;

@@ -4,11 +4,9 @@
 //! The period begins when this node finds the mark, and the mark's own time is ignored. Neither a wrong date on the
 //! remover nor a long absence can therefore undo a restoration that this node has yet to hear of.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
+use crate::names::trash_clock::{OverdueTrash, TrashClock};
 use bytes::Bytes;
 use p2p_node_store::{RecordKind, RecordTable, StoreError, StoredFormats};
 use p2p_node_util::worker::{NextRound, RoundOutcome, Setback, TaskGroup, Worker, WorkerPlan, WorstSetback};
@@ -17,14 +15,12 @@ use p2p_protocol::{
     catalogue::{EntrySubject, Publication, Timeline},
     reconcile::Fingerprint,
 };
-use serde::{Deserialize, Serialize};
 
-use super::{
-    catalogue::{Catalogue, excluded::SurplusVersion},
-    rollout::ManifestRollout,
-    timers::SavedTimers,
+use super::{rollout::ManifestRollout, timers::SavedTimers};
+use crate::{
+    copies::repair::RepairService,
+    names::catalogue::{Catalogue, excluded::SurplusVersion},
 };
-use crate::{copies::repair::RepairService, peers::clock_check::unix_seconds};
 
 /// How long removed content can be restored, unless configured otherwise.
 pub const DEFAULT_TRASH_PERIOD: Duration = Duration::from_secs(30 * 86_400);
@@ -35,9 +31,6 @@ pub(super) const TIMERS: RecordTable<TrashClock> =
     RecordTable::new(RecordKind::TrashTimer, |clock| clock.encode(), |_, value| TrashClock::decode(value));
 pub(crate) const FORMATS: StoredFormats = &[&TIMERS];
 
-/// Running time that must pass whatever the date says.
-const MIN_RUNNING: Duration = Duration::from_secs(86_400);
-
 /// How long every edit stays.
 pub(super) const DAY: Duration = Duration::from_secs(25 * 3600);
 
@@ -45,44 +38,6 @@ pub(super) const DAY: Duration = Duration::from_secs(25 * 3600);
 const CHECKS_PER_PERIOD: u32 = 24;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
-
-/// For each other writer, the names whose trash period is over here, and which only it can withdraw.
-pub type OverdueTrash = BTreeMap<PeerId, BTreeSet<String>>;
-
-/// A moment on both of this node's clocks, in seconds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct TrashClock {
-    pub(super) date: u64,
-    pub(super) running: u64,
-}
-
-impl TrashClock {
-    pub(super) fn now(repair: &RepairService) -> Self {
-        Self { date: unix_seconds(), running: repair.local_time().0 }
-    }
-
-    /// Returns whether a period can have begun at this moment. The running clock goes back if the index is rebuilt.
-    pub(super) fn is_before(self, now: Self) -> bool {
-        self.running <= now.running.saturating_add(MIN_RUNNING.as_secs())
-    }
-
-    /// Returns whether a period that began at this moment is over. The date serves machines that are mostly off.
-    pub(super) fn has_passed(self, period: Duration, now: Self) -> bool {
-        // Both clocks count whole seconds, so a difference can be almost a second too long.
-        let since = |now: u64, then: u64| Duration::from_secs(now.saturating_sub(then).saturating_sub(1));
-        let (running, date) = (since(now.running, self.running), since(now.date, self.date));
-        running >= period || running >= MIN_RUNNING && date >= period
-    }
-
-    fn encode(self) -> Bytes {
-        [self.date, self.running].map(u64::to_be_bytes).concat().into()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let [date, running, ..] = bytes.as_chunks().0 else { return None };
-        Some(Self { date: u64::from_be_bytes(*date), running: u64::from_be_bytes(*running) })
-    }
-}
 
 /// Returns the time between two checks of a period.
 pub(super) fn check_interval(period: Duration) -> Duration {

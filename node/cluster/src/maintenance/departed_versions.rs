@@ -20,11 +20,16 @@ use p2p_protocol::{
 };
 
 use super::{
-    catalogue::{Catalogue, PublishError, excluded::SurplusVersion, now_milliseconds},
     timers::SavedTimers,
-    trash::{DAY, TrashClock, check_interval, surplus_key},
+    trash::{DAY, check_interval, surplus_key},
 };
-use crate::copies::repair::{RepairDeps, RepairService};
+use crate::{
+    copies::repair::{RepairDeps, RepairService},
+    names::{
+        catalogue::{Catalogue, PublishError, excluded::SurplusVersion, now_milliseconds},
+        trash_clock::TrashClock,
+    },
+};
 
 /// Seconds for which the tombstone of a container stays: twice as long as an unwatched machine stays on the roster.
 const TOMBSTONE_LIFE: u64 = 60 * 86_400;

@@ -18,8 +18,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::member_list::SharedMemberList;
-use crate::copies::repair::RepairDeps;
+use crate::{copies::repair::RepairDeps, peers::member_list::SharedMemberList};
 
 /// What an ephemeral machine's stop may add to its 10 s. If no peer hears it, its silence has the same effect.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,12 +2,19 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use crate::peers::clock_check::unix_seconds;
 use bytes::Bytes;
 use p2p_node_store::StoreError;
 use p2p_protocol::replication::LocalTime;
 
-use super::trash::{TIMERS, TrashClock};
-use crate::copies::repair::RepairService;
+use super::trash::TIMERS;
+use crate::{copies::repair::RepairService, names::trash_clock::TrashClock};
+
+impl TrashClock {
+    pub(super) fn now(repair: &RepairService) -> Self {
+        Self { date: unix_seconds(), running: repair.local_time().0 }
+    }
+}
 
 /// One group of timers in the log.
 pub(super) struct SavedTimers {

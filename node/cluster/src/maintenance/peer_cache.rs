@@ -19,8 +19,10 @@ use p2p_protocol::{addresses::PEER_CACHE_BUDGET, locate::SEEN_WINDOW};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{clock_check::unix_seconds, member_list::SharedMemberList};
-use crate::copies::locate::LocateService;
+use crate::{
+    copies::locate::LocateService,
+    peers::{clock_check::unix_seconds, member_list::SharedMemberList},
+};
 
 const TREE: &str = "peers";
 /// Delay between writes, so that a burst of table changes needs only one.
