@@ -133,6 +133,91 @@ fn fronts_see_only_the_file_system_the_folders_and_the_status() {
     }
 }
 
+/// Returns the modules of its own crate that a file names, as paths of up to two components such as `copies/fetch`.
+fn imported_modules(file: &SourceFile, sources: &str) -> Vec<String> {
+    let own = file.path.strip_prefix(sources).expect("a file of the crate").with_extension("");
+    let code = Vec::from_iter(file.shipped_code().map(|(_, code)| code)).join("\n").replace("::", " ");
+    let code = code.replace('{', " { ").replace('}', " } ").replace(',', " , ").replace(';', " ; ");
+    let mut found = Vec::new();
+    // The path that is being read, and the paths before each brace that is still open.
+    let mut path: Option<PathBuf> = None;
+    let mut prefixes = Vec::new();
+    for word in code.split_whitespace() {
+        match word {
+            "crate" => path = Some(PathBuf::new()),
+            "super" => path = path.as_ref().unwrap_or(&own).parent().map(Path::to_owned),
+            "{" => prefixes.push(path.clone()),
+            "," | "}" | ";" => {
+                found.extend(path.take().map(|path| PathBuf::from_iter(path.iter().take(2))));
+                match word {
+                    "," => path = prefixes.last().cloned().flatten(),
+                    "}" => drop(prefixes.pop()),
+                    _ => {}
+                }
+            }
+            name => path.iter_mut().for_each(|path| path.push(name)),
+        }
+    }
+    found.iter().map(|path| path.to_string_lossy().replace('\\', "/")).collect()
+}
+
+/// Returns the imports below `sources` that go from a module in `layers` to one that comes before it there.
+fn upward_imports(sources: &str, layers: &[&str]) -> Vec<String> {
+    let layer_of = |module: &Path| layers.iter().position(|layer| module.starts_with(layer));
+    let mut violations = Vec::new();
+    for file in files(sources, "rs") {
+        let module = file.path.strip_prefix(sources).expect("a file of the crate").with_extension("");
+        let Some(own) = layer_of(&module) else { continue };
+        for imported in imported_modules(&file, sources) {
+            if layer_of(Path::new(&imported)).is_some_and(|layer| layer < own) {
+                violations.push(format!("{} imports {imported}", file.path.display()));
+            }
+        }
+    }
+    violations
+}
+
+#[test]
+fn imports_in_the_cluster_crate_run_one_way() {
+    let mut layers = vec![
+        "maintenance",
+        "copies/baseline",
+        "copies/scrub",
+        "copies/copy_check",
+        "copies/repair",
+        "copies/archive",
+        "copies/audit",
+        "copies/replicate",
+        "copies/holders",
+        "copies/fetch",
+        "copies/locate",
+        "copies/transfer",
+        // The modules of `copies` that import no other.
+        "copies",
+        "names/catalogue_sync",
+        "names/catalogue",
+        "names",
+        "peers",
+    ];
+    assert_none(&upward_imports("node/cluster/src", &layers));
+    layers.reverse();
+    assert!(!upward_imports("node/cluster/src", &layers).is_empty(), "the check finds no imports at all");
+}
+
+#[test]
+fn health_is_separate_from_setup_and_settings() {
+    const SOURCES: &str = "node/daemon/src";
+    for below in ["settings", "identity", "https", "first_run", "system_service", "report", "messages"] {
+        assert_none(&upward_imports(SOURCES, &["health", below]));
+    }
+    for above in ["first_run", "system_service", "records", "backups", "devices"] {
+        assert_none(&upward_imports(SOURCES, &[above, "health"]));
+    }
+    assert_none(&upward_imports(SOURCES, &["node", "health/verdict"]));
+    let root = files(SOURCES, "rs").into_iter().find(|file| file.path.ends_with("health.rs")).expect("it exists");
+    assert!(!root.text.contains(" mod "), "the modules of `health` must stay private");
+}
+
 /// These crates are not built with `cfg(test)`, so a test inside them would never run.
 #[test]
 fn no_test_is_in_a_crate_that_runs_none() {

@@ -13,12 +13,11 @@ use tokio::sync::watch::Sender;
 
 use crate::{
     error::{Error, Result},
-    monitor::{Monitor, backup_lines},
+    health::{Monitor, backup_lines, known_gaps, sync_line, with_labels},
     node::{LocalNode, Services},
     report::{
         BackupAccess, BackupLine, BackupPruneReport, BackupRestoreLine, BackupRunReport, BackupVerifyReport, rfc3339,
     },
-    status::{known_gaps, sync_line, with_labels},
 };
 
 /// A repository as a user gives it.

@@ -7,13 +7,12 @@ use p2p_node_vfs::{FsError, LoginAccount, LoginMark};
 use p2p_protocol::catalogue::WriterKind;
 
 use crate::{
+    calendar::DAY,
+    health::{ClaimedName, DeviceFacts, DeviceShortage, StoreSpace},
     identity::meter::LoginMeter,
-    monitor::DAY,
     node::LocalNode,
     report::{LoginKind, LoginLine},
     settings::units::{human_duration, human_size},
-    status::StoreSpace,
-    verdict::devices::{ClaimedName, DeviceFacts, DeviceShortage},
 };
 
 /// A limited login leaves one part in so many of the room to the members, and so many bytes at most.

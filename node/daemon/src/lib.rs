@@ -2,18 +2,17 @@
 
 pub mod accounts;
 pub mod backups;
+mod calendar;
 mod devices;
 pub mod error;
 pub mod first_run;
+pub mod health;
 pub mod https;
 pub mod identity;
 pub mod messages;
-pub mod monitor;
 pub mod node;
 pub mod records;
 pub mod report;
 pub mod settings;
 pub mod shares;
-pub mod status;
 pub mod system_service;
-pub mod verdict;

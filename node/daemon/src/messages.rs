@@ -592,6 +592,17 @@ impl From<NetError> for Error {
     }
 }
 
+/// Returns "a", "a and b", "a, b and c", or the first five "and others".
+pub(crate) fn listed(mut names: Vec<String>) -> String {
+    const MAX_NAMED: usize = 5;
+    if names.len() > MAX_NAMED {
+        names.truncate(MAX_NAMED);
+        names.push("others".to_owned());
+    }
+    let last = names.pop().unwrap_or_default();
+    if names.is_empty() { last } else { format!("{} and {last}", names.join(", ")) }
+}
+
 #[cfg(test)]
 mod tests {
     use p2p_node_cluster::copies::fetch::FetchError;

@@ -75,13 +75,15 @@ pub use self::{
 use crate::{
     backups::NodeBackups,
     devices::DeviceAccount,
+    health,
+    health::Monitor,
     https::HttpsCertificate,
     identity,
     identity::{IdentityError, logins::DeviceLogins, network::SavedNetwork, web::ReplacedAccess},
-    monitor::{self, Monitor},
     report::LoginLine,
     settings::{DEFAULT_PORT, DecidingFiles, MachineRole, NodeOptions, SettingChange, Settings},
-    shares::{self, Shares},
+    shares,
+    shares::Shares,
 };
 
 /// The port that was chosen when the default port was in use.
@@ -528,7 +530,7 @@ impl LocalNode {
         // The last run may have ended between saving a new key and a new token. No front serves yet.
         node.apply_lock_outs().await;
         lock_out::follow_keys(&node);
-        monitor::start(&node).await?;
+        health::start(&node).await?;
         drop(node.tasks().serve("links", shares::end_abandoned(node.downgrade())));
         shares::revocations::start(&node);
         Ok(node)

@@ -5,10 +5,11 @@ use p2p_node_util::boxed;
 
 use crate::{
     error::{Error, Result},
-    identity, monitor,
-    node::{self, LocalNode},
+    health, identity, node,
+    node::LocalNode,
     report::UnreadableLine,
-    shares::{self, ShareTable},
+    shares,
+    shares::ShareTable,
 };
 
 /// Returns every table and state file of a node.
@@ -16,7 +17,7 @@ pub fn stored_formats() -> Vec<&'static dyn StoredFormat> {
     [
         identity::logins::FORMATS,
         identity::web::FORMATS,
-        monitor::FORMATS,
+        health::FORMATS,
         node::FORMATS,
         node::new_identity::FORMATS,
         shares::FORMATS,

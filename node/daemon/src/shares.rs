@@ -22,9 +22,10 @@ use tokio::sync::watch;
 pub(crate) use self::table::ShareTable;
 use self::table::{MAX_LINKS, ShareLink, id_of};
 use crate::{
+    calendar::DAY,
     error::{Error, Result},
+    health,
     identity::{io_error, scope::LoginScope, web},
-    monitor::{self, DAY},
     node::{LocalNode, WeakNode},
     report::{LinkReach, ShareLine, rfc3339},
     settings::{NodeOptions, Settings},
@@ -147,7 +148,7 @@ impl LocalNode {
             line.warnings.push("In an open network only this machine serves the link.".to_owned());
         }
         line.warnings.extend(self.take_shares(ShareTable::of(link, until)).await.err().map(|why| why.message));
-        monitor::tell_all(self).await;
+        health::tell_all(self).await;
         Ok(line)
     }
 
@@ -212,7 +213,7 @@ impl LocalNode {
         let mut line = ShareLine { warnings: Vec::new(), ..line.ok_or_else(unknown)? };
         let stopped = self.shares().table.borrow().stopping(|link| id_of(&link.secret) == id);
         line.warnings.extend(self.take_shares(stopped).await.err().map(|why| why.message));
-        let untold: Vec<_> = monitor::tell_all(self).await.iter().map(|peer| self.fs().machine_name(peer)).collect();
+        let untold: Vec<_> = health::tell_all(self).await.iter().map(|peer| self.fs().machine_name(peer)).collect();
         if !untold.is_empty() {
             line.warnings.push(format!(
                 "Could not reach {}. The link will be revoked there at the next connection.",
@@ -290,7 +291,7 @@ impl LocalNode {
         let mut asked = self.shares().asked.lock().await;
         if asked.abs_diff(self.monitor().now()) >= FRESH_SECONDS {
             self.services().locate.discovered().await;
-            monitor::ask_any(self).await;
+            health::ask_any(self).await;
             *asked = self.monitor().now();
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use futures::FutureExt as _;
 use p2p_node_daemon::{
-    monitor::AlertSender,
+    health::AlertSender,
     node::LocalNode,
     report::AlertEvent,
     settings::{AlertCommand, Settings},

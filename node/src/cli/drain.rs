@@ -9,8 +9,8 @@ use p2p_node_api::{
 };
 use p2p_node_daemon::{
     error::{Error, Kind},
+    health::check_saved,
     report::{ConfirmedCopies, DrainReport, MachineState},
-    status::check_saved,
 };
 
 use super::{

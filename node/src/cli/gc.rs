@@ -4,7 +4,7 @@ use p2p_node_api::{
     client::ApiClient,
     commands::{gc::GcRequest, names::LsRemovedRequest},
 };
-use p2p_node_daemon::{settings::units::human_size, status::GcResponse};
+use p2p_node_daemon::{health::GcResponse, settings::units::human_size};
 
 use super::{
     global::GlobalOptions,

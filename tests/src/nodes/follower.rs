@@ -16,7 +16,7 @@ use p2p_node::{
         socket::ApiSocket,
     },
     cluster::date,
-    daemon::verdict::{Act, AdvisedCommand, Finding, FindingKind, NamedMachine, Remedy, RunOn},
+    daemon::health::{Act, AdvisedCommand, Finding, FindingKind, NamedMachine, Remedy, RunOn},
     node::LocalNode,
     report::{SafetyLevel, rfc3339_in},
     web::remedies::RemedyStep,

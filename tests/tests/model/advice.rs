@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use p2p_node::{
     api::commands::{ls::LsInsideRequest, verify::VerifyReferenceRequest},
-    daemon::verdict::{Act, Finding, FindingKind, Remedy},
+    daemon::health::{Act, Finding, FindingKind, Remedy},
     report::{EntryKind, MachineState, SafetyLevel},
 };
 use p2p_tests::{

@@ -8,7 +8,7 @@ use std::{
 };
 
 use p2p_node::{
-    daemon::verdict::{Finding, FindingKind},
+    daemon::health::{Finding, FindingKind},
     folder::sync::flush_watches,
 };
 use p2p_tests::{nodes::follower::findings, process::two_way::files_in};

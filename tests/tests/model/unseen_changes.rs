@@ -20,7 +20,7 @@ use p2p_node::{
         sync::{SyncStartRequest, SyncStopRequest},
     },
     cluster::date,
-    daemon::verdict::FindingKind,
+    daemon::health::FindingKind,
     folder::sync::flush_watches,
     net::simulated::LinkProfile,
     report::SyncLine,

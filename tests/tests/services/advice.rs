@@ -17,7 +17,7 @@ use std::{fs, path::Path, time::Duration};
 use futures::FutureExt as _;
 use p2p_node::{
     cluster::{date, date::simulated::SimulatedDate},
-    daemon::verdict::{Act, Finding, FindingKind},
+    daemon::health::{Act, Finding, FindingKind},
     settings::MachineRole,
 };
 use p2p_tests::{

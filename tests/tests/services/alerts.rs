@@ -19,7 +19,7 @@ use p2p_node::{
         sync::{SyncStartRequest, SyncStopRequest},
         verify::RestoreTestRequest,
     },
-    daemon::monitor::AlertSender,
+    daemon::health::AlertSender,
     report::AlertEvent,
     settings::MachineRole,
 };

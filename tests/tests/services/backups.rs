@@ -7,7 +7,7 @@ use p2p_node::{
         backup::{BackupAddRequest, BackupPruneRequest, BackupRunRequest, BackupVerifyRequest},
         edit::MvRequest,
     },
-    daemon::verdict::FindingKind,
+    daemon::health::FindingKind,
 };
 use p2p_tests::{
     nodes::{clock::fast_forward, follower::Follower},

@@ -4,7 +4,7 @@ use std::{io::ErrorKind, time::Duration};
 
 use p2p_node::{
     api::commands::add::AddRequest,
-    daemon::verdict::FindingKind,
+    daemon::health::FindingKind,
     report::{DiskState, MachineState},
 };
 use p2p_tests::nodes::follower::findings;

@@ -16,7 +16,7 @@ use p2p_node::{
         pin::PinRequest,
         sync::SyncStartRequest,
     },
-    daemon::monitor::AlertSender,
+    daemon::health::AlertSender,
     net::{protocol_name, simulated::keypair},
     report::{AlertEvent, ForgottenMachines},
     settings::MachineRole,

@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf};
 
 use p2p_node::{
     api::commands::{network::RotateRequest, web::NewTokenRequest},
-    daemon::verdict::{Act, FindingKind},
+    daemon::health::{Act, FindingKind},
     identity::{web, web::DashboardAccess},
 };
 use p2p_tests::nodes::follower::Follower;

@@ -1,6 +1,6 @@
 //! Links for friends on machines that are off, cut off or restored, and on names that change.
 
-use p2p_node::{api::commands::share::ShareStopRequest, daemon::verdict::FindingKind, settings::MachineRole};
+use p2p_node::{api::commands::share::ShareStopRequest, daemon::health::FindingKind, settings::MachineRole};
 use p2p_tests::nodes::follower::Follower;
 use serde_json::json;
 

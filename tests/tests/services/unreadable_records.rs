@@ -9,7 +9,7 @@ use p2p_node::{
         status::DismissRequest,
         sync::SyncStartRequest,
     },
-    daemon::verdict::FindingKind,
+    daemon::health::FindingKind,
     store::RecordKind,
 };
 use p2p_tests::nodes::follower::Follower;

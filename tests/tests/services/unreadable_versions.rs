@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use p2p_node::{
-    api::commands::gc::GcRequest, cluster::copies::references::ReferenceTable, daemon::verdict::FindingKind,
+    api::commands::gc::GcRequest, cluster::copies::references::ReferenceTable, daemon::health::FindingKind,
 };
 use p2p_tests::nodes::follower::Follower;
 use serde_json::json;

@@ -13,7 +13,7 @@ use futures::{FutureExt as _, future::ready};
 use p2p_node::{
     api::commands::{backup::BackupAddRequest, names::LsRemovedRequest, sync::SyncStartRequest},
     cluster::date::{simulated::SimulatedDate, since_epoch},
-    daemon::{monitor::AlertSender, verdict::FindingKind},
+    daemon::health::{AlertSender, FindingKind},
     report::AlertEvent,
     settings::MachineRole,
     util::worker::{

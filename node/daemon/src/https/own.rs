@@ -16,8 +16,8 @@ use zeroize::Zeroizing;
 
 use super::pair::{CertificatePair, PemFile};
 use crate::{
+    calendar::DAY,
     identity::{read_secret, web::address_for_others, write_secret},
-    monitor::DAY,
 };
 
 /// The key and the chain, in one file so that they are replaced together.

@@ -12,7 +12,7 @@ use p2p_node_util::{io_reason::reason, plain_text};
 use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 use zeroize::Zeroizing;
 
-use crate::{monitor::DAY, report::rfc3339};
+use crate::{calendar::DAY, report::rfc3339};
 
 /// A long chain has 10 KiB.
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::{Result, io_error, meter::LoginMeter, scope::LoginScope, web::typeable_password};
 use crate::{
-    monitor::{DAY, HOUR},
+    calendar::{DAY, HOUR},
     report::{LoginKind, LoginLine, rfc3339},
 };
 

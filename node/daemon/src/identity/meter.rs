@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::monitor::{DAY, WEEK};
+use crate::calendar::{DAY, WEEK};
 
 /// The most that a crash forgets of a login's writes.
 const MAX_UNSAVED_BYTES: u64 = 16 << 20;

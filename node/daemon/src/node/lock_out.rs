@@ -20,9 +20,9 @@ use tokio::{sync::watch, task::spawn_blocking};
 use super::{LocalNode, WeakNode};
 use crate::{
     error::{Error, Result},
-    identity::web::{self, LockOutRecord},
+    identity::{web, web::LockOutRecord},
+    messages::listed,
     report::NoticeLine,
-    verdict::listed,
 };
 
 /// The dashboard is closed until a new token is saved, so a disk that has room again is noticed soon.

@@ -12,11 +12,8 @@ use tokio::{sync::watch, task::spawn_blocking};
 use super::table::{ShareTable, id_of};
 use crate::{
     error::{Error, Result},
-    identity::{
-        logins::LOGIN_SECONDS,
-        web::{self, DashboardAccess},
-    },
-    monitor,
+    health,
+    identity::{logins::LOGIN_SECONDS, web, web::DashboardAccess},
     node::{LocalNode, WeakNode},
 };
 
@@ -66,7 +63,7 @@ impl LocalNode {
     /// A login in an older copy of the directory has expired by itself when its row goes.
     async fn revoke(&self, key: Option<String>) {
         let _kept_by_the_peers = self.take_shares(ShareTable::of_stopped(key, unix_seconds() + LOGIN_SECONDS)).await;
-        monitor::tell_all(self).await;
+        health::tell_all(self).await;
     }
 
     async fn apply_revocations(&self) -> Result<()> {

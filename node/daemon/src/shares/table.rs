@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use p2p_node_vfs::PathAnchor;
 use serde::{Deserialize, Serialize};
 
-use crate::monitor::WEEK;
+use crate::calendar::WEEK;
 
 /// Open links from which no more are made. With the longest paths they take 4 MB of a message.
 pub(super) const MAX_LINKS: usize = 500;

@@ -20,9 +20,9 @@ use p2p_node_api::{
 };
 use p2p_node_daemon::{
     error::Result,
+    health::JudgedStatus,
     node::LocalNode,
     report::{PeerLine, ProgressReport, StatusReport},
-    status::JudgedStatus,
 };
 use p2p_protocol::{Key, PeerId, placement::KeyedPeer, ranking::Ranking};
 use serde::Serialize;

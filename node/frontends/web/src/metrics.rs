@@ -14,9 +14,9 @@ use axum::{
 };
 use p2p_node_api::request_tracing;
 use p2p_node_daemon::{
+    health::NodeCounters,
     node::LocalNode,
     report::{BackupLine, BackupState, StatusReport, SyncLine, SyncState},
-    status::NodeCounters,
 };
 use p2p_node_platform::process::ProcessStats;
 use prometheus_client::{

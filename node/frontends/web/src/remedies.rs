@@ -9,8 +9,8 @@ use axum::{Extension, Router, extract::State, routing::post};
 use p2p_node_api::routes::ApiState;
 use p2p_node_daemon::{
     error::Error,
+    health::{Act, Finding, Remedy, RunOn},
     node::LocalNode,
-    verdict::{Act, Finding, Remedy, RunOn},
 };
 use serde::{Deserialize, Serialize};
 

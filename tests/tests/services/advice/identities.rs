@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command};
 
-use p2p_node::daemon::verdict::FindingKind;
+use p2p_node::daemon::health::FindingKind;
 use p2p_tests::process::{Daemon, DaemonOptions, Program, ScratchDir, TIMEOUT, text, utf8, wait::check, wait_until};
 
 const NODE: Program = Program(env!("CARGO_BIN_EXE_p2p-node-tested"));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use p2p_node::{daemon::verdict::FindingKind, report::SyncState, vfs::two_way::TwoWayWishes};
+use p2p_node::{daemon::health::FindingKind, report::SyncState, vfs::two_way::TwoWayWishes};
 use p2p_tests::nodes::follower::Follower;
 use serde_json::json;
 use tokio::time::sleep;

@@ -1,7 +1,7 @@
 //! `gc`: deletes unreferenced chunks whose grace period has expired.
 
 use futures::FutureExt as _;
-use p2p_node_daemon::{node::LocalNode, status::GcResponse};
+use p2p_node_daemon::{health::GcResponse, node::LocalNode};
 use serde::{Deserialize, Serialize};
 
 use super::{ApiCommand, CommandContext, ResponseFuture, single_item};

@@ -1,9 +1,9 @@
 //! Puts the receipt of a commit into words: the copies that are missing, and the version's place among the others.
 
 use p2p_node_daemon::{
+    health::unsaved_lines,
     messages::machines,
     report::{AddOptions, Changed},
-    status::unsaved_lines,
 };
 use p2p_node_vfs::{Confirmation, Fs, Receipt, ReplicationReport, VersionRemark};
 use p2p_protocol::catalogue::ContentKind;

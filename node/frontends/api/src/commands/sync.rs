@@ -8,9 +8,9 @@ use std::{
 use futures::FutureExt as _;
 use p2p_node_daemon::{
     error::{Error, Result},
+    health::{difference_line, sync_line},
     node::LocalNode,
     report::{SkippedFile, SyncLine, SyncState, SyncVerifyReport, rfc3339_in},
-    status::{difference_line, sync_line},
 };
 use p2p_node_folder::sync::{
     EarlierPatterns, FolderSyncError, RoundReport, SyncCommand, SyncDecision, SyncOptions, SyncedFolder,

@@ -23,7 +23,7 @@ use p2p_node_api::{
     routes::ApiState,
     wire::WirePath,
 };
-use p2p_node_daemon::{error::Result, node::LocalNode, report::timestamp_now, verdict::AdvisedCommand};
+use p2p_node_daemon::{error::Result, health::AdvisedCommand, node::LocalNode, report::timestamp_now};
 use serde::Serialize;
 use serde_json::Value;
 

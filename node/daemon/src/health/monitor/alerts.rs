@@ -1,0 +1,274 @@
+//! Turns the findings of successive verdicts into one message when trouble begins, and one when it ends. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    calendar::DAY,
+    health::verdict::outage::{MANY_MACHINES, many_are_offline},
+    report::{Alert, AlertChange, AlertEvent},
+};
+
+/// Messages that wait for one receiver. The oldest give way.
+const MAX_QUEUED: usize = 256;
+/// Machines that are missed within so many seconds have gone off together. Idle connections take minutes to break.
+const OUTAGE_SPREAD: u64 = 300;
+
+/// Trouble that a verdict shows.
+pub(super) struct Trouble {
+    pub(super) alert: Alert,
+    /// What was the matter, for the message at its end.
+    pub(super) summary: String,
+    /// The seconds that it must last before it is raised; `None` if it only keeps an alert open.
+    pub(super) patience: Option<u64>,
+}
+
+/// Unix seconds.
+#[derive(Clone, Copy)]
+pub(super) struct AlertTimes {
+    pub(super) now: u64,
+    /// Nothing is raised or cleared before. After a start or a sleep, a machine must first find the others.
+    pub(super) settled: u64,
+    /// How long trouble must be gone before its alert is cleared.
+    pub(super) calm: u64,
+}
+
+#[derive(Default)]
+pub(super) struct AlertUpdate {
+    pub(super) events: Vec<AlertEvent>,
+    /// When the next message may be due.
+    pub(super) due: Option<u64>,
+    /// Whether something has changed that must outlast a restart.
+    pub(super) is_unsaved: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct OpenAlert {
+    alert: Alert,
+    summary: String,
+    /// The start of the *outage* that it belongs to: the absences of many machines, which share their two messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    outage: Option<u64>,
+}
+
+impl OpenAlert {
+    fn ending(&self, message: String) -> AlertEvent {
+        let alert = Alert { message, ..self.alert.clone() };
+        AlertEvent { event: AlertChange::Cleared, alert }
+    }
+}
+
+#[derive(Default, Debug, Serialize, Deserialize)]
+pub(super) struct ReceiverQueue {
+    pub(super) waiting: VecDeque<AlertEvent>,
+    #[serde(skip)]
+    pub(super) error: Option<String>,
+}
+
+/// Trouble is known by a key, which stays the same while its words change.
+#[derive(Default, Debug, Serialize, Deserialize)]
+pub(super) struct AlertLedger {
+    open: BTreeMap<String, OpenAlert>,
+    pub(super) queues: BTreeMap<String, ReceiverQueue>,
+    /// Since when trouble that is not open yet has been there. A machine that restarts daily must reach a day's wait.
+    #[serde(default)]
+    begun: BTreeMap<String, u64>,
+    /// Since when open trouble has been gone.
+    #[serde(skip)]
+    gone: BTreeMap<String, u64>,
+    /// What a person has ended, until its machine is back.
+    #[serde(default)]
+    pub(super) dismissed: BTreeSet<String>,
+}
+
+impl AlertLedger {
+    /// Returns the open alerts, with one for each outage.
+    pub(super) fn open(&self) -> Vec<Alert> {
+        let outages = BTreeSet::from_iter(self.open.values().filter_map(|open| open.outage));
+        let single = self.open.values().filter(|open| open.outage.is_none()).map(|open| open.alert.clone());
+        outages.into_iter().filter_map(|start| self.outage_alert(start)).chain(single).collect()
+    }
+
+    pub(super) fn is_open(&self, key: &str) -> bool {
+        self.open.contains_key(key)
+    }
+
+    /// Returns the alert about the machines of an outage that are still away.
+    fn outage_alert(&self, start: u64) -> Option<Alert> {
+        let parts = Vec::from_iter(self.open.values().filter(|open| open.outage == Some(start)));
+        let first = parts.first()?;
+        if parts.len() == 1 {
+            return Some(first.alert.clone());
+        }
+        let subject = many_are_offline(parts.iter().map(|open| open.alert.label.clone()).collect());
+        let message =
+            format!("{subject}. Bring them back online. `p2p-node status` shows whether all files can be read.");
+        Some(Alert { message, ..first.alert.clone() })
+    }
+
+    /// Closes an alert, and returns the message about that. In an outage only the last one has a message.
+    fn close(&mut self, key: &str, words: impl FnOnce(&str) -> String) -> Option<AlertEvent> {
+        let open = self.open.remove(key)?;
+        match open.outage {
+            Some(start) if self.outage_alert(start).is_some() => None,
+            Some(_) => Some(open.ending(words(&format!(
+                "{} and the machines that disconnected with it are offline.",
+                open.alert.label
+            )))),
+            None => Some(open.ending(words(&open.summary))),
+        }
+    }
+
+    /// Returns the start of the outage of each absence that belongs to one and is not open yet.
+    fn new_outages(&self, troubles: &BTreeMap<String, Trouble>, now: u64) -> BTreeMap<String, u64> {
+        let mut absences = Vec::new();
+        for (key, trouble) in troubles {
+            if trouble.alert.kind == "away" && trouble.patience.is_some() && !self.open.contains_key(key) {
+                absences.push((self.begun.get(key).map_or(now, |since| now.min(*since)), key));
+            }
+        }
+        absences.sort_unstable();
+        let mut outages = BTreeMap::new();
+        for together in absences.chunk_by(|(earlier, _), (later, _)| later - earlier <= OUTAGE_SPREAD) {
+            let first = together[0].0;
+            // With a short repair delay, the alert can be open before the last connection has broken.
+            let open =
+                self.open.values().filter_map(|open| open.outage).find(|start| start.abs_diff(first) <= OUTAGE_SPREAD);
+            if open.is_some() || together.len() >= MANY_MACHINES {
+                outages.extend(together.iter().map(|(_, key)| ((*key).clone(), open.unwrap_or(first))));
+            }
+        }
+        outages
+    }
+
+    /// Takes the `troubles` of a verdict. Where that `is_undecided`, an alert stays open, and a wait goes on.
+    /// `good_news` has, by key, better words for the end of an alert than that its trouble is over.
+    pub(super) fn update(
+        &mut self,
+        troubles: BTreeMap<String, Trouble>,
+        good_news: &BTreeMap<String, String>,
+        is_undecided: impl Fn(&str) -> bool,
+        AlertTimes { now, settled, calm }: AlertTimes,
+    ) -> AlertUpdate {
+        let mut update = AlertUpdate::default();
+        let mut is_over = |since: u64, wait: u64| {
+            let due = since.saturating_add(wait).max(settled);
+            if now < due {
+                update.due = Some(due.min(update.due.unwrap_or(due)));
+            }
+            now >= due
+        };
+        let gone = self.open.keys().filter(|key| !troubles.contains_key(*key) && !is_undecided(key));
+        self.gone = gone.map(|key| (key.clone(), self.gone.get(key).copied().unwrap_or(now))).collect();
+        for (key, since) in self.gone.clone() {
+            if is_over(since, calm) {
+                let words = |summary: &str| match good_news.get(&key) {
+                    Some(news) => news.clone(),
+                    None => format!("Resolved: {summary}"),
+                };
+                update.events.extend(self.close(&key, words));
+                update.is_unsaved = true;
+            }
+        }
+        let outages = self.new_outages(&troubles, now);
+        let told = BTreeSet::from_iter(self.open.values().filter_map(|open| open.outage));
+        let is_in_outage = told.iter().chain(outages.values()).any(|start| now.abs_diff(*start) < DAY);
+
+        let before = self.begun.clone();
+        self.begun.retain(|key, _| !troubles.contains_key(key) && (now < settled || is_undecided(key)));
+        for (key, Trouble { alert, summary, patience }) in troubles {
+            let outage = self.open.get(&key).map_or(outages.get(&key).copied(), |open| open.outage);
+            if !self.open.contains_key(&key) {
+                let Some(mut patience) = patience else { continue };
+                // Each name with all copies in that room would have an alert of its own.
+                if is_in_outage && alert.kind == "lost" {
+                    patience = patience.max(DAY);
+                }
+                // A clock that was set back must not prolong the wait.
+                let since = before.get(&key).map_or(now, |since| now.min(*since));
+                if !is_over(outage.unwrap_or(since), patience) {
+                    self.begun.insert(key, since);
+                    continue;
+                }
+                update.is_unsaved = true;
+                if outage.is_none() {
+                    update.events.push(AlertEvent { event: AlertChange::Raised, alert: alert.clone() });
+                }
+            }
+            self.open.insert(key, OpenAlert { alert, summary, outage });
+        }
+        for start in BTreeSet::from_iter(outages.into_values()).difference(&told) {
+            update
+                .events
+                .extend(self.outage_alert(*start).map(|alert| AlertEvent { event: AlertChange::Raised, alert }));
+        }
+        if now < settled && !self.begun.is_empty() {
+            update.due = Some(settled);
+        }
+        for event in &update.events {
+            self.queue(event);
+        }
+        update.is_unsaved |= self.begun != before;
+        update
+    }
+
+    /// Ends the open alerts about a machine, and returns them.
+    pub(super) fn dismiss(&mut self, peer: &str) -> Vec<Alert> {
+        let keys = Vec::from_iter(self.open.keys().filter(|key| key.starts_with(peer)).cloned());
+        let mut alerts = Vec::new();
+        for key in keys {
+            alerts.push(self.open[&key].alert.clone());
+            if let Some(event) = self.close(&key, |summary| format!("Dismissed: {summary}")) {
+                self.queue(&event);
+            }
+            self.dismissed.insert(key);
+        }
+        alerts
+    }
+
+    pub(super) fn queue(&mut self, event: &AlertEvent) {
+        for queue in self.queues.values_mut() {
+            if queue.waiting.len() >= MAX_QUEUED {
+                queue.waiting.pop_front();
+            }
+            queue.waiting.push_back(event.clone());
+        }
+    }
+
+    /// Keeps a queue for each of `receivers` and no other. A new one begins with the open alerts.
+    pub(super) fn set_receivers(&mut self, receivers: &[&str]) {
+        self.queues.retain(|name, _| receivers.contains(&&**name));
+        for receiver in receivers {
+            let waiting =
+                self.open().into_iter().map(|alert| AlertEvent { event: AlertChange::Raised, alert }).collect();
+            self.queues.entry((*receiver).to_owned()).or_insert(ReceiverQueue { waiting, error: None });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A letter a second: `x` is trouble, `.` is none, and `?` is a verdict that cannot tell.
+    #[test]
+    fn brief_trouble_is_not_raised_and_a_brief_calm_clears_nothing() {
+        let mut ledger = AlertLedger::default();
+        let step = |(second, seen)| {
+            let alert = Alert { kind: "disk".into(), label: "nas".into(), message: format!("{second}") };
+            let trouble =
+                (seen == 'x').then(|| ("key".into(), Trouble { alert, summary: String::new(), patience: Some(2) }));
+            let times = AlertTimes { now: second, settled: 0, calm: 2 };
+            let mut update = ledger.update(trouble.into_iter().collect(), &BTreeMap::new(), |_| seen == '?', times);
+            match update.events.pop().map(|of| of.event) {
+                Some(AlertChange::Raised) => 'R',
+                Some(AlertChange::Cleared) => 'C',
+                None => ' ',
+            }
+        };
+        let seen = "xx.xxxx..x????....x?x";
+        let sent = "     R          C   R";
+        assert_eq!((0..).zip(seen.chars()).map(step).collect::<String>(), sent);
+    }
+}

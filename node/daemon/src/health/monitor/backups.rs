@@ -1,0 +1,157 @@
+//! What all machines know of a backup: its dates and its state, and neither its target nor a secret.
+
+use std::collections::BTreeMap;
+
+use p2p_node_backup::BackupStanding;
+use p2p_protocol::PeerId;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    node::LocalNode,
+    report::{BackupLine, BackupProgress, BackupState, rfc3339},
+};
+
+/// Times are Unix seconds.
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SharedBackupStatus {
+    complete_at: Option<u64>,
+    checked_at: Option<u64>,
+    behind_at: u64,
+    /// Never `behind`: each machine sees that for itself, also when the writer is dead.
+    state: BackupState,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    left_out: Vec<String>,
+}
+
+impl SharedBackupStatus {
+    fn of(standing: &BackupStanding) -> Self {
+        let state = match standing {
+            BackupStanding { damage: Some(_), .. } => BackupState::Damaged,
+            BackupStanding { failure: Some(why), .. } if !why.may_pass() => BackupState::Failed,
+            BackupStanding { lacking, .. } if !lacking.is_empty() => BackupState::Incomplete,
+            BackupStanding { complete_at: None, .. } => BackupState::New,
+            _ => BackupState::Ok,
+        };
+        let BackupStanding { complete_at, checked_at, behind_at, .. } = *standing;
+        Self { complete_at, checked_at, behind_at, state, left_out: left_out(standing) }
+    }
+
+    fn line(&self, node: &LocalNode, writer: &PeerId, name: &str) -> BackupLine {
+        let date = |seconds: u64| rfc3339(seconds.saturating_mul(1000));
+        let is_behind =
+            matches!(self.state, BackupState::Ok | BackupState::New) && self.behind_at < node.monitor().now();
+        BackupLine {
+            name: name.to_owned(),
+            label: node.services().locate.display_name(writer),
+            peer_id: writer.to_string(),
+            complete_as_of: self.complete_at.map(date),
+            checked: self.checked_at.map(date),
+            state: if is_behind { BackupState::Behind } else { self.state },
+            left_out: self.left_out.clone(),
+            behind_from: date(self.behind_at),
+            ..BackupLine::default()
+        }
+    }
+}
+
+fn left_out(BackupStanding { only, keyless, unrestored, outdated, .. }: &BackupStanding) -> Vec<String> {
+    /// A card is small.
+    const MAX_NAMED: usize = 3;
+    let listed = |names: &[String]| {
+        let named = names.iter().take(MAX_NAMED).map(|name| format!("{name:.40}"));
+        let more = (names.len() > MAX_NAMED).then(|| format!("{} more", names.len() - MAX_NAMED));
+        crate::messages::listed(named.chain(more).collect())
+    };
+    let mut all = Vec::new();
+    if !only.is_empty() {
+        all.push(format!("all but {}", listed(only)));
+    }
+    match keyless {
+        0 => {}
+        1 => all.push("1 item that was encrypted without a name".to_owned()),
+        count => all.push(format!("{count} items that were encrypted without a name")),
+    }
+    if !unrestored.is_empty() {
+        all.push(format!(
+            "the empty {}, whose earlier files have not been restored with `p2p-node backup restore`",
+            listed(unrestored)
+        ));
+    }
+    if !outdated.is_empty() {
+        all.push(format!(
+            "{}, whose newer files have not been restored with `p2p-node backup restore`",
+            listed(outdated)
+        ));
+    }
+    all
+}
+
+/// Returns this machine's backups, by name.
+pub(super) fn own_backup_statuses(node: &LocalNode) -> BTreeMap<String, SharedBackupStatus> {
+    let standings = node.backups().service.standings();
+    standings.iter().map(|standing| (standing.name.clone(), SharedBackupStatus::of(standing))).collect()
+}
+
+/// Returns the backups of all machines, this one's first.
+pub(crate) fn backup_lines(node: &LocalNode) -> Vec<BackupLine> {
+    let mut lines = Vec::from_iter(node.backups().service.standings().into_iter().map(|own| own_line(node, own)));
+    let mut others = Vec::new();
+    for (peer, peer_report) in node.monitor().record().others.peer_reports() {
+        let backups = peer_report.dates.iter().flat_map(|dates| &dates.backups);
+        others.extend(backups.map(|(name, backup)| (peer, name.clone(), backup.clone())));
+    }
+    others.sort_by_key(|(peer, ..)| node.services().catalogue.member_list().is_given_up(peer));
+    for (peer, name, backup) in others {
+        let member_list = node.services().catalogue.member_list();
+        let last_seen = member_list.lock().get(&peer).map_or(0, |entry| entry.last_seen);
+        // Another machine has taken it over. After a month, a backup of any name counts as that.
+        let is_old = member_list.now().saturating_sub(last_seen) >= p2p_protocol::fresh::MEMBER_TTL.as_secs();
+        let is_replaced = member_list.is_given_up(&peer) && lines.iter().any(|line| is_old || line.name == name);
+        if !is_replaced {
+            lines.push(backup.line(node, &peer, &name));
+        }
+    }
+    lines
+}
+
+fn own_line(node: &LocalNode, standing: BackupStanding) -> BackupLine {
+    let line = SharedBackupStatus::of(&standing).line(node, &node.fs().local(), &standing.name);
+    let BackupStanding {
+        target,
+        progress,
+        lacking,
+        damage,
+        failure,
+        waiting_bytes,
+        stale_lock,
+        lost,
+        needs_password,
+        unchecked,
+        lacks_snapshots,
+        unsaved,
+        ..
+    } = standing;
+    let lacks = (!lacking.is_empty()).then(|| format!("it is missing files from {}", crate::messages::listed(lacking)));
+    let failure = failure.map(|why| why.to_string());
+    let problem = match line.state {
+        BackupState::Damaged => damage,
+        BackupState::Incomplete => lacks,
+        BackupState::Behind if failure.is_none() && !unsaved.is_empty() => {
+            Some(format!("it cannot include the changes in {} until they are saved", crate::messages::listed(unsaved)))
+        }
+        _ => failure,
+    };
+    BackupLine {
+        target: Some(target),
+        progress: progress.map(|now| BackupProgress { bytes: now.bytes, total_bytes: now.total_bytes }),
+        problem,
+        prunable_bytes: (waiting_bytes > 0).then_some(waiting_bytes),
+        stale_lock,
+        lost,
+        needs_password,
+        unchecked,
+        lacks_snapshots,
+        ..line
+    }
+}

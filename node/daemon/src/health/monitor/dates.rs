@@ -1,0 +1,78 @@
+//! Keeps the time at which each folder and pin of this machine was last complete, in Unix seconds.
+
+use std::collections::BTreeMap;
+
+use p2p_node_content::pin::ResolvedPin;
+use serde::{Deserialize, Serialize};
+
+use super::{MonitorRecord, SharedArchiveStatus, backups::SharedBackupStatus, peer_reports::MAX_REPORT_ROWS};
+use crate::{health::verdict::Facts, report::SyncState};
+
+/// A folder that is not up to date, and has made no complete version since then.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct FolderLag {
+    since: u64,
+    version: Option<u64>,
+}
+
+/// What is complete has no date, so that an idle machine sends no cards. It is complete as of when it was last seen.
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PeerReportDates {
+    pub(crate) folders: BTreeMap<String, u64>,
+    pub(crate) pins: BTreeMap<String, Option<u64>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) archive: Option<SharedArchiveStatus>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) backups: BTreeMap<String, SharedBackupStatus>,
+}
+
+pub(super) fn pin_name(pin: &ResolvedPin) -> String {
+    pin.content.name.clone().unwrap_or_else(|| pin.content.label.clone())
+}
+
+impl MonitorRecord {
+    /// Notes what is complete `now`. The rest, unless it has a date, was so at the `last_look`. Returns whether that
+    /// should be saved at once.
+    pub(super) fn update_dates(&mut self, facts: &Facts, pins: &[ResolvedPin], last_look: u64, now: u64) -> bool {
+        let mut lags = BTreeMap::new();
+        for folder in &facts.status.folders {
+            let has_all_files = folder.skipped.is_empty() && folder.differing.is_empty();
+            if folder.state == SyncState::InStep && has_all_files {
+                continue;
+            }
+            let since = match self.lags.get(&folder.name) {
+                // A busy folder is never up to date, but each of its versions was.
+                Some(lag) if lag.version != folder.version && has_all_files => now,
+                Some(lag) => lag.since,
+                None if folder.version.is_none() => now,
+                None => last_look,
+            };
+            lags.insert(folder.name.clone(), FolderLag { since: since.min(now), version: folder.version });
+        }
+        self.lags = lags;
+
+        let before = std::mem::take(&mut self.pins);
+        for name in pins.iter().map(pin_name) {
+            let since = match before.get(&name) {
+                _ if facts.is_pin_complete(&name) == Some(true) => None,
+                Some(since) => Some(since.unwrap_or(last_look).min(now)),
+                None => Some(now),
+            };
+            self.pins.insert(name, since);
+        }
+        self.pins != before
+    }
+
+    /// Returns the dates of all folders, and of the pins that have been incomplete for longest.
+    pub(super) fn dates(&self) -> PeerReportDates {
+        let mut pins = Vec::from_iter(&self.pins);
+        pins.sort_by_key(|(_, since)| since.unwrap_or(u64::MAX));
+        PeerReportDates {
+            folders: self.lags.iter().map(|(name, lag)| (name.clone(), lag.since)).collect(),
+            pins: pins.into_iter().take(MAX_REPORT_ROWS).map(|(name, since)| (name.clone(), *since)).collect(),
+            archive: self.archive,
+            backups: BTreeMap::new(),
+        }
+    }
+}

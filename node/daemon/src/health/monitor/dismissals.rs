@@ -1,0 +1,116 @@
+//! Lets one dismissal end a notice that every machine has (`protocol/SPEC.md`, "Status cards").
+//!
+//! A card lists a mark for each event that its user has dismissed. The mark names that very event, so a later one in
+//! the same words is a new notice. A drop is meant to be seen, so two rules keep its author from hiding it: its own
+//! mark does not count, and no notice ends before it has raised its alert.
+
+use std::collections::BTreeSet;
+
+use p2p_node_util::{
+    boxed,
+    worker::{NextRound, RoundOutcome, Setback, SetbackKind, Worker, WorkerPlan, changed},
+};
+use p2p_protocol::{PeerId, catalogue::Publication};
+use tokio::sync::watch;
+
+use crate::{
+    health::verdict::{Facts, Finding, SharedNotice, Voice, judge},
+    node::{LocalNode, WeakNode},
+};
+
+/// The latest marks on a card, in 1.2 KB. A notice whose mark has gone is dismissed where it is.
+const MAX_MARKS: usize = 64;
+
+fn mark(event: &str) -> String {
+    blake3::hash(event.as_bytes()).to_hex()[..16].to_owned()
+}
+
+/// Returns the marks that end a notice, each with the machine that must not be the one to give it.
+fn marks_of(node: &LocalNode, notice: &SharedNotice) -> Vec<(String, Option<PeerId>)> {
+    let of_note = |note: Publication| {
+        let name = note.name.unwrap_or_default();
+        let event = format!("dropped {} {} {} {name}", note.publisher, note.version, note.time_milliseconds);
+        (mark(&event), Some(note.publisher))
+    };
+    match notice {
+        SharedNotice::Dropped { name } => {
+            node.services().catalogue.notes_of_drops(name).into_iter().map(of_note).collect()
+        }
+        SharedNotice::NewToken { peer } => vec![(mark(&format!("token {peer} {}", node.key_version())), None)],
+    }
+}
+
+/// Puts the marks of the notices that `facts` show on this machine's card.
+pub(super) fn tell(node: &LocalNode, facts: &Facts) {
+    let verdict = judge(facts, Voice::Label);
+    let notices = verdict.findings().filter_map(Finding::shared_notice);
+    let marks = BTreeSet::from_iter(notices.flat_map(|notice| marks_of(node, &notice)).map(|(mark, _)| mark));
+    if marks.is_empty() {
+        return;
+    }
+    let own = &mut node.monitor().record().own;
+    own.seen.retain(|known| !marks.contains(known));
+    own.seen.splice(..0, marks);
+    own.seen.truncate(MAX_MARKS);
+    own.sequence = own.sequence.saturating_add(1);
+    own.shorten();
+    node.monitor().report_changed.send_replace(());
+}
+
+/// Returns this machine's notices that have been dismissed elsewhere.
+fn seen_elsewhere(node: &LocalNode) -> Vec<SharedNotice> {
+    let local = node.fs().local();
+    let record = node.monitor().record();
+    let raised = record.own.problems.iter().filter(|of| of.key().is_some_and(|key| record.alerts.is_open(&key)));
+    let mut notices = Vec::from_iter(raised.filter_map(Finding::shared_notice));
+    if notices.is_empty() {
+        return notices;
+    }
+    let peer_reports = record.others.peer_reports().chain([(local, &record.own)]);
+    let mut seen = Vec::from_iter(peer_reports.map(|(peer, peer_report)| (peer, peer_report.seen.clone())));
+    drop(record);
+    seen.retain(|(peer, _)| !node.services().catalogue.is_excluded(peer));
+    let is_seen = |(mark, author): &(String, Option<PeerId>)| {
+        seen.iter().any(|(peer, marks)| Some(*peer) != *author && marks.contains(mark))
+    };
+    notices.retain(|notice| {
+        let mut marks = marks_of(node, notice);
+        marks.retain(|(_, author)| *author != Some(local));
+        !marks.is_empty() && marks.iter().all(is_seen)
+    });
+    notices
+}
+
+/// Ends those notices. It has a worker of its own, because a review must not wait for the disk.
+pub(super) fn start(node: &LocalNode) {
+    let worker = DismissalWorker { node: node.downgrade(), due: node.monitor().dismissals_due.subscribe() };
+    node.tasks().drive(WorkerPlan::new("dismissals"), worker);
+}
+
+struct DismissalWorker {
+    node: WeakNode,
+    due: watch::Receiver<()>,
+}
+
+impl Worker for DismissalWorker {
+    async fn round(&mut self) -> RoundOutcome {
+        let Some(node) = self.node.upgrade() else { return Ok(NextRound::Never) };
+        for notice in seen_elsewhere(&node) {
+            // The notice itself stays, and says what to do.
+            end(&node, notice).await.map_err(|why| Setback::new(SetbackKind::Reported, why))?;
+        }
+        Ok(NextRound::WhenWoken)
+    }
+
+    async fn woken(&mut self) {
+        changed(&mut self.due).await;
+    }
+}
+
+#[boxed]
+async fn end(node: &LocalNode, notice: SharedNotice) -> crate::error::Result<()> {
+    match notice {
+        SharedNotice::Dropped { name } => Ok(node.fs().dismiss_drops(&name).await?),
+        SharedNotice::NewToken { .. } => node.dismiss_lock_outs().await.map(drop),
+    }
+}

@@ -1,0 +1,346 @@
+//! What each machine has last said of itself (`protocol/SPEC.md`, "Status cards").
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use p2p_protocol::{
+    Label, PeerId,
+    member_list::{Departure, MemberList, MembershipNote, PeerReportSummary},
+};
+use serde::{Deserialize, Serialize};
+
+use super::PeerReportDates;
+use crate::{
+    health::verdict::Finding,
+    report::{DiskStatus, MachineFolder, SyncState},
+    settings::MachineRole,
+};
+
+/// So many of the greatest size fit a message. The next exchange brings the rest.
+const REPORTS_PER_MESSAGE: usize = 256;
+/// A card has at most so many folders, and as many problems.
+pub(super) const MAX_REPORT_ROWS: usize = 32;
+/// A card with a few folders has 1 KB.
+const MAX_REPORT_BYTES: usize = 32 * 1024;
+
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PeerReport {
+    /// Rises with each change.
+    pub(super) sequence: u64,
+    pub(crate) label: String,
+    pub(crate) version: String,
+    pub(crate) role: MachineRole,
+    /// Whether it is full and not draining.
+    pub(crate) stores: bool,
+    /// Whether its repair has stopped for lack of room.
+    pub(crate) lacks_room: bool,
+    pub(crate) sleeps: bool,
+    pub(crate) capacity: u64,
+    pub(crate) free_bytes: u64,
+    pub(crate) disk: DiskStatus,
+    pub(crate) folders: Vec<MachineFolder>,
+    pub(crate) problems: Vec<Finding>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) share_origin: Option<String>,
+    /// `None` if an older program has written the card or passed it on. The same goes for the next fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) dates: Option<PeerReportDates>,
+    /// Equal for the daemons of one computer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) computer: Option<String>,
+    /// Its trash period. Only a release that knows the roster's notes says it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) trash_seconds: Option<u64>,
+    /// Where it serves links to its local network.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) nearby_origin: Option<String>,
+    /// The names with changes that no other machine is known to have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) unsaved: Option<Vec<String>>,
+    /// The marks of its user's [dismissals](super::dismissals), the latest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) seen: Vec<String>,
+}
+
+impl PeerReport {
+    /// Returns the names with changes that may be only on its machine.
+    pub(crate) fn unsaved(&self) -> Vec<String> {
+        // Release 0.4 does not list them, and dates each folder that is not complete.
+        let dated = || self.dates.iter().flat_map(|dates| dates.folders.keys().cloned()).collect();
+        self.unsaved.clone().unwrap_or_else(dated)
+    }
+
+    /// Returns whether the two differ in more than their amounts of space. Other programs change those all the time, so
+    /// they alone are no reason to write to a sleeping disk.
+    pub(super) fn differs_beyond_space(&self, other: &Self) -> bool {
+        let mut other = Self { sequence: self.sequence, ..other.clone() };
+        other.capacity = self.capacity;
+        other.free_bytes = self.free_bytes;
+        other.disk.free_bytes = self.disk.free_bytes;
+        other.disk.total_bytes = self.disk.total_bytes;
+        *self != other
+    }
+
+    fn fits(&self) -> bool {
+        serde_json::to_vec(self).is_ok_and(|bytes| bytes.len() <= MAX_REPORT_BYTES)
+    }
+
+    /// Drops folders, and then problems, until the peers accept it.
+    pub(super) fn shorten(&mut self) {
+        loop {
+            if let Some(dates) = &mut self.dates {
+                dates.folders.retain(|name, _| self.folders.iter().any(|folder| folder.name == *name));
+            }
+            if self.fits() || self.folders.pop().is_none() && self.problems.pop().is_none() {
+                return;
+            }
+        }
+    }
+
+    fn summary(&self) -> PeerReportSummary {
+        let has_pins = self.dates.as_ref().is_some_and(|dates| !dates.pins.is_empty());
+        let has_backups = self.dates.as_ref().is_some_and(|dates| !dates.backups.is_empty());
+        let has_duties = has_pins || has_backups || !self.folders.is_empty() || !self.problems.is_empty();
+        PeerReportSummary { stores: self.stores, has_duties, has_backups, trash_seconds: self.trash_seconds }
+    }
+
+    /// Fills in what an older program has left out, from the card before.
+    fn inherit(&mut self, earlier: &KnownPeerReport) {
+        let Some(before) = &earlier.peer_report.dates else { return };
+        let mut dates = PeerReportDates { folders: BTreeMap::new(), ..before.clone() };
+        for folder in &self.folders {
+            let is_unchanged = earlier.peer_report.folders.contains(folder);
+            match before.folders.get(&folder.name) {
+                Some(since) if is_unchanged => dates.folders.insert(folder.name.clone(), *since),
+                _ if folder.state == SyncState::InStep => continue,
+                since => dates.folders.insert(folder.name.clone(), since.copied().unwrap_or(earlier.seen)),
+            };
+        }
+        self.dates = Some(dates);
+        self.computer.clone_from(&earlier.peer_report.computer);
+    }
+}
+
+/// For each peer id, the sequence number of its card and the seconds since any machine saw it.
+pub(super) type PeerReportDigest = BTreeMap<String, (u64, u64)>;
+pub(super) type ReportsByPeer = BTreeMap<String, Arc<PeerReport>>;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct KnownPeerReport {
+    #[serde(rename = "card")]
+    peer_report: Arc<PeerReport>,
+    seen: u64,
+    /// Whether the machine has been watched, and its leaving is yet to be reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    was_watched: bool,
+}
+
+/// The cards of the other machines, by peer id.
+#[derive(Default, Debug, Serialize, Deserialize)]
+pub(super) struct PeerReports(BTreeMap<String, KnownPeerReport>);
+
+impl PeerReports {
+    pub(super) fn peer_report(&self, peer: &str) -> Option<Arc<PeerReport>> {
+        self.0.get(peer).map(|known| known.peer_report.clone())
+    }
+
+    fn by_peer(&self) -> impl Iterator<Item = (PeerId, &KnownPeerReport)> {
+        self.0.iter().filter_map(|(peer, known)| Some((peer.parse().ok()?, known)))
+    }
+
+    pub(super) fn peer_reports(&self) -> impl Iterator<Item = (PeerId, &PeerReport)> {
+        self.by_peer().map(|(peer, known)| (peer, &*known.peer_report))
+    }
+
+    /// Returns the laptops that store copies, each with the time for which it has been away.
+    pub(super) fn sleepers(&self, now: u64) -> BTreeMap<PeerId, Duration> {
+        let laptops = self.by_peer().filter(|(_, known)| known.peer_report.sleeps && known.peer_report.stores);
+        laptops.map(|(peer, known)| (peer, Duration::from_secs(now.saturating_sub(known.seen)))).collect()
+    }
+
+    pub(super) fn labels(&self) -> BTreeMap<PeerId, Label> {
+        let labels = self.by_peer().map(|(peer, known)| (peer, Label::new(&known.peer_report.label)));
+        labels.filter(|(_, label)| !label.is_empty()).collect()
+    }
+
+    pub(super) fn absences(&self, now: u64) -> impl Iterator<Item = (PeerId, Duration)> {
+        self.by_peer().map(move |(peer, known)| (peer, Duration::from_secs(now.saturating_sub(known.seen))))
+    }
+
+    pub(super) fn digest(&self, now: u64) -> PeerReportDigest {
+        // Rounding up keeps two machines from moving a third one's time forward.
+        let row = |known: &KnownPeerReport| (known.peer_report.sequence, now.saturating_sub(known.seen) + 1);
+        self.0.iter().map(|(peer, known)| (peer.clone(), row(known))).collect()
+    }
+
+    /// Returns the cards that the sender of `digest` lacks.
+    pub(super) fn newer_than(&self, digest: &PeerReportDigest) -> ReportsByPeer {
+        let newer = self
+            .0
+            .iter()
+            .filter(|(peer, known)| digest.get(*peer).is_none_or(|row| row.0 < known.peer_report.sequence));
+        newer.take(REPORTS_PER_MESSAGE).map(|(peer, known)| (peer.clone(), known.peer_report.clone())).collect()
+    }
+
+    /// Merges what `sender` knows, and returns whether a card has changed in a way that must be saved. The sender's own
+    /// card is always accepted, because its sequence numbers go back when it is restored from a backup.
+    pub(super) fn merge(
+        &mut self,
+        sender: &str,
+        digest: &PeerReportDigest,
+        peer_reports: ReportsByPeer,
+        now: u64,
+    ) -> bool {
+        let mut has_news = false;
+        for (peer, mut peer_report) in peer_reports {
+            if let Some(known) = self.0.get(&peer).filter(|_| peer_report.dates.is_none() && peer != sender) {
+                Arc::make_mut(&mut peer_report).inherit(known);
+            }
+            // Release 0.3 passes a card on without these fields.
+            if let Some(known) = self.0.get(&peer)
+                && peer_report.trash_seconds.is_none()
+                && peer_report.version == known.peer_report.version
+                && peer != sender
+            {
+                let peer_report = Arc::make_mut(&mut peer_report);
+                peer_report.trash_seconds = known.peer_report.trash_seconds;
+                peer_report.nearby_origin.clone_from(&known.peer_report.nearby_origin);
+                peer_report.seen.clone_from(&known.peer_report.seen);
+            }
+            let is_new = match self.0.get(&peer) {
+                Some(known) if peer == sender => peer_report != known.peer_report,
+                Some(known) => peer_report.sequence > known.peer_report.sequence,
+                None => is_peer_id(&peer),
+            };
+            if is_new && peer_report.fits() {
+                has_news |= self.0.get(&peer).is_none_or(|known| known.peer_report.differs_beyond_space(&peer_report));
+                self.0
+                    .entry(peer)
+                    .and_modify(|known| known.peer_report = peer_report.clone())
+                    .or_insert(KnownPeerReport { peer_report, seen: 0, was_watched: false });
+            }
+        }
+        digest.iter().for_each(|(peer, (_, ago))| self.see(peer, now.saturating_sub(*ago)));
+        has_news
+    }
+
+    fn see(&mut self, peer: &str, time: u64) {
+        if let Some(known) = self.0.get_mut(peer) {
+            known.seen = known.seen.max(time);
+        }
+    }
+
+    /// Tells the roster of the cards, and keeps those of the machines that stay on it.
+    pub(super) fn follow(&mut self, member_list: &mut MemberList, now: u64) {
+        for (peer, known) in self.by_peer() {
+            member_list.on_report(now, peer, known.seen, known.peer_report.summary());
+        }
+        member_list.expire(now);
+        self.0.retain(|peer, known| {
+            let Ok(peer) = peer.parse() else { return false };
+            // One that has gone stays until that is reported.
+            let Some(entry) = member_list.get(&peer) else {
+                return known.was_watched && has_retired(member_list, &peer);
+            };
+            known.seen = entry.last_seen;
+            known.was_watched |= member_list.is_watched(&peer) && !has_retired(member_list, &peer);
+            true
+        });
+    }
+
+    /// Returns the notes of the watched machines that have left since the last call.
+    pub(super) fn take_departures(&mut self, member_list: &MemberList) -> Vec<MembershipNote> {
+        let mut notes = Vec::new();
+        for (peer, known) in self.0.iter_mut().filter(|(_, known)| known.was_watched) {
+            if let Ok(peer) = peer.parse()
+                && has_retired(member_list, &peer)
+            {
+                known.was_watched = false;
+                notes.extend(member_list.note(&peer).cloned());
+            }
+        }
+        notes
+    }
+}
+
+fn has_retired(member_list: &MemberList, peer: &PeerId) -> bool {
+    member_list.departure(peer).is_some_and(Departure::ends_storing)
+}
+
+/// The length comes first, because decoding takes time with its square.
+fn is_peer_id(text: &str) -> bool {
+    text.len() <= 64 && text.parse::<PeerId>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::calendar::DAY;
+
+    #[test]
+    fn report_goes_back_only_on_its_own_word_and_expires() {
+        let laptop = PeerId::random().to_string();
+        let mut board = PeerReports::default();
+        let mut tell = |sender: &str, sequence| {
+            let peer_report = Arc::new(PeerReport { sequence, label: format!("{sequence}"), ..PeerReport::default() });
+            board.merge(
+                sender,
+                &[(laptop.clone(), (sequence, DAY))].into(),
+                [(laptop.clone(), peer_report)].into(),
+                100 * DAY,
+            )
+        };
+        assert_eq!([tell("nas", 5), tell("nas", 4), tell(&laptop, 3), tell(&laptop, 3)], [true, false, true, false]);
+        assert_eq!(board.digest(101 * DAY)[&laptop], (3, 2 * DAY + 1));
+        board.follow(&mut MemberList::new(true), 129 * DAY);
+        assert_eq!(board.peer_report(&laptop), None);
+    }
+
+    #[test]
+    fn new_free_space_is_accepted_but_causes_no_save() {
+        let nas = PeerId::random().to_string();
+        let mut board = PeerReports::default();
+        for (sequence, lacks_room, must_be_saved) in [(1, false, true), (2, false, false), (3, true, true)] {
+            let peer_report =
+                Arc::new(PeerReport { sequence, free_bytes: sequence, lacks_room, ..PeerReport::default() });
+            assert_eq!(
+                board.merge(&nas, &PeerReportDigest::new(), [(nas.clone(), peer_report.clone())].into(), DAY),
+                must_be_saved
+            );
+            assert_eq!(board.peer_report(&nas), Some(peer_report));
+        }
+    }
+
+    #[test]
+    fn report_with_a_folder_outlasts_an_older_program_and_any_silence() {
+        let laptop = PeerId::random().to_string();
+        let folder = serde_json::json!({ "name": "mail", "state": "paused", "summary": "paused" });
+        let folders = vec![serde_json::from_value(folder).expect("a folder")];
+        let dates = PeerReportDates {
+            folders: [("mail".into(), 5)].into(),
+            pins: [("films".into(), Some(7))].into(),
+            archive: Some(Default::default()),
+            backups: [("usb".into(), Default::default())].into(),
+        };
+        let mut board = PeerReports::default();
+        for (sequence, dates) in [(1, Some(dates.clone())), (2, None)] {
+            let peer_report =
+                Arc::new(PeerReport { sequence, dates, folders: folders.clone(), ..PeerReport::default() });
+            assert!(board.merge("nas", &PeerReportDigest::new(), [(laptop.clone(), peer_report)].into(), DAY));
+        }
+        let mut member_list = MemberList::new(true);
+        board.follow(&mut member_list, 1000 * DAY);
+        assert_eq!(board.peer_report(&laptop).expect("it stays").dates, Some(dates));
+        member_list.set_excluded([laptop.parse().expect("an id")].into());
+        board.follow(&mut member_list, 1000 * DAY);
+        assert!(board.peer_report(&laptop).is_some(), "its backup is still missed");
+
+        let mut board = PeerReports::default();
+        let peer_report = Arc::new(PeerReport { sequence: 1, folders, ..PeerReport::default() });
+        assert!(board.merge("nas", &PeerReportDigest::new(), [(laptop.clone(), peer_report)].into(), DAY));
+        let mut member_list = MemberList::new(true);
+        member_list.set_excluded([laptop.parse().expect("an id")].into());
+        board.follow(&mut member_list, 1000 * DAY);
+        assert_eq!(board.peer_report(&laptop), None);
+    }
+}

@@ -1,0 +1,125 @@
+//! Runs one census at a time in the background, so that no verdict waits for a large one.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use p2p_node_cluster::copies::{copy_check::WantedRevision, holders::HolderFinder};
+use p2p_node_vfs::ReplicaCount;
+use p2p_protocol::PeerId;
+use tokio::time::{Instant, timeout_at};
+
+use super::dates::pin_name;
+use crate::{
+    health::verdict::{Facts, ReplicaCountFacts},
+    node::LocalNode,
+};
+
+/// How long after the start of a census callers wait for it.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+/// An open dashboard asks every second. While nothing changes, a census is followed by a pause of so many times its
+/// duration, within these bounds.
+const PAUSE_FACTOR: u32 = 50;
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(600);
+/// The age at which a result is no evidence any more. Reviews renew it before.
+const MAX_AGE: Duration = Duration::from_secs(1800);
+
+/// Counts are valid only while this stays the same.
+#[derive(Clone, PartialEq, Debug)]
+struct ReplicaCountTerms {
+    keepers: BTreeSet<PeerId>,
+    peer_changes: u64,
+    /// Whether this machine misses a chunk that no other has.
+    has_unavailable: bool,
+}
+
+#[derive(Debug)]
+struct FinishedReplicaCount {
+    terms: ReplicaCountTerms,
+    scope: u8,
+    catalogue: WantedRevision,
+    facts: ReplicaCountFacts,
+    at: Instant,
+    pause: Duration,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct ReplicaCountState {
+    running_since: Option<Instant>,
+    last: Option<FinishedReplicaCount>,
+    /// Those of `last`, unless a census is running with them.
+    counts: ReplicaCount,
+}
+
+impl ReplicaCountState {
+    fn result(&self, terms: &ReplicaCountTerms, scope: u8) -> Option<&FinishedReplicaCount> {
+        self.last.as_ref().filter(|last| last.terms == *terms && last.scope == scope)
+    }
+}
+
+/// Returns the census that the facts ask for, and starts one if it is due.
+pub(crate) async fn count_replicas(node: &LocalNode, facts: &Facts, deadline: Instant) -> Option<ReplicaCountFacts> {
+    let scope = facts.replica_count_scope()?;
+    let services = node.services();
+    let terms = ReplicaCountTerms {
+        keepers: facts.keepers().iter().filter_map(|machine| machine.peer_id.parse().ok()).collect(),
+        peer_changes: *services.locate.changes().borrow(),
+        has_unavailable: facts.check.as_ref()?.local.unavailable > 0,
+    };
+    let catalogue = services.copy_check.wanted_revision();
+    let shared = &node.monitor().replica_count;
+    shared.send_if_modified(|state| {
+        let last = state.result(&terms, scope);
+        let is_due = last.is_none_or(|last| last.catalogue != catalogue || last.at.elapsed() >= last.pause);
+        if is_due && state.running_since.is_none() {
+            if state.last.as_ref().is_none_or(|last| last.terms != terms) {
+                state.counts = ReplicaCount::new(terms.keepers.clone());
+            }
+            state.running_since = Some(Instant::now());
+            start(node, std::mem::take(&mut state.counts), terms.clone(), scope);
+        }
+        // Callers wait only for the end.
+        false
+    });
+    let running_since = shared.borrow().running_since;
+    if let Some(since) = running_since {
+        let mut changes = shared.subscribe();
+        drop(timeout_at(deadline.min(since + MAX_WAIT), changes.wait_for(|state| state.running_since.is_none())).await);
+    }
+    let state = shared.borrow();
+    let last = state.result(&terms, scope).filter(|last| last.at.elapsed() < MAX_AGE)?;
+    let is_outdated = last.catalogue != catalogue || catalogue.has_unsaved;
+    Some(ReplicaCountFacts { is_outdated, ..last.facts.clone() })
+}
+
+fn start(node: &LocalNode, mut counts: ReplicaCount, terms: ReplicaCountTerms, scope: u8) {
+    let services = node.services();
+    let catalogue = services.copy_check.wanted_revision();
+    let mut finder = HolderFinder::new(services.transfer.clone(), services.locate.clone());
+    let fs = services.fs.clone();
+    let pins = services.pin.clone();
+    let monitor = node.monitor().clone();
+    drop(node.tasks().task(async move {
+        let began = Instant::now();
+        let count = async {
+            let mut facts = ReplicaCountFacts::default();
+            if scope > 0 {
+                facts.names = counts.take(&fs, &mut finder, scope).await.ok()?;
+            }
+            for pin in pins.list_all().ok()? {
+                if !fs.holds_all(&pin.content).await {
+                    facts.incomplete_pins.insert(pin_name(&pin));
+                }
+            }
+            Some(facts)
+        };
+        let facts = count.await;
+        let is_news = monitor.replica_count.borrow().result(&terms, scope).map(|last| &last.facts) != facts.as_ref();
+        let pause = (PAUSE_FACTOR * began.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE);
+        let last =
+            facts.map(|facts| FinishedReplicaCount { terms, scope, catalogue, facts, at: Instant::now(), pause });
+        monitor.replica_count.send_replace(ReplicaCountState { running_since: None, last, counts });
+        if is_news {
+            monitor.news.send_replace(());
+        }
+    }));
+}

@@ -1,0 +1,283 @@
+//! The status facade: all that the fronts see of the store, the network and the cluster.
+//!
+//! [`LocalNode::status`] returns it. It reports on this machine and its peers, and runs the commands that look after
+//! them: `connect`, `network`, `verify`, `gc` and `drain`. Names and content belong to the file system.
+
+mod chunks;
+mod counters;
+mod facts;
+mod folders;
+mod forget;
+mod isolation;
+mod machines;
+mod members;
+mod peers;
+mod retire;
+mod saving;
+mod space;
+mod tasks;
+mod what_if;
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+
+pub use self::{
+    chunks::GcResponse,
+    counters::NodeCounters,
+    folders::{difference_line, sync_line},
+    peers::peer_label,
+    retire::check_saved,
+    saving::unsaved_lines,
+};
+pub(crate) use self::{members::with_labels, saving::known_gaps, tasks::task_title};
+use crate::{
+    health::{
+        monitor,
+        verdict::{Facts, Finding, Voice, judge},
+    },
+    messages::listed,
+    node::{LocalNode, Services},
+    report::{
+        DiskStatus, IdentityFault, LabelledPeer, NoticeLine, ReplicationStatus, SafetyReport, StatusOverview,
+        StatusReport, TransferTotals,
+    },
+};
+
+/// Cap on the count of damaged chunks. More than this means a failing disk anyway.
+const MAX_DAMAGED_COUNT: usize = 10_000;
+/// Unreadable files that are listed for each synced folder.
+const MAX_SKIPPED: usize = 20;
+/// How long after a request for the status a census is still waited for. The answer is due in two seconds.
+const REPLICA_COUNT_DEADLINE: Duration = Duration::from_millis(1500);
+
+/// The status facade of a running node.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeStatus<'a> {
+    node: &'a LocalNode,
+    services: &'a Services,
+}
+
+/// The space of this machine or of the network.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StoreSpace {
+    /// Bytes of the stored chunks.
+    pub used_bytes: u64,
+    /// The rest of the capacity. The disk may have less.
+    pub free_bytes: u64,
+}
+
+impl LocalNode {
+    /// Returns the status facade.
+    pub fn status(&self) -> NodeStatus<'_> {
+        NodeStatus { node: self, services: self.services() }
+    }
+}
+
+impl NodeStatus<'_> {
+    /// Returns the part of the status that needs no request to a peer.
+    pub fn report(self) -> StatusReport {
+        let Self { node, services } = self;
+        let usage = services.store.usage();
+        let (sent_bytes, received_bytes) = services.transfer.transferred();
+        let table = Arc::clone(&services.network.peers().borrow());
+        let health = services.repair.health();
+        let missing = health.missing as u64;
+        StatusReport {
+            peer_id: services.network.local().to_string(),
+            label: peer_label(&services.locate, &services.network.local()),
+            listen: node.ready().listen,
+            network: node.network_name().to_owned(),
+            private: node.join_code().is_some(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime: node.uptime().as_secs_f64(),
+            peers: table.peers.values().filter(|peer| peer.connected).count(),
+            known_peers: services.locate.reachable(),
+            chunks: usage.chunks,
+            bytes: usage.bytes,
+            disk_bytes: usage.disk_bytes,
+            capacity: usage.capacity_bytes,
+            replication: ReplicationStatus {
+                factor: services.replicas,
+                duty: health.assigned,
+                missing,
+                under_replicated: health.under_replicated,
+                in_flight: services.replicate.in_flight() + health.fetching as u64,
+                eta_seconds: (missing > 0)
+                    .then(|| services.repair.fetch_time(missing * usage.bytes / usage.chunks.max(1)).as_secs_f64()),
+                copies: (0..).zip(health.copies).filter(|(_, chunks)| *chunks > 0).collect(),
+            },
+            damaged: services.store.damaged(None, MAX_DAMAGED_COUNT).map_or(0, |damaged| damaged.len() as u64),
+            transfers: TransferTotals {
+                sent_bytes,
+                received_bytes,
+                requested_chunks: services.transfer.requested_chunks(),
+            },
+            work: services.workers.list().iter().map(tasks::task_report).collect(),
+            draining: services.repair.is_draining(),
+            cautious: health.cautious,
+            catalogue_full: services.catalogue.has_overflowed(),
+            complete: services.catalogue_sync.is_complete(),
+            members: services.catalogue_sync.members().iter().map(ToString::to_string).collect(),
+            catalogue: format!("{:032x}", u128::from_be_bytes(services.catalogue.fingerprint().0)),
+            indexing: services.repair.is_indexing(),
+            strangers: table.foreign_peers,
+            disk: Some(self.disk()),
+            identity: identity_fault(node),
+            alone: isolation::isolation_reason(node),
+            wrong_clock: isolation::wrong_clock(node),
+            folders: services
+                .sync
+                .list()
+                .into_iter()
+                .map(|folder| sync_line(&services.fs, folder, MAX_SKIPPED))
+                .collect(),
+            unpublished: services.fs.unpublished().into(),
+            notices: services.fs.notices().iter().map(NoticeLine::from).chain(node.lock_out_notice()).collect(),
+            unreadable_records: services.store.unreadable().list().into_iter().map(Into::into).collect(),
+            role: node.role(),
+            cache_bytes: services.fetch.read_cache().map(|cache| cache.bytes()),
+            archives: monitor::archive_reports(node),
+            backups: node.backups().list(),
+            offers_archive: false,
+            alerts: node.monitor().open_alerts(),
+            receivers: node.monitor().receivers(),
+            drill: node.monitor().last_restore_test(),
+            recovery_file: self.recovery_file(),
+            safety: None,
+            overview: None,
+            machines: Vec::new(),
+        }
+    }
+
+    /// Tests the disk with a write. One that must spin up first is not awaited, and shows in the next status.
+    pub async fn probe_disk(self) {
+        const MAX_WAIT: Duration = Duration::from_secs(1);
+        let _still_running = tokio::time::timeout(MAX_WAIT, self.node.services().store.probe_disk()).await;
+    }
+
+    /// Returns the status with the machines and the verdict.
+    pub async fn checked_report(self) -> StatusReport {
+        self.judged_report().await.status
+    }
+
+    /// Like [`checked_report`](Self::checked_report), with what the dashboard needs besides.
+    pub async fn judged_report(self) -> JudgedStatus {
+        let facts = self.all_facts().await;
+        let verdict = judge(&facts, Voice::ThisMachine);
+        let mut safety = verdict.summary();
+        let mut overview = verdict.overview(&facts);
+        let upgrades = upgrade_notes(self.services);
+        if !overview.is_routine {
+            overview.others.extend(upgrades.clone());
+        }
+        safety.notes.extend(upgrades);
+        let for_devices = verdict.for_devices();
+        let offers_archive = facts.offers_archive();
+        JudgedStatus {
+            for_devices: for_devices.summary(),
+            overview_for_devices: for_devices.overview(&facts),
+            status: StatusReport { safety: Some(safety), overview: Some(overview), offers_archive, ..facts.status },
+            findings: verdict.findings().cloned().collect(),
+        }
+    }
+
+    /// Returns the findings that [`checked_report`](Self::checked_report) sums up, with their kinds and remedies.
+    pub async fn findings(self) -> Vec<Finding> {
+        judge(&self.all_facts().await, Voice::ThisMachine).findings().cloned().collect()
+    }
+
+    async fn all_facts(self) -> Facts {
+        let mut facts = self.checked_facts().await;
+        if facts.needs_second_opinion() {
+            facts.borrowed = monitor::ask_for_verdict(self.node).await;
+        }
+        facts
+    }
+
+    /// Checks the copies, and leaves all other trouble out.
+    pub(crate) async fn verdict_on_copies(self) -> SafetyReport {
+        judge(&self.checked_facts().await, Voice::Label).summary_of_copies()
+    }
+
+    async fn checked_facts(self) -> Facts {
+        let deadline = Instant::now() + REPLICA_COUNT_DEADLINE;
+        self.counted_facts(self.services.copy_check.findings().await, deadline).await
+    }
+
+    /// Returns the archives other than this machine. They hold on to what a command here drops.
+    pub fn other_archives(self) -> Vec<LabelledPeer> {
+        let mut peers = monitor::archive_peers(self.node);
+        peers.remove(&self.services.network.local());
+        members::with_labels(self.node, &peers)
+    }
+
+    /// Returns the state of the disk.
+    pub fn disk(self) -> DiskStatus {
+        self.services.store.disk()
+    }
+
+    /// Returns whether the disk has so many `bytes` twice, beyond what the store needs to go on.
+    pub fn can_spare(self, bytes: u64) -> bool {
+        self.services.store.can_spare(bytes)
+    }
+
+    /// Returns the space for copies, or `None` on a light machine.
+    pub fn space(self) -> Option<StoreSpace> {
+        let usage = self.services.store.usage();
+        self.services.store.takes_copies().then_some(StoreSpace {
+            used_bytes: usage.disk_bytes,
+            free_bytes: usage.capacity_bytes.saturating_sub(usage.disk_bytes),
+        })
+    }
+}
+
+/// A status with the findings behind its verdict.
+pub struct JudgedStatus {
+    /// The status.
+    pub status: StatusReport,
+    /// Its verdict for a phone or a guest.
+    pub for_devices: SafetyReport,
+    /// The short form of that.
+    pub overview_for_devices: StatusOverview,
+    /// The findings.
+    pub findings: Vec<Finding>,
+}
+
+/// Names the machines that need a newer program, and those that cannot be asked for theirs.
+fn upgrade_notes(services: &Services) -> Vec<String> {
+    let table = services.network.peers().borrow().clone();
+    let mut older = Vec::new();
+    let mut unreached = Vec::new();
+    for peer in services.rollout.peers_to_upgrade() {
+        let name = services.locate.display_name(&peer);
+        if table.peers.get(&peer).is_some_and(|row| row.connected) {
+            older.push(name);
+        } else {
+            unreached.push(name);
+        }
+    }
+    let mut notes = Vec::new();
+    if !older.is_empty() {
+        let names = listed(older);
+        notes.push(if services.rollout.has_begun() {
+            format!("Upgrade p2p-node on {names}: that version cannot see new files, so its copies do not count.")
+        } else {
+            format!("Adding a folder again gets faster once p2p-node is upgraded on {names}.")
+        });
+    }
+    if !unreached.is_empty() {
+        notes.push(format!("{} cannot be reached from here.", listed(unreached)));
+    }
+    notes
+}
+
+fn identity_fault(node: &LocalNode) -> Option<IdentityFault> {
+    let duplicates = node.copies();
+    match () {
+        () if node.membership().is_excluded(&node.services().network.local()) => Some(IdentityFault::ShutOut),
+        () if duplicates.is_stopped() => Some(IdentityFault::Copied),
+        () if duplicates.has_duplicate() => Some(IdentityFault::CopyElsewhere),
+        () => None,
+    }
+}

@@ -1,0 +1,141 @@
+//! Gathers the facts for a verdict. It decides nothing.
+
+use p2p_node_cluster::copies::copy_check::CopyFindings;
+use p2p_protocol::{catalogue::WriterKind, member_list::Departure};
+use tokio::time::Instant;
+
+use super::{NodeStatus, known_gaps, machines};
+use crate::{
+    calendar::DAY,
+    health::{
+        monitor::count_replicas,
+        verdict::{Facts, NamedMachine, OverruledVersion, limits::MemberFacts, trash::AwaitedWriter},
+    },
+    report::SyncState,
+};
+
+impl NodeStatus<'_> {
+    /// Returns the facts that are at hand.
+    pub(crate) fn facts(self, check: Option<CopyFindings>) -> Facts {
+        let mut status = self.report();
+        status.machines = machines::list(self.node, &status, check.as_ref());
+        let yielded = check.iter().flat_map(|check| &check.wanted.yielded);
+        let overruled = yielded.filter_map(|name| self.overruled(name)).collect();
+        let monitor = self.node.monitor();
+        let dismissed = monitor.dismissed();
+        let mut facts =
+            Facts { now: crate::report::timestamp_now(), status, check, overruled, dismissed, ..Facts::default() };
+        facts.gaps = known_gaps(&self.services.fs, &facts.status.folders, None);
+        facts.unreadable_names = self.services.repair.long_unreadable_names();
+        facts.pair_policy = self.services.fs.pair_policy();
+        let table = self.services.network.peers().borrow().clone();
+        facts.is_refused = table.refused_by.is_some();
+        facts.awaited_listen = table.awaited_listen.iter().map(ToString::to_string).collect();
+        facts.stalled = self.stalled_workers();
+        facts.devices = self.node.device_facts();
+        facts.certificate = self.node.https().and_then(|https| https.fault());
+        facts.member_list = self.member_facts();
+        facts.awaited_writers = self.awaited_writers();
+        facts.lowered = self.services.catalogue.awaited_copy_settings();
+        facts.lowered.retain(|name, asked| {
+            self.services.fs.writable(name).versions().any(|version| version.is_content() && version.replicas > *asked)
+        });
+        for folder in facts.status.folders.iter().filter(|folder| folder.state == SyncState::Failed) {
+            if let Some((WriterKind::Drive, machine)) = self.services.fs.claim_against_drive(&folder.name) {
+                facts.claiming_drives.insert(folder.name.clone(), machine);
+            }
+        }
+        for notice in facts.status.notices.iter().filter(|notice| notice.kind == "conflict") {
+            facts.sides.insert(notice.name.clone(), self.sides(&notice.name));
+        }
+        for machine in &facts.status.machines {
+            let peer_report =
+                if machine.this { Some(monitor.own_report()) } else { monitor.peer_report(&machine.peer_id) };
+            let Some(peer_report) = peer_report else { continue };
+            facts.reported.insert(machine.peer_id.clone(), peer_report.problems.clone());
+            if let Some(computer) = &peer_report.computer {
+                facts.computers.insert(machine.peer_id.clone(), computer.clone());
+            }
+        }
+        facts
+    }
+
+    /// Returns the facts with the census that they ask for, if that is there by the `deadline`.
+    pub(crate) async fn counted_facts(self, check: Option<CopyFindings>, deadline: Instant) -> Facts {
+        let mut facts = self.facts(check);
+        facts.replica_count = count_replicas(self.node, &facts, deadline).await;
+        facts
+    }
+
+    fn member_facts(self) -> MemberFacts {
+        let catalogue = &self.services.catalogue;
+        let departed = self.node.departed();
+        let now = catalogue.member_list().now();
+        let member_list = catalogue.member_list().lock();
+        let watched = member_list.entries().filter(|(peer, _)| member_list.is_watched(peer)).count();
+        let mut outdated = member_list.longest_trash_seconds().err().unwrap_or_default();
+        drop(member_list);
+        // One that has just connected has yet to say its release.
+        outdated.retain(|peer| self.node.monitor().peer_report(&peer.to_string()).is_some());
+        if !departed.iter().any(|note| catalogue.has_publisher(&note.machine)) {
+            outdated.clear();
+        }
+        let recent = departed.iter().filter(|note| !note.departure.is_ephemeral() && now.abs_diff(note.time) < DAY);
+        let forgotten = departed.iter().filter(|note| note.departure == Departure::Forgotten);
+        MemberFacts {
+            forgotten: forgotten.map(|note| self.services.locate.display_name(&note.machine)).collect(),
+            is_drained: self.is_drained(),
+            key_version: self.node.key_version(),
+            set_aside: self.node.set_aside_saves(),
+            has_old_token: self.node.has_old_token(),
+            watched,
+            former_labels: departed.iter().map(|note| note.label.to_string()).collect(),
+            just_left: recent.map(|note| self.services.locate.display_name(&note.machine)).collect(),
+            outdated: outdated.iter().map(|peer| self.services.locate.display_name(peer)).collect(),
+        }
+    }
+
+    fn awaited_writers(self) -> Vec<AwaitedWriter> {
+        let catalogue = &self.services.catalogue;
+        let connected = self.services.locate.connected();
+        let mut overdue = catalogue.overdue_trash();
+        overdue.retain(|peer, _| {
+            !connected.contains(peer)
+                && !catalogue.is_excluded(peer)
+                && catalogue.member_list().departure(peer).is_none()
+        });
+        let mut writers = Vec::new();
+        for (peer, names) in overdue {
+            let machine = NamedMachine { label: self.services.locate.display_name(&peer), peer_id: peer.to_string() };
+            writers.push(AwaitedWriter { machine, names: names.into_iter().collect() });
+        }
+        writers
+    }
+
+    fn sides(self, name: &str) -> Vec<String> {
+        let fs = &self.services.fs;
+        let shared = fs.writable(name);
+        let mut sides = Vec::new();
+        for line in shared.active().filter(|line| line.others().next().is_some()) {
+            sides.push(fs.exact_reference(line.current()));
+            sides.extend(line.others().map(|head| fs.exact_reference(head)));
+        }
+        sides
+    }
+
+    fn overruled(self, name: &str) -> Option<OverruledVersion> {
+        let fs = &self.services.fs;
+        let shared = fs.writable(name);
+        let line = shared.timeline_by(&fs.local())?;
+        let own = line.others().find(|head| head.publisher == fs.local() && head.lineage.yields)?;
+        // A synced folder asks its own question.
+        if own.writer_kind() == Some(WriterKind::Sync) || own.lineage.has_state {
+            return None;
+        }
+        Some(OverruledVersion {
+            name: name.to_owned(),
+            own: fs.exact_reference(own),
+            current: fs.exact_reference(line.current()),
+        })
+    }
+}

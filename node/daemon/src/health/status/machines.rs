@@ -1,0 +1,174 @@
+//! Lists the network's machines with their state and space.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use p2p_node_cluster::copies::copy_check::CopyFindings;
+use p2p_protocol::{PeerId, replication::PeerFlags};
+use tokio::time::Instant;
+
+use super::peer_label;
+use crate::{
+    health::monitor::PeerReportDates,
+    node::LocalNode,
+    report::{
+        DiskState, DiskStatus, MachineFolder, MachinePin, MachineReport, MachineState, StatusReport, SyncLine,
+        SyncState, rfc3339_ago,
+    },
+};
+
+/// Returns this machine, then the others by label.
+pub(super) fn list(node: &LocalNode, status: &StatusReport, findings: Option<&CopyFindings>) -> Vec<MachineReport> {
+    let services = node.services();
+    let (local, membership, own) = (services.network.local(), node.membership(), services.transfer.own_handshake());
+    let table = services.network.peers().borrow().clone();
+    let mut storing: BTreeMap<_, _> =
+        services.locate.storing().into_iter().map(|(peer, connected, flags)| (peer, (connected, flags))).collect();
+    if own.storing {
+        storing.insert(
+            local,
+            (
+                true,
+                PeerFlags {
+                    storing: true,
+                    full: own.full,
+                    failing: own.failing,
+                    draining: own.draining,
+                    indexes_all: false,
+                },
+            ),
+        );
+    }
+    let shared = services.catalogue.member_list();
+    let date = shared.now();
+    let mut seen = BTreeMap::new();
+    let member_list = shared.current();
+    for (peer, entry) in member_list.members(date) {
+        if storing.contains_key(peer) || !member_list.is_being_found(date, peer) {
+            seen.insert(*peer, Duration::from_secs(date.saturating_sub(entry.last_seen)));
+        }
+    }
+    drop(member_list);
+    seen.insert(local, Duration::ZERO);
+
+    let is_copying = |peer: PeerId| {
+        findings.is_some_and(|found| {
+            if peer == local { found.local.missing > 0 } else { found.complete.get(&peer) == Some(&Some(false)) }
+        })
+    };
+    // Repair needs a machine with space that does not hold everything already.
+    let has_space = storing.values().any(|(connected, flags)| *connected && !flags.full && !flags.draining);
+    let repairable = findings.filter(|found| {
+        let holders = found.local.repair_at.len() + usize::from(own.storing && !own.draining);
+        has_space && found.wanted.counts.first().is_some_and(|copies| holders > usize::from(*copies))
+    });
+    let now = crate::report::timestamp_now();
+    let report = |(peer, ago): (PeerId, Duration)| {
+        let peer_report = node.monitor().peer_report(&peer.to_string());
+        let stores = shared.lock().stores(&peer);
+        let lacks_room = if peer == local {
+            services.repair.health().is_full
+        } else {
+            peer_report.as_ref().is_some_and(|peer_report| peer_report.lacks_room)
+        };
+        let is_failing = storing.get(&peer).is_some_and(|(connected, flags)| *connected && flags.failing);
+        let mut disk = peer_report.as_ref().map(|peer_report| peer_report.disk.clone());
+        // The greeting is sent from memory, while a disk that hangs can hold the status report up.
+        if is_failing && disk.as_ref().is_none_or(|disk| disk.state != DiskState::Failing) {
+            disk = Some(DiskStatus { state: DiskState::Failing, writable: false, ..disk.unwrap_or_default() });
+        }
+        let state = match storing.get(&peer) {
+            _ if membership.is_excluded(&peer) => MachineState::Excluded,
+            Some((true, flags)) if flags.draining => MachineState::Draining,
+            Some((false, flags)) if flags.draining => MachineState::NotStoring,
+            Some((false, _)) => MachineState::Away,
+            Some(_) if findings.is_some_and(|found| found.local.distrusted.contains(&peer)) => MachineState::Unreliable,
+            Some((_, flags)) if is_failing && (flags.full || lacks_room) => MachineState::Unreliable,
+            Some((_, flags)) if flags.full || lacks_room => MachineState::Full,
+            Some(_) if is_copying(peer) => MachineState::Copying,
+            Some(_) => MachineState::Online,
+            None if stores => MachineState::Away,
+            None => MachineState::NotStoring,
+        };
+        let connected = peer == local || table.peers.get(&peer).is_some_and(|row| row.connected);
+        let handshake = if peer == local { Some(own.clone()) } else { services.copy_check.handshake(&peer) };
+        let handshake = handshake.filter(|handshake| handshake.storing);
+        let repair_at = repairable.filter(|_| !connected).and_then(|found| found.local.repair_at.get(&peer));
+        let repair_in = repair_at.map(|at| Instant::from_std(*at).saturating_duration_since(Instant::now()));
+        let space = handshake.map(|handshake| (handshake.capacity_bytes, handshake.free_bytes));
+        let space = space.or(peer_report
+            .as_ref()
+            .filter(|peer_report| peer_report.stores)
+            .map(|peer_report| (peer_report.capacity, peer_report.free_bytes)));
+        let mut machine = MachineReport {
+            peer_id: peer.to_string(),
+            label: peer_label(&services.locate, &peer),
+            this: peer == local,
+            state,
+            connected,
+            last_seen: format!("{:.0}", now.checked_sub(ago).unwrap_or_default()),
+            capacity: space.map(|(capacity, _)| capacity),
+            free_bytes: space.map(|(_, free)| free),
+            repair_at: repair_in.and_then(|wait| now.checked_add(wait).ok()).map(|at| format!("{at:.0}")),
+            role: peer_report.as_ref().map(|peer_report| peer_report.role),
+            version: peer_report.as_ref().map(|peer_report| peer_report.version.clone()),
+            disk,
+            sleeps: peer_report.as_ref().is_some_and(|peer_report| peer_report.sleeps),
+            folders: peer_report.as_ref().map(|peer_report| peer_report.folders.clone()).unwrap_or_default(),
+            pins: Vec::new(),
+        };
+        add_dates(
+            &mut machine,
+            peer_report.as_ref().and_then(|peer_report| peer_report.dates.as_ref()),
+            ago,
+            node.monitor().now(),
+        );
+        if state == MachineState::Excluded {
+            // Its last card stays, but nothing on it is synced any more.
+            machine.folders.clear();
+            machine.pins.clear();
+        }
+        machine
+    };
+    let mut machines: Vec<_> = seen.into_iter().map(report).collect();
+    machines.sort_by_cached_key(|machine| (!machine.this, machine.name()));
+    let own = &mut machines[0];
+    own.role = Some(status.role);
+    own.version = Some(status.version.clone());
+    own.disk = status.disk.clone();
+    own.sleeps = node.monitor().sleeps();
+    own.folders = status.folders.iter().cloned().map(folder).collect();
+    add_dates(own, Some(&node.monitor().dates()), Duration::ZERO, node.monitor().now());
+    machines
+}
+
+/// Dates a machine's folders and pins. Nothing is known of them for the time that it has been `silent`.
+fn add_dates(machine: &mut MachineReport, dates: Option<&PeerReportDates>, silent: Duration, now: u64) {
+    let date = |since: Option<u64>| {
+        let behind = Duration::from_secs(now.saturating_sub(since.unwrap_or(now)));
+        rfc3339_ago(behind.max(silent))
+    };
+    for folder in &mut machine.folders {
+        let since = dates.and_then(|dates| dates.folders.get(&folder.name)).copied();
+        if since.is_some() || folder.state == SyncState::InStep {
+            folder.complete_as_of = Some(date(since));
+        }
+        if !machine.connected && matches!(folder.state, SyncState::InStep | SyncState::Saving) {
+            folder.summary = format!("offline; was {} when last seen", folder.summary);
+        }
+    }
+    let pins = dates.iter().flat_map(|dates| &dates.pins);
+    machine.pins = pins.map(|(name, since)| MachinePin { name: name.clone(), complete_as_of: date(*since) }).collect();
+    machine.pins.sort_by(|a, b| a.complete_as_of.cmp(&b.complete_as_of));
+}
+
+fn folder(line: SyncLine) -> MachineFolder {
+    let SyncLine { name, state, summary, last_save, conflicts, skipped, differing, local_only, .. } = line;
+    let summary = match state {
+        SyncState::InStep if !differing.is_empty() => "differing from the store".to_owned(),
+        SyncState::InStep if !skipped.is_empty() => "skipping some files".to_owned(),
+        SyncState::InStep if local_only => "waiting for a second copy".to_owned(),
+        SyncState::InStep => "up to date".to_owned(),
+        _ => summary,
+    };
+    MachineFolder { name, state, summary, last_save, conflicts, complete_as_of: None }
+}

@@ -1,0 +1,102 @@
+//! Remarks about the roster and the key: departures, and the limits that years of use come near.
+
+use p2p_protocol::{admission::MAX_ROTATIONS, member_list::MAX_MACHINES};
+
+use super::{Facts, Finding, FindingKind};
+use crate::{
+    messages::listed,
+    report::{MachineReport, SafetyLevel::Safe},
+};
+
+/// The last rotations, which must each lock a machine out.
+pub(crate) const RESERVED_ROTATIONS: usize = 8;
+const FIRST_WARNED_ROTATION: usize = 48;
+pub(crate) const NEW_NETWORK: &str = "to remove a dead machine, use `p2p-node network forget`. To start a new \
+    network, pin everything on one machine and run `p2p-node network create --keep-content` there, then \
+    `p2p-node network join CODE --keep-content=own` on the others";
+
+/// What the roster adds to the list of machines.
+#[derive(Default)]
+pub(crate) struct MemberFacts {
+    pub(crate) key_version: usize,
+    /// Whether this machine's token is older than a lock-out or a change of the network.
+    pub(crate) has_old_token: bool,
+    /// The references of the saves that a lock-out keeps out of the current versions.
+    pub(crate) set_aside: Vec<String>,
+    pub(crate) watched: usize,
+    /// The labels of all machines that have left.
+    pub(crate) former_labels: Vec<String>,
+    /// Those that were forgotten, and so have handed nothing over.
+    pub(crate) forgotten: Vec<String>,
+    /// Whether this machine's own drain is finished.
+    pub(crate) is_drained: bool,
+    /// Those that were drained or forgotten within a day.
+    pub(crate) just_left: Vec<String>,
+    /// The machines whose release keeps the versions of those that have left from being thinned.
+    pub(crate) outdated: Vec<String>,
+}
+
+pub(crate) fn rotations_left(key_version: usize) -> usize {
+    (MAX_ROTATIONS + 1).saturating_sub(key_version)
+}
+
+pub(crate) fn rotation_warning(key_version: usize) -> Option<String> {
+    let used = key_version.saturating_sub(1);
+    (used >= FIRST_WARNED_ROTATION).then(|| {
+        format!(
+            "The network's key has been changed {used} of {MAX_ROTATIONS} possible times: keep the rest for stolen \
+             machines"
+        )
+    })
+}
+
+fn replaces_its_token(version: &str) -> bool {
+    Vec::from_iter(version.split('.').map_while(|number| number.parse::<u32>().ok()))[..] >= [0, 4][..]
+}
+
+/// Returns the advice for a machine whose release keeps its token through a lock-out.
+pub(crate) fn old_release_warning(machine: &MachineReport) -> Option<String> {
+    (!machine.version.as_deref().is_some_and(replaces_its_token)).then(|| {
+        let name = machine.name();
+        format!(
+            "{name} may be too old to replace its dashboard link and passwords: run `p2p-node web --new-token` there."
+        )
+    })
+}
+
+pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
+    let MemberFacts { key_version, watched, just_left, outdated, .. } = &facts.member_list;
+    let mut remarks = Vec::from_iter(rotation_warning(*key_version));
+    if facts.member_list.has_old_token {
+        remarks.push(format!(
+            "A machine that is no longer in the network may know the dashboard link and the passwords of {}. If it was \
+             stolen, run `p2p-node web --new-token` there, and then `p2p-node network rotate`; if not, `p2p-node status \
+             --dismiss`",
+            facts.this().name()
+        ));
+    }
+    if *watched >= MAX_MACHINES * 3 / 4 {
+        remarks.push(format!("{watched} of at most {MAX_MACHINES} machines are monitored: forget those that are gone"));
+    }
+    if !just_left.is_empty() {
+        remarks.push(format!("{} left the network", listed(just_left.clone())));
+    }
+    if !outdated.is_empty() {
+        remarks.push(format!(
+            "Old versions from machines that have left are kept until you upgrade {}",
+            listed(outdated.clone())
+        ));
+    }
+    remarks.into_iter().map(|summary| Finding::new(FindingKind::MemberList, Safe, summary)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machines_before_version_0_4_keep_their_token() {
+        let versions = ["", "0.3.9", "0.4.0-rc1", "0.10.0", "1.0.0"];
+        assert_eq!(versions.map(replaces_its_token), [false, false, true, true, true]);
+    }
+}
