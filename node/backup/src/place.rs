@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use p2p_node_platform::is_in_store_mount;
+use p2p_node_platform::{is_in_store_mount, is_on_same_device};
 use p2p_node_vfs::{Fs, REPOSITORY_CONFIG};
 use p2p_protocol::catalogue::{Publication, WriterKind};
 
@@ -51,18 +51,8 @@ impl BackupDeps {
 
     /// Returns whether a target is known to be on the file system of the data directory. Blocks.
     pub(crate) fn shares_disk(&self, target: &BackupTarget) -> bool {
-        target.local_path().and_then(device_of).is_some_and(|device| device_of(&self.data_dir) == Some(device))
+        target.local_path().is_some_and(|path| is_on_same_device(path, &self.data_dir))
     }
-}
-
-#[cfg(unix)]
-fn device_of(path: &Path) -> Option<u64> {
-    Some(std::os::unix::fs::MetadataExt::dev(&path.metadata().ok()?))
-}
-
-#[cfg(not(unix))]
-fn device_of(path: &Path) -> Option<std::ffi::OsString> {
-    Some(path.canonicalize().ok()?.components().next()?.as_os_str().to_owned())
 }
 
 /// Returns the file `config` of each repository that restic writes into this network, as far as it can be read.

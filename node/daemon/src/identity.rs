@@ -208,7 +208,7 @@ pub(crate) fn io_error(doing: &'static str, path: &Path, why: std::io::Error) ->
 #[cfg(test)]
 mod tests {
     #[cfg(unix)]
-    use std::os::unix::fs::PermissionsExt as _;
+    use p2p_node_platform::privacy::set_mode;
 
     use super::*;
 
@@ -244,7 +244,7 @@ mod tests {
         for open in [0o660, 0o644] {
             for name in SECRET_FILES {
                 fs::write(directory.path().join(name), fs::read(&path).expect("there")).expect("ours");
-                fs::set_permissions(directory.path().join(name), fs::Permissions::from_mode(open)).expect("ours");
+                set_mode(&directory.path().join(name), open).expect("ours");
             }
             assert_eq!(load_or_create(directory.path()).expect("it opens").public(), made.public());
             for name in SECRET_FILES {
@@ -260,7 +260,7 @@ mod tests {
         let path = directory.path().join(FILE);
         fs::write(&path, "a secret").expect("ours");
         for (open, refused) in [(0o640, false), (0o604, true)] {
-            fs::set_permissions(&path, fs::Permissions::from_mode(open)).expect("ours");
+            set_mode(&path, open).expect("ours");
             assert_eq!(matches!(read_secret(&path), Err(IdentityError::WorldReadable { .. })), refused, "{open:o}");
         }
     }

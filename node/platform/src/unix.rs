@@ -19,7 +19,7 @@ use std::{
     io,
     os::unix::{
         ffi::OsStrExt as _,
-        fs::{DirBuilderExt as _, OpenOptionsExt as _},
+        fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
     },
     path::Path,
     time::Duration,
@@ -264,4 +264,10 @@ fn timestamps((seconds, nanoseconds): crate::FileTime) -> rustix::fs::Timestamps
         last_access: time(0, rustix::fs::UTIME_NOW),
         last_modification: time(seconds, nanoseconds.into()),
     }
+}
+
+/// Returns whether two existing paths are known to be on the same file system.
+pub fn is_on_same_device(one: &Path, other: &Path) -> bool {
+    let device = |path: &Path| Some(path.metadata().ok()?.dev());
+    device(one).is_some_and(|first| device(other) == Some(first))
 }

@@ -145,6 +145,12 @@ pub fn is_writable(path: &Path) -> bool {
     open_path(path, FILE_WRITE_DATA, 0).is_ok()
 }
 
+/// Returns whether two existing paths are known to be on the same file system.
+pub fn is_on_same_device(one: &Path, other: &Path) -> bool {
+    let drive = |path: &Path| Some(path.canonicalize().ok()?.components().next()?.as_os_str().to_owned());
+    drive(one).is_some_and(|first| drive(other) == Some(first))
+}
+
 /// Returns whether `path` is in a mounted store. Only Linux mounts one.
 pub fn is_in_store_mount(_: &Path) -> bool {
     false

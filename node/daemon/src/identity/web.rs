@@ -239,8 +239,7 @@ mod tests {
         assert!(matches!(load(directory.path()), Err(IdentityError::DamagedDashboard(_))));
         #[cfg(unix)]
         {
-            use std::os::unix::fs::PermissionsExt as _;
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("it is ours");
+            privacy::set_mode(&path, 0o644).expect("it is ours");
             assert!(matches!(save(directory.path(), None, Vec::new()), Err(IdentityError::WorldReadable { .. })));
         }
     }

@@ -14,9 +14,14 @@ pub fn mode(path: &Path) -> io::Result<u32> {
     fs::metadata(path).map(|meta| meta.mode() & 0o777)
 }
 
+/// Sets the permissions that [`mode`] returns. It exists only on Unix.
+pub fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
 /// Lets only its owner use a file.
 pub fn restrict(path: &Path) -> io::Result<()> {
-    fs::set_permissions(path, Permissions::from_mode(0o600))
+    set_mode(path, 0o600)
 }
 
 /// Tells the user how to make a file private.
