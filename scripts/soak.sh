@@ -86,13 +86,13 @@ trial_fuzz() {
         echo 'Run `rustup toolchain install nightly` and `cargo install cargo-fuzz` first.' >&2
         return 1
     fi
-    local corpora=(fuzz/corpus/*) corpus found
+    local corpora=(fuzz/corpus/* fuzz/seeds/*) corpus found
     for corpus in "${corpora[@]}"; do
         # New inputs go to the first directory, so the committed corpus stays as it is.
         found=${CARGO_TARGET_DIR:-target}/fuzz-inputs/${corpus##*/}
         mkdir -p "$found"
         cargo +nightly fuzz run "${corpus##*/}" "$found" "$corpus" -- \
-            -seed="$seed" -max_total_time=$((60 * minutes / ${#corpora[@]})) -verbosity=0
+            -seed="$seed" -max_total_time=$((60 * minutes / ${#corpora[@]})) -rss_limit_mb=1024 -timeout=10 -verbosity=0
     done
 }
 

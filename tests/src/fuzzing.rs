@@ -7,6 +7,8 @@ mod patterns;
 mod pictures;
 mod webdav;
 
+pub use p2p_node::net::fuzz_yamux as yamux;
+
 pub use self::{
     git::{git_config, git_objects},
     patterns::patterns,

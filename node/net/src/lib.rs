@@ -47,6 +47,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+#[cfg(feature = "simulated")]
+pub use self::muxer::fuzzing::fuzz_yamux;
 pub use admission::Keyring;
 pub use bandwidth::{BandwidthLimiter, BandwidthLimits};
 pub use bans::BAN_DURATION;

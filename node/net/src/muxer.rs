@@ -12,6 +12,8 @@
 //! When the connection ends for any reason, its streams end and their waiting tasks are woken.
 
 mod frame;
+#[cfg(feature = "simulated")]
+pub(crate) mod fuzzing;
 mod shared;
 mod stream;
 #[cfg(test)]

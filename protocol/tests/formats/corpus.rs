@@ -21,12 +21,12 @@ fn every_corpus_is_replayed() {
 }
 
 #[test]
-fn fuzz_targets_match_decoders() {
+fn every_decoder_has_a_fuzz_target() {
     let targets = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/fuzz_targets");
     let found: BTreeSet<String> = fs::read_dir(targets)
         .expect("the fuzz targets")
         .map(|entry| entry.expect("readable").path().file_stem().expect("a name").to_string_lossy().into_owned())
         .collect();
     let expected: BTreeSet<String> = DECODERS.iter().map(|(name, _)| (*name).to_owned()).collect();
-    assert_eq!(found, expected);
+    assert!(found.is_superset(&expected), "{found:?}");
 }

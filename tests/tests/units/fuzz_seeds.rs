@@ -11,7 +11,9 @@ fn no_seed_makes_its_target_fail() {
         ("git_config", fuzzing::git_config as fn(&[u8])),
         ("git_objects", fuzzing::git_objects),
         ("patterns", fuzzing::patterns),
+        ("pictures", fuzzing::pictures),
         ("webdav", fuzzing::webdav),
+        ("yamux", fuzzing::yamux),
     ] {
         for seed in fs::read_dir(seeds.join(name)).expect("each target has seeds") {
             let path = seed.expect("a readable directory").path();
