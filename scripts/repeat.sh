@@ -29,7 +29,6 @@ target_of() {
     case $1 in
     p2p-*) echo "$1 --lib" ;;
     formats) echo "p2p-protocol --test=$1" ;;
-    protocol) echo "p2p-protocol-tests --test=$1" ;;
     simulation) echo "p2p-simulator --test=$1" ;;
     *)
         [[ -f tests/tests/$1.rs || -f tests/tests/$1/main.rs ]] || refuse "there is no suite $1; see docs/dev/testing.md"

@@ -218,16 +218,13 @@ fn health_is_separate_from_setup_and_settings() {
     assert!(!root.text.contains(" mod "), "the modules of `health` must stay private");
 }
 
-/// These crates are not built with `cfg(test)`, so a test inside them would never run.
+/// `cargo test -p CRATE` must run that crate's unit tests.
 #[test]
-fn no_test_is_in_a_crate_that_runs_none() {
-    let mut violations = Vec::new();
-    for manifest in files("node", "toml").into_iter().filter(|manifest| manifest.text.contains("\ntest = false")) {
-        let sources = files(&manifest.path.with_file_name("src").to_string_lossy(), "rs");
-        let with_tests = sources.iter().filter(|file| file.text.contains("test]") || file.text.contains("cfg(test)"));
-        violations.extend(with_tests.map(|file| format!("{} has tests for tests/tests/units", file.path.display())));
+fn no_crate_turns_its_unit_tests_off() {
+    for manifest in files("node", "toml").into_iter().chain(files("protocol", "toml")) {
+        let library = manifest.text.split("\n[").find(|table| table.starts_with("lib]")).unwrap_or_default();
+        assert!(!library.contains("\ntest = false"), "{}", manifest.path.display());
     }
-    assert_none(&violations);
 }
 
 fn uses_io_or_entropy(code: &str) -> bool {

@@ -17,17 +17,14 @@ mod database;
 pub mod drive;
 mod error;
 mod fate;
-#[doc(hidden)]
-pub mod file;
+mod file;
 pub mod folder_base;
 mod housekeeping;
-#[doc(hidden)]
-pub mod journal;
+mod journal;
 mod limited;
 mod login;
 mod name_list;
-#[doc(hidden)]
-pub mod names;
+mod names;
 mod notices;
 mod past;
 mod read;
@@ -44,6 +41,8 @@ mod rewrites;
 mod save_state;
 pub mod search;
 mod side_effects;
+#[cfg(test)]
+mod tests;
 mod transaction;
 pub mod tree;
 pub mod two_way;
@@ -88,8 +87,6 @@ use p2p_protocol::placement::PairPolicy;
 
 pub use p2p_node_content::scanner::is_log_header;
 
-#[doc(hidden)]
-pub use self::past::rules as past_rules;
 pub use self::{
     anchor::{AnchorTrail, PathAnchor},
     claim::{Author, StandInNames, SyncedSource},

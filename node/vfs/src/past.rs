@@ -14,8 +14,7 @@ mod path_history;
 mod removed;
 mod restore;
 pub(crate) mod retention;
-#[doc(hidden)]
-pub mod rules;
+pub(crate) mod rules;
 pub(crate) mod trash;
 mod trash_tree;
 mod usage;

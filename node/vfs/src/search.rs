@@ -3,10 +3,8 @@
 //! A search walks each tree through the [`index`], and reads only the directories that it lacks. The index is keyed by
 //! CID, so a new version costs its changed directories. It is in memory only, and so can hold encrypted names.
 
-#[doc(hidden)]
-pub mod index;
-#[doc(hidden)]
-pub mod walk;
+pub(crate) mod index;
+pub(crate) mod walk;
 
 use std::{collections::HashSet, future::ready, sync::Arc};
 

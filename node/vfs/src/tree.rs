@@ -5,16 +5,13 @@
 //! version's [`attributes`] follow the edits. No file content is read.
 
 mod attributes;
-#[doc(hidden)]
-pub mod diff;
-#[doc(hidden)]
-pub mod draft;
+pub(crate) mod diff;
+pub(crate) mod draft;
 mod file_bytes;
 mod kept_uses;
 mod losses;
 mod store;
-#[doc(hidden)]
-pub mod uses;
+pub(crate) mod uses;
 
 use std::collections::HashSet;
 

@@ -7,17 +7,16 @@
 
 mod address;
 pub mod clients;
-#[doc(hidden)]
-pub mod conditions;
+mod conditions;
 mod failed_uploads;
-#[doc(hidden)]
-pub mod locks;
+mod locks;
 mod names;
 pub mod nextcloud;
 mod properties;
+#[cfg(test)]
+mod tests;
 mod write;
-#[doc(hidden)]
-pub mod xml;
+mod xml;
 
 use std::sync::Arc;
 

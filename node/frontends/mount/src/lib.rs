@@ -7,15 +7,15 @@ mod blocks;
 mod fault;
 #[cfg(target_os = "linux")]
 mod fuse;
-#[doc(hidden)]
-pub mod inodes;
+mod inodes;
 mod link;
 pub mod server;
 #[cfg(target_os = "linux")]
 mod session;
 #[cfg(target_os = "linux")]
-#[doc(hidden)]
-pub mod signals;
+mod signals;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod wire;
 

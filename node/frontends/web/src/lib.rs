@@ -7,35 +7,27 @@
 //! for [`nextcloud`]'s apps share the listener.
 
 mod answer;
-#[doc(hidden)]
-pub mod archive;
-#[doc(hidden)]
-pub mod browse;
+mod archive;
+mod browse;
 mod copy;
 mod diagnostics;
 mod entry;
-#[doc(hidden)]
-pub mod events;
+mod events;
 pub mod first_network;
 mod first_run;
 mod folders;
-#[doc(hidden)]
-pub mod gateway;
-#[doc(hidden)]
-pub mod guard;
+mod gateway;
+mod guard;
 mod html;
 mod https;
 mod limited;
-#[doc(hidden)]
-pub mod listen;
+mod listen;
 mod login;
 mod metrics;
 mod nextcloud;
-#[doc(hidden)]
-pub mod page;
+mod page;
 mod photos;
-#[doc(hidden)]
-pub mod preview_cache;
+mod preview_cache;
 mod qr_code;
 #[doc(hidden)]
 pub mod remedies;
@@ -43,6 +35,8 @@ pub mod rights;
 mod session;
 mod settings;
 mod share;
+#[cfg(test)]
+mod tests;
 mod thumbnails;
 mod upload;
 mod zip;

@@ -1,12 +1,12 @@
 //! The file system's patches, journal records and messages.
 
-use bytes::Bytes;
-use p2p_node::vfs::{
+use crate::{
     file::{patch::FilePatch, within},
     journal::record::JournalEntry,
     names::format_failures,
     tree::TreeEdit,
 };
+use bytes::Bytes;
 use p2p_protocol::{PeerId, catalogue::WriterKind};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 

@@ -1,10 +1,8 @@
 //! The hosts, origins and tokens that the dashboard accepts.
 
+use crate::guard::{DashboardGuard, DashboardNames};
 use axum::http::{HeaderName, HeaderValue, header};
-use p2p_node::{
-    identity::web::{DashboardAccess, ReplacedAccess},
-    web::guard::{DashboardGuard, DashboardNames},
-};
+use p2p_node_daemon::identity::web::{DashboardAccess, ReplacedAccess};
 
 fn guard(address: &str) -> DashboardGuard {
     let address = address.parse().expect("an address");

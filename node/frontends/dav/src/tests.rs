@@ -1,6 +1,6 @@
 //! WebDAV's conditions, locks and XML.
 
-use p2p_node_dav::{
+use crate::{
     conditions::parse_if,
     locks::{DavLock, DavLocks, MAX_LIFETIME},
     xml::{inner_xml, parse},

@@ -2,17 +2,15 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use p2p_node::{
-    util::{blocking::BlockingPool, worker::TaskGroup},
-    vfs::tree::{
-        Placed, TreeEdit, TreePath, WhenTaken,
-        diff::diff,
-        draft::{DraftNodes, apply_groups},
-        numbered_name,
-        uses::add_difference,
-    },
+use crate::tree::{
+    Placed, TreeEdit, TreePath, WhenTaken,
+    diff::diff,
+    draft::{DraftNodes, apply_groups},
+    numbered_name,
+    uses::add_difference,
 };
 use p2p_node_content::{distinct_chunks::DistinctChunks, memory_source::MemorySource};
+use p2p_node_util::{blocking::BlockingPool, worker::TaskGroup};
 use p2p_protocol::{
     Chunk, ChunkRef, Cid, Codec, Key,
     dag::{ChildLink, DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata},

@@ -1,10 +1,10 @@
 //! The mount's inode numbers and signals.
 
-use p2p_node::vfs::drive::DriveKind;
-use p2p_node_mount::{
+use crate::{
     ROOT_INODE,
     inodes::{InodeStanding, InodeTable},
 };
+use p2p_node_vfs::drive::DriveKind;
 
 #[test]
 fn number_outlasts_forgetting_moving_and_superseding() {
@@ -34,7 +34,7 @@ fn number_outlasts_forgetting_moving_and_superseding() {
 #[cfg(target_os = "linux")]
 #[test]
 fn only_a_stopping_signal_that_is_not_blocked_counts() {
-    use p2p_node_mount::signals::has_stop_pending;
+    use crate::signals::has_stop_pending;
 
     assert!(has_stop_pending("SigPnd:\t0000\nShdPnd:\t0002\nSigBlk:\t0000\n"));
     assert!(!has_stop_pending("SigPnd:\t0000\nShdPnd:\t0002\nSigBlk:\t0002\n"));

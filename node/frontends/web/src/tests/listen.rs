@@ -2,11 +2,9 @@
 
 use std::{io, net::Ipv4Addr};
 
-use p2p_node::{
-    api::server::HttpListener as _,
-    error::{Error, Result},
-    web::listen::{HttpBinding, WRITE_TIMEOUT, bind, listen_at},
-};
+use crate::listen::{HttpBinding, WRITE_TIMEOUT, bind, listen_at};
+use p2p_node_api::server::HttpListener as _;
+use p2p_node_daemon::error::{Error, Result};
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, time::Instant};
 use tokio_util::sync::CancellationToken;
 

@@ -1,7 +1,7 @@
 //! The decisions about versions, snapshots and the trash, as tables.
 
-use p2p_node::vfs::{
-    past_rules::{
+use crate::{
+    past::rules::{
         batches::{BatchName, TrashEntry, plan_edits},
         forgetting::ForgetBounds,
         periods::{ComingVersion, RetentionRecord, RetentionRule},

@@ -1,6 +1,6 @@
 //! Compares searches with a plain list of paths, and counts their reads.
 
-use p2p_node::vfs::search::{INDEX_BYTES, TreeMatches, fold, has_words, index::NameIndex, is_match, walk::search_tree};
+use crate::search::{INDEX_BYTES, TreeMatches, fold, has_words, index::NameIndex, is_match, walk::search_tree};
 use p2p_node_content::memory_source::MemorySource;
 use p2p_protocol::{
     Chunk, Codec,

@@ -1,6 +1,8 @@
 //! The gateway's choice of a format.
 
-use p2p_node::{content::export::CarOptions, error::Result, web::gateway::negotiation::GatewayFormat};
+use crate::gateway::negotiation::GatewayFormat;
+use p2p_node_content::export::CarOptions;
+use p2p_node_daemon::error::Result;
 use p2p_protocol::dag::{DagScope, EntityRange};
 
 fn format(query: &str, accept: &str) -> Result<GatewayFormat> {

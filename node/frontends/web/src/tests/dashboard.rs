@@ -2,7 +2,7 @@
 
 use std::io;
 
-use p2p_node::web::{
+use crate::{
     archive::header_bytes,
     browse::listing::natural_key,
     events::{event, keyspace_shares},
@@ -56,7 +56,7 @@ fn event_uses_server_sent_event_format() {
 fn dashboard_is_small_and_self_contained() {
     let bytes: usize = FILES.iter().map(|(_, content)| content.len()).sum();
     assert!(bytes < 370_000, "{bytes}");
-    let (page, policy) = html(p2p_node::web::page::DASHBOARD, "/scripts");
+    let (page, policy) = html(crate::page::DASHBOARD, "/scripts");
     assert!(!page.contains("rel=\"stylesheet\"") && page.contains(ICON) && policy.contains("sha256-"), "{page}");
     assert!(!page.contains(" style=") && !page.contains(" onclick="), "the policy forbids it");
     for (name, content) in FILES {

@@ -1,0 +1,7 @@
+//! Unit tests that span several modules of this crate.
+
+mod edits;
+mod past;
+mod rewrites;
+mod search;
+mod tree;
