@@ -6,7 +6,7 @@ use p2p_tests::{
     process::{ScratchDir, TIMEOUT, default_join_code, newcomer::Newcomer, text, wait::check, wait_until},
 };
 
-use super::{NODE, household::has_button};
+use super::{NODE, household::has_button, save_screenshot};
 
 pub(super) fn trials() -> Vec<(&'static str, fn())> {
     vec![
@@ -27,6 +27,7 @@ fn found(browser: &Browser, desk: &mut Newcomer) -> (String, String) {
     browser.click("button", "Continue");
     close_tab_and_open(browser, desk);
     browser.click("label", "Start a new network");
+    save_screenshot(browser, "first-network");
     assert!(!desk.path(".data/network.toml").exists(), "nothing is founded before the answer");
     browser.click("button", "Continue");
     browser.wait_for_text("legend", "The recovery code");
@@ -41,6 +42,7 @@ fn found(browser: &Browser, desk: &mut Newcomer) -> (String, String) {
     browser.click(".first-run label", "Documents");
     browser.wait_for_text(".first-run", "This will use about 13 B of");
     browser.assert_accessible("first run of a founder");
+    save_screenshot(browser, "first-folders");
     browser.paste("[name=path]", "no/full/path");
     browser.click("button", "Done");
     browser.wait_for_text(".first-run [role=alert]", "is not a full path");
@@ -53,6 +55,7 @@ fn found(browser: &Browser, desk: &mut Newcomer) -> (String, String) {
     browser.click("#remedies button", "Add a machine");
     browser.wait_for_text("#network .join", "Join with a code");
     browser.assert_accessible("join code");
+    save_screenshot(browser, "add-machine");
     (text(&browser.run("return document.querySelector('#network .join code').textContent")), recovery)
 }
 
