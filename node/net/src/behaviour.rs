@@ -145,9 +145,11 @@ fn gossip(network: &str) -> Result<gossipsub::Behaviour, NetError> {
         // This node's messages are sent to all subscribers, because the mesh may still be forming.
         .flood_publish(true)
         .heartbeat_initial_delay(Duration::from_millis(200))
-        .heartbeat_interval(Duration::from_secs(1))
+        // Messages are forwarded at once. The heartbeat only repairs the mesh and announces messages that a peer may
+        // have missed, and the default of one second would cause a third of an idle daemon's wake-ups.
+        .heartbeat_interval(Duration::from_secs(4))
         // A message must stay cached during validation, which may wait for the disk.
-        .history_length(12)
+        .history_length(7)
         .history_gossip(6)
         // Each heartbeat names a new message to two peers. The default of a quarter of all would grow with the network.
         .gossip_factor(0.0)

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -18,7 +19,7 @@ use p2p_protocol::{discovery::DiscoveryInput, reachability::CLOCK_SLACK, rng::Se
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task::JoinHandle,
-    time::{MissedTickBehavior, interval, sleep_until, timeout},
+    time::{sleep, sleep_until, timeout},
 };
 
 use super::{
@@ -44,6 +45,9 @@ use super::{
 /// Tick interval for components without a timer. The peer table needs regular ticks to distinguish a local suspend from
 /// silent peers; bans and dial timeouts need no finer resolution.
 const TICK: Duration = Duration::from_secs(1);
+/// Replaces [`TICK`] while nothing happens, because wake-ups are most of an idle daemon's processor time. It is shorter
+/// than the gap that the peer table takes for a suspend, and than the wait before a silent peer is pinged.
+const IDLE_TICK: Duration = Duration::from_secs(4);
 /// How long a peer may take to identify itself.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for closing connections at shutdown.
@@ -151,11 +155,13 @@ struct SwarmLoop {
 
 impl SwarmLoop {
     async fn run(mut self, mut command_rx: mpsc::Receiver<NetCommand>, mut stopping: oneshot::Receiver<()>) {
-        let mut tick = interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = pin!(sleep(Duration::ZERO));
+        let mut is_idle = false;
         let mut has_handles = true;
         loop {
             let publish_at = self.gossip.next_deadline();
+            let tick_deadline = tick.deadline();
+            let mut has_ticked = false;
             tokio::select! {
                 event = self.swarm.select_next_some() => self.on_event(event),
                 command = command_rx.recv(), if has_handles => match command {
@@ -168,8 +174,17 @@ impl SwarmLoop {
                 () = self.discovery.due() => {}
                 () = self.reachability.due() => {}
                 forwarded = self.port_mapper.next_update() => self.reachability.on_ports_mapped(forwarded),
-                _ = tick.tick() => self.on_tick(),
+                () = &mut tick => has_ticked = true,
                 _ = &mut stopping => break,
+            }
+            if has_ticked {
+                self.on_tick();
+                is_idle = !self.peers.awaits_reply();
+                tick.set(sleep(if is_idle { IDLE_TICK } else { TICK }));
+            } else if is_idle {
+                // What has just happened may have started a timeout.
+                is_idle = false;
+                tick.as_mut().reset(tick_deadline.min(tokio::time::Instant::now() + TICK));
             }
             self.discovery.execute_outputs(&mut self.swarm, &mut self.dht);
             self.reachability.execute_outputs(&mut self.swarm, &mut self.peers);

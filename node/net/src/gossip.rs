@@ -21,7 +21,7 @@ use super::{GossipMessage, GossipVerdict, NetError, behaviour::MAX_GOSSIP_BYTES}
 
 /// Maximum messages awaiting validation. Each is typically 4 KiB, and at most 64 KiB.
 const MAX_VALIDATING: usize = 512;
-/// Validation timeout: gossipsub caches a message for 12 s.
+/// Validation timeout: gossipsub caches a message for 24 s.
 const VALIDATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum outgoing messages awaiting subscribers: at most 4 MiB in total.
 const MAX_QUEUED: usize = 64;

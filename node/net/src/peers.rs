@@ -358,6 +358,14 @@ impl PeerTracker {
         actions
     }
 
+    /// Returns whether a peer has yet to identify itself or to answer, so that a timeout is running.
+    pub fn awaits_reply(&self) -> bool {
+        self.open.values().any(|open| {
+            let is_pinged = open.connections.iter().any(|connection| connection.pinged_at.is_some());
+            !open.identified || is_pinged || open.liveness.unanswered_since().is_some()
+        })
+    }
+
     /// Schedules a ping with a short timeout on every connection, after an address change or a resume.
     pub fn mark_all_suspect(&mut self) {
         let connections = self.open.values_mut().flat_map(|open| &mut open.connections);

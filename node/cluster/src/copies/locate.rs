@@ -308,10 +308,10 @@ async fn announce_changes(shared: Arc<LocateInner>, _worker: WorkerHandle) {
         if announced != reported {
             transfer.announce(shared.connected_peers()).await;
             announced = reported;
+            // Announcements are limited to one per second, however often the state changes.
+            sleep(Duration::from_secs(1)).await;
         }
-        // Announcements are limited to one per second, however often the state changes.
-        let changed = async { tokio::join!(transfer.presence_changed(), sleep(Duration::from_secs(1))) };
-        let _ = timeout(FULL_CHECK_INTERVAL, changed).await;
+        let _ = timeout(FULL_CHECK_INTERVAL, transfer.presence_changed()).await;
     }
 }
 
