@@ -25,10 +25,10 @@ use bytes::Bytes;
 use super::{Index, IndexPair, IndexVisitor, IndexWrite, PredecessorIndex, StoreError, sled::SledIndex};
 use crate::disk::{Disk as _, SystemDisk};
 
-/// A file is copied when it exceeds this share of its contents plus [`SLACK_BYTES`]. A fresh file has about 190 %.
-const MAX_FILE_PERCENT: u64 = 250;
+/// A file is copied when it exceeds this share of its contents plus [`SLACK_BYTES`]. A fresh file has about 110 %.
+const MAX_FILE_PERCENT: u64 = 135;
 /// sled's own overhead in a small file.
-const SLACK_BYTES: u64 = 8 * 1024 * 1024;
+const SLACK_BYTES: u64 = 4 * 1024 * 1024;
 /// Pairs per step: 256 KiB of blocks.
 const STEP_PAIRS: usize = 64;
 /// Keys written during a copy, above which it is abandoned. Bounds memory.
@@ -54,6 +54,9 @@ pub(crate) struct VacuumedIndex {
 /// A running vacuum. `from` is the next key to read.
 enum VacuumPhase {
     Measuring { from: Vec<u8>, live_bytes: u64 },
+    /// Inserts every key with an empty value, so that sled splits its leaves while they are small. A split rewrites
+    /// both halves, so inserting the values at once would leave a file of almost twice their size.
+    InsertingKeys { from: Vec<u8>, copy: SledIndex },
     Copying { from: Vec<u8>, copy: SledIndex },
     CatchingUp { copy: SledIndex },
 }
@@ -110,6 +113,14 @@ impl VacuumedIndex {
                 }
             },
             _ if self.changed().is_none() => Ok(None),
+            VacuumPhase::InsertingKeys { mut from, copy } => {
+                let page = self.read_page(&mut from)?;
+                if page.is_empty() {
+                    return Ok(Some(VacuumPhase::Copying { from: Vec::new(), copy }));
+                }
+                page.iter().try_for_each(|(key, _)| copy.apply(vec![(key.to_vec(), Some(Vec::new()))]))?;
+                Ok(Some(VacuumPhase::InsertingKeys { from, copy }))
+            }
             VacuumPhase::Copying { mut from, copy } => {
                 let page = self.read_page(&mut from)?;
                 if page.is_empty() {
@@ -145,7 +156,7 @@ impl VacuumedIndex {
         SystemDisk.make_directory(&self.copy_path()).map_err(vacuum_error)?;
         let copy = SledIndex::open(&self.copy_path())?;
         *self.changed() = Some(BTreeSet::new());
-        Ok(Some(VacuumPhase::Copying { from: Vec::new(), copy }))
+        Ok(Some(VacuumPhase::InsertingKeys { from: Vec::new(), copy }))
     }
 
     /// Copies up to `limit` changed keys, and returns their number.

@@ -112,8 +112,8 @@ fn other_threads_read_their_writes_throughout_a_vacuum() {
 }
 
 #[test]
-fn file_is_copied_only_above_two_and_a_half_times_its_contents() {
-    for (percent, is_copied) in [(240, false), (260, true)] {
+fn file_is_copied_only_above_the_allowed_share_of_its_contents() {
+    for (percent, is_copied) in [(MAX_FILE_PERCENT - 10, false), (MAX_FILE_PERCENT + 10, true)] {
         let mut wasteful = WastefulIndex::new();
         let live_bytes: usize = wasteful.expected.iter().map(|(key, value)| key.len() + value.len()).sum();
         wasteful.index.slack_bytes = wasteful.file_bytes() - live_bytes as u64 * percent / 100;
@@ -124,6 +124,17 @@ fn file_is_copied_only_above_two_and_a_half_times_its_contents() {
         }
         assert_eq!(has_copy, is_copied, "at {percent} %");
     }
+}
+
+#[test]
+fn fresh_file_is_little_larger_than_its_contents() {
+    let mut wasteful = WastefulIndex::new();
+    (0..2500).for_each(|number| wasteful.set(number, Some(vec![number as u8; 4000])));
+    assert!(wasteful.index.poll_trim());
+    while wasteful.step() {}
+    let live_bytes = 2500 * 4000;
+    assert!(wasteful.file_bytes() < live_bytes / 100 * MAX_FILE_PERCENT, "{} bytes", wasteful.file_bytes());
+    wasteful.assert_intact();
 }
 
 #[test]
