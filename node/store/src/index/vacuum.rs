@@ -53,12 +53,23 @@ pub(crate) struct VacuumedIndex {
 
 /// A running vacuum. `from` is the next key to read.
 enum VacuumPhase {
-    Measuring { from: Vec<u8>, live_bytes: u64 },
+    Measuring {
+        from: Vec<u8>,
+        live_bytes: u64,
+    },
     /// Inserts every key with an empty value, so that sled splits its leaves while they are small. A split rewrites
     /// both halves, so inserting the values at once would leave a file of almost twice their size.
-    InsertingKeys { from: Vec<u8>, copy: SledIndex },
-    Copying { from: Vec<u8>, copy: SledIndex },
-    CatchingUp { copy: SledIndex },
+    InsertingKeys {
+        from: Vec<u8>,
+        copy: SledIndex,
+    },
+    Copying {
+        from: Vec<u8>,
+        copy: SledIndex,
+    },
+    CatchingUp {
+        copy: SledIndex,
+    },
 }
 
 impl VacuumedIndex {

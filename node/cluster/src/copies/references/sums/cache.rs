@@ -1,5 +1,7 @@
 //! The sums of all 65,536 buckets, in groups of 64, so that a small table is quick to set up and to walk.
 
+use std::ops::Range;
+
 use p2p_protocol::reconcile::IdSum;
 
 /// Buckets in a group: one for each bit of a word.
@@ -19,8 +21,18 @@ struct BucketGroup {
     stale: u64,
     /// A bit for each bucket that has sums.
     filled: u64,
-    /// Empty until a bucket has sums, and one entry for each bucket from then on.
-    sums: Vec<Box<[BucketSum]>>,
+    /// The sums of all its buckets in one allocation. With one for each bucket, 65,536 small blocks would keep the
+    /// allocator from releasing the pages around them.
+    sums: Vec<BucketSum>,
+    /// The bucket of each entry of `sums`, in ascending order.
+    buckets: Vec<u16>,
+}
+
+impl BucketGroup {
+    /// Returns the positions of the sums of the buckets `first..=last`.
+    fn positions(&self, first: u16, last: u16) -> Range<usize> {
+        self.buckets.partition_point(|bucket| *bucket < first)..self.buckets.partition_point(|bucket| *bucket <= last)
+    }
 }
 
 /// The sums of all buckets. At first, every bucket is stale.
@@ -29,7 +41,8 @@ pub(in super::super) struct SumCache(Vec<BucketGroup>);
 
 impl Default for SumCache {
     fn default() -> Self {
-        Self(vec![BucketGroup { stale: u64::MAX, filled: 0, sums: Vec::new() }; usize::from(u16::MAX / GROUP) + 1])
+        let stale = BucketGroup { stale: u64::MAX, filled: 0, sums: Vec::new(), buckets: Vec::new() };
+        Self(vec![stale; usize::from(u16::MAX / GROUP) + 1])
     }
 }
 
@@ -44,7 +57,8 @@ impl SumCache {
 
     /// Returns the sums from the bucket's last scan.
     pub(super) fn parts(&self, bucket: u16) -> &[BucketSum] {
-        self.group(bucket).sums.get(usize::from(bucket % GROUP)).map_or(&[], |parts| parts)
+        let group = self.group(bucket);
+        &group.sums[group.positions(bucket, bucket)]
     }
 
     pub(super) fn mark_stale(&mut self, bucket: u16) {
@@ -80,19 +94,19 @@ impl SumCache {
             let after = (start + (GROUP - 1)).saturating_sub(last);
             let scanned = (u64::MAX << before) & (u64::MAX >> after);
             let group = self.group_mut(start);
-            let mut outdated = group.filled & scanned;
-            while outdated != 0 {
-                group.sums[outdated.trailing_zeros() as usize] = Box::default();
-                outdated &= outdated - 1;
-            }
+            let outdated = group.positions(first, last);
+            group.sums.drain(outdated.clone());
+            group.buckets.drain(outdated);
             group.stale &= !scanned;
             group.filled &= !scanned;
         }
         for (bucket, parts) in found {
             let group = self.group_mut(bucket);
             group.filled |= 1 << (bucket % GROUP);
-            group.sums.resize_with(GROUP.into(), Box::default);
-            group.sums[usize::from(bucket % GROUP)] = parts.into();
+            let positions = group.positions(bucket, bucket);
+            group.buckets.splice(positions.clone(), std::iter::repeat_n(bucket, parts.len()));
+            group.sums.reserve_exact(parts.len());
+            group.sums.splice(positions, parts);
         }
     }
 }
