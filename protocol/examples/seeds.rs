@@ -59,7 +59,7 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// A text, its frame, and the frame of the largest chunk.
+/// Returns a plain text, its zstd frame, and the zstd frame of a chunk of the maximum size.
 fn zstd_frames() -> Vec<Vec<u8>> {
     let text: Vec<u8> = (0..200).flat_map(|line| format!("line {line}\n").into_bytes()).collect();
     let zeros = vec![0; p2p_protocol::MAX_CHUNK_BYTES];
@@ -67,7 +67,8 @@ fn zstd_frames() -> Vec<Vec<u8>> {
     frames.into_iter().flatten().chain([text]).collect()
 }
 
-/// A state with a directory that is inside itself, and a conflict between two databases in it.
+/// Returns the encoded state of a two-way folder that has a directory cycle and two conflicting versions of a database
+/// file.
 fn two_way_states() -> Vec<Vec<u8>> {
     let writer = StateWriter { id: 1, label: "desk".to_owned(), time: WriteTime::default() };
     let mut write = StateWrite::new(Default::default(), writer);
@@ -107,9 +108,9 @@ fn addresses() -> Vec<Vec<u8>> {
     let cids = [Cid::of(Codec::Raw, b""), Cid::of(Codec::DagPb, b""), sha];
     let mut out: Vec<Vec<u8>> = cids.iter().map(|cid| cid.to_bytes().to_vec()).collect();
     out.extend(cids.iter().map(|cid| cid.to_string().into_bytes()));
-    // Multihashes, one of which is a CIDv0.
+    // Bare multihashes. The SHA-256 multihash is also a valid CIDv0.
     out.extend([cids[0].hash.to_bytes().to_vec(), sha.hash.to_bytes().to_vec()]);
-    // The same address in base 58, 36, 16 and as CIDv0.
+    // One CID in base 58, base 36 and base 16, and as a CIDv0.
     for text in [
         "zdj7WbTaiJT1fgatdet9Ei9iDB5hdCxkbVyhyh8YTUnXMiwYi",
         "k2jmtxtdtrzr7cpc7k0jkzlusfp7tpmuyxahbrgyo7wjnxtjqxxq8cvv",
@@ -174,7 +175,8 @@ fn dags() -> Vec<Vec<u8>> {
         out.push(dag(&chunks));
     }
     out.push(dag(&[symlink(b"../target", metadata).expect("a good target").0]));
-    // Layouts of other implementations: inline content, alone and next to parts with packed sizes.
+    // File layouts that other IPFS implementations write: a node with inline content only, and a node with inline
+    // content and a child whose size is in a packed protobuf field.
     let inline = b"\x0a\x0b\x08\x02\x12\x05hello\x18\x05";
     let link = [b"\x12\x28\x0a\x24\x01\x55", &leaf.cid().hash.to_bytes()[..], b"\x18\x04"].concat();
     let beside = [&link[..], b"\x0a\x0b\x08\x02\x12\x02hi\x18\x06\x22\x01\x04"].concat();
@@ -331,7 +333,7 @@ fn inline_listing(cids: &[Cid]) -> ChunkListing {
 }
 
 fn publications() -> Vec<Vec<u8>> {
-    // The seeds are gossip payloads and bodies without a signature.
+    // The seeds are complete gossip payloads, and publication bodies with the signature removed.
     let gossiped = signed().iter().map(announce::encode).collect::<Vec<_>>();
     let bodies = signed().into_iter().map(|signed| signed.bytes()[..signed.bytes().len() - 64].to_vec());
     gossiped.into_iter().chain(bodies).collect()

@@ -3,10 +3,10 @@
 //! Messages with addresses have a size limit, and larger messages are silently lost. A machine can have hundreds of
 //! addresses: a bridge per container network, or a new IPv6 address each day.
 
-/// Number of relayed addresses with priority: one per reservation.
+/// Number of relayed addresses that get priority: one for each relay reservation that a node holds.
 const RELAYS: usize = crate::reachability::RESERVATIONS;
 
-/// Where an address leads.
+/// The kind of network through which an address reaches its peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum AddressScope {
     /// The same machine.
@@ -24,13 +24,13 @@ pub enum AddressScope {
 /// The properties of an address that determine its rank.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AddressKind {
-    /// Where it leads.
+    /// The kind of network that the address belongs to.
     pub scope: AddressScope,
     /// Whether it is an IPv6 address.
     pub ipv6: bool,
     /// Whether it uses QUIC rather than TCP.
     pub quic: bool,
-    /// Its encoded length.
+    /// Length of the encoded address in bytes.
     pub bytes: usize,
 }
 
@@ -39,29 +39,30 @@ pub struct AddressKind {
 pub struct AddressBudget {
     /// Maximum number of addresses.
     pub addresses: usize,
-    /// Maximum total size, including overhead.
+    /// Maximum total size of the addresses in bytes, including `overhead` for each.
     pub bytes: usize,
-    /// Extra bytes per address.
+    /// Bytes that the encoding adds to each address.
     pub overhead: usize,
 }
 
-/// Tag and length of a field in protobuf, for up to 16,383 bytes.
+/// Size of the tag and length prefix of a protobuf field that holds up to 16,383 bytes.
 const FIELD_BYTES: usize = 3;
-/// A peer id with its protocol's code and length, as Kademlia appends it to each address.
+/// Size of the peer id that Kademlia appends to each address, including its multiaddress protocol code and length.
 const PEER_ID_BYTES: usize = 2 + 1 + 38;
 
-/// Budget for a node's own addresses in identify, whose messages are limited to 4,096 bytes.
+/// Budget for a node's own addresses in the libp2p identify protocol, whose messages are limited to 4,096 bytes.
 pub const IDENTIFY_BUDGET: AddressBudget = AddressBudget { addresses: 16, bytes: 1024, overhead: FIELD_BYTES };
 /// Budget per peer in the routing table: a Kademlia response lists up to 40 peers in 16,384 bytes.
 pub const ROUTING_BUDGET: AddressBudget =
     AddressBudget { addresses: 8, bytes: 360, overhead: FIELD_BYTES + PEER_ID_BYTES };
-/// Budget per peer saved for the next start.
+/// Budget per peer in the peer cache, which is saved for the next start.
 pub const PEER_CACHE_BUDGET: AddressBudget = AddressBudget { addresses: 8, ..IDENTIFY_BUDGET };
 
 /// Returns the distinct addresses that fit in `budget`, in input order. Earlier addresses are preferred.
 ///
-/// The first address has top priority. Next are one address of each kind (loopback, private, global, name; IPv4, IPv6)
-/// and two relayed addresses, then the same for QUIC, then the second of each kind, and so on.
+/// The first address has top priority. Next come two relayed addresses and the first TCP address of each kind, where a
+/// kind is a scope (loopback, private, global or DNS name) and an IP version. Then follow the first QUIC address of
+/// each kind, the second TCP address of each kind, and so on.
 pub fn choose<A: PartialEq>(addresses: impl IntoIterator<Item = (A, AddressKind)>, budget: AddressBudget) -> Vec<A> {
     let mut counts: Vec<((AddressScope, bool, bool), usize)> = Vec::new();
     let mut ranked: Vec<(usize, usize, A, usize)> = Vec::new();
@@ -102,7 +103,7 @@ mod tests {
 
     use super::*;
 
-    /// The largest Kademlia and identify messages that receivers accept.
+    /// Sizes of the largest Kademlia and identify messages that receivers accept.
     const KADEMLIA_BYTES: usize = 16 * 1024;
     const IDENTIFY_BYTES: usize = 4096;
 
@@ -115,8 +116,8 @@ mod tests {
         // A response has twenty nearest peers and twenty providers, each with an id and a connection state.
         let peer = FIELD_BYTES + (2 + 38) + 2 + ROUTING_BUDGET.bytes;
         assert!(4 + 40 * peer <= KADEMLIA_BYTES, "{}", 4 + 40 * peer);
-        // Identify has the key, the versions, the observed address (at worst relayed, with a 253-byte DNS name), and 24
-        // protocol ids with a 64-byte network name.
+        // An identify message holds the public key, two version strings, the observed address (at worst relayed, with a
+        // 253-byte DNS name), and 24 protocol ids with a 64-byte network name.
         let (key, versions) = (2 + 36, 2 * (FIELD_BYTES + 100));
         let (seen, protocols) = (FIELD_BYTES + 253 + 3 + 6 + 2 * PEER_ID_BYTES, 24 * (FIELD_BYTES + 10 + 64 + 12));
         let identify = key + versions + seen + protocols + IDENTIFY_BUDGET.bytes;

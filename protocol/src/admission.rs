@@ -1,6 +1,7 @@
-//! Network membership: the network key, the handshake that proves it, and join codes (`SPEC.md`, "Admission").
+//! Admission to a network: the network key, the handshake in which two peers prove that they know it, and join codes
+//! (`SPEC.md`, "Admission").
 //!
-//! No network name, protocol or peer is revealed before both proofs are verified.
+//! No network name, protocol or peer is revealed before the proofs of both sides are verified.
 
 mod code;
 mod handshake;
@@ -21,11 +22,12 @@ pub use self::{
     rotation::{InvalidRotation, MAX_ROTATIONS, MAX_ROTATIONS_BYTES},
 };
 
-/// Bytes of a private network's secret.
+/// Length of a private network's secret in bytes.
 pub const SECRET_BYTES: usize = 16;
-/// Prefix of a private network's id. It is invalid in the name of an open network.
+/// First character of a private network's id. The name of an open network cannot contain this character.
 pub const PRIVATE_PREFIX: char = '~';
-/// Characters after the prefix: 60 bits, so that ids do not collide by accident.
+/// Number of base32 characters after the prefix of a private network's id. They hold 60 bits, so ids do not collide by
+/// accident.
 const ID_CHARS: usize = 12;
 
 const ID_CONTEXT: &str = "p2p-node 2026 network id";
@@ -37,7 +39,7 @@ const OPEN_CONTEXT: &str = "p2p-node 2026 admission to an open network";
 pub struct Secret(Zeroizing<[u8; SECRET_BYTES]>);
 
 impl Secret {
-    /// Wraps random bytes, or the bytes from a code.
+    /// Creates a secret from random bytes, or from the bytes in a join code.
     pub fn new(bytes: [u8; SECRET_BYTES]) -> Self {
         Self(Zeroizing::new(bytes))
     }
@@ -82,7 +84,7 @@ impl fmt::Debug for AdmissionKey {
     }
 }
 
-/// A member's view of a network: its id and keys.
+/// The id and keys of a network, as known to one member.
 #[derive(Clone, Debug)]
 pub struct Membership {
     id: String,
@@ -92,20 +94,21 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Returns the membership of the open network `name`. The key derives from the name alone.
+    /// Returns the membership of the open network `name`. The key is derived from the name alone.
     pub fn open(name: &str) -> Self {
         Self { id: name.to_owned(), key: AdmissionKey::derive(OPEN_CONTEXT, name.as_bytes()), history: None }
     }
 
-    /// Returns the membership of the private network with this first secret. The id and key reveal neither the secret
-    /// nor each other.
+    /// Returns the membership of the private network that was created with `secret`. The id and the key are derived
+    /// separately, so neither reveals the secret or the other.
     pub fn private(secret: &Secret) -> Self {
         let hash = blake3::derive_key(ID_CONTEXT, secret.bytes());
         let digits = hash.iter().take(ID_CHARS).map(|byte| char::from(BASE32[usize::from(byte % 32)]));
         Self::with_secret(std::iter::once(PRIVATE_PREFIX).chain(digits).collect(), secret)
     }
 
-    /// Returns the id used in protocol names and signed data; for an open network, its name. Only members see it.
+    /// Returns the network id, which appears in protocol names and signed data. The id of an open network is its name.
+    /// Only members see the id.
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -139,7 +142,7 @@ impl Admission {
         }
     }
 
-    /// Returns the membership that this grants.
+    /// Returns the network id and key that a node gets by joining in this way.
     pub fn membership(&self) -> Membership {
         match self {
             Self::Open(name) => Membership::open(name),
@@ -148,7 +151,7 @@ impl Admission {
     }
 }
 
-/// Digits of RFC 4648, section 6, in lower case.
+/// The base32 alphabet of RFC 4648, section 6, in lower case.
 const BASE32: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
 /// Returns the id of the network whose recovery code has this public key.

@@ -1,12 +1,14 @@
-//! The range that two neighbours compare in an audit, and proofs of possession (`SPEC.md`, "Audits").
+//! Computes the key range and the proofs of possession for an audit, in which a peer checks that a neighbour holds its
+//! assigned chunks (`SPEC.md`, "Audits").
 //!
-//! The *common range* is the keys assigned to the audited peer for which the auditor has rows. It depends only on the
-//! view, so the fingerprints of the catalogue and of this range show whether two sets are comparable.
+//! The *common range* is the set of keys that are assigned to the audited peer and covered by the auditor's reference
+//! table. It depends only on which storing peers each side knows. If both sides have the same catalogue fingerprint and
+//! the same range fingerprint, their sets of chunks can therefore be compared.
 //!
 //! A proof is a hash of the chunk under a fresh key. It shows that the prover had the bytes after the challenge, though
 //! it may have fetched them. The key includes the auditor's id, which an honest peer takes from the connection, so a
-//! challenge cannot be relayed to an honest holder. It excludes the prover's id, so an auditor without a copy can
-//! compare the proofs of two holders.
+//! challenge cannot be relayed to an honest holder. The key does not include the prover's id, so an auditor without a
+//! copy can compare the proofs of two holders.
 
 use libp2p_identity::PeerId;
 
@@ -21,14 +23,16 @@ use crate::{
 pub const NONCE_BYTES: usize = 32;
 /// Length of a proof: half a BLAKE3 hash, which is enough because a prover has one attempt.
 pub const PROOF_BYTES: usize = 16;
-/// Sent instead of the fingerprint of an overflowed catalogue, which differs permanently from the others but should
-/// still be audited. Finding a set with this fingerprint is infeasible.
+/// The fingerprint that a peer sends if its catalogue has overflowed its size limit. Such a catalogue differs
+/// permanently from those of other peers, but the peer should still be audited. Finding a real set with this
+/// fingerprint is infeasible.
 pub const OVERFLOWED: Fingerprint = Fingerprint([0; 16]);
 /// Key derivation context for proofs.
 const PROOF_CONTEXT: &str = "p2p-node 2026 proof of possession";
 
-/// Returns whether two catalogues are equal or either has overflowed. Chunks that a peer omits because of an overflow
-/// count as missing there, so other peers take them over.
+/// Returns whether two peers with these catalogue fingerprints can audit each other: the catalogues are equal, or
+/// either has overflowed. Chunks that a peer does not store because of an overflow count as missing on that peer, so
+/// other peers take them over.
 pub fn is_comparable(one: Fingerprint, other: Fingerprint) -> bool {
     one == other || one == OVERFLOWED || other == OVERFLOWED
 }
@@ -54,23 +58,24 @@ impl AuditChallenge {
     }
 }
 
-/// The key ranges that two neighbours compare, by wanted copies.
+/// The key ranges that two neighbours compare in an audit. There is one set of ranges for each replication factor.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommonRange {
-    /// Indexed by wanted copies minus 1.
+    /// The ranges for chunks that need k copies are at index k − 1.
     ranges: Vec<KeyRangeSet>,
 }
 
 impl CommonRange {
-    /// Computes, for each k up to `max_copies`, the keys for which the audited peer is among the k nearest and the
-    /// auditor among the k + [`EXTRA`] nearest. The auditor's rows are complete that far.
+    /// Computes, for each k up to `max_copies`, the keys for which the audited peer is among the k nearest peers and
+    /// the auditor is among the k + [`EXTRA`] nearest. The auditor's reference table is complete for those keys.
     pub fn new(auditor: &PeerRank, audited: &PeerRank, max_copies: u8) -> Self {
         let of = |copies: usize| audited.within(copies).intersection(&auditor.within(copies + EXTRA));
         Self { ranges: (1..=usize::from(max_copies)).map(of).collect() }
     }
 
-    /// Finds the range with the auditor's `fingerprint`, for any `max_copies`. Peers can differ in that number for
-    /// good, because a node keeps the ranges of removed publications that a later member never saw.
+    /// Finds the common range that has the auditor's `fingerprint`, by trying every value of `max_copies`. Peers can
+    /// disagree on `max_copies` permanently, because a node keeps the ranges of removed publications that a member who
+    /// joined later never saw.
     pub fn find(auditor: &PeerRank, audited: &PeerRank, fingerprint: Fingerprint) -> Option<Self> {
         let mut range = Self::new(auditor, audited, MAX_REPLICAS);
         while range.fingerprint() != fingerprint {
@@ -79,8 +84,8 @@ impl CommonRange {
         Some(range)
     }
 
-    /// Returns a fingerprint that is equal exactly for equal ranges: the first 16 bytes of BLAKE3 over each encoded
-    /// range set, from 1 copy upwards, prefixed by its length in 4 bytes.
+    /// Returns a fingerprint that identifies these ranges. It is the first 16 bytes of a BLAKE3 hash over the encoded
+    /// range sets, in order of replication factor, each prefixed by its length in 4 bytes.
     pub fn fingerprint(&self) -> Fingerprint {
         let mut hasher = blake3::Hasher::new();
         for ranges in &self.ranges {
@@ -93,12 +98,12 @@ impl CommonRange {
         Fingerprint(out)
     }
 
-    /// Returns whether a chunk with `copies` wanted copies is in the range.
+    /// Returns whether the range includes a chunk that has `key` and needs `copies` copies.
     pub fn contains(&self, key: &Key, copies: u8) -> bool {
         self.for_copies(copies).is_some_and(|ranges| ranges.contains(key))
     }
 
-    /// Returns the ranges for chunks with `copies` wanted copies.
+    /// Returns the key ranges for chunks that need `copies` copies.
     pub fn for_copies(&self, copies: u8) -> Option<&KeyRangeSet> {
         usize::from(copies).checked_sub(1).and_then(|at| self.ranges.get(at))
     }
@@ -120,7 +125,7 @@ mod tests {
     fn proof_matches_the_specification_and_depends_on_every_input() {
         let challenge = AuditChallenge { nonce: [7; 32], auditor: peer(1) };
         let proof = challenge.proof(b"a chunk");
-        // The vector of SPEC.md.
+        // Test vector from SPEC.md.
         let hex: String = proof.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, "1012b953d2f6c9fc01f7b695a901bce7");
         for other in [AuditChallenge { nonce: [8; 32], ..challenge }, AuditChallenge { auditor: peer(3), ..challenge }]
@@ -130,7 +135,8 @@ mod tests {
         assert_ne!(challenge.proof(b"a chunk "), proof);
     }
 
-    /// A full catalogue may never equal its neighbour's, and the two must still audit each other.
+    /// A catalogue that has reached its size limit may never equal a neighbour's, but the two peers must still audit
+    /// each other.
     #[test]
     fn catalogues_are_comparable_if_equal_or_overflowed() {
         let [one, other] = [Fingerprint([1; 16]), Fingerprint([2; 16])];

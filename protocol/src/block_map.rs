@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, fmt};
 
-/// Maximum size of a block. An insertion moves half a block, and allocators put allocations over 8 KiB in pages that
-/// stay half empty (measured: a sixth of the memory for a million entries).
+/// Maximum size of a block in bytes. Blocks are small because an insertion moves half a block on average, and because
+/// allocators put allocations over 8 KiB in pages that stay half empty (measured: a sixth of the memory for a million
+/// entries).
 const BLOCK_BYTES: usize = 7680;
 /// Number of entries by which a block's capacity grows.
 const GROWTH: usize = 8;
@@ -143,7 +144,8 @@ mod tests {
             prop_assert_eq!((map.len(), map.is_empty()), (tree.len(), tree.is_empty()));
             prop_assert!(map.iter().eq(tree.iter()));
             prop_assert!(map.iter_from(from).eq(tree.range(from..)));
-            // No behaviour shows this work bound: an insertion moves at most one block.
+            // An insertion moves at most one block. The public API does not expose this bound, so the test checks the
+            // block sizes.
             prop_assert!(map.blocks.values().all(|block| (1..=BlockMap::<u32, [u32; 64]>::BLOCK).contains(&block.len())));
         }
     }

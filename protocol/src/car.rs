@@ -1,5 +1,5 @@
-//! CARv1 archives: a sequence of chunks, each prefixed by its CID (ipld.io/specs/transport/car/carv1). Also reads the
-//! CARv1 payload of a CARv2.
+//! Reads and writes CARv1 archives, which are sequences of chunks, each prefixed by its CID
+//! (ipld.io/specs/transport/car/carv1). The reader also accepts the CARv1 payload of a CARv2.
 //!
 //! The reader streams and buffers at most one block. Blocks are unverified until the caller turns them into a
 //! [`Chunk`].

@@ -33,7 +33,8 @@ impl ChunkRef {
 pub struct Chunk {
     cid: Cid,
     bytes: Bytes,
-    /// The compressed form of `bytes`, which goes along so that a chunk is compressed only once.
+    /// The zstd-compressed form of `bytes`, if any. It is kept with the chunk so that the chunk is compressed only
+    /// once.
     frame: Option<Bytes>,
 }
 
@@ -43,7 +44,8 @@ impl PartialEq for Chunk {
     }
 }
 
-/// A verified chunk as it is stored and sent, without the memory of its plain bytes.
+/// A verified chunk in the form in which it is stored and sent. A compressed chunk does not keep its uncompressed bytes
+/// in memory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PackedChunk {
     entry: ChunkRef,
@@ -51,7 +53,7 @@ pub struct PackedChunk {
 }
 
 impl PackedChunk {
-    /// Returns the chunk's CID and plain length.
+    /// Returns the chunk's CID and uncompressed length.
     pub fn entry(&self) -> ChunkRef {
         self.entry
     }
@@ -80,7 +82,8 @@ impl Chunk {
         Ok(Self { cid, bytes, frame: None })
     }
 
-    /// Creates a chunk if the untrusted `payload` is that of `entry`: a shorter one is a zstd frame.
+    /// Creates a chunk from an untrusted `payload`, and verifies it against `entry`. A payload that is shorter than
+    /// `entry.length` is decompressed as a zstd frame first.
     pub fn unpack(entry: ChunkRef, payload: impl Into<Bytes>) -> Result<Self, ChunkError> {
         let payload = payload.into();
         let length = entry.length as usize;
@@ -95,7 +98,8 @@ impl Chunk {
         Ok(Self { frame: Some(payload), ..Self::verify(entry.cid, bytes)? })
     }
 
-    /// Gives the chunk a compressed payload, if it has none and that pays. Blocks like [`compression::compress`].
+    /// Compresses the chunk's payload, unless it is already compressed or compression saves too little. Blocks the
+    /// thread, like [`compression::compress`].
     #[must_use]
     pub fn compressed(mut self) -> Self {
         if self.frame.is_none() {
@@ -104,17 +108,18 @@ impl Chunk {
         self
     }
 
-    /// Returns whether its payload is a zstd frame.
+    /// Returns whether the chunk's payload is a zstd frame.
     pub fn is_compressed(&self) -> bool {
         self.frame.is_some()
     }
 
-    /// Returns what is stored and sent: its bytes, or a zstd frame that is shorter.
+    /// Returns the bytes that are stored and sent: the zstd frame if the chunk is compressed, and otherwise its plain
+    /// bytes.
     pub fn payload(&self) -> &Bytes {
         self.frame.as_ref().unwrap_or(&self.bytes)
     }
 
-    /// Returns the chunk with only its payload.
+    /// Returns the chunk in the form in which it is stored and sent, which holds only the payload.
     pub fn packed(&self) -> PackedChunk {
         PackedChunk { entry: self.to_ref(), payload: self.payload().clone() }
     }

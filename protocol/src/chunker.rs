@@ -1,8 +1,9 @@
-//! Splits a byte stream into leaves, at fixed sizes or by content (FastCDC 2020; Xia et al., IEEE TPDS 31(9)).
+//! Splits a byte stream into the leaf chunks of a file, at fixed sizes or by content (FastCDC 2020; Xia et al., IEEE
+//! TPDS 31(9)).
 //!
 //! The caller reads directly into the [`spare`](Chunker::spare) buffer, and leaves are slices of that memory. The
 //! fixed-size chunker therefore never copies the bytes of a large file. FastCDC copies the bytes after the last cut
-//! when its buffer is full, each at most once. Cuts depend only on the content, never on read sizes.
+//! when its buffer is full, each at most once. Cut points depend only on the content, never on read sizes.
 
 mod style;
 
@@ -28,7 +29,8 @@ pub const FASTCDC_MAX_BYTES: usize = MAX_CHUNK_BYTES;
 /// FastCDC buffer size. At twice the maximum chunk size, at least half is consumed before the remainder is moved, so no
 /// byte moves twice.
 const FASTCDC_BUFFER_BYTES: usize = 2 * FASTCDC_MAX_BYTES;
-/// Zeroing a whole buffer takes longer than storing a file of this size.
+/// Size of a chunker's first buffer when the input is likely to be short. Zeroing a full-sized buffer takes longer than
+/// storing a file of this size.
 const SMALL_BUFFER_BYTES: usize = 32 * 1024;
 
 /// Chunking algorithm.
@@ -42,12 +44,13 @@ pub enum ChunkerKind {
     /// Content-defined chunks, so that versions of a file share most chunks. The parameters are fixed (SPEC.md), so
     /// equal files get equal CIDs on every node.
     FastCdc,
-    /// Each file is cut in the [`CutStyle`] that suits it.
+    /// Chooses a [`CutStyle`] for each file from the file's first bytes.
     Adaptive,
 }
 
 impl ChunkerKind {
-    /// Returns the kind for files that will have versions. The lengths of encrypted chunks must not tell of content.
+    /// Returns the chunking algorithm for files that will have several versions. Encrypted files get fixed-size chunks,
+    /// because chunk lengths that depend on the content would leak information about it.
     pub fn for_versions(is_encrypted: bool) -> Self {
         if is_encrypted { Self::default() } else { Self::Adaptive }
     }
@@ -86,9 +89,10 @@ impl Default for ChunkerKind {
 #[derive(Debug)]
 pub struct Chunker {
     kind: ChunkerKind,
-    /// Of an adaptive chunker, once the stream's first bytes have decided it.
+    /// The style that an adaptive chunker uses for the current stream. `None` until the stream's first bytes have
+    /// determined it.
     style: Option<CutStyle>,
-    /// The bytes of the stream that are cut.
+    /// Number of bytes of the current stream that have already been returned as chunks.
     offset: u64,
     /// Fully initialised buffer. The first `filled` bytes are stream data that has not been cut yet.
     buffer: BytesMut,
@@ -153,7 +157,8 @@ impl Chunker {
         }
     }
 
-    /// Has an adaptive chunker cut the stream that begins now in this `style`.
+    /// Makes an adaptive chunker use `style` for the stream that begins now, instead of choosing a style from its first
+    /// bytes.
     pub fn set_style(&mut self, style: CutStyle) {
         self.style = Some(style);
     }

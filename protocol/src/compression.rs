@@ -1,4 +1,5 @@
-//! Compresses a chunk into one zstd frame (RFC 8878), and unpacks untrusted frames (`SPEC.md`, "Compressed chunks").
+//! Compresses a chunk into one zstd frame (RFC 8878), and decompresses untrusted frames (`SPEC.md`, "Compressed
+//! chunks").
 
 use std::{
     cell::RefCell,
@@ -10,47 +11,54 @@ use zstd_safe::{CCtx, DCtx};
 use crate::MAX_CHUNK_BYTES;
 
 const LEVEL: i32 = 3;
-/// Shorter chunks are mostly hashes, and would save less than their index entry takes.
+/// Chunks shorter than this are not compressed. They consist mostly of hashes, and the saving would be smaller than
+/// their entry in the store's index.
 const MIN_BYTES: usize = 256;
-/// A frame must save this fraction, or it is not worth unpacking at every read.
+/// Compression must save at least 1/16 of a chunk's size. A smaller saving is not worth decompressing the chunk at
+/// every read.
 const MIN_SAVING_FRACTION: usize = 16;
-/// Chunks up to this size take about 0.1 ms, and are compressed without a sample.
+/// Chunks up to this size compress in about 0.1 ms, so they are compressed without testing a sample first.
 pub const QUICK_BYTES: usize = 16 * 1024;
 const SAMPLE_PIECES: usize = 4;
 const SAMPLE_PIECE_BYTES: usize = 2048;
 
 const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-/// The flag of a frame that states its content's size, and has no window apart from that content.
+/// The `Single_Segment_flag` of a zstd frame header. A frame with this flag states its content size, and needs no
+/// window buffer apart from that content.
 const SINGLE_SEGMENT: u8 = 0x20;
 
-/// Each takes 1.3 MiB once it is used, which is too much to have one for every blocking thread.
+/// Shared zstd contexts for large chunks. Each takes 1.3 MiB once it is used, which is too much to give every blocking
+/// thread its own.
 static LARGE_COMPRESSORS: [Mutex<Option<CCtx<'static>>>; 4] = [const { Mutex::new(None) }; 4];
 
 thread_local! {
-    /// For inputs up to [`QUICK_BYTES`], which must not wait for a large one.
+    /// The zstd context for inputs up to [`QUICK_BYTES`]. It is per thread, so that a small input never waits for a
+    /// large one.
     static SMALL_COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
     static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
-/// Returns whether `bytes` are worth a try. A sample decides for large chunks, so photos and films cost no time.
+/// Returns whether `bytes` are likely to compress well. For a large chunk only a sample is compressed, so that little
+/// time is wasted on photos and videos.
 pub fn may_compress(bytes: &[u8]) -> bool {
     if bytes.len() <= QUICK_BYTES {
         return bytes.len() >= MIN_BYTES;
     }
     let mut sample = Vec::with_capacity(SAMPLE_PIECES * SAMPLE_PIECE_BYTES);
     for part in bytes.chunks_exact(bytes.len() / SAMPLE_PIECES) {
-        // The middle, because the start of a photo is text and padding.
+        // Sample the middle of each part, because a photo starts with text and padding that compress well.
         sample.extend_from_slice(&part[part.len() / 2..][..SAMPLE_PIECE_BYTES]);
     }
     compress(&sample).is_some()
 }
 
-/// Returns the frame of a chunk, if that is clearly shorter. Above [`QUICK_BYTES`] it blocks for milliseconds.
+/// Compresses a chunk into a zstd frame, or returns `None` if that saves too little. For inputs above [`QUICK_BYTES`],
+/// this blocks the thread for milliseconds.
 pub fn compress(bytes: &[u8]) -> Option<Vec<u8>> {
     if !may_compress(bytes) {
         return None;
     }
-    // zstd fails if the frame does not fit.
+    // The capacity enforces the minimum saving, because zstd fails if the frame does not fit.
     let mut frame = Vec::with_capacity(bytes.len() - bytes.len() / MIN_SAVING_FRACTION);
     if bytes.len() <= QUICK_BYTES {
         SMALL_COMPRESSOR.with_borrow_mut(|context| context.compress(&mut frame, bytes, LEVEL)).ok()?;
@@ -64,7 +72,7 @@ pub fn compress(bytes: &[u8]) -> Option<Vec<u8>> {
     (unpacked_length(&frame) == Some(bytes.len())).then_some(frame)
 }
 
-/// Returns the length that `frame` states for its content, or `None` if no chunk may have such a frame.
+/// Returns the content length that `frame` declares, or `None` if the frame is not a valid payload for a chunk.
 pub fn unpacked_length(frame: &[u8]) -> Option<usize> {
     let flags = frame.strip_prefix(&MAGIC)?.first()?;
     if flags & SINGLE_SEGMENT == 0 || zstd_safe::find_frame_compressed_size(frame) != Ok(frame.len()) {
@@ -74,8 +82,8 @@ pub fn unpacked_length(frame: &[u8]) -> Option<usize> {
     (frame.len() < length && length <= MAX_CHUNK_BYTES).then_some(length)
 }
 
-/// Returns the unverified content of `frame`. Whatever that holds, this takes the memory of one chunk at most: in a
-/// single pass, zstd uses the output as its window.
+/// Decompresses `frame` without verifying the content. Even a hostile frame needs at most the memory of one chunk,
+/// because single-pass zstd uses the output buffer as its window.
 pub fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
     let length = unpacked_length(frame)?;
     let mut bytes = Vec::with_capacity(length);
@@ -92,7 +100,8 @@ mod tests {
         (0..).flat_map(|line| format!("line {line}\n").into_bytes()).take(length).collect()
     }
 
-    /// Returns a frame with this header, whose `blocks` each repeat one byte 131,072 times.
+    /// Returns a zstd frame that has `header` and `blocks` run-length blocks, each of which repeats one byte 131,072
+    /// times.
     fn run_length_frame(header: &[u8], blocks: usize) -> Vec<u8> {
         [&MAGIC, header, &[2, 0, 0x10, 7].repeat(blocks - 1), &[3, 0, 0x10, 7]].concat()
     }

@@ -1,5 +1,5 @@
-//! UnixFS: files, directories and symbolic links as DAGs of chunks (ipfs/specs UNIXFS.md, DAG-PB; IPIP-499 for the
-//! profile).
+//! Builds and reads UnixFS, which represents files, directories and symbolic links as DAGs of chunks (ipfs/specs
+//! UNIXFS.md, DAG-PB; IPIP-499 for the profile).
 //!
 //! Builders are pure and streaming: they take leaves and entries and emit finished inner nodes. Decoding never panics:
 //! invalid bytes yield a [`DagError`]. Walkers do no I/O; they request chunks from the caller.

@@ -1,7 +1,7 @@
-//! Entry points for fuzzing every decoder of untrusted bytes, also used to replay the corpora.
+//! Entry points for fuzzing every decoder of untrusted bytes. Tests also use them to replay the fuzzing corpora.
 //!
-//! Each accepts arbitrary bytes and panics only if an invariant is violated: accepted input round-trips, a file walk
-//! has no gaps, a session makes progress.
+//! Each entry point accepts arbitrary bytes and panics only if an invariant is violated, for example that accepted
+//! input round-trips, that a file walk has no gaps, or that a session makes progress.
 
 mod compression;
 mod prefix_tree;
@@ -57,7 +57,8 @@ pub const DECODERS: [FuzzDecoder; 13] = [
 /// Network name used to verify publications.
 pub const NETWORK: &str = "main";
 
-/// Maximum number of chunks in an input's DAG: enough for every shape, and a placeholder's index fits a byte.
+/// Maximum number of chunks in an input's DAG. This is enough for every DAG shape, and lets a placeholder hold a
+/// chunk's index in one byte.
 const MAX_BLOCKS: usize = 16;
 /// Maximum number of steps in a walk, to keep runs short. Walks always end, but a few nodes with many links can
 /// describe a huge file.
@@ -411,8 +412,8 @@ fn transfer_frame(header: frame::FrameHeader, body: &[u8]) {
         }
         (_, reread) => assert_eq!(reread.as_ref(), Ok(&message)),
     }
-    // These messages do not round-trip byte for byte: greetings and UNSUPPORTED may have trailing data, reasons are
-    // sanitised, and the fields of absent holdings are ignored.
+    // These messages do not round-trip byte for byte: a handshake and `UNSUPPORTED` may have trailing data, the reason
+    // for a refusal is sanitised, and the fields for a chunk that is not held are ignored.
     use transfer::TransferMessage::{Holdings, PeerHandshake, Refused, Unsupported};
     if !matches!(message, PeerHandshake(_) | Unsupported | Refused(_) | Holdings(_)) {
         assert_eq!(written, body);
@@ -434,7 +435,8 @@ pub fn publication(bytes: &[u8]) {
     let signed = SignedPublication::sign_extended(&keypair, NETWORK, publication.clone(), extension)
         .expect("a parsed publication can be signed");
     let body = &signed.bytes()[..bytes.len()];
-    // The publisher's 38 bytes follow the four bytes of version, flags, kind and copies.
+    // The publisher's 38-byte id was replaced above, so the comparison skips it. It follows the four bytes for version,
+    // flags, kind and copies.
     assert_eq!((&body[..4], &body[42..]), (&bytes[..4], &bytes[42..]), "the encoding is canonical");
     assert_eq!(SignedPublication::decode(NETWORK, signed.bytes()).as_ref(), Ok(&signed));
     assert_eq!(SignedPublication::decode("another", signed.bytes()), Err(InvalidPublication::Signature));
@@ -446,7 +448,7 @@ pub fn publication(bytes: &[u8]) {
     assert_eq!(catalogue.get(&publication.publisher, &key, &stored), Some(publication));
 }
 
-/// Fuzzes frames of the catch-up protocol.
+/// Fuzzes frames of the catalogue sync protocol.
 pub fn catalogue_sync(bytes: &[u8]) {
     session_frames::<sync::CatalogueSyncFrame>(bytes);
 }
@@ -464,7 +466,8 @@ fn session_frames<T: session::SessionFrame>(bytes: &[u8]) {
         let Some((payload, next)) = after.split_at_checked(header.length as usize) else { return };
         if let Ok(read) = T::decode(header.kind, Bytes::copy_from_slice(payload)) {
             let written = read.encode(header.request);
-            // A greeting and UNSUPPORTED may carry more than this version reads.
+            // A handshake and `UNSUPPORTED` may carry trailing data that this version ignores, so they do not
+            // round-trip exactly.
             let whole = read.as_handshake().is_none() && read != T::UNSUPPORTED;
             assert!(if whole {
                 written[frame::HEADER_BYTES..] == *payload

@@ -1,8 +1,14 @@
-//! Peer discovery: decides which peers to dial, and when the first discovery round is over.
+//! Peer discovery: a state machine that decides which peers to dial and when to run Kademlia lookups.
 //!
-//! A small network is a full mesh, so placement needs no lookups. In a larger network only the nearest peers stay
-//! connected, and the [storing members](DiscoveryInput::StoringMembers). Addresses (`A`) are opaque, and the driver
-//! must pass only dialable ones. Dials start in order of due time, so none starves.
+//! Peers are learned from bootstrap addresses, earlier runs, mDNS, lookups and inbound connections. The node stays
+//! connected to a set of them, its *mesh*. In a small network the mesh contains every peer, so the peers nearest to a
+//! key are known without a lookup. In a larger network it contains the peers nearest to this node by XOR distance, and
+//! all [storing members](DiscoveryInput::StoringMembers), which are the members of a private network that hold
+//! replicas. The state machine also reports when the *first round* is over, which means that the peers reachable at
+//! startup have been found.
+//!
+//! The state machine does no I/O: a driver performs its dials and lookups and reports the results. Addresses (`A`) are
+//! opaque, and the driver must pass only dialable ones. Dials start in order of due time, so no peer is starved.
 
 #[cfg(test)]
 mod address_churn_tests;
@@ -32,40 +38,47 @@ use self::{
 };
 use crate::{PeerId, rng::SeededRng, state_machine::StateMachine};
 
-/// Maximum peers of other networks on the ignore list.
+/// Maximum number of peers on the list of ignored peers that belong to other networks.
 const MAX_FOREIGN: usize = 1024;
 /// How long a peer of another network is ignored.
 const FOREIGN_TTL: Duration = Duration::from_secs(10 * 60);
-/// Refusals after which a peer counts as another network's. One proves nothing: a member also closes the connection if
-/// either machine is too busy to finish the handshake in time. The backoff spreads these over half a minute.
+/// Number of refused admission handshakes after which a peer is assumed to belong to another network. A single refusal
+/// proves nothing, because a member also closes the connection if either machine is too busy to finish the handshake in
+/// time. With backoff, these attempts span about half a minute.
 const MAX_REFUSALS: u32 = 6;
-/// Maximum banned peers. Bans cannot stop a larger flood anyway (a guess).
+/// Maximum number of banned peers. The value is a guess; bans could not stop an attacker with more identities anyway.
 const MAX_BANNED: usize = 4096;
-/// Maximum concurrent dials: the size of a small network, with up to eight sockets each.
+/// Maximum number of concurrent dials, which is enough to dial a small network at once. Each dial uses up to eight
+/// sockets.
 pub const MAX_ATTEMPTS: usize = 16;
 /// Maximum backoff for a peer that has never connected.
 const MAX_UNSEEN_BACKOFF: Duration = Duration::from_secs(10 * 60);
-/// Bounds of the longest backoff for a storing member, which grows by a second for each that is away. Even 256 dials
-/// that time out fit into the upper.
+/// Lower and upper bound of the maximum redial backoff for a storing member. Between them, the maximum is one second
+/// per offline member. The upper bound leaves enough time to dial 256 members even if every dial times out.
 const MIN_MEMBER_BACKOFF: Duration = Duration::from_secs(45);
 const MAX_MEMBER_BACKOFF: Duration = Duration::from_secs(4 * 60);
-/// The time that mDNS and the usual lookups get to find a member's addresses, before it has a lookup of its own.
+/// How long to wait for mDNS and the periodic lookups to find the addresses of a storing member, before dials start.
+/// Repeated failures then trigger a lookup of that member's id.
 const ADDRESS_WAIT: Duration = Duration::from_secs(10);
 /// Relative jitter of the backoff, so that nodes do not dial in lockstep.
 const JITTER: f64 = 0.2;
-/// Dial delay for the node with the greater id, so that mutual discovery creates only one connection.
+/// When two peers discover each other at the same time, the one with the greater id delays its dial by this long, so
+/// that they create only one connection.
 const TIE_BREAK_DELAY: Duration = Duration::from_millis(300);
 /// Retry delay for a peer that another component is already dialling.
 const BUSY_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Peers lost this soon after a network change are redialled without backoff.
 const NETWORK_CHANGE_WINDOW: Duration = Duration::from_secs(10);
-/// Initial backoff after a failed redial, as a multiple of [`DiscoveryConfig::redial_min`]. The peer is off or
-/// restarting, and will then dial its remembered peers; a simultaneous dial would create a second connection.
+/// Initial backoff after a failed redial of a previously connected peer, as a multiple of
+/// [`DiscoveryConfig::redial_min`]. The peer is probably off or restarting, and will dial this node when it starts.
+/// Dialling it at the same time would create a second connection.
 const OFFLINE_BACKOFF_FACTOR: u32 = 5;
-/// Consecutive failures after which a peer leaves the routing table, so that it does not slow down lookups. Its address
-/// is then looked up, and again after 4, 8, 16… failures, in case it has changed.
+/// Number of consecutive failed dials after which a peer is removed from the Kademlia routing table, so that it does
+/// not slow down lookups. In case its address has changed, the peer is then looked up in the DHT, and again after 4, 8,
+/// 16… failures.
 const MAX_ROUTE_FAILURES: u32 = 3;
-/// With more connected peers than this, one that mDNS finds is unlikely to lead to others (a guess).
+/// Once more than this many peers are connected, a peer found by mDNS no longer restarts the lookup schedule, because
+/// it is unlikely to know further peers. The value is a guess.
 const SETTLED_PEERS: usize = 4;
 /// The target of a dial: a bootstrap address by index, or a peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -84,11 +97,11 @@ struct BootstrapEntry<A> {
     failures: u32,
     next_dial: Instant,
     tried: bool,
-    /// Whether this is the node's own address.
+    /// Whether the address turned out to be this node's own.
     is_self: bool,
 }
 
-/// The discovery state machine.
+/// The discovery state machine, which tracks known peers and schedules dials and lookups.
 #[derive(Clone, Debug)]
 pub struct Discovery<A> {
     local: PeerId,
@@ -98,8 +111,8 @@ pub struct Discovery<A> {
     bootstraps: Vec<BootstrapEntry<A>>,
     attempts: BTreeMap<AttemptId, DialTarget>,
     next_attempt: AttemptId,
-    /// Connected peers that await identify, or are banned and about to be disconnected. Bounded by the number of
-    /// connections.
+    /// Peers that have a connection but must not be dialled again yet: they have not completed the libp2p identify
+    /// exchange, or they are banned and about to be disconnected. Bounded by the number of connections.
     identifying: BTreeSet<PeerId>,
     foreign: IgnoredPeers,
     banned: IgnoredPeers,
@@ -110,7 +123,8 @@ pub struct Discovery<A> {
     /// Number of discovery lookups in flight.
     lookups_in_flight: usize,
     first_lookup_done: bool,
-    /// Whether remembered peers must still be tried before deciding if an initial lookup is needed.
+    /// Whether the peers remembered from earlier runs are still being dialled. The initial lookups wait for that,
+    /// because they are skipped if most of those peers reconnect.
     trying_remembered: bool,
     lookup_step: usize,
     next_lookup: Option<Instant>,
@@ -120,7 +134,8 @@ pub struct Discovery<A> {
 }
 
 impl<A: Clone + Eq> Discovery<A> {
-    /// Starts with bootstrap addresses, each with an optional peer id, and the peers remembered from earlier runs.
+    /// Creates the state machine from the `bootstrap` addresses, each with an optional peer id, and the `known` peers
+    /// that are remembered from earlier runs.
     pub fn new(
         local: PeerId,
         bootstrap: Vec<(A, Option<PeerId>)>,
@@ -168,8 +183,9 @@ impl<A: Clone + Eq> Discovery<A> {
         discovery
     }
 
-    /// Returns whether the first round is over: bootstrap addresses and known peers were tried, the mDNS wait has
-    /// passed and a lookup has finished. It also ends when new peers stop connecting.
+    /// Returns whether the first discovery round is over: the bootstrap addresses and known peers were dialled, the
+    /// mDNS wait has passed and a lookup has finished. The round also ends when new peers stop connecting, or when it
+    /// times out.
     pub fn discovered(&self) -> bool {
         self.discovered
     }
@@ -179,7 +195,8 @@ impl<A: Clone + Eq> Discovery<A> {
         self.known.recent().count()
     }
 
-    /// Returns whether each storing member has been dialled, so that a lookup would find no further holder.
+    /// Returns whether there are storing members and every one has connected or failed a dial. A Kademlia lookup would
+    /// then find no further peer that holds replicas.
     pub fn has_tried_all_members(&self) -> bool {
         let mut members = self.known.iter().filter(|known| known.is_storing_member).peekable();
         members.peek().is_some() && members.all(|known| known.tried)
@@ -218,12 +235,12 @@ impl<A: Clone + Eq> Discovery<A> {
                 known.source = source;
             }
             if known.connected {
-                // A connected peer reports its own addresses.
+                // Ignore second-hand addresses, because a connected peer announces its own.
                 return;
             }
             let before = known.addresses.len();
             known.add_addresses(addresses);
-            // An mDNS response or a new address justifies an early retry.
+            // An mDNS response or a new address suggests that the peer is reachable, so the backoff is cut short.
             if source == PeerSource::Mdns || known.addresses.len() > before {
                 known.next_dial = known.next_dial.min(next);
             }
@@ -261,7 +278,8 @@ impl<A: Clone + Eq> Discovery<A> {
                 }
                 None => self.learn(peer, addresses, PeerSource::Bootstrap, now),
                 Some(known) if known.connected => {}
-                // An address is dropped when another machine answers there, which may have had it only for a while.
+                // Add the member's stored addresses again. An address is dropped when another machine answers there,
+                // but that machine may have had the address only temporarily.
                 Some(known) => known.addresses = distinct(known.addresses.drain(..).chain(addresses)),
             }
         }
@@ -324,7 +342,8 @@ impl<A: Clone + Eq> Discovery<A> {
         }
     }
 
-    /// Handles the refusal of a peer that has never connected.
+    /// Handles a refused admission handshake with a peer that has never connected. After too many refusals the peer is
+    /// ignored.
     fn on_refused(&mut self, peer: PeerId, now: Instant) {
         match self.known.get_mut(&peer) {
             Some(known) if known.refusals + 1 < MAX_REFUSALS => {
@@ -396,16 +415,18 @@ impl<A: Clone + Eq> Discovery<A> {
         self.learn(peer, addresses.clone(), source, now);
         self.on_announced(&peer, addresses);
         if self.known.get(&peer).is_none() {
-            // A peer without addresses is recorded too, so that its bootstrap address is not dialled.
+            // Record the peer even though it has no addresses, so that its bootstrap address is not dialled while it is
+            // connected.
             self.insert(peer, Vec::new(), source, now, now);
         }
         self.last_connected = Some(now);
-        // A newcomer on the LAN runs its own lookups. If it restarted those of all others, a join would cost n²
-        // lookups.
+        // In an established network, a peer found by mDNS does not restart the lookup schedule. The newcomer runs its
+        // own lookups, and if it also restarted those of every other node, one join would cost O(n²) requests.
         let is_settled = self.discovered && self.known.iter().filter(|known| known.connected).count() > SETTLED_PEERS;
         let mut is_new = false;
         if let Some(known) = self.known.get_mut(&peer) {
-            // Remembered peers are not new, and inbound peers run their own lookups.
+            // Only a newly discovered peer restarts the lookup schedule. Remembered peers are not new, and inbound
+            // peers run their own lookups.
             is_new = known.last_seen.is_none()
                 && match known.source {
                     PeerSource::Mdns => !is_settled,
@@ -493,7 +514,8 @@ impl<A: Clone + Eq> Discovery<A> {
             if let DialTarget::Peer(peer) = target
                 && self.addresses(&peer).is_empty()
             {
-                // Failures lead to a lookup of its addresses.
+                // Without an address, the dial fails immediately. Repeated failures trigger a lookup of the peer's
+                // addresses.
                 self.on_failed(attempt, DialFailure::Unreachable, now);
                 continue;
             }
@@ -518,7 +540,7 @@ impl<A: Clone + Eq> Discovery<A> {
         targets.filter(|(_, target)| !self.is_in_flight(*target))
     }
 
-    /// Returns whether the target is being dialled or awaits identify.
+    /// Returns whether the target is being dialled, or is connected and waiting for the libp2p identify exchange.
     fn is_in_flight(&self, target: DialTarget) -> bool {
         let target = self.resolve(target);
         let identifying = matches!(target, DialTarget::Peer(peer) if self.identifying.contains(&peer));
@@ -542,19 +564,19 @@ impl<A: Clone + Eq> Discovery<A> {
         self.mesh().map(|known| known.peer)
     }
 
-    /// Returns the nearest peers, and all other storing members.
+    /// Returns the peers to stay connected to: the `full_mesh` nearest known peers, and all storing members.
     fn mesh(&self) -> impl Iterator<Item = &DiscoveredPeer<A>> {
         let further = self.known.recent().skip(self.config.full_mesh).filter(|known| known.is_storing_member);
         self.nearest().chain(further).chain(self.known.iter().filter(|known| known.is_long_offline))
     }
 
-    /// Returns the `full_mesh` nearest known peers.
+    /// Returns the `full_mesh` known peers that are nearest to this node by XOR distance.
     fn nearest(&self) -> impl Iterator<Item = &DiscoveredPeer<A>> {
         self.known.recent().take(self.config.full_mesh)
     }
 
-    /// Skips the initial lookups if most remembered peers have reconnected. Peers that joined in the meantime are found
-    /// by idle lookups, or find this node.
+    /// Skips the initial lookups if most peers remembered from earlier runs have reconnected. Peers that joined in the
+    /// meantime are found by the later periodic lookups, or find this node themselves.
     fn check_remembered(&mut self, now: Instant) {
         if !self.trying_remembered || !self.nearest().all(|known| known.tried) {
             return;
@@ -568,7 +590,8 @@ impl<A: Clone + Eq> Discovery<A> {
         }
     }
 
-    /// Returns the next timeout. Dials are omitted at the concurrency limit, because an attempt must finish first.
+    /// Returns the time and reason of the next timeout. While the limit on concurrent dials is reached, due dials do
+    /// not count, because an attempt must finish first.
     fn next_due(&self, now: Instant) -> Option<(Instant, &'static str)> {
         let round = [self.config.mdns_wait, Some(self.config.first_round)];
         let round = round
@@ -611,11 +634,12 @@ impl<A: Clone + Eq> StateMachine for Discovery<A> {
             DiscoveryInput::Lost { peer } => self.on_lost(peer, now),
             DiscoveryInput::NetworkChanged => self.on_network_change(now),
             DiscoveryInput::RestartLookups => self.restart_lookups(now),
-            // A member whose connection drops during negotiation appears not to support identify.
+            // A known member is not treated as foreign. If its connection drops during protocol negotiation, it merely
+            // appears not to support identify.
             DiscoveryInput::Foreign { peer } if self.was_member(&peer) => {}
             DiscoveryInput::Foreign { peer } => self.ignore_foreign(peer, now),
             DiscoveryInput::Banned { peer, duration } => {
-                // The peer is not redialled before its connection closes, however short the ban.
+                // Keep the peer from being redialled before its connection has closed, even if the ban expires sooner.
                 if self.is_connected(&peer) {
                     self.identifying.insert(peer);
                 }

@@ -1,14 +1,22 @@
-//! Schedules chunk requests across peers: rounds of candidates, a window per peer, and hedging of late requests.
+//! Schedules a reader's chunk downloads: a state machine that decides which peer to ask for each chunk, and when.
 //!
-//! A *want* is a reader's demand for one chunk. Each ends exactly once, in [`FetchOutput::Found`] or
-//! [`FetchOutput::NotFound`], whatever the order of responses, because every wait has a deadline. Candidates are tried
-//! in rounds (the k nearest, k + 4, then doubling), then publishers and providers ([`FetchOutput::Widen`]), and finally
-//! peers whose session failed are retried once.
+//! A chunk is stored on the k peers nearest to its key by XOR distance, where k is the replication factor. The
+//! scheduler therefore asks peers in rounds of growing size: the k nearest, then the k + 4 nearest, then twice as many
+//! in each further round. Next it asks the content's publishers and its Kademlia providers ([`FetchOutput::Widen`]).
+//! Finally it retries, once, the peers whose session failed.
 //!
-//! Windows use additive increase, multiplicative decrease (Jacobson, 1988; RFC 5681); hedging follows Dean and Barroso,
-//! "The Tail at Scale" (2013). A want is assigned to, or waits for, the peer expected to respond first. Requests to a
-//! stalled peer are hedged at once, and idle peers take over from slow peers. Nothing is hedged while the other peers
-//! are about as slow: the cause is then a crowd of readers or this reader's link, and a hedge would add to the load.
+//! A *want* is a reader's demand for one chunk. Unless it is cancelled, each want ends exactly once, in
+//! [`FetchOutput::Found`] or [`FetchOutput::NotFound`], whatever the order of responses, because every wait has a
+//! deadline. Within a round, a want is assigned to, or waits for, the peer that is expected to respond first. The state
+//! machine does no I/O: a driver ranks the peers, sends the requests and reports the results.
+//!
+//! A *window* limits the requests in flight to each peer. It uses additive increase, multiplicative decrease, as in TCP
+//! (Jacobson, 1988; RFC 5681).
+//!
+//! A late request is *hedged*: the same chunk is also requested from another peer, and the first response wins (Dean
+//! and Barroso, "The Tail at Scale", 2013). Requests to a stalled peer are hedged at once, and idle peers take over
+//! requests from slow peers. Nothing is hedged while the other peers are about as slow, because the cause is then many
+//! concurrent readers or this reader's own link, and a hedge would add to the load.
 
 #[cfg(test)]
 mod link_tests;
@@ -28,29 +36,31 @@ use self::{
 };
 use crate::{PeerId, state_machine::StateMachine};
 
-/// Maximum number of concurrent requests per want: the first and two hedges.
+/// Maximum number of concurrent requests for one chunk: the original request and two hedged duplicates.
 const MAX_REQUESTS_PER_WANT: usize = 3;
-/// One in this many in-flight requests may be a hedge (two are always allowed), so that hedging does not double the
-/// load on a slow shared link.
+/// At most one in this many requests in flight may be a hedge, so that hedging does not double the load on a slow
+/// shared link. Two hedges are always allowed.
 const REQUESTS_PER_HEDGE: usize = 8;
-/// How many times slower than the median of the others a peer must be for its requests to be hedged.
+/// A peer's requests are hedged only if it is at least this many times slower than the median of the other peers.
 const STRAGGLER_FACTOR: u32 = 3;
-/// Time after which a request counts as failed. Longer than any session's own timeout.
+/// Time after which a request counts as failed. It is longer than the timeout of any transfer session.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time to wait for candidates before assuming there are none. Longer than a lookup takes.
+/// How long a want waits for the driver to supply candidate peers before it assumes that there are none. It is longer
+/// than a Kademlia lookup takes.
 const CANDIDATES_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Identifier of a want, chosen by the driver and never reused.
+/// Identifies a want, which is a reader's demand for one chunk. The driver chooses the id and never reuses it.
 pub type WantId = u64;
 
 /// An event for the fetch scheduler.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FetchInput {
-    /// A reader needs a chunk. An estimated size is enough, because it only affects the windows.
+    /// A reader needs a chunk, which opens a new want.
     Want {
         /// Id of the new want.
         want: WantId,
-        /// Expected payload bytes.
+        /// Expected size of the chunk's payload in bytes. An estimate is enough, because it only affects how many
+        /// requests are sent to a peer at once.
         bytes: u32,
     },
     /// The chunk is no longer needed. The want ends without a result.
@@ -58,19 +68,19 @@ pub enum FetchInput {
         /// Id of the want.
         want: WantId,
     },
-    /// Response to [`FetchOutput::Locate`]: the requested number of storing peers, excluding this node, or fewer if no
-    /// more are known.
+    /// Response to [`FetchOutput::Locate`]: the storing peers nearest to the chunk's key, excluding this node. The list
+    /// is shorter than the requested limit only if no more peers are known.
     Candidates {
         /// Id of the want.
         want: WantId,
-        /// Candidates, nearest first.
+        /// The peers, ordered by XOR distance from the chunk's key, nearest first.
         peers: Vec<PeerId>,
     },
     /// Response to [`FetchOutput::Widen`]: other peers that may have the chunk.
     Providers {
         /// Id of the want.
         want: WantId,
-        /// Publishers and providers, in the order to try.
+        /// Peers that published the content or have a Kademlia provider record for it, in the order to try.
         peers: Vec<PeerId>,
     },
     /// A peer delivered the chunk, and it was verified.
@@ -89,7 +99,7 @@ pub enum FetchInput {
         /// The responding peer.
         peer: PeerId,
     },
-    /// The session broke, could not be opened, or timed out.
+    /// A request failed because the session with the peer broke, could not be opened, or timed out.
     Failed {
         /// Id of the want.
         want: WantId,
@@ -108,15 +118,16 @@ pub enum FetchInput {
 /// An action for the driver of the fetch scheduler.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FetchOutput {
-    /// Rank the nearest storing peers and respond with [`FetchInput::Candidates`]. Repeated with a higher limit when
-    /// the candidates are exhausted.
+    /// Find the storing peers nearest to the chunk's key, and respond with [`FetchInput::Candidates`]. This is repeated
+    /// with a higher limit once all candidates have been tried.
     Locate {
         /// Id of the want.
         want: WantId,
         /// Maximum number of peers to return.
         limit: usize,
     },
-    /// The ranked peers are exhausted: find publishers and providers, and respond with [`FetchInput::Providers`].
+    /// None of the peers near the chunk's key delivered it. Find the content's publishers and Kademlia providers, and
+    /// respond with [`FetchInput::Providers`].
     Widen {
         /// Id of the want.
         want: WantId,
@@ -151,12 +162,12 @@ pub enum FetchOutput {
     },
 }
 
-/// State machine that schedules one reader's requests. Its memory grows with the open wants, which the driver bounds,
-/// and with the peers that were ever candidates.
+/// State machine that schedules one reader's chunk requests. Its memory grows with the number of open wants, which the
+/// driver bounds, and with the number of peers that were ever candidates.
 #[derive(Debug)]
 pub struct FetchScheduler {
     replicas: usize,
-    /// The rank, among a chunk's holders, of the one that this reader prefers when all look equally fast.
+    /// Which of a chunk's k nearest peers this reader asks first when all look equally fast. 0 is the nearest.
     preferred_rank: usize,
     wants: BTreeMap<WantId, WantState>,
     peers: BTreeMap<PeerId, FetchPeer>,
@@ -180,7 +191,8 @@ impl FetchScheduler {
         }
     }
 
-    /// Lets the `reader`'s id pick the holder that is asked first, so that many readers of one chunk share the load.
+    /// Derives from the `reader`'s peer id which of a chunk's k nearest peers is asked first, so that many readers of
+    /// one chunk spread their load over its replicas.
     #[must_use]
     pub fn for_reader(self, reader: &PeerId) -> Self {
         let id = reader.to_bytes();
@@ -222,7 +234,7 @@ impl FetchScheduler {
         Some(ended)
     }
 
-    /// Assigns wants, oldest first, to peers with free capacity.
+    /// Sends a request for each want that needs one, oldest first, as far as the peers' windows allow.
     fn assign(&mut self, now: Instant) {
         self.peers.values_mut().for_each(|peer| peer.expire_backoff(now));
         let open: Vec<WantId> = self.wants.iter().filter(|(_, want)| want.needs_request()).map(|(id, _)| *id).collect();
@@ -232,7 +244,7 @@ impl FetchScheduler {
         self.hedge_stragglers(now);
     }
 
-    /// Advances a want: sends a request, starts the next round, or ends it.
+    /// Takes the next step for a want: sends a request, starts the next round of candidates, or ends the want.
     fn advance(&mut self, now: Instant, id: WantId) {
         loop {
             let Some(want) = self.wants.get_mut(&id) else { return };
@@ -270,7 +282,8 @@ impl FetchScheduler {
         self.outputs.push_back(FetchOutput::Request { want: id, peer });
     }
 
-    /// Marks late requests, hedges them within the budget, and fails requests that timed out.
+    /// Marks overdue requests as late and hedges them, up to the limit on hedges. Requests that have timed out count as
+    /// failed.
     fn check_requests(&mut self, now: Instant) {
         let mut late = Vec::new();
         let mut timed_out = Vec::new();
@@ -291,8 +304,8 @@ impl FetchScheduler {
             let is_load_general = self.is_load_general(now, id);
             let Some(want) = self.wants.get_mut(&id) else { continue };
             let Some(attempt) = want.attempt_mut(&peer) else { continue };
-            // The request is checked again when its age has doubled, because a peer may have capacity by then.
-            // The other peers may show sooner that they are quicker.
+            // Check the request again when its age has doubled, because another peer may have capacity by then. If all
+            // peers are slow, check sooner, because the others may soon prove to be faster.
             let pause = (now - attempt.sent_at) / if is_load_general { 4 } else { 1 };
             attempt.late_at = now + pause.max(Duration::from_millis(50));
             if !attempt.late {
@@ -314,8 +327,8 @@ impl FetchScheduler {
         }
     }
 
-    /// Once every want is in flight, hedges slow requests on faster peers, because the last chunk determines when a
-    /// file is complete.
+    /// Once every want has a request in flight, duplicates slow requests on faster peers, because the last chunk
+    /// determines when a file is complete.
     fn hedge_stragglers(&mut self, now: Instant) {
         if self.wants.values().any(|want| want.in_flight() == 0) {
             return;
@@ -340,8 +353,9 @@ impl FetchScheduler {
         }
     }
 
-    /// Returns whether the peers that were asked for a want are no stragglers among those that serve other wants. One
-    /// other peer is no measure: two machines often fail together.
+    /// Returns whether the want is slow because of general load: a peer that was asked for it is not much slower than
+    /// the median of the other active peers. At least two other peers are needed for the comparison, because two
+    /// machines often fail together.
     fn is_load_general(&self, now: Instant, id: WantId) -> bool {
         let Some(want) = self.wants.get(&id) else { return false };
         let Some(since) = want.attempts().map(|(_, attempt)| attempt.sent_at).min() else { return false };
@@ -370,7 +384,7 @@ impl FetchScheduler {
     }
 }
 
-/// Returns the hedge budget for `in_flight` requests. Hedges for stalled peers may exceed it.
+/// Returns how many of `in_flight` requests may be hedges. Hedges of requests to stalled peers may exceed this limit.
 fn max_hedges(in_flight: usize) -> usize {
     (in_flight / REQUESTS_PER_HEDGE).max(2)
 }

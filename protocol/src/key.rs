@@ -1,4 +1,8 @@
-//! The keyspace that peers and chunks share: libp2p Kademlia's (Maymounkov and Mazières, 2002; libp2p kad-dht spec).
+//! The 256-bit Kademlia keyspace and its XOR metric (Maymounkov and Mazières, 2002).
+//!
+//! Peers and chunks share this keyspace, and a chunk is stored on the peers whose keys are nearest to its own. As in
+//! the libp2p kad-dht specification, a peer's key is the SHA-256 hash of its peer id, and a chunk's key is the SHA-256
+//! hash of its multihash.
 
 use std::{cmp::Ordering, fmt};
 
@@ -7,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::cid::Multihash;
 
-/// A point of the keyspace: SHA-256 of a multihash's or a peer id's bytes.
+/// A 256-bit Kademlia key: the SHA-256 hash of a chunk's multihash or of a peer id.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Key(pub [u8; 32]);
 
@@ -27,7 +31,8 @@ impl Key {
         Distance(out)
     }
 
-    /// Returns the first eight bytes, which tell apart any keys that were not made to collide.
+    /// Returns the first 64 bits of the key as a number. They are enough to tell keys apart, unless an attacker crafted
+    /// a collision.
     pub fn head(&self) -> u64 {
         u64::from_be_bytes(self.0.as_chunks().0[0])
     }
@@ -38,7 +43,8 @@ impl Key {
         self.0.get(at as usize / 8).is_some_and(|byte| byte & (0x80 >> (at % 8)) != 0)
     }
 
-    /// Returns the number of leading bits shared with `other`, 0 to 256.
+    /// Returns the length of the prefix that this key shares with `other`, from 0 to 256 bits. In Kademlia, this length
+    /// selects the k-bucket.
     pub fn common_prefix_bits(&self, other: &Self) -> u32 {
         let mut bits = 0;
         for byte in self.distance(other).0 {
@@ -73,7 +79,8 @@ impl fmt::Debug for Key {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Distance(pub [u8; 32]);
 
-/// Compares two big-endian numbers. Hashes nearly always differ in their first word, which saves a call to `memcmp`.
+/// Compares two 256-bit big-endian numbers. The first 64 bits are compared separately because hashes nearly always
+/// differ there, which saves a call to `memcmp`.
 #[inline]
 fn compare(a: &[u8; 32], b: &[u8; 32]) -> Ordering {
     let first_word = |bytes: &[u8; 32]| u64::from_be_bytes(bytes.as_chunks().0[0]);

@@ -1,4 +1,4 @@
-//! A machine's display name. Each node chooses its own, so it is no proof of identity.
+//! Sanitised display names of machines. Each node chooses its own label, so a label does not prove a peer's identity.
 
 use std::fmt;
 
@@ -39,8 +39,9 @@ impl fmt::Display for Label {
     }
 }
 
-/// Yields each character of `text` and whether it is safe to display. A joiner is safe only between two non-ASCII
-/// characters, where emoji, Persian and Indic scripts need it. Elsewhere it only makes different texts look alike.
+/// Yields each character of `text` and whether it is safe to display. A zero-width joiner or non-joiner is safe only
+/// between two non-ASCII characters, where emoji, Persian and Indic scripts need it. Elsewhere it only makes different
+/// texts look alike.
 pub fn classify_chars(text: &str) -> impl Iterator<Item = (char, bool)> {
     let joins = |c: Option<char>| c.is_some_and(|c| !c.is_ascii() && !c.is_whitespace() && !is_unprintable(c));
     text.char_indices().map(move |(at, c)| {

@@ -1,7 +1,9 @@
-//! The formats that peers must agree on, and the state machines that make their decisions.
+//! The data formats that all peers must agree on, and the I/O-free state machines that make a node's protocol
+//! decisions.
 //!
-//! This crate is pure: no tokio, sockets, files, clock or entropy. Time and randomness are arguments, so everything can
-//! be tested with properties, vectors and a seed. `SPEC.md` specifies the byte formats.
+//! This crate is pure: it uses no tokio, sockets, files, clock or entropy. Time and randomness are arguments, so
+//! everything can be tested deterministically, with property tests, test vectors and seeded simulations. `SPEC.md`
+//! specifies the byte formats.
 
 pub mod addresses;
 pub mod admission;

@@ -1,11 +1,12 @@
-//! Manifests: the distinct chunks of a DAG, in Kademlia key order (`SPEC.md`, "Manifests").
+//! Reads and writes manifests, which list the distinct chunks of a DAG in Kademlia key order (`SPEC.md`, "Manifests").
 //!
 //! A publication lists the chunks of a small DAG inline, and those of a larger DAG in a manifest, which has one of two
-//! [forms](ManifestForm). In each form, the same DAG always yields the same manifest CID. [`ManifestWriter`] writes
-//! both, and [`ManifestDiff`] reads and compares prefix trees.
+//! [forms](ManifestForm): flat, or a prefix tree. In each form, the same DAG always yields the same manifest CID.
+//! [`ManifestWriter`] writes both forms, and [`ManifestDiff`] reads and compares prefix trees.
 //!
-//! Of a flat manifest, [`ManifestReader`] reads a key range, and [`ManifestWalker`] lists its own chunks. Both derive
-//! the exact [`ManifestShape`] from the entry count, so a hostile manifest cannot have an arbitrary file layout.
+//! For a flat manifest, [`ManifestReader`] reads the entries in a key range, and [`ManifestWalker`] lists the chunks in
+//! which the manifest itself is stored. Both derive the exact [`ManifestShape`] from the entry count, so a hostile
+//! manifest cannot have an arbitrary file layout.
 
 mod entry;
 mod leaf;
@@ -38,10 +39,11 @@ const MAX_MALFORMED: u32 = 64;
 /// The layout of a manifest.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum ManifestForm {
-    /// The entries as one file. Every release reads it, but one new entry changes all later leaves.
+    /// The entries are concatenated into one UnixFS file. Every release can read this form, but inserting one entry
+    /// changes all later leaves.
     #[default]
     Flat,
-    /// A prefix tree, of which versions share most nodes.
+    /// The entries form a prefix tree over their keys, so the manifests of successive versions share most nodes.
     PrefixTree,
 }
 
@@ -105,7 +107,7 @@ pub struct ManifestRef {
     pub entries: u64,
 }
 
-/// A manifest node is invalid or misplaced. A malformed leaf lists nothing.
+/// The error for a manifest node that is invalid or in the wrong position. All entries of a malformed leaf are ignored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("malformed manifest: {0}")]
 pub struct MalformedManifest(pub(crate) &'static str);
@@ -118,12 +120,13 @@ pub struct UnrequestedChunk(pub Cid);
 /// The next step of a manifest reader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ManifestStep {
-    /// Fetch this chunk and pass it to `supply`. Repeats until then. A chunk with a different `length` is invalid.
+    /// Fetch this chunk and pass it to `supply`. The step repeats until the chunk is supplied. A chunk with a different
+    /// `length` is invalid.
     Need(ChunkRef),
     /// A non-empty batch of entries in the range, with their keys, ascending.
     Entries(Vec<(Key, ChunkRef)>),
-    /// The node at this position is malformed, so its subtree lists nothing. The root's position means that the rest of
-    /// the manifest is abandoned.
+    /// The node at this position is malformed, so its subtree is skipped. If the position is the root's, the reader has
+    /// abandoned the rest of the manifest.
     Malformed(TreePosition),
     /// The whole range has been read.
     Done,

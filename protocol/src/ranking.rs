@@ -1,13 +1,14 @@
-//! Peers sorted by key, for finding the nearest to any key without visiting all of them.
+//! Finds the peers nearest to a key by XOR distance, without visiting all peers.
 //!
-//! Keys with a common prefix are adjacent, so the sorted list is a binary trie. At each bit, the half that matches the
-//! target is entirely nearer than the other half (Maymounkov and Mazières, 2002, section 2.1).
+//! The peers are kept sorted by key. Keys with a common prefix are then adjacent, so the sorted list is an implicit
+//! binary trie. At each bit, all keys in the half that matches the target are nearer than those in the other half
+//! (Maymounkov and Mazières, 2002, section 2.1).
 
 use libp2p_identity::PeerId;
 
 use crate::{key::Key, placement::KeyedPeer};
 
-/// Distinct candidates, sorted by key.
+/// A set of candidate peers, sorted by key, that answers nearest-peer queries.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ranking {
     sorted: Vec<KeyedPeer>,
@@ -51,8 +52,8 @@ impl Ranking {
         self.sorted.is_empty()
     }
 
-    /// Returns how many leading key bits determine the order by distance: the longest shared prefix plus one. Cost:
-    /// O(n).
+    /// Returns how many leading bits of a key determine the order of the candidates by distance from it. This is one
+    /// more than the longest prefix that two candidates share. Cost: O(n).
     pub fn significant_bits(&self) -> u32 {
         let shared = self.sorted.windows(2).map(|pair| pair[0].key.common_prefix_bits(&pair[1].key));
         shared.max().map_or(0, |bits| bits + 1)
@@ -66,7 +67,8 @@ impl Ranking {
     }
 }
 
-/// Appends the nearest of `sorted`, up to `count` in total. Recurses at most 256 levels.
+/// Appends the peers of `sorted` that are nearest to `key`, until `nearest` has `count` entries. Recurses at most 256
+/// levels.
 fn collect_nearest(sorted: &[KeyedPeer], key: &Key, count: usize, nearest: &mut Vec<PeerId>) {
     let ([first, .., last], true) = (sorted, nearest.len() < count) else {
         if let ([only], true) = (sorted, nearest.len() < count) {

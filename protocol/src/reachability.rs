@@ -1,8 +1,9 @@
 //! Decides whether this node is publicly reachable, and which relays it uses otherwise (libp2p circuit relay v2).
 //!
-//! An unsolicited inbound connection proves reachability. A probe would not, because the NAT may already be open to the
-//! probing peer. A reachable node acts as a relay; other nodes hold reservations at two relays. So do nodes reached
-//! through a NAT, whose mapping may close, or only over IPv6, which many peers lack. Addresses (`A`) are opaque.
+//! An unsolicited inbound connection proves reachability. A dial-back probe would not, because the NAT may already be
+//! open to the probing peer. A reachable node acts as a relay. A node that is not reachable holds reservations at two
+//! relays. So does a node that is reached through a NAT, whose mapping may close, or only over IPv6, which many peers
+//! lack. Addresses (`A`) are opaque.
 
 use core::net::IpAddr;
 use std::{
@@ -14,12 +15,12 @@ use crate::{PeerId, key::Key, state_machine::StateMachine};
 
 /// Number of relay reservations to hold, since a relay may disappear at any time.
 pub const RESERVATIONS: usize = 2;
-/// Clock error that a reservation tolerates. libp2p renews after three quarters of the wall-clock time to expiry, and
-/// older relays grant 24 hours.
+/// Largest forward jump of the clock that a relay reservation survives. libp2p renews a reservation after three
+/// quarters of the wall-clock time to its expiry, and older relays grant 24 hours.
 pub const CLOCK_SLACK: Duration = Duration::from_secs(6 * 60 * 60);
-/// Maximum candidate relays. Any of them is good enough.
+/// Maximum number of candidate relays that are tracked. More would not help, because any relay is good enough.
 const MAX_RELAYS: usize = 64;
-/// Maximum external addresses: two per transport and address family.
+/// Maximum number of this node's external addresses: two per transport and address family.
 const MAX_EXTERNAL_ADDRESSES: usize = 8;
 /// Initial retry delay after a refused reservation. It doubles up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_secs(5);
@@ -68,11 +69,12 @@ pub enum ReachabilityInput<A> {
         /// The peer's address.
         remote_ip: IpAddr,
     },
-    /// A member is connected through a VPN. Members without that VPN reach it only through a relay.
+    /// A member connected to this node through a VPN. Members outside that VPN can reach that member only through a
+    /// relay, so this node offers to be one.
     ReachedOverVpn {
         /// This node's listen address in the VPN.
         address: A,
-        /// Its IP address.
+        /// The IP address in `address`.
         local_ip: IpAddr,
     },
     /// The router's port mappings were updated.
@@ -174,7 +176,8 @@ impl<A: Clone + Eq> Reachability<A> {
 
     fn on_connected(&mut self, peer: PeerId, relays: bool, now: Instant) {
         if !relays {
-            // An existing reservation stays valid.
+            // The peer does not offer to relay, so it is no longer a candidate, unless this node already has a
+            // reservation there.
             if self.relays.get(&peer).is_some_and(|relay| relay.reservation == ReservationState::None) {
                 self.relays.remove(&peer);
             }
@@ -214,7 +217,8 @@ impl<A: Clone + Eq> Reachability<A> {
         self.outputs.extend((!was_relaying).then_some(ReachabilityOutput::SetRelaying(true)));
     }
 
-    /// The address is of no use outside the VPN, so this node still needs its own reservations.
+    /// Advertises a VPN address at which a member reached this node, and starts relaying. The address is of no use
+    /// outside the VPN, so this node still needs its own reservations.
     fn on_reached_over_vpn(&mut self, address: A, local_ip: IpAddr) {
         let was_relaying = self.is_relaying();
         let is_known = self.external.iter().any(|known| known.address == address);
@@ -230,7 +234,7 @@ impl<A: Clone + Eq> Reachability<A> {
     /// Adds an external address. Returns `false` if the table is full.
     fn insert_external(&mut self, reached: ExternalAddress<A>) -> bool {
         if self.external.len() == MAX_EXTERNAL_ADDRESSES {
-            // An address with only one report can be evicted.
+            // Make space by evicting an unconfirmed address, which only one host has reported.
             let Some(unconfirmed) = self.external.iter().position(|known| !known.is_advertised()) else { return false };
             self.external.remove(unconfirmed);
         }

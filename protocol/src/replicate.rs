@@ -1,12 +1,12 @@
 //! Chooses the peers that store a new chunk and counts their acknowledgements.
 //!
-//! A [`ReplicaPlan`] covers one chunk: it asks the k nearest peers, then the next nearest for each refusal or timeout,
-//! among its [candidates](crate::placement::candidates). A [`ReplicaTally`] covers a whole add. Both count only
-//! acknowledged copies.
+//! A [`ReplicaPlan`] covers one chunk: among its [candidates](crate::placement::candidates), it asks the k peers
+//! nearest to the chunk's key, and then the next nearest for each refusal or timeout. A [`ReplicaTally`] covers all
+//! chunks of one `add` operation. Both count only acknowledged copies.
 
 use libp2p_identity::PeerId;
 
-/// The copies after which a background save need not wait for a slow peer.
+/// Number of acknowledged copies that is enough for a background save to stop waiting for a slow peer.
 pub const QUICK_COPIES: u8 = 2;
 
 /// Tracks the requested and acknowledged copies of one chunk.
@@ -18,7 +18,8 @@ pub struct ReplicaPlan {
     /// Index of the first peer in `ranked` not yet asked.
     next: usize,
     in_flight: Vec<PeerId>,
-    /// Peers whose response is overdue. Each gets a substitute, but a late acknowledgement still counts.
+    /// Peers whose response is overdue. Another peer is asked in place of each, but a late acknowledgement still
+    /// counts.
     overdue: Vec<PeerId>,
     holders: Vec<PeerId>,
 }
@@ -31,8 +32,9 @@ impl ReplicaPlan {
         Self { wanted, ranked, next: 0, in_flight: Vec::new(), overdue: Vec::new(), holders: Vec::new() }
     }
 
-    /// Leaves the copy of a slow peer to repair, if [`QUICK_COPIES`] remain. Otherwise the peer is asked after all
-    /// others. A request to it no longer counts. Does nothing for a peer that has answered.
+    /// Moves a slow `peer` to the end of the candidates, and forgets any outstanding request to it. If the peer was to
+    /// hold a copy, the plan settles for one copy fewer, but not for fewer than [`QUICK_COPIES`]; background repair
+    /// creates the missing copy later. Does nothing if the peer has already answered.
     pub fn put_last(&mut self, peer: &PeerId) {
         let Some(rank) = self.ranked.iter().position(|other| other == peer) else { return };
         let is_due = if rank < self.next {
@@ -133,7 +135,7 @@ impl ReplicaPlan {
 /// Maximum number of failed peers in a report.
 pub const MAX_FAILURES: usize = 16;
 
-/// Replication summary over all chunks of an add.
+/// Summarises the replication of all chunks of one `add` operation: the lowest copy count, and the peers that failed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaTally {
     min: Option<u8>,

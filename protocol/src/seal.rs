@@ -1,4 +1,4 @@
-//! Content encryption, so that holders cannot read their chunks (`SPEC.md`, "Encrypted content").
+//! Encrypts content, so that the peers that store its chunks cannot read them (`SPEC.md`, "Encrypted content").
 //!
 //! Each chunk is encrypted separately, and links address the ciphertext. Readers can therefore verify before decrypting
 //! and read any range, and the network transfers, stores and audits the chunks as usual. Encryption is deterministic
@@ -50,8 +50,9 @@ impl ContentKey {
         &self.key
     }
 
-    /// Encrypts up to [`MAX_CONTENT_BYTES`] of `codec` data. Returns the CID for links and the chunk to store, which is
-    /// always raw to hide the codec.
+    /// Encrypts up to [`MAX_CONTENT_BYTES`] of data that is encoded with `codec`. Returns the CID to use in links,
+    /// which keeps `codec`, and the chunk to store, whose codec is always raw so that holders do not learn the real
+    /// one.
     pub fn seal(&self, codec: Codec, bytes: &[u8]) -> Option<(Cid, Chunk)> {
         let chunk = Chunk::new(Codec::Raw, self.seal_bytes(codec, bytes)?).ok()?;
         Some((Cid { codec, hash: chunk.cid().hash }, chunk))
@@ -114,7 +115,8 @@ impl fmt::Debug for ContentKey {
     }
 }
 
-/// The part of a reference after `#`: the root's codec and the key.
+/// What a reader needs to decrypt a DAG: its key and the codec of its root. In a reference to encrypted content, this
+/// is the part after `#`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RootKey {
     /// Codec of the root's plaintext.
@@ -175,7 +177,7 @@ mod tests {
     fn sealed_chunk_matches_spec_and_needs_its_key() {
         let (cid, chunk) = key(7).seal(Codec::Raw, b"hello").expect("it is short");
         let hex: String = chunk.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
-        // The vectors of SPEC.md.
+        // Test vectors from SPEC.md.
         assert_eq!(hex, "4e99968b15b38a82386e64133605b1667a9ed859a1af63f12145210eac2954a1c9c105c647af9d950e55e75f83");
         let root = RootKey { codec: Codec::Raw, key: key(7) };
         assert_eq!(root.to_text().as_str(), "bkudqobyha4dqobyha4dqobyha4dqobyha4dqobyha4dqobyha4dqo");

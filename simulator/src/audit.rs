@@ -1,4 +1,5 @@
-//! Simulated audits and their network cost.
+//! Simulates audits, in which a node checks that a neighbour holds its assigned chunks, and counts their network
+//! traffic.
 
 use std::time::Duration;
 
@@ -12,9 +13,10 @@ use crate::{
     world::{Event, World},
 };
 
-/// Bytes of a clean round trip: two frames, catalogue and view fingerprints both ways, and one set fingerprint.
+/// Bytes of an audit round trip that finds no difference: two frame headers, the catalogue and view fingerprints in
+/// both directions, and one set fingerprint.
 const EQUAL_BYTES: u64 = 2 * 9 + 2 * 48 + 16;
-/// Chunks whose bytes are proved in one audit.
+/// Number of chunks for which one audit requests a proof of possession.
 const PROOFS: usize = 8;
 /// Bytes per proved chunk: its multihash and the 16-byte proof. The nonce is shared.
 const PROOF_BYTES: u64 = 34 + 16;
@@ -48,7 +50,8 @@ impl World {
     fn compare_holdings(&mut self, id: NodeId, peer: NodeId) -> AuditOutcome {
         self.stats.audit_bytes += EQUAL_BYTES;
         if self.closed_form_audits {
-            // The cost is that of a clean audit, with each proof checked against a local copy or another holder.
+            // Count the cost of an audit that finds no difference, with each proof checked against a local copy or
+            // another holder.
             self.stats.audit_bytes += PROOFS as u64 * 2 * PROOF_BYTES;
             return AuditOutcome::Equal;
         }
@@ -83,8 +86,9 @@ impl World {
                 all.push(*key);
             }
             if !lacks.is_empty() {
-                // Each edge of a missing run costs log16 steps of 16 fingerprints and a list of 32 chunks. The range
-                // between two edges is empty on one side and is sent as such.
+                // Set reconciliation must locate each boundary of a run of missing chunks. That takes log16(n) steps of
+                // 16 fingerprints, and a list of 32 chunks. The range between two boundaries is empty on one side, so
+                // it is sent as an empty range.
                 self.stats.audit_bytes += edges * (600 + 34 * 32);
                 return AuditOutcome::Lacks { keys: lacks, filling: false };
             }
@@ -104,8 +108,8 @@ impl World {
 
     /// Requests proofs from `peer` and returns the keys that it failed to prove.
     ///
-    /// The auditor checks chunks that it holds itself. For the rest it sends another holder the same nonce, and fetches
-    /// the chunk if the proofs differ.
+    /// For a chunk that the auditor holds, it checks the proof against its own copy. For any other chunk, it sends
+    /// another holder the same nonce, and fetches the chunk if the two proofs differ.
     fn prove(&mut self, id: NodeId, peer: NodeId, proving: &[(Key, u32, bool)]) -> Vec<Key> {
         let mut failed = Vec::new();
         for &(key, length, held) in proving {

@@ -1,6 +1,6 @@
-//! A simplified catalogue: the retained versions of each entry.
+//! A simplified catalogue for the simulator, which holds the retained versions of each publication.
 //!
-//! The merge rule is the real one. Signatures, names and limits do not affect the simulation and are omitted.
+//! It uses the real merge rule. Signatures, names and limits do not affect the simulation and are omitted.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +16,9 @@ pub struct Version {
     pub key: PublicationKey,
     /// Version number, starting at 1.
     pub number: u64,
-    /// The lowest number that is retained.
+    /// The lowest version number that is still retained once this version is published.
     pub floor: u64,
-    /// Index of the content.
+    /// Index of the version's content in the simulation's list of roots.
     pub root: usize,
     /// Copies wanted.
     pub copies: u8,
@@ -32,12 +32,13 @@ impl Version {
         Self { key, number: 1, floor: 1, root, copies, removed: false }
     }
 
-    /// Returns the id in rows that versions with prefix trees share. The two highest bits are left for pins.
+    /// Returns the id under which the reference table records this version's *history*: the versions of one publication
+    /// that have prefix-tree manifests and the same number of copies. The two highest bits are reserved for pins.
     pub(crate) fn history_id(self) -> u64 {
         u64::from(self.key) << 42 | u64::from(self.copies) << 36
     }
 
-    /// Returns the id in rows of a version without a prefix tree.
+    /// Returns the id under which the reference table records this version, if its manifest is not a prefix tree.
     pub(crate) fn id(self) -> u64 {
         self.history_id() | self.number << 20 | self.root as u64
     }
@@ -47,12 +48,13 @@ impl Version {
     }
 }
 
-/// Returns the publication of an id in rows.
+/// Extracts the publication from an id that is used in the reference table.
 pub(crate) fn key_in(id: u64) -> PublicationKey {
     (id >> 42 & 0xf_ffff) as PublicationKey
 }
 
-/// Returns the root of an id in rows that is no history.
+/// Extracts the root from an id that is used in the reference table. The id must belong to a single version, not to a
+/// history.
 pub(crate) fn root_in(id: u64) -> usize {
     (id & 0xf_ffff) as usize
 }
@@ -74,7 +76,7 @@ impl Catalogue {
         Some(dropped.into_iter().map(|old| old.value).collect())
     }
 
-    /// Takes a version back. The versions that it displaced return with the next catch-up.
+    /// Removes a version from the catalogue. The versions that it had displaced return with the next catalogue sync.
     pub(crate) fn retract(&mut self, version: Version) {
         for retained in self.entries.remove(&version.key).unwrap_or_default().iter() {
             self.fingerprint ^= retained.value.fingerprint();
@@ -84,7 +86,8 @@ impl Catalogue {
         }
     }
 
-    /// Numbers `draft` as its entry's next version, with which `keep` versions are retained.
+    /// Returns `draft` numbered as the next version of its publication, with the floor set so that `keep` versions are
+    /// retained.
     pub(crate) fn next_version(&self, draft: Version, keep: u64) -> Version {
         let number = self.get(draft.key).map_or(0, |current| current.number) + 1;
         let floor = floor_of(number, keep, self.entries.get(&draft.key).map_or(0, EntryVersions::floor));
@@ -117,7 +120,7 @@ impl Catalogue {
     }
 }
 
-/// Spreads the bits of a number (splitmix64's finisher, Steele et al. 2014).
+/// Mixes the bits of a number with the SplitMix64 finaliser (Steele et al., 2014).
 fn mix(mut value: u64) -> u64 {
     value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,8 +1,9 @@
 //! Runs a large network through days of churn and reports the cost.
 //!
-//! Each node runs the real state machines on sampled content. A simulated chunk represents many, with its length scaled
-//! so that repair takes realistic time. A root represents many files of its size, with their total manifest cost.
-//! Reported figures are for the whole population.
+//! Each node runs the real state machines, but on a sample of the content. A simulated chunk represents many real
+//! chunks, and its length is scaled so that repair takes a realistic time. A simulated file (a *root*) represents many
+//! real files of its size, and is charged their total manifest cost. The reported figures are scaled to the whole
+//! population.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -15,16 +16,17 @@ const CHUNK: u64 = 1 << 20;
 /// Simulated chunks per node, and simulated roots in total.
 const SAMPLES: u64 = 50;
 const ROOTS: usize = 500;
-/// Networks with more nodes use fewer samples and closed-form audits.
+/// Networks with more nodes than this use fewer samples, and estimate the cost of audits instead of simulating them.
 const MAX_DETAILED_NODES: usize = 2000;
 const FEWER_SAMPLES: u64 = 30;
 const FEWER_ROOTS: usize = 100;
-/// Maximum bytes per simulated chunk: lengths have 32 bits, and a larger fetch would be too coarse a step.
+/// Maximum size of a simulated chunk. Lengths must fit in 32 bits, and fetching a larger chunk would be too coarse a
+/// time step.
 const MAX_SAMPLE_BYTES: u64 = 3 << 30;
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Undisturbed time before measurement starts.
+/// Time for which the network runs without faults before measurement starts.
 const WARM_UP: Duration = Duration::from_secs(12 * 3600);
-/// Time after the last event, so that the last losses are repaired too.
+/// Time for which the simulation continues after the last event, so that the last losses are repaired too.
 const COOL_DOWN: Duration = Duration::from_secs(3 * 3600);
 /// How long a restart takes.
 const RESTART: Duration = Duration::from_secs(120);
@@ -32,7 +34,7 @@ const RESTART: Duration = Duration::from_secs(120);
 /// Parameters of a churn simulation.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ChurnPlan {
-    /// Nodes at the beginning.
+    /// Initial number of nodes.
     pub nodes: usize,
     /// Number of days measured.
     pub days: u32,
@@ -199,7 +201,7 @@ fn schedule(plan: &ChurnPlan, rng: &mut SeededRng) -> Vec<(Duration, ChurnEvent)
     for _ in 0..sleepers {
         let node = rng.below(plan.nodes);
         for day in 0..plan.days {
-            // All sleepers stop within three hours of each other.
+            // All nodes that sleep at night stop within three hours of each other.
             let bed = Duration::from_secs(12 * 3600) + rng.duration_below(Duration::from_secs(3 * 3600));
             schedule.push((DAY * day + bed, ChurnEvent::Sleep(node)));
         }

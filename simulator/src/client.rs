@@ -1,4 +1,4 @@
-//! Simulated user actions: adds of any duration, updates, removals and restores.
+//! Simulates user actions: adding, updating, removing and restoring content. An add can take any length of time.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{
 
 /// Size of a signed publication without its inline entries.
 const PUBLICATION_BYTES: u64 = 300;
-/// Number of times a node in the mesh receives each message.
+/// Number of times that a node in the gossip mesh receives each message.
 const GOSSIP_COPIES: u64 = 3;
 
 /// One step of a running add.
@@ -38,11 +38,11 @@ pub(crate) struct RunningAdd {
     pace: Duration,
     /// Whether this restores a removed publication from the chunks that peers still hold.
     restores: bool,
-    /// The version to publish, which gets its number and floor at the end.
+    /// The version to publish. Its version number and retention floor are assigned when the add finishes.
     draft: Version,
     /// The number of versions to retain.
     keep: u64,
-    /// The version whose chunks are not put, and its acknowledged copies.
+    /// An earlier version whose chunks need not be sent again, and the number of copies that were acknowledged for it.
     baseline: Option<(Version, usize)>,
 }
 
@@ -59,7 +59,8 @@ impl World {
         self.begin(node, Version::first(key, root, copies), 1, time, false);
     }
 
-    /// Returns the acknowledged, live version that vouches for the chunks that it shares with `draft`.
+    /// Returns an earlier version that is still live and has enough acknowledged copies, with their number. The chunks
+    /// that `draft` shares with that version need not be sent again.
     fn find_baseline(&self, id: NodeId, draft: Version) -> Option<(Version, usize)> {
         let node = &self.nodes[id];
         let (version, copies) = *node.disk.baselines.get(&draft.key)?;
@@ -100,7 +101,7 @@ impl World {
     }
 
     fn put_next(&mut self, publication: PublicationKey) {
-        // Chunks without a pause between them are put at once.
+        // If the add has no delay between chunks, all of them are stored in this one event.
         loop {
             let Some(add) = self.adds.get_mut(&publication) else { return };
             let (node, pace, restores, copies) = (add.node, add.pace, add.restores, add.draft.copies);
@@ -121,7 +122,7 @@ impl World {
         }
     }
 
-    /// Stores a chunk locally and on the k nearest nodes in the adder's view. Returns the number of acknowledgements.
+    /// Stores a chunk on `node` and on the k nearest nodes that `node` knows. Returns the number of acknowledgements.
     fn put(&mut self, node: NodeId, key: Key, entry: ChunkRef, copies: u8) -> usize {
         let k = usize::from(copies);
         let reach = k + if self.nodes[node].traits.is_old { EXTRA } else { STAND_INS };
@@ -151,7 +152,7 @@ impl World {
                 self.report_space(to);
             }
         }
-        // Its own copy is renewed like any other, or it would be freed while the add goes on.
+        // The adding node renews its own copy too, or garbage collection would free it during a long add.
         self.store(node, key, entry);
         acknowledged
     }
@@ -233,7 +234,8 @@ impl World {
         }
     }
 
-    /// Publishes `draft` as the next version that `node` knows of. If it is `guaranteed`, no chunk may be lost.
+    /// Publishes `draft` as the next version after those that `node` knows. If `guaranteed` is set, the model treats
+    /// the loss of any of its chunks as a violation.
     pub(crate) fn announce(&mut self, node: NodeId, draft: Version, keep: u64, guaranteed: bool) -> Version {
         let (version, held_back) = (self.nodes[node].disk.catalogue.next_version(draft, keep), self.is_held_back(node));
         self.log_event(|| format!("node {node} {} {version:?}", if held_back { "holds back" } else { "publishes" }));

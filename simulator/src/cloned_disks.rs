@@ -1,7 +1,8 @@
-//! Disks restored from a backup or cloned to another machine, and publishing from such an outdated state.
+//! Simulates disks that are restored from a backup or cloned to another machine, and nodes that publish from such an
+//! outdated state.
 //!
 //! As in the real catalogue service, a node holds back its publications, under temporary version numbers, until its
-//! first catch-up. It then publishes them again on top of the current versions.
+//! first catalogue sync. It then publishes them again on top of the current versions.
 
 use crate::{
     catalogue::Version,
@@ -9,7 +10,7 @@ use crate::{
     world::World,
 };
 
-/// A publication that no other node has yet.
+/// A publication that its node holds back until its first catalogue sync, so no other node has it yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HeldBack {
     pub(crate) version: Version,
@@ -23,8 +24,8 @@ impl World {
         self.nodes[node].running.as_ref().is_some_and(|running| !running.caught_up)
     }
 
-    /// Removes the held-back publications from the catalogue at the start of a catch-up. Returns each with whether the
-    /// model guarantees its chunks.
+    /// Removes the held-back publications from the node's catalogue at the start of a catalogue sync. Returns each with
+    /// a flag that says whether the model required its chunks to survive.
     pub(crate) fn take_held_back(&mut self, node: NodeId) -> Vec<(HeldBack, bool)> {
         if let Some(running) = &mut self.nodes[node].running {
             running.caught_up = true;
@@ -38,7 +39,7 @@ impl World {
         held_back.into_iter().map(retract).collect()
     }
 
-    /// Publishes the held-back publications on top of the current versions after a catch-up.
+    /// Publishes the held-back publications on top of the current versions, after a catalogue sync.
     pub(crate) fn publish_held_back(&mut self, node: NodeId, held_back: Vec<(HeldBack, bool)>) {
         for (HeldBack { version, keep }, guaranteed) in held_back {
             self.announce(node, version, keep, guaranteed);

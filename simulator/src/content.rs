@@ -1,4 +1,4 @@
-//! Simulated content: chunks, roots and manifests.
+//! Generates simulated content: chunks, files (called *roots*) and their manifests.
 
 use p2p_protocol::{
     ChunkRef, Cid, Codec, Key,
@@ -14,18 +14,18 @@ use crate::{
 /// The chunks and manifest of one file.
 #[derive(Debug)]
 pub struct Root {
-    /// The chunks of its DAG, in the order of their keys.
+    /// The chunks of the file's DAG, in key order.
     pub entries: Vec<(Key, ChunkRef)>,
-    /// The chunks of its manifest, in the order of the leaves; none for a small root.
+    /// The chunks of the file's manifest, in leaf order. Empty for a small file, whose chunks are listed inline.
     pub manifest: Vec<(Key, ChunkRef)>,
-    /// The listing in its publication.
+    /// The chunk listing that a publication of this file carries.
     pub listing: ChunkListing,
-    /// The files that this root represents, if it is a sample.
+    /// The real files that this root stands for, if the simulation runs on a sample of the content.
     pub sample: Option<Sample>,
 }
 
 impl Root {
-    /// Yields the keys of the manifest's chunks and of the DAG's.
+    /// Yields the keys of all chunks of the manifest and of the DAG.
     pub(crate) fn keys(&self) -> impl Iterator<Item = Key> + '_ {
         self.manifest.iter().chain(&self.entries).map(|(key, _)| *key)
     }
@@ -57,7 +57,8 @@ impl World {
         self.list(entries, self.form)
     }
 
-    /// Creates a variant of a publication's last root that has a manifest. Some chunks of earlier roots return.
+    /// Creates an edited copy of the publication's latest root that has a manifest. Some of the replaced chunks are
+    /// taken from earlier roots, so that a chunk can leave a publication and return.
     pub(crate) fn edit_root(&mut self, key: PublicationKey, edit: &Edit) -> usize {
         let roots = self.publications[key as usize].roots.clone();
         let base =
@@ -76,7 +77,8 @@ impl World {
         self.list(entries, edit.form.unwrap_or_default())
     }
 
-    /// Creates the root with these chunks. Only a prefix tree has real bytes.
+    /// Creates a root from `entries` and returns its index. A prefix-tree manifest is really encoded, whereas a flat
+    /// manifest consists of dummy chunks.
     fn list(&mut self, mut entries: Vec<(Key, ChunkRef)>, form: ManifestForm) -> usize {
         entries.sort_unstable_by_key(|(key, _)| *key);
         entries.dedup();

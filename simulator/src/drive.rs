@@ -27,11 +27,12 @@ use crate::{
 const BYTES_PER_SECOND: f64 = 100e6;
 /// Timeout for an unreachable peer.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of indexed keys that are rescanned individually instead of by range.
+/// If indexing changes at most this many rows, the repair loop rescans their keys one by one instead of whole key
+/// ranges.
 const MAX_TOUCHED_KEYS: usize = 64;
 /// Entries per leaf in the alternative manifest layout whose cost is also reported.
 const WIDE_LEAF: u64 = 1024;
-/// Bytes per chunk in a holdings query and its response.
+/// Bytes per chunk in a query for which chunks a peer holds, including the response.
 const QUERY_BYTES: u64 = 34 + 6;
 const FRAME_BYTES: u64 = 20;
 
@@ -149,7 +150,7 @@ impl World {
         (page, rows.next().is_none())
     }
 
-    /// Picks the node to fetch from: a holder in `from`, or else the nearest connected holder.
+    /// Picks the node to fetch a chunk from: a reachable holder in `from`, or else the nearest connected holder.
     pub(crate) fn source(&self, id: NodeId, key: &Key, from: &[NodeId]) -> Option<NodeId> {
         let can_serve = |peer: &NodeId| self.reaches(id, *peer) && self.nodes[*peer].disk.holds(key);
         let holder = from.iter().copied().find(|peer| can_serve(peer));
@@ -191,7 +192,7 @@ impl World {
         let served = |(peer, run): (NodeId, u32)| {
             self.reaches(id, peer) && self.nodes[peer].starts == run && self.nodes[peer].disk.holds(&key)
         };
-        // The cause is classified before this node becomes a holder itself.
+        // Classify the cause of the fetch before storing the chunk, which makes this node a holder.
         let (joined, absent) = self.pull_cause(id, &key);
         let outcome = if !source.is_some_and(served) {
             PullOutcome::Failed
@@ -211,7 +212,8 @@ impl World {
         self.report_space(id);
     }
 
-    /// Returns whether the fetch is due to a recent join, and whether a holder is away.
+    /// Returns whether the fetch is due to this node having joined recently, and whether a holder of the chunk is
+    /// offline.
     fn pull_cause(&self, id: NodeId, key: &Key) -> (bool, bool) {
         let copies = self.model.wanted_copies(key);
         let joined = self.nodes[id].joined > self.stats.since && self.nearest_up(key, copies).contains(&id);
@@ -297,7 +299,7 @@ impl World {
     fn evict(&mut self, id: NodeId, entries: &[ChunkRef]) {
         for entry in entries {
             let key = entry.key();
-            // The chunk may have been pinned since it was proved.
+            // The chunk may have been pinned since other peers proved that they hold it.
             if self.nodes[id].disk.rows.get(&key).is_some_and(|stored| stored.row.is_pinned()) {
                 continue;
             }
@@ -324,7 +326,8 @@ impl World {
             indexer::IndexerOutput::Purge(publications) => {
                 self.after(Duration::from_secs(1), Event::Purge { node: id, starts, publications });
             }
-            // The simulator needs no table checks: its disks save the coverage of every publication.
+            // The simulator need not check the reference table, because its disks record the indexed key ranges of
+            // every publication.
             indexer::IndexerOutput::Live(_) | indexer::IndexerOutput::Drifted => {}
             indexer::IndexerOutput::Replay => self.after(Duration::from_secs(1), Event::Replay { node: id, starts }),
             indexer::IndexerOutput::Narrowed { .. } => {
@@ -340,7 +343,8 @@ impl World {
         }
     }
 
-    /// Reads a flat manifest or inline listing over some key ranges and updates the rows.
+    /// Reads a flat manifest or inline listing over some key ranges, and adds or removes its references in the node's
+    /// reference table.
     pub(crate) fn read(
         &mut self,
         id: NodeId,
@@ -400,7 +404,7 @@ impl World {
         self.finish_read(id, source.publication, true);
     }
 
-    /// Tells the repair loop that indexing `ranges` has changed the rows of `keys`.
+    /// Tells the repair loop that indexing `ranges` has changed the reference table's rows for `keys`.
     pub(crate) fn report_rows(&mut self, id: NodeId, keys: &[Key], ranges: &KeyRangeSet, removed: bool) {
         if removed {
             self.send(id, RepairInput::Unreferenced);
@@ -418,7 +422,8 @@ impl World {
         self.drive(id);
     }
 
-    /// Changes a chunk's row, which exists only while the chunk is stored or referenced.
+    /// Applies `change` to a chunk's row in the reference table. The row exists only while the chunk is stored or
+    /// referenced.
     pub(crate) fn change_row(
         &mut self,
         id: NodeId,
@@ -480,7 +485,7 @@ impl World {
         Some(self.nodes[id].running.as_ref()?.repair.local_time(self.instant()))
     }
 
-    /// Runs a catch-up, after which both nodes have the union of their catalogues.
+    /// Runs a catalogue sync, after which both nodes have the union of their catalogues.
     pub(crate) fn catalogue_sync(&mut self, id: NodeId, starts: u32, peer: NodeId, begun: Instant) {
         if self.running(id, starts).is_none() || !self.reaches(id, peer) {
             return;

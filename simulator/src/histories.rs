@@ -1,4 +1,7 @@
-//! Indexes [histories](p2p_protocol::replication::history) as the node's driver does, one round trip per event.
+//! Simulates the indexing of [histories](p2p_protocol::replication::history), in which a node updates its reference
+//! table from the differences between successive versions of a publication.
+//!
+//! It follows the real node's driver, and performs one network round trip per event.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,12 +22,12 @@ use crate::{
     world::{Event, World},
 };
 
-/// Time that a sweep takes at most, during which the history can change again.
+/// Maximum delay until a rebuilt history is swept for stale references. The history can change again in the meantime.
 const SWEEP_TIME: Duration = Duration::from_secs(60);
-/// Time from an interruption to the next start.
+/// Time that an interrupted node stays down before it starts again.
 const REBOOT_TIME: Duration = Duration::from_secs(30);
 
-/// An update or removal in progress. It is lost when its node stops.
+/// An update or removal of a history's references that is in progress. It is lost when its node stops.
 #[derive(Debug)]
 pub(crate) struct RunningUpdate {
     by: Referrer,
@@ -32,14 +35,16 @@ pub(crate) struct RunningUpdate {
     removes: bool,
     update: HistoryUpdate,
     epoch: u32,
-    /// Once a rebuild has begun, whether references of an earlier epoch may exist.
+    /// Whether references from an earlier epoch may exist and must be swept after the rebuild. `None` unless a rebuild
+    /// has begun.
     needs_sweep: Option<bool>,
-    /// The comparison of the current step, and whether it has changed rows.
+    /// The manifest diff of the current step, and whether it has changed any rows yet.
     comparison: Option<(ManifestDiff, bool)>,
 }
 
 impl World {
-    /// Updates a history over `covers`, from scratch if `ranges` is not empty. Without `covers`, removes it.
+    /// Starts updating a history's references over the key ranges `covers`, from scratch if `ranges` is not empty. If
+    /// `covers` is `None`, removes the references instead.
     pub(crate) fn index_history(
         &mut self,
         id: NodeId,
@@ -86,7 +91,7 @@ impl World {
         self.after(wait, Event::Update { node: id, starts, job });
     }
 
-    /// Advances a step's comparison, and returns its outcome if it has ended.
+    /// Advances the manifest diff of a step by one round trip, and returns the step's outcome if it has ended.
     fn compare(&mut self, id: NodeId, job: &mut RunningUpdate, step: &HistoryStep) -> Option<StepOutcome> {
         let (mut diff, started) = job.comparison.take().unwrap_or_else(|| {
             let (rows, gaps) = (&self.nodes[id].disk.rows, KeyRangeSet::all().difference(&job.ranges));
@@ -123,7 +128,8 @@ impl World {
         Some(chunk.clone())
     }
 
-    /// Changes the rows one by one. An [interruption](TraceEvent::Interrupt) can stop the node before any of them.
+    /// Writes the changes to the reference table one row at a time. An [interruption](TraceEvent::Interrupt) can stop
+    /// the node before any row.
     fn write_changes(&mut self, id: NodeId, job: &RunningUpdate, step: &HistoryStep, changes: &[ManifestChange]) {
         for &ManifestChange { key, chunk, added, is_node } in changes {
             let left = self.nodes[id].writes_left;
@@ -163,7 +169,7 @@ impl World {
         self.finish_read(id, history, job.update.is_complete());
     }
 
-    /// Ends the references that completed rebuilds did not renew.
+    /// Removes the stale references that completed rebuilds of histories did not renew.
     pub(crate) fn sweep(&mut self, id: NodeId) {
         for (history, epoch) in std::mem::take(&mut self.nodes[id].disk.sweeps) {
             self.stats.sweeps += 1;

@@ -1,4 +1,5 @@
-//! Private networks of unequal machines: small disks, laptops that sleep, archives, and machines of an older release.
+//! Simulates home networks: private networks of unequal machines, with small disks, laptops that sleep, archives, and
+//! machines that run an older release.
 
 use std::time::Duration;
 
@@ -17,10 +18,10 @@ use crate::{
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Days with events, and the calm days after them in which all machines run.
+/// Number of days with random events, and number of quiet days afterwards in which all machines run.
 const BUSY_DAYS: u32 = 4;
 const CALM_DAYS: u32 = 2;
-/// Chunks of all adds together, at most.
+/// Upper bound on the total number of chunks in all adds.
 const CHUNKS: usize = 160;
 
 /// Returns the settings of a private network.
@@ -28,10 +29,10 @@ pub fn home_settings() -> RepairConfig {
     RepairConfig { is_private: true, newcomer: Duration::ZERO, ..quick_settings() }
 }
 
-/// Runs the home that a seed describes, and returns its counters, or the first violation.
+/// Runs the home network generated from `seed`, and returns its counters or the first invariant violation.
 ///
 /// # Errors
-/// Fails if a needed copy was deleted, or if copies are missing at the end although there is room.
+/// Fails if a needed copy was deleted, or if copies are missing at the end although a machine has free space.
 pub fn run(seed: u64) -> Result<RunStats, String> {
     let mut rng = SeededRng::new(seed);
     let mut world = World::new(rng.next_u64(), home_settings());
@@ -70,7 +71,7 @@ pub fn run(seed: u64) -> Result<RunStats, String> {
     world.model.violation.map_or(Ok(world.stats), Err)
 }
 
-/// A laptop sleeps each night, and now and then through a day or more.
+/// Schedules a laptop's sleep. It sleeps every night, and sometimes stays asleep for a day or more.
 fn schedule_nights(world: &mut World, rng: &mut SeededRng, laptop: NodeId) {
     for day in 0..BUSY_DAYS {
         let evening = DAY * day + 12 * HOUR + rng.duration_below(3 * HOUR);
@@ -88,7 +89,8 @@ impl World {
         self.add_node(node, None)
     }
 
-    /// Tells a restarted node what its peer cache and its cards say of another.
+    /// Tells the restarted node `id` what its peer cache and saved status reports would say about `other`: when they
+    /// first met, and whether `other` is a laptop.
     pub(crate) fn recall(&mut self, id: NodeId, other: NodeId) {
         let Node { peer, joined, down_since, traits, .. } = self.nodes[other];
         self.send(id, RepairInput::Met(peer, self.now - joined.max(self.nodes[id].joined)));
@@ -97,20 +99,23 @@ impl World {
         }
     }
 
-    /// Returns whether a node of the older release would not have tried to fetch a chunk.
+    /// Returns whether node `id` runs the older release and is too far from `key` to fetch the chunk under that
+    /// release's rules.
     pub(crate) fn is_beyond_old_reach(&self, id: NodeId, key: &Key) -> bool {
         let is_beyond = |nearer| nearer >= self.model.wanted_copies(key) + EXTRA;
         self.nodes[id].traits.is_old && self.view(id).is_some_and(|view| is_beyond(view.nearer(key)))
     }
 
-    /// Returns whether a node of the older release would not have evicted a chunk.
+    /// Returns whether node `id` runs the older release and would keep the chunk under that release's rules, because
+    /// one of the k nearest nodes lacks it.
     pub(crate) fn is_kept_by_old_rule(&self, id: NodeId, key: &Key) -> bool {
         let Some(view) = self.view(id).filter(|_| self.nodes[id].traits.is_old) else { return false };
         let nearest = view.ranking().nearest(key, self.model.wanted_copies(key));
         !nearest.iter().all(|peer| self.nodes[self.by_peer[peer]].disk.holds(key))
     }
 
-    /// Checks that an eviction has left all wanted copies. Homes have no liars, and one number of copies.
+    /// Checks that an eviction in a private network was not made by an archive, and has left all wanted copies. The
+    /// count is exact because home networks have no lying nodes, and all their content wants the same number of copies.
     pub(crate) fn check_eviction_at_home(&mut self, id: NodeId, key: &Key) {
         let left = self.model.copies(key);
         if self.settings.is_private && (self.nodes[id].traits.is_archive || left < self.model.wanted_copies(key)) {
@@ -119,14 +124,16 @@ impl World {
         }
     }
 
-    /// Returns whether a node takes it that a nearer one of the older release stands in, beyond that one's reach.
+    /// Returns whether node `id` expects a nearer node to hold the chunk, but that node runs the older release and is
+    /// too far from the key to fetch it.
     fn relies_on_old(&self, id: NodeId, key: &Key) -> bool {
         let has_space = |other: NodeId| self.nodes[other].running.as_ref().is_some_and(|running| !running.full);
         let mut nearer = self.nearest_up(key, self.nodes.len()).into_iter().take_while(|other| *other != id);
         nearer.any(|other| has_space(other) && self.is_beyond_old_reach(other, key))
     }
 
-    /// Checks that an archive with room has everything, and that no other machine with room leaves a copy missing.
+    /// Checks that every archive with free space holds all live chunks, and that no chunk lacks a copy while another
+    /// machine has free space for it.
     pub(crate) fn check_home_settled(&mut self) {
         let live: Vec<(Key, u8)> = self.model.live().map(|(key, copies)| (*key, copies)).collect();
         for (id, node) in self.nodes.iter().enumerate().filter(|(_, node)| !node.traits.is_old) {

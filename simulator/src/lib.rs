@@ -1,11 +1,13 @@
-//! Simulates a network of repair loops on virtual time, using the real state machines.
+//! A deterministic simulator of replication and repair, which runs the real state machines of many nodes on virtual
+//! time.
 //!
 //! [`world`] runs the nodes, each a [`RepairLoop`](p2p_protocol::replication::RepairLoop) and a
 //! [`ManifestIndexer`](p2p_protocol::replication::indexer::ManifestIndexer) over an in-memory disk, on a network with
-//! delays, cuts and losses. [`trace`] generates events from a seed: joins, restarts, nightly sleep, departures, wiped
-//! and full disks, cut links, partitions, adds, edits, removals, pins and liars. [`model`] sees every node and checks
-//! invariants at each step. [`homes`] and [`offices`] run private networks of unequal machines, and [`year`] one in
-//! which they come and go. Runs are deterministic and use no real time, files or sockets.
+//! delays, cut links and losses. [`trace`] generates events from a seed: joins, restarts, nightly sleep, departures,
+//! wiped and full disks, cut links, partitions, adds, edits, removals, pins, and nodes that lie about what they store.
+//! [`model`] sees every node and checks invariants at each step. [`homes`] and [`offices`] run private networks of
+//! unequal machines, and [`year`] runs a network in which machines join and leave for a year. Runs use no real time,
+//! files or sockets.
 
 pub mod catalogue;
 pub mod churn;

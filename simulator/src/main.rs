@@ -62,7 +62,8 @@ struct Options {
     offices: bool,
 }
 
-/// Runs the test suite's small traces without stopping at a violation.
+/// Runs the random small-network trace of each seed, as the test suite does, but prints each result and continues after
+/// a violation.
 fn survey(seeds: impl Iterator<Item = u64>) {
     for seed in seeds {
         let trace = Trace::small(seed, &quick_settings());

@@ -18,18 +18,20 @@ use crate::{
     world::World,
 };
 
-/// The acknowledged publications and the locations of all copies.
+/// The global truth against which invariants are checked: the acknowledged publications and the locations of all
+/// copies.
 #[derive(Debug, Default)]
 pub struct Model {
     /// Honest holders of each chunk, including nodes that are down.
     copies: BTreeMap<Key, BTreeSet<NodeId>>,
     /// The merge of all versions that were published.
     published: Catalogue,
-    /// Chunks of each version that is acknowledged, and that no other version has displaced anywhere.
+    /// The chunks of each live version. A version is live from its acknowledgement until another version displaces it
+    /// on any node.
     live: BTreeMap<Version, Vec<Key>>,
     /// For each chunk, the wanted copies of every live version that references it.
     referenced: BTreeMap<Key, Vec<u8>>,
-    /// Loss times of each chunk's copies that are not repaired yet.
+    /// For each chunk, the times at which it lost the copies that have not been replaced yet.
     unrepaired: BTreeMap<Key, Vec<Duration>>,
     /// The first invariant violation found.
     pub violation: Option<String>,
@@ -49,7 +51,8 @@ impl Model {
         }
     }
 
-    /// Returns whether a new version will be retained. A publisher with an outdated disk can reuse a number.
+    /// Records a published version and returns whether it will be retained. It may not be, because a publisher with an
+    /// outdated disk can reuse a version number.
     pub(crate) fn on_published(&mut self, version: Version) -> bool {
         for old in self.published.merge(version).unwrap_or_default() {
             self.on_removed(old);
@@ -64,7 +67,7 @@ impl Model {
         self.live.insert(version, keys);
     }
 
-    /// Ends a version, and returns whether it was live.
+    /// Records that a version is no longer live, and returns whether it was live before.
     pub(crate) fn on_removed(&mut self, version: Version) -> bool {
         let Some(keys) = self.live.remove(&version) else { return false };
         for key in keys {
@@ -84,7 +87,7 @@ impl Model {
     /// Records a copy lost with its disk. Returns whether it was the last copy of a live chunk.
     pub(crate) fn on_lost(&mut self, key: &Key, node: NodeId, now: Duration) -> bool {
         self.remove_copy(key, node);
-        // No repair is needed while cached copies make up the wanted number.
+        // A loss needs repair only if the remaining copies, including cached copies, are fewer than wanted.
         if self.copies(key) < self.wanted_copies(key) {
             self.unrepaired.entry(*key).or_default().push(now);
         }
@@ -140,7 +143,8 @@ impl World {
         }
     }
 
-    /// Returns whether every chunk of a finished add has a copy. Only a liar excuses one that has none.
+    /// Returns whether every chunk of a finished add has a copy. A chunk without a copy is a violation, unless some
+    /// node lies about what it stores.
     pub(crate) fn check_acknowledged(&mut self, version: Version) -> bool {
         let Some(key) = self.roots[version.root].keys().find(|key| self.model.copies(key) == 0) else { return true };
         if !self.nodes.iter().any(|node| node.liar) {
@@ -149,7 +153,8 @@ impl World {
         false
     }
 
-    /// Checks that the rows reference the chunks of a history's retained versions that were `indexed` over `ranges`.
+    /// Checks that the node's reference table references all chunks in `ranges` of those retained versions of history
+    /// `id` that were `indexed`.
     pub(crate) fn check_history(&mut self, node: NodeId, id: u64, indexed: &HistoryVersions, ranges: &KeyRangeSet) {
         let violation = self
             .versions_of_id(node, id)
@@ -158,7 +163,8 @@ impl World {
         violation.into_iter().for_each(|message| self.model.fail(message));
     }
 
-    /// Describes a chunk in the assigned part of `ranges` whose row does not reference `version`.
+    /// Returns an error message if a chunk of `version`, in the part of `ranges` that is assigned to the node, lacks
+    /// its reference in the node's reference table.
     fn missing_reference(&self, node: NodeId, version: Version, ranges: &KeyRangeSet) -> Option<String> {
         let ranges = self.nodes[node].running.as_ref()?.indexer.ranges().get(&version.copies)?.intersection(ranges);
         let (rows, id) = (&self.nodes[node].disk.rows, self.reference_id(version));
@@ -169,7 +175,8 @@ impl World {
         Some(format!("at {} s node {node} has no reference from {version:?} to {key:?}", self.now().as_secs()))
     }
 
-    /// Describes a stored or assigned chunk with a reference from a publication that does not list it.
+    /// Returns an error message if a stored or assigned chunk has a reference from a publication that does not contain
+    /// the chunk.
     fn stale_reference(&self, node: NodeId, excused: &BTreeSet<Key>) -> Option<String> {
         let ranges = self.nodes[node].running.as_ref()?.indexer.ranges();
         let (key, stored) = self.nodes[node].disk.rows.iter().find(|&(key, stored)| {
@@ -180,8 +187,9 @@ impl World {
         Some(format!("node {node} has a stale reference to {key:?}: {:?}", stored.row))
     }
 
-    /// Returns the chunks that may remain because of retained versions without a guarantee. While a manifest is lost,
-    /// its history also keeps the versions that have gone.
+    /// Returns the chunks that may remain on disks although the model does not count them as live. They belong to
+    /// versions that a node retains but whose chunks were never guaranteed. If the manifest of such a version is lost,
+    /// the chunks of all other versions of its publication may remain too.
     fn excused_chunks(&self) -> BTreeSet<Key> {
         let retained = self.nodes.iter().flat_map(|node| node.disk.catalogue.all());
         let mut roots = BTreeSet::new();
@@ -253,7 +261,8 @@ impl World {
             let nearest = self.nearest(&key, usize::from(copies));
             let holders = self.nodes.iter().filter(|node| node.is_up() && node.disk.holds(&key)).count();
             let missing: Vec<_> = nearest.iter().filter(|node| !self.nodes[**node].disk.holds(&key)).collect();
-            // A liar occupies a replica slot until it is caught; then the next nearest node holds the copy.
+            // A node that lies about its chunks occupies a place in the replica set until it is caught; then the next
+            // nearest node holds the copy.
             if holders < nearest.len() || (!liars && !missing.is_empty()) {
                 let message = format!("{key:?} has {holders} copies and is missing on {missing:?}, of {nearest:?}");
                 return self.model.fail(message);

@@ -25,7 +25,7 @@ use crate::{
 /// Index of a node. Never reused.
 pub type NodeId = usize;
 
-/// A reference row and whether its chunk is stored.
+/// A row of the reference table, and whether its chunk is stored.
 #[derive(Clone, Debug)]
 pub struct DiskRow {
     /// The row.
@@ -41,15 +41,16 @@ pub struct Disk {
     pub rows: BTreeMap<Key, DiskRow>,
     /// Indexed key ranges of each publication.
     pub covered: BTreeMap<u64, Arc<KeyRangeSet>>,
-    /// Epoch and indexed versions of each history. Absent while its rows change.
+    /// The epoch and the indexed versions of each history. A history is absent while an update changes its rows.
     pub histories: BTreeMap<u64, (u32, HistoryVersions)>,
-    /// Rebuilt histories that await a sweep, with their epochs.
+    /// The rebuilt histories that still need a sweep for stale references, each with the epoch of its rebuild.
     pub sweeps: BTreeMap<u64, u32>,
-    /// The highest epoch so far.
+    /// The highest epoch that a rebuild of a history has used so far.
     pub last_epoch: u32,
-    /// The last version of each own publication that had enough acknowledgements, and their number.
+    /// For each of the node's own publications, the last version that had enough acknowledged copies, and the number of
+    /// those copies.
     pub baselines: BTreeMap<PublicationKey, (Version, usize)>,
-    /// Assigned key ranges, by wanted copies.
+    /// The key ranges that are assigned to the node, for each replication factor.
     pub ranges: BTreeMap<u8, Arc<KeyRangeSet>>,
     /// The publications that the node knows.
     pub catalogue: Catalogue,
@@ -65,7 +66,7 @@ pub struct Disk {
     pub draining: bool,
     /// The node's pins.
     pub pins: BTreeSet<PinTarget>,
-    /// Own publications that no other node has yet.
+    /// The node's own publications that it holds back until its first catalogue sync.
     pub held_back: Vec<HeldBack>,
 }
 
@@ -103,7 +104,7 @@ impl Disk {
 pub struct AuditCacheKey {
     /// Change counters of both disks.
     pub changes: (u64, u64),
-    /// The neighbour's rank.
+    /// The neighbour's rank by distance, over the whole keyspace, as the auditor sees it.
     pub rank: PeerRank,
 }
 
@@ -116,35 +117,38 @@ pub struct RunningNode {
     pub indexer: ManifestIndexer,
     /// The rank last reported to the indexer.
     pub rank: Option<PeerRank>,
-    /// The highest wanted copies last reported to the repair loop.
+    /// The highest replication factor of any publication, as last reported to the repair loop.
     pub max_copies: u8,
     /// Deadline of the queued timer event.
     pub timer: Option<Instant>,
     /// The id and root of each pin, as last reported to the indexer.
     pub pins: BTreeMap<PinTarget, (u64, usize)>,
-    /// Saved coverage that has not been reported to the indexer yet.
+    /// The indexed key ranges of each publication that were loaded from disk but not yet reported to the indexer.
     pub covered: BTreeMap<u64, Arc<KeyRangeSet>>,
     /// Whether discovery has finished, so that the node knows its rank.
     pub discovered: bool,
-    /// Whether the node has had a catch-up since it started.
+    /// Whether the node has completed a catalogue sync since it started.
     pub caught_up: bool,
-    /// The full flag last announced to peers.
+    /// The `full` flag that was last announced to peers.
     pub full: bool,
-    /// The same for whether it stands in at any rank.
+    /// The `indexes_all` flag that was last announced to peers. It says that the node can hold a replica for any key,
+    /// however distant.
     pub indexes_all: bool,
-    /// Each neighbour's last clean comparison: its inputs and the compared keys.
+    /// For each neighbour, the last audit that found no difference: its inputs and the compared keys.
     pub audit_cache: BTreeMap<NodeId, (AuditCacheKey, Vec<Key>)>,
 }
 
-/// What sets a node apart from the others.
+/// The kind of machine that a node simulates.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct NodeTraits {
-    /// Whether it was started with `--archive`.
+    /// Whether the node was started with `--archive`, and so stores every chunk.
     pub is_archive: bool,
-    /// Whether its card says that it sleeps.
+    /// Whether the node's status report says that it is a laptop that sleeps.
     pub is_laptop: bool,
-    /// Whether it follows the rules of release 8fe7affe: it waits for no laptop, stands in up to rank k + 4, and evicts
-    /// only what the k nearest have proved, a day after their last return.
+    /// Whether the node follows the rules of the older release 8fe7affe. That release does not wait for sleeping
+    /// laptops before it repairs, and substitutes for a full peer only if it is among the k + 4 nearest. It evicts a
+    /// chunk only after the k nearest peers have proved that they hold it, at least a day after they last came back
+    /// online.
     pub is_old: bool,
 }
 
@@ -155,7 +159,7 @@ pub struct Node {
     pub peer: PeerId,
     /// The node's position in the keyspace.
     pub key: Key,
-    /// What kind of machine it is.
+    /// The kind of machine that the node simulates.
     pub traits: NodeTraits,
     /// State that survives a restart.
     pub disk: Disk,
@@ -169,7 +173,8 @@ pub struct Node {
     pub departed: bool,
     /// Whether the node claims chunks that it does not store.
     pub liar: bool,
-    /// Rows of histories that the node writes before it is interrupted.
+    /// If an interruption is scheduled, the number of reference table rows that the node still writes for histories
+    /// before it stops.
     pub writes_left: Option<usize>,
     /// The node's side of a partition.
     pub side: u8,
@@ -183,7 +188,7 @@ pub struct Node {
     pub joined: Duration,
     /// When the node last returned from a restart shorter than the repair delay.
     pub restarted: Option<Duration>,
-    /// Start time and size of the node's region cache.
+    /// When the node's cache of lookup results was started, and the number of keyspace regions in it.
     pub region_cache: (Duration, u64),
 }
 
@@ -219,7 +224,7 @@ impl Node {
         self.running.is_some()
     }
 
-    /// Returns what its greeting says.
+    /// Returns the status flags that the node sends in its handshake.
     pub fn flags(&self) -> PeerFlags {
         let running = self.running.as_ref();
         PeerFlags {

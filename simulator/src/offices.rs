@@ -1,4 +1,5 @@
-//! Private networks of a few large disks and many small ones, in which stand-ins lie beyond rank k + 12.
+//! Simulates office networks: private networks of a few large disks and many small ones. The small disks fill up, so
+//! replicas must go to peers beyond the k + 12 nearest to their key.
 
 use std::time::Duration;
 
@@ -15,18 +16,19 @@ use crate::{
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 const BUSY: Duration = Duration::from_secs(2 * 3600);
-/// Past the last return and seven grace periods, so that a copy without a reference would be freed.
+/// Length of the quiet period at the end. It lasts until the last machine has returned and seven more grace periods
+/// have passed, so that a copy that wrongly lacks a reference would be freed.
 const CALM: Duration = Duration::from_secs(6 * 3600);
 const COPIES: u8 = 3;
 const CHUNK: u64 = CHUNK_BYTES as u64;
 
-/// Runs the office that a seed describes, and returns its counters.
+/// Runs the office network generated from `seed`, and returns its counters.
 ///
 /// # Errors
-/// Fails if a needed copy was deleted, or if copies are missing at the end although there is room.
+/// Fails if a needed copy was deleted, or if copies are missing at the end although a machine has free space.
 pub fn run(seed: u64) -> Result<RunStats, String> {
     let mut rng = SeededRng::new(seed);
-    // All are short, so that copies are freed and evicted within the run.
+    // These periods are short, so that copies are freed and evicted within the run.
     let settings = RepairConfig { grace: HOUR / 2, audit_interval: HOUR / 2, probation: HOUR / 4, ..home_settings() };
     let mut world = World::new(rng.next_u64(), settings);
     let machines = 17 + rng.below(5);
@@ -56,7 +58,7 @@ pub fn run(seed: u64) -> Result<RunStats, String> {
             world.schedule(at + rng.duration_below(HOUR), then);
         }
     }
-    // A machine with a last copy has not left.
+    // A draining machine that held the last copy of a chunk was not allowed to leave, so all drains are cancelled.
     for node in 0..machines {
         world.schedule(BUSY + 2 * HOUR, TraceEvent::CancelDrain(node));
     }
@@ -65,22 +67,22 @@ pub fn run(seed: u64) -> Result<RunStats, String> {
     world.model.violation.map_or(Ok(world.stats), Err)
 }
 
-/// What a network takes before the first add lacks a copy.
+/// How much a network can store before an add first fails to get all its copies.
 #[derive(Clone, Copy, Debug)]
 pub struct UsableSpace {
-    /// The wanted copies, as a share of all disks.
+    /// The fraction of the total disk capacity that fully replicated chunks occupy at that point.
     pub share: f64,
-    /// The peers that a reader then asks for a chunk, on average.
+    /// The average number of peers that a reader must ask to find a chunk at that point.
     pub requests: f64,
 }
 
-/// Fills a network whose disks hold so many chunks.
+/// Adds content to a network until an add lacks a copy. `disks` holds the capacity of each machine in chunks.
 pub fn fill(seed: u64, disks: &[u64]) -> UsableSpace {
     let mut world = World::new(seed, home_settings());
     for chunks in disks {
         world.join_home(NodeTraits::default(), chunks * CHUNK);
     }
-    // It has no room for copies of its own adds.
+    // The writer has no capacity, so that it keeps no copies of its own adds.
     let writer = world.join_home(NodeTraits::default(), 0);
     let mut stored = 0;
     loop {

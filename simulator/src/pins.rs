@@ -1,4 +1,5 @@
-//! Simulated pins. A root pin lasts until it is unpinned; a name pin follows new versions until the name is removed.
+//! Simulates pins, which keep a whole local copy of some content. A pin of a root lasts until it is unpinned; a pin of
+//! a name follows new versions until the name is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ pub enum PinTarget {
     Name(PublicationKey),
 }
 
-/// Tag bits of pin ids in rows. No publication id in a trace is this large.
+/// Bits that mark an id in the reference table as a pin, and as a pin of a name. No publication id in a trace is this
+/// large.
 pub(crate) const PIN_BIT: u64 = 1 << 63;
 const NAME_BIT: u64 = 1 << 62;
 
@@ -67,7 +69,9 @@ impl World {
         for (target, &(id, root)) in before.iter().filter(|(target, pin)| pins.get(*target) != Some(*pin)) {
             let ended = pins.get(target).is_none_or(|(next, _)| *next != id);
             let mut ranges = self.nodes[node].running.iter().flat_map(|running| running.indexer.ranges().values());
-            // Outside the assigned ranges, publications reference only chunks that were stored at indexing time.
+            // Outside the node's assigned ranges, a publication references only the chunks that were stored when it was
+            // indexed. The publications of this root are therefore indexed again, so that they reference the chunks
+            // that the pin fetched.
             if ended || ranges.any(|assigned| **assigned != KeyRangeSet::all()) {
                 let of_root = self.nodes[node].disk.catalogue.all().filter(|version| version.root == root);
                 let again = of_root.map(|version| self.reference_id(version)).collect();
@@ -79,7 +83,7 @@ impl World {
         }
     }
 
-    /// Returns a pin's id in rows and its root, or `None` if its name is removed.
+    /// Returns a pin's id in the reference table and its root, or `None` if the pinned name was removed.
     fn resolve(&self, node: NodeId, target: PinTarget) -> Option<(u64, usize)> {
         match target {
             PinTarget::Root(root) => Some((PIN_BIT | root as u64, root)),
@@ -122,7 +126,7 @@ impl World {
         for (root, _) in self.pinned_roots(node) {
             let content = &self.roots[root];
             let keys: Vec<Key> = content.keys().collect();
-            // The chunks of a root are unknown without its whole manifest.
+            // A node can learn all chunks of a root only if the root's whole manifest is available.
             let readable = content.manifest.iter().all(|(key, _)| available(self, key));
             unrecoverable |= !keys.iter().all(|key| available(self, key));
             let disk = &self.nodes[node].disk;

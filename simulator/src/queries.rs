@@ -1,4 +1,4 @@
-//! Read-only queries on the network: time, reachability, replica sets and listings.
+//! Read-only queries on the simulated network: time, reachability, replica sets and chunk listings.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ impl World {
         self.base + self.now
     }
 
-    /// Returns whether nodes know only some of the others.
+    /// Returns whether the network is so large that each node knows only some of the others.
     pub(crate) fn is_large(&self) -> bool {
         self.members.len() > MAX_FULL_MESH
     }
@@ -44,7 +44,8 @@ impl World {
         Some(self.nodes[node].running.as_ref()?.repair.view())
     }
 
-    /// Returns the expected holders: the k nearest honest nodes among the k + 12 nearest that are up and not draining.
+    /// Returns the nodes that should hold a chunk. Of the k + 12 nearest nodes that are up and not draining, these are
+    /// the k nearest that do not lie.
     pub fn nearest(&self, key: &Key, k: usize) -> Vec<NodeId> {
         let mut near = self.nearest_up(key, k + STAND_INS);
         near.retain(|id| !self.nodes[*id].liar);
@@ -58,7 +59,7 @@ impl World {
             let near = self.members.nearest(key, those);
             near.iter().map(|peer| self.by_peer[peer]).filter(|id| self.is_eligible(*id)).take(count).collect()
         };
-        // Usually few nodes are down; otherwise all nodes are ranked.
+        // Usually few nodes are down, so a short list of the nearest is enough. If it is not, all nodes are ranked.
         let up = among(2 * count + 8);
         if up.len() == count { up } else { among(self.members.len()) }
     }
@@ -68,12 +69,12 @@ impl World {
         self.nodes[id].is_up() && !self.nodes[id].disk.draining
     }
 
-    /// Returns a version's id in rows.
+    /// Returns the id under which the reference table records a version.
     pub(crate) fn reference_id(&self, version: Version) -> u64 {
         if self.roots[version.root].prefix_tree().is_some() { version.history_id() } else { version.id() }
     }
 
-    /// Yields the live versions in a node's catalogue that have this id in rows.
+    /// Yields the live versions in a node's catalogue that the reference table records under `id`.
     pub(crate) fn versions_of_id(&self, node: NodeId, id: u64) -> impl Iterator<Item = Version> + '_ {
         let retained = self.nodes[node].disk.catalogue.versions(key_in(id));
         retained.filter(move |version| !version.removed && self.reference_id(*version) == id)

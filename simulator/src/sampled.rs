@@ -1,4 +1,4 @@
-//! File sizes and manifest costs for populations that are too large to simulate in full.
+//! Estimates file sizes and manifest costs for sets of files that are too large to simulate in full.
 
 use p2p_protocol::{Key, manifest::ENTRY_BYTES, replication::KeyRangeSet, rng::SeededRng};
 

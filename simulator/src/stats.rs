@@ -11,7 +11,7 @@ pub struct RunStats {
     pub pulled_bytes: u64,
     /// Part of `pulled_bytes` fetched by nodes among the k nearest that joined after [`since`](Self::since).
     pub joined_bytes: u64,
-    /// Part of `pulled_bytes` fetched because a holder was away for longer than the repair delay.
+    /// Part of `pulled_bytes` fetched because a holder was offline for longer than the repair delay.
     pub absent_bytes: u64,
     /// Start of the measurement.
     pub since: Duration,
@@ -21,7 +21,7 @@ pub struct RunStats {
     pub lost: u64,
     /// Bytes of the chunks with no copy left.
     pub lost_bytes: u64,
-    /// Chunks freed.
+    /// Unreferenced chunks that garbage collection deleted.
     pub freed: u64,
     /// Cached copies evicted.
     pub evicted: u64,
@@ -29,35 +29,35 @@ pub struct RunStats {
     pub manifest_bytes: u64,
     /// Manifest bytes that sampled roots would have cost with leaves of 1,024 entries.
     pub wide_manifest_bytes: u64,
-    /// Holdings queries sent to full peers.
+    /// Queries for which chunks a peer holds, that were sent to full peers.
     pub queries_to_full: u64,
-    /// Holdings queries sent.
+    /// Queries for which chunks a peer holds, in total.
     pub queries: u64,
     /// Bytes of audits, both ways.
     pub audit_bytes: u64,
     /// Number of audits.
     pub audits: u64,
-    /// Bytes of publications that were gossiped and caught up on.
+    /// Bytes of publications that were sent by gossip and catalogue sync.
     pub gossip_bytes: u64,
-    /// Bytes of holdings queries and eviction proofs.
+    /// Bytes of queries for which chunks a peer holds, and of the proofs that precede evictions.
     pub query_bytes: u64,
     /// Bytes of traffic caused by restarts within the repair delay.
     pub restart_bytes: u64,
     /// Number of restarts within the repair delay.
     pub restarts: u64,
-    /// Number of region lookups.
+    /// Number of Kademlia lookups. One lookup serves all keys in a region of the keyspace.
     pub lookups: u64,
-    /// Rows that indexing has written.
+    /// Rows of reference tables that indexing has written.
     pub row_writes: u64,
-    /// Steps for a version that arrived between two indexed versions.
+    /// History indexing steps for a version whose number lies between two versions that were already indexed.
     pub steps_between: u64,
-    /// Steps that lacked a node of a manifest.
+    /// History indexing steps that were incomplete because a manifest node was unavailable.
     pub broken_steps: u64,
-    /// Stops in the middle of a step.
+    /// Times that a node was stopped in the middle of a history indexing step.
     pub interruptions: u64,
-    /// Rebuilt histories that were swept.
+    /// Rebuilt histories that were swept for stale references.
     pub sweeps: u64,
-    /// Chunks that adds did not put, because their baseline has them.
+    /// Chunks that adds did not send, because an earlier version had already stored them.
     pub unsent: u64,
     /// Time from each loss of a copy to its replacement.
     pub repairs: Vec<Duration>,

@@ -1,4 +1,4 @@
-//! Event traces: generated from a seed, and shrunk when they reveal a fault.
+//! Generates random event traces from a seed, runs them, and shrinks those that violate an invariant.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ pub enum TraceEvent {
     Start(NodeId),
     /// A node leaves permanently, with its disk.
     Depart(NodeId),
-    /// The same with a note, so that no node of this release waits for it.
+    /// Like `Depart`, but the departure is announced, so that nodes of the current release do not wait for the node to
+    /// return.
     Retire(NodeId),
     /// A node restarts with an empty disk and its old identity.
     Wipe(NodeId),
@@ -63,15 +64,16 @@ pub enum TraceEvent {
     CloneDisk(NodeId),
     /// A node starts lying: it stores nothing and claims to have everything.
     Lie(NodeId),
-    /// New content has prefix trees from now on.
+    /// From now on, new content gets prefix-tree manifests.
     UsePrefixTrees,
-    /// The publisher adds a version that shares most chunks with the last.
+    /// The publisher adds a version that shares most chunks with the previous version.
     Edit(PublicationKey, Edit),
-    /// A node restarts in the middle of a step, once it has written this many more rows of histories.
+    /// A node crashes and restarts in the middle of indexing a history, after it has written this many more rows of its
+    /// reference table.
     Interrupt(NodeId, usize),
 }
 
-/// How a version differs from the last.
+/// How a new version differs from the previous version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Edit {
     /// Number of chunks that are replaced.
@@ -80,14 +82,14 @@ pub struct Edit {
     pub keep: u64,
     /// The wanted copies, if they change.
     pub copies: Option<u8>,
-    /// The form of the manifest. `None` leaves so few chunks that they are listed inline.
+    /// The form of the new manifest. With `None`, the content is cut to so few chunks that they are listed inline.
     pub form: Option<ManifestForm>,
     /// Duration of the add.
     pub time: Duration,
 }
 
 impl Edit {
-    /// Creates an edit that has a prefix tree and takes no time.
+    /// Creates an edit that replaces `changed` chunks, has a prefix-tree manifest and takes no time.
     pub fn new(changed: usize, keep: u64) -> Self {
         Self { changed, keep, copies: None, form: Some(ManifestForm::PrefixTree), time: Duration::ZERO }
     }
@@ -245,7 +247,7 @@ impl World {
 pub struct Trace {
     /// Seed for delays, identities and content.
     pub seed: u64,
-    /// Nodes at the beginning.
+    /// Initial number of nodes.
     pub nodes: usize,
     /// The events, in time order.
     pub events: Vec<(Duration, TraceEvent)>,
@@ -290,11 +292,11 @@ impl Trace {
         events
     }
 
-    /// Generates bursts of edits to the first publication, each with a fault or a pin. A burst is faster than gossip,
-    /// so its versions arrive in any order.
+    /// Generates bursts of edits to the first publication, each burst combined with a fault or a pin. A burst is faster
+    /// than gossip, so its versions arrive in any order.
     fn history_events(rng: &mut SeededRng, settings: &RepairConfig) -> Vec<(Duration, TraceEvent)> {
         let (start, publisher) = (Duration::from_secs(60), rng.below(2));
-        // Chunks cost run time, so only a third of the histories have more than one leaf.
+        // More chunks make the run slower, so only a third of the runs use a manifest with more than one leaf.
         let chunks = [12, 20, 66][rng.below(3)];
         let mut events = vec![
             (start + TRACE_DURATION / 4 * rng.below(2) as u32, TraceEvent::UsePrefixTrees),
@@ -303,7 +305,8 @@ impl Trace {
         for _ in 0..2 + rng.below(5) {
             let mut at = start + rng.duration_below(TRACE_DURATION);
             let (node, keep) = (rng.below(32), 1 + rng.below(6) as u64);
-            // Manifests are freed without a node that is away for over seven grace periods.
+            // The outage can exceed seven grace periods, after which the other nodes free old manifests without waiting
+            // for the offline node.
             let back = (at + rng.duration_below(settings.grace * 12)).min(start + TRACE_DURATION);
             match rng.below(6) {
                 0 => events.extend([(at, TraceEvent::Stop(node)), (back, TraceEvent::Start(node))]),

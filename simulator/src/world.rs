@@ -33,14 +33,16 @@ use crate::{
     trace::TraceEvent,
 };
 
-/// In a large network, a node knows its `NEAR` nearest peers and `BUCKET` peers per Kademlia bucket. That exceeds a
-/// chunk's possible holders, so a node never assigns itself the keys of a distant bucket.
+/// In a large network, a node knows its `NEAR` nearest peers and `BUCKET` peers per Kademlia bucket. Both exceed the
+/// number of peers that can hold one chunk, so a node never wrongly concludes that it is among the nearest to a key in
+/// a distant bucket.
 const NEAR: usize = 24;
 const BUCKET: usize = 20;
 /// Time that a started node needs to connect to its known peers.
 const DISCOVERY_TIME: Duration = Duration::from_secs(5);
-/// Bounds of the interval between checks of the assigned counts, which grows after each trace event. A wrong count
-/// lasts hours, and each check scans all rows.
+/// Bounds of the interval at which each node's count of assigned chunks is checked. The interval drops to the minimum
+/// at each trace event and then grows. Checks can be this rare because a wrong count lasts for hours, and they must be
+/// because each scans all rows.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Number of events at one instant that indicates an endless loop.
@@ -49,11 +51,11 @@ const LIVELOCK_EVENTS: u64 = 1_000_000;
 /// A published entry with all its versions.
 #[derive(Debug)]
 pub struct Publication {
-    /// The roots of all adds that began, in order.
+    /// The root of each version whose add was started, in order.
     pub roots: Vec<usize>,
     /// The publishing node.
     pub publisher: NodeId,
-    /// Copies that the last add wanted.
+    /// The number of copies that the latest add asked for.
     pub copies: u8,
 }
 
@@ -66,12 +68,12 @@ pub struct World {
     order: u64,
     /// Events handled since time last advanced.
     events_now: u64,
-    /// Time of the next check of the assigned counts.
+    /// When each node's count of assigned chunks is checked next.
     next_check: Duration,
     check_interval: Duration,
     /// All nodes, including departed nodes.
     pub nodes: Vec<Node>,
-    /// Never iterated, so its order cannot affect determinism.
+    /// Maps peer ids to nodes. The map is never iterated, so its order cannot affect determinism.
     pub(crate) by_peer: HashMap<PeerId, NodeId>,
     /// Nodes that have not departed.
     pub(crate) members: Ranking,
@@ -86,7 +88,8 @@ pub struct World {
     /// Links that drop all traffic from the first node to the second.
     pub(crate) cut_links: BTreeSet<(NodeId, NodeId)>,
     pub(crate) adds: BTreeMap<PublicationKey, crate::client::RunningAdd>,
-    /// The bytes of all prefix trees. A node can read those of which it reaches a holder.
+    /// The encoded nodes of all prefix-tree manifests. A simulated node can read one only if it can reach a holder of
+    /// that chunk.
     pub(crate) tree_nodes: BTreeMap<Key, Chunk>,
     /// The form of the manifests of new content.
     pub(crate) form: ManifestForm,
@@ -304,7 +307,8 @@ impl World {
         }
     }
 
-    /// Counts the lookups needed for `keys` keys, given that each result is cached for its region.
+    /// Counts the Kademlia lookups needed for `keys` keys, given that each result is cached for its region of the
+    /// keyspace.
     pub(crate) fn count_lookups(&mut self, id: NodeId, keys: u64) {
         let regions = (self.members.len() / BUCKET).max(1) as u64;
         let (now, cache) = (self.now, &mut self.nodes[id].region_cache);
@@ -400,7 +404,7 @@ impl World {
                 self.connect(b, a);
                 let wait = self.delay();
                 let (starts, begun) = (self.nodes[a].starts, self.instant());
-                // Every new connection starts a catch-up.
+                // Every new connection starts a catalogue sync.
                 self.after(wait, Event::CatalogueSync { node: a, starts, peer: b, begun });
                 let starts = self.nodes[b].starts;
                 self.after(wait, Event::CatalogueSync { node: b, starts, peer: a, begun });
@@ -439,7 +443,7 @@ impl World {
         }
     }
 
-    /// Sends an input to a node's indexer, whose outputs wait until the node is driven.
+    /// Sends an input to a node's indexer. Its outputs are executed only by the next call to `drive`.
     pub(crate) fn tell_indexer(&mut self, node: NodeId, input: indexer::IndexerInput) {
         let now = self.instant();
         if let Some(running) = &mut self.nodes[node].running {
@@ -469,16 +473,18 @@ impl World {
         self.tell_indexer(node, indexer::IndexerInput::Live { source, covered, unverified: false });
     }
 
-    /// Reports an ended publication or pin to a node's indexer.
+    /// Tells a node's indexer that a publication or pin is no longer live.
     pub(crate) fn report_gone(&mut self, node: NodeId, publication: u64, source: Option<IndexerSource>) {
         self.tell_indexer(node, indexer::IndexerInput::Gone { publication, source });
-        // The indexer does not know the references of a rebuild that an earlier run began.
+        // If an earlier run began a rebuild of this history, the indexer does not know the references that it wrote, so
+        // they are reported as stale.
         if self.nodes[node].disk.covered.get(&publication).is_some_and(|covered| covered.is_empty()) {
             self.tell_indexer(node, indexer::IndexerInput::Stale(vec![publication]));
         }
     }
 
-    /// Reports that a version came or went. A history is live until its last version goes.
+    /// Tells a node's indexer that a version was added or removed. A history stays live until its last version is
+    /// removed.
     pub(crate) fn report_version(&mut self, node: NodeId, version: Version) {
         if version.removed {
             return;

@@ -1,7 +1,9 @@
-//! A year of an office: 40 machines, a tenth of them off, ten containers a day, and each machine replaced once.
+//! Simulates a year of an office network with 40 machines. A tenth of them are offline at any time, each is replaced
+//! once, and ten short-lived containers a day each publish a build.
 //!
-//! Each machine has a real repair loop and a real [`MemberList`]. Cards and notes spread once a day among those that run,
-//! and a build is withdrawn after a month. `tests/tests/services/office.rs` has whole nodes, on a smaller scale.
+//! Each machine has a real repair loop and a real [`MemberList`]. Status reports and membership notes spread once a day
+//! among the running machines, and a build is removed after a month. `tests/tests/services/office.rs` runs a smaller
+//! version with complete nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -29,23 +31,24 @@ const DAY: Duration = Duration::from_secs(86_400);
 const MACHINES: usize = 40;
 const CONTAINERS_A_DAY: usize = 10;
 const DAYS_PER_REPLACEMENT: u32 = 9;
-/// One machine goes off and one comes back in so many days, so each is off for longer than the barrier waits.
+/// Interval in days at which one machine goes offline and another returns. Each machine thus stays offline for longer
+/// than garbage collection waits for an offline peer.
 const DAYS_PER_SWITCH: u32 = 3;
 const BUILD_DAYS: usize = 30;
 const CONTAINER: PeerReportSummary =
     PeerReportSummary { stores: false, has_duties: true, has_backups: false, trash_seconds: Some(0) };
 const SERVER: PeerReportSummary = PeerReportSummary { stores: true, has_duties: false, ..CONTAINER };
 
-/// The greatest sizes on any running machine, at the end of one day.
+/// Sizes of the data structures at the end of one day. Each count is the maximum over all running machines.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct OfficeSizes {
-    /// Machines on its roster.
+    /// Number of machines on the member list.
     pub entries: usize,
-    /// Notes on its roster.
+    /// Number of membership notes on the member list.
     pub notes: usize,
-    /// Peers that its repair loop tracks.
+    /// Number of peers that the repair loop tracks.
     pub tracked: usize,
-    /// Rows of its reference table.
+    /// Number of rows in the reference table.
     pub rows: usize,
     /// Bytes on the disks of all machines together.
     pub bytes: u64,
@@ -65,10 +68,11 @@ struct SimulatedOffice {
     builds: VecDeque<(PeerId, PublicationKey)>,
 }
 
-/// Runs the year, and returns the sizes of each day.
+/// Runs the year, and returns the sizes at the end of each day.
 ///
 /// # Errors
-/// Fails if a chunk is lost, or a machine misses any others than those that are off.
+/// Fails if a chunk is lost, or if the machines that a member list shows as absent are not exactly those that are
+/// offline.
 pub fn run(seed: u64) -> Result<Vec<OfficeSizes>, String> {
     // At the usual interval, audits would take nearly all of the run's time.
     let settings = RepairConfig { grace: DAY, audit_interval: DAY, ..home_settings() };
@@ -144,7 +148,7 @@ impl SimulatedOffice {
         self.machines.insert(id, OfficeMachine { key, member_list: MemberList::new(true) });
     }
 
-    /// Gives one running machine a note about the machine with this key.
+    /// Creates a signed departure note for the machine with `key`, and gives it to one running machine.
     fn tell(&mut self, key: &Keypair, departure: Departure) {
         let network = Membership::private(&self.code.first_secret()).id().to_owned();
         let time = self.world.now().as_secs();
@@ -154,7 +158,8 @@ impl SimulatedOffice {
         self.member_list(hearer).merge_note(signed.expect("one of the two may sign"));
     }
 
-    /// Every other machine is drained. The rest die, and are forgotten.
+    /// Replaces machine `id` with a new machine. Every second machine is drained first. The others fail without
+    /// warning, and are then declared gone with the recovery code.
     fn replace(&mut self, id: NodeId) {
         self.join();
         let is_drained = id.is_multiple_of(2) && self.world.nodes[id].is_up();
@@ -167,7 +172,8 @@ impl SimulatedOffice {
         }
     }
 
-    /// Every third container is killed.
+    /// Runs a short-lived container that publishes one build. One container in three is killed before it can announce
+    /// its end.
     fn run_container(&mut self) {
         let key = self.new_key();
         let peer = key.public().to_peer_id();
@@ -191,7 +197,7 @@ impl SimulatedOffice {
         self.pass(Duration::from_secs(60));
     }
 
-    /// Lets the running machines tell each other all that they know, also what is outdated.
+    /// Makes the running machines exchange all their status reports and membership notes, including outdated ones.
     fn spread(&mut self) {
         let now = self.world.now().as_secs();
         let running = self.running();

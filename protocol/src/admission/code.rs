@@ -1,7 +1,8 @@
-//! Join codes: a private network encoded as one word that can be pasted or dictated (`SPEC.md`, "Join codes").
+//! Join codes, which encode a private network's secret, name and member addresses as one word that can be pasted or
+//! dictated (`SPEC.md`, "Join codes").
 //!
 //! The encoding is Bech32m (BIP 350): 32 distinct, case-insensitive characters, and a checksum that detects any four
-//! errors. The look-alikes `o`, `i` and `1` are read as `0` and `l`.
+//! errors. When parsing, the look-alike `o` is read as `0`, and `i` and `1` are read as `l`.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -14,29 +15,30 @@ use super::{BASE32, ID_CHARS, Membership, PRIVATE_PREFIX, SECRET_BYTES, Secret};
 pub const MAX_CODE_CHARS: usize = 79;
 /// The longest name of a private network, in bytes.
 pub const MAX_NAME_BYTES: usize = 16;
-/// What every code begins with, before the separator `1`.
+/// The prefix of every join code, which precedes the Bech32 separator `1`.
 const PREFIX: &str = "p2p";
 /// Format version of a code with the network's first secret.
 const VERSION: u8 = 1;
 /// Format version of a code with a rotated secret, which must also carry the network id.
 const VERSION_ROTATED: u8 = 2;
-/// Payload capacity: 79 characters minus prefix (3), separator and checksum (6) leave 69 of 5 bits each.
+/// Maximum payload of a code in bytes. Of the 79 characters, the prefix takes 3, the separator 1 and the checksum 6,
+/// which leaves 69 characters of 5 bits each.
 const MAX_BYTES: usize = (MAX_CODE_CHARS - PREFIX.len() - 1 - 6) * 5 / 8;
 
 const IPV6: u8 = 1;
 const TCP: u8 = 2;
 const QUIC: u8 = 4;
 
-/// Where a member listens.
+/// An address at which a member accepts connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JoinEndpoint {
     /// The IP address.
     pub ip: IpAddr,
     /// The port, for both TCP and UDP.
     pub port: u16,
-    /// Whether it accepts TCP.
+    /// Whether the member accepts TCP connections.
     pub tcp: bool,
-    /// Whether it accepts QUIC.
+    /// Whether the member accepts QUIC connections.
     pub quic: bool,
 }
 
@@ -71,12 +73,12 @@ pub fn is_network_name(name: &str) -> bool {
 
 /// Encodes at most 43 bytes as a code that begins with `prefix`.
 pub(super) fn encode(prefix: &str, bytes: &[u8]) -> Zeroizing<String> {
-    // Encoding fails only for longer input.
+    // Encoding fails only if the input is too long, and callers pass at most 43 bytes.
     Zeroizing::new(bech32::encode::<Bech32m>(Hrp::parse_unchecked(prefix), bytes).unwrap_or_default())
 }
 
-/// Finds and decodes a code in `text`. It may be quoted, part of a sentence or command, or split over lines. Look-alike
-/// characters are not corrected in `prefix`.
+/// Finds and decodes a code in `text`. The code may be quoted, part of a sentence or command, or split over lines.
+/// Look-alike characters are corrected only after `prefix`.
 pub(super) fn decode(prefix: &'static str, text: &str) -> Result<Zeroizing<Vec<u8>>, InvalidCode> {
     let mut outcome = decode_exact(prefix, text);
     let is_delimiter = |c: char| {
@@ -163,7 +165,7 @@ impl JoinCode {
         &self.name
     }
 
-    /// Members to join through; there may be none.
+    /// Returns the addresses of members to dial when joining. The list may be empty.
     pub fn endpoints(&self) -> &[JoinEndpoint] {
         &self.endpoints
     }

@@ -1,11 +1,13 @@
-//! The admission handshake. It directly follows the security handshake, and costs the opener one round trip.
+//! The admission handshake, in which two peers prove to each other that they know the network key.
 //!
-//! Both peer ids are already authenticated. The opener sends a hello with a nonce and a key hint. The acceptor
-//! disconnects if the hint does not match its key, and otherwise answers with a nonce and its proof. The opener
-//! verifies that and sends its own proof. A proof is BLAKE3, keyed with the network key, over the sender's role, both
-//! peer ids and the transcript. This prevents replay, relaying and reflection.
+//! It directly follows the TLS or Noise handshake, so both peer ids are already authenticated. It costs the *opener*,
+//! the peer that opens the substream, one round trip. The opener sends a hello with a nonce and a key hint. The
+//! *acceptor* disconnects if the hint does not match its key, and otherwise answers with a nonce and its proof. The
+//! opener verifies the acceptor's proof and sends its own. A proof is a BLAKE3 hash, keyed with the network key, over
+//! the sender's role, both peer ids and the transcript. This prevents replay, relaying and reflection.
 //!
-//! If one side missed a rotation, both use an older key, solely to exchange rotations ([`EXCHANGE`]).
+//! If one side missed a key rotation, both sides use an older key, and the connection serves only to exchange rotations
+//! ([`EXCHANGE`]).
 
 use libp2p_identity::PeerId;
 use zeroize::Zeroize as _;
@@ -14,17 +16,18 @@ use super::AdmissionKey;
 
 /// The newest version of the handshake.
 pub const VERSION: u8 = 1;
-/// Flag in either side's version byte: the key is not current, so both sides only exchange rotations.
+/// Flag in the version byte of the hello or the answer. It means that the key in use is outdated, so the connection
+/// serves only to exchange key rotations.
 pub const EXCHANGE: u8 = 0x80;
-/// Bytes of a nonce: fresh and random on either side of each connection.
+/// Length of a nonce in bytes. Each side picks a fresh random nonce for each connection.
 pub const NONCE_BYTES: usize = 16;
-/// Bytes of a proof.
+/// Length of a proof in bytes.
 pub const PROOF_BYTES: usize = blake3::OUT_LEN;
-/// Bytes of the opener's hello: version, nonce, hint.
+/// Length in bytes of the opener's hello, which holds a version, a nonce and a key hint.
 pub const HELLO_BYTES: usize = 1 + NONCE_BYTES + HINT_BYTES;
-/// Bytes of the answer: version, nonce, proof.
+/// Length in bytes of the acceptor's answer, which holds a version, a nonce and a proof.
 pub const ANSWER_BYTES: usize = 1 + NONCE_BYTES + PROOF_BYTES;
-/// Bytes of the hint that identifies the key. Guessing it takes 2^64 tries.
+/// Length in bytes of the hint that identifies the opener's key. Guessing a hint takes 2^64 tries.
 const HINT_BYTES: usize = 8;
 
 /// A nonce.
@@ -39,12 +42,12 @@ enum HandshakeDomain {
     Opener = 2,
 }
 
-/// The two ends of a connection, by the peer ids that they have proven.
+/// The authenticated peer ids of the two ends of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HandshakeParties {
     /// The peer that opens the substream.
     pub opener: PeerId,
-    /// The peer that accepts it.
+    /// The peer that accepts the substream.
     pub acceptor: PeerId,
 }
 
@@ -113,7 +116,7 @@ impl HandshakeOpener {
     pub fn on_answer(self, answer: &[u8; ANSWER_BYTES]) -> Result<([u8; PROOF_BYTES], bool), HandshakeError> {
         let (prefix, proof) = answer.split_at(1 + NONCE_BYTES);
         let (version, exchange) = (prefix[0] & !EXCHANGE, prefix[0] & EXCHANGE != 0);
-        // A handshake opened for an exchange must not end in admission.
+        // If the hello asked only to exchange rotations, an answer without that flag must not admit the peer.
         if version != VERSION || (!exchange && self.hello[0] & EXCHANGE != 0) {
             return Err(HandshakeError::Version(version));
         }
@@ -152,7 +155,8 @@ impl HandshakeAcceptor {
         if key.hint(parties, prefix) != padded {
             return Err(HandshakeError::Key);
         }
-        // A newer version is answered with this side's newest, and the opener decides whether to continue.
+        // If the opener has a newer version, the answer carries this side's newest version, and the opener decides
+        // whether to continue.
         if prefix[0] & !EXCHANGE == 0 {
             return Err(HandshakeError::Version(0));
         }
@@ -228,7 +232,7 @@ mod tests {
             HandshakeAcceptor::on_hello(&key("b"), &parties, &hello, [4; 16], false).err(),
             Some(HandshakeError::Key)
         );
-        // An impostor that answers anyway gets no proof.
+        // An acceptor with another key that answers anyway does not get the opener's proof.
         let (_, own_hello) = HandshakeOpener::start(key("b"), parties, [3; 16], false);
         let (_, answer) =
             HandshakeAcceptor::on_hello(&key("b"), &parties, &own_hello, [4; 16], false).expect("its own");
@@ -266,7 +270,7 @@ mod tests {
     #[test]
     fn messages_relayed_by_an_outsider_are_refused() {
         let (member, outsider, other) = (1, 9, 2);
-        // The member connects to the outsider, which connects to the other member.
+        // A relay attack: one member connects to an outsider, which forwards the hello to another member.
         let (opener, hello) = HandshakeOpener::start(key("a"), parties(member, outsider), [3; 16], false);
         assert_eq!(
             HandshakeAcceptor::on_hello(&key("a"), &parties(outsider, other), &hello, [4; 16], false).err(),

@@ -13,7 +13,7 @@ use super::{
     code::{decode, encode},
 };
 
-/// Bytes of a recovery code's seed.
+/// Length of a recovery code's seed in bytes.
 pub const RECOVERY_BYTES: usize = 16;
 const PREFIX: &str = "recover";
 const VERSION: u8 = 1;
@@ -42,7 +42,7 @@ impl RecoveryCode {
         first_secret(&self.keypair().public())
     }
 
-    /// Returns the key pair that signs rotations, and that a machine is forgotten.
+    /// Returns the key pair that signs key rotations, and the notes that remove a machine from the member list.
     pub(crate) fn keypair(&self) -> Keypair {
         let seed = Zeroizing::new(blake3::derive_key(KEY_CONTEXT, &*self.0));
         // Any 32 bytes are an ed25519 secret key.

@@ -1,9 +1,9 @@
-//! Key rotation for private networks, optionally excluding peers (`SPEC.md`, "Rotations").
+//! Key rotation for private networks, optionally locking out peers (`SPEC.md`, "Rotations").
 //!
 //! A rotation is signed with the recovery code, which a stolen machine does not reveal. It contains a fresh secret, the
-//! members that receive it, and the rotations that it replaces. All unreplaced rotations are active together, so
-//! rotations from two sides of a partition merge: the key derives from both secrets, and both exclusions apply. The set
-//! only grows, so all members converge.
+//! *retained* members that may receive the secret, the *excluded* peers, and the rotations that it replaces. All
+//! unreplaced rotations are active together, so rotations from two sides of a partition merge: the key is derived from
+//! both secrets, and the exclusions of both apply. The set of rotations only grows, so all members converge.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,9 +20,10 @@ use crate::{
     seal::{ContentKey, RootKey, WrappedKey},
 };
 
-/// Maximum retained peers, and maximum excluded peers, per rotation: the size of the peer cache.
+/// Maximum length of a rotation's list of retained peers, and of its list of excluded peers. It equals the size of the
+/// peer cache.
 pub const MAX_LISTED_PEERS: usize = 1024;
-/// Maximum rotations per network: one lost machine a month for five years.
+/// Maximum number of rotations per network. This allows for one lost machine a month for five years.
 pub const MAX_ROTATIONS: usize = 64;
 /// Maximum size of an encoded list of rotations.
 pub const MAX_ROTATIONS_BYTES: usize = MAX_ROTATIONS * (4 + MAX_BYTES);
@@ -145,7 +146,7 @@ fn public_bytes(key: &PublicKey) -> Option<[u8; 32]> {
 pub(super) struct KeyHistory {
     /// The secret that this node joined with.
     join_secret: Secret,
-    /// The secret of the current key.
+    /// The secret from which the current key is derived.
     secret: Secret,
     rotations: BTreeMap<RotationId, Rotation>,
     /// Earlier keys, which other members may still use.
@@ -214,7 +215,8 @@ impl Membership {
         self.history.as_ref().map(|history| &history.secret)
     }
 
-    /// Returns the keys that members may have after missing a rotation: at most 2 × [`MAX_ROTATIONS`] + 1.
+    /// Returns the outdated keys that a member may still use if it missed a rotation. There are at most 2 ×
+    /// [`MAX_ROTATIONS`] + 1.
     pub fn other_keys(&self) -> &[AdmissionKey] {
         self.history.as_ref().map_or(&[], |history| &history.other_keys)
     }
@@ -222,7 +224,7 @@ impl Membership {
     /// Derives the convergent encryption key for the content `root`, which is the same for all members. Current and
     /// former members can thus test whether the network has a file that they know.
     pub fn content_key(&self, root: &Cid) -> ContentKey {
-        // The first secret is the same for all members, whenever they joined.
+        // The key is derived from the network's first secret, which is the same for all members, whenever they joined.
         let first = self.history.as_ref().map(|history| {
             history
                 .rotations
@@ -235,15 +237,15 @@ impl Membership {
         ContentKey::new(*blake3::keyed_hash(&network, &root.to_bytes()).as_bytes())
     }
 
-    /// Derives the key of a two-way name from the current network key. Machines that encrypt the name at the same
-    /// time thus make the same chunks.
+    /// Derives the encryption key of the two-way folder `name` from the current network key. Machines that encrypt the
+    /// folder concurrently therefore produce the same chunks.
     pub fn name_key(&self, name: &str) -> ContentKey {
         let network = Zeroizing::new(blake3::derive_key("p2p-node two-way key 1", wrapping_key(&self.key).bytes()));
         ContentKey::new(*blake3::keyed_hash(&network, name.as_bytes()).as_bytes())
     }
 
-    /// Encrypts a content key for current and future members. Returns `None` in an open network, where it would protect
-    /// nothing.
+    /// Encrypts a content key so that current and future members can read it. Returns `None` in an open network, where
+    /// anyone can derive the network key.
     pub fn wrap(&self, key: &RootKey) -> Option<WrappedKey> {
         self.history.as_ref()?;
         wrapping_key(&self.key).seal_bytes(Codec::Raw, &key.to_bytes())?.try_into().ok()
@@ -311,7 +313,8 @@ impl Membership {
         bytes
     }
 
-    /// Returns this membership merged with another member's [`rotations`](Self::rotations), or `None` if none is new.
+    /// Returns this membership merged with another member's [`rotations`](Self::rotations), or `None` if all of them
+    /// are already known.
     ///
     /// # Errors
     /// [`InvalidRotation`], in which case nothing is merged.
@@ -456,7 +459,7 @@ mod tests {
             [&first, &one, &other].iter().all(|known| others.contains(&key(known))),
             "each side's key is still known"
         );
-        // The next rotation replaces both.
+        // The next rotation replaces both concurrent rotations.
         let next = merged.rotated(&code, [3; 16], [peer(1)], &peer_set([])).expect("the right code");
         let alone = first.merged(&next.rotations()).expect("valid").expect("new");
         assert_eq!((key(&alone), next.key_version()), (key(&next), 4));

@@ -1,17 +1,21 @@
-//! Chooses a file's cuts by its first bytes, so that its versions share most chunks (`SPEC.md`, "Adaptive cuts").
+//! Chooses how to chunk a file from its first bytes, so that successive versions of the file share most chunks
+//! (`SPEC.md`, "Adaptive cuts").
 
 use super::{CutRule, STANDARD_CHUNK_BYTES};
 
-/// The bytes that decide. A file that has no more is one chunk.
+/// Number of bytes at the start of a file that determine its style. A file of at most this size becomes a single chunk.
 pub const HEAD_BYTES: usize = 128 * 1024;
-/// From this offset on, chunks have about 1 MiB in every style, so that a disk image does not become millions of them.
+/// File offset from which every style produces chunks of about 1 MiB, so that a disk image is not split into millions
+/// of small chunks.
 pub const SMALL_CUTS_END: u64 = 1 << 30;
-/// A multiple of every page size of SQLite.
+/// Chunk size for SQLite databases. It is a multiple of every SQLite page size.
 const DATABASE_CHUNK_BYTES: usize = 64 * 1024;
 const DATABASE_SIGNATURE: &[u8] = b"SQLite format 3\0";
 
-/// Offsets and signatures of photos, films and sound, whose first bytes may be tables or padding: JPEG, PNG, TIFF and
-/// most raw formats, Fujifilm's, MP4 with HEIF and QuickTime, Matroska, AVI with WAV and WebP, MP3, and FLAC.
+/// Offsets and magic numbers of image, video and audio formats. These files are recognised by signature because their
+/// first bytes may be tables or padding, which do not look compressed. The formats are JPEG, PNG, TIFF (including most
+/// camera raw formats), Fujifilm raw, MP4 (including HEIF and QuickTime), Matroska, RIFF (AVI, WAV and WebP), MP3 and
+/// FLAC.
 const MEDIA_SIGNATURES: [(usize, &[u8]); 10] = [
     (0, b"\xff\xd8\xff"),
     (0, b"\x89PNG"),
@@ -25,19 +29,20 @@ const MEDIA_SIGNATURES: [(usize, &[u8]); 10] = [
     (0, b"fLaC"),
 ];
 
-/// How one file is cut.
+/// How one file is split into chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CutStyle {
-    /// As by a plain `add`. An edit of a compressed or encrypted file changes all that follows it anyway.
+    /// Fixed 1 MiB chunks, as a plain `add` produces. Used for compressed or encrypted files, in which an edit changes
+    /// all later bytes anyway.
     Standard,
-    /// Into small fixed chunks, because pages change in place.
+    /// Small fixed-size chunks. Used for SQLite databases, whose pages change in place.
     Database,
-    /// By content, so that an insertion moves no later cut.
+    /// Content-defined chunks, so that inserting bytes does not change the later chunks.
     Content,
 }
 
 impl CutStyle {
-    /// Returns the style of a file from its `start`, which is all of it or more than [`HEAD_BYTES`].
+    /// Chooses the style for a file. `start` must be the whole file, or a prefix that is longer than [`HEAD_BYTES`].
     pub fn of(start: &[u8]) -> Self {
         let has = |(offset, signature): &(usize, &[u8])| start[*offset..].starts_with(signature);
         if start.len() <= HEAD_BYTES || MEDIA_SIGNATURES.iter().any(has) {
@@ -51,7 +56,8 @@ impl CutStyle {
         }
     }
 
-    /// Returns the style in which to go on with a stored file, from the length of the first of its leaves.
+    /// Infers the style of a stored file from the length of its first leaf, so that changes to the file are chunked in
+    /// the same way.
     pub fn of_first_leaf(length: u64) -> Self {
         if length == DATABASE_CHUNK_BYTES as u64 {
             Self::Database
@@ -62,7 +68,7 @@ impl CutStyle {
         }
     }
 
-    /// Returns the length of the chunk at `offset`, from which on the file has the bytes `rest`.
+    /// Returns the length of the chunk that starts at `offset`. `rest` holds the file's bytes from that offset on.
     pub fn next_length(self, offset: u64, rest: &[u8]) -> usize {
         self.rule_at(offset).first_cut(rest)
     }
@@ -77,8 +83,9 @@ impl CutStyle {
     }
 }
 
-/// Returns whether two of the bytes are equal less than twice as often as random ones. A trial of zstd would make the
-/// cuts depend on its version.
+/// Returns whether `bytes` look compressed or encrypted: the probability that two of them are equal is less than twice
+/// that for random bytes. Trying to compress them with zstd instead would make the cut points depend on the zstd
+/// version.
 fn looks_random(bytes: &[u8]) -> bool {
     let mut counts = [0_u64; 256];
     for byte in bytes {

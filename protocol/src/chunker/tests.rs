@@ -106,7 +106,7 @@ fn small_file_is_copied_and_buffer_is_reused() {
     let mut chunker = Chunker::new(ChunkerKind::default()).expect("the default size");
     assert_eq!(chunker.push(b"small"), 5);
     assert_eq!(chunker.finish(), ["small"]);
-    // No behaviour shows this work bound: small files share one buffer.
+    // Small files must reuse one buffer. The public API does not expose this, so the test checks the buffer.
     assert_eq!(chunker.buffer.len(), 1 << 20);
     assert_eq!(chunker.finish(), [""; 0], "an empty file has no chunks here");
     assert_eq!(chunker.push(b"next"), 4);
@@ -114,7 +114,7 @@ fn small_file_is_copied_and_buffer_is_reused() {
     let space = chunker.spare().len();
     chunker.advance(space.min(700_000));
     assert_eq!(lengths(&chunker.finish()), [700_000]);
-    // No behaviour shows this work bound: a large remainder is not copied.
+    // A large remainder must not be copied. The public API does not expose this, so the test checks the buffer.
     assert_eq!(chunker.buffer.len(), 0, "a large remainder takes ownership of the buffer");
 }
 
@@ -169,7 +169,7 @@ proptest! {
         prop_assert_eq!(lengths(&chunks), cut_by_the_spec(&bytes));
         prop_assert!(chunks.concat() == bytes);
         prop_assert!(chunks.iter().all(|chunk| !chunk.is_empty() && chunk.len() <= FASTCDC_MAX_BYTES));
-        // No behaviour shows this memory bound.
+        // The public API does not expose this memory bound, so the test checks the buffer.
         prop_assert!(chunker.buffer.len() <= FASTCDC_BUFFER_BYTES);
     }
 }

@@ -1,6 +1,7 @@
-//! Gives a stored file a time and attributes without reading it (`SPEC.md`, "Annotated files").
+//! Adds a modification time and attributes to a stored file without reading its content (`SPEC.md`, "Annotated files").
 //!
-//! The new root has the old one as its only part. Other implementations skip the attributes as an unknown field.
+//! The file gets a new root node whose only child is the old root. Other UnixFS implementations skip the attributes as
+//! an unknown field.
 
 use bytes::Bytes;
 
@@ -11,20 +12,20 @@ use super::{
 };
 use crate::{Chunk, Codec};
 
-/// Maximum size of a file's attributes. A listing reads them for every file.
+/// Maximum size of a file's attributes. It is small because a directory listing reads the attributes of every file.
 pub const MAX_ATTRIBUTE_BYTES: usize = 32 << 10;
 
-/// What the root of a file says about it.
+/// The metadata that is stored in the root node of a file.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FileAnnotation {
     /// Mode and time.
     pub metadata: FileMetadata,
-    /// Data of the program that wrote the file, such as a checksum.
+    /// Opaque data from the program that wrote the file, such as a checksum.
     pub attributes: Bytes,
 }
 
 impl FileAnnotation {
-    /// Reads the annotation of a root. A raw chunk has none.
+    /// Reads the annotation from the root chunk of a file. A raw chunk yields an empty annotation.
     pub fn of(root: &Chunk) -> Result<Self, DagError> {
         if root.cid().codec == Codec::Raw {
             return Ok(Self::default());
@@ -34,7 +35,8 @@ impl FileAnnotation {
         Ok(Self { metadata: message.metadata, attributes: message.attributes })
     }
 
-    /// Makes the root of a file with this annotation. Returns `None` beyond [`MAX_ATTRIBUTE_BYTES`].
+    /// Builds a root node that adds this annotation to the file `content`. Returns `None` if the attributes exceed
+    /// [`MAX_ATTRIBUTE_BYTES`].
     pub fn wrap(&self, content: DagLink, profile: &DagProfile) -> Option<(Chunk, DagLink)> {
         if self.attributes.len() > MAX_ATTRIBUTE_BYTES {
             return None;
@@ -57,7 +59,8 @@ impl FileAnnotation {
 }
 
 impl FileMetadata {
-    /// Makes a root that has these and all `bytes` of a small file. Returns `None` if that is too long for a chunk.
+    /// Builds a single node that holds this metadata and the whole content of a small file. Returns `None` if the node
+    /// would exceed the maximum chunk size.
     pub fn inline(self, bytes: Bytes, profile: &DagProfile) -> Option<(Chunk, DagLink)> {
         let size = bytes.len() as u64;
         let message = UnixFsData {

@@ -1,26 +1,29 @@
-//! What UnixFS has no field for: owners, hard links and extended attributes (`SPEC.md`, "Attribute trees").
+//! Encodes the file attributes that UnixFS has no field for: owners, hard links and extended attributes (`SPEC.md`,
+//! "Attribute trees").
 //!
-//! They are in a second tree beside the content's, so the content has the same CID with and without them. That tree is
-//! a UnixFS directory with the paths of only those entries that have something to say.
+//! They are stored in a separate *attribute tree*, so the content has the same CID with and without them. The attribute
+//! tree is a UnixFS directory that mirrors the content's paths, but contains only the entries that have such
+//! attributes.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
 use bytes::BufMut as _;
 
-/// The entry of a directory in an attribute tree that describes the directory itself.
+/// Name of the entry that holds a directory's own attributes in an attribute tree.
 pub const OWN_ATTRIBUTES: &str = "%";
-/// Maximum size of encoded attributes, which are one chunk.
+/// Maximum size of one entry's encoded attributes, which are stored as a single chunk.
 pub const MAX_ATTRIBUTES_BYTES: usize = 1 << 20;
 
 const HAS_OWNER: u8 = 1;
 const HAS_LINK: u8 = 2;
 
-/// Returns the name in an attribute tree of the entry `name`.
+/// Returns the name that the entry `name` has in an attribute tree. A leading `%` is doubled, so that no entry collides
+/// with `OWN_ATTRIBUTES`.
 pub fn attribute_name(name: &str) -> Cow<'_, str> {
     if name.starts_with(OWN_ATTRIBUTES) { format!("{OWN_ATTRIBUTES}{name}").into() } else { name.into() }
 }
 
-/// Returns the path in an attribute tree of the entry at `path`.
+/// Returns the path that the entry at `path` has in an attribute tree.
 pub fn attribute_path(path: &[String]) -> Vec<String> {
     path.iter().map(|name| attribute_name(name).into_owned()).collect()
 }
@@ -28,21 +31,22 @@ pub fn attribute_path(path: &[String]) -> Vec<String> {
 /// The attributes of one file, link or directory.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct EntryAttributes {
-    /// The numbers of its user and group, unless they are those of its directory.
+    /// The numeric user and group ids, or `None` if they equal those of the parent directory.
     pub owner: Option<(u32, u32)>,
-    /// Entries with the same number, content and attributes are names of one file.
+    /// Identifies a group of hard links. Entries with the same number, content and attributes are links to one file.
     pub hard_link: Option<u64>,
-    /// Values by name.
+    /// Extended attributes, as a map from name to value.
     pub extended: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl EntryAttributes {
-    /// Returns whether the entry needs no place in the tree.
+    /// Returns whether no attribute is set, in which case the attribute tree omits the entry.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Returns the leaf's bytes, or `None` if a name is over 255 bytes or the whole over [`MAX_ATTRIBUTES_BYTES`].
+    /// Encodes the attributes as a leaf of the attribute tree. Returns `None` if the name of an extended attribute
+    /// exceeds 255 bytes, or the encoding exceeds [`MAX_ATTRIBUTES_BYTES`].
     pub fn encode(&self) -> Option<Vec<u8>> {
         let mut bytes =
             vec![u8::from(self.owner.is_some()) * HAS_OWNER + u8::from(self.hard_link.is_some()) * HAS_LINK];
@@ -62,7 +66,8 @@ impl EntryAttributes {
         (bytes.len() <= MAX_ATTRIBUTES_BYTES).then_some(bytes)
     }
 
-    /// Decodes a leaf. Returns `None` if it is malformed, or has a flag of a later release.
+    /// Decodes a leaf of the attribute tree. Returns `None` if it is malformed, or has a flag that only a later release
+    /// knows.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
             bytes.split_off(..N)?.try_into().ok()

@@ -1,4 +1,4 @@
-//! Building directories, flat or sharded, and symbolic links.
+//! Builds the UnixFS nodes of flat directories, sharded directories and symbolic links.
 
 use bytes::Bytes;
 
@@ -86,7 +86,7 @@ impl DirectoryBuilder {
     }
 }
 
-/// Checks a name that is about to be written.
+/// Validates the name of a new directory entry. Unlike a name that is read, it must also be within the length limit.
 pub fn check_new_name(name: &str) -> Result<(), DagError> {
     check_name(name.as_bytes())?;
     if name.len() > MAX_NAME_BYTES {

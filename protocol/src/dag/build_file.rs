@@ -34,8 +34,9 @@ impl FileBuilder {
         self.add(0, link, out);
     }
 
-    /// Adds a stored node that has a full set of leaves, as if they were added one by one. Returns `false` and adds
-    /// nothing unless such a node begins here. At least one leaf must follow, or the layout is not the standard one.
+    /// Adds an already stored inner node that has the maximum number of leaves, with the same result as adding its
+    /// leaves one by one. Returns `false` and adds nothing if the leaves added so far do not end at a node boundary. At
+    /// least one leaf must follow, or the result differs from the standard layout.
     #[must_use]
     pub fn add_full_node(&mut self, link: DagLink, out: &mut Vec<Chunk>) -> bool {
         match self.levels.first().map(Vec::len) {
@@ -48,7 +49,7 @@ impl FileBuilder {
         true
     }
 
-    /// Makes the links of a level one node of the next.
+    /// Emits a node that holds the pending links of `level`, and adds that node to the level above.
     fn fold(&mut self, level: usize, out: &mut Vec<Chunk>) {
         let links = std::mem::take(&mut self.levels[level]);
         let node = self.emit_node(&links, FileMetadata::default(), out);

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use super::{ChildLink, DagError, DirectoryEditor, MAX_ENTRIES};
 use crate::{Chunk, Cid, Codec};
 
-/// Paths that are compared per round trip, which hides the latency of a slow link.
+/// Number of paths that are compared per round trip. Batching hides the latency of a slow link.
 const ROUND_PATHS: usize = 64;
 
 /// A path at which two trees differ.
@@ -13,24 +13,25 @@ const ROUND_PATHS: usize = 64;
 pub struct PathChange {
     /// The path.
     pub path: Vec<String>,
-    /// What the old tree has there.
+    /// The entry at this path in the old tree, if any.
     pub old: Option<ChildLink>,
-    /// What the new tree has there.
+    /// The entry at this path in the new tree, if any.
     pub new: Option<ChildLink>,
 }
 
-/// How a directory is listed that only one tree has. The mode and time of a directory never count.
+/// How the diff reports a directory that exists in only one of the trees. Changes to a directory's mode and time are
+/// never reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiffDepth {
-    /// As one change, without reading it. No path is then below another.
+    /// Reports the directory as one change, without reading it. No reported path is then below another.
     Topmost,
-    /// As the files and links in it.
+    /// Reports each file and symbolic link below the directory.
     Files,
-    /// As the files, links and empty directories in it.
+    /// Reports each file, symbolic link and empty directory below the directory.
     Leaves,
 }
 
-/// What one tree has at a path.
+/// What is known so far about the entry that one tree has at a path.
 #[derive(Debug)]
 enum DiffSide {
     Absent,
@@ -77,14 +78,16 @@ struct PathComparison {
 }
 
 impl PathComparison {
-    /// Returns the chunks that each side needs next. None are left once the path is decided.
+    /// Returns the chunks that the old and the new side need next. Both lists are empty once enough has been read to
+    /// compare the path.
     fn wanted(&mut self, depth: DiffDepth) -> [Vec<Cid>; 2] {
         use DiffSide::{Absent, Directory, NoDirectory, Unread};
         match &mut self.sides {
             [Absent | NoDirectory, _] | [_, Absent | NoDirectory] if depth == DiffDepth::Topmost => {
                 return Default::default();
             }
-            // An old file that is lost is then never read.
+            // Read the new side first. If it is a file, a `Topmost` diff never reads the old side, whose chunks may be
+            // lost.
             [_, Unread(new)] => return [Vec::new(), vec![*new]],
             [Unread(old), _] => return [vec![*old], Vec::new()],
             [Directory(old), Directory(new)] => old.drop_shared_shards(new),
@@ -96,10 +99,10 @@ impl PathComparison {
     }
 }
 
-/// Lists the differences between two trees, in no order.
+/// Lists the differences between two trees, in no particular order.
 ///
-/// Fetch the chunks that [`wanted`](Self::wanted) returns and pass them to [`advance`](Self::advance), until it returns
-/// `None`. The walk is depth first, so memory is bounded by the directories along some paths.
+/// Fetch the chunks that [`wanted`](Self::wanted) returns and pass them to [`advance`](Self::advance), until `wanted`
+/// returns `None`. The walk is depth first, so only the directories along a few paths are in memory at once.
 #[derive(Debug)]
 pub struct TreeDiff {
     depth: DiffDepth,
@@ -107,14 +110,15 @@ pub struct TreeDiff {
 }
 
 impl TreeDiff {
-    /// Starts a comparison at these paths.
+    /// Starts comparing the old and new entries of each of `starts`.
     pub fn new(starts: impl IntoIterator<Item = PathChange>, depth: DiffDepth) -> Self {
         let mut diff = Self { depth, pending: Vec::new() };
         starts.into_iter().for_each(|change| diff.queue(change));
         diff
     }
 
-    /// Returns the chunks of the old and of the new tree that the next step reads, possibly none.
+    /// Returns the chunks of the old tree and of the new tree that the next step reads. Both sets may be empty. Returns
+    /// `None` when the comparison is complete.
     pub fn wanted(&mut self) -> Option<[BTreeSet<Cid>; 2]> {
         let mut all: [BTreeSet<Cid>; 2] = Default::default();
         for comparison in self.pending.iter_mut().rev().take(ROUND_PATHS) {
@@ -123,7 +127,7 @@ impl TreeDiff {
         (!self.pending.is_empty()).then_some(all)
     }
 
-    /// Takes the wanted chunks by their CIDs, and returns further changes.
+    /// Performs one step with the requested chunks, keyed by CID, and returns the changes that it found.
     pub fn advance(&mut self, chunks: &HashMap<Cid, Chunk>) -> Result<Vec<PathChange>, DagError> {
         let mut changes = Vec::new();
         for mut comparison in self.pending.split_off(self.pending.len().saturating_sub(ROUND_PATHS)) {
@@ -148,7 +152,8 @@ impl TreeDiff {
         }
     }
 
-    /// Queues the entries of the directories at a path, and returns what is left of its change.
+    /// Queues the differing children of the directories at a path, and returns the change to report for the path
+    /// itself, if any.
     fn decide(&mut self, PathComparison { change, sides }: PathComparison) -> Option<PathChange> {
         let entries = sides.each_ref().map(|side| match side {
             DiffSide::Directory(directory) => Some(directory.entries()),
@@ -180,7 +185,7 @@ mod tests {
     use super::*;
     use crate::dag::{DagLink, DagProfile, DirectoryBuilder, FileBuilder, FileMetadata};
 
-    /// Contents by path. A file hides the paths below it.
+    /// A model of a tree, mapping paths to file contents. Paths below a file are ignored.
     type ModelFiles = BTreeMap<Vec<String>, u8>;
 
     fn visible(files: ModelFiles) -> ModelFiles {
@@ -188,7 +193,8 @@ mod tests {
         files.iter().filter(|(path, _)| !is_hidden(path)).map(|(path, content)| (path.clone(), *content)).collect()
     }
 
-    /// Builds the entry at `path`. Directories of a few entries are sharded, and odd contents get a node of their own.
+    /// Builds the entry at `path`. Even small directories are sharded, and a file whose content is an odd number gets a
+    /// DAG-PB root.
     fn build(files: &ModelFiles, path: &[String], chunks: &mut HashMap<Cid, Chunk>) -> DagLink {
         let mut made = Vec::new();
         let link = if let Some(content) = files.get(path) {

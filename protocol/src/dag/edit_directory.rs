@@ -12,9 +12,11 @@ use super::{
 };
 use crate::{Chunk, Cid};
 
-/// A partly read directory. Its result equals that of a [`DirectoryBuilder`] with the same entries.
+/// A directory that is edited without reading all of its shards. The result equals that of a [`DirectoryBuilder`] with
+/// the same entries.
 ///
-/// Before a name is used, [`supply`](Self::supply) its shards until [`shard_for`](Self::shard_for) returns `None`.
+/// Before reading or changing a name, [`supply`](Self::supply) its shards until [`shard_for`](Self::shard_for) returns
+/// `None`.
 #[derive(Clone, Default, Debug)]
 pub struct DirectoryEditor {
     /// Mode and time of the directory.
@@ -22,7 +24,7 @@ pub struct DirectoryEditor {
     fanout: Option<Fanout>,
     entries: BTreeMap<String, ChildLink>,
     unread: BTreeMap<ShardPosition, ChildLink>,
-    /// Size in a flat directory of the entries that were read, before any change.
+    /// Bytes that the entries read so far would take in a flat directory, not counting edits.
     read_bytes: usize,
 }
 
@@ -50,7 +52,7 @@ impl DirectoryEditor {
         Ok(editor)
     }
 
-    /// Returns the unread shard in which `name` belongs.
+    /// Returns the shard that must be read next to find `name`, or `None` if no more shards are needed for it.
     pub fn shard_for(&self, name: &str) -> Option<Cid> {
         let (fanout, hash, mut position) = (self.fanout?, hamt::hash(name), ShardPosition::ROOT);
         loop {
@@ -66,14 +68,15 @@ impl DirectoryEditor {
         self.unread.values().take(MAX_SHARD_REQUESTS).map(|link| link.cid).collect()
     }
 
-    /// Forgets the unread shards that `other` has too, in both. What is left to read then has all their differences.
+    /// Removes the unread shards that both editors share from both. The remaining shards contain all differences
+    /// between the two directories.
     pub fn drop_shared_shards(&mut self, other: &mut Self) {
         let is_shared = |at: &ShardPosition, link: &mut ChildLink| other.unread.get(at) == Some(link);
         let shared: Vec<_> = self.unread.extract_if(.., is_shared).collect();
         shared.iter().for_each(|(at, _)| _ = other.unread.remove(at));
     }
 
-    /// Takes an unread shard. An error leaves the editor unchanged.
+    /// Reads the entries of `chunk`, which must be one of the unread shards. An error leaves the editor unchanged.
     pub fn supply(&mut self, chunk: &Chunk) -> Result<(), DagError> {
         let found = self.unread.iter().find(|(_, link)| link.cid == *chunk.cid());
         let position = *found.ok_or(DagError::Unrequested(*chunk.cid()))?.0;
@@ -102,12 +105,12 @@ impl DirectoryEditor {
         Ok(())
     }
 
-    /// Returns the entries outside unread shards.
+    /// Returns the entries that are known so far, which excludes those in unread shards.
     pub fn entries(&self) -> &BTreeMap<String, ChildLink> {
         &self.entries
     }
 
-    /// Adds or replaces an entry, or removes it for `None`.
+    /// Adds or replaces the entry `name`, or removes it if `link` is `None`.
     pub fn set(&mut self, name: &str, link: Option<ChildLink>) -> Result<(), DagError> {
         match link {
             Some(link) => check_new_name(name).map(|()| self.entries.insert(name.to_owned(), link))?,
@@ -117,7 +120,7 @@ impl DirectoryEditor {
     }
 
     /// Returns whether more [shards](Self::unread_shards) must be read before [`finish`](Self::finish). A directory
-    /// that shrank is read until it is known to be too large for one chunk.
+    /// that shrank may have to become flat again, so its shards are read until it is known to be too large for that.
     pub fn needs_shards(&self, profile: &DagProfile) -> bool {
         let known: usize = self.entries.iter().map(|(name, link)| framed_link_bytes(name.len(), link.tsize)).sum();
         // A shard holds at least two entries.

@@ -1,4 +1,4 @@
-//! Validation of entry names: a single path component that cannot escape its directory.
+//! Validates the names of directory entries. A name must be a single path component that cannot escape its directory.
 
 use super::DagError;
 

@@ -1,4 +1,4 @@
-//! Decodes a single chunk. Never panics: any bytes yield a [`DagNode`] or a [`DagError`].
+//! Decodes a single chunk as a UnixFS node. Decoding never panics: any bytes yield a [`DagNode`] or a [`DagError`].
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! The UnixFS `Data` message inside a DAG-PB node (ipfs/specs UNIXFS.md, version 1.5).
+//! Encodes and decodes the UnixFS `Data` message inside a DAG-PB node (ipfs/specs UNIXFS.md, version 1.5).
 //!
 //! Unknown fields are skipped, as protobuf requires. Known fields with the wrong type are rejected.
 
@@ -12,7 +12,8 @@ use super::{
 /// Multicodec code of murmur3-x64-64, the only hash function for directory shards.
 pub(super) const MURMUR3_X64_64: u64 = 0x22;
 
-/// Number of this program's own field, far from those that the specification assigns.
+/// Protobuf field number of the file attributes, an extension by this program. It is far from the numbers that the
+/// UnixFS specification assigns.
 const ATTRIBUTES_FIELD: u64 = 2026;
 
 /// Type of a UnixFS node.

@@ -64,9 +64,10 @@ pub struct ChunkWalker {
     range: Range<u64>,
     /// Whether a chunk is visited once for each link to it.
     duplicates: bool,
-    /// Chunks visited with their whole subtree, identified by half of their digest.
+    /// Chunks that were visited with their whole subtree, identified by the first 16 bytes of their digest.
     visited: HashSet<u128>,
-    /// Nodes whose subtree was visited only in part: two per level of a file.
+    /// Nodes whose subtree was visited only in part. A byte range leaves at most two such nodes per level of a file,
+    /// one at each end.
     partly_visited: HashSet<Multihash>,
 }
 
@@ -101,7 +102,8 @@ impl ChunkWalker {
         Self { pending, range: 0..0, duplicates, visited: HashSet::new(), partly_visited: HashSet::new() }
     }
 
-    /// Returns the next chunk, repeatedly until it is supplied, or `None` at the end.
+    /// Returns the chunk that the walk needs next, or `None` at the end. The same chunk is returned until it is
+    /// supplied.
     pub fn next_step(&mut self) -> Option<ChunkStep> {
         while self.can_skip(self.pending.last()?) {
             self.pending.pop();
@@ -215,7 +217,9 @@ impl ChunkWalker {
     }
 }
 
-/// Returns half of the digest, mixed with the codec: a file may contain the very bytes of a node, without its children.
+/// Returns the key of `cid` in the visited set: the first half of its digest, mixed with its codec. The codec matters
+/// because a raw leaf can hold the same bytes as a DAG-PB node, and visiting that leaf does not visit the node's
+/// children.
 fn visit_id(cid: &Cid) -> u128 {
     let mut half = [0; 16];
     half.copy_from_slice(&cid.hash.digest[..16]);

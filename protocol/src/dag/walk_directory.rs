@@ -52,7 +52,8 @@ impl DirectoryWalker {
         Ok(walker)
     }
 
-    /// Divides the shards that are not requested yet among up to `count` walkers, which together list the same entries.
+    /// Splits this walker into up to `count` walkers, by dividing the shards that have not been requested yet. Together
+    /// they list the same entries as this walker would.
     pub fn split(mut self, count: usize) -> Vec<Self> {
         let share = self.pending.len().div_ceil(count.max(1));
         let rest = self.pending.split_off(share);
@@ -87,13 +88,14 @@ impl DirectoryWalker {
             return Err(DagError::Shard("its child is not a shard"));
         };
         if links.is_empty() {
-            // A small DAG of empty shards could otherwise be walked practically for ever.
+            // Empty child shards are rejected, because a few of them that link to each other many times could keep the
+            // walk busy practically for ever.
             return Err(DagError::Shard("a child shard is empty"));
         }
         self.push_links(fanout, links, position)
     }
 
-    /// Goes on without a requested shard that cannot be had. The entries in and below it are not listed.
+    /// Skips a requested shard that cannot be fetched. The entries in and below that shard are not listed.
     pub fn skip(&mut self, cid: Cid) {
         if let Some(index) = self.in_flight.iter().position(|(requested, _)| *requested == cid) {
             self.in_flight.swap_remove(index);

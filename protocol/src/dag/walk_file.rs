@@ -155,7 +155,8 @@ impl FileWalker {
         self.push_inline(offset, inline);
         let mut at = offset + inline.len() as u64;
         for &FilePart { cid, size, .. } in parts {
-            // Empty parts are skipped, because a DAG of them could be walked practically for ever.
+            // Empty parts are skipped, because a few empty nodes that link to each other many times could keep the walk
+            // busy practically for ever.
             if !self.overlap(at, size).is_empty() {
                 if self.pending.len() >= MAX_PENDING_LINKS {
                     return Err(DagError::TooWide(MAX_PENDING_LINKS));

@@ -1,12 +1,12 @@
-//! Fuzzes the frames of compressed chunks.
+//! Fuzzes the compression and decompression of chunks.
 
 use crate::{
     MAX_CHUNK_BYTES,
     compression::{compress, decompress, unpacked_length},
 };
 
-/// Takes the input as a frame, which unpacks to its stated length within a chunk's limit or not at all; and as the
-/// bytes of a chunk, which survive compression.
+/// Uses the input in two ways. As a zstd frame, it must either be rejected or decompress to its declared length, within
+/// the maximum chunk size. As the bytes of a chunk, it must round-trip through compression.
 pub fn compression(input: &[u8]) {
     if let Some(bytes) = decompress(input) {
         assert_eq!(unpacked_length(input), Some(bytes.len()));

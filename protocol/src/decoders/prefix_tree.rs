@@ -1,4 +1,4 @@
-//! Fuzzes the manifests that are prefix trees.
+//! Fuzzes the reader of manifests in the prefix tree format.
 
 use std::collections::HashMap;
 
@@ -8,10 +8,12 @@ use crate::{
     replication::KeyRangeSet,
 };
 
-/// Takes nodes as `[entries u16][length u16][node]`, and compares the trees under the last two. Within a node, 32 bytes
-/// `ff` stand for the digest of the first node that none has linked yet.
+/// Parses the input as a sequence of `[entries u16][length u16][node]`, and diffs the two trees whose roots are the
+/// last two nodes. The fuzzer cannot compute hashes, so 32 `ff` bytes in a node are replaced by the digest of the
+/// earliest node that is not linked yet.
 ///
-/// Entries ascend, and a tree without gaps or malformed nodes is the one that the writer makes of its entries.
+/// The entries must be returned in ascending order. A tree without missing or malformed nodes must equal the tree that
+/// the writer builds from its entries.
 pub fn prefix_tree(mut bytes: &[u8]) {
     let (mut nodes, mut roots, mut linked) = (HashMap::new(), Vec::<ManifestRef>::new(), 0);
     while let Some((&[a, b, c, d], rest)) = bytes.split_first_chunk() {
@@ -35,7 +37,8 @@ pub fn prefix_tree(mut bytes: &[u8]) {
     }
 }
 
-/// Returns the tree of the entries that differ, if all nodes were there and valid.
+/// Diffs two trees and builds a new tree from the entries that differ. Returns `None` if a node was missing or
+/// malformed.
 fn rewrite(old: Option<ManifestRef>, new: Option<ManifestRef>, nodes: &HashMap<Cid, Chunk>) -> Option<ManifestRef> {
     let mut diff = ManifestDiff::new(old, new, KeyRangeSet::all());
     let (mut writer, mut out) = (ManifestWriter::with_form(ManifestForm::PrefixTree), Vec::new());

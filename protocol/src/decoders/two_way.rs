@@ -1,4 +1,4 @@
-//! Fuzzes the blocks of a two-way state.
+//! Fuzzes the decoder for the stored state of a two-way folder.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -7,8 +7,8 @@ use crate::{
     two_way::{StateDirectory, StateLayout, StatePart, TwoWayState, VersionVector},
 };
 
-/// Takes blocks that each follow their length in two bytes: the vector, and then directories. A state that is accepted
-/// shows each entry once, under a name of its own that cannot leave its directory.
+/// Parses the input as a sequence of `[length u16][block]`: first the version vector, then directories. If the state is
+/// accepted, its layout must show each entry exactly once, under a unique name that cannot escape its directory.
 pub fn two_way(mut bytes: &[u8]) {
     let mut blocks = std::iter::from_fn(|| {
         let (length, rest) = bytes.split_first_chunk()?;

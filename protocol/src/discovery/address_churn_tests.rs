@@ -6,7 +6,8 @@ use crate::addresses::{AddressKind, AddressScope, IDENTIFY_BUDGET, ROUTING_BUDGE
 const MACHINES: usize = 8;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A machine and the day on which it got the address. The first machine's address never changes.
+/// A simulated address: the index of a machine and the day on which it got the address. The first machine's address
+/// never changes.
 type DailyAddress = (usize, u64);
 
 fn within_budget(
@@ -147,7 +148,7 @@ fn all_peers_connect_after_a_year_of_address_changes() {
     let mut network =
         AddressChurnModel { now: Instant::now(), day: 0, ids, machines, connected: BTreeSet::new(), tables };
     let mut rng = SeededRng::new(7);
-    // The last machine joins at the end of the year. All bootstrap from the first machine.
+    // The last machine joins only at the end of the year. All machines bootstrap from the first.
     for machine in 0..MACHINES - 1 {
         network.start(machine);
     }

@@ -9,22 +9,23 @@ use crate::PeerId;
 /// How a peer was discovered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PeerSource {
-    /// Multicast on the local network.
+    /// The peer was found by multicast DNS on the local network.
     Mdns,
-    /// A lookup or another peer's routing table.
+    /// The peer was found by a Kademlia lookup, or in another peer's routing table.
     Kademlia,
-    /// `--bootstrap`, or remembered from an earlier run.
+    /// The peer was given with `--bootstrap`, or remembered from an earlier run.
     Bootstrap,
-    /// It dialled this node.
+    /// The peer dialled this node.
     Incoming,
-    /// The `connect` command.
+    /// The user added the peer with the `connect` command.
     Manual,
 }
 
 /// Timeouts and limits of discovery.
 #[derive(Clone, Debug)]
 pub struct DiscoveryConfig {
-    /// Number of nearest known peers to stay connected to. Smaller networks form a full mesh.
+    /// Number of known peers, nearest first by XOR distance, that this node stays connected to. A network with no more
+    /// peers than this forms a full mesh.
     pub full_mesh: usize,
     /// Time allowed for the initial mDNS query; `None` if mDNS is disabled.
     pub mdns_wait: Option<Duration>,
@@ -61,25 +62,26 @@ pub enum DiscoveryInput<A> {
     Discovered {
         /// The peer.
         peer: PeerId,
-        /// Where it can be dialled.
+        /// Addresses at which the peer can be dialled.
         addresses: Vec<A>,
         /// The origin of the addresses.
         source: PeerSource,
     },
-    /// The storing members of a private network, with their last addresses. They are dialled however long they are away
-    /// and however many peers are nearer, until a later list leaves them out.
+    /// Replaces the list of storing members: the members of a private network that hold replicas, each with its last
+    /// known addresses. They are redialled regardless of their distance and of how long they have been offline, until a
+    /// later list omits them.
     StoringMembers(Vec<(PeerId, Vec<A>)>),
     /// A dial succeeded. [`DiscoveryInput::Connected`], [`DiscoveryInput::Foreign`] or [`DiscoveryInput::Lost`]
     /// follows, unless the peer was already connected.
     Established {
-        /// The attempt, which is over.
+        /// The id of the dial that finished.
         attempt: AttemptId,
         /// The peer that answered.
         peer: PeerId,
     },
     /// A dial failed.
     Failed {
-        /// The attempt, which is over.
+        /// The id of the dial that failed.
         attempt: AttemptId,
         /// The cause.
         reason: DialFailure,
@@ -91,7 +93,8 @@ pub enum DiscoveryInput<A> {
         /// The stale address.
         address: A,
     },
-    /// A peer was identified as a member, on an inbound or outbound connection.
+    /// A peer has completed the libp2p identify exchange as a member of this network, on an inbound or outbound
+    /// connection.
     Connected {
         /// The peer.
         peer: PeerId,
@@ -115,7 +118,8 @@ pub enum DiscoveryInput<A> {
     /// This node's address changed, or it resumed from suspend. Unreachable peers, and peers lost shortly afterwards,
     /// are redialled immediately.
     NetworkChanged,
-    /// Peers are probably missing, so the lookup schedule restarts.
+    /// Restarts the lookup schedule at its shortest interval. The driver sends this when it suspects that some peers
+    /// are undiscovered.
     RestartLookups,
     /// A peer belongs to another network. It is forgotten and ignored for a while, but bootstrap peers and former
     /// members are retried. [`DiscoveryInput::Lost`] follows.
@@ -130,7 +134,7 @@ pub enum DiscoveryInput<A> {
         /// Length of the ban.
         duration: Duration,
     },
-    /// The lookup of one target of [`DiscoveryOutput::Lookup`] has finished.
+    /// The lookup for one of the targets of a [`DiscoveryOutput::Lookup`] has finished.
     LookupDone,
 }
 
@@ -139,21 +143,21 @@ pub enum DiscoveryInput<A> {
 pub enum DiscoveryOutput<A> {
     /// Dial a peer, and reply with [`DiscoveryInput::Established`] or [`DiscoveryInput::Failed`].
     DialPeer {
-        /// The attempt.
+        /// The id to report the result under.
         attempt: AttemptId,
         /// The peer.
         peer: PeerId,
         /// At most [`MAX_ADDRESSES`] addresses to try.
         addresses: Vec<A>,
     },
-    /// Dial an address whose peer is unknown, and reply as for `DialPeer`.
+    /// Dial a bootstrap address whose peer id is unknown, and reply as for `DialPeer`.
     DialBootstrap {
-        /// The attempt.
+        /// The id to report the result under.
         attempt: AttemptId,
         /// The address.
         address: A,
     },
-    /// Remove an unreachable peer from the routing table.
+    /// Remove an unreachable peer from the Kademlia routing table.
     RemoveRoute {
         /// The peer.
         peer: PeerId,
@@ -163,9 +167,11 @@ pub enum DiscoveryOutput<A> {
         /// The peer.
         peer: PeerId,
     },
-    /// Look up the peers nearest to each target, and reply with [`DiscoveryInput::LookupDone`] for each.
+    /// Run a Kademlia node lookup (`FIND_NODE`) for each target, and reply with one [`DiscoveryInput::LookupDone`] per
+    /// target.
     Lookup {
-        /// Preimages of the keys to look up.
+        /// The byte strings whose SHA-256 hashes are the keys to look up. libp2p's Kademlia takes these preimages, not
+        /// the keys.
         targets: Vec<Vec<u8>>,
     },
 }

@@ -1,11 +1,12 @@
-//! Decides when the first discovery round is over: all peers reachable at startup have been found.
+//! Decides when the first discovery round is over, which means that all peers reachable at startup have been found.
 
 use std::time::{Duration, Instant};
 
 use super::Discovery;
 
-/// After a first connection, the round ends once no peer has connected for this long, or for twice the time that the
-/// last took. This avoids waiting for dials of offline peers to time out. A guess, far above a slow link's round trips.
+/// Once a peer is connected, the first round ends when no further peer has connected for this long, or for twice the
+/// time from startup to the latest connection if that is longer. This avoids waiting for dials of offline peers to time
+/// out. The value is a guess, far above the round-trip time of a slow link.
 pub(super) const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 impl<A: Clone + Eq> Discovery<A> {

@@ -1,17 +1,19 @@
-//! Schedules DHT lookups for unknown peers, and chooses their target keys.
+//! Schedules the periodic Kademlia lookups that discover new peers, and chooses their target keys.
 
 use std::time::{Duration, Instant};
 
 use super::{Discovery, DiscoveryOutput};
 use crate::key::Key;
 
-/// Lookup targets besides this node's key, one per quarter of the keyspace. They cover a small network: a lookup
-/// returns twenty peers, usually more than a quarter of [`full_mesh`](super::DiscoveryConfig::full_mesh).
+/// Number of equal parts of the keyspace. A round of lookups targets this node's own key and one random key in each
+/// part. That finds every peer of a small network, because a lookup returns twenty peers, which is usually more than a
+/// quarter of [`full_mesh`](super::DiscoveryConfig::full_mesh).
 const QUARTERS: usize = 4;
-/// Up to this many known peers, a lookup of this node's key returns them all.
+/// While at most this many peers are known, only this node's own key is looked up, because that one lookup returns all
+/// peers.
 const SINGLE_LOOKUP_PEERS: usize = 16;
-/// Delays between discovery rounds. They grow while no new peer is found, since newcomers run their own lookups. A
-/// lookup queries every peer that it returns: about 50 KB with fifty nodes.
+/// Delays between successive rounds of lookups. The delay grows while no new peer is found, since newcomers run their
+/// own lookups. A lookup queries every peer that it returns, which costs about 50 KB in a network of fifty nodes.
 pub(super) const LOOKUP_INTERVALS: [Duration; 7] = [
     Duration::from_secs(2),
     Duration::from_secs(10),
@@ -21,8 +23,8 @@ pub(super) const LOOKUP_INTERVALS: [Duration; 7] = [
     Duration::from_secs(2 * 60 * 60),
     Duration::from_secs(6 * 60 * 60),
 ];
-/// Index into [`LOOKUP_INTERVALS`] from which a round has one target, cycling through this node's key and the quarters.
-/// A node that reconnects to most remembered peers starts here.
+/// Index into [`LOOKUP_INTERVALS`] from which each round looks up only one target, cycling through this node's key and
+/// the four quarters of the keyspace. A node that reconnects to most of its remembered peers starts at this index.
 pub(super) const IDLE_STEP: usize = 3;
 
 impl<A: Clone + Eq> Discovery<A> {
@@ -51,7 +53,8 @@ impl<A: Clone + Eq> Discovery<A> {
         self.outputs.push_back(DiscoveryOutput::Lookup { targets });
     }
 
-    /// Returns the preimage of this node's key for 0, or of a random key in quarter 1 to 4.
+    /// Returns the bytes whose hash is the key to look up: this node's key if `target` is 0, or a random key in that
+    /// quarter of the keyspace if it is 1 to 4.
     fn lookup_target(&mut self, target: usize) -> Vec<u8> {
         match target.checked_sub(1) {
             Some(quarter) => self.random_target_in(quarter),
@@ -59,10 +62,11 @@ impl<A: Clone + Eq> Discovery<A> {
         }
     }
 
-    /// Returns a random preimage whose key is in `quarter`. Takes four tries on average.
+    /// Returns random bytes whose key (their SHA-256 hash) lies in the given quarter of the keyspace. This takes four
+    /// tries on average.
     fn random_target_in(&mut self, quarter: usize) -> Vec<u8> {
         let mut target = self.rng.bytes();
-        // All 64 tries miss once in 10^8 calls, which only reduces that round's coverage.
+        // All 64 tries miss in about one of 10^8 calls. The round then merely covers less of the keyspace.
         for _ in 0..64 {
             if usize::from(Key::of(&target).0[0] >> 6) == quarter {
                 break;

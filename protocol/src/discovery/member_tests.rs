@@ -1,4 +1,4 @@
-//! Tests that a storing member is dialled for as long as it is one.
+//! Tests that a storing member is redialled for as long as it is on the list of storing members.
 
 use super::{
     tests::{CONFIG, drain},
@@ -8,11 +8,11 @@ use crate::Key;
 
 const TEN_MINUTES: Duration = Duration::from_secs(600);
 
-/// A node whose dials all fail. Its mesh has one place.
+/// A node whose dials all fail. Apart from storing members, it stays connected to only the one nearest peer.
 struct CutOffNode {
     machine: Discovery<u16>,
     now: Instant,
-    /// Nearest first.
+    /// Two peers, ordered by distance from this node, nearest first.
     peers: [PeerId; 2],
 }
 

@@ -1,4 +1,4 @@
-//! The table of known peers, ordered by distance, and the temporary ignore list.
+//! The table of known peers, ordered by XOR distance from this node, and the list of temporarily ignored peers.
 
 use std::{
     collections::BTreeMap,
@@ -8,13 +8,14 @@ use std::{
 use super::PeerSource;
 use crate::{Distance, Key, PeerId};
 
-/// Maximum known peers: well above the number of connections (a guess).
+/// Maximum number of known peers. The value is a guess, well above the number of connections.
 pub const MAX_KNOWN: usize = 2048;
-/// The most addresses that are kept of one peer: two transports on eight interface addresses (a guess).
+/// Maximum number of addresses kept per peer. It allows for two transports on each of eight interface addresses, which
+/// is a guess.
 pub const MAX_ADDRESSES: usize = 16;
 /// How long a peer is redialled after it was last seen or reported, unless it is a storing member.
 const PEER_TTL: Duration = Duration::from_secs(60 * 60);
-/// Cap that keeps `Instant` addition from overflowing.
+/// Longest time for which a peer is ignored. The cap keeps `Instant` addition from overflowing.
 const MAX_IGNORE_DURATION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The addresses and dial state of a known peer.
@@ -23,23 +24,24 @@ pub(super) struct DiscoveredPeer<A> {
     pub peer: PeerId,
     pub addresses: Vec<A>,
     pub source: PeerSource,
-    /// Whether it is connected and identified as a member.
+    /// Whether the peer is connected and identified as a member.
     pub connected: bool,
-    /// When it was last connected.
+    /// When the peer was last connected.
     pub last_seen: Option<Instant>,
-    /// When any source last reported it.
+    /// When any discovery source last reported the peer.
     pub last_reported: Instant,
-    /// Attempts in a row that failed.
+    /// Number of consecutive failed dials.
     pub failures: u32,
-    /// Those of them that it refused, while it has never connected.
+    /// Number of dials in which the peer refused the admission handshake. Counted only until the peer first connects.
     pub refusals: u32,
-    /// When it is dialled next, if it is not connected.
+    /// When the peer is dialled next, if it is not connected.
     pub next_dial: Instant,
-    /// Whether it has connected, or a dial has failed, at least once.
+    /// Whether the peer has connected, or a dial has failed, at least once.
     pub tried: bool,
-    /// Whether it is a storing member of a private network.
+    /// Whether the peer is a member of a private network and holds replicas.
     pub is_storing_member: bool,
-    /// Whether it has expired, and stays only as a storing member. It then takes no other peer's place in the mesh.
+    /// Whether the entry has expired and is kept only because the peer is a storing member. The peer then does not
+    /// count towards the `full_mesh` nearest peers.
     pub is_long_offline: bool,
 }
 
@@ -51,8 +53,8 @@ impl<A> DiscoveredPeer<A> {
 }
 
 impl<A: Eq> DiscoveredPeer<A> {
-    /// Adds addresses reported by other peers. They may be stale or wrong, so existing addresses keep half of the
-    /// slots.
+    /// Adds addresses reported by other peers. They may be stale or wrong, so they displace at most half of the
+    /// existing addresses in a full list.
     pub fn add_addresses(&mut self, mut addresses: Vec<A>) {
         let rest = addresses.split_off(addresses.len().min(MAX_ADDRESSES / 2));
         let old = std::mem::take(&mut self.addresses);
@@ -74,7 +76,7 @@ pub(super) fn distinct<A: Eq>(addresses: impl IntoIterator<Item = A>) -> Vec<A> 
     kept
 }
 
-/// Every known peer: at most [`MAX_KNOWN`].
+/// The table of known peers, ordered by XOR distance from this node. It holds at most [`MAX_KNOWN`] peers.
 #[derive(Clone, Debug)]
 pub(super) struct DiscoveredPeers<A> {
     local_key: Key,
@@ -100,7 +102,8 @@ impl<A> DiscoveredPeers<A> {
         self.peers.get_mut(&distance)
     }
 
-    /// Adds a peer. A full table evicts its stalest disconnected peer, or drops the new peer if all are connected.
+    /// Adds a peer. If the table is full, the least recently seen peer that is neither connected nor a storing member
+    /// is evicted. If there is no such peer, the new peer is dropped.
     pub fn insert(&mut self, known: DiscoveredPeer<A>) {
         if self.peers.len() >= MAX_KNOWN {
             let idle = self.peers.iter().filter(|(_, known)| !known.connected && !known.is_storing_member);

@@ -268,7 +268,7 @@ fn peer_that_keeps_refusing_is_ignored_unless_it_was_a_member() {
             discovery.handle(later, DiscoveryInput::Failed { attempt, reason: DialFailure::Foreign });
         }
     }
-    // The member may have been stopping.
+    // The member is not forgotten, because it may have refused only while shutting down.
     assert_eq!(discovery.known_count(), 1);
     assert_eq!(discovery.addresses(&member), [2]);
 }

@@ -1,4 +1,5 @@
-//! Runs the scheduler against simulated links of known speed, measuring read time and duplicate transfers.
+//! Runs the fetch scheduler against simulated links of known speed, and measures the read time and the duplicate
+//! transfers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

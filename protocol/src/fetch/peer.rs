@@ -1,40 +1,46 @@
-//! A reader's state for one peer: request window, throughput, backoff and ban.
+//! Tracks what the fetch scheduler knows about one peer: its request window, latency, throughput, backoff and ban.
 
 use std::time::{Duration, Instant};
 
 use crate::MAX_CHUNK_BYTES;
 
-/// Initial window, in requests.
+/// Number of requests that may be in flight to a peer at first.
 pub(super) const INITIAL_WINDOW: usize = 4;
-/// Limit on bytes in flight while throughput is unknown. Small, because the peer may turn out to be slow.
+/// Limit on the bytes in flight to a peer whose throughput is still unknown. It is small because the peer may turn out
+/// to be slow.
 const INITIAL_WINDOW_BYTES: u64 = 2 << 20;
-/// The initial byte limit when there are other candidates. They would overtake a slow peer on all but its first large
-/// chunk, causing duplicate transfers.
+/// Limit on the bytes in flight to a peer of unknown throughput, if other peers can serve the chunk too. Should the
+/// peer be slow, every large chunk queued behind its first would be requested again from a faster peer and transferred
+/// twice.
 const INITIAL_SHARED_WINDOW_BYTES: u64 = 1 << 20;
 /// Maximum number of requests in flight per peer: enough for full speed at a 20 ms round trip (measured).
 const MAX_WINDOW: usize = 64;
 /// Maximum bytes in flight per peer, which bounds a reader's memory with large chunks.
 const MAX_WINDOW_BYTES: u64 = 32 << 20;
-/// Maximum work queued at a peer, as delivery time, because other peers may finish sooner. Longer than any round trip.
+/// Limit on the estimated time that a peer needs to deliver all its requests in flight. Other peers might finish a
+/// longer queue sooner. The limit is longer than any round trip.
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(1);
-/// Hedge delay for a peer that has never delivered and may need to be dialled first.
+/// Time after which a request is hedged if its peer has never delivered a chunk, and may need to be dialled first.
 const INITIAL_HEDGE_DELAY: Duration = Duration::from_secs(1);
-/// Minimum hedge delay. Hedging sooner costs more than it gains.
+/// Minimum time before a request is hedged. Hedging sooner costs more than it gains.
 pub(super) const MIN_HEDGE_DELAY: Duration = Duration::from_millis(100);
 /// Time after which any request counts as late.
 const MAX_HEDGE_DELAY: Duration = Duration::from_secs(5);
-/// Minimum time without a delivery before a peer counts as stalled. A busy disk or a waking radio recovers sooner.
+/// Minimum time without a delivery before a peer counts as stalled. A busy disk, or a Wi-Fi radio that wakes from power
+/// saving, recovers sooner.
 const MIN_STALL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Stall timeout while throughput is unknown: the time for a 1 MiB chunk at 5 Mbit/s.
+/// Time without a delivery after which a peer of unknown throughput counts as stalled. It is enough for a 1 MiB chunk
+/// at 5 Mbit/s.
 const INITIAL_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Backoff after a peer's first failure. Each consecutive failure doubles it.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 /// Caps the backoff at 500 ms × 2⁴ = 8 s.
 const MAX_DOUBLINGS: u32 = 4;
 
-/// Fixed overhead per chunk (round trip and processing), expressed in bytes.
+/// Fixed cost of delivering a chunk (round trip and processing), expressed as an equivalent number of bytes.
 const CHUNK_COST: f64 = 32.0 * 1024.0;
-/// Delivered cost needed for a throughput estimate: one large chunk, or eight small chunks.
+/// Minimum amount that a peer must have delivered before its throughput is estimated, in bytes including `CHUNK_COST`
+/// per chunk. One large chunk or eight small chunks are enough.
 const MIN_SAMPLE_COST: f64 = 128.0 * 1024.0;
 
 /// Moving estimate of a peer's throughput.
@@ -60,7 +66,8 @@ impl ThroughputEstimate {
 /// A reader's state for one peer.
 #[derive(Debug)]
 pub(super) struct FetchPeer {
-    /// Window in requests. Grows by 1 per delivery until a request is late or fails, then by 1 per window delivered.
+    /// Maximum number of requests in flight. It grows by 1 per delivery until a request is late or fails (slow start),
+    /// and then by 1 per full window of deliveries.
     window: f64,
     slow_start: bool,
     in_flight: usize,
@@ -111,19 +118,20 @@ impl FetchPeer {
         self.in_flight == 0 || (fits && self.in_flight < self.window())
     }
 
-    /// Estimates the response time for another request of `bytes`. Near zero for an untried peer, so it is tried at
-    /// once.
+    /// Estimates how long the peer would take to answer one more request of `bytes`. The estimate is near zero for an
+    /// untried peer, so that the peer is tried at once.
     pub(super) fn expected_latency(&self, now: Instant, bytes: u32) -> Duration {
         let chunks = self.in_flight + 1;
-        // Without an estimate, the shorter queue wins. A silent peer is assumed to need at least its silence per chunk.
+        // Among peers without a throughput estimate, the one with the fewest requests in flight wins. A peer that has
+        // delivered nothing for some time is assumed to need at least that long per chunk.
         let unknown = Duration::from_nanos(1).max(self.silence(now)).saturating_mul(chunks as u32);
         self.throughput
             .transfer_time(self.in_flight_bytes + u64::from(bytes), chunks)
             .map_or(unknown, |time| time.max(unknown))
     }
 
-    /// Returns the time that the peer takes for a chunk of `bytes`, as far as it has shown. `None` if it has had
-    /// nothing to deliver since `since`, because an older figure says nothing about the present load.
+    /// Estimates the peer's current time to deliver one chunk of `bytes`. Returns `None` if the peer has been idle
+    /// since `since`, because older measurements say nothing about the present load.
     pub(super) fn pace(&self, now: Instant, since: Instant, bytes: u32) -> Option<Duration> {
         let is_active = self.in_flight > 0 || self.last_delivery.is_some_and(|last| last > since);
         let measured = self.throughput.transfer_time(u64::from(bytes), 1).or(self.latency.map(|(mean, _)| mean));
@@ -140,7 +148,8 @@ impl FetchPeer {
         self.silent_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
-    /// Returns when the peer counts as stalled unless it delivers first. All its requests are then hedged.
+    /// Returns the time at which the peer will count as stalled unless it delivers a chunk first. All requests to a
+    /// stalled peer are hedged.
     pub(super) fn stalls_at(&self) -> Option<Instant> {
         let largest = self.throughput.transfer_time(MAX_CHUNK_BYTES as u64, 1);
         let timeout = largest

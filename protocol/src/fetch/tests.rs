@@ -1,4 +1,5 @@
-//! Runs the scheduler against a model network: every want ends once and correctly, in any order of events.
+//! Runs the fetch scheduler against a model network, and checks that every want ends exactly once with the right
+//! result, in any order of events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -147,7 +148,7 @@ fn run(
         }
     }
     assert_eq!(scheduler.open_wants(), 0, "some want never ended");
-    // No behaviour shows this work bound: the counters limit later hedged requests.
+    // The counters must return to zero, or they would limit later hedges. The public API does not expose them.
     assert_eq!((scheduler.in_flight, scheduler.hedges), (0, 0), "the in-flight counters drifted");
     assert!(trace.in_flight.is_empty());
     trace

@@ -1,4 +1,5 @@
-//! State of one want: its rounds of candidates and its requests in flight.
+//! Tracks the search for one chunk (a *want*): which candidate peers remain to be asked, and which requests are in
+//! flight.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +9,8 @@ use std::{
 use super::{CANDIDATES_TIMEOUT, peer::FetchPeer};
 use crate::{PeerId, placement::EXTRA_CANDIDATES};
 
-/// A want waits for a busy peer if that peer is expected to respond this many times sooner than any free peer.
+/// A want waits for a peer whose window is full if that peer is expected to respond this many times sooner than any
+/// peer that is free.
 const MIN_SPEEDUP_TO_WAIT: u32 = 2;
 
 /// A request in flight.
@@ -35,13 +37,13 @@ impl FetchAttempt {
 /// Stage of a want's search for peers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WantStage {
-    /// Waiting for ranked candidates, of which the first `reach` will be tried.
+    /// Waiting for the list of peers nearest to the chunk's key. The first `reach` of them will be tried.
     Locating { until: Instant, reach: usize },
-    /// Trying the first `reach` ranked candidates.
+    /// Trying the `reach` peers nearest to the chunk's key.
     Ranked { reach: usize },
-    /// Waiting for publishers and providers.
+    /// Waiting for the list of publishers and Kademlia providers.
     Widening { until: Instant },
-    /// Trying publishers and providers.
+    /// Trying the publishers and Kademlia providers.
     Widened,
     /// Retrying peers whose session failed.
     Retrying,
@@ -72,7 +74,7 @@ pub(super) struct WantState {
     untried: Vec<PeerId>,
     /// Number of candidates removed from `untried` so far.
     tried: usize,
-    /// Number of ranked candidates requested, or `None` if no more exist.
+    /// Number of nearest peers that the driver was asked for, or `None` if it has no more to offer.
     candidate_limit: Option<usize>,
     /// Peers whose session failed. They are retried once at the end.
     to_retry: Vec<PeerId>,
@@ -88,7 +90,8 @@ impl WantState {
             stage: WantStage::Locating { until, reach: replicas },
             untried: Vec::new(),
             tried: 0,
-            // The first lookup covers two rounds.
+            // The first request for candidates covers the first two rounds: the k nearest peers and the extra
+            // candidates.
             candidate_limit: Some(replicas + EXTRA_CANDIDATES),
             to_retry: Vec::new(),
             seen: Vec::new(),
@@ -97,7 +100,7 @@ impl WantState {
         }
     }
 
-    /// Returns the number of ranked candidates requested.
+    /// Returns the number of nearest peers to ask the driver for.
     pub(super) fn candidate_limit(&self) -> usize {
         self.candidate_limit.unwrap_or(usize::MAX)
     }
@@ -195,8 +198,8 @@ impl WantState {
         &self.untried[..reach]
     }
 
-    /// Picks the fastest peer of the current round that has capacity; ties go to the earlier one. Returns `None` if
-    /// waiting for a busy peer is faster. With `late`, capacity is ignored.
+    /// Picks the fastest peer of the current round whose window is not full; ties go to the earlier candidate. Returns
+    /// `None` if waiting for a busy peer is faster. If `late` is set, windows are ignored.
     fn best_peer(&self, now: Instant, peers: &BTreeMap<PeerId, FetchPeer>, late: bool) -> Option<(PeerId, Duration)> {
         let unknown = FetchPeer::default();
         let eligible = || {
@@ -227,7 +230,8 @@ impl WantState {
         if let Some((peer, _)) = self.best_peer(now, peers, false) {
             return WantAction::Request(peer);
         }
-        // The want waits for busy peers of this round, but skips peers in backoff while other candidates remain.
+        // If a peer of this round is merely busy, wait for it. Peers in backoff are skipped while other candidates
+        // remain.
         let busy =
             self.current_round().iter().any(|id| peers.get(id).is_none_or(|peer| peer.backoff_until().is_none()));
         if busy {
@@ -266,7 +270,8 @@ impl WantState {
         }
     }
 
-    /// Picks a peer for a hedge from the current or next round. Returns it with its expected latency.
+    /// Picks a peer from the current or next round to send a hedged request to. Returns the peer and its expected
+    /// latency.
     pub(super) fn hedge_peer(
         &mut self,
         now: Instant,
@@ -310,7 +315,8 @@ impl WantState {
         self.attempts.push((peer, attempt));
     }
 
-    /// Records a failed session. Ranked candidates, which were reachable when ranked, get one retry.
+    /// Records that the session with `peer` failed. A peer that was chosen by distance is retried once at the end,
+    /// because it was reachable when it was chosen.
     pub(super) fn on_failure(&mut self, peer: PeerId) {
         if matches!(self.stage, WantStage::Ranked { .. }) && !self.to_retry.contains(&peer) {
             self.to_retry.push(peer);

@@ -1,4 +1,4 @@
-//! A manifest entry: a chunk's codec, multihash and length, in 40 bytes (`SPEC.md`, "Manifests").
+//! Encodes a manifest entry, which holds a chunk's codec, multihash and length in 40 bytes (`SPEC.md`, "Manifests").
 
 use crate::{ChunkRef, Cid, Codec, MAX_CHUNK_BYTES, Multihash, cid::MULTIHASH_BYTES};
 

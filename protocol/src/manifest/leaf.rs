@@ -1,4 +1,4 @@
-//! A leaf of a manifest: up to 128 entries in strictly ascending order of their keys.
+//! Decodes a leaf of a manifest, which holds up to 128 entries in strictly ascending key order.
 
 use super::{ENTRY_BYTES, LEAF_ENTRIES, MalformedManifest};
 use crate::{ChunkRef, Key};

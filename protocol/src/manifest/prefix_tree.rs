@@ -1,8 +1,9 @@
-//! Manifests as prefix trees over the keys, in which a changed entry changes only the nodes above it (`SPEC.md`,
-//! "Prefix trees").
+//! Stores a manifest as a prefix tree over the chunks' keys, so that changing an entry changes only the nodes on its
+//! path to the root (`SPEC.md`, "Prefix trees").
 //!
-//! A node of level j is a largest region of the keyspace with at most [`capacity`]`(j)` entries. It links to the nodes
-//! of level j − 1 in that region, so a set of entries has exactly one tree.
+//! A *region* is the set of keys that share a bit prefix. A node of level j covers a maximal region that has at most
+//! [`capacity`]`(j)` entries, and links to the nodes of level j − 1 within that region. Leaves have level 0. A given
+//! set of entries therefore has exactly one tree.
 
 mod diff;
 mod edit;
@@ -19,21 +20,23 @@ use crate::{Key, replication::KeyRange};
 
 /// Maximum number of entries in a leaf. `docs/dev/versions.md` compares this and [`LEVEL_BITS`] with larger values.
 const LEAF_CAPACITY: u64 = 64;
-/// Each level holds 2^4 times as many entries as the level below.
+/// Base-2 logarithm of the growth per level: a node covers up to 2^4 times as many entries as a node of the level
+/// below.
 const LEVEL_BITS: u8 = 4;
 
-/// Returns the maximum number of entries under a node of `level`, which is at most 7.
+/// Returns the maximum number of entries under a node of `level`. The level must be at most 7.
 const fn capacity(level: u8) -> u64 {
     LEAF_CAPACITY << (LEVEL_BITS * level)
 }
 
-/// Returns the first 64 bits of a key, which determine its regions.
+/// Returns the *position* of a key: its first 64 bits, which determine the regions that contain it.
 fn position(key: &Key) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = key.0;
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// The keys that share their first `bits` bits (at most 64) with `start`, whose other bits are zero.
+/// A region of the keyspace: the keys whose first `bits` bits (at most 64) equal those of `start`. The remaining bits
+/// of `start` are zero.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct PrefixRegion {
     start: u64,

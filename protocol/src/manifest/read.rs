@@ -1,4 +1,4 @@
-//! Reads a key range of a manifest. The caller fetches the chunks.
+//! Reads the entries in a key range from a flat manifest. The caller fetches the chunks.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -168,7 +168,8 @@ impl ManifestReader {
         let (low, high) = search.bounds();
         let leaf = match self.unreadable_range(guess) {
             None => guess,
-            // Unreadable ranges never touch, so the adjacent leaf can be probed.
+            // Adjacent unreadable ranges are merged, so the leaf next to a range is not known to be unreadable and can
+            // be probed.
             Some(skipped) if skipped.end < high => skipped.end,
             Some(skipped) if skipped.start > low => skipped.start - 1,
             Some(_) => {

@@ -1,5 +1,6 @@
-//! Finds the first leaf of a range by interpolation, because keys are uniform hashes, with bisection as a fallback
-//! (Perl, Itai and Avni, "Interpolation search: a log log N search", 1978).
+//! Finds the leaf of a flat manifest in which a key range starts. Keys are uniformly distributed hashes, so the search
+//! uses interpolation, with bisection as a fallback (Perl, Itai and Avni, "Interpolation search: a log log N search",
+//! 1978).
 
 use super::LEAF_ENTRIES;
 use crate::Key;
@@ -58,7 +59,8 @@ impl LeafSearch {
         self.after
     }
 
-    /// Narrows the bounds with a probed leaf's first and last keys. The bounds shrink for any keys.
+    /// Narrows the bounds with a probed leaf's first and last keys. The bounds shrink whatever the keys are, so the
+    /// search always ends.
     pub(super) fn narrow(&mut self, leaf: u64, first: Key, last: Key) {
         self.probes = self.probes.saturating_add(1);
         if last < self.from {

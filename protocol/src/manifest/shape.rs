@@ -1,4 +1,5 @@
-//! Layout of a manifest's tree. The entry count determines every node's position, links, length and sizes.
+//! Computes the tree layout of a flat manifest. The entry count alone determines every node's position, number of
+//! links, length and sizes.
 
 use std::{collections::HashSet, ops::Range};
 

@@ -1,4 +1,4 @@
-//! Lists the chunks that make up a manifest, from the links in its inner nodes.
+//! Lists the chunks in which a flat manifest is itself stored, by following the links in its inner nodes.
 
 use super::{
     MAX_MALFORMED, MalformedManifest, ManifestLink, ManifestRef, ManifestShape, ManifestStep, TreePosition,
@@ -6,9 +6,9 @@ use super::{
 };
 use crate::{Chunk, ChunkRef, Key};
 
-/// Lists a manifest's own chunks in a key range. They are stored and placed like any chunk, but no manifest lists them.
-/// Reads all inner nodes and no leaves. Used like [`ManifestReader`](super::ManifestReader), except that entries ascend
-/// only within a step.
+/// Lists the chunks in which a manifest is itself stored, limited to a key range. They are stored and placed like any
+/// chunk, but no manifest lists them. The walker reads all inner nodes and no leaves. It is used like
+/// [`ManifestReader`](super::ManifestReader), except that entries ascend only within a step.
 #[derive(Debug)]
 pub struct ManifestWalker {
     shape: ManifestShape,

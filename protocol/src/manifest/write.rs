@@ -29,12 +29,13 @@ pub enum ManifestWriteError {
 /// Streaming manifest writer. Buffers one leaf and one node's links per level: under 200 KiB.
 #[derive(Debug)]
 pub struct ManifestWriter {
-    /// The leaf that is being filled, never full between calls. For a prefix tree, the entries of an inline listing.
+    /// For a flat manifest, the leaf that is being filled, which is never full between calls. For a prefix tree, the
+    /// first entries, which are kept in case the listing is small enough to be inline.
     leaf: Vec<ChunkRef>,
     last: Option<Key>,
     entries: u64,
     builder: FileBuilder,
-    /// Takes the place of `builder` for a prefix tree.
+    /// The writer that is used instead of `builder` if the manifest is a prefix tree.
     tree: Option<PrefixTreeWriter>,
 }
 

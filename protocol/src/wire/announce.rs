@@ -1,4 +1,5 @@
-//! The gossip payload: one signed publication (`SPEC.md`, "Gossip").
+//! Encodes and decodes gossip messages, each of which carries one signed publication or membership note (`SPEC.md`,
+//! "Gossip").
 
 use crate::catalogue::{InvalidPublication, SignedPublication};
 
@@ -10,7 +11,7 @@ pub fn encode(publication: &SignedPublication) -> Vec<u8> {
     encode_bytes(publication.bytes())
 }
 
-/// Encodes the gossip payload for a signed publication or roster note.
+/// Encodes the gossip payload for a signed publication or membership note.
 pub fn encode_bytes(signed: &[u8]) -> Vec<u8> {
     [&[FORMAT], signed].concat()
 }

@@ -1,7 +1,7 @@
 //! Frames of the audit protocol `/p2p-node/<network>/audit/<version>` (`SPEC.md`, "Audits").
 //!
-//! Both sides start with a greeting. The opener then sends one request at a time: COMPARE is answered by COMPARED,
-//! PROVE by PROOFS. The acceptor keeps no state between requests.
+//! Both sides start with a handshake. The opener of the stream then sends one request at a time: `COMPARE` is answered
+//! by `COMPARED`, and `PROVE` by `PROOFS`. The acceptor keeps no state between requests.
 
 use bytes::Bytes;
 
@@ -22,8 +22,8 @@ use crate::{
 pub const MAX_MESSAGE_BYTES: usize = 8 * 1024;
 /// Maximum number of chunks in a PROVE request.
 pub const MAX_PROOFS: usize = REQUEST_KEYS;
-/// Chunk bytes after which the acceptor ends a response. It always proves the first chunk, and reads at most this much
-/// plus one chunk.
+/// Number of chunk bytes after which the acceptor stops adding proofs to a response. It always proves the first chunk,
+/// and reads at most this much plus one chunk.
 pub const PROOF_BUDGET_BYTES: u64 = 8 * 1024 * 1024;
 
 const COMPARE: u8 = 0x10;
@@ -32,7 +32,7 @@ const PROVE: u8 = 0x20;
 const PROOFS: u8 = 0x21;
 /// Size of a PROOFS row: a presence flag and the proof.
 const ROW_BYTES: usize = 1 + PROOF_BYTES;
-/// State in COMPARED: the two sides' catalogues or ranges differ.
+/// Value of the state byte in a `COMPARED` frame which means that the two sides' catalogues or key ranges differ.
 const DIVERGED: u8 = 1;
 
 /// A frame of the audit protocol.
@@ -51,7 +51,7 @@ pub enum AuditFrame {
     },
     /// Response to `Compare`.
     Compared {
-        /// Number of chunks in the acceptor's whole assignment that it still has to fetch.
+        /// Number of chunks that are assigned to the acceptor, in any key range, and that it still has to fetch.
         missing: u32,
         /// The reconciliation response, or `None` if the acceptor's catalogue or range differs or is not ready.
         message: Option<Bytes>,

@@ -1,8 +1,9 @@
 //! Messages that detect two running machines with the same identity (`SPEC.md`, "Copies of an identity").
 //!
 //! Each process sends a random run id to its connected peers. A peer that receives two run ids from one peer id
-//! forwards them, and each process signs the other's. This needs the same key and overlapping lifetimes, so a restart
-//! is never mistaken for a duplicate, and no peer can fake a duplicate.
+//! forwards each to the other process, and each process signs the other's run id. Such a signature requires the same
+//! private key and overlapping lifetimes, so a restart is never mistaken for a duplicate, and no other peer can fake a
+//! duplicate.
 
 use libp2p_identity::{Keypair, PublicKey};
 
@@ -24,7 +25,7 @@ const LEFT: u8 = 4;
 const STOPPED: u8 = 1;
 const MOVED: u8 = 2;
 
-/// A running process with an identity.
+/// One running process that uses a peer identity.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct IdentityInstance {
     /// Run id of the process.
@@ -36,7 +37,8 @@ pub struct IdentityInstance {
 }
 
 impl IdentityInstance {
-    /// Returns whether this instance, rather than `other`, must stop publishing. Exactly one of any group continues.
+    /// Returns whether this instance, rather than `other`, must stop publishing. The order is total, so exactly one of
+    /// any group of duplicates continues.
     pub fn yields_to(&self, other: &Self) -> bool {
         let rank = |of: &Self| (of.stopped, of.moved, of.run);
         rank(self) > rank(other)
@@ -86,7 +88,7 @@ pub enum IdentityFrame {
     Meet(RunId),
     /// A proof from the opener, or the other process's proof forwarded by the acceptor.
     Proof(DuplicateProof),
-    /// The acceptor is no longer connected to that process.
+    /// The acceptor is no longer connected to the process with this run id.
     Left(RunId),
 }
 

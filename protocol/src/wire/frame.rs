@@ -9,9 +9,11 @@ pub const HEADER_BYTES: usize = 9;
 pub const HANDSHAKE: u8 = 0x01;
 /// Kind of the response to a frame that is not understood. It carries that frame's (first) request id.
 pub const UNSUPPORTED: u8 = 0x7f;
-/// Maximum payload bytes of a greeting or UNSUPPORTED. Fields appended by later versions are ignored.
+/// Maximum payload bytes of a handshake or `UNSUPPORTED` frame. The limit leaves space for fields that later versions
+/// append, which this version ignores.
 pub const EXTENSIBLE_LIMIT: u32 = 256;
-/// Maximum payload bytes of an unknown kind: the size of a catch-up frame, and cheap to skip.
+/// Maximum payload bytes of a frame of an unknown kind. It equals the limit for catalogue sync frames, and is cheap to
+/// skip.
 pub const UNKNOWN_LIMIT: u32 = 64 * 1024;
 
 /// Header that precedes a frame's payload.

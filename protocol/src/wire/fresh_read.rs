@@ -1,5 +1,5 @@
-//! Payloads of ASK and TOLD: a node's versions of a name and its known storing peers (`SPEC.md`, "Fresh names").
-//! [`crate::fresh`] explains their use.
+//! Encodes the `ASK` and `TOLD` frames, with which a node asks a peer for its versions of a name and for the storing
+//! peers that it knows (`SPEC.md`, "Fresh names"). [`crate::fresh`] explains the quorum reads that use them.
 
 use bytes::Bytes;
 use libp2p_identity::PeerId;
@@ -20,7 +20,8 @@ const MEMBER_BYTES: usize = PEER_BYTES + 4 + 1;
 
 /// ASK flag: the requester is a storing peer.
 const STORES: u8 = 1;
-/// Member flag: the member has been complete at some time.
+/// Member flag: the member has at some time been *complete*, which means synchronised with enough peers to count in
+/// quorums.
 const COMPLETE: u8 = 1;
 
 /// Payload of an ASK frame.
@@ -34,12 +35,12 @@ pub struct FreshRequest {
     pub name: Option<NameQuery>,
 }
 
-/// What a requester knows already, so that the response need not repeat it.
+/// Hashes of what the requester already knows, so that the response can omit what is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StateDigest {
-    /// See [`QuorumMembers::digest`](crate::fresh::QuorumMembers::digest).
+    /// Hash of the requester's set of members. See [`QuorumMembers::digest`](crate::fresh::QuorumMembers::digest).
     pub members: Fingerprint,
-    /// That of its whole catalogue. A responder with the same sends no versions.
+    /// Fingerprint of the requester's whole catalogue. A responder with the same fingerprint sends no versions.
     pub catalogue: Fingerprint,
 }
 
@@ -68,13 +69,15 @@ pub struct NameQuery {
 /// Payload of a TOLD frame: the responder's state, members and entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FreshResponse {
-    /// Whether the responder is complete ([`crate::fresh`]) after merging the requester's members.
+    /// Whether the responder, after merging the requester's members, is *complete*: synchronised with enough peers for
+    /// its answer to count in a quorum ([`crate::fresh`]).
     pub complete: bool,
     /// Whether the responder has all of its own publications.
     pub has_own_history: bool,
     /// Whether the responder is a storing peer.
     pub stores: bool,
-    /// Whether requested entries did not fit. A truncated response does not count as an answer.
+    /// Whether some requested entries did not fit in the frame. A truncated response does not count towards the read
+    /// quorum.
     pub truncated: bool,
     /// Other storing peers known to the responder, at most [`MAX_MEMBERS`].
     pub members: Vec<ReportedMember>,

@@ -1,5 +1,5 @@
-//! Framing shared by the request/response protocols. Both sides start with a greeting, then the opener sends one
-//! request at a time (`SPEC.md`, "Catch-up" and "Audits").
+//! Framing shared by the request/response protocols. Both sides start with a handshake, then the opener of the stream
+//! sends one request at a time (`SPEC.md`, "Catch-up" and "Audits").
 
 use bytes::Bytes;
 
@@ -13,10 +13,10 @@ pub trait SessionFrame: Sized + PartialEq {
     /// The answer to a request that is not understood.
     const UNSUPPORTED: Self;
 
-    /// Creates the greeting that each side sends first (request 0).
+    /// Creates the handshake frame that each side sends first (request 0).
     fn handshake(hello: Hello) -> Self;
 
-    /// Returns the content if this frame is a greeting.
+    /// Returns the version and features if this frame is a handshake.
     fn as_handshake(&self) -> Option<Hello>;
 
     /// Returns the maximum payload bytes for `kind`, or `None` if it is unknown.
@@ -36,7 +36,7 @@ pub trait SessionFrame: Sized + PartialEq {
     fn encode(&self, request: u32) -> Vec<u8> {
         let mut out = vec![0; HEADER_BYTES];
         let kind = self.encode_payload(&mut out);
-        // No frame approaches 4 GiB, and the receiver would reject it.
+        // The length always fits in practice. If it did not, the receiver would reject the saturated value.
         let length = u32::try_from(out.len() - HEADER_BYTES).unwrap_or(u32::MAX);
         out[..HEADER_BYTES].copy_from_slice(&FrameHeader { kind, request, length }.encode());
         out
@@ -57,7 +57,7 @@ pub enum SessionFrameError {
     Malformed(&'static str),
 }
 
-/// Decodes a greeting's payload, ignoring fields appended by later versions.
+/// Decodes the payload of a handshake, ignoring fields appended by later versions.
 pub(super) fn read_handshake(payload: &[u8]) -> Result<Hello, SessionFrameError> {
     let hello = payload.split_first_chunk().and_then(|(hello, _)| Hello::decode(*hello));
     hello.ok_or(SessionFrameError::Malformed("no greeting"))
@@ -79,7 +79,7 @@ pub(super) fn decode_whole<T: SessionFrame>(bytes: &[u8]) -> Result<T, SessionFr
 pub(super) fn round_trips_or_fails<T: SessionFrame>(kind: u8, bytes: &[u8]) -> bool {
     let _ = decode_whole::<T>(bytes);
     match T::decode(kind, Bytes::copy_from_slice(bytes)) {
-        // Greetings and UNSUPPORTED are exempt, because decoding drops their trailing data.
+        // Handshakes and `UNSUPPORTED` need not round-trip, because decoding drops their trailing data.
         Ok(frame) if frame.as_handshake().is_none() && frame != T::UNSUPPORTED => {
             frame.encode(7)[HEADER_BYTES..] == *bytes
         }

@@ -1,7 +1,9 @@
-//! Frames of the catch-up protocol `/p2p-node/<network>/catalogue/<version>` (`SPEC.md`, "Catch-up").
+//! Frames of the catalogue sync (anti-entropy) protocol `/p2p-node/<network>/catalogue/<version>` (`SPEC.md`,
+//! "Catch-up").
 //!
-//! Both sides start with a greeting. The opener then sends one request at a time: RECONCILE is answered by DIFFERENCE,
-//! WANT by ENTRIES, PUSH by TAKEN, ASK by TOLD. Neither side buffers more than one frame.
+//! Both sides start with a handshake. The opener of the stream then sends one request at a time: `RECONCILE` is
+//! answered by `DIFFERENCE`, `WANT` by `ENTRIES`, `PUSH` by `TAKEN`, and `ASK` by `TOLD`. Neither side buffers more
+//! than one frame.
 
 use bytes::Bytes;
 
@@ -13,10 +15,11 @@ use super::{
 };
 use crate::{catalogue::MAX_ENTRY_BYTES, reconcile::ItemId};
 
-/// Maximum payload size: 65,536 entries take a few hundred round trips, and a buffer per session stays cheap. Unknown
-/// kinds have the same limit, so one buffer fits any frame.
+/// Maximum payload size of a frame. At this size, syncing 65,536 publications takes a few hundred round trips, and one
+/// buffer per session stays cheap. Frames of unknown kinds have the same limit, so one buffer fits any frame.
 pub const MAX_PAYLOAD_BYTES: usize = UNKNOWN_LIMIT as usize;
-/// Maximum number of ids in a WANT: twice the average capacity of an ENTRIES frame.
+/// Maximum number of ids in a `WANT` frame. It is twice the number of publications that an `ENTRIES` frame holds on
+/// average.
 pub const MAX_WANT_IDS: usize = 512;
 
 const RECONCILE: u8 = 0x10;
@@ -31,14 +34,14 @@ const TOLD: u8 = 0x41;
 const ASK_BRIEFLY: u8 = 0x48;
 const MEMBERS_DIFFER: u8 = 0x49;
 
-/// A frame of the catch-up protocol.
+/// A frame of the catalogue sync protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogueSyncFrame {
     /// The first frame from each side (request 0).
     PeerHandshake(Hello),
-    /// A set reconciliation request.
+    /// A set reconciliation request for the set of publications.
     Reconcile(Bytes),
-    /// The same for the set of roster notes.
+    /// A set reconciliation request for the set of membership notes.
     ReconcileNotes(Bytes),
     /// Response to `Reconcile` and `ReconcileNotes`.
     Difference(Bytes),
@@ -53,13 +56,13 @@ pub enum CatalogueSyncFrame {
     },
     /// Signed publications that the receiver lacks, unverified.
     Push(Vec<Bytes>),
-    /// Number of publications in a PUSH that the receiver retains and has on disk.
+    /// Response to `Push`: the number of pushed publications that the receiver retains and has on disk.
     Taken(u16),
     /// Requests the receiver's versions of a name and its known storing peers.
     Ask(FreshRequest),
-    /// Like `Ask`, with a digest in place of the members. Its `Told` lists none either.
+    /// Like `Ask`, but with a digest instead of the list of members. The `Told` response omits its list of members too.
     AskBriefly(StateDigest, FreshRequest),
-    /// Response to `AskBriefly`: the lists are needed.
+    /// Response to `AskBriefly` if the digests of the members differ. The requester must send a full `Ask`.
     MembersDiffer,
     /// Response to `Ask` and `AskBriefly`.
     Told(FreshResponse),
@@ -213,7 +216,7 @@ pub(super) fn take_entries(mut payload: Bytes) -> Result<Vec<Bytes>, SessionFram
             return Err(SessionFrameError::Malformed("truncated entry length"));
         };
         let length = usize::from(u16::from_be_bytes(length));
-        // Empty entries would let a frame claim tens of thousands of them.
+        // Empty entries are rejected, because one frame could otherwise hold tens of thousands of them.
         if length == 0 || length > MAX_ENTRY_BYTES || payload.len() < 2 + length {
             return Err(SessionFrameError::Malformed("invalid entry length"));
         }

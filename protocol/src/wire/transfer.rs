@@ -1,7 +1,7 @@
 //! Messages of the chunk transfer protocol `/p2p-node/<network>/transfer/1` (`SPEC.md`, "Chunk transfer").
 //!
-//! Both sides start with a [`PeerHandshake`]; the opener then sends requests. A batch of n uses the wrapping request ids
-//! `request .. request + n`, which are answered individually, in any order.
+//! Both sides start with a [`PeerHandshake`]; the opener of the stream then sends requests. A request for a batch of n
+//! chunks uses the wrapping request ids `request .. request + n`, which are answered individually, in any order.
 
 use bytes::{BufMut as _, Bytes};
 use libp2p_identity::PeerId;
@@ -26,7 +26,8 @@ pub const MAX_HAVES: usize = 1024;
 pub const MAX_OFFERS: usize = 256;
 /// Maximum number of chunks in a [`TransferMessage::PutAll`].
 pub const MAX_PUTS: usize = MAX_OFFERS;
-/// Maximum number of chunks in a [`TransferMessage::Renew`]: one page of the chunks that an add has sent.
+/// Maximum number of chunks in a [`TransferMessage::Renew`]. A long-running `add` renews the chunks that it has sent in
+/// pages of this size.
 pub const MAX_RENEWALS: usize = 1024;
 /// Maximum length of the reason in a [`TransferMessage::Refused`].
 pub const MAX_REASON_BYTES: usize = 256;
@@ -69,9 +70,11 @@ pub struct PeerHandshake {
     pub storing: bool,
     /// Whether the peer is full: set above 95 % of its capacity, cleared below 85 %.
     pub full: bool,
-    /// Whether its disk hangs or returns errors. It also says `full` while it cannot write, to get no more chunks.
+    /// Whether the peer's disk hangs or returns errors. While the peer cannot write, it also sets `full`, so that it is
+    /// sent no more chunks.
     pub failing: bool,
-    /// Whether the peer is draining. Its chunks can be fetched but do not count as replicas.
+    /// Whether the peer is draining, that is, handing over its replicas before it leaves. Its chunks can be fetched but
+    /// do not count as replicas.
     pub draining: bool,
     /// Total storage capacity.
     pub capacity_bytes: u64,
@@ -94,7 +97,7 @@ pub enum TransferMessage {
     /// The first frame from each side (request 0), and the response to [`Greet`](Self::Greet). The opener also sends it
     /// when its status changes, and gets no response.
     PeerHandshake(PeerHandshake),
-    /// Asks for a fresh greeting.
+    /// Asks the peer for its current status; answered by a `PeerHandshake`.
     Greet,
     /// Asks for chunks, 1 to [`MAX_WANTS`]; each is answered by `Chunk` or `Missing`.
     Want(Vec<Multihash>),
@@ -120,24 +123,27 @@ pub enum TransferMessage {
     NoSpace,
     /// The chunk is refused for the given reason.
     Refused(String),
-    /// Asks the peer to keep 1 to [`MAX_RENEWALS`] chunks as if they had just been put; answered by a single `Renewed`.
+    /// Asks the peer to restart the grace period of 1 to [`MAX_RENEWALS`] chunks, as if they had just been put;
+    /// answered by a single `Renewed`.
     Renew(Vec<Multihash>),
     /// For each chunk of a `Renew`, in order: whether it is held and the renewal is on disk.
     Renewed(Vec<bool>),
     /// Asks the receiver to fetch a chunk from the given peer and store it; answered like `Put`, or by `Missing` if the
     /// fetch fails.
     Take(PeerId, ChunkRef),
-    /// Hands back one acknowledgement of each chunk, because its write has failed; answered by a `PeerHandshake`.
+    /// Releases one acknowledgement (`Kept` or `Renewed`) of each chunk, because the write that needed the chunks has
+    /// failed. The receiver may then delete them before their grace period ends. Answered by a `PeerHandshake`.
     GiveUp {
-        /// Time since the oldest of these acknowledgements.
+        /// Seconds since the sender received the oldest of the released acknowledgements.
         age_seconds: u32,
         /// 1 to [`MAX_RENEWALS`] chunks.
         hashes: Vec<Multihash>,
     },
-    /// Like `Put`, for a chunk that a removal needs and that no machine had room for.
+    /// Like `Put`, but the receiver may exceed its capacity. Used for the directory and manifest chunks that a removal
+    /// writes, when no machine has free space.
     PutInReserve(Cid, Bytes),
     /// Sends 1 to [`MAX_PUTS`] chunks with their [payloads](crate::Chunk::payload); each is answered like a `Put`.
-    /// Together they unpack to at most [`MAX_CHUNK_BYTES`].
+    /// Their uncompressed sizes add up to at most [`MAX_CHUNK_BYTES`].
     PutAll(Vec<(ChunkRef, Bytes)>),
     /// The frame starting at this request id was not understood, and none of it was processed.
     Unsupported,
@@ -171,7 +177,7 @@ pub const fn carries_chunk(kind: u8) -> bool {
     matches!(kind, CHUNK | COMPRESSED | PUT | PUT_IN_RESERVE | PUT_ALL)
 }
 
-/// Returns whether the opener of a stream may send a frame of `kind` after its greeting.
+/// Returns whether the opener of a stream may send a frame of `kind` after its handshake.
 pub const fn is_request(kind: u8) -> bool {
     matches!(kind, HANDSHAKE | GREET | WANT | HAVE | OFFER | PUT | RENEW | TAKE | GIVE_UP | PUT_IN_RESERVE | PUT_ALL)
 }
@@ -238,7 +244,7 @@ impl TransferMessage {
             Self::Chunk(bytes) | Self::Compressed(bytes) => payload = bytes.clone(),
             Self::PutAll(chunks) => {
                 for (entry, bytes) in chunks {
-                    // Only the last payload is returned.
+                    // Only the last payload is returned to the caller, so each earlier payload is copied into `out`.
                     out.extend_from_slice(&payload);
                     encode_offer(entry, out);
                     out.put_u32(bytes.len() as u32);

@@ -1,14 +1,15 @@
 //! Protocol versions, protocol names and version negotiation (`SPEC.md`, "How this may change").
 
-/// Feature bit of a node that reads prefix-tree manifests.
+/// Feature bit: the node can read manifests that are prefix trees.
 pub const PREFIX_TREES: u64 = 1;
-/// Feature bit of a node that obeys a timeline's setting of copies.
+/// Feature bit: the node obeys a setting that changes the number of copies for all versions of a name (its timeline).
 pub const COPY_SETTINGS: u64 = 2;
-/// Feature bit of a node that takes compressed chunks, and several chunks in one frame.
+/// Feature bit: the node accepts compressed chunks, and several chunks in one frame.
 pub const PACKED_CHUNKS: u64 = 4;
-/// Feature bit of a node that compares roster notes, and takes a digest in place of a list of members.
+/// Feature bit: the node synchronises membership notes, and accepts a digest instead of a list of members.
 pub const MEMBER_LIST: u64 = 8;
-/// Feature bit of a transfer greeting, set only while the node has indexed all keys and so can stand in at any rank.
+/// Feature bit in the transfer handshake, set only while the node has indexed the whole keyspace. Such a node can hold
+/// a replica in place of a full peer, however far it is from the chunk's key.
 pub const ALL_KEYS: u64 = 16;
 
 /// The versions of a protocol that a node accepts: the newest and its predecessor, if any.
@@ -40,11 +41,11 @@ impl VersionRange {
 pub struct ProtocolSupport {
     /// Versions of the chunk transfer protocol.
     pub transfer: VersionRange,
-    /// Versions of the catch-up protocol.
+    /// Versions of the catalogue sync protocol.
     pub catalogue: VersionRange,
     /// Versions of the audit protocol.
     pub audit: VersionRange,
-    /// Feature bits offered in greetings.
+    /// Feature bits offered in handshakes.
     pub features: u64,
 }
 
@@ -88,15 +89,15 @@ impl ProtocolNames {
         self.names.iter().any(|(_, name)| advertised.contains(name))
     }
 
-    /// Yields the versions to try with a peer, newest first: the shared versions, or all if it advertises none, because
-    /// its list may not have arrived yet.
+    /// Yields the versions to try with a peer, newest first. These are the versions that both sides support. If the
+    /// peer advertises none of them, all versions are tried, because its protocol list may not have arrived yet.
     pub fn to_try(&self, advertised: &[String]) -> impl Iterator<Item = (u8, &str)> {
         let known = self.is_supported_by(advertised);
         self.names().filter(move |(_, name)| !known || advertised.iter().any(|other| other == name))
     }
 }
 
-/// The version and features at the start of every greeting.
+/// The version and features at the start of every handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Hello {
     /// The sender's newest version of the protocol, at least 1. The stream's protocol name determines the version in

@@ -50,7 +50,8 @@ fn departures_move_only_the_lost_bytes() {
 
 #[test]
 fn expected_losses_match_the_markov_model() {
-    // One failure in ten days, repair takes a tenth of a day, three copies: 3 × 0.1 × 0.01².
+    // With three copies, one failure per ten days and a repair time of a tenth of a day, the loss rate per chunk and
+    // day is 3 × 0.1 × 0.01².
     let expected = expected_losses(1e6, 10.0, 3, 0.1, 0.1);
     assert!((expected / (1e7 * 3.0 * 0.1 * 1e-4) - 1.0).abs() < 1e-9, "{expected}");
     assert_eq!(expected_losses(10.0, 1.0, 1, 0.5, 7.0), 5.0, "a single copy is lost with its node");

@@ -1,4 +1,4 @@
-//! Scenarios for entries with several versions, which are indexed by their differences.
+//! Scenarios for publications with several versions, which nodes index by the differences between their manifests.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use p2p_simulator::{
 
 use crate::steps::{HOUR, MINUTE, apply, held, live, settle, wait};
 
-/// Creates a connected network in which node 0 has published a prefix tree with two copies.
+/// Creates a connected network in which node 0 has published content with two copies and a prefix-tree manifest.
 fn network(nodes: usize, chunks: usize, seed: u64) -> World {
     let mut world = crate::steps::network(nodes, seed, quick_settings());
     apply(&mut world, TraceEvent::UsePrefixTrees);
@@ -43,7 +43,8 @@ fn new_version_writes_only_the_rows_of_the_difference() {
         let new = live(&world);
         let difference = old.symmetric_difference(&new).count() as u64;
         assert!((1..30).contains(&difference), "{difference} chunks differ");
-        // Each node writes it when the new version comes and when the old one goes. The pin writes it once.
+        // Each of the four nodes writes the differing rows twice: when the new version is added and when the old one is
+        // removed. The pin writes them once more.
         assert_eq!(world.stats.row_writes - before.row_writes, (4 * 2 + 1) * difference);
         assert_eq!(world.stats.unsent - before.unsent, old.intersection(&new).count() as u64);
     }
@@ -84,7 +85,7 @@ fn versions_with_reused_numbers_leave_nothing() {
     edit(&mut world, 2, Edit::new(10, 9));
     apply(&mut world, TraceEvent::BackUp(0));
     edit(&mut world, 3, Edit::new(10, 9));
-    // Two outdated nodes agree on versions whose numbers are already taken.
+    // Two outdated nodes, cut off from the rest, agree on versions whose numbers are already in use elsewhere.
     apply(&mut world, TraceEvent::Partition(vec![1, 2]));
     apply(&mut world, TraceEvent::RestoreBackup(0));
     apply(&mut world, TraceEvent::Join);

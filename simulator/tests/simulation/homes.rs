@@ -1,4 +1,4 @@
-//! Homes: unequal disks, sleeping laptops, archives and machines of an older release.
+//! Scenarios for home networks, with unequal disks, sleeping laptops, archives and machines that run an older release.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use crate::steps::{HOUR, MINUTE, apply, held, wait};
 const DESKTOP: NodeTraits = NodeTraits { is_archive: false, is_laptop: false, is_old: false };
 const LAPTOP: NodeTraits = NodeTraits { is_laptop: true, ..DESKTOP };
 
-/// Returns a home of these machines, each with room for so many chunks, in which the first has added 300.
+/// Creates a home network of `machines`, each given with its capacity in chunks. The first machine has added 300
+/// chunks.
 fn home(machines: &[(NodeTraits, u64)], copies: u8) -> World {
     let mut world = World::new(1, home_settings());
     for (traits, chunks) in machines {

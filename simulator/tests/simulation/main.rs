@@ -1,4 +1,4 @@
-//! Runs simulated networks through scripted and seeded histories.
+//! Runs simulated networks through scripted scenarios and seeded random traces.
 
 mod churn;
 mod histories;

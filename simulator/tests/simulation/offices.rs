@@ -1,4 +1,4 @@
-//! Offices: large disks among small ones, and machines that come and go.
+//! Scenarios for office networks, with a few large disks among many small ones, and machines that join and leave.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ fn year_loses_nothing_and_grows_with_no_machine_that_has_gone() {
     let winter = days[359];
     println!("{spring:?}\n{winter:?}");
     assert!(days.iter().all(|day| day.entries <= 45 && day.tracked < 40));
-    // Each of the 30 machines that were replaced meanwhile leaves its note.
+    // Each of the 30 machines that were replaced between the two days adds one permanent departure note.
     assert!(winter.notes <= spring.notes + 30 + 10);
     assert!(winter.rows * 10 <= spring.rows * 11 && winter.bytes * 10 <= spring.bytes * 12);
 }

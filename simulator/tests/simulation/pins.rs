@@ -78,7 +78,7 @@ fn unpinned_published_chunks_stay_cached() {
     apply(&mut world, TraceEvent::Unpin(5, 0));
     settle(&mut world);
     assert_eq!((pinned(&world, 5), held(&world, 5), world.stats.freed), (0, all.clone(), 0));
-    // The cached copies can replace all other copies.
+    // The cached copies alone are enough to restore the content after all other disks are wiped.
     world.protect_last_copy = false;
     for node in (0..40).filter(|node| *node != 5) {
         apply(&mut world, TraceEvent::Wipe(node));
@@ -95,7 +95,7 @@ fn a_pinned_name_follows_its_versions_and_ends_with_it() {
     apply(&mut world, TraceEvent::Pin(6, 0, false));
     wait(&mut world, HOUR);
     assert_eq!((pinned(&world, 5), pinned(&world, 6)), (first.len(), first.len()));
-    // The pin also follows a version published while the node was away.
+    // The pin also follows a version published while the node was offline.
     for away in [false, true] {
         if away {
             apply(&mut world, TraceEvent::Stop(5));

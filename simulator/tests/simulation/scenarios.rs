@@ -53,7 +53,8 @@ fn a_power_cut_of_four_of_ten_moves_nothing() {
     add(&mut world, 0, 300, 3);
     wait(&mut world, HOUR);
     (4..8).for_each(|node| apply(&mut world, TraceEvent::Stop(node)));
-    // The outage lasts four repair delays, but so many absent peers extend the delay.
+    // The outage lasts four times the normal repair delay, but the delay is extended when this many peers are offline
+    // at once.
     wait(&mut world, HOUR);
     (4..8).for_each(|node| apply(&mut world, TraceEvent::Start(node)));
     wait(&mut world, 12 * HOUR);
@@ -95,7 +96,8 @@ fn data_survives_four_of_seven_departing_in_turn() {
     for node in 0..4 {
         apply(&mut world, TraceEvent::Depart(node));
         assert!(world.nodes[node].departed);
-        // Two of five peers away at once would make the delay eight times as long.
+        // Wait for repair before the next departure, because two of five peers offline at once would make the repair
+        // delay eight times as long.
         wait(&mut world, 3 * HOUR);
         assert_eq!((world.stats.lost, missing(&world)), (0, 0), "after {node}");
     }
@@ -167,7 +169,8 @@ fn disk_that_refuses_below_capacity_causes_no_query_storm() {
     assert!(asked > 24 && asked < 24 * 6 * 3 * 2, "{asked} queries");
 }
 
-/// Deletion waits for catch-ups, so removed chunks stay while the other side may still reference them.
+/// Garbage collection waits for a catalogue sync with every storing peer, so removed chunks stay while the other side
+/// of a partition may still reference them.
 #[test]
 fn long_partition_copies_only_new_content_after_healing() {
     let settings = quick_settings();
@@ -228,7 +231,7 @@ fn lying_peer_causes_no_eviction_of_honest_copies() {
 fn cached_copy_stays_if_holders_silently_lost_theirs() {
     let mut world = network(10, 15, quick_settings());
     add(&mut world, 0, 300, 3);
-    // The holders pass their one-day probation.
+    // Wait out the one-day probation, after which the holders' proofs are trusted for evictions.
     wait(&mut world, 25 * HOUR);
     let assigned = assigned_to(&world, 0);
     let cached: Vec<Key> = held(&world, 0).difference(&assigned).copied().collect();
@@ -386,7 +389,8 @@ fn chunks_added_again_during_gc_survive() {
     for step in 0..100 {
         let mut world = network(6, 19, settings);
         add(&mut world, 0, 30, 3);
-        // The scan one grace period after the add must not postpone the one for the removal.
+        // The garbage collection scan that is due one grace period after the add must not postpone the scan that is due
+        // after the removal.
         wait(&mut world, HOUR);
         apply(&mut world, TraceEvent::Remove(0));
         // All nodes free the chunks about twenty seconds after the grace period.

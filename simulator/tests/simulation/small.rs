@@ -1,6 +1,6 @@
-//! Random traces on small networks: 200 seeds, each with a few dozen events over three days.
+//! Runs random traces on small networks: 200 seeds, each with a few dozen events over three days.
 //!
-//! The traces also check that each node recounts its assigned chunks when holdings or references change.
+//! The traces also check that each node recounts its assigned chunks when its stored chunks or references change.
 
 use std::ops::Range;
 

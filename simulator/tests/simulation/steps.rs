@@ -45,7 +45,7 @@ pub fn live(world: &World) -> BTreeSet<Key> {
     world.model.live().map(|(key, _)| *key).collect()
 }
 
-/// Waits for all grace periods and catch-ups, then checks the steady state.
+/// Waits until all grace periods and catalogue syncs are over, then checks the steady state.
 pub fn settle(world: &mut World) {
     wait(world, quick_settings().grace * 10);
     world.check_settled();

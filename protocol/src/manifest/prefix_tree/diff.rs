@@ -12,35 +12,37 @@ use crate::{
     replication::KeyRangeSet,
 };
 
-/// Maximum number of nodes per round trip: about 120 KB of leaves.
+/// Maximum number of nodes requested per round trip. That many leaves take about 120 KB.
 const ROUND_NODES: usize = 64;
 
-/// A chunk that only one of two manifests needs.
+/// A chunk that belongs to only one of the two compared manifests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ManifestChange {
     /// The chunk's key.
     pub key: Key,
     /// The chunk.
     pub chunk: ChunkRef,
-    /// Whether the new manifest needs it, rather than the old.
+    /// Whether the chunk belongs to the new manifest rather than the old.
     pub added: bool,
-    /// Whether it is a node of the manifest, rather than an entry. A chunk can be both, and then changes as each.
+    /// Whether the chunk stores a node of the manifest itself, rather than being a listed entry. A chunk can be both,
+    /// and is then reported once in each role.
     pub is_node: bool,
 }
 
-/// A link's region start, its level, and whether it is in the new tree. Ancestors sort before their descendants.
+/// The sort key of a link: the start of its region, its level, and whether it is in the new tree. Ancestors sort before
+/// their descendants.
 type LinkOrder = (u64, Reverse<u8>, bool);
 
-/// Lists the differences between two prefix trees. With only a new tree, it lists that tree.
+/// Lists the differences between two prefix trees. Without an old tree, it lists all of the new tree.
 ///
-/// Fetch the chunks that [`wanted`](Self::wanted) returns and pass them to [`advance`](Self::advance), until nothing is
-/// wanted. Entries come in key order. Memory is bounded by [`ROUND_NODES`] nodes per level.
+/// Fetch the chunks that [`wanted`](Self::wanted) returns and pass them to [`advance`](Self::advance), until `wanted`
+/// returns `None`. Entries are reported in key order. Memory is bounded by [`ROUND_NODES`] nodes per level.
 #[derive(Debug)]
 pub struct ManifestDiff {
     ranges: KeyRangeSet,
-    /// Unread links that the other tree is not known to have.
+    /// Links to unread nodes that have not been found in the other tree so far.
     links: BTreeMap<LinkOrder, PrefixLink>,
-    /// Entries that an unread node of the other tree may have too.
+    /// Entries that are not reported yet, because an unread node of the other tree may contain them too.
     entries: BTreeMap<Key, ManifestChange>,
     missing: bool,
     malformed: u32,
@@ -58,14 +60,15 @@ impl ManifestDiff {
         diff
     }
 
-    /// Returns the nodes that the next step reads, possibly none, or `None` at the end. A root has the length 0.
+    /// Returns the nodes that the next step reads, which may be an empty list, or `None` when the comparison is
+    /// complete. The length of a root is unknown and given as 0.
     pub fn wanted(&self) -> Option<Vec<ChunkRef>> {
         let read = self.next_round().into_iter().filter(|(_, link)| self.must_read(link));
         (!self.links.is_empty()).then(|| read.map(|(_, link)| link.chunk).collect())
     }
 
-    /// Takes the [`wanted`](Self::wanted) chunks in order, and returns further changes. A node that is unavailable
-    /// (`None`) or malformed lists nothing.
+    /// Performs one step with the [`wanted`](Self::wanted) chunks, in the same order, and returns the changes that it
+    /// found. The subtree of an unavailable (`None`) or malformed node is skipped.
     pub fn advance(&mut self, chunks: impl IntoIterator<Item = Option<Chunk>>) -> Vec<ManifestChange> {
         let (mut chunks, mut changes) = (chunks.into_iter(), Vec::new());
         for (order @ (.., added), link) in self.next_round() {
@@ -101,7 +104,7 @@ impl ManifestDiff {
         changes
     }
 
-    /// Returns whether a node was unavailable. From then on, chunks of both trees can be listed as changes.
+    /// Returns whether a node was unavailable. If so, chunks that both trees contain may have been reported as changes.
     pub fn has_gaps(&self) -> bool {
         self.missing
     }
@@ -111,7 +114,8 @@ impl ManifestDiff {
         self.malformed > 0
     }
 
-    /// Queues a link, or drops it together with an equal link of the other tree.
+    /// Queues a link for reading. If the other tree has queued an equal link, the subtrees are identical and both links
+    /// are dropped.
     fn queue(&mut self, link: PrefixLink, added: bool) {
         let order = |added| (link.region.start, Reverse(link.level), added);
         if self.links.get(&order(!added)) == Some(&link) {
@@ -121,9 +125,11 @@ impl ManifestDiff {
         }
     }
 
-    /// Returns the first links, except those that may turn up under an unread node of the other tree.
+    /// Returns the links to process in the next step. A link is postponed if an unread node of the other tree may
+    /// contain the same link.
     fn next_round(&self) -> Vec<(LinkOrder, PrefixLink)> {
-        // The links of one tree are disjoint, so only its latest link can contain the current one.
+        // The queued links of one tree cover disjoint regions, so only the last link seen from the other tree can
+        // contain the current link.
         let (mut latest, mut round) = ([None::<&PrefixLink>; 2], Vec::new());
         for (order @ (start, _, added), link) in self.links.iter().take(ROUND_NODES) {
             latest[usize::from(*added)] = Some(link);

@@ -12,13 +12,14 @@ use crate::{
     manifest::{MalformedManifest, ManifestRef},
 };
 
-/// A partly read prefix tree. Its result equals that of a writer with the same entries. Holds a leaf for each change.
+/// Edits a prefix tree without reading all of it. The result equals the tree that the writer builds from the same
+/// entries. Keeps one leaf in memory for each change.
 #[derive(Debug)]
 pub struct ManifestEditor {
     old: ManifestRef,
-    /// By position and key; `None` for a removed entry.
+    /// The entries that were read or changed, keyed by position and key. `None` marks a removed entry.
     entries: BTreeMap<(u64, Key), Option<ChunkRef>>,
-    /// By the start of their regions.
+    /// Links to unread nodes, keyed by the start of their regions.
     unread: BTreeMap<u64, PrefixLink>,
     read: HashSet<Cid>,
     wanted: Vec<PrefixLink>,
@@ -27,20 +28,22 @@ pub struct ManifestEditor {
 /// The next step of a [`ManifestEditor`].
 #[derive(Debug)]
 pub enum ManifestEditStep {
-    /// Fetch these nodes and [`supply`](ManifestEditor::supply) them. A root has the length 0.
+    /// Fetch these nodes and [`supply`](ManifestEditor::supply) them. The length of a root is unknown and given as 0.
     Need(Vec<ChunkRef>),
-    /// The new manifest, and its nodes that the old one lacks.
+    /// The edit is complete. Holds the new manifest, and those of its nodes that the old manifest lacks.
     Done(ManifestRef, Vec<Chunk>),
 }
 
 impl ManifestEditor {
-    /// Starts to set the entry of each key in `changes`, or to remove it for `None`.
+    /// Starts editing the manifest `old`. Each of the `changes` sets the entry for a key, or removes it if the value is
+    /// `None`.
     pub fn new(old: ManifestRef, changes: impl IntoIterator<Item = (Key, Option<ChunkRef>)>) -> Self {
         let entries = changes.into_iter().map(|(key, entry)| ((position(&key), key), entry)).collect();
         Self { old, entries, unread: [(0, PrefixLink::root(old))].into(), read: HashSet::new(), wanted: Vec::new() }
     }
 
-    /// Returns the next step, or `None` if the entries have no tree because there are none or they are too dense.
+    /// Returns the next step, or `None` if no tree can be built, because no entries remain or too many keys share their
+    /// first 64 bits.
     pub fn next_step(&mut self) -> Option<ManifestEditStep> {
         let is_changed = |link: &&PrefixLink| link.is_root() || self.entries_in(link.region).next().is_some();
         self.wanted = self.unread.values().filter(is_changed).copied().collect();
@@ -56,7 +59,7 @@ impl ManifestEditor {
         Some(ManifestEditStep::Need(self.wanted.iter().map(|link| link.chunk).collect()))
     }
 
-    /// Takes the needed nodes, in order.
+    /// Supplies the nodes that the last step requested, in the same order.
     pub fn supply(&mut self, nodes: &[Chunk]) -> Result<(), MalformedManifest> {
         for (link, chunk) in std::mem::take(&mut self.wanted).into_iter().zip(nodes) {
             let node = link.decode(chunk).ok_or(MalformedManifest("a node does not match its link"))?;
@@ -86,7 +89,8 @@ impl ManifestEditor {
         self.entries_in(region).flatten().count() as u64 + self.unread_in(region).map(|link| link.entries).sum::<u64>()
     }
 
-    /// Returns the node of a region. If it merges unread nodes, they become wanted and the result is a stand-in.
+    /// Builds the node of `level` that covers `region`. If that requires merging unread nodes, they are added to
+    /// `wanted` and the result is only a placeholder.
     fn build(&mut self, level: u8, region: PrefixRegion, out: &mut Vec<Chunk>) -> Option<ChunkRef> {
         let unread: Vec<_> = self.unread_in(region).filter(|link| link.level >= level).collect();
         if let Some(&first) = unread.first() {

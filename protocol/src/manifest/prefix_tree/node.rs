@@ -1,7 +1,7 @@
 //! Encodes and validates the nodes of a prefix tree.
 //!
-//! Every node starts with its level and region. A chunk is therefore valid in one place only, and a hostile manifest
-//! cannot cause much work with few chunks.
+//! Every node starts with its level and region, so a chunk is valid at only one position in a tree. A hostile manifest
+//! therefore cannot cause much work by linking to a few chunks many times.
 
 use super::{PrefixRegion, capacity, position};
 use crate::{
@@ -29,7 +29,7 @@ pub(super) enum PrefixNode {
     Inner(Vec<PrefixLink>),
 }
 
-/// Returns the first bytes of a node.
+/// Returns the header of a node, which encodes its level and region.
 pub(super) fn header(level: u8, region: PrefixRegion) -> Vec<u8> {
     [&[level, region.bits][..], &region.start.to_be_bytes()].concat()
 }
@@ -74,7 +74,8 @@ impl PrefixLink {
     }
 }
 
-/// Reads the links of `level` that tile `region`, and returns their number of entries. Recurses at most 64 times.
+/// Decodes the links to the nodes of `level` that together cover `region`, and returns their total number of entries.
+/// Recurses at most 64 levels deep.
 fn decode_links(rest: &mut &[u8], level: u8, region: PrefixRegion, links: &mut Vec<PrefixLink>) -> Option<u64> {
     if *rest.first()? != region.bits {
         let [low, high] = region.halves()?;

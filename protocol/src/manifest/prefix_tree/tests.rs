@@ -78,7 +78,8 @@ fn define(
     out.entry(*node.cid()).or_insert(node).to_ref()
 }
 
-/// Returns a set around the size at which a level is added. One in three leaves most of the keyspace empty.
+/// Returns a random set whose size is near a threshold at which the tree gains a level. One set in three leaves most of
+/// the keyspace empty.
 fn random_set(rng: &mut SeededRng, pool: &EntrySet) -> EntrySet {
     let count = [1, 60, 200, 1020, 3000][rng.below(5)] + rng.below(10);
     let step = if rng.below(3) == 0 { 1 } else { pool.len() / count };
@@ -90,7 +91,7 @@ fn random_set(rng: &mut SeededRng, pool: &EntrySet) -> EntrySet {
         .collect()
 }
 
-/// The vectors of `SPEC.md`, which a separate implementation of its text has produced.
+/// Checks the test vectors in `SPEC.md`, which were produced by a separate implementation of the specification.
 #[test]
 fn golden_roots() {
     for (count, root) in [
@@ -105,7 +106,8 @@ fn golden_roots() {
     }
 }
 
-/// A store that follows edits one comparison at a time ends with exactly the nodes that define the final set.
+/// A store that applies the diff of each successive edit ends up with exactly the nodes of the final set's canonical
+/// tree.
 #[test]
 #[ignore = "run by .ci/run"]
 fn a_set_has_one_form_whatever_the_order_of_edits() {
@@ -174,7 +176,7 @@ fn a_comparison_lists_exactly_the_differences() {
     }
 }
 
-/// A changed file three folders deep replaces four chunks.
+/// Replacing four entries, as a change to a file three folders deep does, must read only a few nodes of a large tree.
 #[test]
 #[ignore = "run by .ci/run"]
 fn one_changed_file_costs_a_few_nodes() {

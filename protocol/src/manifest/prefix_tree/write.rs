@@ -3,7 +3,8 @@
 use super::{LEAF_CAPACITY, PrefixRegion, capacity, node, position};
 use crate::{Chunk, ChunkRef, Cid, Codec, Key, manifest::ManifestWriteError};
 
-/// An entry, or a finished region of the level below.
+/// An item of a node under construction: an entry for a leaf, or a finished region of the level below for an inner
+/// node.
 #[derive(Clone, Copy, Debug)]
 struct PrefixItem {
     region: PrefixRegion,
@@ -24,9 +25,9 @@ struct PrefixLevel {
 /// Streaming writer of a prefix tree.
 #[derive(Debug, Default)]
 pub(in crate::manifest) struct PrefixTreeWriter {
-    /// From the leaves up.
+    /// The buffer of each level, starting with the leaves.
     levels: Vec<PrefixLevel>,
-    /// Position of the last key, and the number of keys that share it.
+    /// The first 64 bits of the last key, and the number of keys so far that start with the same 64 bits.
     run: (u64, u64),
 }
 
@@ -67,7 +68,8 @@ impl PrefixTreeWriter {
         }
         self.levels[at].items.push(item);
         self.levels[at].entries += item.entries;
-        // The last item of an overfull buffer lies beyond the first node, so that node is complete.
+        // If the buffer holds more entries than fit in one node, its last item belongs to a later node, so the first
+        // node is complete.
         while self.levels[at].entries > capacity(level)
             && let Some(item) = self.close_region(level, out)
         {

@@ -1,4 +1,4 @@
-//! Manifests with forged or missing leaves and inner nodes.
+//! Tests of manifests with forged or missing leaves and inner nodes.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ fn a_leaf_out_of_bounds_is_malformed() {
     assert!(leaf.check_between(key(1), None).is_err() && leaf.check_between(None, key(2)).is_err());
 }
 
-/// A malformed leaf at any position lists nothing and does not hide other leaves.
+/// A malformed leaf at any position yields no entries, and the other leaves are still listed.
 #[test]
 fn malformed_leaves_are_skipped() {
     let written = entries(0..2000);
@@ -221,7 +221,7 @@ fn forged_roots_are_refused() {
     }
     for entries in [1001, 999, 1, 128, 140_000] {
         let claimed = ManifestRef { entries, ..manifest };
-        // A single-leaf manifest needs a raw root, so those counts fail here.
+        // A manifest with a single leaf must have a raw root, so entry counts that fit in one leaf are rejected here.
         let Ok(shape) = ManifestShape::new(entries).and_then(|shape| shape.root_link(&claimed).map(|_| shape)) else {
             continue;
         };

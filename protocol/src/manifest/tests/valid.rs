@@ -1,4 +1,4 @@
-//! Valid manifests: every range reads back correctly, with few extra reads.
+//! Tests that every key range of a valid manifest reads back correctly, with few extra reads.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -170,7 +170,7 @@ fn a_thousandth_of_a_large_manifest_is_read_in_three_leaves() {
         leaves += trace.leaves();
         max = max.max(trace.leaves());
     }
-    // About 1.5 leaves hold the range, one shows its end, and one is a missed probe.
+    // On average, about 1.5 leaves hold the range, one more is read to find its end, and one is a probe that missed.
     assert!(leaves <= 3 * usize::from(ranges) && max <= 6, "{leaves} leaves in {ranges} ranges, {max} at most");
     let whole = source.read(&manifest, START, None);
     assert_eq!((whole.entries.len(), whole.leaves()), (100_000, 782), "each leaf once");

@@ -1,4 +1,4 @@
-//! Audit frames: golden bytes, round trips and size limits.
+//! Tests of audit frames: golden bytes, round trips and size limits.
 
 use proptest::prelude::*;
 

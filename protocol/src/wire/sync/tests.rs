@@ -1,4 +1,4 @@
-//! Catch-up frames: golden bytes, round trips and size limits.
+//! Tests of catalogue sync frames: golden bytes, round trips and size limits.
 
 use proptest::prelude::*;
 
@@ -52,7 +52,7 @@ fn brief_question_is_two_digests_before_an_ask() {
 fn oversized_frame_is_rejected_by_its_header() {
     let limits =
         [(0x10, 65_536), (0x11, 65_536), (0x20, 16_384), (0x21, 65_536), (0x30, 65_536), (0x31, 2), (0x01, 256)];
-    // The chained cases are unknown kinds.
+    // Kinds 0, 7 and 255 are unknown, and get the default limit.
     for (kind, max) in limits.into_iter().chain([(0, 65_536), (7, 65_536), (255, 65_536)]) {
         let header =
             |length| FrameHeader::decode(&FrameHeader { kind, request: 1, length }.encode(), CatalogueSyncFrame::limit);

@@ -197,7 +197,7 @@ fn unknown_handshake_fields_are_ignored() {
     // The size limit still applies.
     body.push(0xff);
     assert!(matches!(TransferMessage::decode(HANDSHAKE, body.clone().into()), Err(WireError::Frame(_))));
-    // The label is absent, unprintable, too long, then truncated.
+    // The following cases have a label that is absent, unprintable, too long and truncated.
     let decode = |body: &[u8]| TransferMessage::decode(HANDSHAKE, Bytes::copy_from_slice(body));
     let plain =
         |label| Ok(TransferMessage::PeerHandshake(PeerHandshake { label: Label::new(label), ..handshake.clone() }));
@@ -271,8 +271,8 @@ proptest! {
     #[test]
     fn arbitrary_bytes_round_trip_or_fail(kind in 0..0x80_u8, body in vec(any::<u8>(), 0..400)) {
         let Ok(message) = TransferMessage::decode(kind, Bytes::from(body.clone())) else { return Ok(()) };
-        // These messages do not round-trip byte for byte: greetings and UNSUPPORTED may have trailing data, reasons are
-        // sanitised, and the fields of absent holdings are ignored.
+        // These messages do not round-trip byte for byte: a handshake and `UNSUPPORTED` may have trailing data, the
+        // reason for a refusal is sanitised, and the fields for a chunk that is not held are ignored.
         use TransferMessage::{PeerHandshake, Holdings, Refused, Unsupported};
         if !matches!(message, PeerHandshake(_) | Unsupported | Refused(_) | Holdings(_)) {
             prop_assert_eq!(&bytes_of(&message, 0)[HEADER_BYTES..], &body[..]);
